@@ -43,6 +43,7 @@
 #include "commands/explain.h"
 #include "executor/executor.h"
 #include "parser/parse_relation.h"
+#include "tcop/pquery.h"
 #include "utils/guc_tables.h"
 #include "utils/json.h"
 #include "utils/relcache.h"
@@ -71,6 +72,7 @@
 #define ExecutorRun(...)			ExecutorRun(__VA_ARGS__, true)
 #define ExecCheckIndexConstraints(table, row, state, found, own, arbiters) ExecCheckIndexConstraints(table, row, state, found, arbiters)
 #define expandRTE(entry, index, up, returning, ...) expandRTE(entry, index, up, __VA_ARGS__)
+#define PortalRun(portal, count, is_top_level, ...) PortalRun(portal, count, is_top_level, true, __VA_ARGS__)
 #define index_beginscan(table, index, snapshot, counts, keys, orders) index_beginscan(table, index, snapshot, keys, orders)
 #define pg_abs_s64(value)			((value) < 0 ? -(uint64) (value) : (uint64) (value))
 #define populate_compact_attribute(columns, i)	((void) 0)

@@ -24,6 +24,7 @@
 #define CHANNEL_REPORT			"shard_report"
 #define CHANNEL_QUERY			"ask_gateway"
 #define CHANNEL_PROBE			"ask_probe"
+#define CHANNEL_CALL			"shard_call"
 #define CHANNEL_INDEX_PROGRESS	"tell_checked_rows"
 
 /* Like ereport(), for levels below ERROR, but it sets the field R to "channel". */

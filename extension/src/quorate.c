@@ -29,6 +29,7 @@
 #include "clients/clients.h"
 #include "logins/logins.h"
 #include "quorum/quorum.h"
+#include "sharding/calls/calls.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
@@ -154,6 +155,7 @@ _PG_init(void)
 	shard_define_one_shard();
 	shard_define_probes();
 	shard_define_numbers();
+	shard_define_calls();
 	shard_define_twin();
 	quorate_define_act_as();
 	quorate_define_sql_version();
@@ -203,6 +205,7 @@ _PG_init(void)
 	shard_install_blocks();
 	shard_install_relays();
 	shard_install_changes();
+	shard_install_calls();
 	shard_install_twin();
 	quorate_install_act_as();
 	quorum_routine = &routine;

@@ -76,6 +76,9 @@ function addShards(worker: AdminHost, add: AddMetric): void {
       "Attempts at one snapshot over several shards that came too late.",
       [{ labels: {}, value: tally.lateSnapshots }],
     );
+    add("calls_total", "counter", "Statements that functions and triggers have run on other shards.", [
+      { labels: {}, value: tally.calls },
+    ]);
     tally.feeds.report(add);
   }
 }

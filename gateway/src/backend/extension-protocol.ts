@@ -16,6 +16,7 @@ export const channels = {
   report: "shard_report",
   query: "ask_gateway",
   probe: "ask_probe",
+  call: "shard_call",
   indexProgress: "tell_checked_rows",
 } as const;
 
@@ -25,7 +26,16 @@ export const noMoreQuestions = "committed";
 /** Shards of release 0.2 have none of them. */
 export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2 } as const;
 
+/** A step of a call, see extension/src/sharding/calls/call.c. */
+export type CallNotice = {
+  readonly kind: "call";
+  readonly word: string;
+  readonly values: readonly string[];
+  readonly bytes: Buffer;
+};
+
 export type ShardNotice =
+  | CallNotice
   /** The backend waits until the answer is delivered on another connection. */
   | { readonly kind: "question"; readonly text: string }
   | { readonly kind: "report"; readonly text: string }
@@ -42,6 +52,11 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
   }
   const channel = fields.get("R");
   const text = fields.get("M") ?? "";
+  if (channel === channels.call) {
+    const [word = "", ...values] = text.split(" ");
+    const bytes = Buffer.from(values.pop() ?? "", "hex");
+    return { kind: "call", word, values, bytes };
+  }
   if (channel === channels.query || channel === channels.probe || text === noMoreQuestions) {
     return { kind: "question", text };
   }

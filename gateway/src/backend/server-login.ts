@@ -212,7 +212,9 @@ export function poolStartup(
   const isQuorate = foreign?.database === undefined;
   const key = isQuorate ? host.gatewayKey() : undefined;
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
-  const probes = isQuorate ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on" : "";
+  const probes = isQuorate
+    ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on"
+    : "";
   const options = `-c quorate.report_settings=on${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   const who = isDelegated(keys) ? { user: delegateUser, [delegateParameter]: user } : { user };
   return startup(new Map(Object.entries({ ...who, database, options })));

@@ -140,6 +140,7 @@ function requestOf(packet: StartupParameters, readOnly: boolean): Startup | Wire
   settings.delete("quorate.report_settings"); // the gateway needs it, whatever its client wants
   settings.delete("quorate_sharding.probes");
   settings.delete("quorate_sharding.numbers");
+  settings.delete("quorate_sharding.calls");
   if (mode !== "session" && mode !== "transaction") {
     return wireError("FATAL", "22023", `invalid value for parameter "quorate.pool": "${mode}"`, {
       hint: "Available values: transaction, session.",

@@ -128,6 +128,18 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   }
 }
 
+/** A statement that a function has handed over. It is a part of the calling statement, so only that can be retried. */
+export async function runCalled(context: Context, work: Work): Promise<End> {
+  const transaction = context.transactions.current as Transaction;
+  context.checkCancel();
+  const end = await attempt(new Reply(context, work));
+  await probePostponed(context);
+  checkTriggers(transaction);
+  await (transaction.reports.loadedLinks.length > 0 && checkLoadedLinks(context));
+  await (transaction.hasErrands && runErrands(context));
+  return end;
+}
+
 /** One attempt: a command about the session is run at once. Every other statement is planned, routed and executed. */
 async function attempt(reply: Reply): Promise<End> {
   const { context, work } = reply;
@@ -350,6 +362,9 @@ async function prepareRetry(
     await (cause === "shards changed" ? catalog.refresh(pool) : catalog.refresh(pool).catch(() => {}));
     retry = decide(catalog.map !== start.map);
   }
+  if (cause === "needs transaction") {
+    catalog.noteRelaying(subjectOf(work.statement.node));
+  }
   if (retry === "fail") {
     throw error;
   }
@@ -358,7 +373,6 @@ async function prepareRetry(
   }
   if (retry === "repeat in a transaction") {
     await transactions.end();
-    catalog.noteRelaying(cause === "needs transaction" ? subjectOf(work.statement.node) : "");
   } else if (retry === "undo and repeat" && !(await transactions.undoStatement())) {
     throw error;
   } else if (retry === "undo and repeat with a new map") {

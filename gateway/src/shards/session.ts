@@ -14,6 +14,7 @@ import type { SessionSpec } from "../cluster/clients.ts";
 import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
+import { Calls } from "./calls/calls.ts";
 import { ask } from "./connections/ask.ts";
 import { brokenLength, Client } from "./connections/client.ts";
 import { asFailure, cancelled, Failure, failure } from "./connections/messages.ts";
@@ -63,6 +64,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   readonly client: Client;
   readonly home: ShardName;
   readonly spec: SessionSpec;
+  readonly calls: Calls;
   readonly #context: Context;
   readonly #shards: Shards;
   readonly #fastPath: FastPath;
@@ -70,8 +72,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   /** "skipping": up to Sync, after an error. */
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
   #ended = false;
-  /** By a function on one of its shards. */
-  #isAsked = false;
+  /** Of functions on its shards, which are being answered. */
+  #questions = 0;
   #idleTimer: NodeJS.Timeout | undefined;
 
   constructor({ shards, catalog, map, pool, link, spec, moved }: SessionParts) {
@@ -79,6 +81,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     this.#shards = shards;
     this.home = map.home;
     this.spec = spec;
+    this.calls = new Calls(() => this.#context, shared.options.transport);
     this.client = new Client(link, shared.options.transport, () =>
       clients.tracer?.requestOf(this, pool.account),
     );
@@ -367,7 +370,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   // --- for its shard sessions
 
   get holds(): boolean {
-    return this.#isAsked || (this.#context.transactions.current?.members.size ?? 0) > 0;
+    return this.#questions > 0 || (this.#context.transactions.current?.members.size ?? 0) > 0;
   }
 
   get rests(): boolean {
@@ -407,9 +410,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   }
 
   async answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void> {
-    this.#isAsked = true;
+    this.#questions++;
     await (isProbe(question) ? answerProbe : answerFunction)(this.#context, shardSession, question, failed);
-    this.#isAsked = false;
+    this.#questions--;
   }
 
   codeHasRun(shardSession: ShardSession, touched: string): void {
@@ -430,7 +433,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       return;
     }
     noteBuilt(this.#context, text);
-    this.#context.missed.hear(text);
+    (this.calls.missed ?? this.#context.missed).hear(text);
     this.#context.transactions.current?.reports.hear(shardSession.shard, text);
   }
 

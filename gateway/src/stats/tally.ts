@@ -12,6 +12,7 @@ export class Tally {
   #loginsFailed = 0;
   #followerReads = 0;
   #lateSnapshots = 0;
+  #calls = 0;
   readonly #shardCommits = { committed: 0, "rolled back": 0, unknown: 0 };
 
   /** Of transactions on several shards. */
@@ -26,6 +27,15 @@ export class Tally {
   /** Attempts at one snapshot over several shards that a shard was late for. */
   get lateSnapshots(): number {
     return this.#lateSnapshots;
+  }
+
+  /** Statements that functions and triggers have handed to the gateway. */
+  get calls(): number {
+    return this.#calls;
+  }
+
+  functionCalled(): void {
+    this.#calls++;
   }
 
   snapshotWasLate(): void {

@@ -286,6 +286,16 @@ find_id_uses(Node *node, IdUse *use)
 	return expression_tree_walker(node, find_id_uses, use);
 }
 
+/* Would the statement take a variable's value for the OID of an object?  Another shard has other OIDs. */
+bool
+shard_uses_local_ids(Query *query)
+{
+	IdUse		ids = {NIL};
+
+	(void) find_id_uses((Node *) query, &ids);
+	return ids.casts_value || (ids.has_number && ids.looks_up);
+}
+
 /*
  * An id that is cast to regclass or its kin travels as a name.  A subquery gives the
  * value its collation without making that explicit, so it ranks like a variable's.

@@ -37,6 +37,7 @@ extern void shard_mark_copy(CreatedbStmt *statement);
 
 /* definitions.c */
 extern bool shard_is_defining(void);
+extern bool shard_is_in_definition(void);
 extern bool shard_is_defining_temporary(void);
 extern bool shard_restarts_identity;
 extern bool shard_truncates_nested;
@@ -64,6 +65,7 @@ extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
 extern void shard_install_blocks(void);
 extern void shard_lead_next_block(void);
 extern bool shard_leads_block(void);
+extern bool shard_uses_local_ids(Query *query);
 extern void shard_run_block(void (*run) (void *), void *argument);
 extern char *shard_text_of_statement(const char *text, int location, int length);
 extern void shard_run_and_forward(void (*run) (void *), void *argument, const char *text);

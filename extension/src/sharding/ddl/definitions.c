@@ -37,6 +37,7 @@
 #include "commands/tablecmds.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
 #include "storage/lmgr.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
@@ -49,6 +50,7 @@
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
@@ -304,6 +306,13 @@ bool
 shard_is_defining(void)
 {
 	return definition != NULL && !definition->fills;
+}
+
+/* Unlike shard_is_defining(), this is also true while a query fills a new table. */
+bool
+shard_is_in_definition(void)
+{
+	return definition != NULL;
 }
 
 bool
@@ -614,6 +623,77 @@ is_forwarded(Utility *u)
 	return true;
 }
 
+static bool
+uses_variables(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, uses_variables, context, 0);
+	return (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN) || expression_tree_walker(node, uses_variables, context);
+}
+
+static bool
+is_about_temporary_tables(List *names)
+{
+	foreach_node(RangeVar, name, names)
+	{
+		if (shard_rows_of(RangeVarGetRelid(name, NoLock, true)).kind != ROWS_LOCAL)
+			return false;
+	}
+	return true;
+}
+
+static bool
+names_table_of_others(List *names)
+{
+	foreach_node(RangeVar, name, names)
+	{
+		Rows		rows = shard_rows_of(RangeVarGetRelid(name, NoLock, true));
+
+		if (rows.kind == ROWS_SHARDED || rows.kind == ROWS_REFERENCE ||
+			(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.name)) != 0))
+			return true;
+	}
+	return false;
+}
+
+/* Code that runs for a key needs only its own shard's rows, so its LOCK stays here. */
+static bool
+concerns_other_shards(Node *node, const char *text)
+{
+	if (IsA(node, LockStmt))
+		return !shard_runs_for_key(true) && names_table_of_others(((LockStmt *) node)->relations);
+	if (IsA(node, TruncateStmt))
+		return ((TruncateStmt *) node)->restart_seqs ? !is_about_temporary_tables(((TruncateStmt *) node)->relations) :
+			names_table_of_others(((TruncateStmt *) node)->relations);
+	return shard_changes_definitions(node) && !shard_is_about_temporary(node, text);
+}
+
+/* Hands a function's statement to the gateway, which runs it on all shards, this one included. */
+static bool
+is_called(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	Call		call = {.is_definition = true, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt)};
+
+	if (u->context == PROCESS_UTILITY_TOPLEVEL || u->context == PROCESS_UTILITY_SUBCOMMAND || shard_in_own_code ||
+		shard_is_in_call || !shard_may_call() || !concerns_other_shards(node, u->text))
+		return false;
+	/* Only the query of a new table can use the function's variables, and its text would lack their values. */
+	if (IsA(node, CreateTableAsStmt) && uses_variables(((CreateTableAsStmt *) node)->query, NULL))
+		return false;
+	call.text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
+	if (call.text == NULL)
+		return false;
+	shard_note_effect();
+	if (!shard_call(&call))
+		return false;
+	if (u->qc != NULL && IsA(node, CreateTableAsStmt))
+		SetQueryCompletion(u->qc, CMDTAG_SELECT, call.count);
+	return true;
+}
+
 void
 shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char *text,
 				  bool readOnlyTree, ProcessUtilityContext context, ParamListInfo params,
@@ -622,7 +702,7 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	Utility		u = {next, pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc};
 	Node	   *node = pstmt->utilityStmt;
 
-	if (is_forwarded(&u))
+	if (is_forwarded(&u) || is_called(&u))
 		return;
 	if (IsA(node, VacuumStmt))
 		u.pstmt = shard_analyze_without_own(pstmt, context == PROCESS_UTILITY_TOPLEVEL);

@@ -23,6 +23,9 @@
 
 #include "quorate.h"
 
+#include "storage/dsm.h"
+#include "storage/shm_mq.h"
+
 #include "sharding/planner/planner.h"
 #include "sharding/transaction/transaction.h"
 
@@ -41,6 +44,15 @@ typedef enum Argument
 	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/executor/functions.c */
 	ARGUMENT_COUNT
 } Argument;
+
+/* A backend waits for one delivery.  The segment begins with a secret, and the queue follows. */
+typedef struct Question
+{
+	dsm_segment *segment;
+	shm_mq_handle *queue;
+	ParamListInfo params;		/* these two only for a function's query */
+	Keeping		keeping;
+} Question;
 
 typedef void (*AskOthers) (const char *shape, void *context);
 
@@ -82,6 +94,7 @@ extern void shard_check_files(Snapshot snapshot, List *relations);
 
 /* rows.c */
 extern bool shard_can_travel(Oid type);
+extern bool shard_has_binary_format(Oid type);
 extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
 extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
 extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
@@ -89,6 +102,14 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 /* functions.c */
 extern bool shard_gathers_in_functions;
 extern void shard_install_functions(void);
+extern int	shard_write_exactly(void);
+extern void shard_append_hex(StringInfo text, const char *bytes, int length);
+extern void shard_open_question(Question *question);
+extern void shard_append_ticket(StringInfo text, Question *question);
+extern StringInfoData shard_await_answer(Question *question);
+extern bool shard_deliver_text(char *text);
+extern bool shard_would_gather(QueryDesc *query, int eflags);
+extern bool shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined);
 extern int64 shard_forward(const char *request, const char *text, const char *more);
 extern int	shard_take_settings(Datum settings, Keeping *keeping);
 

@@ -13,8 +13,9 @@
  *	3. That backend puts it into a queue in dynamic shared memory.
  *	4. The plan of the rest takes the place of the function's plan.
  *
- * The other shards read as the session's role, with our settings.  So a query
- * with another user's rights is left to the guards, which refuse it.
+ * The other shards read with our settings, and as the session's role.  For another
+ * role the gateway must send the request in the envelope of a call (calls/serve.c).
+ * If it is too old for that, the query is left to the guards, which refuse it.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -37,6 +38,7 @@
 #include "storage/dsm.h"
 #include "storage/proc.h"
 #include "storage/shm_mq.h"
+#include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -50,6 +52,7 @@
 #include "varatt.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
@@ -68,15 +71,6 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 #define TEXT_ENTRY		"quorate: its text"
 
 bool		shard_gathers_in_functions = true;
-
-/* The segment begins with the secret.  The queue follows. */
-typedef struct Question
-{
-	dsm_segment *segment;
-	shm_mq_handle *queue;
-	ParamListInfo params;
-	Keeping		keeping;
-} Question;
 
 /* The planner calls STABLE functions for its estimates, with the snapshot of whoever plans. */
 static bool is_planning = false;
@@ -100,10 +94,16 @@ is_functions_query(const char *text)
 
 /* Without "standard_conforming_strings" the text would have other strings. */
 static bool
+can_ask(void)
+{
+	return shard_gathers_in_functions && (!shard_everywhere || shard_leads_block()) &&
+		!is_being_asked() && !shard_is_after_writes && standard_conforming_strings;
+}
+
+static bool
 may_ask(void)
 {
-	return shard_gathers_in_functions && shard_needs_all_rows() && (!shard_everywhere || shard_leads_block()) &&
-		!is_being_asked() && !shard_is_after_writes && standard_conforming_strings;
+	return shard_needs_all_rows() && can_ask();
 }
 
 static void
@@ -113,8 +113,8 @@ set_for_now(const char *name, const char *value)
 }
 
 /* Until AtEOXact_GUC(), the text of a value means the same value again. */
-static int
-write_exactly(void)
+int
+shard_write_exactly(void)
 {
 	int			level = NewGUCNestLevel();
 
@@ -152,7 +152,7 @@ plan_with_text(Query *query, const char *text, int options, ParamListInfo params
 		copy->isReturn = false;
 		if (!shard_prepare_for_text((Node *) copy, copy))
 		{
-			int			level = write_exactly();
+			int			level = shard_write_exactly();
 
 			entry = shard_unused_entry();
 			entry->eref = makeAlias(TEXT_ENTRY, shard_sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL);
@@ -294,13 +294,20 @@ parameters_for(QueryDesc *query, const char *text, Keeping keeping)
 	return all;
 }
 
-static void
-append_hex(StringInfo text, const char *bytes, int length)
+void
+shard_append_hex(StringInfo text, const char *bytes, int length)
 {
-	appendStringInfoChar(text, ' ');
 	enlargeStringInfo(text, 2 * length);
 	text->len += hex_encode(bytes, length, text->data + text->len);
 	text->data[text->len] = '\0';
+}
+
+/* Appends what the gateway needs to deliver the answer: the segment's handle and its secret. */
+void
+shard_append_ticket(StringInfo text, Question *question)
+{
+	appendStringInfo(text, "%u ", dsm_segment_handle(question->segment));
+	shard_append_hex(text, dsm_segment_address(question->segment), SECRET_BYTES);
 }
 
 /* Asks the gateway to run a query on the other shards.  Each parameter is sent as its type and its text. */
@@ -310,15 +317,17 @@ ask_gateway(const char *shape, void *context)
 	Question   *question = context;
 	ParamListInfo params = question->params;
 	bool		has_stamp = !params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP].isnull;
-	int			level = write_exactly();
+	int			level;
 	StringInfoData text;
 
+	if (strcmp(shape, "block") != 0)
+		shard_announce_caller();
+	level = shard_write_exactly();
 	/* The others read the parameters before they have our settings. */
 	RestrictSearchPath();
 	initStringInfo(&text);
-	appendStringInfo(&text, "%s %s %u", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction",
-					 dsm_segment_handle(question->segment));
-	append_hex(&text, dsm_segment_address(question->segment), SECRET_BYTES);
+	appendStringInfo(&text, "%s %s ", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction");
+	shard_append_ticket(&text, question);
 	for (int i = 0; i < params->numParams; i++)
 	{
 		Oid			output;
@@ -332,7 +341,8 @@ ask_gateway(const char *shape, void *context)
 		else
 		{
 			value = OidOutputFunctionCall(output, params->params[i].value);
-			append_hex(&text, value, strlen(value));
+			appendStringInfoChar(&text, ' ');
+			shard_append_hex(&text, value, strlen(value));
 		}
 	}
 	AtEOXact_GUC(true, level);
@@ -340,8 +350,8 @@ ask_gateway(const char *shape, void *context)
 	pq_flush();
 }
 
-static void
-open_question(Question *question)
+void
+shard_open_question(Question *question)
 {
 	shm_mq	   *queue;
 
@@ -354,8 +364,8 @@ open_question(Question *question)
 }
 
 /* A gateway answers, cancels us, or goes away. */
-static StringInfoData
-await_answer(Question *question)
+StringInfoData
+shard_await_answer(Question *question)
 {
 	static uint32 event = 0;
 	StringInfoData answer;
@@ -416,9 +426,9 @@ shard_forward(const char *request, const char *text, const char *more)
 
 	for (int i = 0; i < ARGUMENT_COUNT; i++)
 		set_parameter(&question.params->params[i], TEXTOID, texts[i] != NULL ? CStringGetTextDatum(texts[i]) : (Datum) 0, texts[i] == NULL);
-	open_question(&question);
+	shard_open_question(&question);
 	ask_gateway("block", &question);
-	answer = await_answer(&question);
+	answer = shard_await_answer(&question);
 	if (pq_getmsgbyte(&answer) == 'E')
 		raise_other_error(&answer, strcmp(request, "define") == 0);
 	count = pq_getmsgint64(&answer);
@@ -448,7 +458,7 @@ is_declined(StringInfo error)
 
 /*
  * Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error.
- * "is_guess": no function has asked yet, and perhaps none will.  If the gateway declines that, the result is NULL.
+ * "is_guess": the other shards may not be needed after all.  If the gateway declines that, the result is NULL.
  */
 static char *
 stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess)
@@ -465,11 +475,11 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 
 		if (!IsolationUsesXactSnapshot())
 			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
-		open_question(&question);
+		shard_open_question(&question);
 		rest = shard_run_own_pieces(params, keeping, ask_gateway, &question, &least);
 		if (rest != NULL)
 		{
-			StringInfoData answer = await_answer(&question);
+			StringInfoData answer = shard_await_answer(&question);
 
 			kind = pq_getmsgbyte(&answer);
 			if (kind == 'E' && !(is_guess && is_declined(&answer)))
@@ -482,7 +492,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		dsm_detach(question.segment);
 		if (kind == 'R')
 			return rest;
-		if (keeping > KEEP_FIRST)
+		if (keeping > KEEP_FIRST && kind != 'E')
 			shard_refuse_overtaken();
 		GetActiveSnapshot()->speculativeToken = token;
 		if (kind == 'E')
@@ -511,9 +521,8 @@ require_same_columns(PlannedStmt *own, PlannedStmt *rest)
 
 /* The other shards read parameters with the session's value, and the text with the present one. */
 static void
-require_same_money(PlannedStmt *plan)
+require_same_money(List *planned)
 {
-	List	   *planned = llast_node(RangeTblEntry, plan->rtable)->eref->colnames;
 	bool		differs;
 
 	if (planned == NIL)
@@ -529,8 +538,9 @@ require_same_money(PlannedStmt *plan)
 				 shard_note_refusal()));
 }
 
-static void
-start_gathered(QueryDesc *query, int eflags, const char *text)
+/* Returns false if the gateway has declined, which only "is_guess" allows. */
+static bool
+start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess)
 {
 	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	int64		stamp = 0;
@@ -540,11 +550,19 @@ start_gathered(QueryDesc *query, int eflags, const char *text)
 	PlannedStmt *rest;
 	List	   *queries;
 
-	require_same_money(query->plannedstmt);
+	if (keeping != KEEP_AGAIN && !is_planning)
+		shard_check_not_behind_call(query->snapshot);
 	for (int i = 0; i < params->numParams; i++)
 		types[i] = params->params[i].ptype;
 	PushActiveSnapshot(query->snapshot);
-	text = psprintf("%s */", stage_all(params, keeping, stamp, false));
+	text = stage_all(params, keeping, stamp, is_guess);
+	if (text == NULL)
+	{
+		PopActiveSnapshot();
+		shard_end_staging();
+		return false;
+	}
+	text = psprintf("%s */", text);
 	queries = pg_analyze_and_rewrite_fixedparams(linitial_node(RawStmt, pg_parse_query(text)), text, types,
 												 params->numParams - ARGUMENT_COUNT, NULL);
 	rest = pg_plan_query(linitial_node(Query, queries), text, (eflags & EXEC_FLAG_BACKWARD) ? CURSOR_OPT_SCROLL : 0, params);
@@ -553,7 +571,28 @@ start_gathered(QueryDesc *query, int eflags, const char *text)
 	query->plannedstmt = rest;
 	query->sourceText = text;
 	query->params = params;
+	query->queryEnv = NULL;
 	next(query, eflags);
+	return true;
+}
+
+/* The planner of another rest may be calling the function, so that one's Staging is put aside. */
+static bool
+gather(QueryDesc *query, int eflags, const char *text, bool is_guess)
+{
+	void	   *outer = shard_suspend_staging();
+	volatile bool is_started = false;
+
+	PG_TRY();
+	{
+		is_started = start_gathered(query, eflags, text, is_guess);
+	}
+	PG_FINALLY();
+	{
+		shard_resume_staging(outer);
+	}
+	PG_END_TRY();
+	return is_started;
 }
 
 /* A query without tables makes all shards keep a snapshot, which this plan's becomes. */
@@ -567,17 +606,49 @@ share_snapshot(Snapshot snapshot)
 }
 
 static bool
+can_ask_now(int eflags)
+{
+	return can_ask() && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && !RecoveryInProgress() && !IsInParallelMode() &&
+		(GetUserId() == GetOuterUserId() || shard_gateway_has_calls()) && !InSecurityRestrictedOperation();
+}
+
+static bool
 may_ask_for(QueryDesc *query, int eflags)
 {
-	return may_ask() && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && query->queryEnv == NULL && !RecoveryInProgress() &&
-		!IsInParallelMode() && GetUserId() == GetOuterUserId() && !InSecurityRestrictedOperation();
+	return shard_needs_all_rows() && query->queryEnv == NULL && can_ask_now(eflags);
+}
+
+/* Will this file's own hook gather the query?  It does so for an undeclared function's SELECT of a sharded table. */
+bool
+shard_would_gather(QueryDesc *query, int eflags)
+{
+	return text_in(query->plannedstmt) != NULL && is_functions_query(query->sourceText) && may_ask_for(query, eflags);
+}
+
+/* Gathers any other SELECT, of which "source" is a copy.  Returns false, and has done nothing, if that isn't possible. */
+bool
+shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined)
+{
+	char	   *text;
+	int			level;
+
+	source = copyObject(source);
+	source->isReturn = false;
+	if (!can_ask_now(eflags) || shard_prepare_for_text((Node *) source, source))
+		return false;
+	require_same_money(shard_sends_money((Node *) source, NULL) ? list_make1(makeString(locale_monetary)) : NIL);
+	level = shard_write_exactly();
+	text = pg_get_querydef(source, false);
+	AtEOXact_GUC(true, level);
+	return gather(query, eflags, text, may_be_declined);
 }
 
 static void
 before_own_plan(QueryDesc *query, int eflags)
 {
 	if (shard_must_share_first(query) && !shard_in_own_code && !is_planning && quorate_is_pooled() &&
-		shard_is_gateways_session() && may_ask_for(query, eflags) && !shard_is_rest(query->sourceText))
+		shard_is_gateways_session() && may_ask_for(query, eflags) && GetUserId() == GetOuterUserId() &&
+		!shard_is_rest(query->sourceText))
 	{
 		void	   *outer = shard_suspend_staging();
 
@@ -597,52 +668,82 @@ before_own_plan(QueryDesc *query, int eflags)
 static void
 start_query(QueryDesc *query, int eflags)
 {
-	const char *text = unlikely(shard_known) ? text_in(query->plannedstmt) : NULL;
-	void	   *outer;
-
-	if (likely(text == NULL) || !is_functions_query(query->sourceText) || !may_ask_for(query, eflags))
+	if (unlikely(shard_known) && !shard_is_proven_local(query) && shard_would_gather(query, eflags))
 	{
-		if (unlikely(shard_known))
-			before_own_plan(query, eflags);
-		(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
+		require_same_money(llast_node(RangeTblEntry, query->plannedstmt->rtable)->eref->colnames);
+		(void) gather(query, eflags, text_in(query->plannedstmt), false);
 		return;
 	}
-	/* The planner of another rest may be calling the function. */
-	outer = shard_suspend_staging();
-	PG_TRY();
-	{
-		start_gathered(query, eflags, text);
-	}
-	PG_FINALLY();
-	{
-		shard_resume_staging(outer);
-	}
-	PG_END_TRY();
+	if (unlikely(shard_known))
+		before_own_plan(query, eflags);
+	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
 }
 
-/* Its parameters: the handle of the segment, its secret, and the answer */
-Datum
-quorate_sql_deliver(PG_FUNCTION_ARGS)
+/* Returns false if nobody waits for this answer.  The function may have been cancelled meanwhile. */
+static bool
+deliver(dsm_handle handle, bytea *secret, bytea *answer)
 {
-	ParamExternData *arguments = shard_arguments_of("SELECT quorate.deliver()", (Oid[]) {INT8OID, BYTEAOID, BYTEAOID}, 3);
-	dsm_segment *segment = arguments[1].isnull || arguments[2].isnull ? NULL : dsm_attach(DatumGetInt64(arguments[0].value));
-	bytea	   *secret;
-	bytea	   *answer;
+	dsm_segment *segment = dsm_find_mapping(handle) == NULL ? dsm_attach(handle) : NULL;
+	bool		is_taken = false;
 	shm_mq	   *queue;
 
-	/* The function may have been cancelled meanwhile. */
 	if (segment == NULL)
-		PG_RETURN_NULL();
-	secret = DatumGetByteaPP(arguments[1].value);
-	answer = DatumGetByteaPP(arguments[2].value);
+		return false;
 	queue = (shm_mq *) ((char *) dsm_segment_address(segment) + SECRET_BYTES);
 	if (dsm_segment_map_length(segment) >= SECRET_BYTES + QUEUE_BYTES && VARSIZE_ANY_EXHDR(secret) == SECRET_BYTES &&
 		memcmp(dsm_segment_address(segment), VARDATA_ANY(secret), SECRET_BYTES) == 0 && shm_mq_get_sender(queue) == NULL)
 	{
 		shm_mq_set_sender(queue, MyProc);
-		(void) shm_mq_send(shm_mq_attach(queue, segment, NULL), VARSIZE_ANY_EXHDR(answer), VARDATA_ANY(answer), false, true);
+		is_taken = shm_mq_send(shm_mq_attach(queue, segment, NULL), VARSIZE_ANY_EXHDR(answer), VARDATA_ANY(answer),
+							   false, true) == SHM_MQ_SUCCESS;
 	}
 	dsm_detach(segment);
+	return is_taken;
+}
+
+static bytea *
+next_hex_word(char **text)
+{
+	char	   *word = *text + strspn(*text, " ");
+	int			length = strcspn(word, " ");
+	bytea	   *bytes = palloc(VARHDRSZ + length / 2 + 1);
+
+	SET_VARSIZE(bytes, VARHDRSZ + hex_decode(word, length, VARDATA(bytes)));
+	*text = word + length;
+	return bytes;
+}
+
+/* Delivers what has come on the line for probes: a ticket, and the answer in hex. */
+bool
+shard_deliver_text(char *text)
+{
+	dsm_handle	handle = strtou64(text, &text, 10);
+	bytea	   *secret = next_hex_word(&text);
+
+	return deliver(handle, secret, next_hex_word(&text));
+}
+
+/* Its parameters are the handle of a segment, its secret and the answer.  Or it has only one, the envelope of a call. */
+Datum
+quorate_sql_deliver(PG_FUNCTION_ARGS)
+{
+	const char *call = "SELECT quorate.deliver()";
+	ParamExternData *arguments;
+
+	if (ActivePortal != NULL && ActivePortal->portalParams != NULL && ActivePortal->portalParams->numParams == 1)
+	{
+		bytea	   *bytes = DatumGetByteaPP(shard_arguments_of(call, (Oid[]) {BYTEAOID}, 1)->value);
+		StringInfoData envelope;
+
+		/* With "log_parameter_max_length_on_error", the context of an error would show the signed envelope to the client. */
+		ActivePortal->portalParams->paramValuesStr = NULL;
+		initReadOnlyStringInfo(&envelope, VARDATA_ANY(bytes), VARSIZE_ANY_EXHDR(bytes));
+		shard_serve(&envelope, NULL);
+		PG_RETURN_NULL();
+	}
+	arguments = shard_arguments_of(call, (Oid[]) {INT8OID, BYTEAOID, BYTEAOID}, 3);
+	if (!arguments[1].isnull && !arguments[2].isnull)
+		(void) deliver(DatumGetInt64(arguments[0].value), DatumGetByteaPP(arguments[1].value), DatumGetByteaPP(arguments[2].value));
 	PG_RETURN_NULL();
 }
 

@@ -68,6 +68,7 @@
 #include "utils/syscache.h"
 #include "varatt.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
@@ -130,7 +131,7 @@ shard_arguments_of(const char *call, const Oid *types, int count)
 	Portal		portal = ActivePortal;
 	ParamListInfo params = portal != NULL ? portal->portalParams : NULL;
 	bool		fits = !shard_is_in_call && is_shard() && shard_is_gateways_session() &&
-		params != NULL && params->paramFetch == NULL && params->numParams >= count && portal->name[0] == '\0' &&
+		params != NULL && params->paramFetch == NULL && params->numParams >= count && shard_is_unnamed_portal(portal) &&
 		debug_query_string != NULL && strcmp(debug_query_string, call) == 0 && strcmp(portal->sourceText, call) == 0;
 
 	for (int i = 0; fits && i < count; i++)

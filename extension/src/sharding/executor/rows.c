@@ -63,8 +63,8 @@ has_own_ids(Oid type)
 		type == REGOPEROID || type == REGOPERATOROID;
 }
 
-static bool
-has_binary_format(Oid type)
+bool
+shard_has_binary_format(Oid type)
 {
 	HeapTuple	row;
 	bool		has;
@@ -80,17 +80,17 @@ has_binary_format(Oid type)
 	has = OidIsValid(((Form_pg_type) GETSTRUCT(row))->typsend) && OidIsValid(((Form_pg_type) GETSTRUCT(row))->typreceive);
 	ReleaseSysCache(row);
 	if (type_is_array(type))
-		return has && has_binary_format(get_element_type(type));
+		return has && shard_has_binary_format(get_element_type(type));
 	if (type_is_multirange(type))
-		return has_binary_format(get_multirange_range(type));
+		return shard_has_binary_format(get_multirange_range(type));
 	if (type_is_range(type))
-		return has_binary_format(get_range_subtype(type));
+		return shard_has_binary_format(get_range_subtype(type));
 	if (type_is_rowtype(type))
 	{
 		TupleDesc	fields = lookup_rowtype_tupdesc_copy(type, -1);
 
 		for (int i = 0; i < fields->natts; i++)
-			has &= TupleDescAttr(fields, i)->attisdropped || has_binary_format(TupleDescAttr(fields, i)->atttypid);
+			has &= TupleDescAttr(fields, i)->attisdropped || shard_has_binary_format(TupleDescAttr(fields, i)->atttypid);
 	}
 	return has;
 }
@@ -102,7 +102,7 @@ form_of(Oid type)
 		return FORM_DATUM;
 	if (type == TEXTOID || type == VARCHAROID || type == BPCHAROID || type == BYTEAOID)
 		return FORM_BYTES;
-	return has_binary_format(type) ? FORM_BINARY : FORM_TEXT;
+	return shard_has_binary_format(type) ? FORM_BINARY : FORM_TEXT;
 }
 
 RowCoder *

@@ -145,7 +145,12 @@ static void
 end_transaction(XactEvent event, void *arg)
 {
 	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+	{
+		/* A call that has failed never resumes its Staging. */
+		foreach_ptr(Staging, staging, stagings)
+			staging->is_suspended = false;
 		end_idle_stagings();
+	}
 	else
 	{
 		stagings = NIL;

@@ -21,13 +21,18 @@
  */
 #include "quorate.h"
 
+#include "access/htup_details.h"
 #include "access/parallel.h"
 #include "access/transam.h"
 #include "access/xact.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
+#include "utils/syscache.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -155,6 +160,44 @@ shard_expect_helper(Oid function)
 	next_helper = function;
 }
 
+CallStack
+shard_swap_call_stack(CallStack next)
+{
+	CallStack	last = {watched, hidden, keyed, wrong_shard_depth, writes_copies_at, calls_same_at};
+
+	watched = next.watched;
+	hidden = next.hidden;
+	keyed = next.keyed;
+	wrong_shard_depth = next.wrong_shard_depth;
+	writes_copies_at = next.writes_copies_at;
+	calls_same_at = next.calls_same_at;
+	return last;
+}
+
+/* Has it a body in standard SQL that may write?  calls/choice.c must know whose statements it plans. */
+static bool
+has_stored_writes(Oid function)
+{
+	HeapTuple	row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function));
+	bool		is_null = true;
+	bool		found = false;
+	Datum		body;
+
+	if (row == NULL)
+		return false;
+	body = SysCacheGetAttr(PROCOID, row, Anum_pg_proc_prosqlbody, &is_null);
+	if (!is_null && ((Form_pg_proc) GETSTRUCT(row))->provolatile == PROVOLATILE_VOLATILE)
+	{
+		char	   *tree = TextDatumGetCString(body);
+
+		for (char *at = tree; !found && (at = strstr(at, ":resultRelation ")) != NULL; at++)
+			found = at[strlen(":resultRelation ")] != '0';
+		pfree(tree);
+	}
+	ReleaseSysCache(row);
+	return found;
+}
+
 static bool
 is_hidden(Oid function)
 {
@@ -174,7 +217,8 @@ needs_watching(Oid function)
 
 	next_helper = InvalidOid;
 	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
-		(shard_in_own_code || is_helper || is_hidden(function) || shard_use_of(function).declared || get_func_retset(function)))
+		(shard_in_own_code || is_helper || is_hidden(function) || shard_use_of(function).declared || get_func_retset(function) ||
+		 (shard_gateway_has_calls() && has_stored_writes(function))))
 		return true;
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
 }

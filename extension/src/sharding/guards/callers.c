@@ -47,6 +47,9 @@ static RowsKind fired_on = ROWS_LOCAL;
 /* That trigger or an outer one has fired for a sharded table. */
 static bool in_sharded_trigger = false;
 
+/* The event of the innermost running trigger, or NULL */
+static TriggerData *fired_event = NULL;
+
 /* The code of the trigger function that is about to be called */
 static PGFunction trigger_code = NULL;
 
@@ -125,8 +128,7 @@ kind_for_trigger(Relation table)
 static Datum
 run_trigger(PG_FUNCTION_ARGS)
 {
-	RowsKind	outer = fired_on;
-	bool		was_in_sharded_trigger = in_sharded_trigger;
+	FiredTrigger outer = {fired_on, in_sharded_trigger, fired_event};
 	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
 	volatile Oid outer_firing = InvalidOid;
 	Datum		result = (Datum) 0;
@@ -134,6 +136,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	fcinfo->flinfo->fn_addr = trigger_code;
 	if (event != NULL)
 	{
+		fired_event = event;
 		fired_on = kind_for_trigger(event->tg_relation);
 		outer_firing = shard_enter_trigger(event);
 		if (!in_sharded_trigger)
@@ -150,8 +153,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	{
 		if (event != NULL)
 			shard_leave_trigger(outer_firing);
-		fired_on = outer;
-		in_sharded_trigger = was_in_sharded_trigger;
+		(void) shard_swap_trigger(outer);
 	}
 	PG_END_TRY();
 	return result;
@@ -168,6 +170,23 @@ shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
 		trigger_code = function->fn_addr;
 		function->fn_addr = run_trigger;
 	}
+}
+
+FiredTrigger
+shard_swap_trigger(FiredTrigger next)
+{
+	FiredTrigger last = {fired_on, in_sharded_trigger, fired_event};
+
+	fired_on = next.fired_on;
+	in_sharded_trigger = next.in_sharded_trigger;
+	fired_event = next.event;
+	return last;
+}
+
+TriggerData *
+shard_fired_event(void)
+{
+	return fired_event;
 }
 
 /* A declaration says nothing about a trigger of a single table, or of a view without sharded tables. */
@@ -222,6 +241,13 @@ is_statement_for_key(void)
 	return found;
 }
 
+bool
+shard_runs_for_key(bool is_nested)
+{
+	return shard_has_only_some_keys() &&
+		(in_sharded_trigger || shard_is_in_keyed_function() || (is_nested && is_statement_for_key()));
+}
+
 /*
  * "what" is on this shard, and on no other.  "is_nested": a function uses it,
  * and not the client's own statement, which the gateway has sent here for it.
@@ -229,8 +255,7 @@ is_statement_for_key(void)
 void
 shard_refuse_for_key(const char *what, bool is_nested)
 {
-	if (shard_has_only_some_keys() &&
-		(in_sharded_trigger || shard_is_in_keyed_function() || (is_nested && is_statement_for_key())))
+	if (shard_runs_for_key(is_nested))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
@@ -239,12 +264,19 @@ shard_refuse_for_key(const char *what, bool is_nested)
 				 shard_note_refusal()));
 }
 
+/* May the running code insert rows whose keys aren't known?  The table's guard then refuses those of other shards. */
+bool
+shard_may_insert_own_rows(void)
+{
+	return !shard_has_only_some_keys() || in_sharded_trigger || shard_everywhere || shard_is_in_declared_function() ||
+		((fired_on == ROWS_LOCAL || fired_on == ROWS_NONE) && (!this_shard.is_home || is_statement_for_key()));
+}
+
 /* A function or trigger inserts into this sharded table.  Gateways send undeclared functions home. */
 void
 shard_check_nested_insert(Oid relation)
 {
-	if (shard_has_only_some_keys() && !in_sharded_trigger && !shard_everywhere &&
-		(fired_on == ROWS_SINGLE || (this_shard.is_home && !is_statement_for_key())))
+	if (!shard_may_insert_own_rows())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),

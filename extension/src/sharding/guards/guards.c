@@ -54,6 +54,7 @@
 #include "utils/syscache.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
@@ -69,7 +70,10 @@ typedef struct Use
 	bool		reads;			/* its effect depends on which rows there are */
 	bool		writes;
 	bool		nested;
+	bool		is_local;		/* calls/choice.c has proven that its rows of sharded tables are all here */
 } Use;
+
+WrittenTables shard_written_tables;
 
 /* The text of the prepared statement that the client's EXECUTE is running, or NULL. */
 const char *shard_executed_text = NULL;
@@ -194,8 +198,20 @@ require_here(Oid relation, Rows *rows)
 						NameStr(rows->place), NameStr(this_shard.name)),
 				 errhint("Use it in a statement of its own. A small table can become a reference table."),
 				 shard_note_refusal()));
-	if (get_rel_relkind(relation) != RELKIND_SEQUENCE && (shard_is_in_hidden_function() || shard_is_in_declared_function() || shard_running_query != NULL))
+	/* On the other shards the same code would make a call. */
+	if (get_rel_relkind(relation) != RELKIND_SEQUENCE &&
+		(shard_is_in_hidden_function() || shard_is_in_declared_function() || shard_running_query != NULL) && !shard_may_call())
 		shard_refuse_for_key(psprintf("the single table \"%s\"", get_rel_name(relation)), true);
+}
+
+/* Does the running code have a declaration, or the gateway's permission, to take this shard's rows for all that it needs? */
+bool
+shard_may_read_own_rows(void)
+{
+	if (!shard_is_in_hidden_function())
+		return shard_functions_may_read();
+	return get_func_rettype(shard_hidden_function()) == TRIGGEROID && shard_trigger_can_be_declared() &&
+		shard_use_of(shard_hidden_function()).declared;
 }
 
 static void
@@ -287,6 +303,8 @@ check_use(Oid relation, Use use)
 		if (has_gateway() && !creating_extension)
 			shard_note_copies_written();
 	}
+	else if (use.is_local)
+		return;
 	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
 		check_nested_read(relation);
 	else if (rows.kind == ROWS_SHARDED && use.writes && use.nested && !shard_is_in_declared_function())
@@ -304,8 +322,8 @@ check_use(Oid relation, Use use)
  * Only foreign keys run queries through SPI without firing triggers.  The rules
  * for definitions ensure that each shard can check its own rows.
  */
-static bool
-is_for_foreign_key(QueryDesc *query, int eflags)
+bool
+shard_is_for_foreign_key(QueryDesc *query, int eflags)
 {
 	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
 }
@@ -320,7 +338,7 @@ shard_reads_by_promise(QueryDesc *query, int eflags)
 {
 	return (shard_is_in_hidden_function() ? shard_trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
 		shard_has_only_some_keys() && !shard_in_own_code &&
-		!is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
+		!shard_is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }
 
 /*
@@ -349,20 +367,28 @@ has_temporary_query(PlannedStmt *plan)
 }
 
 /* Two sessions that lock different copies of a row wouldn't wait for each other. */
-static void
-check_row_locks(PlannedStmt *plan)
+bool
+shard_locks_copies(PlannedStmt *plan)
 {
 	foreach_node(PlanRowMark, mark, plan->rowMarks)
 	{
 		if (mark->strength >= LCS_FORNOKEYUPDATE &&
 			shard_rows_of(rt_fetch(mark->rti, plan->rtable)->relid).kind == ROWS_REFERENCE)
-			shard_require_home("exclusive locks on rows of reference tables");
+			return true;
 	}
+	return false;
+}
+
+/* FOR UPDATE doesn't count as a write, because it sets no column. */
+bool
+shard_is_written(RTEPermissionInfo *table)
+{
+	return (table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 || !bms_is_empty(table->updatedCols);
 }
 
 /* Returns the permission entry of EXCLUDED in an INSERT with ON CONFLICT DO UPDATE, or NULL. */
-static RTEPermissionInfo *
-excluded_of(PlannedStmt *plan)
+RTEPermissionInfo *
+shard_excluded_of(PlannedStmt *plan)
 {
 	Index		number = castNode(ModifyTable, plan->planTree)->exclRelRTI;
 	Index		rights = number != 0 ? rt_fetch(number, plan->rtable)->perminfoindex : 0;
@@ -379,44 +405,43 @@ shard_check_plan(QueryDesc *query, int eflags)
 	List	   *told = NIL;
 	RTEPermissionInfo *relayed;
 
-	if (!shard_in_own_code && !is_for_foreign_key(query, eflags))
+	if (!shard_in_own_code && !shard_is_for_foreign_key(query, eflags))
 		shard_check_query_of_trigger(plan);
 	if (shard_in_own_code || plan->permInfos == NIL)
 		return;
 	/* A cascade writes one table, unless a rule has put another statement in its place. */
-	if (is_for_foreign_key(query, eflags) &&
+	if (shard_is_for_foreign_key(query, eflags) &&
 		(plan->commandType == CMD_SELECT || list_length(plan->permInfos) == 1))
 		return;
 	use.nested = !(shard_is_clients_text(query->sourceText) || shard_forwards_write(query, eflags)) || has_temporary_query(plan);
+	use.is_local = shard_is_proven_local(query);
+	if (!use.nested && (plan->commandType != CMD_SELECT || plan->hasModifyingCTE))
+		shard_written_tables.count = 0;
 	relayed = shard_relayed_target(query);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
-		if (table == relayed || (relayed != NULL && table == excluded_of(plan)))
+		if (table == relayed || (relayed != NULL && table == shard_excluded_of(plan)))
 		{
 			shard_compare_map_for(table->relid);
 			continue;
 		}
-		/*
-		 * An INSERT doesn't count as a read, because ON CONFLICT meets only rows
-		 * with the same key.  FOR UPDATE doesn't count as a write, because it sets
-		 * no column.
-		 */
+		/* An INSERT doesn't count as a read, because ON CONFLICT meets only rows with the same key. */
 		use.reads = !only_inserts || (table->requiredPerms & ACL_INSERT) == 0;
-		use.writes = (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 &&
-			((table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 ||
-			 !bms_is_empty(table->updatedCols));
+		use.writes = (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && shard_is_written(table);
 		check_use(table->relid, use);
 		shard_check_policies(plan, table);
 		if (use.writes)
 			shard_note_written(table->relid);
+		if (use.writes && !use.nested && shard_written_tables.count++ < MAX_WRITTEN_TABLES)
+			shard_written_tables.tables[shard_written_tables.count - 1] = table->relid;
 		if (use.writes && !use.nested)
 			shard_announce_triggers(table->relid,
 									((table->requiredPerms & ACL_INSERT) != 0 ? TRIGGER_TYPE_INSERT : 0) |
 									((table->requiredPerms & ACL_DELETE) != 0 ? TRIGGER_TYPE_DELETE : 0) |
 									(bms_is_empty(table->updatedCols) ? 0 : TRIGGER_TYPE_UPDATE), &told);
 	}
-	if (use.nested && !shard_everywhere && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
-		check_row_locks(plan);
+	if (use.nested && !shard_everywhere && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && shard_locks_copies(plan))
+		shard_require_home("exclusive locks on rows of reference tables");
 }
 
 /*
@@ -464,6 +489,9 @@ shard_check_copy(CopyStmt *copy, const char *text)
 		shard_note_copy(relation);
 	if (copy->is_from)
 		shard_note_unwatched_links(table);
+	/* A COPY may be open on all shards at once, and then none of them can serve a call. */
+	if (copy->is_from && !use.nested)
+		shard_written_tables = (WrittenTables) {MAX_WRITTEN_TABLES + 1};
 	if (copy->is_from && !use.nested)
 		shard_announce_triggers(relation, TRIGGER_TYPE_INSERT, &(List *) {NIL});
 	if (!copy->is_from)

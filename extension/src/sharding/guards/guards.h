@@ -37,6 +37,8 @@
 #include "executor/execdesc.h"
 #include "nodes/parsenodes.h"
 
+#include "sharding/catalog/catalog.h"
+
 struct Reference;
 struct Trigger;
 struct TriggerData;
@@ -61,7 +63,41 @@ enum
 	LINK_ROLE, LINK_CHILD_KEY, LINK_PARENT_KEY, LINK_ARGUMENTS = 5
 };
 
+#define MAX_WRITTEN_TABLES	8
+
+/* The tables that the client's statement writes.  A count above the maximum means that they aren't known. */
+typedef struct WrittenTables
+{
+	int			count;
+	Oid			tables[MAX_WRITTEN_TABLES];
+} WrittenTables;
+
+/* The state of call_stack.c, which a served request puts aside (calls/serve.c) */
+typedef struct CallStack
+{
+	List	   *watched;
+	List	   *hidden;
+	List	   *keyed;
+	int			wrong_shard_depth;
+	TimestampTz writes_copies_at;
+	TimestampTz calls_same_at;
+} CallStack;
+
+/* The state of callers.c, for the same purpose */
+typedef struct FiredTrigger
+{
+	RowsKind	fired_on;
+	bool		in_sharded_trigger;
+	struct TriggerData *event;
+} FiredTrigger;
+
 /* guards.c */
+extern WrittenTables shard_written_tables;
+extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
+extern bool shard_is_written(RTEPermissionInfo *table);
+extern bool shard_locks_copies(PlannedStmt *plan);
+extern RTEPermissionInfo *shard_excluded_of(PlannedStmt *plan);
+extern bool shard_may_read_own_rows(void);
 extern const char *shard_executed_text;
 extern bool shard_is_clients_text(const char *text);
 extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
@@ -91,6 +127,7 @@ extern bool shard_is_in_same_call(void);
 extern bool shard_writes_copies(void);
 extern void shard_note_copies_written(void);
 extern void shard_expect_helper(Oid function);
+extern CallStack shard_swap_call_stack(CallStack next);
 
 /* callers.c */
 extern QueryDesc *shard_running_query;
@@ -100,6 +137,10 @@ extern bool shard_trigger_has_key(void);
 extern bool shard_is_in_sharded_trigger(void);
 extern bool shard_is_in_reference_trigger(void);
 extern bool shard_has_only_some_keys(void);
+extern struct TriggerData *shard_fired_event(void);
+extern FiredTrigger shard_swap_trigger(FiredTrigger next);
+extern bool shard_runs_for_key(bool is_nested);
+extern bool shard_may_insert_own_rows(void);
 extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
@@ -116,6 +157,7 @@ extern void shard_watch_helper(QueryDesc *query, int64 own_hash);
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern Oid	shard_enter_trigger(struct TriggerData *event);
+extern Oid	shard_suspend_statement_trigger(void);
 extern void shard_leave_trigger(Oid outer);
 extern void shard_check_query_of_trigger(PlannedStmt *plan);
 extern void shard_note_effect(void);
@@ -205,6 +247,7 @@ extern void shard_install_own_locks(void);
 /* refusals.c */
 extern void shard_install_refusals(void);
 extern int	shard_note_refusal(void);
+extern bool shard_has_refusal(void);
 extern void shard_note_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);
 extern void shard_raise_caught_refusal(void);

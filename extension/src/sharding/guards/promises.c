@@ -34,6 +34,7 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
@@ -360,7 +361,7 @@ shard_watch_keys(QueryDesc *query, int eflags)
 	MemoryContext old;
 	Bitmapset  *joined = NULL;
 
-	if ((eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || !shard_reads_by_promise(query, eflags))
+	if ((eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || shard_is_proven_local(query) || !shard_reads_by_promise(query, eflags))
 		return;
 	old = MemoryContextSwitchTo(query->estate->es_query_cxt);
 	if (shard_is_in_helper())

@@ -115,6 +115,13 @@ shard_note_refusal(void)
 	return 0;
 }
 
+/* Is the error that is being raised one that no EXCEPTION block may hide, or has such an error been caught? */
+bool
+shard_has_refusal(void)
+{
+	return refusal != NULL;
+}
+
 /*
  * Remembers the error that the table's guard is about to raise, because
  * quorate.here() has returned false.

@@ -176,6 +176,16 @@ shard_enter_trigger(TriggerData *event)
 	return outer;
 }
 
+/* A served request runs, which is no part of the trigger's code.  Returns what shard_leave_trigger() needs. */
+Oid
+shard_suspend_statement_trigger(void)
+{
+	Oid			outer = firing;
+
+	firing = InvalidOid;
+	return outer;
+}
+
 void
 shard_leave_trigger(Oid outer)
 {

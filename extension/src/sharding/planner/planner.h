@@ -180,6 +180,7 @@ extern bool shard_ignores_order(Aggref *aggregate);
 /* query_text.c */
 extern bool shard_sends_money(Node *node, void *context);
 extern bool shard_prepare_for_text(Node *node, Query *whole);
+extern bool shard_prepare_for_call(Query *query, List **temporary);
 
 /* substitutes.c */
 extern void shard_install_substitutes(void);

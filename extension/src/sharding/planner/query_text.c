@@ -24,6 +24,14 @@
 #include "sharding/executor/executor.h"
 #include "sharding/planner/planner.h"
 
+typedef struct Preparation
+{
+	Query	   *whole;
+	bool		is_for_call;	/* then it may write, lock, and use temporary tables */
+	bool		is_in_write;	/* assignments to fields and elements have a text only there */
+	List	   *temporary;
+} Preparation;
+
 /* An assignment's check of a length.  Written as a cast, it would cut the value instead. */
 static bool
 checks_length(Node *node)
@@ -114,9 +122,11 @@ may_rename_columns(RangeTblEntry *entry)
 }
 
 /* Views get their names back, so that they keep their owners' rights.  True: no text can say what the query does. */
-bool
-shard_prepare_for_text(Node *node, Query *whole)
+static bool
+prepare(Node *node, Preparation *preparation)
 {
+	Query	   *query = (Query *) node;
+
 	if (node == NULL)
 		return false;
 	if (IsA(node, RangeTblEntry))
@@ -131,22 +141,48 @@ shard_prepare_for_text(Node *node, Query *whole)
 			entry->inh = true;
 		}
 		/* to_json() would show the new names. */
-		if (may_rename_columns(entry) && uses_whole_record((Node *) whole, NULL))
+		if (may_rename_columns(entry) && uses_whole_record((Node *) preparation->whole, NULL))
 			return true;
-		return entry->rtekind == RTE_NAMEDTUPLESTORE ||
-			(entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP);
+		if (entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP)
+		{
+			preparation->temporary = list_append_unique_oid(preparation->temporary, entry->relid);
+			return !preparation->is_for_call;
+		}
+		return entry->rtekind == RTE_NAMEDTUPLESTORE;
 	}
 	if (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN)
 		return !shard_can_travel(exprType(node)) || exprCollation(node) != get_typcollation(exprType(node));
-	if (IsA(node, FieldStore) || (IsA(node, SubscriptingRef) && ((SubscriptingRef *) node)->refassgnexpr != NULL))
+	if (IsA(node, CurrentOfExpr))
 		return true;
+	if (!preparation->is_in_write &&
+		(IsA(node, FieldStore) || (IsA(node, SubscriptingRef) && ((SubscriptingRef *) node)->refassgnexpr != NULL)))
+		return true;
+	/* In a write, the text leaves out the implicit casts of the values, and the other shard adds them again. */
 	if ((IsA(node, CoerceViaIO) && is_no_cast((CoerceViaIO *) node)) ||
-		(IsA(node, ArrayCoerceExpr) && has_check_of_length((Node *) ((ArrayCoerceExpr *) node)->elemexpr, NULL)))
+		(IsA(node, ArrayCoerceExpr) && !preparation->is_in_write && has_check_of_length((Node *) ((ArrayCoerceExpr *) node)->elemexpr, NULL)))
 		return true;
-	if (checks_length(node))
+	if (checks_length(node) && !preparation->is_in_write)
 		((FuncExpr *) node)->funcformat = COERCE_EXPLICIT_CALL;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, shard_prepare_for_text, whole);
-	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
-		query_tree_walker((Query *) node, shard_prepare_for_text, whole, QTW_EXAMINE_RTES_BEFORE);
+		return expression_tree_walker(node, prepare, preparation);
+	if (!preparation->is_for_call && (query->commandType != CMD_SELECT || query->rowMarks != NIL))
+		return true;
+	return query_tree_walker(query, prepare, preparation, QTW_EXAMINE_RTES_BEFORE);
+}
+
+bool
+shard_prepare_for_text(Node *node, Query *whole)
+{
+	return prepare(node, &(Preparation) {whole});
+}
+
+/* Does the same for the statement of a call, and also lists its temporary tables. */
+bool
+shard_prepare_for_call(Query *query, List **temporary)
+{
+	Preparation preparation = {query, true, query->commandType != CMD_SELECT || query->hasModifyingCTE};
+	bool		is_impossible = prepare((Node *) query, &preparation);
+
+	*temporary = preparation.temporary;
+	return is_impossible;
 }

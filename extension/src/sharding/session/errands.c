@@ -165,6 +165,27 @@ shard_add_constraints_errand(ConstraintsSetStmt *statement)
 	add_errand("set SET CONSTRAINTS", names.len > 0 ? names.data : "ALL", statement->deferred ? "DEFERRED" : "IMMEDIATE");
 }
 
+/* Returns the reports that shard_send_errands() would send for these subtransactions, so that a call can carry them. */
+List *
+shard_errands_between(SubTransactionId from, SubTransactionId before)
+{
+	List	   *reports = shard_relays_between(from, before);
+
+	foreach_ptr(Errand, errand, errands)
+	{
+		if (errand->made_in >= from && errand->made_in < before)
+			reports = lappend(reports, psprintf("%s %s %s", errand->head, errand->conditions.data, errand->tail));
+	}
+	return reports;
+}
+
+void
+shard_forget_errands(void)
+{
+	shard_forget_relays();
+	forget_errands();
+}
+
 /*
  * Sends the errands if "text" is the client's statement.  It is called when a
  * query has ended, or has returned the rows that were asked for.

@@ -97,8 +97,8 @@ shard_end_parcel(StringInfo parcel)
  * Must the parcel carry this setting?  Only changes of the present transaction
  * count, because the gateway has given earlier ones to all shards of the session.
  */
-static bool
-must_be_sent(struct config_generic *setting)
+bool
+shard_must_send_setting(struct config_generic *setting)
 {
 	const char *name = setting->name;
 
@@ -116,7 +116,7 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
 	foreach_ptr(struct config_generic, setting, kind != PARCEL_NOTIFY ? quorate_visible_settings() : NIL)
 	{
-		if (!must_be_sent(setting))
+		if (!shard_must_send_setting(setting))
 			continue;
 		shard_add_field(parcel, setting->name);
 		shard_add_field(parcel, ShowGUCOption(setting, false));

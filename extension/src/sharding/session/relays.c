@@ -112,8 +112,8 @@ refuse_without_block(void)
 			 shard_note_refusal()));
 }
 
-static void
-forget_waiting(void)
+void
+shard_forget_relays(void)
 {
 	waiting = NIL;
 	waiting_bytes = 0;
@@ -127,7 +127,7 @@ watch_transaction(XactEvent event, void *arg)
 		return;
 	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
 		refuse_without_block();
-	forget_waiting();
+	shard_forget_relays();
 	owed = 0;
 }
 
@@ -226,7 +226,21 @@ shard_send_relays(void)
 		shard_report(text.data);
 		resetStringInfo(&text);
 	}
-	forget_waiting();
+	shard_forget_relays();
+}
+
+/* Returns the reports for the relays of these subtransactions.  A call carries them, so they need no confirmation. */
+List *
+shard_relays_between(SubTransactionId from, SubTransactionId before)
+{
+	List	   *reports = NIL;
+
+	foreach_ptr(Relay, relay, waiting)
+	{
+		if (relay->made_in >= from && relay->made_in < before)
+			reports = lappend(reports, psprintf("relay %s %s", NameStr(relay->place), relay->parcel));
+	}
+	return reports;
 }
 
 /* Carries out the order "relayed", by which the gateway confirms that it has delivered all messages. */

@@ -23,6 +23,8 @@
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
 
+struct config_generic;
+
 /* See ask() in gateway/src/shards/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 
@@ -116,6 +118,8 @@ extern bool shard_takes_errands(void);
 extern void shard_add_lock_errand(const char *table, const char *condition, const char *clause);
 extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
 extern void shard_send_errands(const char *text);
+extern List *shard_errands_between(SubTransactionId from, SubTransactionId before);
+extern void shard_forget_errands(void);
 
 /* relays.c */
 extern void shard_install_relays(void);
@@ -124,6 +128,8 @@ extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
 extern bool shard_is_starting_relay(void);
 extern bool shard_has_relays(void);
 extern void shard_send_relays(void);
+extern List *shard_relays_between(SubTransactionId from, SubTransactionId before);
+extern void shard_forget_relays(void);
 extern void shard_confirm_relays(int64 count);
 
 /* row_order.c */
@@ -156,6 +162,7 @@ extern char *shard_conflict_target(Oid table, const char *name);
 /* parcels.c */
 extern char *shard_exact_text(Datum value, Oid type);
 extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
+extern bool shard_must_send_setting(struct config_generic *setting);
 extern void shard_begin_parcel(StringInfo parcel, char kind);
 extern void shard_require_all_rows(StringInfo parcel);
 extern void shard_add_field(StringInfo parcel, const char *text);

@@ -27,6 +27,7 @@
 #include "utils/snapmgr.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -152,7 +153,7 @@ shard_must_share_first(QueryDesc *query)
 {
 	Snapshot	snapshot = query->snapshot;
 	PlannedStmt *plan = query->plannedstmt;
-	bool		opens_cursor = ActivePortal != NULL && ActivePortal->name[0] != '\0' && ActivePortal->status == PORTAL_DEFINED;
+	bool		opens_cursor = ActivePortal != NULL && !shard_is_unnamed_portal(ActivePortal) && ActivePortal->status == PORTAL_DEFINED;
 
 	if (snapshot == NULL || !snapshot->copied || has_token(snapshot, TOKEN_SHARED | TOKEN_READ))
 		return false;

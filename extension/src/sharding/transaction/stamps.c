@@ -106,6 +106,7 @@ static struct
 	Snapshot	held;
 	int64		held_stamp;
 	bool		held_for_copy;
+	bool		held_has_command;	/* a call has come in between, whose writes it must not show */
 	SubTransactionId held_in;
 	bool		is_shared;
 	uint64		readers_before; /* see keep_snapshot_as_of() */
@@ -582,8 +583,26 @@ take_held(bool for_copy)
 	if (held == NULL || own.held_for_copy != for_copy)
 		return NULL;
 	own.held = NULL;
-	held->curcid = GetCurrentCommandId(false);
+	if (!own.held_has_command)
+		held->curcid = GetCurrentCommandId(false);
 	return held;
+}
+
+/* Puts the held snapshot aside while a request of another statement runs, see calls/serve.c. */
+HeldSnapshot
+shard_swap_held_snapshot(HeldSnapshot next)
+{
+	HeldSnapshot last = {own.held, own.held_stamp, own.held_for_copy, own.held_in};
+
+	if (own.held != NULL && !own.held_has_command)
+		own.held->curcid = GetCurrentCommandId(false);
+	own.in_use = true;
+	own.held = next.snapshot;
+	own.held_stamp = next.stamp;
+	own.held_for_copy = next.is_for_copy;
+	own.held_in = next.made_in;
+	own.held_has_command = true;
+	return last;
 }
 
 /* What the order "hold" has left, or NULL.  The caller unregisters it from TopTransactionResourceOwner. */
@@ -670,6 +689,7 @@ hold_as_of(int64 stamp, bool for_copy)
 		own.held = shard_snapshot_as_of(stamp, &clock);
 	own.held_stamp = stamp;
 	own.held_for_copy = for_copy;
+	own.held_has_command = false;
 	own.held_in = GetCurrentSubTransactionId();
 	tell_snapshot(own.held == NULL && !IsolationUsesXactSnapshot(), clock, own.held != NULL ? shard_repeats_for_part() : 0);
 }

@@ -50,7 +50,17 @@ typedef enum Keeping
 /* Outside the prefix "quorate", in which a server of release 0.1 refuses unknown names */
 #define KEEPING_NAME	"quorate_sharding.keeping"
 
+/* What the order "hold" or "copy" has left for the next statement */
+typedef struct HeldSnapshot
+{
+	Snapshot	snapshot;
+	int64		stamp;
+	bool		is_for_copy;
+	SubTransactionId made_in;
+} HeldSnapshot;
+
 /* stamps.c */
+extern HeldSnapshot shard_swap_held_snapshot(HeldSnapshot next);
 extern Snapshot shard_take_held_snapshot(void);
 extern int64 shard_held_stamp(void);
 extern bool shard_holds_snapshot(void);

@@ -51,6 +51,7 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
@@ -271,6 +272,12 @@ quorate_sql_answer_probes(PG_FUNCTION_ARGS)
 		uint64		question = *rest == ':' ? strtou64(rest + 1, &rest, 10) : 0;
 		bool		waits = false;
 
+		/* Calls use this way, too, because it works while the pool is full.  Their answers don't fit into a seat. */
+		if (strncmp(rest, "call ", 5) == 0)
+		{
+			appendStringInfo(&taken, "%s%c", i > 0 ? "\n" : "", shard_deliver_text(rest + 5) ? 't' : 'f');
+			continue;
+		}
 		rest += strcspn(rest, " ");
 		if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
 		{

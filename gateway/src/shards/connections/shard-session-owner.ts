@@ -3,8 +3,26 @@ import type { ShardName } from "@quorate/sharding";
 import type { WholeSession } from "../../transport/transport.ts";
 import type { Client } from "./client.ts";
 import type { Answer, ShardSession } from "./shard-session.ts";
+import type { Wait } from "./waiting.ts";
+
+/** A request in an envelope: a statement that carries it, or its delivery to a backend that waits. */
+export type Wrapped = { readonly bytes?: Buffer; readonly deliver?: () => void };
+
+/** See calls/calls.ts. */
+export interface CallListener {
+  /** Undefined: the request goes as it is. */
+  wrap(shardSession: ShardSession, bytes: Buffer, wait: Wait | undefined): Wrapped | undefined;
+  /** It never fails, and calls `resume` when it has no more requests for the waiting backend. */
+  answer(asker: ShardSession, wait: Wait, bytes: Buffer, resume: () => void): Promise<void>;
+  endBlock(asker: ShardSession, block: string, isUndone: boolean): Promise<void>;
+  hear(word: string, bytes: Buffer): void;
+  /** The caller that a shard has announced for its next question. */
+  takeAnnounced(): Buffer | undefined;
+  gatherAs<Result>(caller: Buffer | undefined, gather: () => Promise<Result>): Promise<Result>;
+}
 
 export interface ShardSessionOwner extends WholeSession {
+  readonly calls?: CallListener;
   readonly client: Client;
   readonly home: ShardName;
   /** A shard session is over, with these words. */

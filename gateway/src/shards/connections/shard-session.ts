@@ -10,6 +10,7 @@ import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
 import {
+  type CallNotice,
   noMoreQuestions,
   readShardNotice,
   type ShardNotice,
@@ -21,20 +22,12 @@ import { type Link, queueHighBytes } from "../../transport/transport.ts";
 import { heardClock } from "./clock.ts";
 import { MessageQueue } from "./message-queue.ts";
 import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
+import { type Answer, failAnyway, type Hear, type Options, type Pending, type Taker } from "./pending.ts";
 import { misreading } from "./reading.ts";
 import { detachedFrom, type ShardSessionOwner } from "./shard-session-owner.ts";
+import { endsOrWarns, messagesIn, Wait, withoutEnvelope } from "./waiting.ts";
 
-export type Hear = (message: Buffer) => void;
-
-export type Answer = {
-  /** The last CommandComplete, PortalSuspended or EmptyQueryResponse. */
-  readonly end: Buffer | undefined;
-  readonly error: Failure | undefined;
-  readonly told?: Told | undefined;
-};
-
-/** A shard's clock, or the bound or stamp that it has drawn. `late` and `repeats` are of a snapshot, see snapshots.ts. */
-type Told = { readonly clock: bigint; readonly late: boolean; readonly repeats: number };
+export type { Answer, Hear, Taker };
 
 /**
  * Whether a transaction wants one snapshot on all shards. In the order of `SharingMode` in
@@ -48,33 +41,6 @@ export { noMoreQuestions };
 
 /** Such a question leaves nothing on other shards, see probes.ts. */
 export const isProbe = (question: string): boolean => question.startsWith("probe ");
-
-type Options = {
-  readonly hear?: Hear | undefined;
-  /** The client can't cancel it. */
-  readonly firm?: boolean;
-  /** Who hears has no room for more, until `readOn`. */
-  readonly isFull?: () => boolean;
-};
-
-/** Takes the answer to a request as it comes, without copies or promises. */
-export interface Taker {
-  readonly firm: boolean;
-  /** Takes the whole messages at the start of the range that it knows. Returns the offset of the first byte that it has not taken. */
-  skim(bytes: Buffer, start: number, end: number): number;
-  /** A message that it has left. */
-  hear(message: Buffer): void;
-  /** The shard session is still in the middle of its answer: it takes no request now. */
-  done(error: Failure | undefined): void;
-}
-
-type Pending = Options & {
-  readonly taker?: Taker;
-  readonly resolve?: (answer: Answer) => void;
-  end?: Buffer;
-  error?: Failure;
-  told?: Told;
-};
 
 /**
  * Of an open transaction. `wish`: a SharingMode in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
@@ -101,6 +67,7 @@ export class ShardSession implements Link {
   #full = false;
   /** While a function's question is being answered: the messages since the function has stopped waiting for that. */
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
+  readonly #waits: Wait[] = [];
   #transaction = nothingYet();
   #whenRoom: (() => void) | undefined;
 
@@ -199,13 +166,13 @@ export class ShardSession implements Link {
     }
   }
 
-  #begin(options: Options, action: () => void): Promise<Answer> {
+  #begin(options: Pending, action: () => void): Promise<Answer> {
     if (this.#pending !== undefined) {
       throw new Error(`a second request for shard ${this.shard}`);
     }
     return new Promise((resolve) => {
       this.#pending = { ...options, resolve };
-      if (this.#state === "over") {
+      if (this.#state === "over" || this.#waits.at(-1)?.error !== undefined) {
         this.#lose();
       } else {
         this.turn(action);
@@ -229,11 +196,15 @@ export class ShardSession implements Link {
     if (error !== undefined && bytes.subarray(5, bytes.indexOf(0, 5)).includes("\\")) {
       return Promise.resolve({ end: undefined, error });
     }
-    // The session may write into what it is given.
-    const pending = this.#begin(options, () => {
-      this.session.statements.areParsedWith(undefined);
+    const wrapped = this.whole.calls?.wrap(this, bytes, this.#waits.at(-1));
+    const pending = this.#begin(wrapped === undefined ? options : { ...options, isWrapped: true }, () => {
       this.session.drained();
-      this.session.data(Buffer.from(bytes), 0, bytes.length);
+      if (wrapped?.deliver !== undefined) {
+        return wrapped.deliver();
+      }
+      const copy = wrapped?.bytes ?? Buffer.from(bytes); // the session may write into what it is given
+      this.session.statements.areParsedWith(undefined);
+      this.session.data(copy, 0, copy.length);
     });
     return options.firm === true ? pending : this.whole.unlessDeadlocked(this, pending);
   }
@@ -283,7 +254,7 @@ export class ShardSession implements Link {
   }
 
   cancel(done: () => void): void {
-    if (this.#pending === undefined || this.#pending.firm === true) {
+    if (this.#pending === undefined ? this.#waits.length === 0 : this.#pending.firm === true) {
       done();
     } else {
       this.#clients.cancelSession(this.session, done);
@@ -293,6 +264,15 @@ export class ShardSession implements Link {
   /** Its request waits for an answer that won't come. Even a COMMIT has done nothing yet. */
   abandon(): void {
     void (this.#asking?.kept.length === 0 && this.#clients.cancelSession(this.session, () => {}));
+  }
+
+  /** The same for a call. The request in which it was made fails with this error. */
+  abandonCall(wait: Wait, error: Failure): void {
+    const isUnderWay = this.#waits.includes(wait) || this.#pending === wait.interrupted;
+    if (wait.error === undefined && isUnderWay && this.#state === "open") {
+      failAnyway(wait.interrupted, error);
+      this.#clients.cancelSession(this.session, () => {});
+    }
   }
 
   /** Cancels its request, which then fails with this error. If that ends first, the next one waits for the cancel request. */
@@ -308,6 +288,7 @@ export class ShardSession implements Link {
     const pending = this.#pending;
     this.#pending = undefined;
     this.wake();
+    pending?.ended?.();
     pending?.taker?.done(pending.error);
     pending?.resolve?.({ end: pending.end, error: pending.error, told: pending.told });
   }
@@ -320,11 +301,15 @@ export class ShardSession implements Link {
   }
 
   #lose(): void {
+    const wait = this.#waits.at(-1);
+    const error =
+      wait?.error ??
+      (this.#words === undefined
+        ? failure({ code: "08006", message: `the session on shard ${this.shard} has ended` })
+        : this.#failure(this.#words).with({ S: "ERROR", V: "ERROR" }));
+    wait?.leave(error);
     if (this.#pending !== undefined) {
-      this.#pending.error =
-        this.#words === undefined
-          ? failure({ code: "08006", message: `the session on shard ${this.shard} has ended` })
-          : this.#failure(this.#words).with({ S: "ERROR", V: "ERROR" });
+      this.#pending.error = wait === undefined ? error : (this.#pending.error ?? error);
     }
     this.#finish();
   }
@@ -336,17 +321,22 @@ export class ShardSession implements Link {
     return text === undefined ? found : found.with({ M: text.replace("the cluster", `shard ${this.shard}`) });
   }
 
-  async #answer(question: string): Promise<void> {
+  #answer(question: string): Promise<void> {
+    this.#transaction.hasAsked = isProbe(question)
+      ? this.#transaction.hasAsked
+      : question !== noMoreQuestions;
+    return this.#holdBack((failed) => this.whole.answerFunction(this, question, failed));
+  }
+
+  /** The shard's messages wait until this work is done. */
+  async #holdBack(work: (failed: Promise<void>) => Promise<void>): Promise<void> {
     const { promise: failed, resolve: fail } = Promise.withResolvers<void>();
     const kept: Buffer[] = [];
     const asking = { kept, bytes: 0, fail };
     this.#asking = asking;
-    this.#transaction.hasAsked = isProbe(question)
-      ? this.#transaction.hasAsked
-      : question !== noMoreQuestions;
     this.wake();
     await Promise.resolve(); // not within this turn
-    await this.whole.answerFunction(this, question, failed);
+    await work(failed);
     this.#asking = undefined;
     this.turn(() => {
       kept.forEach((message) => void this.#hear(message));
@@ -365,8 +355,45 @@ export class ShardSession implements Link {
     }
   }
 
+  #noteCall({ word, values: [first = "", ...rest], bytes }: CallNotice): void {
+    const [wait, pending, { calls }] = [this.#waits.at(-1), this.#pending, this.whole];
+    if (word === "call") {
+      const next = new Wait(first, rest.join(" "), pending);
+      this.#waits.push(next);
+      this.#pending = undefined;
+      this.wake();
+      queueMicrotask(() => void calls?.answer(this, next, bytes, () => this.turn(() => this.#resume(next))));
+    } else if (word === "answer" || word === "wait") {
+      void (word === "wait" && wait?.invite([first, ...rest].join(" ")));
+      [...messagesIn(bytes)].forEach((message) => void this.#take(message));
+    } else if (word === "gone" && wait?.number === first) {
+      wait.leave(new Failure(bytes));
+      this.#lose();
+    } else if (word === "undo" || word === "keep") {
+      const fail = (error: unknown): void => failAnyway(pending, error);
+      void this.#holdBack(async () => calls?.endBlock(this, first, word === "undo").catch(fail));
+    } else {
+      calls?.hear(word, bytes);
+    }
+  }
+
+  /** The request that has made the call goes on. Its transaction may be on several shards now. */
+  #resume({ interrupted, kept }: Wait): void {
+    this.#waits.pop();
+    this.#pending = interrupted;
+    if (interrupted !== undefined && interrupted.ended === undefined && interrupted.firm !== true) {
+      const { promise, resolve } = Promise.withResolvers<Answer>();
+      interrupted.ended = () => resolve({ end: undefined, error: undefined });
+      void this.whole.unlessDeadlocked(this, promise);
+    }
+    kept.forEach((message) => void this.#hear(message));
+    void (this.#state === "over" ? this.#lose() : this.readOn());
+  }
+
   #note(notice: ShardNotice): void {
-    if (notice.kind === "question") {
+    if (notice.kind === "call") {
+      this.#noteCall(notice);
+    } else if (notice.kind === "question") {
       void this.#answer(notice.text);
     } else if (notice.kind === "report") {
       this.whole.reported(this, notice.text);
@@ -382,7 +409,7 @@ export class ShardSession implements Link {
   }
 
   #hear(message: Buffer): void {
-    const pending = this.#pending;
+    const wait = this.#waits.at(-1);
     const type = message[0];
     const own = type === be.notice ? readShardNotice(readErrorFields(message, 0, message.length)) : undefined;
     if (
@@ -395,30 +422,46 @@ export class ShardSession implements Link {
     }
     this.#transaction.hasNoticed ||= type === be.notice && own === undefined;
     // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
-    const isAside = type === be.notice && own?.kind !== "question";
+    const isAside = type === be.notice && own?.kind !== "question" && own?.kind !== "call";
     if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {
       this.#asking.kept.push(message);
       this.#asking.bytes += message.length;
       this.wake();
-      void (type === be.error && this.#asking.fail());
+      const hasFailed = type === be.error || (own?.kind === "call" && /^(gone|wait)$/.test(own.word));
+      void (hasFailed && this.#asking.fail());
       return;
     }
     if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
       this.#words = message;
+    } else if (wait !== undefined && (wait.error !== undefined || type === be.error)) {
+      // An error that no notice has announced is the pool's own: it has lost the server.
+      wait.kept.push(message);
+      wait.leave(wait.error ?? this.#failure(message));
+      this.#lose();
     } else if (own !== undefined) {
       this.#note(own);
     } else if (type === be.notification) {
       this.#countAnswer();
       this.whole.client.send(message);
       this.whole.client.flush();
-    } else if (pending === undefined) {
+    } else if (this.#pending?.isWrapped !== true || endsOrWarns.includes(type)) {
+      this.#take(message);
+    }
+  }
+
+  /** A message of the answer to its request. */
+  #take(message: Buffer): void {
+    const pending = this.#pending;
+    const type = message[0];
+    if (pending === undefined) {
       return;
-    } else if (type === be.readyForQuery) {
+    }
+    if (type === be.readyForQuery) {
       this.#ready(message[5] as number);
       this.#state = "open";
       this.#finish();
     } else if (type === be.error) {
-      pending.error ??= this.#failure(message);
+      pending.error ??= pending.isWrapped ? withoutEnvelope(this.#failure(message)) : this.#failure(message);
     } else if (pending.taker !== undefined) {
       if (pending.taker.skim(message, 0, message.length) === 0) {
         pending.taker.hear(message);
@@ -444,6 +487,7 @@ export class ShardSession implements Link {
       if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#transaction.hasAsked) {
         this.#ready(bytes[at + 5] as number);
         this.#pending = undefined;
+        pending.ended?.();
         pending.taker.done(pending.error);
         return;
       }

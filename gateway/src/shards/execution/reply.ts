@@ -107,7 +107,8 @@ export class Reply {
   /** `request(true)`, without copies of large parameters. */
   inParts(instead?: Instead): Buffer | readonly Buffer[] {
     const { binding, text } = this.work;
-    if (binding === undefined || instead !== undefined || binding.values.length <= longestCopied) {
+    const isWhole = instead !== undefined || this.context.transactions.isInCall;
+    if (binding === undefined || isWhole || binding.values.length <= longestCopied) {
       return this.request(true, instead);
     }
     const { portal, limit, values } = binding;

@@ -440,7 +440,12 @@ export class FastPath implements RoundTripOwner {
         mapHasChanged: false, // the fast path has sent the request, so the planner and the gateway knew its shard
         homeHasLeader: pool.endpoint !== undefined,
         isPartlyAnswered: client.hasSentSince(mark),
-        transaction: purpose === "more" ? "would lose work" : transaction === undefined ? "none" : "open",
+        transaction:
+          purpose === "more" || transaction?.marks.has("calls")
+            ? "would lose work"
+            : transaction === undefined
+              ? "none"
+              : "open",
         isInTime: true,
         isFirst: true,
         earlier: [],

@@ -15,6 +15,7 @@ import { answerBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
 import { missedInStatement, sharingAdvice } from "../transactions/late-snapshots.ts";
+import { allOf } from "../transactions/snapshots.ts";
 import type { Member } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
 
@@ -42,7 +43,8 @@ const inWrite = failure({
   hint: "Call it in a statement of its own, or write the rows of one key.",
 });
 
-const begin = call("BEGIN ISOLATION LEVEL READ COMMITTED");
+const beginSql = "BEGIN ISOLATION LEVEL READ COMMITTED";
+const begin = call(beginSql);
 
 const onLeader = { "quorate.read": "leader" };
 
@@ -101,6 +103,8 @@ async function answerTo(
   failed: Promise<void>,
 ): Promise<Buffer> {
   const transaction = context.transactions.current;
+  const { calls } = asker.whole;
+  const caller = calls?.takeAnnounced();
   if (transaction !== undefined && transaction.phase !== "open") {
     throw inCommit;
   }
@@ -115,8 +119,24 @@ async function answerTo(
   const { kept } = context.shardSessions;
   const newcomers = snapshot === "kept" ? shardSessions.filter(({ status }) => status === txIdle) : [];
   newcomers.forEach((shardSession) => void kept.add(shardSession));
-  const requestFor = (shardSession: ShardSession): Buffer =>
-    newcomers.includes(shardSession) ? Buffer.concat([begin, ask]) : ask;
+  if (calls === undefined || caller === undefined) {
+    const requestFor = (shardSession: ShardSession): Buffer =>
+      newcomers.includes(shardSession) ? Buffer.concat([begin, ask]) : ask;
+    return gatherRows(context, shardSessions, requestFor, shape, failed);
+  }
+  await allOf(newcomers.map((shardSession) => shardSession.ask(beginSql)));
+  return calls.gatherAs(caller, () => gatherRows(context, shardSessions, () => ask, shape, failed));
+}
+
+async function gatherRows(
+  context: Context,
+  shardSessions: ShardSession[],
+  requestFor: (shardSession: ShardSession) => Buffer,
+  shape: string | undefined,
+  failed: Promise<void>,
+): Promise<Buffer> {
+  const transaction = context.transactions.current;
+  const { kept } = context.shardSessions;
   const round = new Round({ context, hear() {} }, shardSessions, requestFor, false);
   void failed.then(() => round.giveUp(cancelled));
   const rows: Buffer[] = [];

@@ -44,6 +44,26 @@ function withoutIds(scope: Scope): Scope {
   return known;
 }
 
+/** What names mean in a function that makes a call. */
+type CallersNames = { readonly path: readonly string[]; readonly temporary: readonly string[] };
+
+const scopesOfCalls = new WeakMap<LoadedMap, Map<string, Scope>>();
+const maxScopesOfCalls = 100;
+
+function scopeOfCall(map: LoadedMap, { path, temporary }: CallersNames): Scope {
+  const scopes = scopesOfCalls.get(map) ?? new Map<string, Scope>();
+  const key = JSON.stringify([path, temporary]);
+  const scope = scopes.get(key) ?? {
+    map,
+    searchPath: path.map((name) => name.replace(/^pg_temp_\d+$/, "pg_temp")),
+    madeOf: key.toLowerCase(),
+    ...(temporary.length > 0 && { temporary: new Set(temporary) }),
+  };
+  void (scopes.size >= maxScopesOfCalls && scopes.clear());
+  scopesOfCalls.set(map, scopes.set(key, scope));
+  return scope;
+}
+
 export type NamesParts = {
   readonly catalog: Catalog;
   readonly pool: Pool;
@@ -59,6 +79,7 @@ export class Names {
   #temporary: Temporary | "unknown" | undefined;
   #aim: ShardName | undefined;
   #usual: Usual | undefined;
+  #caller: CallersNames | undefined;
 
   constructor(parts: NamesParts) {
     this.#parts = parts;
@@ -105,6 +126,14 @@ export class Names {
     this.#temporary = "unknown";
   }
 
+  async inCall<Result>(caller: CallersNames, run: () => Promise<Result>): Promise<Result> {
+    const outer = this.#caller;
+    this.#caller = caller;
+    return run().finally(() => {
+      this.#caller = outer;
+    });
+  }
+
   /** `usesRows`: else the statement can do without the definitions that its own transaction has made. */
   async scope(usesRows: boolean): Promise<Scope> {
     const { catalog, pool, shardSessions, transactions } = this.#parts;
@@ -122,6 +151,10 @@ export class Names {
       own.outdated = false;
     }
     const map = own?.map ?? this.map;
+    if (this.#caller !== undefined) {
+      const scope = scopeOfCall(map, this.#caller);
+      return transaction?.marks.has("apart") === true ? withoutIds(scope) : scope;
+    }
     const [{ settlings }, { told }] = [shardSessions, shardSessions.last.session.settings];
     const path = told.get("search_path");
     const key = [pool.account.user, shardSessions.identity, path, shardSessions.settings.parseKey].join("\0");
@@ -149,7 +182,7 @@ export class Names {
    * granted in another database, or by a function that takes another role.
    */
   async confirm(scope: Scope): Promise<Scope> {
-    const searchPath = await this.#askPath();
+    const searchPath = this.#caller === undefined ? await this.#askPath() : scope.searchPath;
     return searchPath.join("\0") === scope.searchPath.join("\0") ? scope : { ...scope, searchPath };
   }
 

@@ -68,16 +68,16 @@ export class Reports {
   /** Of the next relay of each shard. */
   readonly #positions = new Map<ShardName, number[]>();
   /** Of a dealt INSERT or COPY: where each shard's present rows are among the client's. */
-  readonly #dealt = new Map<ShardName, RowNumbers>();
+  #dealt = new Map<ShardName, RowNumbers>();
   #hasLostPosition = false;
   #worded: string | undefined;
   #characters = 0;
   /** Of what a shard relays to itself only to keep the order. That must not use up the others' limit. */
   #ownCharacters = 0;
   /** The shards on which the present statement has fired each statement trigger, once for each time. */
-  readonly #firings = new Map<string, ShardName[]>();
+  #firings = new Map<string, ShardName[]>();
   /** Those that are right only if they fire once, see extension/src/sharding/guards/statement_triggers.c. */
-  readonly #onlyOnce = new Set<string>();
+  #onlyOnce = new Set<string>();
 
   hear(from: ShardName, text: string): void {
     const [kind] = text.split(/[ \n]/, 1);
@@ -168,6 +168,20 @@ export class Reports {
   /** One that the present statement has fired twice, although that changes its result. */
   get repeatedTrigger(): string | undefined {
     return [...this.#onlyOnce].find((name) => (this.#firings.get(name)?.length ?? 0) > 1);
+  }
+
+  /** A called statement begins. Returns what puts back the reports of the calling one. */
+  setAside(): () => void {
+    const own = [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] as const;
+    const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
+    [this.#dealt, this.#firings, this.#onlyOnce] = [new Map(), new Map(), new Set()];
+    this.#worded = undefined;
+    this.postponed.clear();
+    return () => {
+      [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] = own;
+      this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
+      postponed.forEach((shard) => void this.postponed.add(shard));
+    };
   }
 
   /** Also if it is tried again. */

@@ -11,7 +11,8 @@ import { Reports } from "./reports.ts";
 export type Entry =
   /** BEGIN, and SET TRANSACTION: they also count for a chained transaction, which has them `inherited`. */
   | { readonly kind: "mode"; readonly sql: string; readonly inherited?: true }
-  | { readonly kind: "savepoint"; readonly sql: string; readonly name: string }
+  /** `isOfCall`: it stands for a function's EXCEPTION block, so that function's shard doesn't have it. */
+  | { readonly kind: "savepoint"; readonly sql: string; readonly name: string; readonly isOfCall?: true }
   | { readonly kind: "set"; readonly sql: string }
   /** The messages of a query that calls set_config with constants or parameters. */
   | { readonly kind: "call"; readonly bytes: Buffer }
@@ -45,6 +46,8 @@ export type Mark =
   /** It has changed the search path or the role. */
   | "names"
   | "truncates"
+  /** A function has had the gateway run a statement. */
+  | "calls"
   /** It has freed a unique value on one shard and taken it on another, and a change feed exists. */
   | "hands over"
   /** The client doesn't know of it: it keeps the snapshot of a new change feed until the next command. */
@@ -242,6 +245,14 @@ export class Transaction {
     this.#setter = shardSession;
   }
 
+  /** Returns what puts it back. */
+  setSetterAside(): () => void {
+    const setter = this.#setter;
+    return () => {
+      this.#setter = setter;
+    };
+  }
+
   setsInCode(shardSession: ShardSession): void {
     const member = this.members.get(shardSession);
     if (member !== undefined) {
@@ -364,7 +375,9 @@ export class Transaction {
 
   /** -1: there is none. */
   savepointAt(name?: string): number {
-    return this.#log.findLastIndex((each) => each.kind === "savepoint" && (name ?? each.name) === each.name);
+    return this.#log.findLastIndex(
+      (each) => each.kind === "savepoint" && (name === undefined ? !each.isOfCall : name === each.name),
+    );
   }
 
   /** What was set since then stays, except READ ONLY. */
@@ -385,10 +398,15 @@ export class Transaction {
   }
 
   rollBackTo(at: number): void {
-    this.#log.length = at + 1;
     this.#phase = "open";
     this.#setter = undefined; // settings are shared before each savepoint
     this.reports.dropErrands();
+    this.undoBlock(at);
+  }
+
+  /** The statement goes on after an EXCEPTION block, so its reports stay. */
+  undoBlock(at: number): void {
+    this.#log.length = at + 1;
     for (const member of this.members.values()) {
       if (member.worked) {
         member.isBound = true; // its locks no longer tell what it has read

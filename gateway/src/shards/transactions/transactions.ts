@@ -60,6 +60,7 @@ export class Transactions {
   readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
   #isHalfDone = false;
+  #isInCall = false;
   #aloneName: string | undefined;
   #statement: RunningStatement = { text: "", mayCommit: false };
   #missedBy: RunningStatement | undefined;
@@ -132,6 +133,21 @@ export class Transactions {
     });
   }
 
+  get isInCall(): boolean {
+    return this.#isInCall;
+  }
+
+  /** Runs a statement for a function. Its requests carry the function's settings, so members share none meanwhile. */
+  async inCall<Result>(run: () => Promise<Result>): Promise<Result> {
+    const [isHalfDone, isInCall] = [this.#isHalfDone, this.#isInCall];
+    const putBack = this.#current?.setSetterAside();
+    [this.#isHalfDone, this.#isInCall] = [false, true];
+    return run().finally(() => {
+      [this.#isHalfDone, this.#isInCall] = [isHalfDone, isInCall];
+      putBack?.();
+    });
+  }
+
   /** The open one, or a new implicit one. */
   async ensure(): Promise<Transaction> {
     return this.#current ?? this.begin();
@@ -175,7 +191,7 @@ export class Transactions {
   async visit(shard: ShardName): Promise<ShardSession> {
     const transaction = this.#current;
     await (transaction && this.shareSettings(transaction, shard));
-    const matters = transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
+    const matters = this.#isInCall || transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
     return transaction !== undefined && (matters || transaction.memberAt(shard) !== undefined)
       ? this.join(transaction, shard)
       : this.outside(shard);
@@ -370,7 +386,7 @@ export class Transactions {
   ): Promise<void> {
     const shards = [...readers, ...newcomers].map(({ shard }) => shard);
     try {
-      if (readers.some(({ isBusy }) => isBusy)) {
+      if (readers.some(({ isBusy }) => isBusy || this.#isInCall)) {
         throw missedInStatement;
       }
       await shareSnapshot(
@@ -407,7 +423,7 @@ export class Transactions {
    * `shard`: the only one that needs it now.
    */
   async shareSettings(transaction: Transaction, shard?: ShardName): Promise<void> {
-    const setter = transaction.takeSetter(shard);
+    const setter = this.#isInCall ? undefined : transaction.takeSetter(shard);
     if (setter === undefined) {
       return;
     }
@@ -525,7 +541,7 @@ export class Transactions {
     if (transaction === undefined) {
       return true;
     }
-    if ([...transaction.touched.values()].includes(true)) {
+    if (this.#isInCall || [...transaction.touched.values()].includes(true)) {
       return false;
     }
     await this.#leave(

@@ -1,0 +1,450 @@
+/*-------------------------------------------------------------------------
+ *
+ * call.c
+ *	  Make a call, and keep the other shards in step with EXCEPTION blocks.
+ *
+ * The backend sends the statement to its gateway as a notice, and waits.  The
+ * gateway may need this shard for the statement, too, and only this backend is in
+ * the transaction.  So while it waits, it runs the requests that the gateway
+ * delivers (serve.c).  Those may make calls again, so calls form a stack over all
+ * shards, just as functions do on one server.
+ *
+ * An EXCEPTION block is a subtransaction.  At the first call inside it, the gateway
+ * makes a savepoint on the other shards.  When the block ends, a notice has the
+ * gateway release that savepoint or roll back to it.  The backend needn't wait for
+ * that, because the gateway finishes it before it reads the backend's next message.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "catalog/namespace.h"
+#include "libpq/libpq.h"
+#include "libpq/pqformat.h"
+#include "libpq/pqmq.h"
+#include "libpq/protocol.h"
+#include "mb/pg_wchar.h"
+#include "miscadmin.h"
+#include "parser/parser.h"
+#include "storage/proc.h"
+#include "tcop/pquery.h"
+#include "tcop/tcopprot.h"
+#include "utils/guc.h"
+#include "utils/json.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+
+#include "clients/clients.h"
+#include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+
+/* The first byte of what a gateway delivers */
+#define DELIVERED_REQUEST	'S'
+#define DELIVERED_RESULT	'R'
+#define DELIVERED_ERROR		'E'
+#define DELIVERED_REFUSAL	'F' /* an error that no EXCEPTION block may hide */
+#define DELIVERED_DECLINE	'D' /* the gateway has done nothing, not even the call's steps */
+
+bool		shard_calls_enabled = false;
+
+static bool gateway_has_calls = false;
+
+/* The open subtransactions that functions have begun.  The first "saved_blocks" of them have a savepoint on the other shards. */
+static List *blocks = NIL;
+static int	saved_blocks = 0;
+static bool begins_own_savepoint = false;
+
+/* The last command of this transaction in which a call may have written */
+static LocalTransactionId written_in = InvalidLocalTransactionId;
+static CommandId written_by;
+
+bool
+shard_gateway_has_calls(void)
+{
+	return gateway_has_calls && shard_calls_enabled && shard_is_gateways_session() && !IsParallelWorker();
+}
+
+/* A deferred trigger runs during a COMMIT or a gateway's order, when the other shards take no more statements. */
+bool
+shard_may_call(void)
+{
+	CommandTag	running = ActivePortal != NULL ? ActivePortal->commandTag : CMDTAG_COMMIT;
+	int			encoding = pg_get_client_encoding();
+
+	return shard_gateway_has_calls() && shard_nested != NESTED_ALLOW && !shard_everywhere && !shard_is_in_definition() &&
+		running != CMDTAG_COMMIT && running != CMDTAG_SET && running != CMDTAG_SET_CONSTRAINTS &&
+		!RecoveryInProgress() && !IsInParallelMode() && !InSecurityRestrictedOperation() &&
+		standard_conforming_strings && (encoding == PG_UTF8 || encoding == PG_SQL_ASCII);
+}
+
+bool
+shard_is_in_exception_block(void)
+{
+	return blocks != NIL;
+}
+
+static void
+send_field(StringInfo message, char field, const char *text)
+{
+	pq_sendbyte(message, field);
+	pq_sendbytes(message, text, strlen(text) + 1);
+}
+
+/*
+ * Sends the gateway a word, and then the bytes in hex.  It doesn't use ereport(), because
+ * it also runs while an error is being raised, and the log must not get the values.
+ */
+void
+shard_tell_caller(const char *word, const char *bytes, int length)
+{
+	StringInfoData message;
+
+	if (whereToSendOutput != DestRemote)
+		return;
+	pq_beginmessage(&message, PqMsg_NoticeResponse);
+	send_field(&message, PG_DIAG_SEVERITY, "INFO");
+	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
+	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
+	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CALL);
+	appendStringInfo(&message, "%c%s ", PG_DIAG_MESSAGE_PRIMARY, word);
+	shard_append_hex(&message, bytes, length);
+	pq_sendint16(&message, 0);
+	pq_endmessage(&message);
+}
+
+/* Comes before a function's query is gathered, if the other shards must read with another role than the session's. */
+void
+shard_announce_caller(void)
+{
+	StringInfoData caller;
+
+	if (GetUserId() == GetOuterUserId() && !shard_is_serving())
+		return;
+	initStringInfo(&caller);
+	shard_describe_caller(&caller);
+	shard_tell_caller("as", caller.data, caller.len);
+}
+
+/*
+ * A STABLE function must not see what its statement has written.  The other shards
+ * can hide that only if they have kept a snapshot from before the call.
+ */
+void
+shard_check_not_behind_call(Snapshot snapshot)
+{
+	if (written_in == MyProc->vxid.lxid && snapshot->curcid <= written_by)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a STABLE function cannot read other shards after its statement has written there"),
+				 errhint("Call the function in a statement of its own, or make it VOLATILE."),
+				 shard_note_refusal()));
+}
+
+/*
+ * EXCEPTION blocks
+ */
+
+/* The subtransaction stands for a gateway's savepoint, which the other shards get from the gateway itself. */
+void
+shard_begin_own_savepoint(void)
+{
+	begins_own_savepoint = true;
+	BeginInternalSubTransaction(NULL);
+}
+
+/* The subtransaction of a client's SAVEPOINT begins after its portal has ended. */
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+{
+	if (event == SUBXACT_EVENT_START_SUB)
+	{
+		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
+
+		if (gateway_has_calls && shard_known && ActivePortal != NULL && !begins_own_savepoint)
+			blocks = lappend_xid(blocks, own);
+		begins_own_savepoint = false;
+		MemoryContextSwitchTo(old);
+	}
+	else if (event != SUBXACT_EVENT_PRE_COMMIT_SUB && blocks != NIL && llast_xid(blocks) == own)
+	{
+		blocks = list_delete_last(blocks);
+		if (saved_blocks > list_length(blocks))
+		{
+			saved_blocks--;
+			shard_tell_caller(psprintf("%s %u", event == SUBXACT_EVENT_ABORT_SUB ? "undo" : "keep", own), NULL, 0);
+			pq_flush();
+		}
+	}
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	if (event == XACT_EVENT_ABORT)
+	{
+		list_free(blocks);
+		blocks = NIL;
+		saved_blocks = 0;
+		begins_own_savepoint = false;
+	}
+}
+
+/*
+ * The call
+ */
+
+static void
+begin_element(StringInfo json)
+{
+	if (json->data[json->len - 1] != '[')
+		appendStringInfoChar(json, ',');
+}
+
+static void
+add_name(StringInfo json, const char *name)
+{
+	begin_element(json);
+	escape_json(json, name);
+}
+
+/*
+ * The statement must see what earlier statements of the function have left to the gateway
+ * (session/relays.c, session/errands.c).  Each of those reports belongs before or inside
+ * a block, so they alternate with the savepoints.  Returns whether there are reports.
+ */
+static bool
+describe_steps(StringInfo json)
+{
+	SubTransactionId from = InvalidSubTransactionId;
+	bool		has_reports = false;
+
+	for (int i = saved_blocks; i <= list_length(blocks); i++)
+	{
+		SubTransactionId before = i < list_length(blocks) ? lfirst_xid(list_nth_cell(blocks, i)) : PG_UINT32_MAX;
+
+		foreach_ptr(char, report, shard_errands_between(from, before))
+		{
+			add_name(json, report);
+			has_reports = true;
+		}
+		if (i < list_length(blocks))
+		{
+			begin_element(json);
+			appendStringInfo(json, "%u", before);
+		}
+		from = before;
+	}
+	return has_reports;
+}
+
+/* gateway/src/shards/calls/envelope.ts reads this.  Returns whether the call carries reports. */
+static bool
+describe_call(StringInfo json, Call *call)
+{
+	WrittenTables *written = &shard_written_tables;
+	StringInfoData caller;
+	bool		has_reports;
+
+	initStringInfo(&caller);
+	shard_describe_caller(&caller);
+	appendStringInfoString(json, "{\"caller\":\"");
+	shard_append_hex(json, caller.data, caller.len);
+	appendStringInfoString(json, "\",\"text\":");
+	escape_json(json, call->text);
+	appendStringInfo(json, ",\"parameters\":[%s],\"formats\":[", call->parameters != NULL ? call->parameters : "");
+	foreach_int(format, call->formats)
+		appendStringInfo(json, "%s%d", foreach_current_index(format) > 0 ? "," : "", format);
+	appendStringInfoString(json, "],\"path\":[");
+	foreach_oid(schema, fetch_search_path(false))
+		add_name(json, get_namespace_name_or_temp(schema));
+	appendStringInfoString(json, "],\"temporary\":[");
+	foreach_oid(table, call->temporary)
+		add_name(json, get_rel_name(table));
+	appendStringInfoString(json, "],\"written\":[");
+	for (int i = 0; i < Min(written->count, MAX_WRITTEN_TABLES); i++)
+		add_name(json, shard_name_of_root(written->tables[i]));
+	appendStringInfoString(json, "],\"steps\":[");
+	has_reports = describe_steps(json);
+	appendStringInfo(json, "],\"needsIdleShards\":%s,\"isOptional\":%s,\"hasCommitted\":%s}",
+					 call->is_definition || written->count > MAX_WRITTEN_TABLES ? "true" : "false",
+					 call->is_optional ? "true" : "false", quorate_request_has_committed() ? "true" : "false");
+	return has_reports;
+}
+
+/* Sends a message that invites one delivery, and replaces its bytes by that delivery. */
+static void
+exchange(const char *word, StringInfo bytes)
+{
+	Question	question = {0};
+	StringInfoData ticket;
+	StringInfoData answer;
+
+	shard_open_question(&question);
+	initStringInfo(&ticket);
+	appendStringInfo(&ticket, "%s ", word);
+	shard_append_ticket(&ticket, &question);
+	shard_tell_caller(ticket.data, bytes->data, bytes->len);
+	pq_flush();
+	pfree(ticket.data);
+	answer = shard_await_answer(&question);
+	resetStringInfo(bytes);
+	appendBinaryStringInfo(bytes, answer.data, answer.len);
+	dsm_detach(question.segment);
+}
+
+pg_noreturn static void
+raise_answer(StringInfo answer, bool is_refusal)
+{
+	ErrorData	error;
+
+	pq_parse_errornotice(answer, &error);
+	error.elevel = ERROR;
+	PG_TRY();
+	{
+		ThrowErrorData(&error);
+	}
+	PG_CATCH();
+	{
+		if (is_refusal)
+			shard_note_refusal();
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
+	pg_unreachable();
+}
+
+/* An error has ended the wait: a cancel request, or one of a served request that no savepoint of the gateway contains. */
+pg_noreturn static void
+abandon_call(uint32 number, Waiting *waiting, bool has_reports)
+{
+	StringInfoData message;
+	ErrorData  *error;
+
+	MemoryContextSwitchTo(waiting->memory);
+	/* Nobody knows whether the reports were carried out, so the statement must not go on. */
+	if (has_reports && !waiting->has_run_statement)
+		shard_note_refusal();
+	shard_forget_errands();
+	error = CopyErrorData();
+	FlushErrorState();
+	shard_stop_waiting(waiting);
+	initStringInfo(&message);
+	shard_write_error(&message, error);
+	shard_tell_caller(psprintf("gone %u", number), message.data, message.len);
+	pq_flush();
+	ReThrowError(error);
+}
+
+/* Serves the gateway's requests until it delivers the answer, which is left in "message". */
+static void
+await_answer(uint32 number, StringInfo message, Waiting *waiting)
+{
+	exchange(psprintf("call %u", number), message);
+	if (message->data[0] != DELIVERED_DECLINE)
+		shard_forget_errands();
+	while (message->data[0] == DELIVERED_REQUEST)
+	{
+		message->cursor = 1;
+		shard_serve(message, waiting);
+		resetStringInfo(message);
+		shard_take_served_answer(message);
+		exchange("wait", message);
+	}
+}
+
+/* Returns false if the gateway has declined the call.  Nothing has happened then. */
+bool
+shard_call(Call *call)
+{
+	static uint32 calls = 0;
+	uint32		number = ++calls;
+	Waiting    *waiting = palloc0_object(Waiting);
+	StringInfo	message = makeStringInfo();
+	int			were_saved = saved_blocks;
+	int			nested = shard_nested;
+	bool		has_reports = describe_call(message, call);
+	char		kind;
+
+	Assert(!shard_everywhere);
+	waiting->memory = CurrentMemoryContext;
+	saved_blocks = list_length(blocks);
+	/* The gateway sets the guards for the called statement.  The calling statement must get its own back. */
+	PG_TRY();
+	{
+		await_answer(number, message, waiting);
+	}
+	PG_CATCH();
+	{
+		PG_TRY(2);
+		{
+			abandon_call(number, waiting, has_reports);
+		}
+		PG_FINALLY(2);
+		{
+			shard_nested = nested;
+			shard_everywhere = false;
+		}
+		PG_END_TRY(2);
+	}
+	PG_END_TRY();
+	if (waiting->savepoints != NIL && message->data[0] == DELIVERED_RESULT)
+		elog(FATAL, "a gateway has left a savepoint open at the end of a call");
+	shard_stop_waiting(waiting);
+	shard_nested = nested;
+	shard_everywhere = false;
+
+	kind = pq_getmsgbyte(message);
+	if (kind == DELIVERED_DECLINE)
+	{
+		saved_blocks = were_saved;
+		return false;
+	}
+	if (kind != DELIVERED_RESULT)
+		raise_answer(message, kind != DELIVERED_ERROR);
+	call->count = pq_getmsgint64(message);
+	shard_take_changed_settings(message);
+	call->rows = *message;
+	if (!call->only_reads)
+	{
+		written_in = MyProc->vxid.lxid;
+		written_by = GetCurrentCommandId(true);
+		CommandCounterIncrement();
+	}
+	return true;
+}
+
+void
+shard_define_calls(void)
+{
+	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
+	DefineCustomBoolVariable("quorate_sharding.calls",
+							 "This connection's gateway runs the statements that functions hand to it.",
+							 NULL,
+							 &gateway_has_calls, false,
+							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							 NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.calls",
+							 "Lets functions and triggers run statements on other shards.",
+							 "While it is off, such a statement is refused, unless its function is declared or it only reads.",
+							 &shard_calls_enabled, false,
+							 PGC_USERSET, 0,
+							 NULL, NULL, NULL);
+}
+
+void
+shard_install_calls(void)
+{
+	RegisterXactCallback(watch_transaction, NULL);
+	RegisterSubXactCallback(watch_subtransaction, NULL);
+	shard_install_serving();
+	shard_install_choice();
+}

@@ -1,0 +1,108 @@
+/*-------------------------------------------------------------------------
+ *
+ * calls.h
+ *	  Run any statement of a function or trigger, wherever its rows are.
+ *
+ * A statement that needs only this shard's rows runs here.  Any other becomes a
+ * call: the backend hands it to its gateway, which runs it like a statement of
+ * the client in the same transaction, and the backend waits for the result.
+ *
+ *	pins.c		Find the values that decide whether a query's rows are all on this shard.
+ *	choice.c	Choose where a function's query runs.
+ *	queries.c	Turn a query into a call, and the call's answer into the query's result.
+ *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
+ *	serve.c		Run the gateway's requests that belong to a call.
+ *
+ * docs/decisions/0053-calls.md has the reasons, and docs/shard-protocol.md the messages.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_CALLS_H
+#define QUORATE_SHARDING_CALLS_H
+
+#include "quorate.h"
+
+#include "executor/execdesc.h"
+#include "lib/stringinfo.h"
+#include "nodes/parsenodes.h"
+#include "utils/portal.h"
+
+/* What the planner has found out about the sharded tables of a query.  Its lists can be copied as nodes. */
+typedef struct Pins
+{
+	List	   *values;			/* if all of them belong to this shard, so do the rows of the pinned tables */
+	List	   *tables;			/* the OIDs of all sharded tables that it has looked at */
+	bool		reads_unpinned;
+	bool		inserts_unpinned;
+} Pins;
+
+/* Where the values of a query's pins lead.  A later one outweighs the earlier ones. */
+typedef enum Whereabouts
+{
+	PINS_HERE,
+	PINS_NOT_LOOKED_UP,			/* ids, which the caller didn't want to be looked up */
+	PINS_ID_MISSING,			/* this shard has no row with one of the ids */
+	PINS_KEY_ELSEWHERE,
+} Whereabouts;
+
+typedef struct Call
+{
+	const char *text;
+	const char *parameters;		/* as a JSON array, or NULL */
+	List	   *formats;		/* of the result's columns, as in Bind */
+	List	   *temporary;		/* the OIDs of the temporary tables that it uses */
+	bool		only_reads;
+	bool		is_definition;
+	bool		is_optional;	/* it may also work without a call, so a shard of an earlier release must not fail it */
+
+	uint64		count;			/* the answer: the number in the statement's command tag */
+	StringInfoData rows;		/* and its DataRow messages */
+} Call;
+
+/* The savepoints that a gateway has made in a backend while that waits for one call */
+typedef struct Waiting
+{
+	MemoryContext memory;
+	List	   *savepoints;
+	bool		has_failed;
+	bool		has_run_statement;
+} Waiting;
+
+/* pins.c */
+extern Pins shard_find_pins(Query *query);
+extern Whereabouts shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids);
+
+/* choice.c */
+extern bool shard_is_proven_local(QueryDesc *query);
+extern void shard_install_choice(void);
+
+/* queries.c */
+extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional);
+
+/* call.c */
+extern bool shard_calls_enabled;
+extern void shard_define_calls(void);
+extern void shard_install_calls(void);
+extern bool shard_gateway_has_calls(void);
+extern bool shard_may_call(void);
+extern bool shard_is_in_exception_block(void);
+extern bool shard_call(Call *call);
+extern void shard_check_not_behind_call(Snapshot snapshot);
+extern void shard_tell_caller(const char *word, const char *bytes, int length);
+extern void shard_announce_caller(void);
+extern void shard_begin_own_savepoint(void);
+
+/* serve.c */
+extern void shard_describe_caller(StringInfo into);
+extern void shard_take_changed_settings(StringInfo from);
+extern void shard_write_error(StringInfo into, ErrorData *error);
+extern void shard_serve(StringInfo envelope, Waiting *waiting);
+extern void shard_take_served_answer(StringInfo into);
+extern void shard_stop_waiting(Waiting *waiting);
+extern bool shard_is_serving(void);
+extern bool shard_is_unnamed_portal(Portal portal);
+extern char *shard_name_of_root(Oid table);
+extern void shard_check_unfinished(PlannedStmt *plan);
+extern void shard_install_serving(void);
+
+#endif							/* QUORATE_SHARDING_CALLS_H */

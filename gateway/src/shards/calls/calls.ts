@@ -1,0 +1,339 @@
+/**
+ * A function or trigger hands the gateway a statement that needs other shards. The gateway runs it like a client's, in
+ * the same transaction, while the calling backend waits and serves. See docs/decisions/0053-calls.md.
+ */
+import type { LoadedMap } from "@quorate/sharding";
+import { syncBytes } from "@quorate/wire/build.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import type { Transport } from "../../transport/transport.ts";
+import { asFailure, cancelled, type Failure, failure, typesOf, valuesOf } from "../connections/messages.ts";
+import { failAnyway } from "../connections/pending.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { CallListener, Wrapped } from "../connections/shard-session-owner.ts";
+import type { Wait } from "../connections/waiting.ts";
+import { Missed } from "../execution/by-id.ts";
+import type { Context } from "../execution/context.ts";
+import { misunderstood, call as statementCall } from "../execution/pieces.ts";
+import { countOf } from "../execution/reply.ts";
+import { runCalled } from "../run.ts";
+import { runErrands } from "../transactions/errands.ts";
+import { openParcels } from "../transactions/relays.ts";
+import type { Member, Transaction } from "../transactions/transaction.ts";
+import { guardsFor } from "../transactions/transactions.ts";
+import { Collector } from "./collector.ts";
+import {
+  type Call,
+  declined,
+  envelopeOf,
+  errorOf,
+  readCall,
+  requestOf,
+  resultOf,
+  type Sender,
+} from "./envelope.ts";
+
+/** A call that is being answered, or a function's query that is being gathered with the function's role. */
+type Frame = {
+  readonly number: number;
+  readonly unfinished: readonly string[];
+  readonly missed: Missed;
+  /** What the statement's own functions have set. */
+  readonly settings: Buffer[];
+  /** A gathered query also uses shards that aren't in the transaction. */
+  readonly gathers: boolean;
+  caller: Buffer;
+  /** A shard has refused something, so no EXCEPTION block may hide the error. */
+  isRefused: boolean;
+};
+
+const nobody: Buffer = Buffer.alloc(0);
+const byteaOid = 17;
+
+const needsTransaction = failure({
+  code: "QR011",
+  message: "a function needs another shard, and its statement can't be repeated in a transaction",
+  hint: "Send the statement between BEGIN and COMMIT.",
+}).with({ d: "quorate:needs_block" });
+
+const lostCaller = failure({ code: "40001", message: "the function that made a call waits no longer" });
+
+/** These are the gateway's own, and hold beyond the request. An order in `quorate.stamp` belongs to its statement. */
+const isControl = (bytes: Buffer): boolean =>
+  bytes[0] === fe.query &&
+  /^(SET (?!LOCAL quorate\.stamp)|SAVEPOINT |RELEASE |ROLLBACK|BEGIN)/.test(bytes.toString("latin1", 5, 40));
+
+/** One server would have raised the same error. The others come from sharding, and say nothing about the rows. */
+const isPostgresError = (error: Failure): boolean =>
+  error.field("R") !== undefined && !/^(08|57P|QR|XX|0A000|40001)/.test(error.code);
+
+const isInterruption = (error: Failure): boolean => error.code === cancelled.code || !isPostgresError(error);
+
+const savepointName = (asker: ShardSession, block: number | string): string =>
+  `quorate_call_${Buffer.from(asker.shard).toString("hex").slice(-36)}_${block}`;
+
+const othersOf = (transaction: Transaction, asker: ShardSession): ShardSession[] =>
+  [...transaction.members.keys()].filter((each) => each !== asker);
+
+const mapsWithCalls = new WeakSet<LoadedMap>();
+
+/** A shard of an earlier release can't serve. One that doesn't answer fails only the statements that need it. */
+export async function allShardsServe({ names: { map }, askShard }: Context): Promise<boolean> {
+  if (mapsWithCalls.has(map)) {
+    return true;
+  }
+  const sql = "SELECT pg_catalog.current_setting('quorate.calls', true)\n/* gateway */";
+  const rows = await Promise.all(map.shards.map(({ name }) => askShard(name, sql).catch(() => [])));
+  const answers = rows.map(([row]) => row?.[0]);
+  void (answers.every((answer) => typeof answer === "string") && mapsWithCalls.add(map));
+  return !answers.includes(null);
+}
+
+export class Calls implements CallListener {
+  readonly #contextOf: () => Context;
+  readonly #transport: Transport;
+  readonly #frames: Frame[] = [];
+  /** Of the function whose query comes next. */
+  #announced: Buffer | undefined;
+  #count = 0;
+
+  constructor(contextOf: () => Context, transport: Transport) {
+    this.#contextOf = contextOf;
+    this.#transport = transport;
+  }
+
+  /** Of the innermost called statement. */
+  get missed(): Missed | undefined {
+    return this.#frames.at(-1)?.missed;
+  }
+
+  wrap(shardSession: ShardSession, bytes: Buffer, wait: Wait | undefined): Wrapped | undefined {
+    const frame = this.#frames.at(-1);
+    if (frame === undefined && wait === undefined) {
+      return undefined;
+    }
+    const { transactions, pool } = this.#contextOf();
+    const takesPart = frame?.gathers === true || transactions.current?.members.has(shardSession) === true;
+    const isCallers = frame !== undefined && takesPart && !isControl(bytes);
+    const sender: Sender = isCallers ? frame : { number: frame?.number ?? 0, caller: nobody, unfinished: [] };
+    if (wait !== undefined) {
+      const request = requestOf(envelopeOf(sender, bytes, pool.host.gatewayKey()));
+      return { deliver: () => void this.#deliver(shardSession, wait, request) };
+    }
+    if (!isCallers) {
+      return undefined;
+    }
+    const envelope = envelopeOf(sender, bytes, pool.host.gatewayKey());
+    const parameter = { typeOid: byteaOid, binary: true, bytes: envelope };
+    return { bytes: Buffer.concat([statementCall("SELECT quorate.deliver()", [parameter]), syncBytes]) };
+  }
+
+  /** If that fails, the backend is cancelled, and so leaves its call. */
+  async #deliver(asker: ShardSession, wait: Wait, bytes: Buffer): Promise<void> {
+    const text = `call ${wait.ticket} ${bytes.toString("hex")}`;
+    const deliver = async () => this.#contextOf().lineTo(asker).call("answer_probes", text);
+    // A ticket admits one delivery, so a second try does no harm.
+    const outcome = await deliver()
+      .catch(deliver)
+      .catch(() => "f");
+    if (outcome === "f") {
+      asker.turn(() => asker.abandonCall(wait, lostCaller));
+    }
+  }
+
+  hear(word: string, bytes: Buffer): void {
+    const frame = this.#frames.at(-1);
+    if (word === "as") {
+      this.#announced = bytes;
+    } else if (word === "set") {
+      frame?.settings.push(bytes);
+    } else if (word === "refused" && frame !== undefined) {
+      frame.isRefused = true;
+    }
+  }
+
+  #push(caller: Buffer, written: readonly string[], gathers: boolean): Frame {
+    const unfinished = [...(this.#frames.at(-1)?.unfinished ?? []), ...written];
+    this.#count = (this.#count % 0x7fffffff) + 1;
+    const number = this.#count;
+    const frame = {
+      number,
+      caller,
+      unfinished,
+      gathers,
+      missed: new Missed(),
+      settings: [],
+      isRefused: false,
+    };
+    this.#frames.push(frame);
+    return frame;
+  }
+
+  takeAnnounced(): Buffer | undefined {
+    const caller = this.#announced;
+    this.#announced = undefined;
+    return caller;
+  }
+
+  /** The requests that `gather` makes run with the role and the settings of this caller. */
+  async gatherAs<Result>(caller: Buffer | undefined, gather: () => Promise<Result>): Promise<Result> {
+    if (caller === undefined) {
+      return gather();
+    }
+    this.#push(caller, [], true);
+    return gather().finally(() => this.#frames.pop());
+  }
+
+  async answer(asker: ShardSession, wait: Wait, bytes: Buffer, resume: () => void): Promise<void> {
+    let answer: Buffer;
+    try {
+      answer = await this.#answerTo(asker, wait, readCall(bytes));
+    } catch (error) {
+      // The function gets what WHEN OTHERS doesn't catch, and its request fails whatever it does then.
+      failAnyway(wait.interrupted, error);
+      answer = errorOf(cancelled, false);
+    }
+    resume();
+    await (wait.error === undefined && this.#deliver(asker, wait, answer));
+  }
+
+  /** Throws what no EXCEPTION block may catch. */
+  async #answerTo(asker: ShardSession, wait: Wait, call: Call): Promise<Buffer> {
+    const context = this.#contextOf();
+    const { transactions, shardSessions, catalog, pool, tally } = context;
+    const transaction = transactions.current;
+    if (!(await allShardsServe(context)) || (transaction === undefined && call.hasCommitted)) {
+      return declined;
+    }
+    if (transaction === undefined) {
+      throw needsTransaction;
+    }
+    const member = transaction.members.get(asker);
+    const isUneven = transactions.isHalfDone || (this.#frames.at(-1)?.unfinished.length ?? 0) > 0;
+    if (
+      member === undefined ||
+      transaction.phase !== "open" ||
+      othersOf(transaction, asker).some(({ isBusy }) => isBusy) ||
+      (call.needsIdleShards && isUneven)
+    ) {
+      return declined;
+    }
+    tally.functionCalled();
+    joinsForGood(transaction, member);
+    void wait.left.then((error) => isInterruption(error) && this.#cancelOthers(asker));
+    const frame = this.#push(nobody, transactions.isHalfDone ? call.written : [], false);
+    try {
+      return await transactions.inCall(() => this.#run(asker, wait, call, frame));
+    } catch (error) {
+      await (asFailure(error).code === "QR010" && catalog.refresh(pool).catch(() => {}));
+      throw error;
+    } finally {
+      this.#frames.pop();
+      // The backend puts back the guards of the calling statement.
+      const { "quorate.nested": _, "quorate.everywhere": __, ...guards } = member.guards;
+      member.guards = guards;
+      shardSessions.passed(asker);
+    }
+  }
+
+  #cancelOthers(asker: ShardSession): void {
+    for (const other of this.#contextOf().shardSessions.all) {
+      void (other !== asker && other.works && other.turn(() => other.cancel(() => {})));
+    }
+  }
+
+  async #run(asker: ShardSession, wait: Wait, call: Call, frame: Frame): Promise<Buffer> {
+    const outer = this.#contextOf();
+    const transaction = outer.transactions.current as Transaction;
+    const client = new Collector(outer.client, this.#transport);
+    const checkCancel = (): void => {
+      outer.checkCancel();
+      if (wait.error !== undefined) {
+        throw wait.error;
+      }
+    };
+    const { missed, settings } = frame;
+    const context = { ...outer, client, missed, checkCancel, portals: new Map(), prepared: new Map() };
+    await takeSteps(context, transaction, asker, call.steps);
+    frame.caller = call.caller;
+    const putBack = transaction.reports.setAside();
+    try {
+      const end = await outer.names.inCall(call, async () => runCalled(context, await workOf(context, call)));
+      return resultOf(countOf(end) || 0, settings, client.rows);
+    } catch (error) {
+      const found = asFailure(error);
+      if (frame.isRefused || !(isPostgresError(found) || found === cancelled)) {
+        throw found;
+      }
+      transaction.reports.dropErrands();
+      return errorOf(found, true);
+    } finally {
+      putBack();
+    }
+  }
+
+  /** An EXCEPTION block has ended. Throws if the other shards can't follow. */
+  async endBlock(asker: ShardSession, block: string, isUndone: boolean): Promise<void> {
+    const { transactions, names } = this.#contextOf();
+    const transaction = transactions.current;
+    const name = savepointName(asker, block);
+    const at = transaction?.savepointAt(name) ?? -1;
+    if (transaction === undefined || at < 0) {
+      return; // the block's first call was given up before it had a savepoint
+    }
+    if (isUndone) {
+      transaction.undoBlock(at);
+      names.rolledBack(transaction);
+    }
+    transaction.release(at);
+    const sql = `${isUndone ? `ROLLBACK TO ${name}; ` : ""}RELEASE ${name}`;
+    for (const other of othersOf(transaction, asker)) {
+      await other.ask(sql, true);
+    }
+  }
+}
+
+/** A member that is in the middle of a statement can't leave and join again. */
+function joinsForGood(transaction: Transaction, member: Member): void {
+  transaction.marks.add("calls");
+  member.worked = true;
+  member.isBound = true;
+  member.snapshot ??= "own";
+}
+
+/** The called statement must see what earlier statements have left to the gateway. */
+async function takeSteps(
+  context: Context,
+  transaction: Transaction,
+  asker: ShardSession,
+  steps: Call["steps"],
+): Promise<void> {
+  const { transactions, names } = context;
+  await (transaction.hasErrands && runErrands(context));
+  for (const step of steps) {
+    if (typeof step === "number") {
+      const name = savepointName(asker, step);
+      const sql = `SAVEPOINT ${name}`;
+      for (const other of othersOf(transaction, asker)) {
+        await other.ask(sql, true);
+      }
+      transaction.add({ kind: "savepoint", sql, name, isOfCall: true });
+    } else if (step.startsWith("relay ")) {
+      const [, shard = "", parcels = ""] = /^relay (\S+) (.*)$/s.exec(step) ?? [];
+      await openParcels(await transactions.enter(shard, guardsFor(names.map.version), true), parcels);
+    } else {
+      transaction.reports.hear(asker.shard, step);
+      await runErrands(context);
+    }
+  }
+}
+
+async function workOf({ texts }: Context, { text, parameters, formats }: Call) {
+  const [statement, second] = (await texts.statementsOf(text)) ?? [];
+  if (statement === undefined || second !== undefined) {
+    throw misunderstood;
+  }
+  const prepared = { text, statement, types: typesOf(parameters), shape: undefined };
+  const values = valuesOf(parameters, formats);
+  const binding = { prepared, name: "", portal: "", values, binds: false, describes: false, limit: 0 };
+  return { statement, text, binding, last: false };
+}
