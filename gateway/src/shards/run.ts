@@ -80,7 +80,7 @@ import type { Transaction } from "./transactions/transaction.ts";
 import { everywhere, guardsFor } from "./transactions/transactions.ts";
 
 const noRetries: readonly Retry[] = [];
-const inTransaction: readonly Retry[] = ["repeat in a transaction"];
+const inTransaction: readonly Retry[] = ["repeat-in-transaction"];
 
 /** Shards differ in their maps while a change of definitions commits. The pauses between attempts grow to this. */
 const longestPauseMs = 200;
@@ -102,7 +102,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     before?.reports.statementBegins();
     try {
       context.checkCancel();
-      await (retries.includes("repeat in a transaction") && transactions.ensure());
+      await (retries.includes("repeat-in-transaction") && transactions.ensure());
       end = await attempt(new Reply(context, work));
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       break;
@@ -357,7 +357,7 @@ async function prepareRetry(
       earlier: start.retries,
     });
   let retry = decide(undefined);
-  if (retry === "check the map") {
+  if (retry === "check-map") {
     // If the map is known to be outdated, failing to read it is the error. Otherwise the statement's own says more.
     await (cause === "shards changed" ? catalog.refresh(pool) : catalog.refresh(pool).catch(() => {}));
     retry = decide(catalog.map !== start.map);
@@ -368,14 +368,14 @@ async function prepareRetry(
   if (retry === "fail") {
     throw error;
   }
-  if (retry !== "plan again") {
+  if (retry !== "plan-again") {
     client.takeBack(mark);
   }
-  if (retry === "repeat in a transaction") {
+  if (retry === "repeat-in-transaction") {
     await transactions.end();
-  } else if (retry === "undo and repeat" && !(await transactions.undoStatement())) {
+  } else if (retry === "undo-and-repeat" && !(await transactions.undoStatement())) {
     throw error;
-  } else if (retry === "undo and repeat with a new map") {
+  } else if (retry === "undo-and-repeat-with-new-map") {
     if (!(await transactions.undoStatement())) {
       throw error;
     }

@@ -450,13 +450,13 @@ export class FastPath implements RoundTripOwner {
         isFirst: true,
         earlier: [],
       });
-      let isRepeated = retry === "repeat in a transaction" && !this.#cancelled && client.takeBack(mark);
-      if (retry === "undo and repeat" || retry === "undo and repeat with a new map") {
+      let isRepeated = retry === "repeat-in-transaction" && !this.#cancelled && client.takeBack(mark);
+      if (retry === "undo-and-repeat" || retry === "undo-and-repeat-with-new-map") {
         transaction?.touched.clear();
         transaction?.touched.set(shardSession, false);
         isRepeated = client.takeBack(mark) && (await transactions.undoStatement());
       }
-      if (isRepeated && retry === "undo and repeat with a new map") {
+      if (isRepeated && retry === "undo-and-repeat-with-new-map") {
         await catalog.refresh(pool).catch(() => {});
       }
       if (isRepeated && !this.#cancelled) {

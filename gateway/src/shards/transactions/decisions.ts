@@ -75,15 +75,15 @@ export type Retry =
   /** The client gets the error. */
   | "fail"
   /** Read the map, and decide again with `mapHasChanged`. */
-  | "check the map"
+  | "check-map"
   /** No shard has seen the statement, so it only needs a new plan. */
-  | "plan again"
+  | "plan-again"
   /** The others first take back the answers that are held for the client. This one does nothing else. */
   | "repeat"
-  | "repeat in a transaction"
+  | "repeat-in-transaction"
   /** Roll back the shards that the statement has used. If one of them would lose earlier work, fail after all. */
-  | "undo and repeat"
-  | "undo and repeat with a new map";
+  | "undo-and-repeat"
+  | "undo-and-repeat-with-new-map";
 
 /** Each attempt may find further shards that the statement needs. */
 const maxRetriesForSnapshot = 8;
@@ -92,36 +92,36 @@ export function retryFor(attempt: FailedAttempt): Retry {
   const { mapHasChanged, isPartlyAnswered, transaction, earlier } = attempt;
   switch (attempt.cause) {
     case "stale map":
-      return ifUndoable(attempt, "undo and repeat with a new map");
+      return ifUndoable(attempt, "undo-and-repeat-with-new-map");
     case "void begin":
-      return ifUndoable(attempt, "undo and repeat");
+      return ifUndoable(attempt, "undo-and-repeat");
     case "unknown shard":
       if (mapHasChanged === undefined) {
-        return "check the map";
+        return "check-map";
       }
-      return mapHasChanged ? ifUndoable(attempt, "undo and repeat with a new map") : "fail";
+      return mapHasChanged ? ifUndoable(attempt, "undo-and-repeat-with-new-map") : "fail";
     case "refused by planner":
       // Only the first refusal is worth a look at the map, and not if that would mean waiting for a leader.
       if (mapHasChanged === undefined) {
-        return attempt.isFirst && attempt.homeHasLeader ? "check the map" : "fail";
+        return attempt.isFirst && attempt.homeHasLeader ? "check-map" : "fail";
       }
-      return mapHasChanged ? "plan again" : "fail";
+      return mapHasChanged ? "plan-again" : "fail";
     case "shards changed":
       // The statement has only taken a lock, so a transaction can keep its earlier work if the new map is here already.
       if (mapHasChanged === undefined && transaction !== "none") {
-        return "check the map";
+        return "check-map";
       }
       return mapHasChanged === true && !isPartlyAnswered
         ? "repeat"
-        : ifUndoable(attempt, "undo and repeat with a new map");
+        : ifUndoable(attempt, "undo-and-repeat-with-new-map");
     case "needs transaction":
-      return transaction === "none" && !isPartlyAnswered && !earlier.includes("repeat in a transaction")
-        ? "repeat in a transaction"
+      return transaction === "none" && !isPartlyAnswered && !earlier.includes("repeat-in-transaction")
+        ? "repeat-in-transaction"
         : "fail";
     case "missed snapshot":
       return earlier.length >= maxRetriesForSnapshot
         ? "fail"
-        : ifUndoable(attempt, transaction === "none" ? "repeat in a transaction" : "undo and repeat");
+        : ifUndoable(attempt, transaction === "none" ? "repeat-in-transaction" : "undo-and-repeat");
     case "lost read":
       // It is repeated only once, because it may be what crashes the servers.
       return isPartlyAnswered || earlier.includes("repeat") ? "fail" : "repeat";
