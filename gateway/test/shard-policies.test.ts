@@ -240,6 +240,84 @@ test("policies and views", async (t) => {
     await same(t, [update, "reset role; reset app.tenant"]);
   });
 
+  await t.test("functions that need home keep their route", async (t) => {
+    await same(t, [
+      `create function from_home() returns int language plpgsql as $$ begin return (select 2 from notes); end $$;
+        create function sign_up() returns trigger language plpgsql as $$ begin perform become(new.org); return new; end $$;
+        create table tasks (org int not null default from_home()); create table orgs (org int not null)`,
+    ]);
+    await place(t, "shard_table('tasks', 'org')", "shard_table('orgs', 'org')");
+    await same(t, [
+      `alter table tasks enable row level security; create policy own on tasks using (org = ${setting});
+        alter table orgs enable row level security; create policy own on orgs using (org = ${setting});
+        create trigger sign_up before insert on orgs for each row execute function sign_up()`,
+      `begin; ${asTenant}`,
+      "insert into tasks default values returning org",
+      "update docs set name = (select max(words) || from_home() from pages)",
+      "select id, name from docs order by id",
+      "rollback",
+      "set role clerk",
+      ...[1, 2, 4].map((org) => `insert into orgs values (${org} + 0) returning org`),
+      "reset role",
+    ]);
+  });
+
+  await t.test("a transaction changes its tenant and its role", async (t) => {
+    await same(t, [
+      "create function count_all() returns bigint security definer language sql as 'select count(*) from docs'",
+      ...[1, 2, 4].flatMap((tenant) => [
+        `begin isolation level repeatable read; set local role clerk; set local app.tenant = ${tenant}`,
+        ...[all, "table notes", "set local app.tenant = 1", all, "reset role", all, "commit"],
+        `begin isolation level serializable; set local role clerk; set local app.tenant = ${tenant}`,
+        ...[first, "commit"],
+      ]),
+      ...[`begin; ${asTenant}`, all],
+      "select set_config('app.tenant', (select max(org)::text from members), true)",
+      ...[all, "commit"],
+      "create view chosen as select set_config('app.tenant', org::text, true) from members where org = 2",
+    ]);
+    t.match(
+      await errorsOf(`${asTenant}; select count_all(), count(*) from docs`),
+      /QR012/,
+      "no partial count",
+    );
+    // The other shards would keep the earlier tenant.
+    for (const sql of [
+      "table chosen",
+      "copy (select set_config('app.tenant', org::text, true) from members where org = 2) to stdout",
+      "insert into notes select set_config('app.tenant', org::text, true) from members where org = 2 order by 1",
+    ]) {
+      t.match(await errorsOf(sql), /0A000/, sql);
+    }
+  });
+
+  await t.test("a policy stays on its shard when its tables change", async (t) => {
+    await same(t, [
+      `create table later (k int not null); create view lower as select k from later;
+        create policy known on notes using (exists (select from lower))`,
+    ]);
+    for (const sql of [
+      "select quorate.shard_table('later', 'k')",
+      "create or replace view lower as select org as k from members",
+    ]) {
+      t.match(await errorsOf(sql), /policy "known"/, sql);
+    }
+    await same(t, ["drop policy known on notes"]);
+  });
+
+  await t.test("a security barrier doesn't take one shard's rows for all", async (t) => {
+    await same(t, [
+      `create view near with (security_barrier) as select * from docs d where exists (select from members m where m.org = d.org and person = 2);
+        create view far with (security_barrier) as select * from docs where id in (select person from members);
+        create view open as select * from docs where id in (select person from members)`,
+      "update near set name = name",
+      "update open set name = name",
+    ]);
+    for (const sql of ["update far set name = name", "delete from far where org = 4"]) {
+      t.match(await errorsOf(sql), /0A000/, sql);
+    }
+  });
+
   await t.test("writes through simple views", async (t) => {
     const shown =
       "select * from docs order by id; select * from pages order by id; select * from users order by id";
@@ -262,6 +340,7 @@ test("policies and views", async (t) => {
         "merge into short s using (values (2, 103), (1, 105)) v (k, id) on (s.tenant, s.id) = (v.k, v.id) when matched then update set title = 'm' when not matched then insert values (v.id, v.k)",
         "insert into staffed values (106, 2, 'ok'); update staffed set name = name",
         "insert into people values (3, 1); update people set n = n + 1",
+        "update people set n = n + 1 + (random() * 0)::int where id = 3",
         "insert into short values (107, 2, 'too long')",
         "update short set title = 'too long' where tenant = 4",
         "insert into staffed values (108, 4, 'no')",

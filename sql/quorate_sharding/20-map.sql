@@ -215,7 +215,7 @@ RETURN (
 		GROUP BY 1, 2) r);
 
 -- What PostgreSQL adds to a statement about this relation.  "rowSecurity": its policies may confine a statement to one key.
--- "writes", of a view: the commands that have an INSTEAD OF trigger, its rules, and whether it has a CHECK OPTION.
+-- "writes", of a view: the commands that have an INSTEAD OF trigger, its rules, and whether it has these two options.
 CREATE FUNCTION quorate.describe_rewriting(target oid) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
@@ -225,6 +225,7 @@ RETURN (
 				SELECT e.command FROM (VALUES (4, 'insert'), (8, 'delete'), (16, 'update')) e (bit, command)
 				WHERE EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND g.tgtype & (64 + e.bit) = 64 + e.bit)),
 			'rules', ARRAY(SELECT pg_get_ruledef(w.oid) FROM pg_rewrite w WHERE w.ev_class = target AND w.ev_type <> '1' ORDER BY w.rulename),
+			'barrier', EXISTS (SELECT FROM unnest(c.reloptions) o WHERE starts_with(o, 'security_barrier=')),
 			'checks', EXISTS (SELECT FROM unnest(c.reloptions) o WHERE starts_with(o, 'check_option='))))
 		WHEN c.relrowsecurity THEN '{"rowSecurity": true}'
 		ELSE '{}' END

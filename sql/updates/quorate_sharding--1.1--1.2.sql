@@ -727,7 +727,7 @@ CREATE FUNCTION quorate.is_local_policy(relation oid, condition pg_node_tree) RE
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_local_policy';
 
 -- What PostgreSQL adds to a statement about this relation.  "rowSecurity": its policies may confine a statement to one key.
--- "writes", of a view: the commands that have an INSTEAD OF trigger, its rules, and whether it has a CHECK OPTION.
+-- "writes", of a view: the commands that have an INSTEAD OF trigger, its rules, and whether it has these two options.
 CREATE FUNCTION quorate.describe_rewriting(target oid) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
@@ -737,6 +737,7 @@ RETURN (
 				SELECT e.command FROM (VALUES (4, 'insert'), (8, 'delete'), (16, 'update')) e (bit, command)
 				WHERE EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND g.tgtype & (64 + e.bit) = 64 + e.bit)),
 			'rules', ARRAY(SELECT pg_get_ruledef(w.oid) FROM pg_rewrite w WHERE w.ev_class = target AND w.ev_type <> '1' ORDER BY w.rulename),
+			'barrier', EXISTS (SELECT FROM unnest(c.reloptions) o WHERE starts_with(o, 'security_barrier=')),
 			'checks', EXISTS (SELECT FROM unnest(c.reloptions) o WHERE starts_with(o, 'check_option='))))
 		WHEN c.relrowsecurity THEN '{"rowSecurity": true}'
 		ELSE '{}' END

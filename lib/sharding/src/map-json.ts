@@ -92,6 +92,7 @@ const writesOf = (fields: Fields, parse: Parser): View["writes"] => ({
     (text) => as(parse(String(text))?.[0]?.stmt, "RuleStmt") ?? malformed("a rule can't be parsed"),
   ),
   checks: fields["checks"] === true,
+  barrier: fields["barrier"] === true,
 });
 
 /** A view is parsed when a statement first uses it. */

@@ -74,6 +74,8 @@ export type View = Columns &
           readonly rules: readonly RuleStmt[];
           /** It has a CHECK OPTION. */
           readonly checks: boolean;
+          /** It may be a security barrier. */
+          readonly barrier?: boolean;
         }
       | undefined;
   };

@@ -3,13 +3,12 @@ import type { KeyHash } from "./key-hash.ts";
 import type { Group, ShardedTable, ShardName, TableColumn } from "./map.ts";
 import type { Refusal } from "./refusals.ts";
 
-export type KeyInput = {
-  readonly group: Group;
-} /** `isOfPolicies`: it has no hash before `withPolicyKey` gives it one. */ & (
+export type KeyInput = { readonly group: Group } & (
   | {
       readonly kind: "literal";
       readonly text: string;
       readonly hashes: readonly KeyHash[];
+      /** It has no hash before `withPolicyKey` gives it one. */
       readonly isOfPolicies?: true;
     }
   /** `$1` has the number 1. `list`: it is an array of keys. `cast`: the statement casts it to the key's type. */

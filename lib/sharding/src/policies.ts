@@ -8,6 +8,8 @@ import type { KeyHash } from "./key-hash.ts";
 import type { Relation, ShardMap } from "./map.ts";
 import type { Setting } from "./planner/needs.ts";
 import { planStatement } from "./planner/plan.ts";
+import { as } from "./planner/tree.ts";
+import { insertedTable } from "./planner/views.ts";
 import type { ShardPlan } from "./plans.ts";
 import { refused } from "./refusals.ts";
 
@@ -39,6 +41,17 @@ const namesKeys = (plan: ShardPlan): boolean =>
   plan.kind === "one" && plan.keys.some((key) => key.kind === "parameter" || key.hashes.length > 0);
 
 /**
+ * Whether this is an INSERT whose key has a default that home should compute. A function of the user, which the map writes
+ * with its schema, may read single tables. A sequence or a random value gives a new key, which a trigger may make the tenant.
+ */
+function hasKeyFromHome(node: Node, setting: Setting): boolean {
+  const insert = as(as(node, "ExplainStmt")?.query ?? node, "InsertStmt");
+  const table = insert && insertedTable(insert.relation, setting).table;
+  const key = table?.kind === "sharded" ? table.columns.find(({ name }) => name === table.key) : undefined;
+  return /(\.("[^"]*"|\w+)|uuid\w*|random)\(/.test(key?.expression ?? "");
+}
+
+/**
  * Whether policies could send this statement to one shard, which its `usual` plan doesn't. "if needed": the usual plan runs
  * its functions at home, where they may use more than on the shard of a key.
  */
@@ -56,7 +69,10 @@ export function policiesMayRoute(
     return undefined;
   }
   const source = usual.kind === "computed" ? usual.source : usual;
-  const runsAtHome = source.kind === "place" || (source.kind === "gather" && source.at !== undefined);
+  const runsAtHome =
+    source.kind === "place" ||
+    (source.kind === "gather" && (source.at !== undefined || source.places.length > 0)) ||
+    (usual.kind !== "refused" && hasKeyFromHome(node, setting));
   return runsAtHome ? "if needed" : "yes";
 }
 

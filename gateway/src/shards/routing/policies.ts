@@ -157,7 +157,9 @@ export class PolicyKeys {
       (known?.scope === undefined && isRecent(known?.askedAtMs));
     // An outdated "no" may make a statement slower, but must not get it refused.
     const mayBeRefused = usual.plan.kind === "refused" || "mayBeRefused" in usual.plan;
+    // Without ids a shard finds other pins when it runs the statement than when it is asked.
     if (
+      scope.withoutIds === true ||
       isRecent(this.#unsteady.get(statement)) ||
       (wasExempt && !mayBeRefused) ||
       (onlyIfNeeded && !(await keepsToOneShard(context)))
@@ -169,7 +171,9 @@ export class PolicyKeys {
     this.#wasAsked = kept === undefined;
     const { pins, hashes } =
       kept === undefined ? await this.#ask(context, given) : { pins: known, hashes: kept };
-    if (pins?.scope === undefined || hashes === null) {
+    // If no row can pass yet, a trigger may still make the key of a new row the session's tenant.
+    const dealsRows = usual.plan.kind === "rows" || usual.plan.kind === "computed";
+    if (pins?.scope === undefined || hashes === null || (hashes.length === 0 && dealsRows)) {
       return undefined;
     }
     const plan = await plannedSoon(statement, pins.scope);

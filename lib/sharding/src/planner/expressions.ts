@@ -61,7 +61,9 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   }
   if (own === "set_config") {
     const setting = as(as(args[0], "TypeCast")?.arg ?? args[0], "A_Const")?.sval?.sval ?? "";
-    needs.traits.add(/^(?!quorate)\w+\./i.test(setting) ? "sets own" : "sets");
+    // A view is read without a search path. The gateway doesn't see its call, so it wouldn't tell the other shards.
+    const isOwn = /^(?!quorate)\w+\./i.test(setting) && scope.searchPath.length > 0;
+    needs.traits.add(isOwn ? "sets own" : "sets");
   }
   readMapFunction(needs, names, scope.searchPath);
   // ctid(t) and (t).ctid are t.ctid.

@@ -57,9 +57,9 @@ export type Trait =
   /** It locks rows of a sharded table together with rows that only one shard has, or may lock. */
   | "locks apart"
   | "sets"
-  /** It calls set_config only for settings of the application. */
+  /** Its own text calls set_config for a setting of the application. */
   | "sets own"
-  /** It writes through a view whose trigger, rules or CHECK OPTION may read rows that no piece would fetch. */
+  /** It writes through a view whose trigger, rules, CHECK OPTION or security barrier may read rows that no piece would fetch. */
   | "rewritten"
   | "changes map"
   | "reads reference"

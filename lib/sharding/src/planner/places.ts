@@ -228,7 +228,9 @@ function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
     if (keys.length + places.size + written.length === 0 && !traits.has("own code")) {
       return { kind: "session" };
     }
-    if (traits.has("sets") || written.length > 0 || setting.pinned !== undefined) {
+    // Only after a plain SELECT does the gateway give the setting to the other shards.
+    const isPlainSelect = needs.main !== undefined && written.length === 0;
+    if (traits.has("sets") || !isPlainSelect || setting.pinned !== undefined) {
       return refused("sets_with_rows", "set_config");
     }
     traits.add("own code"); // like a function that sets it, it runs on one shard, which tells the others

@@ -106,8 +106,18 @@ function readTarget(needs: Needs, target: Target): { item: Item; key: Column | u
     }
     needs.keys.push(...own);
   }
+  const before = needs.keys.length + needs.tables.placed;
   const shape =
     under === undefined ? stored : readLayers(needs, under, stored, [first, needs.flows.next], true);
+  // PostgreSQL puts the conditions of a security barrier among the table's policies. A shard fetches no rows for those,
+  // and doesn't look at which policies apply to their tables.
+  const hasBarrier = under?.layers.some(({ view }) => view.writes?.barrier) === true;
+  if (hasBarrier && needs.keys.length + needs.tables.placed > before) {
+    if (needs.setting.pinned !== undefined) {
+      throw new Refused("through_view", name);
+    }
+    needs.traits.add("rewritten");
+  }
   return { item: itemOf({ name: alias, shape }), key, stored };
 }
 
