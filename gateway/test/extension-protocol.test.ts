@@ -36,7 +36,9 @@ test("an error's condition is read from its field, or from the DETAIL of an earl
   for (const [name, { fields, condition }] of Object.entries(vectors.errors)) {
     t.equal(conditionIn(fields), condition, name);
     t.equal(conditionIn({ ...fields, D: "Other words." }), condition, `${name}, by the field alone`);
-    t.equal(conditionIn({ ...fields, d: undefined }), condition, `${name}, from an earlier release`);
+    // A condition without a DETAIL is newer than those releases.
+    const earlier = fields["D"] === undefined ? null : condition;
+    t.equal(conditionIn({ ...fields, d: undefined }), earlier, `${name}, from an earlier release`);
     t.equal(conditionIn({ ...fields, d: "integer", D: "Other words." }), null, `${name}, control`);
   }
 });

@@ -119,6 +119,7 @@ test("a shard sends the vectors", async (t) => {
   const errors = [
     ["otherMap", `${oldMap}; table t`],
     ["otherMapAfterCommit", `${oldMap}; begin; commit; table t`],
+    ["otherPins", `table t\n/* quorate: routed by policies ${"0".repeat(16)} */`],
     ["needsBlock", block("perform pg_notify('a', 'b')")],
     ["needsBlock", block("perform pg_notify('a', 'b'); exception when others then null")],
     // A refusal that a function has caught is raised again with all of its fields.
