@@ -1,4 +1,5 @@
 /** REPEATABLE READ and SERIALIZABLE transactions that reach further shards after their first query (S4, S9). */
+import { randomUUID } from "node:crypto";
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
@@ -60,7 +61,7 @@ test("transactions with one snapshot on three shards", async (t) => {
 
     await t.test(`${begin}: half of a transfer is never seen, and the next attempt works`, async (t) => {
       const attempt = async (session: pg.Client) => {
-        const before = await run(session, `${begin}; ${first(a, `${name}_half`)}`);
+        const before = await run(session, `${begin}; ${first(a, `${name}_half`)} /* ${randomUUID()} */`);
         await three.query(transfer);
         const after = await run(session, get(b));
         await session.query("commit");
@@ -74,6 +75,20 @@ test("transactions with one snapshot on three shards", async (t) => {
       await two.query(add(a, 1));
       await two.query(`begin; ${get(a)}; ${add(b, 1)}; commit`);
       t.equal(await run(one, get(b)), "40001");
+    });
+
+    await t.test(`${begin}: also if the writer's function has read that row`, async (t) => {
+      t.equal(await run(one, `${begin}; ${first(a, `${name}_gathered`)}`), "100");
+      await two.query(add(a, 1));
+      await two.query(`update accounts set balance = total() where id = ${b}`);
+      t.equal(await run(one, get(b)), "40001");
+    });
+
+    await t.test(`${begin}: a transaction that writes nowhere doesn't matter`, async (t) => {
+      t.equal(await run(one, `${begin}; ${first(a, `${name}_reader`)}`), "100");
+      await two.query(add(a, 1));
+      await two.query(`begin; ${get(a)}; ${get(b)}; commit`);
+      t.equal(await run(one, get(b)), "100");
     });
 
     await t.test(`${begin}: functions and single statements read all shards`, async (t) => {
@@ -114,6 +129,15 @@ test("transactions with one snapshot on three shards", async (t) => {
       t.equal(await run(one, "commit"), "ok", "the next attempt isn't disturbed by a write of another row");
     });
   }
+
+  await t.test("row locks with LIMIT extend the snapshot, and are checked like other reads", async (t) => {
+    const next = "select id from accounts where balance = 100 order by id limit 1 for update skip locked";
+    t.equal(await run(one, `${serializable}; ${first(b, "queue")}; ${next}`), "1");
+    t.equal(await run(two, `${serializable}; ${next}`), "2");
+    await one.query(add(1, 1));
+    t.equal(await run(one, "commit"), "ok");
+    t.equal(await run(two, `${add(2, 1)}; commit`), "40001");
+  });
 
   await t.test("a READ ONLY transaction reaches a second shard", async (t) => {
     t.equal(await run(one, `${serializable} read only; ${first(b, "report")}; ${get(c)}; commit`), "ok");

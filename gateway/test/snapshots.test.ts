@@ -175,6 +175,46 @@ test("one snapshot over shards", async (t) => {
     t.ok((await clocks()).every((each) => each < far));
   });
 
+  await t.test(
+    "a function that asks late sees no write without the row that its writer has read",
+    async (t) => {
+      await writer.query(`create table counter (n int); insert into counter values (0);
+      create table echoes (id int primary key, n int); select quorate.shard_table('echoes', 'id');
+      insert into echoes values (2, 0);
+      create function echo(int) returns int stable language plpgsql as $$ declare found int; begin
+        perform pg_advisory_xact_lock_shared($1);
+        execute format('select sum(n) from %I', 'echoes') into found; return found; end $$`);
+      const gate = (await servers[0]?.connect("", "app")) as pg.Client;
+      let lock = 0;
+      /** The counter and its echo, or the SQLSTATE. The counter grows while the function pauses. */
+      const during = async (text: string): Promise<string | undefined> => {
+        await gate.query(`select pg_advisory_lock(${++lock})`);
+        const answer = reader
+          .query(`select n, echo(${lock}) from counter`)
+          .then(({ rows: [row] }) => `${row.n} ${row.echo}`, codeOf);
+        await poll(async () => (await gate.query("select from pg_locks where not granted")).rowCount !== 0, {
+          what: "the function to pause",
+          timeoutMs: 60_000,
+        });
+        await writer.query("update counter set n = n + 1");
+        await writer.query(`begin; table counter; ${text}; commit`);
+        await gate.query(`select pg_advisory_unlock(${lock})`);
+        return answer;
+      };
+      const [copies, reads] = ["update echoes set n = n + 1 where id = 2", "select from echoes where id = 2"];
+      const hasWorked = "rollback; begin; insert into single values (0)";
+      t.equal(await during(copies), "1 1", "the statement is repeated");
+      await reader.query(hasWorked);
+      t.equal(await during(copies), "40001", "or it fails, if its transaction has worked there");
+      await reader.query(hasWorked);
+      t.equal(await during(reads), "2 2", "a transaction that writes nowhere doesn't matter");
+
+      // The reader's open transaction holds back every xmin, while the shard's ring of recent commits wraps around.
+      await gate.query("begin; set local quorate.stamp = 'decide 1'; commit;".repeat(16_500));
+      t.equal(await during(reads), "3 2", "nor does a long transaction");
+    },
+  );
+
   await t.test("COPY and pg_dump under transfers", async (t) => {
     const ended = new AbortController();
     const transfers = (async () => {

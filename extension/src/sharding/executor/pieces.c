@@ -785,6 +785,8 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	if (!arguments[ARGUMENT_SETTINGS].isnull)
 		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value, &request.keeping);
 	answer(&request);
+	if (!arguments[ARGUMENT_SETTINGS].isnull)
+		shard_note_function_read();
 	if (level > 0)
 		AtEOXact_GUC(true, level);
 	PG_RETURN_NULL();

@@ -28,6 +28,7 @@
 #include "nodes/nodeFuncs.h"
 #include "parser/parse_coerce.h"
 #include "tcop/pquery.h"
+#include "tcop/tcopprot.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
@@ -213,6 +214,9 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 	return result;
 }
 
+/* See gateway/src/shards/transactions/transactions.ts.  It is no argument, because an older shard must overlook it. */
+#define NO_DEPENDENTS_MARK	"/* quorate: no write depends on its rows */"
+
 /*
  * Wait for the WAL that reserves the sequence values of this transaction, as its
  * commit would.  Another shard may commit rows with them first.
@@ -223,7 +227,7 @@ quorate_sql_confirm(PG_FUNCTION_ARGS)
 	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
 		XLogFlushCommit(QuorumSeenLSN);
 	shard_confirm_reads();
-	shard_tell_clock();
+	shard_tell_clock(debug_query_string == NULL || strstr(debug_query_string, NO_DEPENDENTS_MARK) == NULL);
 	PG_RETURN_VOID();
 }
 

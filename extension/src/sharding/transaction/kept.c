@@ -10,10 +10,11 @@
  *
  * A statement on one shard has an ordinary snapshot when its function first asks.
  * If nothing has been read with that, it becomes the one as of the stamp.
- * Otherwise it stays.  It must then show the same distributed transactions, and
- * no unique value that has passed to another shard since, or the gateway has to
- * repeat the statement.  To spare that, a statement whose functions
- * are expected to ask (callees.c) shares its snapshot before it first reads.
+ * Otherwise it stays.  It must then show the same distributed transactions, all
+ * that they have read here, and no unique value that has passed to another shard
+ * since, or the gateway has to repeat the statement.  To spare that, a statement
+ * whose functions are expected to ask (callees.c) shares its snapshot before it
+ * first reads.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -236,7 +237,8 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 	{
 		if (!has_token(caller, TOKEN_READ))
 			shard_overwrite_snapshot(caller, taken);
-		else if (shard_shows_more_stamps(taken, caller) || shard_shows_more_freers(taken, caller))
+		else if (shard_shows_more_stamps(taken, caller) || shard_shows_more_causes(taken, caller) ||
+				 shard_shows_more_freers(taken, caller))
 			shard_refuse_overtaken();
 		UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
 		taken = RegisterSnapshotOnOwner(caller, TopTransactionResourceOwner);

@@ -71,8 +71,16 @@ static void
 remember_committing_writers(SERIALIZABLEXACT *self)
 {
 	dlist_iter	iter;
+	SerCommitSeqNo at_snapshot;
 
 	LWLockAcquire(SerializableXactHashLock, LW_EXCLUSIVE);
+
+	/*
+	 * The two numbers are a union.  If we have an ID but have written nothing, PostgreSQL
+	 * goes on using the first, so it must not get lower.  That loses no conflict: such a
+	 * reader's snapshot is later than ours, because it shows a writer that ours lacks.
+	 */
+	at_snapshot = self->SeqNo.lastCommitBeforeSnapshot;
 	dlist_foreach(iter, &self->outConflicts)
 	{
 		SERIALIZABLEXACT *writer = dlist_container(RWConflictData, outLink, iter.cur)->sxactIn;
@@ -80,7 +88,7 @@ remember_committing_writers(SERIALIZABLEXACT *self)
 		if (!has_flag(writer, SXACT_FLAG_PREPARED) || has_flag(writer, SXACT_FLAG_COMMITTED))
 			continue;
 		if (!has_flag(self, SXACT_FLAG_CONFLICT_OUT) || writer->prepareSeqNo < self->SeqNo.earliestOutConflictCommit)
-			self->SeqNo.earliestOutConflictCommit = writer->prepareSeqNo;
+			self->SeqNo.earliestOutConflictCommit = Max(writer->prepareSeqNo, at_snapshot);
 		self->flags |= SXACT_FLAG_CONFLICT_OUT;
 	}
 	LWLockRelease(SerializableXactHashLock);
@@ -156,7 +164,8 @@ shard_track_reads(void)
 void
 shard_note_early_id(void)
 {
-	has_unregistered_id |= !FirstSnapshotSet && TransactionIdIsValid(GetTopTransactionIdIfAny());
+	/* A failed transaction still has its ID at its ROLLBACK, but end_transaction() has already run. */
+	has_unregistered_id |= IsTransactionState() && !FirstSnapshotSet && TransactionIdIsValid(GetTopTransactionIdIfAny());
 }
 
 /*

@@ -76,9 +76,14 @@ shard_shows_more_stamps(Snapshot newer, Snapshot older)
 
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	ncommitted = Min(stamps->ncommitted, RECENT_COMMITS);
-	/* The ring may have lost one that matters. */
+
+	/*
+	 * The ring may have lost one that is newer than the snapshot.  Its xmin can't tell,
+	 * because any long transaction holds that back.  Added parts may have raised its
+	 * xmax a little, so we look at the middle of the ring instead of its oldest entry.
+	 */
 	shows = stamps->ncommitted > RECENT_COMMITS &&
-		stamps->recent[stamps->ncommitted % RECENT_COMMITS].commit_xmax > full_xid(older->xmin);
+		stamps->recent[(stamps->ncommitted - RECENT_COMMITS / 2) % RECENT_COMMITS].commit_xmax >= full_xid(older->xmax);
 	for (int i = 0; i < ncommitted + stamps->nflights && !shows; i++)
 	{
 		Stamp	   *each = i < ncommitted ? &stamps->recent[i] : &stamps->flights[i - ncommitted].stamp;
@@ -126,6 +131,27 @@ shard_shows_more_freers(Snapshot newer, Snapshot older)
 	for (int i = 0; i < count && !shows; i++)
 		shows = XidInMVCCSnapshot(freers[i], older) && !XidInMVCCSnapshot(freers[i], newer);
 	pfree(freers);
+	return shows;
+}
+
+/*
+ * Does "older" lack a transaction that a write on another shard may depend on?  The
+ * writer's branch here has only read, so it has left no stamp.  Unlike the counter
+ * of keep_snapshot_as_of(), this needs nothing from the time before the snapshot.
+ */
+bool
+shard_shows_more_causes(Snapshot newer, Snapshot older)
+{
+	uint64		read_below;
+	bool		shows;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	read_below = stamps->read_below[MyDatabaseId % READER_COUNTERS];
+	LWLockRelease(stamps->lock);
+
+	shows = read_below > full_xid(older->xmax);
+	for (int i = 0; !shows && i < older->xcnt; i++)
+		shows = full_xid(older->xip[i]) < read_below && !is_running_in(newer, older->xip[i]);
 	return shows;
 }
 
@@ -365,7 +391,16 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 	return result;
 }
 
-/* How many branches of distributed transactions have ended here, in this database, after they had only read */
+/* A function on another shard has read here.  Its transaction may write there, and commit without a branch here. */
+void
+shard_note_function_read(void)
+{
+	LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+	stamps->nreaders[MyDatabaseId % READER_COUNTERS]++;
+	LWLockRelease(stamps->lock);
+}
+
+/* How often this database has been read here by a transaction that may write on another shard */
 uint64
 count_reading_branches(void)
 {

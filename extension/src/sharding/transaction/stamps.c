@@ -239,16 +239,23 @@ tell_clock_with_answer(int64 clock)
 	pq_endmessage(&message);
 }
 
-/* For a member that has only read.  The stamp must be above those of all that it has seen. */
+/*
+ * For a member that has only read.  The stamp must be above those of all that it has seen.
+ * "has_dependents": its transaction may write on another shard what it has read here.
+ */
 void
-shard_tell_clock(void)
+shard_tell_clock(bool has_dependents)
 {
 	int64		clock;
 
 	if (!is_shard() || RecoveryInProgress())
 		return;
 	lock_and_raise(0, 0);
-	stamps->nreaders[MyDatabaseId % READER_COUNTERS]++;
+	if (has_dependents)
+	{
+		stamps->nreaders[MyDatabaseId % READER_COUNTERS]++;
+		stamps->read_below[MyDatabaseId % READER_COUNTERS] = present_xmax();
+	}
 	clock = stamps->clock;
 	LWLockRelease(stamps->lock);
 	tell_stamps("clock", clock);

@@ -98,7 +98,8 @@ typedef struct Stamps
 	Stamp		recent[RECENT_COMMITS];	/* a ring of the last distributed ones */
 	uint64		nfreers;
 	Freer		freers[FREERS]; /* a ring, too */
-	uint64		nreaders[READER_COUNTERS];	/* branches of distributed transactions that have only read here */
+	uint64		nreaders[READER_COUNTERS];	/* reads here on which a write on another shard may depend */
+	uint64		read_below[READER_COUNTERS];	/* writers' branches that have only read here saw no full ID from this on */
 	uint64		newest_checked_writer;	/* a full transaction ID.  SerializableXactHashLock protects this field. */
 	int			nflights;
 	Flight		flights[FLEXIBLE_ARRAY_MEMBER];

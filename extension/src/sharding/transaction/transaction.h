@@ -71,7 +71,7 @@ extern void shard_rely_on_clock(int64 clock);
 extern void shard_check_unchanged(Snapshot snapshot, Oid relation);
 extern void shard_check_shared_plan(QueryDesc *query);
 extern bool shard_begin_copy_to(Oid relation);
-extern void shard_tell_clock(void);
+extern void shard_tell_clock(bool has_dependents);
 extern PlannedStmt *shard_before_control(PlannedStmt *pstmt);
 extern void shard_after_utility(Node *node);
 extern int64 shard_life(void);
@@ -128,6 +128,8 @@ extern void shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer);
 extern bool shard_shows_more_stamps(Snapshot newer, Snapshot older);
 extern void shard_note_freer(TransactionId xid);
 extern bool shard_shows_more_freers(Snapshot newer, Snapshot older);
+extern bool shard_shows_more_causes(Snapshot newer, Snapshot older);
+extern void shard_note_function_read(void);
 
 /* awaited.c */
 extern TimestampTz shard_snapshot_time(void);

@@ -219,6 +219,7 @@ export class Calls implements CallListener {
     }
     tally.functionCalled();
     joinsForGood(transaction, member);
+    transaction.runsQuery(transactions.statement.text); // a DO block hasn't counted as a query so far
     void wait.left.then((error) => isInterruption(error) && this.#cancelOthers(asker));
     const frame = this.#push(nobody, transactions.isHalfDone ? call.written : [], false);
     try {

@@ -24,7 +24,7 @@ import { askPlanner } from "../routing/planner-threads.ts";
 import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
-import { confirmSql, countsRows } from "../transactions/transactions.ts";
+import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
@@ -206,7 +206,7 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
       throw isReadOnly ? error.with({ M: "cannot execute INSERT in a read-only transaction" }) : error;
     });
     // A member that hasn't worked may leave by a rollback, which waits for no WAL.
-    await (transactions.current?.members.get(home)?.worked === false && home.ask(confirmSql));
+    await (transactions.current?.members.get(home)?.worked === false && home.ask(confirmWithoutWritesSql));
     return rows;
   }
   (await transactions.ensure()).needs(inOrder(scope.map)); // its rows may belong anywhere

@@ -125,7 +125,7 @@ function shardToAsk({ transactions, shardSessions }: RoutingContext, { map }: Sc
   return transactions.current === undefined && isUsable ? shard : transactions.atHand;
 }
 
-/** The transaction could not run a statement on several shards. */
+/** A statement on several shards could fail the transaction with 40001, or subject it to the stricter rules of S9. */
 async function keepsToOneShard({ transactions }: RoutingContext): Promise<boolean> {
   const transaction = transactions.current;
   if (transaction === undefined || transaction.isShared) {

@@ -28,7 +28,7 @@ import { markBarrier } from "./feed-barrier.ts";
 import { idSql } from "./home-id.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
-import { confirmSql, guardsFor } from "./transactions.ts";
+import { confirmSql, confirmWithoutWritesSql, guardsFor } from "./transactions.ts";
 
 export const rolledBack = (message: string, detail?: string): Failure =>
   failure({
@@ -271,7 +271,7 @@ class DistributedCommit {
       case "prepare":
         return `${this.#ownerSql}PREPARE TRANSACTION '${name}'`;
       case "confirm":
-        return confirmSql;
+        return decider === undefined ? confirmWithoutWritesSql : confirmSql;
       case "commit":
         return `${stampSql}COMMIT`; // what it has written may follow from what it has read elsewhere
       case "release":

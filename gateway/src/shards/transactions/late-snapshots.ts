@@ -43,11 +43,13 @@ const rememberedMs = 10_000;
 const maxRemembered = 1_000;
 const longestShape = 500;
 
-/** The text without its constants. */
+/** What may differ between two attempts: constants, parameters, comments with a request's id, and generated names. */
+const varyingParts = /'[^']*'?|\/\*.*?(?:\*\/|$)|--[^\n]*|\$\d+|\b\w*\d\w*/gs;
+
 const shapeOf = (text: string): string =>
   text
     .slice(0, 4 * longestShape)
-    .replace(/'[^']*'|\d+/g, "")
+    .replace(varyingParts, "")
     .slice(0, longestShape);
 
 type Needed = { readonly shards: readonly ShardName[]; readonly untilMs: number };
@@ -110,7 +112,9 @@ export class EarlySnapshots {
   /** The same for a transaction that does so now. */
   take(firstQuery: string): readonly ShardName[] {
     const shards = this.shardsFor(firstQuery);
-    this.#last = shards.length > 0 ? undefined : this.#last;
+    if (this.#last !== undefined && this.#last.shape === shapeOf(firstQuery)) {
+      this.#last = undefined;
+    }
     return shards;
   }
 }

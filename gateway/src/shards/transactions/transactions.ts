@@ -21,6 +21,8 @@ import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
 import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
 
 export const confirmSql = "SELECT quorate.confirm()";
+/** Without this comment the shard assumes that its rows have led to a write elsewhere, which may fail older snapshots. */
+export const confirmWithoutWritesSql = `${confirmSql}\n/* quorate: no write depends on its rows */`;
 
 const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
 /** The seed of random() can't be read. */
