@@ -78,6 +78,58 @@ test("the rows of a write on several shards", async (t) => {
     ]);
   });
 
+  await t.test("the effects of home's own rows keep their order at any size", async (t) => {
+    await same(t, [
+      `create table bulk (id serial, x int, filling text);
+        create function fill() returns trigger language plpgsql as $$ begin
+          begin
+            insert into bulk (x, filling) values (new.x, repeat('x', case new.k when 1 then 100000 else 1 end));
+            perform 1 / (new.x % 7);
+          exception when division_by_zero then null;
+          end;
+          return null;
+        end $$;
+        create function fill_all() returns trigger language plpgsql as $$ begin
+          insert into bulk (x, filling) select x, repeat('x', 100000) from new_rows where k = 1; return null; end $$`,
+    ]);
+    await define(t, {
+      loaded: "(k int not null, id int primary key, x int, up int references loaded, n serial)",
+      whole: "(k int not null, x int)",
+    });
+    const rows = Array.from({ length: 500 }, (_, x) => [[2, 4][x % 11] ?? 1, x]);
+    const lines = rows.map(([k, x]) => `${k},${x},${x},${x}\n`);
+    const filled =
+      "select array_agg(x order by id), sum(length(filling)) from bulk; truncate bulk; delete from loaded";
+    const few = copy("loaded (k, id, x, n) from stdin csv", lines.slice(0, 30).join(""));
+    await same(t, [
+      `create trigger fill after insert on loaded for each row execute function fill();
+        create trigger never after insert on whole for each row when (false) execute function fill();
+        create trigger fill after insert on whole referencing new table as new_rows for each statement execute function fill_all()`,
+      copy("loaded (k, id, x, n) from stdin csv", lines.join("")),
+      filled,
+      copy("whole from stdin csv", rows.map((row) => `${row}\n`).join("")),
+      filled,
+    ]);
+    // The gateway fills this COPY, and sends it in two batches.
+    const padded = Array.from({ length: 50 }, (_, x) => `${[1, 4, 2][x % 3]},${x}${" ".repeat(100_000)}\n`);
+    await define(t, {
+      batched:
+        "(k int not null, x int, id int generated always as identity primary key, up int references batched)",
+    });
+    await same(t, [
+      "create trigger fill after insert on batched for each row execute function fill()",
+      [
+        wire.query("copy batched (k, x) from stdin csv"),
+        ...padded.map((line) => wire.copyData(line)),
+        wire.copyDone(),
+      ],
+      filled,
+    ]);
+    // Home has made its parcels when a later shard finds that a parent is missing.
+    const failing = "insert into loaded values (1, 1, 1, null, 1), (4, 2, 2, 99, 2)";
+    await same(t, ["begin; savepoint a", failing, "rollback to a", few, "commit", filled], 1);
+  });
+
   await t.test("DO NOTHING keeps the first row, also beside a write in WITH", async (t) => {
     await define(t, {
       users: "(k int not null, id serial primary key, mail text constraint one_mail unique)",
@@ -122,6 +174,37 @@ test("the rows of a write on several shards", async (t) => {
       t.match(await errorsOf(inWith(`${insert} on conflict do nothing`)), /0A000/, insert);
     }
     t.same(await onEach("select count(*)::int from twice where mail = 'x'"), [0, 0, 0], "nothing stays");
+  });
+
+  await t.test("a row of an earlier statement doesn't count as a later row", async (t) => {
+    const insert = (rows: string): string =>
+      `with i as (insert into fired values ${rows} on conflict do nothing returning k) select * from i order by 1`;
+    await same(t, ["begin", insert("(1, 'p'), (4, 'q')"), insert("(1, 'q'), (2, 'r')"), "rollback"]);
+  });
+
+  await t.test("the age of xmin orders no rows of several shards", async (t) => {
+    for (const sql of [
+      "select n from source order by age(xmin) limit 1",
+      "select n from (select n, age(xmin) as a from source) s order by -a",
+      "select min(age(xmin)) from source",
+      "select n from source where age(xmin) < 5",
+      "select n from source where age(xmin) < age('700'::xid)",
+      "select rank() over (order by age(xmin)) from source",
+      "select rank() over (order by xmin::text::bigint) from source",
+      "select max(xmin::text::bigint) over () from source",
+      "select array_agg(n order by age(xmin)) from source",
+    ]) {
+      t.match(await errorsOf(sql), /0A000/, sql);
+    }
+    await same(t, [
+      "begin; update source set mail = 'c' where n in (1, 2)",
+      "select n from source where age(xmin) <= 0 order by n",
+      "select n, age(xmin) <= 0 from source order by n",
+      "select n from source where k = 1 order by age(xmin)",
+      "select n from source order by k, age(xmin)",
+      "select k, min(age(xmin)) <= 0 from source group by k order by k",
+      "rollback",
+    ]);
   });
 
   await t.test("reads find a row with the wrong key that COPY or a partition has taken", async (t) => {

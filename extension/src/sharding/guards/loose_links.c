@@ -253,28 +253,42 @@ shard_needs_copied_rows(Oid relation)
 	return is_needed;
 }
 
-/* "rows" is a set of WrittenRow.  The write has locked their tables. */
+static void
+look_at_block(const WrittenBlock *block)
+{
+	Relation	table = table_open(block->table, NoLock);
+	TupleTableSlot *row = table_slot_create(table, NULL);
+	List	   *constraints = put_off_links(table);
+
+	for (const WrittenRun *run = block->runs; run < block->runs + block->count; run++)
+	{
+		for (int i = 0; i < run->count; i++)
+		{
+			ItemPointerData place;
+
+			ItemPointerSet(&place, block->block, run->offset + i);
+			foreach_oid(constraint, table_tuple_fetch_row_version(table, &place, SnapshotSelf, row) ? constraints : NIL)
+				look_at_child(table, constraint, row);
+		}
+	}
+	ExecDropSingleTupleTableSlot(row);
+	table_close(table, NoLock);
+}
+
+/* "rows" is a set of WrittenBlock.  The write has locked their tables. */
 void
 shard_look_at_written_rows(HTAB *rows)
 {
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate loose row", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	HASH_SEQ_STATUS all;
-	WrittenRow *each;
+	WrittenBlock *each;
 
 	hash_seq_init(&all, rows);
 	while ((each = hash_seq_search(&all)) != NULL && !has_told_all())
 	{
-		Relation	table = table_open(each->place.table, NoLock);
-		TupleTableSlot *row = table_slot_create(table, NULL);
-		ItemPointerData place;
-
 		CHECK_FOR_INTERRUPTS();
-		ItemPointerSet(&place, each->place.block, each->place.offset);
-		foreach_oid(constraint, table_tuple_fetch_row_version(table, &place, SnapshotSelf, row) ? put_off_links(table) : NIL)
-			look_at_child(table, constraint, row);
-		ExecDropSingleTupleTableSlot(row);
-		table_close(table, NoLock);
+		look_at_block(each);
 		MemoryContextReset(memory);
 	}
 	if (each != NULL)

@@ -10,6 +10,8 @@
  * error.  The rows of one shard have an order, and a statement that uses it gets
  * that shard's own snapshot.  Any other bound is checked when the statement runs
  * (bounds.c).  A statement over several shards may order the rows of each key.
+ * The age of an xmin is counted by its shard, too.  Over several shards it only
+ * tells whether the present transaction has written the row.
  *
  * Runs in client backends of a shard, before the planner.  No locks.
  *
@@ -44,7 +46,13 @@ typedef struct Check
 	bool	   *uses_order;
 } Check;
 
-static bool is_version(Node *node, List *queries);
+typedef struct Search
+{
+	List	   *queries;		/* as above */
+	bool		with_ages;
+} Search;
+
+static bool has_version(Node *node, Search *search);
 
 static bool
 is_away_from_home(Oid relation)
@@ -55,21 +63,21 @@ is_away_from_home(Oid relation)
 }
 
 static bool
-gives_version(Query *query, AttrNumber column, List *outer)
+gives_version(Query *query, AttrNumber column, List *outer, bool with_ages)
 {
 	TargetEntry *target = get_tle_by_resno(query->commandType == CMD_SELECT ? query->targetList : query->returningList, column);
 
 	/* The arms of a set operation are all of its range table. */
 	foreach_node(RangeTblEntry, arm, query->setOperations != NULL ? query->rtable : NIL)
 	{
-		if (arm->rtekind == RTE_SUBQUERY && gives_version(arm->subquery, column, lcons(query, list_copy(outer))))
+		if (arm->rtekind == RTE_SUBQUERY && gives_version(arm->subquery, column, lcons(query, list_copy(outer)), with_ages))
 			return true;
 	}
-	return target != NULL && is_version((Node *) target->expr, lcons(query, list_copy(outer)));
+	return target != NULL && has_version((Node *) target->expr, &(Search) {lcons(query, list_copy(outer)), with_ages});
 }
 
 static bool
-column_is_version(Var *var, List *queries)
+column_is_version(Var *var, List *queries, bool with_ages)
 {
 	RangeTblEntry *entry;
 
@@ -82,16 +90,16 @@ column_is_version(Var *var, List *queries)
 	if (var->varattno <= 0)
 		return false;
 	if (entry->rtekind == RTE_SUBQUERY)
-		return gives_version(entry->subquery, var->varattno, queries);
+		return gives_version(entry->subquery, var->varattno, queries, with_ages);
 	if (is_group_entry(entry))
-		return is_version(list_nth(group_expressions(entry), var->varattno - 1), queries);
+		return has_version(list_nth(group_expressions(entry), var->varattno - 1), &(Search) {queries, with_ages});
 	if (entry->rtekind != RTE_CTE || entry->self_reference || entry->ctelevelsup >= list_length(queries))
 		return false;
 	queries = list_copy_tail(queries, entry->ctelevelsup);
 	foreach_node(CommonTableExpr, each, linitial_node(Query, queries)->cteList)
 	{
 		if (strcmp(each->ctename, entry->ctename) == 0)
-			return gives_version((Query *) each->ctequery, var->varattno, queries);
+			return gives_version((Query *) each->ctequery, var->varattno, queries, with_ages);
 	}
 	return false;
 }
@@ -99,27 +107,60 @@ column_is_version(Var *var, List *queries)
 static bool
 is_extreme(Node *node)
 {
-	char	   *name = IsA(node, Aggref) ? get_func_name(((Aggref *) node)->aggfnoid) : "";
+	char	   *name = IsA(node, Aggref) ? get_func_name(((Aggref *) node)->aggfnoid) :
+		IsA(node, WindowFunc) ? get_func_name(((WindowFunc *) node)->winfnoid) : "";
 
 	return strcmp(name, "min") == 0 || strcmp(name, "max") == 0;
+}
+
+static bool
+is_age(Node *node)
+{
+	return IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_AGE_XID;
+}
+
+static bool
+has_version(Node *node, Search *search)
+{
+	check_stack_depth();
+	if (node == NULL)
+		return false;
+	if (IsA(node, Var))
+		return column_is_version((Var *) node, search->queries, search->with_ages);
+	if (IsA(node, SubLink))
+		return ((SubLink *) node)->subLinkType == EXPR_SUBLINK &&
+			gives_version((Query *) ((SubLink *) node)->subselect, 1, search->queries, search->with_ages);
+	if ((IsA(node, OpExpr) && exprType(node) == BOOLOID) || (IsA(node, Aggref) && !is_extreme(node)) ||
+		(is_age(node) && !search->with_ages) || (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_XACT_COMMIT_TIMESTAMP))
+		return false;
+	return expression_tree_walker(node, has_version, search);
 }
 
 /* The value is xmin of a row that may be away from home, after any casts and arithmetic.  Its age is none. */
 static bool
 is_version(Node *node, List *queries)
 {
-	check_stack_depth();
-	if (node == NULL)
-		return false;
-	if (IsA(node, Var))
-		return column_is_version((Var *) node, queries);
-	if (IsA(node, SubLink))
-		return ((SubLink *) node)->subLinkType == EXPR_SUBLINK && gives_version((Query *) ((SubLink *) node)->subselect, 1, queries);
-	if ((IsA(node, OpExpr) && exprType(node) == BOOLOID) || (IsA(node, Aggref) && !is_extreme(node)) ||
-		(IsA(node, FuncExpr) && (((FuncExpr *) node)->funcid == F_AGE_XID ||
-								 ((FuncExpr *) node)->funcid == F_PG_XACT_COMMIT_TIMESTAMP)))
-		return false;
-	return expression_tree_walker(node, is_version, queries);
+	return has_version(node, &(Search) {queries, false});
+}
+
+static bool
+is_version_or_age(Node *node, List *queries)
+{
+	return has_version(node, &(Search) {queries, true});
+}
+
+/* As in "age(xmin) <= 0" */
+static bool
+compares_with_zero(Node *node)
+{
+	foreach_ptr(Node, operand, IsA(node, OpExpr) ? ((OpExpr *) node)->args : NIL)
+	{
+		Const	   *value = (Const *) operand;
+
+		if (IsA(operand, Const) && !value->constisnull && value->consttype == INT4OID && DatumGetInt32(value->constvalue) == 0)
+			return true;
+	}
+	return false;
 }
 
 static bool
@@ -144,7 +185,9 @@ ordered_by(Node *node, bool has_several_shards)
 		function == F_PG_XACT_STATUS || function == F_TXID_STATUS ||
 		(has_several_shards && (function == F_PG_XACT_COMMIT_TIMESTAMP || function == F_PG_XACT_COMMIT_TIMESTAMP_ORIGIN)))
 		return ((FuncExpr *) node)->args;
-	return has_several_shards && is_extreme(node) ? ((Aggref *) node)->args : NIL;
+	if (!has_several_shards || !is_extreme(node))
+		return NIL;
+	return IsA(node, Aggref) ? ((Aggref *) node)->args : ((WindowFunc *) node)->args;
 }
 
 static void
@@ -154,7 +197,7 @@ refuse_order(void)
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("xmin of a sharded table does not tell which of two transactions came first"),
 			 errdetail("Each shard counts its own transactions."),
-			 errhint("Compare xmin only for equality. To find new rows, read a change feed, or add a column with DEFAULT pg_current_xact_id()."),
+			 errhint("Compare xmin only for equality, and its age only with 0. To find new rows, read a change feed, or add a column with DEFAULT pg_current_xact_id()."),
 			 shard_note_refusal()));
 }
 
@@ -171,7 +214,7 @@ is_snapshot_call(Node *node)
  * The order within one key
  */
 
-/* The column of a sharded table of this query that the value is, after casts and grouping, or NULL */
+/* The column of a sharded table of this query that the value is, after casts, age() and grouping, or NULL */
 static Var *
 sharded_column(Node *node, Query *query)
 {
@@ -182,7 +225,7 @@ sharded_column(Node *node, Query *query)
 		return sharded_column((Node *) ((CoerceViaIO *) node)->arg, query);
 	if (IsA(node, RelabelType))
 		return sharded_column((Node *) ((RelabelType *) node)->arg, query);
-	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcformat == COERCE_IMPLICIT_CAST)
+	if (is_age(node) || (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcformat == COERCE_IMPLICIT_CAST))
 		return sharded_column(linitial(((FuncExpr *) node)->args), query);
 	if (!IsA(node, Var) || var->varlevelsup != 0)
 		return NULL;
@@ -202,7 +245,7 @@ is_key_beside(Node *node, Var *column, Query *query)
 		var->varattno == shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).key;
 }
 
-/* Whether one of these clauses of GROUP BY or ORDER BY is the key that belongs to this xmin */
+/* Whether one of these clauses of GROUP BY or PARTITION BY is the key that belongs to this xmin */
 static bool
 has_key_of(List *clauses, Node *version, Query *query)
 {
@@ -212,6 +255,25 @@ has_key_of(List *clauses, Node *version, Query *query)
 			return true;
 	}
 	return false;
+}
+
+/* Refuses an ORDER BY that compares the rows of different keys by xmin.  "groups": the clauses within which it sorts. */
+static void
+check_sorting(List *clauses, List *targets, List *groups, List *queries)
+{
+	Query	   *query = linitial_node(Query, queries);
+	List	   *earlier = get_sortgrouplist_exprs(groups, query->targetList);
+
+	foreach_ptr(Node, value, get_sortgrouplist_exprs(clauses, targets))
+	{
+		bool		is_allowed = !is_version_or_age(value, queries);
+
+		foreach_ptr(Node, each, is_allowed ? NIL : earlier)
+			is_allowed |= is_key_beside(each, sharded_column(value, query), query);
+		if (!is_allowed)
+			refuse_order();
+		earlier = lappend(earlier, value);
+	}
 }
 
 /* Whether this part of FROM and WHERE pairs only rows with equal keys of the two columns' tables */
@@ -242,6 +304,11 @@ orders_within_key(Node *node, Query *query)
 {
 	Aggref	   *extreme = (Aggref *) node;
 
+	foreach_node(WindowClause, window, IsA(node, WindowFunc) ? query->windowClause : NIL)
+	{
+		if (window->winref == ((WindowFunc *) node)->winref)
+			return has_key_of(window->partitionClause, linitial(((WindowFunc *) node)->args), query);
+	}
 	if (IsA(node, Aggref))
 		return extreme->agglevelsup == 0 && query->groupingSets == NIL &&
 			has_key_of(query->groupClause, (Node *) linitial_node(TargetEntry, extreme->args)->expr, query);
@@ -377,17 +444,20 @@ check_node(Node *node, Check *check)
 		Query	   *query = (Query *) node;
 		Check		inner = {lcons(query, list_copy(check->queries)), check->has_several_shards, check->uses_order};
 
-		foreach_node(SortGroupClause, clause, check->has_several_shards ? query->sortClause : NIL)
-		{
-			Node	   *value = get_sortgroupclause_expr(clause, query->targetList);
-
-			if (is_version(value, inner.queries) &&
-				!has_key_of(list_copy_head(query->sortClause, foreach_current_index(clause)), value, query))
-				refuse_order();
-		}
+		if (check->has_several_shards)
+			check_sorting(query->sortClause, query->targetList, NIL, inner.queries);
+		foreach_node(WindowClause, window, check->has_several_shards ? query->windowClause : NIL)
+			check_sorting(window->orderClause, query->targetList, window->partitionClause, inner.queries);
 		return query_tree_walker(query, check_node, &inner, QTW_IGNORE_JOINALIASES);
 	}
-	if (is_version((Node *) ordered_by(node, check->has_several_shards), check->queries))
+	if (check->has_several_shards && IsA(node, Aggref))
+	{
+		Query	   *query = linitial_node(Query, check->queries);
+
+		check_sorting(((Aggref *) node)->aggorder, ((Aggref *) node)->args, query->groupingSets == NIL ? query->groupClause : NIL, check->queries);
+	}
+	if (has_version((Node *) ordered_by(node, check->has_several_shards),
+					&(Search) {check->queries, check->has_several_shards && !compares_with_zero(node)}))
 	{
 		if (check->has_several_shards && !orders_within_key(node, linitial(check->queries)))
 			refuse_order();
@@ -429,7 +499,7 @@ shard_tests_staged_version(Node *node, List *queries)
 		return false;
 	if (IsA(node, Query))
 		return query_tree_walker((Query *) node, shard_tests_staged_version, lcons(node, list_copy(queries)), 0);
-	return (shard_tests_own_version(node) && reads_staged_xid(node, queries)) ||
+	return ((shard_tests_own_version(node) || is_age(node)) && reads_staged_xid(node, queries)) ||
 		expression_tree_walker(node, shard_tests_staged_version, queries);
 }
 

@@ -892,7 +892,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 	else if (!shard_split_statement(&splitter, query))
 		return (Split) {.kind = SPLIT_APART, .rounds = 1};
 	if (shard_tests_staged_version((Node *) query, NIL))
-		shard_cannot_split("this comparison of xmin with the transaction's id", "Name one key, or compare them in a condition on that table alone.");
+		shard_cannot_split("this comparison of xmin with the transaction's id, or its age()", "Name one key, or compare them in a condition on that table alone.");
 	foreach_ptr(Piece, piece, splitter.pieces)
 	{
 		splitter.round = 0;

@@ -10,6 +10,9 @@
  *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", ".", arbiter, update
  *	PARCEL_STATEMENT	text
  *
+ * A gateway adds parcels of the kind PARCEL_HELD, which have only a phase, " ", a row and ".".
+ * They stand for this shard's own parcels up to that position (held_parcels.c).
+ *
  * A field is its length, ":" and its bytes, or "-" for null.
  *
  * An audit trigger is often SECURITY DEFINER, so a parcel may name a role that
@@ -303,6 +306,28 @@ open_parcel(const char **at)
 	SetUserIdAndSecContext(user, security);
 }
 
+/* Resets the current memory context after each parcel. */
+static void
+open_held_parcels(const char **at)
+{
+	MemoryContext memory = CurrentMemoryContext;
+	char	   *end;
+	Phase		phase = strtol(*at, &end, 10);
+	int64		row = strtoi64(end, &end, 10);
+	SubTransactionId made_in;
+	const char *parcel;
+
+	*at = end;
+	if (!skip_char(at, '.'))
+		elog(ERROR, "a gateway has sent a damaged parcel");
+	while ((parcel = shard_take_held_parcel(&(Position) {phase, LAST_POSITION, row}, &made_in)) != NULL)
+	{
+		open_parcel(&parcel);
+		MemoryContextSwitchTo(memory);
+		MemoryContextReset(memory);
+	}
+}
+
 /* Carries out the order "relay". */
 void
 shard_open_parcels(const char *parcels)
@@ -313,7 +338,10 @@ shard_open_parcels(const char *parcels)
 
 	while (*at != '\0')
 	{
-		open_parcel(&at);
+		if (skip_char(&at, PARCEL_HELD))
+			open_held_parcels(&at);
+		else
+			open_parcel(&at);
 		MemoryContextSwitchTo(memory);
 		MemoryContextReset(memory);
 	}

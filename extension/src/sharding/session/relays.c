@@ -51,6 +51,9 @@ PG_FUNCTION_INFO_V1(quorate_sql_notify);
 /* Parcels are joined up to this length. */
 #define MESSAGE_BYTES	65536
 
+/* An insert that is held has no limit, but a parcel must fit into memory.  So it is cut at this length. */
+#define HELD_PARCEL_BYTES	(4 * 1024 * 1024)
+
 typedef enum Way
 {
 	WAY_NONE,					/* the guards decide */
@@ -70,6 +73,9 @@ typedef struct Relay
 static MemoryContext memory = NULL;
 static List *waiting = NIL;
 static Size waiting_bytes = 0;
+
+/* Held parcels have joined the list, so those of a subtransaction may not be its last ones. */
+static bool is_mixed = false;
 
 /*
  * The number of relay messages that the gateway hasn't confirmed yet.  The
@@ -117,17 +123,19 @@ shard_forget_relays(void)
 {
 	waiting = NIL;
 	waiting_bytes = 0;
+	is_mixed = false;
 	MemoryContextReset(memory);
 }
 
 static void
 watch_transaction(XactEvent event, void *arg)
 {
-	if (waiting == NIL && owed == 0)
+	if (!shard_has_relays() && owed == 0)
 		return;
 	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
 		refuse_without_block();
 	shard_forget_relays();
+	shard_drop_held_parcels(InvalidSubTransactionId);
 	owed = 0;
 }
 
@@ -136,12 +144,20 @@ watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransaction
 {
 	if (event != SUBXACT_EVENT_ABORT_SUB)
 		return;
-	while (waiting != NIL && ((Relay *) llast(waiting))->made_in >= ending)
+	for (int i = list_length(waiting) - 1; i >= 0; i--)
 	{
-		waiting_bytes -= strlen(((Relay *) llast(waiting))->parcel);
-		waiting = list_delete_last(waiting);
+		Relay	   *relay = list_nth(waiting, i);
+
+		if (relay->made_in >= ending)
+		{
+			waiting_bytes -= strlen(relay->parcel);
+			waiting = list_delete_nth_cell(waiting, i);
+		}
+		else if (!is_mixed)
+			break;
 	}
 	Assert((waiting == NIL) == (waiting_bytes == 0));
+	shard_drop_held_parcels(ending);
 	if (owed_in >= ending)
 		owed = 0;
 }
@@ -157,29 +173,44 @@ check_size(Size bytes)
 				 shard_note_refusal()));
 }
 
+static bool
+is_held(Name place)
+{
+	return shard_has_dealt_rows() && namestrcmp(place, NameStr(this_shard.name)) == 0;
+}
+
 static void
-add_relay(Name place, StringInfo parcel)
+add_waiting(Name place, const char *parcel, SubTransactionId made_in, Position position)
 {
 	MemoryContext old;
 	Relay	   *relay;
 
+	check_size(strlen(parcel));
+	old = MemoryContextSwitchTo(memory);
+	relay = palloc_object(Relay);
+	*relay = (Relay) {made_in, *place, pstrdup(parcel), position};
+	waiting = lappend(waiting, relay);
+	waiting_bytes += strlen(parcel);
+	MemoryContextSwitchTo(old);
+}
+
+static void
+add_relay(Name place, StringInfo parcel)
+{
 	/* An EXCEPTION block counts as a transaction block here.  In that case the commit refuses instead. */
 	if (!IsTransactionBlock())
 		refuse_without_block();
-	check_size(parcel->len);
-	old = MemoryContextSwitchTo(memory);
-	relay = palloc_object(Relay);
-	*relay = (Relay) {GetCurrentSubTransactionId(), *place, pstrdup(parcel->data), shard_position()};
-	waiting = lappend(waiting, relay);
-	waiting_bytes += parcel->len;
-	MemoryContextSwitchTo(old);
+	if (is_held(place))
+		shard_hold_parcel(parcel->data, shard_position());
+	else
+		add_waiting(place, parcel->data, GetCurrentSubTransactionId(), shard_position());
 	pfree(parcel->data);
 }
 
 bool
 shard_has_relays(void)
 {
-	return waiting != NIL;
+	return waiting != NIL || shard_holds_parcels();
 }
 
 static bool
@@ -206,6 +237,8 @@ shard_send_relays(void)
 {
 	StringInfoData text;
 
+	if (shard_report_held_parcels() && owed++ == 0)
+		owed_in = GetCurrentSubTransactionId();
 	if (waiting == NIL)
 		return;
 	Assert(waiting_bytes > 0 && waiting_bytes <= MAX_ERRAND_BYTES);
@@ -229,12 +262,31 @@ shard_send_relays(void)
 	shard_forget_relays();
 }
 
+/* A called statement must see the effects of held parcels, too. */
+static void
+stop_holding(void)
+{
+	while (shard_holds_parcels())
+	{
+		Position	position = {PHASE_AFTER, LAST_POSITION, PG_INT64_MAX};
+		SubTransactionId made_in;
+		char	   *parcel = shard_take_held_parcel(&position, &made_in);
+
+		if (parcel == NULL)
+			break;
+		is_mixed = true;
+		add_waiting(&this_shard.name, parcel, made_in, position);
+		pfree(parcel);
+	}
+}
+
 /* Returns the reports for the relays of these subtransactions.  A call carries them, so they need no confirmation. */
 List *
 shard_relays_between(SubTransactionId from, SubTransactionId before)
 {
 	List	   *reports = NIL;
 
+	stop_holding();
 	foreach_ptr(Relay, relay, waiting)
 	{
 		if (relay->made_in >= from && relay->made_in < before)
@@ -413,6 +465,13 @@ may_skip_rows(Relation table)
 	return table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE || (table->trigdesc != NULL && table->trigdesc->trig_insert_before_row);
 }
 
+static void
+end_rows(StringInfo parcel, EState *state)
+{
+	shard_end_parcel(parcel);
+	shard_add_conflicts(parcel, state->es_plannedstmt, state->es_param_list_info, target_of(state->es_plannedstmt)->relid);
+}
+
 static TupleTableSlot *
 relay_rows(PlanState *node)
 {
@@ -420,6 +479,7 @@ relay_rows(PlanState *node)
 	Relation	table = ((ModifyTableState *) node)->resultRelInfo->ri_RelationDesc;
 	Rows		rows = shard_rows_of(target->relid);
 	List	   *given = NIL;
+	int			head;
 	StringInfoData parcel;
 
 	for (int number = 1; number <= RelationGetNumberOfAttributes(table); number++)
@@ -432,6 +492,7 @@ relay_rows(PlanState *node)
 	foreach_int(number, given)
 		shard_add_field(&parcel, get_attname(target->relid, number, false));
 	shard_end_list(&parcel);
+	head = parcel.len;
 	for (TupleTableSlot *row = ExecProcNode(outerPlanState(node)); !TupIsNull(row); row = ExecProcNode(outerPlanState(node)))
 	{
 		MemoryContext old = MemoryContextSwitchTo(GetPerTupleMemoryContext(node->state));
@@ -443,13 +504,22 @@ relay_rows(PlanState *node)
 		shard_end_list(&parcel);
 		MemoryContextSwitchTo(old);
 		ResetPerTupleExprContext(node->state);
-		check_size(parcel.len);
 		node->state->es_processed++;
+		if (!is_held(&rows.place))
+			check_size(parcel.len);
+		else if (parcel.len >= HELD_PARCEL_BYTES)
+		{
+			end_rows(&parcel, node->state);
+			shard_hold_parcel(parcel.data, shard_position());
+			parcel.len = head;
+			parcel.data[head] = '\0';
+		}
 	}
-	shard_end_parcel(&parcel);
-	shard_add_conflicts(&parcel, node->state->es_plannedstmt, node->state->es_param_list_info, target->relid);
-	if (node->state->es_processed > 0)
+	if (parcel.len > head)
+	{
+		end_rows(&parcel, node->state);
 		add_relay(&rows.place, &parcel);
+	}
 	return NULL;
 }
 

@@ -18,7 +18,7 @@
  *
  * If the gateway has dealt out the rows of an INSERT, the shard only counts its own,
  * and the gateway knows which of the client's rows those are.  The same holds for the
- * lines of a COPY.
+ * lines of a COPY.  The shard then keeps the parcels for itself (held_parcels.c).
  *
  * An AFTER trigger fires when all rows have been written, and is told only where
  * its row is stored.  So we remember the number for each such place (written_rows.c).
@@ -60,6 +60,9 @@
 /* See runPieces() in gateway/src/shards/execution/spread.ts. */
 #define COUNTS_ROWS_NAME	"quorate_sharding.counts_rows"
 
+/* See insertGuards() in gateway/src/shards/execution/gather.ts. */
+#define INSERT_NAME			"quorate_sharding.insert"
+
 typedef struct Watch
 {
 	Oid			table;
@@ -70,7 +73,8 @@ typedef struct Watch
 	int64		count;			/* of the rows that an INSERT has got */
 	Instrumentation *scan;		/* of its staged rows, or NULL */
 	bool		skips_conflicts;	/* it is an INSERT of staged rows with DO NOTHING */
-	HTAB	   *numbers;		/* of WrittenRow */
+	bool		is_dealt;		/* the gateway has dealt out the rows */
+	HTAB	   *numbers;		/* of WrittenBlock */
 	Position	position;
 	MemoryContextCallback ends;
 } Watch;
@@ -81,6 +85,7 @@ static Watch *watch = NULL;
 /* The rows that one INSERT with DO NOTHING has stored */
 typedef struct Inserted
 {
+	int			statement;		/* see shard_insert_number() */
 	int			write;
 	HTAB	   *numbers;
 } Inserted;
@@ -264,6 +269,15 @@ begin_watch(Oid table, int write, HTAB *numbers, MemoryContext memory)
 	MemoryContextRegisterResetCallback(memory, &watch->ends);
 }
 
+/* The gateway's number for the present statement with DO NOTHING.  A gateway of an older release gives none. */
+int
+shard_insert_number(void)
+{
+	const char *insert = GetConfigOption(INSERT_NAME, true, false);
+
+	return insert != NULL ? atoi(insert) : 0;
+}
+
 /* Every shard has the same staged rows, so only then can shards compare their numbers. */
 static bool
 skips_staged_rows(ModifyTableState *write)
@@ -294,7 +308,7 @@ new_inserted_rows(int write)
 	}
 	old = MemoryContextSwitchTo(inserted_memory);
 	rows = palloc_object(Inserted);
-	*rows = (Inserted) {write, shard_new_written_rows(inserted_memory)};
+	*rows = (Inserted) {shard_insert_number(), write, shard_new_written_rows(inserted_memory)};
 	inserted = lappend(inserted, rows);
 	MemoryContextSwitchTo(old);
 	return rows->numbers;
@@ -353,8 +367,11 @@ counts_rows(const char *text)
 void
 shard_watch_share(QueryDesc *query)
 {
-	if (counts_rows(query->sourceText))
-		shard_watch_order(query, LAST_POSITION, true);
+	if (!counts_rows(query->sourceText))
+		return;
+	shard_watch_order(query, LAST_POSITION, true);
+	if (watch != NULL)
+		watch->is_dealt = true;
 }
 
 bool
@@ -376,6 +393,13 @@ void
 shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory)
 {
 	begin_watch(table, LAST_POSITION, rows, memory);
+	watch->is_dealt = true;
+}
+
+bool
+shard_has_dealt_rows(void)
+{
+	return watch != NULL && watch->is_dealt;
 }
 
 void
@@ -388,7 +412,7 @@ shard_note_copied_line(int64 line)
 void
 shard_note_position(TriggerData *event)
 {
-	WrittenRow *row;
+	int64		row;
 
 	if (likely(watch == NULL))
 		return;
@@ -402,10 +426,9 @@ shard_note_position(TriggerData *event)
 			watch->position.row = LAST_POSITION;
 		return;
 	}
-	row = shard_find_written_row(watch->numbers, RelationGetRelid(event->tg_relation),
-								 &(TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_self);
-	if (row != NULL)
-		watch->position.row = Max(watch->position.row, row->number);
+	if (shard_find_written_row(watch->numbers, RelationGetRelid(event->tg_relation),
+							   &(TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_self, &row))
+		watch->position.row = Max(watch->position.row, row);
 }
 
 /* Its phase is PHASE_NONE outside of such a write. */
@@ -427,16 +450,20 @@ shard_forget_inserted_rows(void)
 		MemoryContextDelete(inserted_memory);
 }
 
-/* Of a row that a probe has found.  Its phase is PHASE_NONE unless such an INSERT of the present statement has stored it. */
+/*
+ * Of a row that a probe has found.  Its phase is PHASE_NONE unless such an INSERT has stored it.  That may have been
+ * an earlier "statement", if this shard takes no part in the present one.
+ */
 Position
-shard_position_of_inserted(Oid table, ItemPointer place)
+shard_position_of_inserted(Oid table, ItemPointer place, int *statement)
 {
 	foreach_ptr(Inserted, rows, inserted)
 	{
-		WrittenRow *row = shard_find_written_row(rows->numbers, table, place);
+		int64		row;
 
-		if (row != NULL)
-			return (Position) {PHASE_WRITING, rows->write, row->number};
+		*statement = rows->statement;
+		if (shard_find_written_row(rows->numbers, table, place, &row))
+			return (Position) {PHASE_WRITING, rows->write, row};
 	}
 	return (Position) {PHASE_NONE};
 }

@@ -9,6 +9,7 @@
  *	relays.c	Let code on any shard notify, and insert into a single table.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
  *	row_order.c	Give the effects of row triggers the order of a write's source.
+ *	held_parcels.c	Keep the parcels that a shard makes for itself until their turn comes.
  *	written_rows.c	Find out where a write has stored each of its rows.
  *	parcels.c	Serialize work (a "parcel") on one shard, and run it on another.
  *
@@ -34,6 +35,7 @@ struct config_generic;
 #define PARCEL_NOTIFY		'N'
 #define PARCEL_INSERT		'I'
 #define PARCEL_STATEMENT	'S'
+#define PARCEL_HELD			'H'
 
 /* "quorate.nested": who may read sharded tables */
 typedef enum Nested
@@ -71,19 +73,22 @@ typedef struct Position
 	int64		row;			/* in the source of that write, from 1 */
 } Position;
 
-/* Where a version of a row is stored.  It is the key of a hash table, so it has no padding. */
-typedef struct Stored
+/* Rows at neighbouring offsets of a block, whose numbers in the source of their write also follow each other */
+typedef struct WrittenRun
+{
+	OffsetNumber offset;		/* of the first row */
+	uint16		count;
+	int64		number;			/* of the first row */
+} WrittenRun;
+
+/* The versions of rows that a write has stored in one block.  The first two fields are the key of a hash table. */
+typedef struct WrittenBlock
 {
 	Oid			table;
 	BlockNumber block;
-	uint32		offset;
-} Stored;
-
-typedef struct WrittenRow
-{
-	Stored		place;
-	int64		number;			/* in the source of its write */
-} WrittenRow;
+	int			count;
+	WrittenRun *runs;
+} WrittenBlock;
 
 /* settings.c */
 extern char *shard_gateway_map;
@@ -139,16 +144,25 @@ extern void shard_watch_order(QueryDesc *query, int number, bool among_others);
 extern void shard_watch_share(QueryDesc *query);
 extern void shard_note_position(struct TriggerData *event);
 extern Position shard_position(void);
+extern bool shard_has_dealt_rows(void);
+extern int	shard_insert_number(void);
 extern bool shard_needs_order_of_copy(Oid table, const char *text);
 extern void shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory);
 extern void shard_note_copied_line(int64 line);
 extern void shard_forget_inserted_rows(void);
-extern Position shard_position_of_inserted(Oid table, ItemPointer place);
+extern Position shard_position_of_inserted(Oid table, ItemPointer place, int *statement);
 extern Position shard_position_in_insert(ModifyTableState *insert);
+
+/* held_parcels.c */
+extern void shard_hold_parcel(const char *parcel, Position position);
+extern bool shard_holds_parcels(void);
+extern bool shard_report_held_parcels(void);
+extern char *shard_take_held_parcel(Position *position, SubTransactionId *made_in);
+extern void shard_drop_held_parcels(SubTransactionId ending);
 
 /* written_rows.c */
 extern HTAB *shard_new_written_rows(MemoryContext memory);
-extern WrittenRow *shard_find_written_row(HTAB *rows, Oid table, ItemPointer place);
+extern bool shard_find_written_row(HTAB *rows, Oid table, ItemPointer place, int64 *number);
 extern void shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number);
 extern struct CopyFromStateData *shard_reading_copy(void);
 extern void shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument);

@@ -13,6 +13,8 @@
  * It sees a row before that is written, so it leaves the rest to a callback of the
  * row's memory, which COPY resets before it clears its slots.
  *
+ * A bulk load has any number of rows, so we keep one entry for each block.
+ *
  * Runs in client backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -23,6 +25,7 @@
 #include "commands/copyfrom_internal.h"
 #include "executor/executor.h"
 #include "nodes/makefuncs.h"
+#include "port/pg_bitutils.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -38,7 +41,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_watch_copied_row);
 typedef struct Copy
 {
 	Oid			table;
-	HTAB	   *rows;			/* of WrittenRow, numbered by their lines */
+	HTAB	   *rows;			/* of WrittenBlock.  The rows are numbered by their lines. */
 	bool		keeps_order;
 	ModifyTableState *write;	/* these three are of the row that is being written */
 	TupleTableSlot *slot;
@@ -52,39 +55,67 @@ HTAB *
 shard_new_written_rows(MemoryContext memory)
 {
 	return hash_create("quorate written rows", 64,
-					   &(HASHCTL) {.keysize = sizeof(Stored),.entrysize = sizeof(WrittenRow),.hcxt = memory},
+					   &(HASHCTL) {.keysize = offsetof(WrittenBlock, count),.entrysize = sizeof(WrittenBlock),.hcxt = memory},
 					   HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
 }
 
-static Stored
-stored_at(Oid table, ItemPointer place)
+static bool
+find_in_block(const WrittenBlock *block, OffsetNumber offset, int64 *number)
 {
-	return (Stored) {table, ItemPointerGetBlockNumber(place), ItemPointerGetOffsetNumber(place)};
+	for (int i = block->count - 1; i >= 0; i--)
+	{
+		const WrittenRun *run = &block->runs[i];
+
+		if (offset >= run->offset && offset < run->offset + run->count)
+		{
+			*number = run->number + (offset - run->offset);
+			return true;
+		}
+	}
+	return false;
 }
 
-/* Returns NULL if the write hasn't stored that row. */
-WrittenRow *
-shard_find_written_row(HTAB *rows, Oid table, ItemPointer place)
+/* Returns false if the write hasn't stored that row. */
+bool
+shard_find_written_row(HTAB *rows, Oid table, ItemPointer place, int64 *number)
 {
-	Stored		key = stored_at(table, place);
+	WrittenBlock key = {table, ItemPointerGetBlockNumber(place)};
+	WrittenBlock *block = hash_search(rows, &key, HASH_FIND, NULL);
 
-	return hash_search(rows, &key, HASH_FIND, NULL);
+	return block != NULL && find_in_block(block, ItemPointerGetOffsetNumber(place), number);
 }
 
 /* A slot that the last row hasn't used still has an earlier row, which keeps its number. */
 static void
 remember_slot(HTAB *rows, TupleTableSlot *slot, int64 number)
 {
-	Stored		place;
-	WrittenRow *row;
+	WrittenBlock key;
+	WrittenBlock *block;
+	WrittenRun *last;
+	OffsetNumber offset;
+	int64		known_number;
 	bool		is_known;
 
 	if (slot == NULL || !ItemPointerIsValid(&slot->tts_tid))
 		return;
-	place = stored_at(slot->tts_tableOid, &slot->tts_tid);
-	row = hash_search(rows, &place, HASH_ENTER, &is_known);
+	key = (WrittenBlock) {slot->tts_tableOid, ItemPointerGetBlockNumber(&slot->tts_tid)};
+	offset = ItemPointerGetOffsetNumber(&slot->tts_tid);
+	block = hash_search(rows, &key, HASH_ENTER, &is_known);
 	if (!is_known)
-		row->number = number;
+	{
+		block->count = 0;
+		block->runs = MemoryContextAlloc(GetMemoryChunkContext(rows), sizeof(WrittenRun));
+	}
+	if (find_in_block(block, offset, &known_number))
+		return;
+	last = block->count > 0 ? &block->runs[block->count - 1] : NULL;
+	if (last != NULL && offset == last->offset + last->count && number == last->number + last->count)
+		last->count++;
+	else
+	{
+		block->runs = repalloc_array(block->runs, WrittenRun, pg_nextpower2_32(block->count + 1));
+		block->runs[block->count++] = (WrittenRun) {offset, 1, number};
+	}
 }
 
 static void

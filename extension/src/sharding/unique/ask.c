@@ -580,8 +580,11 @@ probe(Batch *batch, Purpose purpose)
 			published = NULL;
 			if ((rest = after(answer, "taken")) != NULL && atoi(rest) >= 0 && atoi(rest) < count_entries(batch))
 			{
+				int			statement;
+
 				batch->is_taken_later = is_taken_later(rest, asked_at);
-				if (sscanf(rest, "%*d seen %d " INT64_FORMAT, &batch->taken_by_write, &batch->taken_by_row) != 2)
+				if (sscanf(rest, "%*d seen %d " INT64_FORMAT " %d", &batch->taken_by_write, &batch->taken_by_row, &statement) != 3 ||
+					statement != shard_insert_number())
 					batch->taken_by_row = 0;
 				batch->is_awaited = strcmp(rest + strspn(rest, "0123456789 "), "awaited") == 0;
 				/* An awaited value is no duplicate.  Only the probe of a written row fails for it. */

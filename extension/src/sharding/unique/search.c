@@ -15,7 +15,7 @@
  *					the asker's stamp must exceed (transaction/stamps.c)
  *	taken entry when	"seen" or "unseen" by the snapshot that the asker's transaction
  *					has here; without one, "at" and two times (transaction/commit_times.c)
- *	taken entry seen write row	the asker's own statement has inserted it, at that position (conflicts.c)
+ *	taken entry seen write row statement	the asker's own transaction has inserted it, at that position (conflicts.c)
  *	taken entry awaited	no row has the value, but rows here refer to it (awaited_parents.c)
  *	open holder		an open transaction writes or deletes one of the values, or a
  *					common restore point is being written
@@ -305,9 +305,10 @@ when_taken(Relation table, TupleTableSlot *row)
 
 	if (TransactionIdIsCurrentTransactionId(writer))
 	{
-		Position	position = shard_position_of_inserted(RelationGetRelid(table), &row->tts_tid);
+		int			statement = 0;
+		Position	position = shard_position_of_inserted(RelationGetRelid(table), &row->tts_tid, &statement);
 
-		return position.phase == PHASE_NONE ? "seen" : psprintf("seen %d " INT64_FORMAT, position.write, position.row);
+		return position.phase == PHASE_NONE ? "seen" : psprintf("seen %d " INT64_FORMAT " %d", position.write, position.row, statement);
 	}
 	if (shard_shares_transaction_snapshot())
 		return table_tuple_satisfies_snapshot(table, row, GetTransactionSnapshot()) ? "seen" : "unseen";

@@ -104,8 +104,9 @@ export class CopyDealer {
   async prepare(shardSession: ShardSession): Promise<void> {
     const { group, format, shards } = this.#splitter;
     for (const shard of shards) {
-      this.#reply.context.transactions.current?.reports.getsRows(shard, (line) =>
-        this.#splitter.lineInFile(shard, line),
+      this.#reply.context.transactions.current?.reports.getsRows(
+        shard,
+        (line) => this.#splitter.lineInFile(shard, line) ?? line,
       );
     }
     if (group.type !== "integer" && group.type !== "uuid") {

@@ -37,7 +37,7 @@ export async function copyLines(reply: Reply, way: Lines, routed: Routed): Promi
     reply.context.shardSessions.last.session.settings.told,
   );
   if (guards !== routed.guards) {
-    splitter.keepMoreLines();
+    splitter.keepAllLines();
   }
   const dealer = new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope));
   return copyIn(reply, shards, guards, dealer);

@@ -13,6 +13,7 @@ import {
   type Route,
   RowSplitter,
   type ShardName,
+  shardsOf,
   sharesOf,
 } from "@quorate/sharding";
 import { message, query } from "@quorate/wire/build.ts";
@@ -26,7 +27,7 @@ import type { Reply } from "../execution/reply.ts";
 import { countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
 import { draw, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
-import { runErrandsFor } from "../transactions/errands.ts";
+import { runErrands, runErrandsFor } from "../transactions/errands.ts";
 import { everywhere } from "../transactions/transactions.ts";
 import { isOutOfPlace } from "./copy.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
@@ -167,15 +168,19 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   const toAll = way.key === undefined;
   await (toAll && lockReferences(reply, routed));
   const lengths = await lengthsOf(reply, filler, routed);
-  const split = (linesBefore: number) =>
-    new RowSplitter(statement, way.key ?? allAt(shardSessions.home), told, linesBefore);
+  const split = (linesBefore: number): RowSplitter => {
+    const splitter = new RowSplitter(statement, way.key ?? allAt(shardSessions.home), told, linesBefore);
+    splitter.keepAllLines(); // of one batch
+    return splitter;
+  };
   const key = keyOfCopy(statement.node, routed.scope);
   const dealer = new CopyDealer(reply, split(0), key);
   await dealer.prepare(await transactions.enter(shardSessions.home, routed.guards));
   // It deals each batch beforehand, only to find the shard of each row.
   const scout = (await needsRuns(reply, way.runsSql)) ? new CopyDealer(reply, split(0), key) : undefined;
   await scout?.prepare(await transactions.enter(shardSessions.home, routed.guards));
-  const loading = scout === undefined ? { ...routed, guards: await withPositions(reply, routed) } : routed;
+  const isDealt = scout === undefined && way.key !== undefined && shardsOf(way.key.group).length > 1;
+  const loading = isDealt ? { ...routed, guards: await withPositions(reply, routed) } : routed;
   const [format, width] = [Number(filler.isBinary), way.width];
   const formats = Array.from({ length: width }, () => Buffer.of(0, format));
   reply.opens();
@@ -206,6 +211,8 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const shards = (await scout?.shardsOfRows(data, split)) ?? [];
     if (shards.length === 0) {
       ends.push(...(await load(reply, dealer, text, data, toAll, loading)));
+      // The shards number the lines of the next batch from 1 again.
+      await (loading.guards !== routed.guards && runErrands(reply.context));
     }
     for (const run of runsOf(filler, { rows, fillings }, shards)) {
       dealer.goOnWith((linesBefore) => new RowSplitter(statement, allAt(run.shard), told, linesBefore));

@@ -283,6 +283,20 @@ export type Gathered =
   /** Each of them awaits this text, and has its own rows of the answer. */
   | { readonly kind: "whole"; readonly shardSessions: readonly ShardSession[]; readonly text: string };
 
+let inserts = 0;
+
+/**
+ * Numbers a statement that may have ON CONFLICT DO NOTHING, so that the shards can tell its new rows from those of earlier
+ * statements. See extension/src/sharding/session/row_order.c.
+ */
+function insertGuards({ effect, onEach }: Gathering, text: string): Guards {
+  if (!(onEach || effect === "locks") || !/\bnothing\b/i.test(text)) {
+    return {};
+  }
+  inserts = (inserts % 2 ** 30) + 1;
+  return { "quorate_sharding.insert": String(inserts) };
+}
+
 /** In the session's transaction. */
 async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
   const { context } = reply;
@@ -291,7 +305,7 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const text = mayStayWhole ? `${asked.text}${wholeMark}` : asked.text;
   const transaction = await context.transactions.ensure();
   await context.transactions.awaitLeaders(shards);
-  const shardSessions = await holdSnapshot(context, shards, guards);
+  const shardSessions = await holdSnapshot(context, shards, { ...guards, ...insertGuards(way, text) });
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;

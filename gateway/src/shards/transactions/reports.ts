@@ -13,8 +13,11 @@ export type Relay = {
   readonly position: readonly number[] | undefined;
 };
 
-/** For the number of a shard's own row, from 1, that among all rows. Undefined: it is no longer known. */
-type RowNumbers = (row: number) => number | undefined;
+/** For the number of a shard's own row, from 1, that among all rows. */
+type RowNumbers = (row: number) => number;
+
+/** A shard that keeps parcels for itself, of its rows up to `lastRow`. See extension/src/sharding/session/held_parcels.c. */
+type Holder = { readonly numbers: RowNumbers; readonly lastRow: number };
 
 /** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
 const lastPosition = 2 ** 31 - 1;
@@ -24,6 +27,33 @@ function byPosition({ position: one }: Relay, { position: other }: Relay): numbe
     return Number(one === undefined) - Number(other === undefined);
   }
   return one.reduce((order, value, at) => order || value - (other[at] ?? 0), 0);
+}
+
+/** The parcel that makes a holder open those of its own that come before this position. Undefined: all of them. */
+function heldUpTo({ numbers, lastRow }: Holder, position?: readonly number[]): string {
+  const [phase = lastPosition, , row = lastPosition] = position ?? [];
+  let [low, high] = [0, lastRow];
+  while (low < high) {
+    const middle = Math.ceil((low + high) / 2);
+    [low, high] = numbers(middle) < row ? [middle, high] : [low, middle - 1];
+  }
+  return `H${phase} ${row === lastPosition ? row : low}.`;
+}
+
+/** Puts the holders' own parcels between the sorted ones of the other shards. */
+function withHeld(relays: readonly Relay[], holders: ReadonlyMap<ShardName, Holder>): Relay[] {
+  return [
+    ...relays.map((relay) => {
+      const holder = holders.get(relay.to);
+      return holder ? { ...relay, parcels: heldUpTo(holder, relay.position) + relay.parcels } : relay;
+    }),
+    ...[...holders].map(([shard, holder]) => ({
+      from: shard,
+      to: shard,
+      parcels: heldUpTo(holder),
+      position: undefined,
+    })),
+  ];
 }
 
 /** Of the errands of one statement. */
@@ -39,13 +69,6 @@ const relaysTooMuch = failure({
   code: "54000",
   message: "the triggers and functions of a statement can send at most 32 MB to other shards",
   hint: "Write the rows in several statements.",
-});
-
-const copiesTooMuch = failure({
-  code: "54000",
-  message:
-    "this COPY has too many rows to keep the order in which its triggers notify or write single tables",
-  hint: "Copy the rows in several statements.",
 });
 
 export class Reports {
@@ -69,10 +92,10 @@ export class Reports {
   readonly #positions = new Map<ShardName, number[]>();
   /** Of a dealt INSERT or COPY: where each shard's present rows are among the client's. */
   #dealt = new Map<ShardName, RowNumbers>();
-  #hasLostPosition = false;
+  #holders = new Map<ShardName, Holder>();
   #worded: string | undefined;
   #characters = 0;
-  /** Of what a shard relays to itself only to keep the order. That must not use up the others' limit. */
+  /** Of what a shard relays to itself only to keep the order of MERGE or of a write in WITH. That must not use up the others' limit. */
   #ownCharacters = 0;
   /** The shards on which the present statement has fired each statement trigger, once for each time. */
   #firings = new Map<string, ShardName[]>();
@@ -98,9 +121,9 @@ export class Reports {
     } else if (kind === "position") {
       const [phase = 0, write = 0, row = 0] = rest.split(" ").map(Number);
       const numbers = row === 0 || row === lastPosition ? undefined : this.#dealt.get(from);
-      const number = numbers === undefined ? row : numbers(row);
-      this.#hasLostPosition ||= number === undefined;
-      this.#positions.set(from, [phase, write, number ?? row]);
+      this.#positions.set(from, [phase, write, numbers?.(row) ?? row]);
+    } else if (kind === "held") {
+      this.#holders.set(from, { numbers: this.#dealt.get(from) ?? ((row) => row), lastRow: Number(rest) });
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "link") {
@@ -126,28 +149,29 @@ export class Reports {
   }
 
   get hasErrands(): boolean {
-    return this.#characters + this.#ownCharacters > 0;
+    return this.#characters > 0 || this.hasRelays;
   }
 
   get hasRelays(): boolean {
-    return this.#relays.length > 0;
+    return this.#relays.length + this.#holders.size > 0;
   }
 
   hasRelaysTo(shard: ShardName): boolean {
-    return this.#relays.some(({ to }) => to === shard);
+    return this.#holders.has(shard) || this.#relays.some(({ to }) => to === shard);
   }
 
   takeErrands(): { readonly errands: Errand[]; readonly relays: Relay[] } {
-    const [errands, relays] = [this.#errands, this.#relays];
-    const [isTooMuch, hasLostPosition] = [this.#isTooMuch, this.#hasLostPosition];
+    const [errands, relays, holders, isTooMuch] = [
+      this.#errands,
+      this.#relays,
+      this.#holders,
+      this.#isTooMuch,
+    ];
     this.dropErrands();
     if (isTooMuch) {
       throw relays.length > 0 ? relaysTooMuch : locksTooMuch;
     }
-    if (hasLostPosition) {
-      throw copiesTooMuch;
-    }
-    return { errands, relays: relays.sort(byPosition) };
+    return { errands, relays: withHeld(relays.sort(byPosition), holders) };
   }
 
   /** The statement that gives the other shards the rows of the one that has led a write. */
@@ -162,7 +186,7 @@ export class Reports {
     this.#relays = [];
     this.#characters = 0;
     this.#ownCharacters = 0;
-    this.#hasLostPosition = false;
+    this.#holders = new Map();
   }
 
   /** One that the present statement has fired twice, although that changes its result. */

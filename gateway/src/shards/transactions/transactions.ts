@@ -25,8 +25,9 @@ export const confirmSql = "SELECT quorate.confirm()";
 export const confirmWithoutWritesSql = `${confirmSql}\n/* quorate: no write depends on its rows */`;
 
 const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
-/** The seed of random() can't be read. */
-const neverShared = /^(transaction_(isolation|read_only|deferrable)|seed)$/;
+/** The seed of random() can't be read, and the last two are about one statement. */
+const neverShared =
+  /^(transaction_(isolation|read_only|deferrable)|seed|quorate_sharding\.(counts_rows|insert))$/;
 const readOnly = { kind: "mode", sql: "SET TRANSACTION READ ONLY" } as const;
 const identity = ["session_authorization", "role"];
 

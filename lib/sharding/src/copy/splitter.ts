@@ -132,9 +132,9 @@ export class RowSplitter {
   }
 
   /** Before the first row: the shards will name their lines at the end of the COPY. */
-  keepMoreLines(): void {
+  keepAllLines(): void {
     for (const numbers of this.#numbers.values()) {
-      numbers.keepMore();
+      numbers.keepAll();
     }
   }
 
