@@ -1,6 +1,6 @@
 /*
  * A transaction with one snapshot may go on at another shard, if it has only read reference tables, and finds the same
- * rows in them there.  See gateway/src/shards/resettle.ts.
+ * rows in them there.  See gateway/src/shards/transactions/resettle.ts.
  */
 
 -- The row types of the reference tables that this transaction has read.  Null: it has written or locked rows.

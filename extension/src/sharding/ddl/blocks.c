@@ -7,7 +7,7 @@
  * it, after the order "block".  Its queries ask the other shards as those of any
  * function do.  Each of its definitions, and each write of a sharded or reference
  * table, is then forwarded to them, and the block waits for that.  The gateway
- * (gateway/src/shards/blocks.ts) gets these requests:
+ * (gateway/src/shards/ddl/blocks.ts) gets these requests:
  *
  *	"check"		may each shard run this write for its own rows?
  *	"write"		run it; the answer is the number of rows that only they have

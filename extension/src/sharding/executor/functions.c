@@ -436,7 +436,7 @@ shard_forward(const char *request, const char *text, const char *more)
 	return count;
 }
 
-/* As in gateway/src/shards/snapshots.ts: it needn't be right.  "least": what a shard or the gateway has named. */
+/* As in gateway/src/shards/transactions/snapshots.ts: it needn't be right.  "least": what a shard or the gateway has named. */
 static int64
 next_stamp(int64 least, int tries)
 {

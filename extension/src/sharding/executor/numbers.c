@@ -8,7 +8,7 @@
  * See docs/decisions/0048-numbers-of-the-database.md.
  *
  * A substitute asks the gateway in the middle of the statement, as a probe does
- * (unique/ask.c).  gateway/src/shards/numbers.ts answers these questions:
+ * (unique/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions:
  *
  *	"id"		Home joins the transaction, and its id is the transaction's.
  *	"fetched"	The id that the transaction has at home, if it has one.

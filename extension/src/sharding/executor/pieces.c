@@ -82,7 +82,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_stage);
 
 #define CHUNK_BYTES		(32 * 1024)
 
-/* See gateway/src/shards/gather.ts.  It is no Argument, because a shard of an older release must overlook it. */
+/* See gateway/src/shards/execution/gather.ts.  It is no Argument, because a shard of an older release must overlook it. */
 #define WHOLE_MARK		"\n/* quorate: may stay whole */"
 
 const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};

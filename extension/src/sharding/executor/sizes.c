@@ -162,7 +162,7 @@ write_question(StringInfo question, Oid function, Oid subject, const char *fork)
 	return true;
 }
 
-/* The answer is as gateway/src/shards/probes.ts writes it. */
+/* The answer is as gateway/src/shards/questions/probes.ts writes it. */
 static int64
 size_on_others(StringInfo question)
 {

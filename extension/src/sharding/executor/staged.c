@@ -43,7 +43,7 @@
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 
-/* How the comment begins, see gateway/src/shards/gather.ts */
+/* How the comment begins, see gateway/src/shards/execution/gather.ts */
 #define REST_MARK	"\n/* quorate: the rest "
 
 int			shard_staged_limit_kb = 256 * 1024;
@@ -524,7 +524,7 @@ staging_of(QueryDesc *query)
 	return NULL;
 }
 
-/* A function would get only this shard's rows.  The texts are those of gateway/src/shards/spread-portals.ts. */
+/* A function would get only this shard's rows.  The texts are those of gateway/src/shards/execution/spread-portals.ts. */
 static void
 check_reader(Staging *staging)
 {

@@ -452,7 +452,7 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 /*
  * For orphans.c: the checks of this child trigger's link are on again.  We compare the rows of
  * this shard.  The gateway gets the queries that find the values without a parent here, and
- * their parents on another shard (gateway/src/shards/orphans.ts).
+ * their parents on another shard (gateway/src/shards/ddl/orphans.ts).
  */
 void
 shard_check_loaded_link(Trigger *trigger)

@@ -5,7 +5,7 @@
  *
  * Some effects of a statement must hold on all shards of its transaction.  The
  * shard words them as SQL, and the gateway runs that on the others before it
- * answers its client (gateway/src/shards/errands.ts).  Such an errand is sent
+ * answers its client (gateway/src/shards/transactions/errands.ts).  Such an errand is sent
  * when the client's statement ends, unless an EXCEPTION block has undone it.
  *
  *	"set" SQL		a function's SET CONSTRAINTS

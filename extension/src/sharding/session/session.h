@@ -26,10 +26,10 @@
 
 struct config_generic;
 
-/* See ask() in gateway/src/shards/shard-session.ts */
+/* See ask() in gateway/src/shards/connections/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 
-/* Of one statement.  See gateway/src/shards/reports.ts. */
+/* Of one statement.  See gateway/src/shards/transactions/reports.ts. */
 #define MAX_ERRAND_BYTES	(32 * 1024 * 1024)
 
 #define PARCEL_NOTIFY		'N'

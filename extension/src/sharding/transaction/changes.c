@@ -8,7 +8,7 @@
  * the gateway a digest of the rows that the transaction has added and removed.
  * If all transactions add and remove the same rows everywhere, the copies stay
  * equal in any order of commits.  Else the gateway takes the statement back
- * (gateway/src/shards/references.ts).  Rows of COPY, and new rows of a partitioned
+ * (gateway/src/shards/execution/references.ts).  Rows of COPY, and new rows of a partitioned
  * table, are compared only at the commit (copies.c).
  *
  * Only one shard can run an UPDATE or DELETE with random values, or with rows that

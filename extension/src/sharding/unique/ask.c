@@ -380,7 +380,7 @@ shard_name_of_waiter(int pid)
 	return find_seat(pid, &seat) && seat.since != 0 ? pstrdup(NameStr(seat.name)) : NULL;
 }
 
-/* A name begins with the transaction's start, see gateway/src/shards/deadlocks.ts. */
+/* A name begins with the transaction's start, see gateway/src/shards/transactions/deadlocks.ts. */
 static void
 note_wait(const char *holder, TimestampTz since)
 {

@@ -4,7 +4,7 @@
  *	  Take probes and their verdicts without parsing or planning.
  *
  * A gateway sends them on a connection that it keeps for that, see
- * gateway/src/shards/probe-line.ts.  In SQL it proves itself by a SET that no
+ * gateway/src/shards/connections/probe-line.ts.  In SQL it proves itself by a SET that no
  * client can make.  A FunctionCall message comes alone, so it brings a key
  * instead.  The key is this backend's, and only a gateway is told it.  No
  * statement has it, so neither pg_stat_activity nor the log shows it.

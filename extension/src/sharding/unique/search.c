@@ -219,7 +219,7 @@ bounds_of(Relation table, const UniqueIndex *unique, StrategyNumber side, int64 
 	return psprintf(INT64_FORMAT " " INT64_FORMAT, min, max);
 }
 
-/* As gateway/src/shards/deadlocks.ts calls it */
+/* As gateway/src/shards/transactions/deadlocks.ts calls it */
 static char *
 name_of(int pid)
 {

@@ -105,7 +105,7 @@ typedef struct Batch
 #define count_entries(batch)	((int) ((batch)->entries.len / sizeof(ProbeEntry)))
 #define is_full_batch(batch)	((batch)->values.len + (batch)->entries.len > 256 * 1024)
 
-/* A gateway gets these names, see gateway/src/shards/probes.ts. */
+/* A gateway gets these names, see gateway/src/shards/questions/probes.ts. */
 typedef enum Purpose
 {
 	PROBE_WRITTEN,				/* it may be postponed if other shards are busy */
