@@ -112,5 +112,5 @@ test("damaged WAL never gets into the archive", { timeout: 600_000 }, async (t) 
   t.equal(await value(second, "n1", "select count(*) from t"), "5000", "the new backup has all rows");
 
   const changed = await quorate("up", "--dir", cluster.dir, "--detach", "--resource-manager-id", "141");
-  t.match(changed.stderr, /has the id 140 for good/);
+  t.match(changed.stderr, /has the id 140 permanently/);
 });
