@@ -64,6 +64,44 @@ t.test("a bundle is reused until one of its files changes", async (test) => {
   test.equal(said({ NODE_COMPILE_CACHE: undefined }), "undefined", "no bundle without a cache");
 });
 
+t.test("a bundle that another user could have written is not run", async (test) => {
+  const { dir, node, cached } = makePlace(test);
+  const at = (name: string): string => path.join(dir, name);
+  fs.writeFileSync(at("entry.mjs"), 'export const word = "source";');
+  fs.writeFileSync(
+    at("main.mjs"),
+    `import { loadBundle } from "${pathToFileURL(source("bundle/load.ts"))}";
+    console.log(loadBundle(new URL("entry.mjs", import.meta.url), "test")?.word);`,
+  );
+  const said = (): string => node([at("main.mjs")]).stdout.trim();
+  test.equal(said(), "source");
+  const [bundle = "", code = ""] = cached("bundle-*");
+  const edited = fs.readFileSync(bundle, "utf8").replace('"source"', '"edited"');
+  const putEdited = (file: string): void => {
+    fs.rmSync(code, { force: true });
+    fs.writeFileSync(file, edited, { mode: 0o600 });
+  };
+
+  putEdited(bundle);
+  test.equal(said(), "edited", "the user's own file is trusted");
+  fs.chmodSync(path.dirname(bundle), 0o777);
+  test.equal(said(), "undefined", "no bundle in a directory that everybody can write");
+  fs.chmodSync(path.dirname(bundle), 0o775);
+
+  putEdited(at("elsewhere"));
+  fs.rmSync(bundle);
+  fs.symlinkSync(at("elsewhere"), bundle);
+  test.equal(said(), "source", "a link is replaced");
+
+  if (process.getuid?.() === 0) {
+    putEdited(bundle);
+    fs.chownSync(bundle, 65_534, 65_534);
+    test.equal(said(), "source", "another user's file is replaced");
+    fs.chownSync(path.dirname(bundle), 65_534, 65_534);
+    test.equal(said(), "undefined", "no bundle in another user's directory");
+  }
+});
+
 t.test("the command line can be bundled, and then prints what its sources print", async (test) => {
   const { dir, node, cached } = makePlace(test);
   for (const line of ["policy explain two-zones --nodes 5", `status --dir ${dir}/none`]) {

@@ -17,9 +17,22 @@ export function fingerprintOf(file: string): string {
 
 export type CacheFile = { readonly header: string; readonly body: Buffer };
 
+/** The owner is checked on the open file, because the directory's group may be able to replace it at any moment. */
+function readOwnFile(file: string): Buffer {
+  const { O_RDONLY, O_NOFOLLOW, O_NONBLOCK } = fs.constants;
+  const descriptor = fs.openSync(file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK);
+  try {
+    const isOwn = fs.fstatSync(descriptor).uid === process.geteuid?.();
+    return isOwn ? fs.readFileSync(descriptor) : Buffer.alloc(0);
+  } finally {
+    fs.closeSync(descriptor);
+  }
+}
+
+/** These files hold code that we run, so a link or another user's file counts as missing. */
 export function readCacheFile(file: string): CacheFile | undefined {
   try {
-    const content = fs.readFileSync(file);
+    const content = readOwnFile(file);
     const end = content.indexOf("\n");
     return end < 0
       ? undefined
@@ -35,6 +48,7 @@ export function writeCacheFile(file: string, { header, body }: CacheFile): void 
   try {
     try {
       fs.writeFileSync(draft, Buffer.concat([Buffer.from(`${header}\n`), body]), {
+        flag: "wx",
         mode: 0o600,
         flush: true,
       });

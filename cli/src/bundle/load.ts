@@ -1,7 +1,7 @@
 /**
  * Loads a program as one cached script, because Node needs several times as long for hundreds of separate modules.
  * The script is built on first use, and again whenever one of its files has changed. It is stored in Node's compile
- * cache, which only this user can write.
+ * cache, if that belongs to this user.
  */
 import { fingerprintOf, type Manifest, readCacheFile, writeCacheFile } from "./cache-files.ts";
 
@@ -28,6 +28,16 @@ function readCurrent(file: string, entry: string): Bundle | undefined {
     return isCurrent ? { id, script: body } : undefined;
   } catch {
     return undefined;
+  }
+}
+
+/** NODE_COMPILE_CACHE may name a shared directory such as /tmp, or after sudo one of the calling user. */
+function isOwnDirectory(directory: string): boolean {
+  try {
+    const { uid, mode } = fs.statSync(directory);
+    return uid === process.geteuid?.() && (mode & fs.constants.S_IWOTH) === 0;
+  } catch {
+    return false;
   }
 }
 
@@ -82,7 +92,7 @@ function evaluate(id: string, source: Buffer, entry: string, codeFile: string): 
  */
 export function loadBundle<Exports>(url: URL, use: string): Exports | undefined {
   const directory = getCompileCacheDir();
-  if (directory === undefined) {
+  if (directory === undefined || !isOwnDirectory(directory)) {
     return undefined;
   }
   const entry = fileURLToPath(url);
