@@ -18,7 +18,7 @@ async function gitUrl(top: string): Promise<string> {
   return `git+file://${cwd}`;
 }
 
-const hasDist = (bin: string): boolean => existsSync(path.join(realpathSync(bin), "../../../../dist"));
+const hasDist = (bin: string): boolean => existsSync(path.join(realpathSync(bin), "../../../dist"));
 
 test("from git, global, where only its owner can read it", async (t) => {
   const place = await makePlace(t);
