@@ -74,6 +74,17 @@ export function walForMembers(lags: readonly (number | null)[], usualBytes: numb
   return lagBytes <= 4 * MB ? 0 : Math.min(2 ** Math.ceil(Math.log2(lagBytes + 16 * MB)), usualBytes);
 }
 
+/** A nearly full node keeps this much WAL in any case. */
+const leastWalKeepBytes = (totalBytes: number): number =>
+  Math.max(16 * MB, defaultMinFreeBytes(totalBytes) / 4);
+
+/**
+ * Returns 0 for a need that is met anyway. Each change of the result costs a reload and a checkpoint, after which whole
+ * pages go into the WAL again, so a lag that comes and goes under load must not change it.
+ */
+export const extraWal = (neededBytes: number, totalBytes: number): number =>
+  neededBytes > leastWalKeepBytes(totalBytes) ? neededBytes : 0;
+
 /**
  * Those of the settings that keep more WAL than a nearly full disk can afford, with their lower values. `neededBytes`
  * of WAL are kept regardless.
@@ -81,7 +92,7 @@ export function walForMembers(lags: readonly (number | null)[], usualBytes: numb
 export function lessWal(settings: Settings, totalBytes: number, neededBytes = 0): Settings {
   const margin = defaultMinFreeBytes(totalBytes);
   const ceilings = {
-    wal_keep_size: Math.max(16 * MB, margin / 4, neededBytes),
+    wal_keep_size: Math.max(leastWalKeepBytes(totalBytes), neededBytes),
     max_wal_size: Math.max(32 * MB, margin / 2),
     min_wal_size: 32 * MB,
   };

@@ -20,6 +20,7 @@ import { allowanceOf, type FollowerRoom } from "./followers-room.ts";
 import {
   bytesOfSetting,
   defaultMinFreeBytes,
+  extraWal,
   levelOf,
   limitsWal,
   minFreeSetting,
@@ -151,7 +152,7 @@ export class DiskSpaceMonitor {
     this.#begin("measure the tablespaces", () => this.#measureTablespaces(minFreeBytes));
 
     const status = this.#node.status();
-    this.#limitWal(status, disks);
+    this.#limitWal(status, disks, root.totalBytes);
     const hasMoved = status.flushedLsn !== this.#position;
     this.#position = status.flushedLsn;
     this.#limitForFollowers(status, space.freeBytes - minFreeBytes);
@@ -311,7 +312,7 @@ export class DiskSpaceMonitor {
   }
 
   /** Decides how much WAL the node keeps. What other members lack is given up only to prevent a full disk. */
-  #limitWal(status: NodeStatus, disks: readonly Measured[]): void {
+  #limitWal(status: NodeStatus, disks: readonly Measured[], totalBytes: number): void {
     const { tuning } = this.#node;
     const isTight = disks.some((each) => limitsWal(each.space, each.minFreeBytes, tuning.limitsWal));
     if (!isTight) {
@@ -328,7 +329,7 @@ export class DiskSpaceMonitor {
     const neededBytes = isLastResort ? 0 : this.#membersLackBytes;
     if (neededBytes !== undefined) {
       tuning.limitsWal = true;
-      tuning.neededWalBytes = neededBytes;
+      tuning.neededWalBytes = extraWal(neededBytes, totalBytes);
     }
   }
 
@@ -352,6 +353,7 @@ export class DiskSpaceMonitor {
       const { pauseMs } = this.#checkpoints;
       const next = Math.min(2 * pauseMs, maxCheckpointPauseMs);
       this.#checkpoints = { dueMs: performance.now() + pauseMs, pauseMs: next };
+      const keepsLess = wanted !== null && wanted < (this.#loadedWalLimit ?? Number.POSITIVE_INFINITY);
       if (wanted !== this.#loadedWalLimit) {
         await this.#node.loadSettings();
         this.#loadedWalLimit = wanted;
@@ -362,7 +364,7 @@ export class DiskSpaceMonitor {
             : "the node keeps WAL as usual",
         );
       }
-      if (wanted !== null || isShort) {
+      if (keepsLess || isShort) {
         const { paths, config } = this.#options;
         await localQuery({ socketDirectory: paths.run, port: config.ports.postgres }, "checkpoint", {
           applicationName: "quorate sidecar",

@@ -5,6 +5,7 @@ import { type Holder, judgeAges, type Oldest } from "../../src/checks/wraparound
 import { allowanceOf } from "../../src/disk/followers-room.ts";
 import {
   defaultMinFreeBytes,
+  extraWal,
   lessWal,
   levelOf,
   reserveBytesOf,
@@ -65,6 +66,11 @@ t.test("the WAL that a member lacks is kept, if it would be on a disk with room"
   t.equal(kept(0, 1_000), "usual");
   t.equal(kept(0, null), "usual", "it has been away since before the disk filled");
   t.equal(kept(40, 5_000), "64MB", "one of them needs a new copy anyway");
+});
+
+t.test("a lag within the WAL that is kept anyway causes no reload and no checkpoint", async (t) => {
+  const extraMB = (lagMB: number): number => extraWal(walForMembers([lagMB * mb], gb), 100 * gb) / mb;
+  t.same([0, 5, 0, 40, 200, 300].map(extraMB), [0, 0, 0, 0, 0, 512]);
 });
 
 t.test("the reserve is small, and taking it never causes a refusal", async (t) => {
