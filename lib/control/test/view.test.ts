@@ -20,6 +20,8 @@ const text = JSON.stringify({
   leaders: { n1: "2(n1,n2)" },
 });
 
+const withTwoLeaders = JSON.stringify({ ...JSON.parse(text), leaders: { n1: "2(n1,n2)", n2: "2(n1,n2)" } });
+
 function sighting(id: string, status: NodeStatus | undefined): Sighting {
   return { id, zone: "a", host: "127.0.0.1", port: 5501, status };
 }
@@ -108,6 +110,15 @@ t.test("lost WAL is explained while the cluster still commits", async (test) => 
   test.match(shown("set_back"), /^LOST WAL: n2 .*\n.*a new term begins by itself/m);
   test.notMatch(shown("set_back"), /NO WRITE/);
   test.notMatch(shown("other_life"), /LOST WAL/);
+});
+
+t.test("a leader that stays because it is busy is shown with a way to move it", async (test) => {
+  const delays = { processorMs: 0, diskMs: 0, flushMs: 1_340, ioMegabytesPerSecond: 5 };
+  const picture = pictureOf("main", [
+    sighting("n1", leaderStatus("n1", { ruleset: { version: 2, text: withTwoLeaders }, delays })),
+    sighting("n2", followerStatus("n2", "n1")),
+  ]);
+  test.match(formatPicture(picture), /^BUSY DISK: .*\n.*\n.*may be failing.*switchover --to n2/m);
 });
 
 t.test("a node that is missing for the quorum is shown with its cause", async (test) => {

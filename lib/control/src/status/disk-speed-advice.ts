@@ -8,14 +8,15 @@ export function slowDiskLines({ leader, nodes, ruleset }: ClusterPicture): strin
   if (own === undefined || faster.length === 0) {
     return [];
   }
+  const next = faster.find(({ id }) => ruleset?.leaders[id] !== undefined);
   if (faster.some((node) => hasBusierDisk(own, node))) {
     return [
       "",
       `BUSY DISK: a flush takes ${own.delays?.flushMs} ms on the leader ${own.id}, and every commit waits for that. Its PostgreSQL reads and writes ${own.delays?.ioMegabytesPerSecond} MB per second.`,
       "  The leader isn't replaced, because that load would move with it. Look for large sorts, scans or index builds in pg_stat_activity.",
+      `  If that load is usual, the disk itself may be failing. Then check it${next === undefined ? "" : `, and run "quorate switchover --to ${next.id}"`}.`,
     ];
   }
-  const next = faster.find(({ id }) => ruleset?.leaders[id] !== undefined);
   return [
     "",
     `SLOW DISK: a flush takes ${own.delays?.flushMs} ms on the leader ${own.id}, and every commit waits for that. It is much faster on ${faster.map(({ id }) => id).join(", ")}.`,
