@@ -34,7 +34,11 @@ export class Advance {
     const rose = appliedLsn !== null && appliedLsn > before.highest;
     this.#marks.set(node, { highest: rose ? appliedLsn : before.highest, beginnings, postgres });
     if (isWatched) {
-      const done = clone === null ? "" : `: ${megabytes(clone.doneBytes)} of ${megabytes(clone.totalBytes)}`;
+      // The size is unknown until the source has made its checkpoint.
+      const done =
+        clone === null || clone.totalBytes === 0
+          ? ""
+          : `: ${megabytes(clone.doneBytes)} of ${megabytes(clone.totalBytes)}`;
       const what =
         postgres === "cloning" ? `${node} is being copied${done}` : `Postgres of ${node} is stopping`;
       return beginnings <= maxBeginnings ? what : undefined;

@@ -25,6 +25,8 @@ const copying = {
   clone: { from: nodeId("n1"), doneBytes: 2 ** 20, totalBytes: end },
 } as const;
 t.equal(after(copying, copying), "n2 is being copied: 1 MB of 1024 MB");
+const beginning = { ...copying, clone: { ...copying.clone, doneBytes: 0, totalBytes: 0 } };
+t.equal(after(beginning), "n2 is being copied", "the size isn't known yet");
 const again = [{ postgres: "absent" }, copying] as const;
 t.equal(after(...again, ...again, ...again, ...again), undefined, "a copy that keeps failing");
 

@@ -55,7 +55,7 @@ async function found(home: LocalShard, name: string): Promise<LocalShard> {
   openDirToPostgres(dir);
   writeClusterFile(dir, plan);
   for (const first of plan.nodes.slice(0, 1)) {
-    await joinNode({ ...placeOf(dir, first), through: formatAddress(leader), token });
+    await joinNode({ ...placeOf(dir, first), through: formatAddress(leader), token, isLocal: true });
   }
   return writeNames(home, [...namesOf(home), name]);
 }

@@ -88,7 +88,7 @@ export async function joinLocally(cluster: LocalShard, begun: readonly ClusterNo
   const fresh = file.nodes.filter(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
   for (const node of fresh) {
     const token = await manage(grpcAddress(leader), "invite", { wish: {} });
-    await joinNode({ ...placeOf(dir, node), through: formatAddress(leader), token });
+    await joinNode({ ...placeOf(dir, node), through: formatAddress(leader), token, isLocal: true });
   }
   tellSupervisor(dir);
   const complete = async (): Promise<string | null | false> => {

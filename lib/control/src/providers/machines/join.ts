@@ -50,6 +50,8 @@ export type JoinOptions = {
   readonly wish: JoinSpec;
   /** Without an address: the one from which this machine reaches the leader. */
   readonly machine: Omit<Machine, "address"> & { readonly address?: string | undefined };
+  /** All nodes of the cluster are on this machine. */
+  readonly isLocal?: boolean;
 };
 
 type Server = { readonly host: string; readonly port: number };
@@ -212,8 +214,11 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
       welcome.founds === undefined
         ? "It counts towards the quorum when it has copied the data"
         : "It is the first node of that shard";
+    const { cluster } = welcome.shared;
     say(
-      `This machine is node ${id} of the cluster ${welcome.shared.cluster}: ${host}, zone ${zone}. ${next}.`,
+      options.isLocal === true
+        ? `${id} joins the cluster ${cluster}, in zone ${zone}`
+        : `This machine is node ${id} of the cluster ${cluster}: ${host}, zone ${zone}. ${next}.`,
     );
     return welcome;
   });
