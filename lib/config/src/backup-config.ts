@@ -16,6 +16,10 @@ export const cronSchema = z.string().refine((text) => {
   }
 }, "must be a cron expression of five fields, like 0 1 * * 0 (UTC)");
 
+/** Tells whether a valid expression names only days that don't exist, such as 31 February. */
+export const neverRuns = (cron: string): boolean =>
+  new Cron(cron, { paused: true, utcOffset: 0 }).nextRun() === null;
+
 /** Certificates for pgBackRest's own TLS between nodes. */
 const tlsSchema = z.strictObject({
   certFile: pathSchema,

@@ -2,6 +2,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { test } from "tap";
+import { planBackups, scheduleWarnings } from "../src/backups/backup-change.ts";
 import { backupSection, hasOwnKey, isUsual } from "../src/backups/backup-section.ts";
 
 test("--backup FILE: only what differs, and nothing that isn't understood", async (t) => {
@@ -37,4 +38,18 @@ test("--backup FILE: only what differs, and nothing that isn't understood", asyn
     t.throws(() => read(content), { code: "bad_option", message: reason });
   }
   t.throws(() => backupSection("/no/such/file", "/"), { code: "bad_option", message: /ENOENT/ });
+});
+
+test("a schedule that never runs is accepted with a warning", async (t) => {
+  const warnings = (given: object): string[] => {
+    const settings = { repository: { type: "posix", path: "/srv/b" }, ...given };
+    const before = { revision: null, present: null, former: [], firstKey: "key" };
+    return scheduleWarnings(planBackups("main", before, { settings, secrets: {} }).access);
+  };
+  t.same(warnings({}), []);
+  t.same(warnings({ schedule: { full: "0 1 29 2 *", diff: null } }), [], "it runs in leap years");
+  t.match(warnings({ schedule: { full: "0 1 31 2 *" }, verify: "0 4 31 4,6 *" }), [
+    /^schedule\.full is "0 1 31 2 \*", .* no full backup is scheduled/,
+    /^verify is /,
+  ]);
 });

@@ -3,7 +3,9 @@
 import { isDeepStrictEqual } from "node:util";
 import { readJsonFile } from "@quorate/common";
 import {
+  type BackupConfig,
   backupConfigSchema,
+  neverRuns,
   type RepositoryChoice,
   repositoryChoices,
 } from "@quorate/config/backup-config.ts";
@@ -92,6 +94,23 @@ export function planBackups(
       second: after === undefined ? "remove" : before === after ? "keep" : "add",
     }),
   };
+}
+
+/** Returns a warning for each schedule of planned settings that never runs. Some people use one to switch a task off. */
+export function scheduleWarnings({ settings }: BackupAccess): string[] {
+  const { schedule, restoreTest, verify } = settings as Partial<BackupConfig>;
+  const schedules = [
+    ["schedule.full", schedule?.full, "full backup"],
+    ["schedule.diff", schedule?.diff, "differential backup"],
+    ["schedule.incr", schedule?.incr, "incremental backup"],
+    ["restoreTest", restoreTest, "restore test"],
+    ["verify", verify, "verification"],
+  ] as const;
+  return schedules.flatMap(([name, cron, what]) =>
+    typeof cron === "string" && neverRuns(cron)
+      ? `${name} is "${cron}", but no such day exists, so no ${what} is scheduled. The fields are minute, hour, day of the month, month and day of the week.`
+      : [],
+  );
 }
 
 function wayTo(choice: RepositoryChoice, access: BackupAccess | null): unknown {

@@ -22,7 +22,14 @@ import { rollingRestart } from "../nodes/rolling.ts";
 import { say, showSteps, warn } from "../report.ts";
 import { makePointWithin } from "../shards/points.ts";
 import { makeBackup } from "./backup.ts";
-import { type BackupChange, type BackupPlan, changesWay, concerned, planBackups } from "./backup-change.ts";
+import {
+  type BackupChange,
+  type BackupPlan,
+  changesWay,
+  concerned,
+  planBackups,
+  scheduleWarnings,
+} from "./backup-change.ts";
 import { withChoice } from "./chosen-repository.ts";
 import { leadingIn } from "./newest-commits.ts";
 import { archiveNow } from "./restore.ts";
@@ -256,6 +263,9 @@ async function makeLastPoint(home: Shard): Promise<void> {
 
 export async function setBackups(home: Shard, change: BackupChange, options: SetOptions = {}) {
   const plans = await checkBackups(home, change, options);
+  for (const warning of new Set(plans.flatMap(({ access }) => scheduleWarnings(access)))) {
+    warn(warning);
+  }
   if (options.dryRun === true) {
     const steps = plans.flatMap(stepsOf);
     return showSteps(steps);
