@@ -44,14 +44,12 @@ import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
 import { writeOwnHba } from "./logins/login-files.ts";
 import { leaderConfFile, pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
-import { higherThan, limitsAmong, whyTooLow } from "./tuning/limits.ts";
+import { limitsBelowInitdb } from "./tuning/limits.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
 
 const outdatedSchema = z.object({ endLsn: z.string() });
 
-/** PostgreSQL's default for superuser_reserved_connections. */
-const superuserConnections = 3;
 const initTimeoutMs = 110_000;
 /** A copy may show no progress for this long, during the leader's checkpoint and while it is synced to disk. */
 const silentCopyMs = 3_600_000;
@@ -194,20 +192,11 @@ export class DataDirectory {
     await this.#finish({ copied: false });
   }
 
-  /**
-   * Returns the configured limits that are below those of initdb, as settings. No start goes below the limits in
-   * pg_control, so the new cluster would ignore them unless the single-user sessions have recorded them there.
-   */
   async #lowerLimits(): Promise<string[]> {
-    const config = this.#fresh();
-    const wanted = limitsAmong(config.postgres.settings);
+    const { postgres, connections } = this.#fresh();
     // If the file can't be read, the single-user session says what is wrong with it.
     const logged = await readFile(join(this.#paths.dataNew, "global/pg_control")).then(limitsOf, () => ({}));
-    const reservedConnections = superuserConnections + config.connections.reserved;
-    const needs = { nodes: 1, reservedConnections, preparedTransactions: 0, isShard: false };
-    return higherThan(logged, wanted)
-      .filter((name) => whyTooLow(name, wanted, needs) === undefined)
-      .map((name) => `${name}=${wanted[name]}`);
+    return limitsBelowInitdb(logged, postgres.settings, connections.reserved);
   }
 
   #rolesAndDatabase(): string {

@@ -105,3 +105,55 @@ export function shardSettings(given: Settings): Settings {
   const connections = Number(given["max_connections"] ?? defaultSettings["max_connections"]);
   return { max_prepared_transactions: 2 * connections, ...given };
 }
+
+/** The usual value of `connections.reserved` in sidecar.json. */
+export const defaultReservedConnections = 10;
+/** A new cluster has one node, but it must be able to grow to this size. */
+const usualNodes = 3;
+
+/** Returns how many connections PostgreSQL and the sidecar keep from the gateways. */
+export const reservedConnectionsIn = (settings: Settings, ofSidecar: number): number =>
+  Number(settings["superuser_reserved_connections"] ?? 3) +
+  Number(settings["reserved_connections"] ?? 0) +
+  ofSidecar;
+
+/** Returns the lowest values with which a cluster works, each with its reason. */
+export function minimumLimits(
+  nodes: number,
+  reservedConnections: number,
+): Record<string, readonly [number, string]> {
+  return {
+    max_connections: [
+      reservedConnections + 2,
+      `${reservedConnections} are reserved, and gateways need the rest`,
+    ],
+    max_wal_senders: [Math.max(4, 2 * nodes), "followers and new copies need them"],
+    max_worker_processes: [4, "Quorate's own workers need them"],
+  };
+}
+
+/** A cluster starts with these, unless its settings have other values that are usable. */
+const limitsOfInitdb: Readonly<Record<string, number>> = {
+  max_connections: 100,
+  max_wal_senders: 10,
+  max_worker_processes: 8,
+};
+
+/** Returns the settings that are too low for a new cluster, each with a warning. It keeps initdb's values instead. */
+export function ignoredLimits(
+  settings: Settings,
+  reservedBySidecar = defaultReservedConnections,
+): Map<string, string> {
+  const minimums = minimumLimits(usualNodes, reservedConnectionsIn(settings, reservedBySidecar));
+  const ignored = new Map<string, string>();
+  for (const [name, [least, why]] of Object.entries(minimums)) {
+    const usual = limitsOfInitdb[name] ?? 0;
+    if (Number(settings[name]) < Math.min(least, usual)) {
+      ignored.set(
+        name,
+        `${name}=${settings[name]} is ignored, and the cluster starts with ${usual}. It must be at least ${least}, because ${why}.`,
+      );
+    }
+  }
+  return ignored;
+}

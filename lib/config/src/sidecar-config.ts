@@ -19,7 +19,7 @@ import {
 } from "./config-file.ts";
 import { localeSchema } from "./locale.ts";
 import { poolerSettingsSchema } from "./pooler-settings.ts";
-import { protectedSettings } from "./postgres-settings.ts";
+import { defaultReservedConnections, protectedSettings } from "./postgres-settings.ts";
 import { resourceManagerIdSchema } from "./resource-manager.ts";
 export const sidecarConfigSchema = z.strictObject({
   /** Name of the cluster; Bootstrap with another name is refused. */
@@ -94,7 +94,9 @@ export const sidecarConfigSchema = z.strictObject({
   /** Settings of the node's own gateway, as in gateway.json. The sidecar sets its addresses. */
   pooler: poolerSettingsSchema.default({}),
   /** Connections of Postgres that gateways don't get: for operators, monitoring and direct connections. */
-  connections: z.strictObject({ reserved: z.number().int().min(0).max(10_000).default(10) }).prefault({}),
+  connections: z
+    .strictObject({ reserved: z.number().int().min(0).max(10_000).default(defaultReservedConnections) })
+    .prefault({}),
   /** Backups and the WAL archive (docs/backup.md); without it there are none. */
   backup: backupConfigSchema.optional(),
   /** The other shards, if this cluster is one. They have the same token or authority. */

@@ -2,7 +2,13 @@
 
 import { type Limits, limitNames } from "@quorate/backup/control-file.ts";
 import { readLastExit } from "@quorate/common";
-import type { Settings } from "@quorate/config/postgres-settings.ts";
+import {
+  defaultReservedConnections,
+  ignoredLimits,
+  minimumLimits,
+  reservedConnectionsIn,
+  type Settings,
+} from "@quorate/config/postgres-settings.ts";
 
 /** PostgreSQL's defaults, where we have none. */
 export const stockLimits: Limits = {
@@ -106,9 +112,7 @@ export function whyTooLow(name: string, limits: Limits, needs: LimitNeeds): stri
   const { nodes, reservedConnections: reserved, preparedTransactions: prepared } = needs;
   const ofShard = needs.isShard ? (limits["max_connections"] ?? 0) : 0;
   const leasts: Record<string, readonly [number, string]> = {
-    max_connections: [reserved + 2, `${reserved} are reserved, and gateways need the rest`],
-    max_wal_senders: [Math.max(4, 2 * nodes), "followers and new copies need them"],
-    max_worker_processes: [4, "Quorate's own workers need them"],
+    ...minimumLimits(nodes, reserved),
     max_prepared_transactions:
       ofShard > prepared
         ? [ofShard, "each connection of a shard may prepare a transaction"]
@@ -127,5 +131,35 @@ export function usableLimits(settings: Settings): Limits {
   const least = { nodes: 1, reservedConnections: 0, preparedTransactions: 0, isShard: false };
   return Object.fromEntries(
     Object.entries(limits).filter(([name]) => whyTooLow(name, limits, least) === undefined),
+  );
+}
+
+/**
+ * Returns the configured limits that are below those of initdb, as arguments. No start goes below the limits in
+ * pg_control, so a new cluster would ignore them unless its single-user sessions have recorded them there.
+ */
+export function limitsBelowInitdb(logged: Limits, settings: Settings, reservedBySidecar: number): string[] {
+  const wanted = limitsAmong(settings);
+  const ignored = ignoredLimits({ ...settings, ...wanted }, reservedBySidecar);
+  return higherThan(logged, wanted)
+    .filter((name) => !ignored.has(name))
+    .map((name) => `${name}=${wanted[name]}`);
+}
+
+/**
+ * Returns higher values for those limits in a cluster's settings with which no cluster works. They can be there because
+ * they were ignored when the cluster was made. A restored cluster has no pg_control that would keep it from taking them.
+ */
+export function raisedToMinimum(settings: Settings, reservedBySidecar: number): Limits {
+  const limits = limitsAmong(settings);
+  // Reserving more connections than usual later on is no reason to change a limit.
+  const reserved = Math.min(
+    reservedConnectionsIn(settings, reservedBySidecar),
+    reservedConnectionsIn({}, defaultReservedConnections),
+  );
+  return Object.fromEntries(
+    Object.entries(minimumLimits(1, reserved)).flatMap(([name, [least]]) =>
+      (limits[name] ?? least) < least ? [[name, least]] : [],
+    ),
   );
 }

@@ -36,6 +36,7 @@ import {
   limitsForStart,
   limitsInArguments,
   loweredLog,
+  raisedToMinimum,
   settingsIn,
   stockLimits,
   usableLimits,
@@ -189,7 +190,8 @@ export class NodeTuning {
   }
 
   async wanted(): Promise<Limits> {
-    const { settings } = this.#options.config().postgres;
+    const { postgres, connections } = this.#options.config();
+    const settings = { ...postgres.settings, ...raisedToMinimum(postgres.settings, connections.reserved) };
     const [edited, altered] = (await Promise.all([this.edited(), this.altered()])).map(usableLimits);
     return limitsAmong({ ...stockLimits, ...edited, ...defaultSettings, ...settings, ...altered });
   }

@@ -4,6 +4,7 @@ import path from "node:path";
 import { limitNames } from "@quorate/backup/control-file.ts";
 import { hugePageLimitBytes, measureMachine } from "@quorate/common";
 import { checkLocale, createDatabaseLocale, initdbLocale } from "@quorate/config/locale.ts";
+import { ignoredLimits } from "@quorate/config/postgres-settings.ts";
 import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
 import {
   type Budget,
@@ -20,8 +21,10 @@ import type { NodeStatus } from "@quorate/proto";
 import t, { type Test } from "tap";
 import {
   limitsAmong,
+  limitsBelowInitdb,
   limitsForStart,
   loweredLog,
+  raisedToMinimum,
   settingsIn,
   usableLimits,
   whyTooLow,
@@ -204,6 +207,37 @@ t.test("the limits of a start", async (test) => {
   test.match(why("max_prepared_transactions", 1), /at least 2/);
   test.match(why("max_prepared_transactions", 50, true), /at least 100/);
   test.equal(why("max_prepared_transactions", 2), undefined);
+});
+
+t.test(
+  "a new cluster takes low limits only if it can work with them, and warns of the others",
+  async (test) => {
+    const logged = { max_connections: 100, max_wal_senders: 10, max_worker_processes: 8 };
+    const outcome = (settings: Record<string, string>) => [
+      limitsBelowInitdb(logged, settings, 10),
+      [...ignoredLimits(settings).keys()],
+    ];
+    test.same(outcome({}), [[], []]);
+    test.same(outcome({ max_connections: "15" }), [["max_connections=15"], []]);
+    test.same(outcome({ max_connections: "14" }), [[], ["max_connections"]]);
+    test.same(
+      outcome({ max_connections: "20", reserved_connections: "20" }),
+      [[], ["max_connections"]],
+      "PostgreSQL wouldn't start",
+    );
+    test.same(outcome({ max_wal_senders: "4" }), [[], ["max_wal_senders"]], "two nodes are yet to be copied");
+    test.same(outcome({ max_wal_senders: "6" }), [["max_wal_senders=6"], []]);
+    test.match(ignoredLimits({ max_connections: 10 }).get("max_connections"), /starts with 100.*at least 15/);
+  },
+);
+
+t.test("a restored cluster doesn't take a limit that its original ignored", async (test) => {
+  test.same(raisedToMinimum({ max_connections: "3", max_wal_senders: "0" }, 10), {
+    max_connections: 15,
+    max_wal_senders: 4,
+  });
+  test.same(raisedToMinimum({ max_connections: "40", max_worker_processes: "many" }, 90), {});
+  test.same(raisedToMinimum({ max_connections: "8" }, 0), {}, "cluster set allows that");
 });
 
 t.test("followers restart in turn", async (test) => {

@@ -18,6 +18,7 @@ import { checkLocale } from "@quorate/config/locale.ts";
 import { type Secrets, writeSecrets } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
+import { ignoredLimits } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
@@ -33,7 +34,7 @@ import { bad, cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
 import { changePolicy } from "../../nodes/membership.ts";
 import { needSync } from "../../nodes/region-checks.ts";
-import { counted, reporter, say, shellWord } from "../../report.ts";
+import { counted, reporter, say, shellWord, warn } from "../../report.ts";
 import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import {
@@ -224,6 +225,9 @@ async function prepareFiles(request: UpRequest): Promise<LocalShard> {
       purge(dir);
       throw error;
     });
+  }
+  for (const warning of ignoredLimits(settings).values()) {
+    warn(warning);
   }
   const { section: backup, secrets = {} } =
     request.backup === false ? {} : backupsOf(request, await pgbackrestProgram());

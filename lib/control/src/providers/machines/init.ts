@@ -41,6 +41,7 @@ import { checkLocale } from "@quorate/config/locale.ts";
 import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import {
+  ignoredLimits,
   type Setting,
   type Settings,
   shardSettings,
@@ -192,6 +193,9 @@ async function checkRequest(request: InitRequest): Promise<void> {
   }
   for (const [name, value] of Object.entries(settings)) {
     await checkSetting(name, value, majorOf(request));
+  }
+  for (const warning of fromBackup === undefined ? ignoredLimits(settings).values() : []) {
+    warn(warning);
   }
   for (const { host, ports } of peers === undefined ? [] : parseAddresses(peers)) {
     const socket = connect(ports.grpc, host);
