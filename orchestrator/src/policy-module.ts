@@ -7,6 +7,7 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { createRequire, registerHooks, stripTypeScriptTypes } from "node:module";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
+import { getCallSites } from "node:util";
 import { messageOf } from "@quorate/common";
 import { type Policy, policyFromModule } from "@quorate/consensus/internal/policy.ts";
 import { orchestratorErrors } from "./error-codes.ts";
@@ -175,6 +176,10 @@ function takeAway(owner: object, key: PropertyKey, what: string, asked: string[]
     configurable: true,
     enumerable: descriptor?.enumerable ?? true,
     get: () => {
+      // Node's loader reads the environment when it resolves a policy's imports. The policy learns nothing from that.
+      if (owner === process && getCallSites(2)[1]?.scriptName.startsWith("node:internal/modules/") === true) {
+        return descriptor?.value;
+      }
       asked.push(what);
       throw impure(`asks for ${what}`);
     },

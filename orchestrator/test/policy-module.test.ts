@@ -31,6 +31,16 @@ function refusal(name: string, text: string): string {
   }
 }
 
+t.test("a module may import another, which may not read the environment either", async (t) => {
+  const policy = (helper: string): string => `import { rule } from "./${helper}";
+    export const name = "split";
+    export const compile = () => ({ leaders: { n1: rule } });`;
+  write("pure.mjs", 'export const rule = "2(n1,n2)";');
+  write("impure.mjs", 'export const rule = process.env.RULE ?? "2(n1,n2)";');
+  t.equal(refusal("uses-pure.mjs", policy("pure.mjs")), "accepted: split");
+  t.match(refusal("uses-impure.mjs", policy("impure.mjs")), /asks for the environment/);
+});
+
 t.test("a module with its options", (t) => {
   const file = write(
     "local.mjs",
