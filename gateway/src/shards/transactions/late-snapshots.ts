@@ -44,7 +44,7 @@ const maxRemembered = 1_000;
 const longestShape = 500;
 
 /** What may differ between two attempts: constants, parameters, comments with a request's id, and generated names. */
-const varyingParts = /'[^']*'?|\/\*.*?(?:\*\/|$)|--[^\n]*|\$\d+|\b\w*\d\w*/gs;
+const varyingParts = /'[^']*'?|\/\*(?:[^*]|\*(?!\/))*(?:\*\/)?|--[^\n]*|\$\d+|\b\w*\d\w*/g;
 
 const shapeOf = (text: string): string =>
   text
