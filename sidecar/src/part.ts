@@ -68,7 +68,7 @@ export function whileAwake(monitor: { start(): void; stop(): void }): Part {
 
 export class PartList {
   readonly #parts: Part[] = [];
-  #hasEnded = false;
+  #endReason: EndReason | undefined;
 
   /** Undefined stands for a part that this node's configuration doesn't have. */
   add(...parts: readonly (Part | undefined)[]): void {
@@ -77,6 +77,10 @@ export class PartList {
 
   async start(suspension: Suspension): Promise<void> {
     for (const part of this.#parts) {
+      // Nothing would end a part that starts after the end. Only a retired node goes on, and it needs its gateway.
+      if (this.#endReason !== undefined && this.#endReason !== "retire") {
+        return;
+      }
       // Only a real wait yields, so that no request or stop comes between two parts that start synchronously.
       const starting = part.start?.();
       if (starting !== undefined) {
@@ -86,7 +90,7 @@ export class PartList {
     }
     suspension.subscribe((isSuspended) => {
       // A wake must not restart the timers of parts that have ended.
-      for (const part of this.#hasEnded ? [] : this.#parts) {
+      for (const part of this.#endReason === undefined ? this.#parts : []) {
         part.suspend?.(isSuspended);
       }
     });
@@ -113,7 +117,7 @@ export class PartList {
   }
 
   async end(reason: EndReason): Promise<void> {
-    this.#hasEnded = true;
+    this.#endReason = reason;
     await Promise.all(this.#parts.map((part) => part.end?.(reason)));
   }
 

@@ -232,7 +232,9 @@ export class SidecarNode {
       new PostgresFiles(this.#options, this.supervisor),
     );
     try {
-      await Promise.all([this.#monitors.start(this.sleep), this.#adoptOrStart()]);
+      // If a monitor can't start, as with unusable certificates, Postgres must not start either.
+      await this.#monitors.start(this.sleep);
+      await this.#adoptOrStart();
       if (this.sleep.isSuspended) {
         this.sleep.rest();
       }

@@ -45,3 +45,19 @@ test("a monitor runs only while the node is awake, and a wake after the end does
   listeners[0]?.(false);
   t.same(calls, ["start", "stop", "stop"]);
 });
+
+for (const reason of ["stop", "restart", "abandon", "retire"] as const) {
+  // The gateway of a retired node is still needed.
+  const starts = reason === "retire";
+  test(`after "${reason}" during the start, the remaining parts ${starts ? "start" : "don't start"}`, async (t) => {
+    const calls: string[] = [];
+    const slow = Promise.withResolvers<void>();
+    const list = new PartList();
+    list.add(recorded(calls, "a", slow.promise), recorded(calls, "b"));
+    const started = list.start({ subscribe: () => undefined });
+    await list.end(reason);
+    slow.resolve();
+    await started;
+    t.equal(calls.includes("b start"), starts);
+  });
+}

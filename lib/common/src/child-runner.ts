@@ -122,7 +122,8 @@ export class ChildRunner {
    * taken up the work within a minute is replaced.
    */
   demand(args: readonly string[], pauseMs: number): void {
-    if (performance.now() - this.#startedAtMs >= (this.#child === undefined ? pauseMs : startupMs)) {
+    const isRunning = this.#child !== undefined && !this.#child.killed;
+    if (performance.now() - this.#startedAtMs >= (isRunning ? startupMs : pauseMs)) {
       this.kill();
       this.start(args);
     }

@@ -31,7 +31,10 @@ export class Ticker {
   #timer: NodeJS.Timeout | undefined;
   #running: Promise<void> = Promise.resolve();
 
-  /** `work` must not throw. If it returns a number, that replaces the period for the following pause. */
+  /**
+   * If `work` returns a number, that replaces the period for the following pause. If it throws, the error is an uncaught
+   * exception, as it is with `setInterval`, and the ticker goes on if the process does.
+   */
   constructor(periodMs: number, work: () => unknown) {
     this.#periodMs = periodMs;
     this.#work = work;
@@ -69,7 +72,15 @@ export class Ticker {
     if (this.#timer !== timer) {
       return;
     }
-    const asked = await this.#work();
+    let asked: unknown;
+    try {
+      asked = await this.#work();
+    } catch (error) {
+      // A rejection would stay in `#running`, where it would cancel all later runs and fail each stop.
+      process.nextTick(() => {
+        throw error;
+      });
+    }
     if (this.#timer === timer) {
       const askedMs = typeof asked === "number" ? asked : undefined;
       this.runIn(nextDelayMs(this.#periodMs, askedMs, performance.now()));

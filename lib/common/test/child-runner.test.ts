@@ -39,3 +39,14 @@ test("a demand starts one child, and the next one only after the pause", async (
   runner.demand(waits, 0);
   t.type(runner.pid, "number");
 });
+
+test("a demand doesn't wait for a child that has been killed", async (t) => {
+  const runner = new ChildRunner({ name: "child", args: [] }, { log, isOnDemand: true });
+  t.teardown(() => runner.kill());
+  const waits = ["--eval", "setTimeout(() => {}, 120_000)"];
+  runner.demand(waits, 0);
+  const first = runner.pid;
+  runner.kill();
+  runner.demand(waits, 0);
+  t.not(runner.pid, first);
+});

@@ -1,4 +1,5 @@
 import { test } from "tap";
+import { run } from "../src/index.ts";
 import { nextDelayMs, Ticker } from "../src/ticker.ts";
 import { poll, sleep } from "../src/waiting.ts";
 
@@ -39,4 +40,22 @@ test("a run that is asked for during another one waits for it, and a stop cancel
   ends[1]?.();
   await stopped;
   t.same([ends.length, ticker.isStarted], [2, false]);
+});
+
+// The process of a fleet's sidecars survives an uncaught exception, if it can tell which node has caused it.
+test("an error of the work is uncaught in the context of the start, and the ticker goes on", async (t) => {
+  const program = `
+    import { AsyncLocalStorage } from "node:async_hooks";
+    import { Ticker } from ${JSON.stringify(import.meta.resolve("../src/ticker.ts"))};
+    const node = new AsyncLocalStorage();
+    const alive = setTimeout(() => {}, 60_000);
+    process.on("uncaughtException", (error) => console.log(node.getStore(), error.message));
+    let runs = 0;
+    const ticker = new Ticker(1, async () => {
+      if (++runs < 3) throw new Error("run " + runs);
+      void ticker.stop().then(() => console.log("stopped")).finally(() => clearTimeout(alive));
+    });
+    node.run("n1", () => ticker.start());`;
+  const { stdout } = await run(process.execPath, ["--input-type=module", "--eval", program]);
+  t.same(stdout.trim().split("\n"), ["n1 run 1", "n1 run 2", "stopped"]);
 });

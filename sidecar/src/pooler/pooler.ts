@@ -77,6 +77,7 @@ export class Pooler implements Part {
   readonly #asked = new Map<number, (text: string) => void>();
   readonly #ticker = new Ticker(pollIntervalMs, () => this.#reconfigure());
   #endTlsWatch: (() => void) | undefined;
+  #isStopped = false;
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
@@ -110,6 +111,9 @@ export class Pooler implements Part {
         logger.warn({ pid }, "the pooler of an earlier sidecar is still running: ending it"),
       );
       rmSync(this.#files.at("pid"), { force: true });
+    }
+    if (this.#isStopped) {
+      return; // the sidecar was stopped while it waited for the earlier gateway
     }
     this.#files.copyTls();
     this.#poll();
@@ -306,6 +310,7 @@ export class Pooler implements Part {
   }
 
   async stop(): Promise<void> {
+    this.#isStopped = true;
     this.#listening = undefined;
     void this.#ticker.stop();
     this.#endTlsWatch?.();
