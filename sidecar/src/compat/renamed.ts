@@ -4,7 +4,6 @@ export {
   type ArchiveManagerOptions as ArchiveKeeperOptions,
   roomForRepair,
 } from "../backup/archive-manager.ts";
-export { PollPacer as Rest, restMs } from "../backup/poll-pacer.ts";
 export {
   fixForLogin as mendOfLogin,
   gatewayLogin,
@@ -43,17 +42,8 @@ export {
   withoutOwnColumns,
 } from "../in-place/rules.ts";
 export { UpgradeWorkspace as Workshop } from "../in-place/workspace.ts";
-export { JobService as JobKeeper, type JobServiceOptions as JobKeeperOptions } from "../jobs/job-service.ts";
-export {
-  LeadershipManager as LeadershipKeeper,
-  type LeadershipManagerOptions as LeadershipKeeperOptions,
-} from "../leadership/leadership-manager.ts";
 export { LeadershipReport as ToldDecisions } from "../leadership/leadership-report.ts";
 export { bindToNode as atHome, type ProcessHost as Home, type WakeTurn } from "../process-host.ts";
-export {
-  RemovalWatch as Standing,
-  type RemovalWatchOptions as StandingOptions,
-} from "../recovery/removal-watch.ts";
 export {
   type Lack,
   nextPoint,
@@ -62,10 +52,6 @@ export {
   type RestorePointSchedulerOptions as PointKeeperOptions,
   type SeenShard,
 } from "../shards/restore-point-scheduler.ts";
-export {
-  TopologySync as TopologyKeeper,
-  type TopologySyncOptions as TopologyKeeperOptions,
-} from "../shards/topology-sync.ts";
 export { blameNode, SharedNodes as Residents } from "../shared/shared-nodes.ts";
 export { maxTurnMs as longestTurnMs, WakeTurns } from "../shared/wake-turns.ts";
 export { SuspendQueries as Questions } from "../sleep/suspend-queries.ts";
