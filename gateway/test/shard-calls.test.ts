@@ -172,3 +172,142 @@ await t.test("a DO block that calls a function, and definitions in functions", (
     ...state,
   ]),
 );
+
+/** Runs the expression once for each tenant, on that tenant's shard. */
+const onEachShard = (expression: string): string[] =>
+  tenants.map((n) => `select ${expression} from public.accounts where tenant = ${n}`);
+
+await t.test("a temporary table doesn't take the place of a function's table", async (t) => {
+  t.equal(await errorsOf("create role other"), "");
+  await same(t, [
+    "grant select on accounts to other",
+    fn(
+      "bump() returns int",
+      "declare n int; begin update public.totals set total = total + 1 returning total into n; return n; end",
+    ),
+    fn(
+      "wealth() returns bigint",
+      "begin return (select sum(balance) from public.accounts); end",
+      "security definer",
+    ),
+    "alter function wealth owner to other",
+    "create temp table totals as select 'temporary' as name, 0 as total",
+    "create temp table accounts as select 1 as tenant, 1000000 as balance",
+    ...onEachShard("bump()"),
+    ...onEachShard("wealth()"),
+    "select * from pg_temp.totals",
+    "drop table pg_temp.totals, pg_temp.accounts",
+    ...state,
+  ]);
+});
+
+await t.test("a function's plans follow the setting", async (t) => {
+  await same(t, [
+    fn("give(n int) returns void", "begin update accounts set balance = balance + n; end"),
+    "set plan_cache_mode = force_custom_plan",
+    "select give(1)",
+    "set plan_cache_mode = force_generic_plan",
+    "set quorate.calls = off",
+  ]);
+  t.match(await errorsOf("select give(1)"), /CQR012/);
+  await same(t, ["set quorate.calls = on", "select give(1)", "reset plan_cache_mode", ...state]);
+});
+
+await t.test("no notice shows an envelope", async (t) => {
+  const client = await twins.client();
+  const contexts: string[] = [];
+  client.on("notice", ({ where }) => contexts.push(where ?? ""));
+  await client.query("set quorate.calls = on");
+  for (const format of ["hex", "escape"]) {
+    await client.query(`begin; set local bytea_output = ${format}; set local client_min_messages = log;
+      set local log_parameter_max_length_on_error = -1; set local debug_print_plan = on`);
+    await client.query("select give(0)");
+    await client.query("rollback");
+  }
+  await client.end();
+  t.not(contexts.length, 0);
+  t.equal(contexts.filter((each) => each.includes("$1 = '")).length, 0);
+});
+
+await t.test("policies route a call by its function's settings", async (t) => {
+  await same(t, ["create table docs (tenant int primary key, hits int not null)"]);
+  t.equal(await errorsOf("select quorate.shard_table('docs', 'tenant')"), "");
+  await same(t, [
+    "insert into docs select n, 0 from generate_series(1, 6) n",
+    "grant select, update on docs to other",
+    "alter table docs enable row level security",
+    "create policy own on docs using (tenant = current_setting('app.tenant')::int)",
+    ...tenants.map((n) =>
+      fn(`hit_${n}() returns void`, `begin update docs set hits = hits + ${n}; end`, `set app.tenant = ${n}`),
+    ),
+    "begin",
+    "set local role other",
+    "set local app.tenant = 1",
+    ...tenants.flatMap((n) => [`select hit_${n}()`, "update docs set hits = hits + 10"]),
+    "commit",
+    "select * from docs order by 1",
+  ]);
+});
+
+await t.test("a function takes jobs from a queue", async (t) => {
+  await same(t, ["create table jobs (tenant int primary key, place int not null)"]);
+  t.equal(await errorsOf("select quorate.shard_table('jobs', 'tenant')"), "");
+  await same(t, [
+    "insert into jobs select n, 20 - n from generate_series(1, 12) n",
+    fn(
+      "take() returns int",
+      `declare job int; begin
+        select tenant into job from jobs order by place limit 1 for update skip locked;
+        delete from jobs where tenant = job;
+        return job;
+      end`,
+    ),
+    ...onEachShard("take()"),
+    "select * from jobs order by 1",
+  ]);
+});
+
+await t.test("a SERIALIZABLE transaction makes calls", (t) =>
+  same(t, [
+    "begin isolation level serializable",
+    "select give(2) is null",
+    "select transfer(2, 9, 1)",
+    "commit",
+    ...state,
+  ]),
+);
+
+await t.test("the effects of a called INSERT keep the order of its rows", async (t) => {
+  await same(t, [
+    "create table events (tenant int primary key)",
+    "create table audit (id serial, tenant int)",
+  ]);
+  t.equal(await errorsOf("select quorate.shard_table('events', 'tenant')"), "");
+  const rows = (from: number): string => tenants.map((n) => `(${from + n})`).join();
+  await same(t, [
+    fn(
+      "log_event() returns trigger",
+      "begin insert into audit (tenant) values (new.tenant); return null; end",
+    ),
+    "create trigger logs after insert on events for each row execute function log_event()",
+    fn("add_events() returns void", `begin insert into events values ${rows(10)}; end`),
+    "begin",
+    `insert into events values ${rows(0)}`,
+    "select add_events()",
+    "commit",
+    "select tenant from audit order by id",
+  ]);
+});
+
+await t.test("the calls of triggers keep the order of an INSERT's rows", (t) =>
+  same(t, [
+    fn(
+      "note_event() returns trigger",
+      "begin update accounts set balance = (balance * 7 + new.tenant) % 1000 where tenant = 1; return null; end",
+    ),
+    "create trigger notes after insert on events for each row execute function note_event()",
+    `insert into events values ${tenants.map((n) => `(${20 + n})`)}`,
+    "select tenant from audit order by id",
+    "select balance from accounts where tenant = 1",
+  ]),
+);

@@ -38,6 +38,7 @@
 #include "utils/json.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
+#include "utils/plancache.h"
 
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
@@ -121,9 +122,13 @@ shard_tell_caller(const char *word, const char *bytes, int length)
 	pq_endmessage(&message);
 }
 
-/* Comes before a function's query is gathered, if the other shards must read with another role than the session's. */
+/*
+ * Comes before a function's query is gathered, if the other shards must read with another
+ * role than the session's.  An error may keep that question from being sent.  So we name
+ * its ticket, or the session's next question would get this role.
+ */
 void
-shard_announce_caller(void)
+shard_announce_caller(const char *ticket)
 {
 	StringInfoData caller;
 
@@ -131,7 +136,7 @@ shard_announce_caller(void)
 		return;
 	initStringInfo(&caller);
 	shard_describe_caller(&caller);
-	shard_tell_caller("as", caller.data, caller.len);
+	shard_tell_caller(psprintf("as %s", ticket), caller.data, caller.len);
 }
 
 /*
@@ -422,6 +427,14 @@ shard_call(Call *call)
 	return true;
 }
 
+/* Only a plan that was made while calls were on has what a call needs, and pooled sessions share their plans. */
+static void
+assign_calls(bool is_enabled, void *extra)
+{
+	if (is_enabled && !shard_calls_enabled)
+		ResetPlanCache();
+}
+
 void
 shard_define_calls(void)
 {
@@ -437,7 +450,7 @@ shard_define_calls(void)
 							 "While it is off, such a statement is refused, unless its function is declared or it only reads.",
 							 &shard_calls_enabled, false,
 							 PGC_USERSET, 0,
-							 NULL, NULL, NULL);
+							 NULL, assign_calls, NULL);
 }
 
 void

@@ -89,11 +89,12 @@ extern bool shard_is_in_exception_block(void);
 extern bool shard_call(Call *call);
 extern void shard_check_not_behind_call(Snapshot snapshot);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
-extern void shard_announce_caller(void);
+extern void shard_announce_caller(const char *ticket);
 extern void shard_begin_own_savepoint(void);
 
 /* serve.c */
 extern void shard_describe_caller(StringInfo into);
+extern void shard_search_temporary_last(void);
 extern void shard_take_changed_settings(StringInfo from);
 extern void shard_write_error(StringInfo into, ErrorData *error);
 extern void shard_serve(StringInfo envelope, Waiting *waiting);

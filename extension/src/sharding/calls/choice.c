@@ -237,12 +237,13 @@ plan_with_notes(Query *query, const char *text, int options, ParamListInfo param
 	return plan;
 }
 
+/* If calls were switched off between parse analysis and planning, the plan has an entry without pins. */
 static RangeTblEntry *
 notes_of(PlannedStmt *plan)
 {
 	for (int number = list_length(plan->rtable); number > 0 && rt_fetch(number, plan->rtable)->rtekind == RTE_RESULT; number--)
 	{
-		if (is_notes(rt_fetch(number, plan->rtable)))
+		if (is_notes(rt_fetch(number, plan->rtable)) && rt_fetch(number, plan->rtable)->coltypmods != NIL)
 			return rt_fetch(number, plan->rtable);
 	}
 	return NULL;

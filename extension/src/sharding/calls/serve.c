@@ -28,6 +28,7 @@
 
 #include "access/printtup.h"
 #include "access/xact.h"
+#include "catalog/namespace.h"
 #include "catalog/partition.h"
 #include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
@@ -51,6 +52,7 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
+#include "utils/varlena.h"
 
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
@@ -520,6 +522,20 @@ trigger_depth(void)
 	return DatumGetInt32(OidFunctionCall0(F_PG_TRIGGER_DEPTH));
 }
 
+/* The gateway sets these for each statement, so those of the calling statement must not replace them. */
+static bool
+is_about_one_statement(const char *name)
+{
+	return strcmp(name, "quorate_sharding.counts_rows") == 0 || strcmp(name, "quorate_sharding.insert") == 0;
+}
+
+/* Anybody can set a parameter whose library isn't loaded yet.  PostgreSQL checks the right only when it loads that. */
+static bool
+is_authorized(struct config_generic *setting)
+{
+	return (setting->flags & GUC_CUSTOM_PLACEHOLDER) == 0 || setting->scontext == PGC_SUSET;
+}
+
 /* It takes the settings that the transaction has changed.  The gateway has given all shards the others. */
 void
 shard_describe_caller(StringInfo into)
@@ -527,12 +543,44 @@ shard_describe_caller(StringInfo into)
 	const char *role = GetUserNameFromId(GetUserId(), false);
 
 	pq_sendbytes(into, role, strlen(role) + 1);
+	pq_sendbytes(into, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
 	pq_sendint32(into, trigger_depth());
 	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
-		if (shard_must_send_setting(setting))
-			appendStringInfo(into, "%s%c%s%c", setting->name, '\0', ShowGUCOption(setting, false), '\0');
+		if (!shard_must_send_setting(setting) || is_about_one_statement(setting->name))
+			continue;
+		pq_sendbyte(into, is_authorized(setting));
+		appendStringInfo(into, "%s%c%s%c", setting->name, '\0', ShowGUCOption(setting, false), '\0');
 	}
+}
+
+/*
+ * The caller's shard has written the statement's text, and has left out each schema that
+ * it didn't need there.  It doesn't see this backend's temporary objects.  If one of them
+ * took the place of a table, the session's own triggers or views would run with the
+ * caller's role.  The new path holds until AtEOXact_GUC().
+ */
+void
+shard_search_temporary_last(void)
+{
+	Oid			own_schema;
+	Oid			toast_schema;
+	List	   *schemas;
+	StringInfoData path;
+
+	GetTempNamespaceState(&own_schema, &toast_schema);
+	if (!OidIsValid(own_schema))
+		return;
+	if (!SplitIdentifierString(pstrdup(namespace_search_path), ',', &schemas))
+		elog(ERROR, "invalid list syntax in \"search_path\"");
+	initStringInfo(&path);
+	foreach_ptr(char, schema, schemas)
+	{
+		if (strcmp(schema, "pg_temp") != 0 && get_namespace_oid(schema, true) != own_schema)
+			appendStringInfo(&path, "%s, ", quote_identifier(schema));
+	}
+	appendStringInfoString(&path, "pg_temp");
+	(void) set_config_option("search_path", path.data, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 }
 
 /* Returns each setting that the transaction has changed, followed by its value. */
@@ -625,6 +673,7 @@ run_as_caller(Request *request)
 {
 	StringInfo	caller = &request->caller;
 	Oid			role = get_role_oid(pq_getmsgrawstring(caller), false);
+	const char *shard = pq_getmsgrawstring(caller);
 	int			level = NewGUCNestLevel();
 	List	   *before;
 	Oid			user;
@@ -642,14 +691,17 @@ run_as_caller(Request *request)
 	request->trigger_depth = pq_getmsgint(caller, 4);
 	while (caller->cursor < caller->len)
 	{
+		bool		was_authorized = pq_getmsgbyte(caller);
 		const char *name = pq_getmsgrawstring(caller);
 		const char *value = pq_getmsgrawstring(caller);
 		const char *present = GetConfigOption(name, true, false);
 
 		if (present == NULL || strcmp(present, value) != 0)
-			(void) set_config_option(name, value, request->is_signed || superuser() ? PGC_SUSET : PGC_USERSET,
-									 PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+			(void) set_config_option_ext(name, value, was_authorized && (request->is_signed || superuser()) ? PGC_SUSET : PGC_USERSET,
+										 PGC_S_SESSION, was_authorized ? role : GetOuterUserId(), GUC_ACTION_SAVE, true, 0, false);
 	}
+	if (namestrcmp(&this_shard.name, shard) != 0)
+		shard_search_temporary_last();
 	before = settings_now();
 	run_at_trigger_depth(request);
 	tell_changed_settings(before);

@@ -256,6 +256,8 @@ shard_take_settings(Datum settings, Keeping *keeping)
 		else if (present == NULL || strcmp(present, value) != 0)
 			set_for_now(name, value);
 	}
+	if (shard_is_serving())
+		shard_search_temporary_last();
 	return level;
 }
 
@@ -318,16 +320,19 @@ ask_gateway(const char *shape, void *context)
 	ParamListInfo params = question->params;
 	bool		has_stamp = !params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP].isnull;
 	int			level;
+	StringInfoData ticket;
 	StringInfoData text;
 
+	initStringInfo(&ticket);
+	shard_append_ticket(&ticket, question);
 	if (strcmp(shape, "block") != 0)
-		shard_announce_caller();
+		shard_announce_caller(ticket.data);
 	level = shard_write_exactly();
 	/* The others read the parameters before they have our settings. */
 	RestrictSearchPath();
 	initStringInfo(&text);
 	appendStringInfo(&text, "%s %s ", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction");
-	shard_append_ticket(&text, question);
+	appendStringInfoString(&text, ticket.data);
 	for (int i = 0; i < params->numParams; i++)
 	{
 		Oid			output;

@@ -92,8 +92,8 @@ export class Calls implements CallListener {
   readonly #contextOf: () => Context;
   readonly #transport: Transport;
   readonly #frames: Frame[] = [];
-  /** Of the function whose query comes next. */
-  #announced: Buffer | undefined;
+  /** The caller of the question that has this ticket. That question may never come. */
+  #announced: { readonly ticket: string; readonly caller: Buffer } | undefined;
   #count = 0;
 
   constructor(contextOf: () => Context, transport: Transport) {
@@ -140,10 +140,10 @@ export class Calls implements CallListener {
     }
   }
 
-  hear(word: string, bytes: Buffer): void {
+  hear(word: string, ticket: string, bytes: Buffer): void {
     const frame = this.#frames.at(-1);
     if (word === "as") {
-      this.#announced = bytes;
+      this.#announced = { ticket, caller: bytes };
     } else if (word === "set") {
       frame?.settings.push(bytes);
     } else if (word === "refused" && frame !== undefined) {
@@ -168,8 +168,8 @@ export class Calls implements CallListener {
     return frame;
   }
 
-  takeAnnounced(): Buffer | undefined {
-    const caller = this.#announced;
+  takeAnnounced(ticket: string): Buffer | undefined {
+    const caller = this.#announced?.ticket === ticket ? this.#announced.caller : undefined;
     this.#announced = undefined;
     return caller;
   }

@@ -373,7 +373,7 @@ export class ShardSession implements Link {
       const fail = (error: unknown): void => failAnyway(pending, error);
       void this.#holdBack(async () => calls?.endBlock(this, first, word === "undo").catch(fail));
     } else {
-      calls?.hear(word, bytes);
+      calls?.hear(word, [first, ...rest].join(" "), bytes);
     }
   }
 
@@ -450,18 +450,19 @@ export class ShardSession implements Link {
   }
 
   /** A message of the answer to its request. */
-  #take(message: Buffer): void {
+  #take(received: Buffer): void {
     const pending = this.#pending;
-    const type = message[0];
+    const type = received[0];
     if (pending === undefined) {
       return;
     }
+    const message = pending.isWrapped === true ? withoutEnvelope(received) : received;
     if (type === be.readyForQuery) {
       this.#ready(message[5] as number);
       this.#state = "open";
       this.#finish();
     } else if (type === be.error) {
-      pending.error ??= pending.isWrapped ? withoutEnvelope(this.#failure(message)) : this.#failure(message);
+      pending.error ??= this.#failure(message);
     } else if (pending.taker !== undefined) {
       if (pending.taker.skim(message, 0, message.length) === 0) {
         pending.taker.hear(message);

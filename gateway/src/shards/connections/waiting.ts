@@ -3,7 +3,7 @@
  * on the probe line, and answers them inside notices: see extension/src/sharding/calls/serve.c.
  */
 import { be } from "@quorate/wire/codec.ts";
-import type { Failure } from "./messages.ts";
+import { Failure } from "./messages.ts";
 import type { Pending } from "./pending.ts";
 
 export class Wait {
@@ -51,10 +51,22 @@ export class Wait {
 /** Of the answer to the statement that carries an envelope, only these concern the request inside. */
 export const endsOrWarns: readonly (number | undefined)[] = [be.readyForQuery, be.error, be.notice];
 
-/** A server may be set to show a failed statement's parameters, and an envelope has settings that are secret. */
-export function withoutEnvelope(error: Failure): Failure {
-  const lines = error.field("W")?.split("\n") ?? [];
-  return error.with({ W: lines.filter((line) => !line.includes("$1 = '\\x")).join("\n") || undefined });
+const firstParameter = "$1 = '";
+
+/**
+ * Any role can make a server show a statement's parameters in the context of errors and notices, in either format of
+ * bytea. An envelope is signed, and has values and settings that may be secret.
+ */
+export function withoutEnvelope(message: Buffer): Buffer {
+  if ((message[0] !== be.error && message[0] !== be.notice) || !message.includes(firstParameter)) {
+    return message;
+  }
+  const fields = new Failure(message);
+  const lines = fields.field("W")?.split("\n") ?? [];
+  const { bytes } = fields.with({
+    W: lines.filter((line) => !line.includes(firstParameter)).join("\n") || undefined,
+  });
+  return Buffer.concat([message.subarray(0, 1), bytes.subarray(1)]);
 }
 
 /** Splits the bytes of whole messages. */

@@ -98,13 +98,13 @@ function requireSnapshotOnAll(
 async function answerTo(
   context: Context,
   asker: ShardSession,
-  [shape, snapshot]: readonly string[],
+  [shape, snapshot, handle, secret]: readonly string[],
   parameters: readonly Parameter[],
   failed: Promise<void>,
 ): Promise<Buffer> {
   const transaction = context.transactions.current;
   const { calls } = asker.whole;
-  const caller = calls?.takeAnnounced();
+  const caller = calls?.takeAnnounced(`${handle} ${secret}`);
   if (transaction !== undefined && transaction.phase !== "open") {
     throw inCommit;
   }

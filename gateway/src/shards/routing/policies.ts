@@ -135,6 +135,10 @@ async function keepsToOneShard({ transactions }: RoutingContext): Promise<boolea
   return member.hasOneSnapshot && (member.sharing === "never" || transaction.hasRead);
 }
 
+/** A function may have another role and other settings than the session, which the scope doesn't show. */
+const dependsOnCode = ({ transactions }: RoutingContext): boolean =>
+  transactions.isInCall || transactions.current?.marks.has("sets") === true;
+
 /** What one session knows of the keys that its policies give. */
 export class PolicyKeys {
   /** What the keys depend on. Empty: code may change settings at any time. */
@@ -150,7 +154,7 @@ export class PolicyKeys {
     const { statement, scope, plan: usual, values, parameters } = given;
     const isRecent = (atMs = Number.NEGATIVE_INFINITY) => context.pool.host.nowMs() - atMs < believedMs;
     const { relations = "", onlyIfNeeded = false } = usual.policies ?? {};
-    const mayHaveOtherRole = context.transactions.current?.marks.has("sets") === true;
+    const mayHaveOtherRole = dependsOnCode(context);
     const known = mayHaveOtherRole ? undefined : pinsOfPlans.get(usual);
     const wasExempt =
       (!mayHaveOtherRole && isRecent(exempt.get(scope)?.get(relations))) ||
@@ -203,13 +207,12 @@ export class PolicyKeys {
     return error.with({ d: "quorate:lost_race" });
   }
 
-  #forgetIfChanged({ shardSessions, transactions, catalog }: RoutingContext): void {
+  #forgetIfChanged(context: RoutingContext): void {
+    const { shardSessions, transactions, catalog } = context;
     const transaction = transactions.current;
     const lastSet = transaction?.log.findLast(({ kind }) => kind === "set" || kind === "call");
     const isUnknown =
-      transaction?.marks.has("sets") ||
-      transaction?.marks.has("overflows") ||
-      transaction?.marks.has("defines");
+      dependsOnCode(context) || transaction?.marks.has("overflows") || transaction?.marks.has("defines");
     const state = isUnknown ? [] : [catalog.map, shardSessions.settings, shardSessions.identity, lastSet];
     if (state.length === 0 || state.some((part, at) => part !== this.#state[at])) {
       this.#keys.clear();
@@ -235,8 +238,7 @@ export class PolicyKeys {
     const pinned =
       earlier?.name === name ? earlier.scope : tables.length > 0 ? withPinned(scope, tables) : undefined;
     const pins = { scope: pinned, name, premises: answer.premises.join("\0"), askedAtMs };
-    // A function may have set another role, which the scope doesn't show.
-    if (transactions.current?.marks.has("sets") !== true) {
+    if (!dependsOnCode(context)) {
       pinsOfPlans.set(plan, pins);
       if (answer.hasPolicies) {
         exempt.get(scope)?.delete(plan.policies?.relations ?? "");
