@@ -128,7 +128,7 @@ await t.test("one node: LDAP, and what the server enforces", async (test) => {
   await sql(`create role heir login in role ada; create role boss superuser; create role deputy in role boss;
     create role keeper login; grant quorate_login_ldap to keeper with admin true`);
   for (const role of ["app", "postgres", "quorate_gateway", "heir", "keeper", "nobody", ""]) {
-    test.match(await asGateway(direct, key, role), /^28000 .*has not opted in/, role);
+    test.match(await asGateway(direct, key, role), /^28000 .*has no company login/, role);
   }
   for (const [give, take] of [
     ["alter role ada superuser", "alter role ada nosuperuser"],
@@ -178,6 +178,7 @@ await t.test("one node: LDAP, and what the server enforces", async (test) => {
   await atConsole.on("error", () => {}).connect();
   const ended = once(atConsole, "error");
   await login("revoke", "ada");
+  test.match(await asGateway(direct, key, "ada"), /^28000 the company login of role "ada" was revoked/);
   test.match(failure((await ended)[0]), /^57P01 .*was revoked/, "her session at the console ends, too");
   test.match(await ask({ port: direct, user: "ada", password: "kept" }), /^28P01/);
   await becomes(test, () => enter("ada", "of ada"), /^28P01 password authentication/, "revoked");

@@ -136,6 +136,23 @@ take_parameter(Port *port)
 	return "";
 }
 
+/*
+ * A revoked role isn't in REVOKED_GROUP if it was locked before, or has got a
+ * password since.  So the second message must be true for such a role, too.
+ */
+pg_noreturn static void
+refuse_without_company_login(Oid role, const char *name)
+{
+	if (OidIsValid(role) && quorate_is_in_login_group(role, REVOKED_GROUP))
+		ereport(FATAL,
+				(errcode(ERRCODE_INVALID_AUTHORIZATION_SPECIFICATION),
+				 errmsg("the company login of role \"%s\" was revoked", name)));
+	ereport(FATAL,
+			(errcode(ERRCODE_INVALID_AUTHORIZATION_SPECIFICATION),
+			 errmsg("role \"%s\" has no company login", name),
+			 errhint("If the role should have one, an administrator can run \"quorate login allow\".")));
+}
+
 /* After DELEGATE_USER has shown its password. */
 void
 quorate_delegate(Port *port)
@@ -144,10 +161,7 @@ quorate_delegate(Port *port)
 	Oid			role = strlen(name) < NAMEDATALEN ? get_role_oid(name, true) : InvalidOid;
 
 	if (!OidIsValid(role) || !quorate_has_opted_in(role))
-		ereport(FATAL,
-				(errcode(ERRCODE_INVALID_AUTHORIZATION_SPECIFICATION),
-				 errmsg("role \"%s\" has not opted in to company logins", name),
-				 errhint("Use \"quorate login allow\".")));
+		refuse_without_company_login(role, name);
 	if (quorate_is_privileged(role))
 		ereport(FATAL,
 				(errcode(ERRCODE_INVALID_AUTHORIZATION_SPECIFICATION),

@@ -24,6 +24,7 @@
 #define FORMER_PREFIX	"quorate_former_"
 #define ROTATING_PREFIX "quorate_rotating_"
 #define LOGIN_GROUP_PREFIX "quorate_login_"
+#define REVOKED_GROUP	LOGIN_GROUP_PREFIX "revoked"
 #define DELEGATE_USER	"quorate_gateway_for_a_company_login____________________________"
 
 typedef struct OwnRole

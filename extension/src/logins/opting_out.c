@@ -57,7 +57,6 @@
 
 #include "logins/logins.h"
 
-#define REVOKED_GROUP LOGIN_GROUP_PREFIX "revoked"
 #define REVOCATIONS "quorate_login.revocations"
 
 static ProcessUtility_hook_type next_utility;
