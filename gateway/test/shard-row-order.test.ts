@@ -130,6 +130,43 @@ test("the rows of a write on several shards", async (t) => {
     await same(t, ["begin; savepoint a", failing, "rollback to a", few, "commit", filled], 1);
   });
 
+  await t.test("that also holds for MERGE and for writes in WITH", async (t) => {
+    await define(t, { merged: "(k int not null, x int)", second: "(k int not null, x int)" });
+    // Home's rows have 35 MB of effects.
+    const source = (count: number): string =>
+      `select case x % 11 when 0 then 2 when 1 then 4 else 1 end, x from generate_series(1, ${count}) x`;
+    const merge = (count: number): string =>
+      `merge into merged m using (${source(count)}) s (k, x) on m.k = s.k and m.x = -s.x
+        when not matched then insert values (s.k, s.x)`;
+    const filled = "select array_agg(x order by id), sum(length(filling)) from bulk; truncate bulk";
+    const values = Array.from({ length: 500 }, (_, x) => `(${[2, 4][x % 11] ?? 1}, ${x})`);
+    await same(t, [
+      "create trigger fill after insert on merged for each row execute function fill()",
+      // On one server the order of MERGE depends on its plan. A nested loop has that of the source.
+      "set enable_hashjoin = off; set enable_mergejoin = off",
+      merge(500),
+      filled,
+      `with i as (insert into merged values ${values} returning x) select count(*) from i`,
+      filled,
+      `begin; savepoint a; ${merge(20)}; rollback to a; ${merge(30)}; ${merge(12)}; commit`,
+      filled,
+    ]);
+    // One server fires the BEFORE triggers of both writes before any AFTER trigger.
+    const first = "insert into merged values (1, 1), (2, 2), (1, 3), (4, 4), (1, 5) returning k, x";
+    await same(t, [
+      "drop trigger fill on merged; reset enable_hashjoin; reset enable_mergejoin",
+      ...["merged", "second"].map(
+        (table) => `create trigger first before insert on ${table} for each row execute function note();
+          create trigger last after insert on ${table} for each row execute function note()`,
+      ),
+      `with a as (${first}), b as (insert into second values (4, 6), (1, 7), (2, 8), (1, 9) returning x)
+        select (select count(*) from a), (select count(*) from b)`,
+      shown,
+      `with a as (${first}) insert into second select k, x + 20 from a order by x desc`,
+      shown,
+    ]);
+  });
+
   await t.test("DO NOTHING keeps the first row, also beside a write in WITH", async (t) => {
     await define(t, {
       users: "(k int not null, id serial primary key, mail text constraint one_mail unique)",

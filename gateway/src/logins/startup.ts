@@ -141,6 +141,7 @@ function requestOf(packet: StartupParameters, readOnly: boolean): Startup | Wire
   settings.delete("quorate_sharding.probes");
   settings.delete("quorate_sharding.numbers");
   settings.delete("quorate_sharding.calls");
+  settings.delete("quorate_sharding.sorts");
   if (mode !== "session" && mode !== "transaction") {
     return wireError("FATAL", "22023", `invalid value for parameter "quorate.pool": "${mode}"`, {
       hint: "Available values: transaction, session.",

@@ -10,7 +10,7 @@
  *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", ".", arbiter, update
  *	PARCEL_STATEMENT	text
  *
- * A gateway adds parcels of the kind PARCEL_HELD, which have only a phase, " ", a row and ".".
+ * A gateway adds parcels of the kind PARCEL_HELD, which have only a phase, " ", a write, " ", a row and ".".
  * They stand for this shard's own parcels up to that position (held_parcels.c).
  *
  * A field is its length, ":" and its bytes, or "-" for null.
@@ -313,6 +313,7 @@ open_held_parcels(const char **at)
 	MemoryContext memory = CurrentMemoryContext;
 	char	   *end;
 	Phase		phase = strtol(*at, &end, 10);
+	int			write = strtol(end, &end, 10);
 	int64		row = strtoi64(end, &end, 10);
 	SubTransactionId made_in;
 	const char *parcel;
@@ -320,7 +321,7 @@ open_held_parcels(const char **at)
 	*at = end;
 	if (!skip_char(at, '.'))
 		elog(ERROR, "a gateway has sent a damaged parcel");
-	while ((parcel = shard_take_held_parcel(&(Position) {phase, LAST_POSITION, row}, &made_in)) != NULL)
+	while ((parcel = shard_take_held_parcel(true, &(Position) {phase, write, row}, &made_in)) != NULL)
 	{
 		open_parcel(&parcel);
 		MemoryContextSwitchTo(memory);

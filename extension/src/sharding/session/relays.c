@@ -37,6 +37,7 @@
 #include "parser/parsetree.h"
 #include "tcop/pquery.h"
 #include "utils/builtins.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -86,6 +87,9 @@ static SubTransactionId owed_in = InvalidSubTransactionId;
 
 static bool is_starting = false;
 
+/* An older gateway neither sorts relays nor asks for held parcels, so our own rows take effect at once. */
+static bool gateway_sorts = false;
+
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
 
 /*
@@ -104,7 +108,9 @@ way_to(Name place)
 		return !shard_is_in_reference_trigger() ? WAY_NONE : is_here ? WAY_DIRECT : WAY_LEFT;
 	if (ActivePortal == NULL || ActivePortal->commandTag == CMDTAG_SET || ActivePortal->commandTag == CMDTAG_COMMIT)
 		return WAY_NONE;
-	return is_here && (shard_position().phase == PHASE_NONE || !shard_is_in_sharded_trigger()) ? WAY_DIRECT : WAY_RELAYED;
+	if (!is_here)
+		return WAY_RELAYED;
+	return gateway_sorts && shard_position().phase != PHASE_NONE && shard_is_in_sharded_trigger() ? WAY_RELAYED : WAY_DIRECT;
 }
 
 static void
@@ -176,7 +182,7 @@ check_size(Size bytes)
 static bool
 is_held(Name place)
 {
-	return shard_has_dealt_rows() && namestrcmp(place, NameStr(this_shard.name)) == 0;
+	return namestrcmp(place, NameStr(this_shard.name)) == 0;
 }
 
 static void
@@ -262,7 +268,7 @@ shard_send_relays(void)
 	shard_forget_relays();
 }
 
-/* A called statement must see the effects of held parcels, too. */
+/* A called statement must see the effects of held parcels, too.  The gateway delivers the reported ones by itself. */
 static void
 stop_holding(void)
 {
@@ -270,7 +276,7 @@ stop_holding(void)
 	{
 		Position	position = {PHASE_AFTER, LAST_POSITION, PG_INT64_MAX};
 		SubTransactionId made_in;
-		char	   *parcel = shard_take_held_parcel(&position, &made_in);
+		char	   *parcel = shard_take_held_parcel(false, &position, &made_in);
 
 		if (parcel == NULL)
 			break;
@@ -558,6 +564,13 @@ start_query(QueryDesc *query, int eflags)
 void
 shard_install_relays(void)
 {
+	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
+	DefineCustomBoolVariable("quorate_sharding.sorts",
+							 "This connection's gateway sorts the effects of row triggers by the positions of their rows.",
+							 NULL,
+							 &gateway_sorts, false,
+							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							 NULL, NULL, NULL);
 	memory = AllocSetContextCreate(TopMemoryContext, "quorate relays", ALLOCSET_SMALL_SIZES);
 	next_ExecutorStart = ExecutorStart_hook;
 	ExecutorStart_hook = start_query;

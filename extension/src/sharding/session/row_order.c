@@ -14,11 +14,11 @@
  *
  * Each relayed parcel gets the Position of the row whose trigger has made it, and
  * the gateway sorts the parcels of all shards by that.  The shard of the single
- * table relays to itself meanwhile, or its own rows would come first.
+ * table holds its own parcels meanwhile (held_parcels.c), or its rows would come first.
  *
  * If the gateway has dealt out the rows of an INSERT, the shard only counts its own,
  * and the gateway knows which of the client's rows those are.  The same holds for the
- * lines of a COPY.  The shard then keeps the parcels for itself (held_parcels.c).
+ * lines of a COPY.
  *
  * An AFTER trigger fires when all rows have been written, and is told only where
  * its row is stored.  So we remember the number for each such place (written_rows.c).
@@ -73,7 +73,6 @@ typedef struct Watch
 	int64		count;			/* of the rows that an INSERT has got */
 	Instrumentation *scan;		/* of its staged rows, or NULL */
 	bool		skips_conflicts;	/* it is an INSERT of staged rows with DO NOTHING */
-	bool		is_dealt;		/* the gateway has dealt out the rows */
 	HTAB	   *numbers;		/* of WrittenBlock */
 	Position	position;
 	MemoryContextCallback ends;
@@ -367,11 +366,8 @@ counts_rows(const char *text)
 void
 shard_watch_share(QueryDesc *query)
 {
-	if (!counts_rows(query->sourceText))
-		return;
-	shard_watch_order(query, LAST_POSITION, true);
-	if (watch != NULL)
-		watch->is_dealt = true;
+	if (counts_rows(query->sourceText))
+		shard_watch_order(query, LAST_POSITION, true);
 }
 
 bool
@@ -393,13 +389,6 @@ void
 shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory)
 {
 	begin_watch(table, LAST_POSITION, rows, memory);
-	watch->is_dealt = true;
-}
-
-bool
-shard_has_dealt_rows(void)
-{
-	return watch != NULL && watch->is_dealt;
 }
 
 void

@@ -144,7 +144,6 @@ extern void shard_watch_order(QueryDesc *query, int number, bool among_others);
 extern void shard_watch_share(QueryDesc *query);
 extern void shard_note_position(struct TriggerData *event);
 extern Position shard_position(void);
-extern bool shard_has_dealt_rows(void);
 extern int	shard_insert_number(void);
 extern bool shard_needs_order_of_copy(Oid table, const char *text);
 extern void shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory);
@@ -157,7 +156,7 @@ extern Position shard_position_in_insert(ModifyTableState *insert);
 extern void shard_hold_parcel(const char *parcel, Position position);
 extern bool shard_holds_parcels(void);
 extern bool shard_report_held_parcels(void);
-extern char *shard_take_held_parcel(Position *position, SubTransactionId *made_in);
+extern char *shard_take_held_parcel(bool is_reported, Position *position, SubTransactionId *made_in);
 extern void shard_drop_held_parcels(SubTransactionId ending);
 
 /* written_rows.c */

@@ -16,8 +16,11 @@ export type Relay = {
 /** For the number of a shard's own row, from 1, that among all rows. */
 type RowNumbers = (row: number) => number;
 
-/** A shard that keeps parcels for itself, of its rows up to `lastRow`. See extension/src/sharding/session/held_parcels.c. */
-type Holder = { readonly numbers: RowNumbers; readonly lastRow: number };
+/**
+ * A shard that keeps parcels for itself, see extension/src/sharding/session/held_parcels.c. If the rows of the main write
+ * were dealt out, it has `numbers`, and counts its own rows up to `lastRow`. Otherwise all shards count alike.
+ */
+type Holder = { readonly numbers: RowNumbers | undefined; readonly lastRow: number };
 
 /** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
 const lastPosition = 2 ** 31 - 1;
@@ -31,13 +34,16 @@ function byPosition({ position: one }: Relay, { position: other }: Relay): numbe
 
 /** The parcel that makes a holder open those of its own that come before this position. Undefined: all of them. */
 function heldUpTo({ numbers, lastRow }: Holder, position?: readonly number[]): string {
-  const [phase = lastPosition, , row = lastPosition] = position ?? [];
+  const [phase = lastPosition, write = lastPosition, row = lastPosition] = position ?? [];
+  if (numbers === undefined || write !== lastPosition || row === lastPosition) {
+    return `H${phase} ${write} ${row}.`;
+  }
   let [low, high] = [0, lastRow];
   while (low < high) {
     const middle = Math.ceil((low + high) / 2);
     [low, high] = numbers(middle) < row ? [middle, high] : [low, middle - 1];
   }
-  return `H${phase} ${row === lastPosition ? row : low}.`;
+  return `H${phase} ${write} ${low}.`;
 }
 
 /** Puts the holders' own parcels between the sorted ones of the other shards. */
@@ -95,8 +101,6 @@ export class Reports {
   #holders = new Map<ShardName, Holder>();
   #worded: string | undefined;
   #characters = 0;
-  /** Of what a shard relays to itself only to keep the order of MERGE or of a write in WITH. That must not use up the others' limit. */
-  #ownCharacters = 0;
   /** The shards on which the present statement has fired each statement trigger, once for each time. */
   #firings = new Map<string, ShardName[]>();
   /** Those that are right only if they fire once, see extension/src/sharding/guards/statement_triggers.c. */
@@ -111,11 +115,7 @@ export class Reports {
     } else if (kind === "relay") {
       const [to = ""] = rest.split(" ", 1);
       const parcels = this.#isTooMuch ? "" : rest.slice(to.length + 1);
-      if (to === from) {
-        this.#ownCharacters += rest.length;
-      } else {
-        this.#characters += rest.length;
-      }
+      this.#characters += rest.length;
       this.#relays.push({ from, to, parcels, position: this.#positions.get(from) });
       this.#positions.delete(from);
     } else if (kind === "position") {
@@ -123,7 +123,7 @@ export class Reports {
       const numbers = row === 0 || row === lastPosition ? undefined : this.#dealt.get(from);
       this.#positions.set(from, [phase, write, numbers?.(row) ?? row]);
     } else if (kind === "held") {
-      this.#holders.set(from, { numbers: this.#dealt.get(from) ?? ((row) => row), lastRow: Number(rest) });
+      this.#holders.set(from, { numbers: this.#dealt.get(from), lastRow: Number(rest) });
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "link") {
@@ -145,7 +145,7 @@ export class Reports {
   }
 
   get #isTooMuch(): boolean {
-    return Math.max(this.#characters, this.#ownCharacters) > maxCharacters;
+    return this.#characters > maxCharacters;
   }
 
   get hasErrands(): boolean {
@@ -185,7 +185,6 @@ export class Reports {
     this.#errands = [];
     this.#relays = [];
     this.#characters = 0;
-    this.#ownCharacters = 0;
     this.#holders = new Map();
   }
 
