@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { connect, type TLSSocket } from "node:tls";
 import { guardedGet, poll, run } from "@quorate/common";
-import { accessOf } from "@quorate/control/deployment/deployment.ts";
+import { accessOf } from "@quorate/control/internal/deployment.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";

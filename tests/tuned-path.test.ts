@@ -8,7 +8,7 @@ import { guardedGet, poll } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { accessOf } from "@quorate/control/deployment/deployment.ts";
+import { accessOf } from "@quorate/control/internal/deployment.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";

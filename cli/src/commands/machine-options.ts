@@ -12,7 +12,7 @@ import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
 import { endingWithDoubts } from "@quorate/control/backups/newest-commits.ts";
 import { policyAdvice } from "@quorate/control/backups/restore.ts";
-import { findNode } from "@quorate/control/deployment/deployment.ts";
+import { findNode } from "@quorate/control/internal/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import {
   defaultPort,

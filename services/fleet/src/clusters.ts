@@ -7,7 +7,7 @@ import { cohortIds } from "@quorate/consensus";
 import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
 import { momentOf } from "@quorate/control/backups/moment.ts";
 import { archiveNow } from "@quorate/control/backups/restore.ts";
-import type { Shard } from "@quorate/control/deployment/deployment.ts";
+import type { Shard } from "@quorate/control/internal/deployment.ts";
 import { askLeader, grpcAddress, leaderNode } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";

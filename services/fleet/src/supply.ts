@@ -4,7 +4,7 @@
  */
 import { nodesAt, type Seat } from "@quorate/config/host-config.ts";
 import { builtInPolicies } from "@quorate/consensus";
-import type { ClusterNode, Shard } from "@quorate/control/deployment/deployment.ts";
+import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
 import type {
   MemberChange,
   NodeFactory,

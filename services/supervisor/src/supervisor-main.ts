@@ -21,7 +21,7 @@ import {
   sendSignal,
   takePidFile,
 } from "@quorate/common";
-import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
+import type { LocalShard } from "@quorate/control/internal/deployment.ts";
 import { openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { commandLine, livePid } from "@quorate/control/providers/local/processes.ts";
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";

@@ -2,7 +2,7 @@
 
 import { hostPort } from "@quorate/common";
 import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
-import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
+import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";

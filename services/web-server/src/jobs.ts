@@ -5,7 +5,7 @@
 import { randomUUID } from "node:crypto";
 import { codeOf, type Logger, messageOf, QuorateError } from "@quorate/common";
 import { explainRuleset } from "@quorate/consensus";
-import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
+import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";

@@ -30,7 +30,7 @@ import {
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
-import { accessOf, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
+import { accessOf, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { defaultPort, portsFrom } from "@quorate/control/deployment/places.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";

@@ -3,7 +3,7 @@ import { copyFileSync, mkdirSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
 import { machineFiles, secretFiles } from "@quorate/config/machine-files.ts";
-import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
+import type { LocalShard } from "@quorate/control/internal/deployment.ts";
 import { askLeader } from "@quorate/control/deployment/observe.ts";
 import { openCluster, paths, writeClusterFile } from "@quorate/control/providers/local/files.ts";
 import { quorateBin } from "./cluster.ts";
