@@ -7,9 +7,9 @@ import { formats, poll, type TlsFiles, takePidFile, writeDurable } from "@quorat
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
 import { hostConfigSchema, nodesAt, registerClusterName, type Seat } from "@quorate/config/host-config.ts";
-import type { Shard } from "@quorate/control/internal/deployment.ts";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
+import type { Shard } from "@quorate/control/internal/deployment.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { resolveDir } from "@quorate/control/providers/local/files.ts";
 import { say } from "@quorate/control/report.ts";

@@ -3,9 +3,9 @@
 import { messageOf, poll, sleep } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { canFulfil, comparePositions, parseRule, parseRuleset } from "@quorate/consensus";
-import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
 import { grpcAddress, leaderNode, takeSightings } from "@quorate/control/deployment/observe.ts";
 import { withSocketOf } from "@quorate/control/deployment/superuser.ts";
+import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
 import { say } from "@quorate/control/report.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

@@ -4,7 +4,6 @@
  */
 import { nodesAt, type Seat } from "@quorate/config/host-config.ts";
 import { builtInPolicies } from "@quorate/consensus";
-import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
 import type {
   MemberChange,
   NodeFactory,
@@ -12,6 +11,7 @@ import type {
   NodeSupply,
 } from "@quorate/control/deployment/provider.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
+import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
 import { say } from "@quorate/control/report.ts";
 import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { makeNodeAt, removeNodeAt, unfitHosts } from "./clusters.ts";

@@ -2,9 +2,9 @@
 
 import { hostPort } from "@quorate/common";
 import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
-import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
+import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";

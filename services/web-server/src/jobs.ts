@@ -5,9 +5,9 @@
 import { randomUUID } from "node:crypto";
 import { codeOf, type Logger, messageOf, QuorateError } from "@quorate/common";
 import { explainRuleset } from "@quorate/consensus";
-import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
+import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";
 import { counted } from "@quorate/control/report.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";

@@ -12,8 +12,8 @@ import {
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
-import { accessOf } from "@quorate/control/internal/deployment.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
+import { accessOf } from "@quorate/control/internal/deployment.ts";
 import { openDirToPostgres, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";

@@ -18,8 +18,8 @@ import {
   poll,
   sendSignal,
 } from "@quorate/common";
-import { type ClusterNode, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
+import { type ClusterNode, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { appUrl, openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import {

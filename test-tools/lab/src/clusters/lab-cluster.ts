@@ -30,9 +30,9 @@ import {
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
-import { accessOf, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { defaultPort, portsFrom } from "@quorate/control/deployment/places.ts";
+import { accessOf, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
 import { certsInit } from "@quorate/control/providers/local/certs.ts";
 import {
