@@ -75,6 +75,10 @@ await t.test("a call has its function's role, settings and policies", async (t) 
   t.match(await outcome(guest, "select quorate.deliver()"), /^(0A000|42501)$/);
 });
 
+await t.test("an ordinary role can't change the setting", async (t) => {
+  await t.rejects((await connect("guest")).query("set quorate.calls = on"), { code: "42501" });
+});
+
 await t.test("more callers than connections", async (t) => {
   const clients = await Promise.all(Array.from({ length: 8 }, () => connect()));
   const sql = `select pay(${away}, ${atHome}) from accounts where tenant = `;

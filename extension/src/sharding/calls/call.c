@@ -449,7 +449,7 @@ shard_define_calls(void)
 							 "Lets functions and triggers run statements on other shards.",
 							 "While it is off, such a statement is refused, unless its function is declared or it only reads.",
 							 &shard_calls_enabled, false,
-							 PGC_USERSET, 0,
+							 PGC_SUSET, 0,
 							 NULL, assign_calls, NULL);
 }
 
