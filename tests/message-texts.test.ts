@@ -31,6 +31,8 @@ const allowed: readonly string[] = [
   ],
   ...["read committed", "repeatable read", "idle in transaction", "configuration file", "command line"],
   "Database system identifier",
+  // How it begins the list of a statement's parameters
+  "firstParameter",
   // gRPC's
   "waiting for",
   // The prefix of the names of prepared statements

@@ -9,7 +9,7 @@ import { errorCondition, isIndexProgress, readShardNotice } from "../src/backend
 type Fields = Record<string, string | undefined>;
 
 const vectors: {
-  notices: Record<string, { fields: Fields; read: { clock?: string } | null }>;
+  notices: Record<string, { fields: Fields; read: { clock?: string; bytes?: string } | null }>;
   indexProgress: Fields;
   errors: Record<string, { fields: Fields; condition: string | null }>;
 } = JSON.parse(readFileSync(new URL("../../extension/test/gateway-protocol.json", import.meta.url), "utf8"));
@@ -25,7 +25,11 @@ function conditionIn(fields: Fields): string | null {
 
 test("notices are read by their channel", async (t) => {
   for (const [name, { fields, read }] of Object.entries(vectors.notices)) {
-    const wanted = read?.clock === undefined ? read : { ...read, clock: BigInt(read.clock) };
+    const wanted = read && {
+      ...read,
+      ...(read.clock !== undefined && { clock: BigInt(read.clock) }),
+      ...(read.bytes !== undefined && { bytes: Buffer.from(read.bytes) }),
+    };
     t.strictSame(readShardNotice(new Map(present(fields))) ?? null, wanted, name);
     t.notOk(isIndexProgress(new Map(present(fields))), `${name} is no progress`);
   }

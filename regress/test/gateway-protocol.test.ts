@@ -35,6 +35,7 @@ test("a shard sends the vectors", async (t) => {
   const { server, s2, everywhere } = await startShards(t);
   await everywhere(`create table t (id int primary key); select quorate.shard_table('t', 'id');
     create function total() returns bigint language plpgsql as 'begin return (select count(*) from t); end';
+    create function empty() returns void language plpgsql as 'begin delete from t; end';
     create table parents (k int not null, id int primary key); select quorate.shard_table('parents', 'k');
     create table children (k int not null, parent int references parents deferrable initially deferred);
     create function tell() returns trigger language plpgsql as 'begin notify news; return null; end';
@@ -97,6 +98,12 @@ test("a shard sends the vectors", async (t) => {
     apart: { text: `begin; ${orphan}`, options: withoutProbes },
     settings: { text: `begin; ${block("set local work_mem = '5MB'")}` },
     query: { text: "select total()", varies: /^\S+ kept \d+ [\da-f]+( \d+ \S*)*$/, waits: true },
+    call: {
+      text: "begin; set local quorate.branch = 'a'; select empty()",
+      varies: /^call \d+ \d+ [\da-f]+ [\da-f]+$/,
+      waits: true,
+      options: `${asGateway} -c quorate_sharding.calls=on -c quorate.calls=on`,
+    },
     probe: {
       text: "begin; select pg_current_xact_id()",
       varies: /^probe id \d+:\S+ \S+ \S+ [\da-f]* $/,

@@ -12,11 +12,11 @@ import type { FileSuite } from "./suite.ts";
 import { commandSuites, filesForOtherMajors, filesLike, filesOf, pooledSuites } from "./suites.ts";
 import {
   gateFilesOnOtherMajors,
+  gateSuites,
   maxRotationSeconds,
   quickFiles,
   releaseOnlySuites,
   rotationFiles,
-  rotationSuites,
   type Tier,
 } from "./tiers.ts";
 import { besideOthersVariable } from "./time-bound.ts";
@@ -71,10 +71,11 @@ function tierOfLong({ name }: Check, suite: FileSuite, ledger: Ledger): Tier {
   if (suite.isCampaign) {
     return "campaign";
   }
+  if (gateSuites.includes(suite.name)) {
+    return "gate";
+  }
   const entry = ledger[name];
-  const isShort =
-    rotationSuites.includes(suite.name) ||
-    (entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds);
+  const isShort = entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds;
   return isShort && suite.requires === undefined && !releaseOnlySuites.includes(suite.name)
     ? "rotation"
     : "release";

@@ -74,8 +74,8 @@ export const gateFilesOnOtherMajors: readonly string[] = [
   "regress/test/sql.test.ts",
 ];
 
-/** These long suites take turns from the start, because their files are known to be short at their default size. */
-export const rotationSuites: readonly string[] = ["asserts"];
+/** These short suites need a build of their own, for which the rotation's slice may have no time left. */
+export const gateSuites: readonly string[] = ["asserts"];
 
 /** These stay in the tier release however short they are: they download programs, or need a further build. */
 export const releaseOnlySuites: readonly string[] = [
