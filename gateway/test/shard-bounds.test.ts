@@ -83,7 +83,98 @@ test("ids and snapshots beside xmin", async (t) => {
     },
   );
 
-  await t.test("so does one that home's counter passes later", async (t) => {
+  await t.test("one that no server remembers is refused, unless the tenant's rows have it", async (t) => {
+    const far = Number(await first(other, "select txid_current()")) + 40;
+    for (const k of [2, 4]) {
+      for (const condition of [
+        `${version} >= ${far}`,
+        `${version} < ${far}`,
+        `${version} - ${far} > 0`,
+        `age(xmin) < age('${far}'::xid)`,
+        `pg_visible_in_snapshot(xmin::text::xid8, '${far}:${far}:')`,
+      ]) {
+        t.equal(
+          await first(app, `select xmin from events where k = ${k} and ${condition}`),
+          "0A000",
+          condition,
+        );
+      }
+    }
+
+    // An id that is fetched past the gateway is in no server's memory, as after a restart or an upgrade.
+    const direct = await (servers[2] as (typeof servers)[0]).connect("", "app");
+    t.teardown(() => direct.end());
+    const forgotten = async (work: string): Promise<string | undefined> => {
+      const gap = "do $$ begin for i in 1..20 loop perform txid_current(); commit; end loop; end $$";
+      await direct.query(gap);
+      const id = await first(direct, work);
+      await direct.query(gap);
+      await direct.query("insert into events values (4, 8)");
+      return id;
+    };
+    const row = "insert into events values (4, 8) returning txid_current()";
+    const since = "from events where k = 4 and";
+    for (const index of ["", "create index on events (k, n)"]) {
+      await (index && same(t, [index]));
+      for (const condition of [
+        `${version} > $1`,
+        `${version} >= $1::bigint + 1`,
+        `${version} > $1::bigint - 10 and ${version} > $1`,
+        "age(xmin) < age($1::xid)",
+      ]) {
+        t.equal(
+          await first(app, `select count(*) ${since} ${condition}`, await forgotten(row)),
+          "1",
+          condition,
+        );
+      }
+    }
+    await app.query("create schema away; select quorate.place_schema('away', 's3')");
+    await app.query("create table away.notes (n int)");
+    const noted = await forgotten("insert into away.notes values (1) returning txid_current()");
+    t.equal(
+      await first(app, `select count(*) from away.notes where ${version} >= $1`, noted),
+      "1",
+      "a single table",
+    );
+    const ofOtherTable = await forgotten("insert into away.notes values (2) returning txid_current()");
+    t.equal(await first(app, `select count(*) ${since} ${version} > $1`, ofOtherTable), "0A000");
+    const noRow = "select txid_current()";
+    t.equal(await first(app, `select count(*) ${since} ${version} > $1`, await forgotten(noRow)), "0A000");
+    for (const next of [`max(${version})`, "pg_snapshot_xmin(pg_current_snapshot())"]) {
+      const poll = `select count(*), ${next} ${since} ${version} > $1`;
+      t.equal(await first(app, poll, await forgotten(noRow)), "1", `a poll that returns ${next}`);
+    }
+    await direct.query("delete from events where n = 8");
+  });
+
+  await t.test("the manual's poller gets each row once or more", async (t) => {
+    const poll = `select pg_snapshot_xmin(pg_current_snapshot()) as next_bound, json_agg(e) as changed
+      from events e where k = $1 and e.${version} >= $2`;
+    for (const k of [1, 2, 4]) {
+      const [all] = (await app.query(poll, [k, 0])).rows;
+      await same(t, [`insert into events values (${k}, 9)`]);
+      const [later] = (await other.query(poll, [k, all.next_bound])).rows;
+      t.same(later.changed.at(-1), { k, n: 9 });
+    }
+  });
+
+  await t.test("a limit or a distance needs no origin", async (t) => {
+    await same(t, [
+      ...[2147483647, 4294967295, 9999999999].map(
+        (limit) => `select count(*) from events where k = 4 and ${version} < ${limit}`,
+      ),
+      `select count(*) from events where k = 4 and txid_current() - ${version} < 50000`,
+      `select count(*) from (select txid_snapshot_xmax(txid_current_snapshot()) - ${version} as d from events where k = 4) e where d < 60000`,
+      `select count(*) from events where k = 4 and ${version} - 100 > 0`,
+      `select count(*) from events where ${version} >= 0`,
+      `select count(*) from events where ${version} between 3 and 4294967295`,
+      `select count(*) from events where '0' > xmin::text::xid8`,
+    ]);
+    t.equal(await first(app, `select count(*) from events where ${version} - 1500 > 0`), "0A000");
+  });
+
+  await t.test("a tenant's bound stays valid when home's counter passes it", async (t) => {
     const bound = Number(await first(app, `select max(${version}) from events where k = 4`));
     const poll = () => first(app, `select count(*) from events where k = 4 and ${version} > $1`, bound);
     t.equal(await poll(), "0");

@@ -181,3 +181,27 @@ async function databaseOfFirstRelease(t: Test, versions: readonly string[]): Pro
 test("a database of release 0.1", (t) => databaseOfFirstRelease(t, ["1.0", "1.1", "1.2"]));
 
 test("the same, if a major upgrade comes before the last update", (t) => databaseOfFirstRelease(t, ["1.1"]));
+
+test("a shard that release 0.2 has added gives no rows to a client that hasn't asked", async (t) => {
+  const { servers, client, updateEach } = await startShards(t, { sqlVersion: "1.0", asksForOneShard: false });
+  await (await client()).query(shop);
+  await updateEach("alter extension quorate_sharding update to '1.1'");
+  // An added shard is restored from home's dump. That keeps the ids of tables, and makes the keys in the order of their names.
+  const added = await (servers[1] as (typeof servers)[0]).connect(asPlainOption, "app");
+  await added
+    .query(`set event_triggers = off; do $$
+      declare
+        definition text := (select pg_get_constraintdef(oid) from pg_constraint where conname = 'decisions_pkey');
+      begin
+        execute 'alter table quorate.decisions drop constraint decisions_pkey, add ' || definition;
+      end $$`)
+    .finally(() => added.end());
+  for (const version of ["1.1", "1.2"]) {
+    await updateEach(`alter extension quorate_sharding update to '${version}'`);
+    const found = servers.map(async (server) => {
+      const session = await server.connect("", "app");
+      return outcome(session, "select count(*) from projects").finally(() => session.end());
+    });
+    t.same(await Promise.all(found), ["0", "QR012"], version);
+  }
+});

@@ -40,7 +40,11 @@ test("a shard sends the vectors", async (t) => {
     create table children (k int not null, parent int references parents deferrable initially deferred);
     create function tell() returns trigger language plpgsql as 'begin notify news; return null; end';
     create table told (k int not null); select quorate.shard_table('told', 'k');
-    create trigger tell after insert on told for each row execute function tell()`);
+    create trigger tell after insert on told for each row execute function tell();
+    create schema away; select quorate.place_schema('away', 's2'); create table away.journal (k int);
+    create function note() returns trigger language plpgsql as 'begin insert into away.journal values (new.k); return null; end';
+    create table noted (k int not null); select quorate.shard_table('noted', 'k');
+    create trigger note after insert on noted for each row execute function note()`);
   const map = await s2.value("select quorate.map_version()");
 
   /** Runs the text as a gateway would. `interrupt` is called once the backend waits for this event. */
@@ -92,6 +96,10 @@ test("a shard sends the vectors", async (t) => {
     report: { text: `begin; ${block("set constraints all deferred")}` },
     position: {
       text: `begin; set local quorate_sharding.counts_rows = on; insert into told values (${keyOn.s2})`,
+    },
+    held: {
+      text: `begin; set local quorate_sharding.counts_rows = on; insert into noted values (${keyOn.s2})`,
+      options: `${asGateway} -c quorate_sharding.sorts=on`,
     },
     loose: { text: `begin; set local quorate.branch = 'a'; ${orphan}` },
     // Without probes, the shard must assume that another one has the parent.

@@ -61,9 +61,9 @@ RETURN (
 -- See extension/src/sharding/guards/bounds.c.
 CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid
 LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_xid';
-CREATE FUNCTION quorate.given_ago(number bigint) RETURNS bigint
-LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_given_ago';
-CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean) RETURNS anyelement
+CREATE FUNCTION quorate.recall_number(number bigint) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_recall_number';
+CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean, needs_evidence boolean, relation oid, key "any") RETURNS anyelement
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 
 -- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.

@@ -682,14 +682,17 @@ SELECT o.id FROM (
 	UNION SELECT g.oid FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
 	WHERE NOT g.tgisinternal AND g.tgtype & 1 = 0 AND c.relnamespace <> 'quorate'::regnamespace) o (id)
 WHERE o.id > 'quorate.decisions'::regclass::oid AND o.id < 'quorate.described'::regclass::oid
-UNION SELECT 1 WHERE 'quorate.decisions'::regclass::oid < 'quorate.described'::regclass::oid;
+-- A shard that release 0.2 has added has home's ids of tables, but its primary keys were made in the order of their names.
+UNION SELECT 1 WHERE 'quorate.decisions'::regclass::oid < 'quorate.described'::regclass::oid AND
+	(SELECT k.oid FROM pg_constraint k WHERE k.conrelid = 'quorate.decisions'::regclass AND k.contype = 'p') <
+	(SELECT k.oid FROM pg_constraint k WHERE k.conrelid = 'quorate.copied_guards'::regclass AND k.contype = 'p');
 
 -- See extension/src/sharding/guards/bounds.c.
 CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid
 LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_xid';
-CREATE FUNCTION quorate.given_ago(number bigint) RETURNS bigint
-LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_given_ago';
-CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean) RETURNS anyelement
+CREATE FUNCTION quorate.recall_number(number bigint) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_recall_number';
+CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean, needs_evidence boolean, relation oid, key "any") RETURNS anyelement
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 
 -- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
@@ -705,7 +708,7 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('export_awaited_parents', 'import_awaited_parents', 'index_questions',
-				'export_first_objects', 'import_first_objects', 'given_xid', 'given_ago', 'checked_bound', 'add_unseen_ids')
+				'export_first_objects', 'import_first_objects', 'given_xid', 'recall_number', 'checked_bound', 'add_unseen_ids')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
 			WHERE c.oid IN ('quorate.awaited_parents'::regclass, 'quorate.first_objects'::regclass)) o (name, rights),
@@ -716,7 +719,7 @@ BEGIN
 	END LOOP;
 END
 $$;
-GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.given_ago, quorate.checked_bound, quorate.add_unseen_ids TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.recall_number, quorate.checked_bound, quorate.add_unseen_ids TO PUBLIC;
 
 -- Row-level security routes statements, policies may read rows of their own shard, and views can be written.
 -- For gateways: to which key does row-level security confine this statement?  See docs/shard-protocol.md.

@@ -94,6 +94,27 @@ test("two shards with followers", async (t) => {
     t.match(await cluster.run("database", "fix-ctype", "app"), /has lc_ctype/);
   });
 
+  await t.test("a follower takes a bound that its leader has given after home", async (t) => {
+    const counters = await onEach("select txid_current() as id");
+    const higher = Math.max(...counters.map(([row]) => Number(row?.["id"])));
+    const countTo = (shard: string, id: number) =>
+      cluster.query(shard, `do $$ begin while txid_current() < ${id} loop commit; end loop; end $$`);
+    await cluster.sql("create table polled (k int not null); select quorate.shard_table('polled', 'k')");
+    await countTo("s1", higher + 300);
+    await countTo("s2", higher + 100);
+    await cluster.sql("insert into polled values (2)");
+    const bound = await outcome(["select max(xmin::text::bigint) from polled where k = 2"]);
+    const readPort = gatewayUrl(openCluster(cluster.dir), "read") ?? "";
+    const onFollower = (condition: string) =>
+      outcome(
+        [`select count(*) / pg_is_in_recovery()::int from polled where k = 2 and ${condition}`],
+        readPort,
+      );
+    await poll(async () => (await onFollower("true")) === "1", { what: "the follower", ...patiently });
+    t.equal(await onFollower(`xmin::text::bigint >= ${bound}`), "1");
+    t.equal(await onFollower(`xmin::text::bigint >= ${higher + 50}`), "0A000", "control: a number of home");
+  });
+
   await t.test(
     "a new shard knows the triggers of release 0.1, and the parents that its rows await",
     async (t) => {
@@ -118,6 +139,12 @@ test("two shards with followers", async (t) => {
         "rows have moved",
       );
       t.equal(await outcome([everywhere]), "done");
+      const keys = `select conname from pg_constraint where conname in ('decisions_pkey', 'copied_guards_pkey') order by oid`;
+      t.same(
+        await cluster.query("s3", keys),
+        [{ conname: "copied_guards_pkey" }, { conname: "decisions_pkey" }],
+        "the order by which an update recognizes an added shard",
+      );
       // As if release 0.2 had added that shard.
       await cluster.query("s3", "delete from quorate.first_objects");
       t.equal(await outcome([everywhere]), "0A000", "control: a shard without the list");

@@ -13,12 +13,17 @@
  * "decisions".  The later ones make "described" before it, whereas the update from
  * 1.0 makes "described" after all objects that the database had by then.
  *
+ * A shard that release 0.2 has added was restored from home's dump, so its tables
+ * have home's ids.  But its primary keys were made in the order of their names,
+ * whereas the update from 1.0 makes that of "copied_guards" after that of "decisions".
+ *
  * Runs in all backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "catalog/pg_constraint.h"
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
@@ -32,6 +37,12 @@ own_table(const char *name)
 	return get_relname_relid(name, this_shard.schema);
 }
 
+static Oid
+primary_key_of(const char *table)
+{
+	return get_relation_constraint_oid(own_table(table), psprintf("%s_pkey", table), false);
+}
+
 bool
 shard_began_at_first_version(void)
 {
@@ -39,7 +50,8 @@ shard_began_at_first_version(void)
 
 	if (OidIsValid(own_table("first_objects")))
 		return shard_has_row("first_objects", WHOLE_SHARD);
-	return !OidIsValid(updated_at) || own_table("decisions") < updated_at;
+	return !OidIsValid(updated_at) ||
+		(own_table("decisions") < updated_at && primary_key_of("decisions") < primary_key_of("copied_guards"));
 }
 
 /* CREATE OR REPLACE keeps an object's id, and so its age. */

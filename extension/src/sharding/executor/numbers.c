@@ -15,7 +15,8 @@
  *	"assigned"	Whether the transaction has written on another shard.
  *	"snapshot"	Home's snapshot, see home_snapshots.c.
  *	"follower"	The same on a follower, which sends its own snapshot along.
- *	"given"		How long ago home gave this number to a client, see guards/bounds.c.
+ *	"given"		What home remembers about this number, see guards/bounds.c.
+ *	"leader"	What this follower's leader remembers about it.
  *	"status"	Home's pg_xact_status() of this id.
  *	"version"	The xmin of a row at home, see copy_versions.c.
  *	"position"	The change feeds' position, or else home's.

@@ -1,41 +1,55 @@
 /*-------------------------------------------------------------------------
  *
  * bounds.c
- *	  Refuse a number of home as the bound for the xmin of another shard's rows.
+ *	  Accept a bound for xmin only if there is evidence that it is this shard's number.
  *
  * A poller passes a number from an earlier statement as its bound.  That is right
  * if the number came from this shard, as an xmin or as a part of its snapshot.
  * It is wrong if it is an id or a snapshot of home, and the number itself doesn't
- * tell which it is.  So each server remembers the numbers that it has given to
- * clients, and a bound is refused if
+ * tell which it is.  So a bound is refused, unless
  *
- *	- home has given it more recently than this shard first gave it, or
- *	- it is a lower bound that this shard's counter hasn't reached.
+ *	- this shard remembers having given it to a client,
+ *	- a row of the same key has it as its xmin,
+ *	- the statement returns the bound for the next poll (versions.c), or
+ *	- it is too low or too high to be a number of home.
+ *
+ * The last three need no memory, so they let a poller go on after a restart.
+ * Any of them may hold for a number of home by chance.  Therefore home remembers its
+ * numbers too, and a bound is also refused if home has given it more recently than
+ * this shard first gave it.  So is a lower bound that this shard hasn't reached.
  *
  * A bound that has passed is remembered as well, so a poller whose bound stays
- * the same asks home only once.  If home doesn't answer, the bound passes.
+ * the same is checked only once.  A follower also asks what its leader remembers.
  * versions.c puts the calls into queries.
  *
  * The memory is a table in which a number overwrites an earlier one with the same
  * remainder.  It doesn't outlast the server.  An earlier leader may have given any
- * number, so what home gave before this server began to lead doesn't count.
+ * number, so what home gave before this shard's leader began to lead doesn't count.
  *
- * Runs in client backends of a shard.  No locks.
+ * Runs in client backends of a shard.  Locks: AccessShareLock on the table that is searched.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
 #include "access/transam.h"
 #include "access/xact.h"
 #include "access/xlog.h"
+#include "catalog/pg_inherits.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
+#include "miscadmin.h"
 #include "port/atomics.h"
 #include "storage/dsm_registry.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
+#include "utils/rel.h"
 #include "utils/snapmgr.h"
 #include "utils/timestamp.h"
+#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
@@ -53,8 +67,14 @@
 /* A bound may be a column, with another value in each row. */
 #define MOST_QUESTIONS	8
 
+/* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
+#define LOWEST_GIVEN_ID	500
+
+/* We assume that no program adds more than this to an id. */
+#define LARGEST_OFFSET	1000000
+
 PG_FUNCTION_INFO_V1(quorate_sql_given_xid);
-PG_FUNCTION_INFO_V1(quorate_sql_given_ago);
+PG_FUNCTION_INFO_V1(quorate_sql_recall_number);
 PG_FUNCTION_INFO_V1(quorate_sql_checked_bound);
 
 /* What one call in a plan remembers */
@@ -65,6 +85,15 @@ typedef struct Call
 	int64		passed;
 	int			questions;
 } Call;
+
+/* What a server knows about a number */
+typedef struct Recollection
+{
+	int64		given_ms;		/* how long ago it gave the number, or NEVER */
+	int64		leads_ms;		/* for how long it has been the leader */
+	bool		is_bound;		/* the number is from its snapshot, or has passed as a bound */
+	bool		is_far_ahead;	/* of its counter */
+} Recollection;
 
 static pg_atomic_uint64 *slots = NULL;
 
@@ -163,17 +192,6 @@ quorate_sql_given_xid(PG_FUNCTION_ARGS)
 	return PG_GETARG_DATUM(0);
 }
 
-/* (number), at home: the milliseconds since it was given, or null */
-Datum
-quorate_sql_given_ago(PG_FUNCTION_ARGS)
-{
-	int64		ago = given_ago_ms((TransactionId) PG_GETARG_INT64(0));
-
-	if (ago == NEVER)
-		PG_RETURN_NULL();
-	PG_RETURN_INT64(ago);
-}
-
 pg_noreturn static void
 refuse(const char *bound, const char *detail)
 {
@@ -181,7 +199,7 @@ refuse(const char *bound, const char *detail)
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
 			 errdetail_internal("Each shard counts its own transactions. %s", detail),
-			 errhint("Take the bound from the tenant's rows, or from a snapshot in the statement that compares their xmin. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
+			 errhint("Let this statement also return the next bound, as max() of xmin or as a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
 			 shard_note_refusal()));
 }
 
@@ -202,28 +220,137 @@ is_known_bound(TransactionId id)
 	return slot >> 32 == id && (slot & IS_BOUND) != 0;
 }
 
-static void
-check_bound(Call *call, int64 number, const char *text, bool is_lower)
+static Recollection
+recall(int64 number)
 {
-	TransactionId id = (TransactionId) number;
-	int64		own_ago = Min(given_ago_ms(id), (GetCurrentTimestamp() - shard_leads_since()) / 1000);
-	char	   *answer;
+	return (Recollection) {given_ago_ms((TransactionId) number), (GetCurrentTimestamp() - shard_leads_since()) / 1000,
+		is_known_bound((TransactionId) number), number > LARGEST_OFFSET && is_in_future(number - LARGEST_OFFSET)};
+}
 
-	if (is_known_bound(id))
+/* (number), on a leader: the fields of a Recollection, as text */
+Datum
+quorate_sql_recall_number(PG_FUNCTION_ARGS)
+{
+	Recollection known;
+
+	shard_require_shard();
+	known = recall(PG_GETARG_INT64(0));
+	PG_RETURN_TEXT_P(cstring_to_text(psprintf(INT64_FORMAT " " INT64_FORMAT " %d %d",
+											  known.given_ms, known.leads_ms, known.is_bound, known.is_far_ahead)));
+}
+
+/* Returns false if that server doesn't answer. */
+static bool
+ask_to_recall(const char *purpose, int64 number, Recollection *known)
+{
+	char	   *rest = shard_ask_for_number(purpose, psprintf(INT64_FORMAT, number));
+
+	if (strcmp(rest, "unknown") == 0)
+		return false;
+	known->given_ms = strtoi64(rest, &rest, 10);
+	known->leads_ms = strtoi64(rest, &rest, 10);
+	known->is_bound = strtoi64(rest, &rest, 10) != 0;
+	known->is_far_ahead = strtoi64(rest, &rest, 10) != 0;
+	return true;
+}
+
+/* A B-tree that finds all rows with one value of the column, or InvalidOid */
+static Oid
+index_on(Relation table, AttrNumber column, TypeCacheEntry *type, Oid collation)
+{
+	foreach_oid(each, RelationGetIndexList(table))
+	{
+		Relation	index = index_open(each, AccessShareLock);
+		bool		fits = index->rd_index->indisvalid && index->rd_index->indkey.values[0] == column &&
+			index->rd_opfamily[0] == type->btree_opf && index->rd_indcollation[0] == collation &&
+			RelationGetIndexPredicate(index) == NIL;
+
+		index_close(index, AccessShareLock);
+		if (fits)
+			return each;
+	}
+	return InvalidOid;
+}
+
+/* Searches the rows that have this key in the column, or all rows if there is no column. */
+static SysScanDesc
+begin_search(Relation table, const char *column, Datum key)
+{
+	Form_pg_attribute attribute;
+	TypeCacheEntry *type;
+	Oid			index;
+	ScanKeyData equality;
+
+	if (column == NULL)
+		return systable_beginscan(table, InvalidOid, false, GetActiveSnapshot(), 0, NULL);
+	attribute = TupleDescAttr(RelationGetDescr(table), get_attnum(RelationGetRelid(table), column) - 1);
+	type = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR | TYPECACHE_BTREE_OPFAMILY);
+	index = index_on(table, attribute->attnum, type, attribute->attcollation);
+	ScanKeyEntryInitialize(&equality, 0, attribute->attnum, BTEqualStrategyNumber, InvalidOid, attribute->attcollation,
+						   get_opcode(type->eq_opr), key);
+	return systable_beginscan(table, index, OidIsValid(index), GetActiveSnapshot(), 1, &equality);
+}
+
+/* Whether a row has the id, or the one before or after it, as its xmin.  In a sharded table, only the key's rows count. */
+static bool
+has_row_of(TransactionId id, Oid relation, Datum key)
+{
+	Rows		rows = shard_rows_of(relation);
+	char	   *column = rows.kind == ROWS_SHARDED ? get_attname(relation, rows.key, false) : NULL;
+	bool		found = false;
+
+	foreach_oid(each, find_all_inheritors(relation, AccessShareLock, NULL))
+	{
+		Relation	table = table_open(each, NoLock);
+
+		if (!found && table->rd_rel->relkind == RELKIND_RELATION)
+		{
+			SysScanDesc scan = begin_search(table, column, key);
+			HeapTuple	row;
+
+			while (!found && (row = systable_getnext(scan)) != NULL)
+			{
+				CHECK_FOR_INTERRUPTS();
+				found = (TransactionId) (HeapTupleHeaderGetRawXmin(row->t_data) - id + 1) <= 2;
+			}
+			systable_endscan(scan);
+		}
+		table_close(table, NoLock);
+	}
+	return found;
+}
+
+static void
+check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
+{
+	Call	   *call = fcinfo->flinfo->fn_extra;
+	TransactionId id = (TransactionId) number;
+	bool		is_lower = PG_GETARG_BOOL(1);
+	bool		needs_evidence = PG_GETARG_BOOL(2) && number >= LOWEST_GIVEN_ID && number < PG_UINT32_MAX;
+	Recollection own = recall(number);
+	Recollection home = {NEVER};
+	bool		has_answered;
+
+	/* The search passes by all rights, so it isn't done for a call that a client has written. */
+	Oid			relation = castNode(FuncExpr, fcinfo->flinfo->fn_expr)->funcformat == COERCE_SQL_SYNTAX ? PG_GETARG_OID(3) : InvalidOid;
+
+	if (own.is_bound)
 		return;
 	if (is_lower && !RecoveryInProgress() && is_in_future(number))
 		refuse(text, "This shard has not reached that number.");
-	if (call->questions++ >= MOST_QUESTIONS)
-		return;
-	answer = shard_ask_for_number("given", psprintf("%u", id));
-	if (strcmp(answer, "unknown") == 0)
-		return;
-	if (strcmp(answer, "never") != 0 && strtoi64(answer, NULL, 10) < own_ago)
+	if (RecoveryInProgress() && (needs_evidence || call->questions < MOST_QUESTIONS) && ask_to_recall("leader", number, &own))
+		own.given_ms = Min(own.given_ms, given_ago_ms(id));
+	has_answered = !own.is_bound && call->questions++ < MOST_QUESTIONS && ask_to_recall("given", number, &home);
+	if (home.given_ms < Min(own.given_ms, own.leads_ms))
 		refuse(text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
-	note(id, true);
+	if (needs_evidence && own.given_ms == NEVER && !home.is_far_ahead &&
+		!(OidIsValid(relation) && has_row_of(id, relation, PG_GETARG_DATUM(4))))
+		refuse(text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
+	if (has_answered || own.is_bound)
+		note(id, true);
 }
 
-/* (bound, is a lower one): returns the bound, which is a number or a snapshot. */
+/* (bound, is a lower one, needs evidence, table or 0, the row's key): returns the bound, which is a number or a snapshot. */
 Datum
 quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 {
@@ -263,8 +390,8 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 		getTypeInputInfo(call->type, &function, &parameter);
 		return OidInputFunctionCall(function, psprintf("%u", GetTopTransactionId()), parameter, -1);
 	}
-	if (number != call->passed && number > 0 && TransactionIdIsNormal((TransactionId) number) && shard_can_ask_for_numbers())
-		check_bound(call, number, text, PG_GETARG_BOOL(1));
+	if (number != call->passed && number > FirstNormalTransactionId && TransactionIdIsNormal((TransactionId) number) && shard_can_ask_for_numbers())
+		check_bound(fcinfo, number, text);
 	call->passed = number;
 	return PG_GETARG_DATUM(0);
 }

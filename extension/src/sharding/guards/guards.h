@@ -13,7 +13,7 @@
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Refuse oid values that identify objects, because those differ between shards.
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
- *	bounds.c		Refuse a number of home as the bound for the xmin of another shard's rows.
+ *	bounds.c		Accept a bound for xmin only if there is evidence that it is this shard's number.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	orphans.c		Check the linked rows that were written while their foreign key was off.
  *	deleted_parents.c	Keep the id of a parent that a replica's session has deleted for its children.

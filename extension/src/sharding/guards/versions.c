@@ -9,7 +9,8 @@
  * program that polls all shards for "xmin >= $1" would miss rows, so it gets an
  * error.  The rows of one shard have an order, and a statement that uses it gets
  * that shard's own snapshot.  Any other bound is checked when the statement runs
- * (bounds.c).  A statement over several shards may order the rows of each key.
+ * (bounds.c).  A statement over several shards may order the rows of each key,
+ * and may have a bound that all values of xmin are above or below.
  * The age of an xmin is counted by its shard, too.  Over several shards it only
  * tells whether the present transaction has written the row.
  *
@@ -46,10 +47,18 @@ typedef struct Check
 	bool	   *uses_order;
 } Check;
 
+/* Which values count as xmin */
+typedef enum Reach
+{
+	WITHOUT_ARITHMETIC,
+	WITH_ARITHMETIC,
+	WITH_AGES,					/* and with arithmetic */
+} Reach;
+
 typedef struct Search
 {
 	List	   *queries;		/* as above */
-	bool		with_ages;
+	Reach		reach;
 } Search;
 
 static bool has_version(Node *node, Search *search);
@@ -63,21 +72,21 @@ is_away_from_home(Oid relation)
 }
 
 static bool
-gives_version(Query *query, AttrNumber column, List *outer, bool with_ages)
+gives_version(Query *query, AttrNumber column, List *outer, Reach reach)
 {
 	TargetEntry *target = get_tle_by_resno(query->commandType == CMD_SELECT ? query->targetList : query->returningList, column);
 
 	/* The arms of a set operation are all of its range table. */
 	foreach_node(RangeTblEntry, arm, query->setOperations != NULL ? query->rtable : NIL)
 	{
-		if (arm->rtekind == RTE_SUBQUERY && gives_version(arm->subquery, column, lcons(query, list_copy(outer)), with_ages))
+		if (arm->rtekind == RTE_SUBQUERY && gives_version(arm->subquery, column, lcons(query, list_copy(outer)), reach))
 			return true;
 	}
-	return target != NULL && has_version((Node *) target->expr, &(Search) {lcons(query, list_copy(outer)), with_ages});
+	return target != NULL && has_version((Node *) target->expr, &(Search) {lcons(query, list_copy(outer)), reach});
 }
 
 static bool
-column_is_version(Var *var, List *queries, bool with_ages)
+column_is_version(Var *var, List *queries, Reach reach)
 {
 	RangeTblEntry *entry;
 
@@ -90,16 +99,16 @@ column_is_version(Var *var, List *queries, bool with_ages)
 	if (var->varattno <= 0)
 		return false;
 	if (entry->rtekind == RTE_SUBQUERY)
-		return gives_version(entry->subquery, var->varattno, queries, with_ages);
+		return gives_version(entry->subquery, var->varattno, queries, reach);
 	if (is_group_entry(entry))
-		return has_version(list_nth(group_expressions(entry), var->varattno - 1), &(Search) {queries, with_ages});
+		return has_version(list_nth(group_expressions(entry), var->varattno - 1), &(Search) {queries, reach});
 	if (entry->rtekind != RTE_CTE || entry->self_reference || entry->ctelevelsup >= list_length(queries))
 		return false;
 	queries = list_copy_tail(queries, entry->ctelevelsup);
 	foreach_node(CommonTableExpr, each, linitial_node(Query, queries)->cteList)
 	{
 		if (strcmp(each->ctename, entry->ctename) == 0)
-			return gives_version((Query *) each->ctequery, var->varattno, queries, with_ages);
+			return gives_version((Query *) each->ctequery, var->varattno, queries, reach);
 	}
 	return false;
 }
@@ -126,12 +135,13 @@ has_version(Node *node, Search *search)
 	if (node == NULL)
 		return false;
 	if (IsA(node, Var))
-		return column_is_version((Var *) node, search->queries, search->with_ages);
+		return column_is_version((Var *) node, search->queries, search->reach);
 	if (IsA(node, SubLink))
 		return ((SubLink *) node)->subLinkType == EXPR_SUBLINK &&
-			gives_version((Query *) ((SubLink *) node)->subselect, 1, search->queries, search->with_ages);
-	if ((IsA(node, OpExpr) && exprType(node) == BOOLOID) || (IsA(node, Aggref) && !is_extreme(node)) ||
-		(is_age(node) && !search->with_ages) || (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_XACT_COMMIT_TIMESTAMP))
+			gives_version((Query *) ((SubLink *) node)->subselect, 1, search->queries, search->reach);
+	if ((IsA(node, OpExpr) && (exprType(node) == BOOLOID || search->reach == WITHOUT_ARITHMETIC)) ||
+		(IsA(node, Aggref) && !is_extreme(node)) ||
+		(is_age(node) && search->reach != WITH_AGES) || (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_XACT_COMMIT_TIMESTAMP))
 		return false;
 	return expression_tree_walker(node, has_version, search);
 }
@@ -140,13 +150,20 @@ has_version(Node *node, Search *search)
 static bool
 is_version(Node *node, List *queries)
 {
-	return has_version(node, &(Search) {queries, false});
+	return has_version(node, &(Search) {queries, WITH_ARITHMETIC});
 }
 
 static bool
 is_version_or_age(Node *node, List *queries)
 {
-	return has_version(node, &(Search) {queries, true});
+	return has_version(node, &(Search) {queries, WITH_AGES});
+}
+
+/* What such a value is compared with is an id.  After arithmetic, it may also be a distance. */
+static bool
+is_plain_version(Node *node, List *queries)
+{
+	return has_version(node, &(Search) {queries, WITHOUT_ARITHMETIC});
 }
 
 /* As in "age(xmin) <= 0" */
@@ -214,25 +231,33 @@ is_snapshot_call(Node *node)
  * The order within one key
  */
 
-/* The column of a sharded table of this query that the value is, after casts, age() and grouping, or NULL */
+/* The column of a table of this query that the value is, after casts, age() and grouping, or NULL */
 static Var *
-sharded_column(Node *node, Query *query)
+table_column(Node *node, Query *query)
 {
 	Var		   *var = (Var *) node;
 	RangeTblEntry *entry;
 
 	if (IsA(node, CoerceViaIO))
-		return sharded_column((Node *) ((CoerceViaIO *) node)->arg, query);
+		return table_column((Node *) ((CoerceViaIO *) node)->arg, query);
 	if (IsA(node, RelabelType))
-		return sharded_column((Node *) ((RelabelType *) node)->arg, query);
+		return table_column((Node *) ((RelabelType *) node)->arg, query);
 	if (is_age(node) || (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcformat == COERCE_IMPLICIT_CAST))
-		return sharded_column(linitial(((FuncExpr *) node)->args), query);
+		return table_column(linitial(((FuncExpr *) node)->args), query);
 	if (!IsA(node, Var) || var->varlevelsup != 0)
 		return NULL;
 	entry = rt_fetch(var->varno, query->rtable);
 	if (is_group_entry(entry))
-		return sharded_column(list_nth(group_expressions(entry), var->varattno - 1), query);
-	return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED ? var : NULL;
+		return table_column(list_nth(group_expressions(entry), var->varattno - 1), query);
+	return entry->rtekind == RTE_RELATION ? var : NULL;
+}
+
+static Var *
+sharded_column(Node *node, Query *query)
+{
+	Var		   *var = table_column(node, query);
+
+	return var != NULL && shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).kind == ROWS_SHARDED ? var : NULL;
 }
 
 /* Whether the value is the key of the table that has this column */
@@ -317,6 +342,33 @@ orders_within_key(Node *node, Query *query)
 					 sharded_column(lsecond(((OpExpr *) node)->args), query), query);
 }
 
+/* The constant is at or below the lowest id of a transaction, or at or above the highest one. */
+static bool
+is_limit(Node *node)
+{
+	Const	   *value = (Const *) strip_implicit_coercions(node);
+	int64		number;
+
+	if (!IsA(value, Const) || value->constisnull ||
+		(value->consttype != INT4OID && value->consttype != INT8OID && value->consttype != XID8OID))
+		return false;
+	number = value->consttype == INT4OID ? DatumGetInt32(value->constvalue) : DatumGetInt64(value->constvalue);
+	return number <= FirstNormalTransactionId || number >= MaxTransactionId;
+}
+
+/* As in "xmin::text::bigint >= 0", which means the same on all shards */
+static bool
+compares_with_limit(Node *node, Query *query)
+{
+	List	   *sides = IsA(node, OpExpr) ? ((OpExpr *) node)->args : NIL;
+	Node	   *version;
+
+	if (list_length(sides) != 2 || (!is_limit(linitial(sides)) && !is_limit(lsecond(sides))))
+		return false;
+	version = is_limit(linitial(sides)) ? lsecond(sides) : linitial(sides);
+	return sharded_column(version, query) != NULL && is_plain_version(version, list_make1(query));
+}
+
 /*
  * Calls for bounds.c
  */
@@ -339,28 +391,103 @@ has_own_number(Node *node, void *context)
 		expression_tree_walker(node, has_own_number, context);
 }
 
+/* The value has a snapshot or the max() of xmin in it.  A program that fetches those has no need for a number of home. */
+static bool
+gives_next_bound(Node *node, List *queries)
+{
+	if (node == NULL || IsA(node, Query) || (IsA(node, OpExpr) && exprType(node) == BOOLOID))
+		return false;
+	if (IsA(node, TargetEntry) && (((TargetEntry *) node)->resjunk || exprType((Node *) ((TargetEntry *) node)->expr) == BOOLOID))
+		return false;
+	if (IsA(node, Aggref) || IsA(node, WindowFunc))
+		return is_extreme(node) && is_version(node, queries);
+	return is_snapshot_call(node) || expression_tree_walker(node, gives_next_bound, queries);
+}
+
+/*
+ * The table in which bounds.c may search for a bound of this xmin, or InvalidOid.  For a sharded table, "key" becomes
+ * the row's key.  A query that groups by xmin may be unable to read that.  For a single table, "key" becomes xmin,
+ * because a column among its arguments keeps the planner from running the check for an estimate.
+ */
+static Oid
+table_to_search(Node *version, List *queries, Var **key)
+{
+	Query	   *query = linitial_node(Query, queries);
+	Var		   *var = copyObject(table_column(version, query));
+	Oid			relation;
+
+	if (var == NULL || is_version_or_age((Node *) get_sortgrouplist_exprs(query->groupClause, query->targetList), queries))
+		return InvalidOid;
+	relation = rt_fetch(var->varno, query->rtable)->relid;
+	if (shard_rows_of(relation).kind == ROWS_SHARDED)
+	{
+		var->varattno = var->varattnosyn = shard_rows_of(relation).key;
+		get_atttypetypmodcoll(relation, var->varattno, &var->vartype, &var->vartypmod, &var->varcollid);
+	}
+	*key = var;
+	return relation;
+}
+
+static bool
+is_integer_constant(Node *node)
+{
+	return IsA(node, Const) && !((Const *) node)->constisnull && ((Const *) node)->consttype == INT4OID;
+}
+
+/* In "$1 - 100", the number that the program has fetched is the first operand. */
+static ListCell *
+without_offset(ListCell *cell)
+{
+	OpExpr	   *sum = lfirst(cell);
+
+	if (!IsA(sum, OpExpr) || list_length(sum->args) != 2 || strcmp(get_opname(sum->opno), "-") != 0 ||
+		!is_integer_constant(lsecond(sum->args)))
+		return cell;
+	return without_offset(list_head(sum->args));
+}
+
+/* "version": what the bound is compared with, or NULL if that is unknown */
 static void
-watch_bound(ListCell *cell, bool is_lower, List *queries)
+watch_bound(ListCell *cell, Node *version, bool is_lower, List *queries)
 {
 	Node	   *bound = lfirst(cell);
-	Oid			function = own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID}, 2);
+	Oid			function = own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID, BOOLOID, OIDOID, ANYOID}, 5);
+	Query	   *whole = llast_node(Query, queries);
+	bool		needs_evidence;
+	Var		   *key = NULL;
+	Oid			relation;
 
-	if (OidIsValid(function) && !is_version(bound, queries) && !has_own_number(bound, NULL))
-		lfirst(cell) = makeFuncExpr(function, exprType(bound), list_make2(bound, makeBoolConst(is_lower, false)),
-									exprCollation(bound), exprCollation(bound), COERCE_EXPLICIT_CALL);
+	if (!OidIsValid(function) || is_version(bound, queries) || has_own_number(bound, NULL))
+		return;
+	needs_evidence = version != NULL && is_plain_version(version, queries) && !gives_next_bound((Node *) whole->targetList, list_make1(whole));
+	relation = needs_evidence ? table_to_search(version, queries, &key) : InvalidOid;
+	cell = without_offset(cell);
+	bound = lfirst(cell);
+	/* No call that a client writes has this form, so bounds.c can trust the arguments. */
+	lfirst(cell) = makeFuncExpr(function, exprType(bound),
+								list_make5(bound, makeBoolConst(is_lower, false), makeBoolConst(needs_evidence, false),
+										   makeConst(OIDOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(relation), false, true),
+										   key != NULL ? (Node *) key : makeBoolConst(false, false)),
+								exprCollation(bound), exprCollation(bound), COERCE_SQL_SYNTAX);
 }
 
 static void
 watch_operands(Oid operator, ListCell *left, ListCell *right, List *queries)
 {
 	char	   *name = get_opname(operator);
+	bool		are_ages = is_age(lfirst(left)) && is_age(lfirst(right));
 
 	if (!is_inequality(operator) && strcmp(name, "-") != 0)
 		return;
+	if (are_ages)
+	{
+		left = list_head(((FuncExpr *) lfirst(left))->args);
+		right = list_head(((FuncExpr *) lfirst(right))->args);
+	}
 	if (is_version(lfirst(left), queries))
-		watch_bound(right, name[0] == '>', queries);
+		watch_bound(right, lfirst(left), name[0] == (are_ages ? '<' : '>'), queries);
 	else if (is_version(lfirst(right), queries))
-		watch_bound(left, name[0] == '<', queries);
+		watch_bound(left, lfirst(right), name[0] == (are_ages ? '>' : '<'), queries);
 }
 
 /* Has the values checked that this node compares with xmin. */
@@ -378,9 +505,9 @@ watch_bounds(Node *node, List *queries)
 	if (!IsA(node, FuncExpr))
 		return;
 	if ((call->funcid == F_PG_VISIBLE_IN_SNAPSHOT || call->funcid == F_TXID_VISIBLE_IN_SNAPSHOT) && is_version(linitial(call->args), queries))
-		watch_bound(list_last_cell(call->args), true, queries);
+		watch_bound(list_last_cell(call->args), linitial(call->args), true, queries);
 	else if (call->funcid == F_AGE_XID && !contain_var_clause(linitial(call->args)))
-		watch_bound(list_head(call->args), false, queries);
+		watch_bound(list_head(call->args), NULL, false, queries);
 }
 
 typedef struct Giving
@@ -457,9 +584,10 @@ check_node(Node *node, Check *check)
 		check_sorting(((Aggref *) node)->aggorder, ((Aggref *) node)->args, query->groupingSets == NIL ? query->groupClause : NIL, check->queries);
 	}
 	if (has_version((Node *) ordered_by(node, check->has_several_shards),
-					&(Search) {check->queries, check->has_several_shards && !compares_with_zero(node)}))
+					&(Search) {check->queries, check->has_several_shards && !compares_with_zero(node) ? WITH_AGES : WITH_ARITHMETIC}))
 	{
-		if (check->has_several_shards && !orders_within_key(node, linitial(check->queries)))
+		if (check->has_several_shards && !orders_within_key(node, linitial(check->queries)) &&
+			!compares_with_limit(node, linitial(check->queries)))
 			refuse_order();
 		*check->uses_order = true;
 	}

@@ -125,10 +125,10 @@ async function snapshotForFollower(context: Asking, asker: ShardSession, own: st
   return shortened((await context.askShard(asker.shard, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined);
 }
 
-/** In milliseconds. A poller of one tenant must go on while home is away. */
-const givenAgo = (context: Asking, _: ShardSession, number: string): Promise<string> =>
-  valueAtHome(context, `SELECT quorate.given_ago(${literal(number)})`).then(
-    (agoMs) => agoMs ?? "never",
+/** What the shard's leader remembers about the number. A poller of one tenant must go on while that server is away. */
+const recall = (context: Asking, shard: ShardSession["shard"], number: string): Promise<string> =>
+  context.askShard(shard, `SELECT quorate.recall_number(${literal(number)})\n/* gateway */`).then(
+    (rows) => rows[0]?.[0] ?? "unknown",
     () => "unknown",
   );
 
@@ -162,7 +162,8 @@ export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map<string, An
   ["fetched", fetchedId],
   ["snapshot", homesSnapshot],
   ["follower", snapshotForFollower],
-  ["given", givenAgo],
+  ["given", (context, _, number) => recall(context, context.shardSessions.home, number)],
+  ["leader", (context, asker, number) => recall(context, asker.shard, number)],
   ["status", homesStatus],
   ["version", homesVersion],
   ["draw", drawInOrder],

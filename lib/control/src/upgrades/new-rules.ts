@@ -3,7 +3,9 @@
  * row here. The queries run before the upgrade, so they use only what version 1.0 of the extension's SQL has. They read
  * the words of functions, and would rather name one too many.
  */
+
 import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
+import { beganAtFirstVersionSql } from "@quorate/sharding/internal/shard-map-copy.ts";
 
 export type Affected = { readonly database: string; readonly object: string; readonly rule: string };
 
@@ -41,10 +43,6 @@ const commonSql = String.raw`with recursive
     union select h.oid from called join code c using (oid) join code h on h.word = any (c.words))`;
 
 const usesKind = (kind: string): string => `c.oid in (select function from uses where kind = '${kind}')`;
-
-/** See extension/src/sharding/catalog/first_version.c. */
-const beganAtFirstVersion =
-  "coalesce('quorate.decisions'::regclass::oid < to_regclass('quorate.described')::oid, true)";
 
 const rules: readonly Rule[] = [
   {
@@ -94,7 +92,7 @@ const rules: readonly Rule[] = [
         union all
         select format('replication slot "%s"', slot_name) from pg_replication_slots
         where database = current_database() and not starts_with(slot_name, 'quorate_')) o (name)
-      where ${beganAtFirstVersion}`,
+      where ${beganAtFirstVersionSql}`,
   },
   {
     since: "1.2",

@@ -67,9 +67,16 @@ const exportedSql = (name: string, otherwise: string): string => `case
 const isFirstSql = (id: string): string =>
   `${id} > 'quorate.decisions'::regclass::oid and ${id} < 'quorate.described'::regclass::oid`;
 
+const keyIdSql = (table: string): string =>
+  `(select oid from pg_constraint where conrelid = to_regclass('quorate.${table}') and contype = 'p')`;
+
+/** In the versions 1.0 and 1.1: whether this database was a shard in release 0.1. */
+export const beganAtFirstVersionSql = `coalesce('quorate.decisions'::regclass::oid < to_regclass('quorate.described')::oid
+  and ${keyIdSql("decisions")} < ${keyIdSql("copied_guards")}, true)`;
+
 /** In version 1.1, the order of ids tells what release 0.1 has created: see extension/src/sharding/catalog/first_version.c. */
 const firstObjectsSql = `jsonb_build_object(
-  'shard', 'quorate.decisions'::regclass::oid < 'quorate.described'::regclass::oid,
+  'shard', ${beganAtFirstVersionSql},
   'functions', array(select oid::regprocedure::text from pg_proc
     where pronamespace <> 'quorate'::regnamespace and ${isFirstSql("oid")}),
   'triggers', array(select format('%I ON %s', tgname, tgrelid::regclass) from pg_trigger
