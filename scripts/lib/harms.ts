@@ -20,7 +20,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   I8: ["tests/leader-killed.test.ts", "tests/long/torture.ts"],
   I9: raw("dropped-tail"),
   S3: ["tests/shards/kills.ts", "tests/shards/resolver-leaders.ts", "gateway/test/shard-commits.ts"],
-  S4: [...gateway("snapshots", "isolation"), ...raw("shard-stamps")],
+  S4: [...gateway("snapshots", "isolation", "shard-causes"), ...raw("shard-stamps")],
   S5: [
     "tests/shards/differential.ts",
     "gateway/test/shard-guards.ts",

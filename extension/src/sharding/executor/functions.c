@@ -559,6 +559,9 @@ start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess)
 		shard_check_not_behind_call(query->snapshot);
 	for (int i = 0; i < params->numParams; i++)
 		types[i] = params->params[i].ptype;
+	/* Above READ COMMITTED, all shards are branches of the transaction. */
+	if (!IsolationUsesXactSnapshot())
+		shard_note_read_elsewhere();
 	PushActiveSnapshot(query->snapshot);
 	text = stage_all(params, keeping, stamp, is_guess);
 	if (text == NULL)

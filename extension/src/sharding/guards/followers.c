@@ -341,6 +341,9 @@ check_foreign_keys(TriggerData *trigger, bool has_parent)
 	TriggerDesc *all = CopyTriggerDesc(table->trigdesc);
 	bool		is_update = TRIGGER_FIRED_BY_UPDATE(trigger->tg_event);
 
+	/* The gateway has looked for the parent on the other shards, so our error says that none of them has it. */
+	if (!has_parent)
+		shard_note_read_elsewhere();
 	for (int i = 0; i < all->numtriggers && SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA; i++)
 	{
 		Trigger    *check = &all->triggers[i];

@@ -224,10 +224,14 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_confirm(PG_FUNCTION_ARGS)
 {
+	bool		has_dependents = debug_query_string == NULL || strstr(debug_query_string, NO_DEPENDENTS_MARK) == NULL;
+
+	if (has_dependents)
+		shard_confirm_causes();
 	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
 		XLogFlushCommit(QuorumSeenLSN);
 	shard_confirm_reads();
-	shard_tell_clock(debug_query_string == NULL || strstr(debug_query_string, NO_DEPENDENTS_MARK) == NULL);
+	shard_tell_clock(has_dependents);
 	PG_RETURN_VOID();
 }
 

@@ -470,6 +470,12 @@ shard_define_settings(void)
 							 &shard_gathers_in_functions, true,
 							 PGC_USERSET, 0,
 							 NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.ordered_commits",
+							 "Orders a write after all that has been committed on any shard.",
+							 "Each commit of a write then asks all other shards.",
+							 &shard_orders_commits, false,
+							 PGC_USERSET, 0,
+							 NULL, NULL, NULL);
 	DefineCustomIntVariable("quorate.staged_limit",
 							"How much one statement may gather from several shards.",
 							"Each piece that exceeds \"work_mem\" goes into a temporary file.",

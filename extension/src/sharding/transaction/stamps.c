@@ -6,7 +6,8 @@
  * Each transaction on several shards has one stamp.  A snapshot "as of T" shows
  * exactly those whose stamp is at most T, so it shows the same ones on all
  * shards.  A transaction on one shard has no stamp, unless it has probed a unique
- * value: that may be free only because another shard has deleted it.
+ * value, which may be free only because another shard has deleted it, or has read
+ * another shard in some other way (causes.c).
  *
  *	participant		draws a bound from the clock just before its PREPARE
  *	decider			draws the stamp just before its commit, above all bounds
@@ -101,7 +102,7 @@ static struct
 	char		gid[GIDSIZE];	/* it is about to be prepared */
 	bool		decides;
 	int64		bound;
-	int64		relied;			/* the highest clock of the shards that have answered its probes, or 0 */
+	int64		relied;			/* the highest clock of the shards that it has read without a branch, or 0 */
 	TransactionId in_flight_xid;		/* its own, or the prepared one that it finishes */
 	Snapshot	held;
 	int64		held_stamp;
@@ -250,7 +251,7 @@ shard_tell_clock(bool has_dependents)
 
 	if (!is_shard() || RecoveryInProgress())
 		return;
-	lock_and_raise(0, 0);
+	lock_and_raise(own.relied, 0);
 	if (has_dependents)
 	{
 		stamps->nreaders[MyDatabaseId % READER_COUNTERS]++;
@@ -420,8 +421,9 @@ shard_resume_stamps(int64 ceiling)
  */
 
 /*
- * A probe has found a value free on a shard with this clock.  A reader that still
- * saw the value there has a stamp up to that, and must not see this transaction.
+ * The transaction has learned something on a shard with this clock, for example that
+ * a value is free.  A reader that was there before that became true has a stamp up
+ * to the clock, and must not see this transaction.
  */
 void
 shard_rely_on_clock(int64 clock)
@@ -922,6 +924,7 @@ shard_install_stamps(void)
 {
 	RegisterXactCallback(watch_transaction, NULL);
 	RegisterSubXactCallback(watch_subtransaction, NULL);
+	shard_install_causes();
 	shard_install_awaited();
 	shard_install_scans();
 	shard_install_serializable();

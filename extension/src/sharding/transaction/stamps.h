@@ -55,7 +55,7 @@ typedef enum FlightKind
 {
 	FLIGHT_PREPARED,
 	FLIGHT_DECIDER,
-	FLIGHT_PROBED,				/* on this shard alone, but a probe has found a value free on the others */
+	FLIGHT_PROBED,				/* on this shard alone, but it depends on what a probe or a function has read on the others */
 } FlightKind;
 
 /* What is known of a stamp: low <= stamp <= high */

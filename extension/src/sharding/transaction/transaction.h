@@ -59,6 +59,12 @@ typedef struct HeldSnapshot
 	SubTransactionId made_in;
 } HeldSnapshot;
 
+/* causes.c */
+extern bool shard_orders_commits;
+extern void shard_note_read_elsewhere(void);
+extern void shard_confirm_causes(void);
+extern void shard_install_causes(void);
+
 /* stamps.c */
 extern HeldSnapshot shard_swap_held_snapshot(HeldSnapshot next);
 extern Snapshot shard_take_held_snapshot(void);

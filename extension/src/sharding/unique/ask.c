@@ -651,6 +651,9 @@ shard_probe(Batch *batch, Purpose purpose)
 	leave_seat(0, (Datum) 0);
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
+	/* The transaction may go on, knowing that a row exists on another shard, or that a parent doesn't. */
+	if (result >= 0 || purpose == PROBE_STRAY)
+		shard_note_read_elsewhere();
 	return result;
 }
 

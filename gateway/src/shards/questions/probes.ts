@@ -13,13 +13,15 @@ import {
   verdictOfProbe,
 } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
-import { asFailure, Failure } from "../connections/messages.ts";
+import { heardClock } from "../connections/clock.ts";
+import { asFailure, Failure, failure } from "../connections/messages.ts";
 import { callSql, type Routine } from "../connections/probe-line.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { runsBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { isVictim } from "../transactions/deadlocks.ts";
+import { confirmSql } from "../transactions/transactions.ts";
 import { numberAnswerers } from "./numbers.ts";
 
 /** As `Purpose` in extension/src/sharding/unique/unique.h. */
@@ -78,13 +80,13 @@ async function callAt(
 async function untilPassed<Value>(
   { pool: { host, limits } }: Pick<Context, "pool">,
   work: () => Promise<Value>,
-  canBeRepeated = true,
+  isRepeated: (error: unknown) => boolean = mayPass,
 ): Promise<Value> {
   for (const sinceMs = host.nowMs(); ; await sleep(retryMs)) {
     try {
       return await work();
     } catch (error) {
-      if (!canBeRepeated || !mayPass(error) || host.nowMs() - sinceMs > limits.waitMs) {
+      if (!isRepeated(error) || host.nowMs() - sinceMs > limits.waitMs) {
         throw error;
       }
     }
@@ -197,6 +199,39 @@ async function sizeFor(
   return sizes.includes("locked") ? "locked" : `size ${sizes.reduce((sum, size) => sum + BigInt(size), 0n)}`;
 }
 
+/**
+ * The asker's transaction is about to commit, and its writes may depend on shards that aren't its members: see
+ * extension/src/sharding/transaction/causes.c. Returns the highest of their clocks. A confirmation changes only what a
+ * shard's sessions share, so any connection will do. Members are confirmed or prepared by the commit itself.
+ */
+async function confirmOthers(
+  context: Pick<Context, "transactions" | "names" | "pool" | "askShard">,
+  asker: ShardSession,
+  hasFailed: () => boolean,
+): Promise<string> {
+  const { current } = context.transactions;
+  const committing = current?.phase === "ending" && current.members.has(asker) ? current : undefined;
+  const clockAt = async (shard: ShardName): Promise<bigint> => {
+    const [[, clock] = []] = await untilPassed(
+      context,
+      () => context.askShard(shard, `${confirmSql}, quorate.read_clock()\n/* gateway */`),
+      (error) => !hasFailed() && (mayPass(error) || asFailure(error).code === "57P03"),
+    ).catch((error: unknown) => {
+      // With the other shard's own code, the client would take the outcome for unknown.
+      const reason = `shard ${shard} could not confirm what it has read there: ${asFailure(error).field("M")}`;
+      throw failure({ code: "40001", message: `the transaction was rolled back, because ${reason}` });
+    });
+    return BigInt(clock ?? 0);
+  };
+  const others = inOrder(context.names.map).filter(
+    (shard) => shard !== asker.shard && committing?.memberAt(shard) === undefined,
+  );
+  const clocks = await Promise.all(others.map(clockAt));
+  const highest = clocks.reduce((one, other) => (other > one ? other : one), 0n);
+  heardClock(highest);
+  return String(highest);
+}
+
 function asVerdict(error: unknown): string {
   const found = asFailure(error);
   return `error ${found.code === "QR010" ? "40001" : found.code} ${found.field("M")?.replace(/[^ -~]/g, "?")}`;
@@ -221,17 +256,26 @@ export async function answerProbe(
   const takesClock = seat.endsWith(":clock");
   const answerer = numberAnswerers.get(purpose ?? "");
   const text = (): string => Buffer.from(values, "hex").toString();
-  const verdict = await (answerer !== undefined
-    ? untilPassed(context, () => answerer(context, asker, text()), purpose === "draw")
-    : purpose === "size"
-      ? sizeFor(context, asker, values)
-      : verdictFor(
-          context,
-          asker,
-          { purpose: purpose as Purpose, span, values, waiter: name.join(" "), takesClock },
-          failed,
-        )
-  ).catch(asVerdict);
+  const answer = (): Promise<string> => {
+    if (answerer !== undefined) {
+      const isRepeated = (error: unknown): boolean => purpose === "draw" && mayPass(error);
+      return untilPassed(context, () => answerer(context, asker, text()), isRepeated);
+    }
+    if (purpose === "size") {
+      return sizeFor(context, asker, values);
+    }
+    if (purpose === "confirm") {
+      return confirmOthers(context, asker, () => hasFailed);
+    }
+    const waiter = name.join(" ");
+    return verdictFor(
+      context,
+      asker,
+      { purpose: purpose as Purpose, span, values, waiter, takesClock },
+      failed,
+    );
+  };
+  const verdict = await answer().catch(asVerdict);
   const deliver = async () => context.lineTo(asker).call("answer_probes", `${seat} ${verdict}`);
   const delivered =
     hasFailed ||

@@ -1,0 +1,100 @@
+/*-------------------------------------------------------------------------
+ *
+ * causes.c
+ *	  Order a write after what its transaction has learned on shards where it has no branch (S4).
+ *
+ * A snapshot that shows a write must also show what the writer had seen.  A branch
+ * that has only read ensures that by quorate.confirm(): its shard counts the read,
+ * and tells a clock that the stamp must exceed.  But a function's query and a probe
+ * also read shards that never become branches.
+ *
+ * So this backend remembers that it has read elsewhere.  If the transaction turns
+ * out to write, here or on another shard, the backend asks its gateway to run
+ * quorate.confirm() on those shards, and relies on the highest of their clocks.
+ * It must be the shard that asks, because the gateway doesn't see the commit of a
+ * single statement or of a procedure.  Transactions that only read confirm nothing,
+ * so they never make another reader repeat its work.
+ *
+ * With "quorate.ordered_commits", every write counts as if it had read all shards.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/pg_class.h"
+#include "executor/executor.h"
+#include "tcop/pquery.h"
+#include "utils/lsyscache.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
+
+bool		shard_orders_commits = false;
+
+/* A rollback to a savepoint doesn't reset this, because the client keeps what it has learned. */
+static bool has_read_elsewhere = false;
+
+static ExecutorCheckPerms_hook_type next_check = NULL;
+
+void
+shard_note_read_elsewhere(void)
+{
+	has_read_elsewhere = true;
+}
+
+/* The transaction writes, and is about to commit.  A gateway of an earlier release can't be asked. */
+void
+shard_confirm_causes(void)
+{
+	if (likely(!has_read_elsewhere))
+		return;
+	has_read_elsewhere = false;
+	if (shard_gateway_has_numbers())
+		shard_rely_on_clock(strtoi64(shard_ask_for_number("confirm", ""), NULL, 10));
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	if (likely(!has_read_elsewhere))
+		return;
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+	{
+		if (TransactionIdIsValid(GetTopTransactionIdIfAny()))
+			shard_confirm_causes();
+	}
+	/* With a portal, it is a procedure, whose variables last into its next transaction. */
+	else if (ActivePortal == NULL)
+		has_read_elsewhere = false;
+}
+
+/* This hook sees COPY as well as plans.  Our own tables are also written on connections that answer no question. */
+static bool
+note_ordered_write(List *range_table, List *permissions, bool may_raise)
+{
+	if (unlikely(shard_orders_commits) && shard_known)
+	{
+		foreach_node(RTEPermissionInfo, table, permissions)
+		{
+			if ((table->requiredPerms & (ACL_INSERT | ACL_UPDATE | ACL_DELETE)) != 0 &&
+				get_rel_namespace(table->relid) != this_shard.schema &&
+				get_rel_persistence(table->relid) != RELPERSISTENCE_TEMP)
+				has_read_elsewhere = true;
+		}
+	}
+	return next_check == NULL || next_check(range_table, permissions, may_raise);
+}
+
+/* Later callbacks run first, so this must follow the callback that draws the stamp. */
+void
+shard_install_causes(void)
+{
+	RegisterXactCallback(watch_transaction, NULL);
+	next_check = ExecutorCheckPerms_hook;
+	ExecutorCheckPerms_hook = note_ordered_write;
+}

@@ -1,0 +1,166 @@
+/**
+ * A read that shows a write also shows what the writer had learned on other shards (S4), in whichever way it has learned
+ * it. Each case stops a reader after it has been on the cause's shard, and commits the cause and its effect meanwhile.
+ */
+import { codeOf, poll } from "@quorate/common";
+import type pg from "pg";
+import { test } from "tap";
+import { ShardSession } from "../src/shards/connections/shard-session.ts";
+import { startShards } from "./lib/shards.ts";
+
+const firstValue = (client: pg.Client, text: string): Promise<string | undefined> =>
+  client.query({ text, rowMode: "array" }).then(({ rows }) => String(rows[0]?.[0]), codeOf);
+
+test("no read shows a write without its cause", async (t) => {
+  const { servers, client, onEach } = await startShards(t, { shards: 3 });
+  const [writer, reader, causer] = [await client(), await client(), await client()];
+  await writer.query(`create table facts (k int not null, id int, what text);
+    create table gates (k int not null); create table names (k int not null, name text unique);
+    create table parents (k int not null, id int primary key);
+    create table children (parent int references parents)`);
+  const tables = ["facts", "gates", "names", "parents"];
+  await writer.query(`select ${tables.map((name) => `quorate.shard_table('${name}', 'k')`)}`);
+  await writer.query("select quorate.shard_table('children', 'parent')");
+  await writer.query("insert into facts select k, 0 from generate_series(1, 30) k");
+  // Causes are committed on the second shard, and effects on the other two.
+  const [home, away, far] = await onEach("select min(k) from facts");
+  await writer.query(`create table reactions (id int, what text);
+    create view everything as select k, id, what from facts union all select 0, id, what from reactions`);
+  await writer.query(`create function causes(wanted int) returns int stable language plpgsql
+      as $$begin return (select count(*) from facts where id = wanted and what = 'cause'); end$$;
+    create function volatile_causes(wanted int) returns int language plpgsql
+      as $$begin return (select count(*) from facts where id = wanted and what = 'cause'); end$$;
+    create function effects_later(wanted int) returns int stable language plpgsql as $$declare n int; begin
+      execute 'select count(*) from every' || 'thing where id = $1 and what = $2 and k not in (select k from ga' || 'tes)'
+        into n using wanted, 'effect';
+      return n; end$$;
+    create procedure react(wanted int) language plpgsql as $$declare n int := causes(wanted); begin
+      commit; insert into reactions values (wanted * n, 'effect'); end$$`);
+  const [, atAway, atFar] = (await Promise.all(servers.map((each) => each.connect("", "app")))) as [
+    pg.Client,
+    pg.Client,
+    pg.Client,
+  ];
+  const { request } = ShardSession.prototype;
+  t.afterEach(() => void Object.assign(ShardSession.prototype, { request }));
+
+  const causeCount = (id: number) => `select count(*) from facts where k = ${away} and id = ${id}`;
+
+  /** Each gives the numbers of causes and effects that it has seen, or its SQLSTATE. */
+  const readers: Record<string, (id: number, meanwhile: () => Promise<void>) => Promise<unknown>> = {
+    async "a statement over all shards"(id, meanwhile) {
+      const hasRead = Promise.withResolvers<void>();
+      const written = hasRead.promise.then(meanwhile);
+      ShardSession.prototype.request = async function (bytes, options) {
+        const isReaders = bytes.includes("as seen");
+        await (isReaders && this.shard !== "s2" && written.catch(() => {}));
+        return request.call(this, bytes, options).finally(() => isReaders && hasRead.resolve());
+      };
+      const counts = ["cause", "effect"].map((what) => `count(*) filter (where what = '${what}')`);
+      const text = `select concat_ws(' ', ${counts}) as seen from everything where id = ${id}`;
+      return (await Promise.all([firstValue(reader, text), written]))[0];
+    },
+    async "a function that asks after its statement has read"(id, meanwhile) {
+      await atAway.query("begin; lock gates");
+      const seen = firstValue(
+        reader,
+        `select count(*) || ' ' || effects_later(${id} + 0 * count(*)::int) from facts where k = ${away} and id = ${id}`,
+      );
+      const waits = "select from pg_locks where not granted";
+      let hasEnded = false;
+      void seen.then(() => {
+        hasEnded = true;
+      });
+      await poll(async () => hasEnded || (await atAway.query(waits)).rowCount !== 0, {
+        what: "the function",
+        timeoutMs: 60_000,
+        intervalMs: 2,
+      });
+      await meanwhile().finally(() => atAway.query("commit"));
+      return seen;
+    },
+    async "a snapshot that is extended"(id, meanwhile) {
+      await reader.query("begin isolation level repeatable read");
+      // The gateway would recognize an earlier attempt by its first query, and take all snapshots at once.
+      const causes = await firstValue(reader, `${causeCount(id)} and true${"::bool".repeat(id)}`);
+      await meanwhile();
+      const effects = await firstValue(
+        reader,
+        `select count(*) from everything where what = 'effect' and id = ${id}`,
+      );
+      await reader.query("rollback");
+      return effects === "40001" ? effects : `${causes} ${effects}`;
+    },
+  };
+
+  const effect = (key: unknown, id = "ID") => `insert into facts values (${key}, ${id}, 'effect')`;
+  const askAtFar = `select causes(ID) from facts where k = ${far} and id = 0`;
+  const skipName = `insert into names values (${far}, 'ID') on conflict do nothing`;
+  const undone = (statement: string, key: unknown) => [
+    "begin; savepoint s",
+    statement,
+    "rollback to s",
+    effect(key),
+    "commit",
+  ];
+  /** A statement with an arrow must fail with that SQLSTATE. */
+  const writers: Record<string, string[]> = {
+    "a query of the transaction": ["begin", causeCount(0), effect(far), "commit"],
+    "a STABLE function": [effect(far, "ID * causes(ID)")],
+    "a VOLATILE function": [effect(far, "ID * volatile_causes(ID)")],
+    "a function of an earlier statement": ["begin", askAtFar, effect(far), "commit"],
+    "a function on a shard that only reads": ["begin", askAtFar, effect(home), "commit"],
+    "a function on a shard that is prepared": ["begin", askAtFar, effect(far, "-1"), effect(home), "commit"],
+    "a function in a savepoint": undone(askAtFar, far),
+    "a function before a procedure's commit": ["call react(ID)"],
+    "a row that DO NOTHING skips": ["begin", skipName, effect(far), "commit"],
+    "the same in REPEATABLE READ": ["begin isolation level repeatable read", skipName, effect(far), "commit"],
+    "a duplicate key": undone(`insert into names values (${far}, 'ID') -> 23505`, far),
+    "a free value in a savepoint": undone(`insert into names values (${far}, 'old ID')`, home),
+    "a missing parent": undone(`insert into children values (ID) -> 23503`, far),
+    "a lookup by id": ["begin", "select from parents where id = ID", effect(far), "commit"],
+    "an earlier transaction, with ordered commits": [
+      "set quorate.ordered_commits = on",
+      causeCount(0),
+      effect(far),
+      "reset all",
+    ],
+  };
+
+  let id = 0;
+  for (const [way, statements] of Object.entries(writers)) {
+    await t.test(`learned by ${way}`, async (t) => {
+      for (const [name, read] of Object.entries(readers)) {
+        id++;
+        await causer.query(
+          `insert into parents values (${away}, ${id}); insert into names values (${away}, 'old ${id}')`,
+        );
+        const seen = await read(id, async () => {
+          await causer.query(`insert into facts values (${away}, ${id}, 'cause');
+            update names set name = '${id}' where k = ${away} and name = 'old ${id}';
+            delete from parents where k = ${away} and id = ${id}`);
+          for (const statement of statements) {
+            const [text = "", code] = statement.replaceAll("ID", String(id)).split(" -> ");
+            t.equal(await writer.query(text).then(() => undefined, codeOf), code, text);
+          }
+        });
+        t.match(seen, /^(1 1|0 0|40001)$/, name);
+      }
+    });
+  }
+
+  await t.test("only a writer that has learned something elsewhere asks the other shards", async (t) => {
+    const clockAt = async (admin: pg.Client) =>
+      BigInt((await admin.query("select quorate.read_clock() as now")).rows[0].now);
+    const asksOthers = async (text: string): Promise<boolean> => {
+      await writer.query(`begin; ${text}`);
+      const stamp = (await clockAt(atFar)) + 10n ** 9n;
+      await atAway.query(`set quorate.stamp = 'hold ${stamp}'`);
+      await writer.query("commit");
+      return (await clockAt(atFar)) > stamp;
+    };
+    t.equal(await asksOthers(askAtFar.replace("ID", "0")), false, "a reader");
+    t.equal(await asksOthers(effect(far, "0")), false, "the next writer");
+    t.equal(await asksOthers(effect(far, "causes(0)")), true);
+  });
+});
