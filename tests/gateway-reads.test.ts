@@ -154,38 +154,54 @@ t.test(
 );
 
 t.test("a session never goes back in time when its follower changes", async (test) => {
-  for (const level of ["session", "eventual"]) {
-    const reader = await connect(level);
-    const ids = await followers();
-    const a = await poll(
+  const ids = await followers();
+  /** Returns false if the reader has moved to the paused follower, where nothing would make it leave again. */
+  const stopItsFollower = async (level: string, reader: pg.Client): Promise<boolean> => {
+    const current = await poll(
       async () => {
         const { port } = await look(reader);
         return ids.find((id) => portOf(id) === port);
       },
       { what: "a read on a follower", timeoutMs: 20_000 },
     );
-    await standStill(
-      ids.filter((id) => id !== a),
-      async () => {
-        const n = await step();
-        // The reader comes to the follower that goes on, and sees what the other one lacks.
-        await poll(
-          async () => ((await look(reader)).n === n && (await look(reader)).port === portOf(a)) || undefined,
-          {
-            what: `a read on ${a}`,
-            timeoutMs: 20_000,
+    const paused = ids.filter((id) => id !== current);
+    return standStill(paused, async () => {
+      const n = await step();
+      const { port } = await poll(
+        async () => {
+          const got = await look(reader);
+          const hasSeen = got.n === n && got.port === portOf(current);
+          return hasSeen || paused.map(portOf).includes(got.port) ? got : undefined;
+        },
+        { what: `a read on ${current}`, timeoutMs: 20_000 },
+      );
+      if (port !== portOf(current)) {
+        return false;
+      }
+      // The reader has now seen a row that the paused follower lacks.
+      await quorate("node", "stop", current, "--force", "--dir", cluster.dir);
+      if (level === "session") {
+        test.equal((await look(reader)).n, n, "session");
+      } else {
+        const stale = await poll(
+          async () => {
+            const got = await look(reader);
+            return paused.map(portOf).includes(got.port) ? got : undefined;
           },
+          { what: "a read on the paused follower", timeoutMs: 20_000 },
         );
-        await quorate("node", "stop", a, "--force", "--dir", cluster.dir);
-        const after = await look(reader);
-        if (level === "session") {
-          test.equal(after.n, n, "session");
-        } else {
-          test.equal(after.n, n - 1, "control: eventual does go back");
-        }
-        await quorate("node", "start", a, "--dir", cluster.dir);
-      },
-    );
+        test.ok(stale.n < n, "control: eventual does go back");
+      }
+      await quorate("node", "start", current, "--dir", cluster.dir);
+      return true;
+    });
+  };
+  for (const level of ["session", "eventual"]) {
+    const reader = await connect(level);
+    await poll(async () => (await stopItsFollower(level, reader)) || undefined, {
+      what: "a reader that stays with its follower",
+      timeoutMs: 120_000,
+    });
     await cluster.waitUntilWhole();
   }
 });
