@@ -93,11 +93,7 @@ test("ids and snapshots beside xmin", async (t) => {
         `age(xmin) < age('${far}'::xid)`,
         `pg_visible_in_snapshot(xmin::text::xid8, '${far}:${far}:')`,
       ]) {
-        t.equal(
-          await first(app, `select xmin from events where k = ${k} and ${condition}`),
-          "0A000",
-          condition,
-        );
+        t.equal(await first(app, `select n from events where k = ${k} and ${condition}`), "0A000", condition);
       }
     }
 
@@ -145,6 +141,11 @@ test("ids and snapshots beside xmin", async (t) => {
       const poll = `select count(*), ${next} ${since} ${version} > $1`;
       t.equal(await first(app, poll, await forgotten(noRow)), "1", `a poll that returns ${next}`);
     }
+    t.equal(
+      await first(app, `select n, xmin ${since} ${version} > $1`, await forgotten(noRow)),
+      "8",
+      "a poll that returns each row's xmin goes on after its newest row has changed",
+    );
     await direct.query("delete from events where n = 8");
   });
 

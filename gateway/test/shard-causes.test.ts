@@ -119,6 +119,8 @@ test("no read shows a write without its cause", async (t) => {
     "a free value in a savepoint": undone(`insert into names values (${far}, 'old ID')`, home),
     "a missing parent": undone(`insert into children values (ID) -> 23503`, far),
     "a lookup by id": ["begin", "select from parents where id = ID", effect(far), "commit"],
+    "the status of a transaction": [`${effect(far)} returning pg_xact_status('3')`],
+    "a snapshot of home": [`${effect(far)} returning pg_current_snapshot()`],
     "an earlier transaction, with ordered commits": [
       "set quorate.ordered_commits = on",
       causeCount(0),

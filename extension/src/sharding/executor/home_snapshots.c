@@ -37,6 +37,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/transaction/transaction.h"
 
 #define RING_NOTES		(16384 + MaxBackends + max_prepared_xacts)
 
@@ -231,6 +232,7 @@ shard_homes_snapshot(void)
 		last.text = MemoryContextStrdup(TopTransactionContext, own->takenDuringRecovery ?
 										shard_ask_for_number("follower", text_for_leader(own)) :
 										merged_text(own, false, shard_ask_for_number("snapshot", "")));
+		shard_note_read_elsewhere();
 		last.transaction = MyProc->vxid.lxid;
 		last.statement = statement;
 		last.snapshot = own;

@@ -60,6 +60,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 /* See lib/sharding/src/feed/shard-log.ts */
@@ -223,6 +224,7 @@ shared_status(FunctionCallInfo fcinfo)
 {
 	char	   *answer = shard_ask_for_number("status", psprintf(UINT64_FORMAT, DatumGetUInt64(PG_GETARG_DATUM(0))));
 
+	shard_note_read_elsewhere();
 	if (strcmp(answer, "unknown") == 0)
 		PG_RETURN_NULL();
 	PG_RETURN_TEXT_P(cstring_to_text(answer));

@@ -199,7 +199,7 @@ refuse(const char *bound, const char *detail)
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
 			 errdetail_internal("Each shard counts its own transactions. %s", detail),
-			 errhint("Let this statement also return the next bound, as max() of xmin or as a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
+			 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
 			 shard_note_refusal()));
 }
 

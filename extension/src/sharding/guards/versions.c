@@ -391,7 +391,7 @@ has_own_number(Node *node, void *context)
 		expression_tree_walker(node, has_own_number, context);
 }
 
-/* The value has a snapshot or the max() of xmin in it.  A program that fetches those has no need for a number of home. */
+/* The value has a snapshot or xmin in it.  A program that fetches those has no need for a number of home. */
 static bool
 gives_next_bound(Node *node, List *queries)
 {
@@ -401,6 +401,8 @@ gives_next_bound(Node *node, List *queries)
 		return false;
 	if (IsA(node, Aggref) || IsA(node, WindowFunc))
 		return is_extreme(node) && is_version(node, queries);
+	if (IsA(node, Var))
+		return is_version(node, queries);
 	return is_snapshot_call(node) || expression_tree_walker(node, gives_next_bound, queries);
 }
 
