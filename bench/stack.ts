@@ -186,20 +186,22 @@ async function compareControlPlanes(
     title,
     ...[ours / 10_000, stock / 10_000, ours / stock].map(figure),
   ];
+  const load = () =>
+    Promise.all(
+      sides.map(({ urls, cgroup }) =>
+        takeTurn({
+          pgbench: stage.pgbench,
+          url: urls.leader,
+          countCpu: () => countCpu(cgroup),
+          args: ["--protocol=prepared", `--rate=${rate}`],
+          clients: 4,
+          seconds,
+        }),
+      ),
+    );
   say(`the control planes at ${rate} transactions a second`);
-  const args = ["--protocol=prepared", `--rate=${rate}`];
-  const loaded = await Promise.all(
-    sides.map(({ urls, cgroup }) =>
-      takeTurn({
-        pgbench: stage.pgbench,
-        url: urls.leader,
-        countCpu: () => countCpu(cgroup),
-        args,
-        clients: 4,
-        seconds,
-      }),
-    ),
-  );
+  await load(); // A new sidecar still compiles its code.
+  const loaded = await load();
   say("the control planes at rest");
   await delay(3_000);
   const stops = sides.map(({ cgroup }) => countCpu(cgroup));
