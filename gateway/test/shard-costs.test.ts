@@ -176,7 +176,8 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
 
     shards.interfere = (sql) => (sql === "BEGIN" ? notice("tell_stamps", "wish 3") : undefined);
     await warm("BEGIN", get(2), "COMMIT");
-    t.equal(await run("BEGIN", get(2), get(4), "COMMIT"), "BEGIN T SELECT T 0A000 E ROLLBACK I", "one key");
+    const twoKeys = await run("BEGIN", get(2), get(4), "COMMIT");
+    t.equal(twoKeys, "BEGIN T SELECT T SELECT T COMMIT I", "SERIALIZABLE may use a second key");
     t.equal(trips()[0], "s2: BEGIN; SELECT");
   });
 
