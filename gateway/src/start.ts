@@ -197,7 +197,7 @@ class GatewayProcess {
     const { config, log, takeoverSocket } = options;
     const limitsChanged = () => this.#workers?.limitsChanged();
     this.#options = options;
-    this.#leaders = options.leaders ?? leadersOf(config);
+    this.#leaders = options.leaders ?? leadersOf(config, config, (words) => this.#answerSidecar(words));
     this.#budget = budgetOf(config, this.#leaders, log, limitsChanged);
     this.#shards = new OtherShards(config, log, limitsChanged);
     this.#config = config;
@@ -327,6 +327,11 @@ class GatewayProcess {
       default:
         return this.#options.takeoverSocket?.commands.spread(words, here) ?? here(words);
     }
+  }
+
+  /** Another process that still has clients is asked by itself, so nothing is passed on to it. */
+  async #answerSidecar(words: readonly string[]): Promise<Answered> {
+    return (await this.#workers?.command(words)) ?? { error: "it is starting" };
   }
 
   // --- monitoring

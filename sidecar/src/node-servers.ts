@@ -4,7 +4,7 @@ import { connect } from "node:net";
 import { hostPort } from "@quorate/common";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { serverCredentials, startSidecarServer } from "@quorate/proto";
-import { addManagement } from "@quorate/proto/management.ts";
+import { addManagement, observingOperations } from "@quorate/proto/management.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
 import { startHttp } from "./http.ts";
@@ -35,8 +35,11 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),
     asked: (operator: string, what: string) => {
-      suspender.touched();
-      logger[polledOperations.includes(what) ? "debug" : "info"](
+      const observes = observingOperations.has(what);
+      if (!observes) {
+        suspender.touched();
+      }
+      logger[observes || polledOperations.includes(what) ? "debug" : "info"](
         { operator },
         `an operator asks for: ${what}`,
       );

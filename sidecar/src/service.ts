@@ -189,6 +189,7 @@ export function sidecarHandlers(
     },
 
     watch: (request, subscription) => node.watchers.add(request, subscription),
+    answer: (request) => node.watchers.answered(request),
   };
   return afterBegin(handlers, node.begun);
 }
@@ -207,6 +208,7 @@ function afterBegin(handlers: SidecarHandlers, begun: Promise<void>): SidecarHan
     record: handlers.record,
     events: handlers.events,
     leaseConnections: handlers.leaseConnections,
+    answer: (request) => handlers.answer?.(request),
     getStatus: (context) => begun.then(() => handlers.getStatus(context)),
     watch: (request, subscription) => {
       void begun.then(() => {

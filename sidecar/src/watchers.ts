@@ -4,8 +4,22 @@
  * A watcher may also say that small advances of positions can wait, so that its statuses don't follow the commit rate.
  */
 
+import { randomUUID } from "node:crypto";
 import { untilBeatMs } from "@quorate/common/internal/ticker.ts";
-import { type NodeStatus, type Subscription, suspendedRestMs, type WatchRequest } from "@quorate/proto";
+import {
+  type AnswerRequest,
+  type NodeStatus,
+  type Subscription,
+  suspendedRestMs,
+  type WatchRequest,
+} from "@quorate/proto";
+import {
+  type GatewayAnswer,
+  gatewayAnswerMs,
+  gatewayAnswerSchema,
+  type Question,
+  type WatchingGateway,
+} from "@quorate/proto/internal/gateway-questions.ts";
 import { type Change, changeBetween, isAtRest, isCalm, isOverdue, routeOf } from "./status-news.ts";
 
 const minIntervalMs = 20;
@@ -40,6 +54,7 @@ function mayRest(request: WatchRequest, change: Change): boolean {
 export class Watchers {
   readonly #current: () => NodeStatus;
   readonly #watchers = new Map<Subscription, Watcher>();
+  readonly #questions = new Map<string, (json: string | undefined) => void>();
   /** All heartbeats that are due in one turn of the event loop share this status, unless a newer one is made. */
   #beat: NodeStatus | undefined;
   #last: { status: NodeStatus; restsMs: number; topology: string; message: NodeStatus } | undefined;
@@ -53,6 +68,44 @@ export class Watchers {
 
   get count(): number {
     return this.#watchers.size;
+  }
+
+  /** The gateways that watch this node. Those of earlier releases take no questions. */
+  get gateways(): WatchingGateway[] {
+    return [...this.#watchers.values()].flatMap(({ request: { watcher, answersAs } }): WatchingGateway[] => {
+      if (answersAs) {
+        return [{ name: answersAs, answers: true }];
+      }
+      return /^gateway-\d+$/.test(watcher) ? [{ name: watcher, answers: false }] : [];
+    });
+  }
+
+  /** Has a gateway run a command of its console. The question goes with a status, and `answered` gets the reply. */
+  async askGateway(name: string, words: readonly string[]): Promise<GatewayAnswer> {
+    // If its earlier watch has broken unnoticed, the last one is the live one.
+    const found = [...this.#watchers].findLast(([, { request }]) => request.answersAs === name);
+    if (found === undefined) {
+      return { error: "it has lost its connection to the sidecar" };
+    }
+    const [subscription, watcher] = found;
+    const question: Question = { id: randomUUID(), words: [...words] };
+    const { promise, resolve } = Promise.withResolvers<string | undefined>();
+    const timer = setTimeout(() => resolve(undefined), gatewayAnswerMs);
+    this.#questions.set(question.id, resolve);
+    this.#beat = undefined;
+    const status = this.#current();
+    this.#send(subscription, watcher, { ...status, question: JSON.stringify(question) }, 0);
+    watcher.sent = status;
+    const json = await promise;
+    clearTimeout(timer);
+    this.#questions.delete(question.id);
+    return json === undefined
+      ? { error: `it hasn't answered within ${gatewayAnswerMs / 1_000} s` }
+      : gatewayAnswerSchema.parse(JSON.parse(json));
+  }
+
+  answered({ id, json }: AnswerRequest): void {
+    this.#questions.get(id)?.(json);
   }
 
   add(request: WatchRequest, subscription: Subscription): void {

@@ -2,10 +2,12 @@
 import { isDeepStrictEqual } from "node:util";
 import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
 import { type Access, connectSidecar } from "@quorate/proto";
+import { answerCommand } from "../admin/commands.ts";
 import { Counters } from "../budget/counters.ts";
 import type { Config, FleetConfig } from "../config/config.ts";
 import { type Login, mockSecretOf } from "../logins/login.ts";
-import { budgetOf } from "../route/clusters.ts";
+import { budgetOf, gatewayName } from "../route/clusters.ts";
+import type { Answerer } from "../route/leader-source.ts";
 import { SidecarWatch, usualManner } from "../route/sidecar-watch.ts";
 import { Worker } from "../workers/worker.ts";
 import { advanceMs } from "./advances.ts";
@@ -73,11 +75,21 @@ export class OpenTenant {
         return host.credentials;
       },
     };
-    this.#leaders = new SidecarWatch(entry.nodes, `gateway-${process.pid}`, undefined, {
-      ...usualManner,
-      ...pace,
-      connect: (address) => connectSidecar(address, access),
-    });
+    const manner = { ...usualManner, ...pace, connect: (address: string) => connectSidecar(address, access) };
+    // A tenant's sidecars reach only that tenant's worker.
+    const answerer: Answerer = {
+      name: gatewayName(config),
+      answer: (words) =>
+        new Promise((resolve) => options.transport.turn(() => resolve(answerCommand(this.worker, words)))),
+    };
+    this.#leaders = new SidecarWatch(
+      entry.nodes,
+      `gateway-${process.pid}`,
+      undefined,
+      manner,
+      false,
+      answerer,
+    );
     const changed = () => options.transport.turn(() => this.worker.limitsChanged());
     this.#budget = budgetOf(config, this.#leaders, log, changed, true);
     this.meter = {

@@ -8,7 +8,7 @@ import { Leases } from "../budget/leases.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
 import type { Config } from "../config/config.ts";
 import { slowPathOf } from "../transport/slow-path.ts";
-import { anyNode, fixedServer, type LeaderSource, type View } from "./leader-source.ts";
+import { type Answerer, anyNode, fixedServer, type LeaderSource, type View } from "./leader-source.ts";
 import { SidecarWatch, usualManner } from "./sidecar-watch.ts";
 
 type Budget = Pick<BudgetOptions, "limits" | "wantMore"> & {
@@ -72,10 +72,14 @@ export function budgetOf(
   };
 }
 
-/** `cluster`: home, or another shard. */
+/** A node's own gateway is named after the node. The process id tells it from the one that it takes over from. */
+export const gatewayName = ({ home }: Pick<Config, "home">): string => `${home ?? hostname()}/${process.pid}`;
+
+/** `cluster`: home, or another shard. Only home's sidecars get an `answer`. */
 export function leadersOf(
   config: Config,
   cluster: Pick<Config, "server" | "sidecars" | "upgrade"> = config,
+  answer?: Answerer["answer"],
 ): LeaderSource {
   if (cluster.server !== undefined) {
     return fixedServer(cluster.server.host, cluster.server.port);
@@ -90,6 +94,7 @@ export function leadersOf(
     // A follower's lag is judged from the statuses of two nodes, so their errors must be small beside its limit.
     { ...usualManner, progressBytes: Math.min(Math.floor(config.reads.mostLagBytes / 8), 2 ** 30) },
     withTopology,
+    answer && { name: gatewayName(config), answer },
   );
 }
 

@@ -1,6 +1,7 @@
 /** Who leads, in which term; the gateway sends nothing to anyone else. */
 import type { Announcement } from "@quorate/config/topology.ts";
 import type { SidecarClient } from "@quorate/proto";
+import type { GatewayAnswer } from "@quorate/proto/internal/gateway-questions.ts";
 import type { Endpoint } from "./endpoint.ts";
 
 export type FollowerEndpoint = Endpoint & {
@@ -25,6 +26,12 @@ export type View = {
 
 /** In place of a node, when a connection is wanted from a suspended cluster. */
 export const anyNode = "";
+
+/** A gateway as sidecars see it when they pass on an operator's command. */
+export type Answerer = {
+  readonly name: string;
+  readonly answer: (words: readonly string[]) => Promise<GatewayAnswer>;
+};
 
 export interface LeaderSource {
   readonly view: View;

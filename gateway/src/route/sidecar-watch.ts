@@ -1,10 +1,11 @@
 /** The leader as the sidecars' status streams tell it; streams that end are opened again, with a pause in between. */
 
-import { hostPort, learnAddresses } from "@quorate/common";
+import { hostPort, learnAddresses, messageOf } from "@quorate/common";
 import { type Announcement, announcementSchema } from "@quorate/config/topology.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
+import { questionSchema } from "@quorate/proto/internal/gateway-questions.ts";
 import type { Config } from "../config/config.ts";
-import type { LeaderSource, View } from "./leader-source.ts";
+import type { Answerer, LeaderSource, View } from "./leader-source.ts";
 import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } from "./leader-table.ts";
 
 export type SidecarAddress = { readonly host: string; readonly grpcPort: number };
@@ -46,6 +47,7 @@ export class SidecarWatch implements LeaderSource {
   /** A sidecar that answers only now is asked too. */
   #wakesUntilMs = 0;
   readonly #withTopology: boolean;
+  readonly #answerer: Answerer | undefined;
   #configured: readonly SidecarAddress[] = [];
   #takeShards: ((others: Announcement["others"]) => boolean) | undefined;
   /** `term`: of the leader that has sent it, or 0. */
@@ -59,7 +61,9 @@ export class SidecarWatch implements LeaderSource {
     upgrade?: Config["upgrade"],
     manner = usualManner,
     withTopology = false,
+    answerer?: Answerer,
   ) {
+    this.#answerer = answerer;
     this.#withTopology = withTopology;
     this.#manner = manner;
     this.#upgrade = upgrade;
@@ -121,10 +125,15 @@ export class SidecarWatch implements LeaderSource {
         routesOnly,
         progressBytes,
         withTopology: this.#withTopology,
+        answersAs: this.#answerer?.name ?? "",
         signal,
       },
       {
         status: (status) => {
+          if (status.question !== undefined) {
+            // If the answer gets lost, the sidecar says so to whoever has asked.
+            this.#answer(watched.client, status.question).catch(() => undefined);
+          }
           if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
             return;
           }
@@ -157,6 +166,14 @@ export class SidecarWatch implements LeaderSource {
         },
       },
     );
+  }
+
+  async #answer(client: SidecarClient, question: string): Promise<void> {
+    const { id, words } = questionSchema.parse(JSON.parse(question));
+    const answer = await this.#answerer
+      ?.answer(words)
+      .catch((error: unknown) => ({ error: messageOf(error) }));
+    await client.answer?.({ id, json: JSON.stringify(answer) });
   }
 
   onShards(take: (others: Announcement["others"]) => boolean): void {

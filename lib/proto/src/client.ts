@@ -97,6 +97,7 @@ export type SidecarClient = {
     request: t.LeaseConnectionsRequest,
     limits?: CallLimits,
   ): Promise<t.Reply<t.LeasedConnections>>;
+  answer?(request: t.AnswerRequest): Promise<object>;
   getStatus(limits?: CallLimits): Promise<t.NodeStatus>;
   /** Returns a function that cancels the watch. */
   watch(options: WatchOptions, handlers: WatchHandlers): () => void;
@@ -125,6 +126,7 @@ const defaultDeadlineMs = {
   record: 3_000,
   events: 5_000,
   leaseConnections: 2_000,
+  answer: 5_000,
   getStatus: 3_000,
 } as const;
 
@@ -264,6 +266,7 @@ export function connectSidecar(address: string, options: ConnectOptions = {}): S
     events: (r, limits = {}) => call("events", codecs.events, r, limits, defaultDeadlineMs.events),
     leaseConnections: (r, limits = {}) =>
       call("leaseConnections", codecs.leaseConnections, r, limits, defaultDeadlineMs.leaseConnections),
+    answer: (r) => call("answer", codecs.answer, r, {}, defaultDeadlineMs.answer),
     getStatus: (limits = {}) =>
       call(
         "getStatus",

@@ -24,7 +24,7 @@ import { type Operation, openOperations, operations, type ReplyOf, type RequestO
 import { ManagementService } from "./wire.ts";
 
 export type * from "./operations.ts";
-export { secretNames } from "./operations.ts";
+export { observingOperations, secretNames } from "./operations.ts";
 
 const firstRelease =
   'this node runs the first release, which lacks this command and can\'t be upgraded while it runs. Nothing was changed. Run "quorate down" and then "quorate up" of this release; ' +

@@ -28,6 +28,7 @@ import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
 import { backupOperations, inRepository } from "./backup-operations.ts";
+import { gatewayOperations } from "./gateway-questions.ts";
 import { inPlaceOperations } from "./in-place.ts";
 import { leadershipOperations } from "./leadership-operations.ts";
 import { shardOperations } from "./shard-operations.ts";
@@ -281,6 +282,7 @@ export const operations = {
   /** From a leader that is about to suspend the cluster: every member and the archive have all WAL. */
   shedWal: [nothing, nothing],
 
+  ...gatewayOperations,
   ...inPlaceOperations,
   ...trustOperations,
   ...backupOperations,
@@ -344,6 +346,9 @@ export type Operation = keyof typeof operations;
 export type RequestOf<Name extends Operation> = z.output<(typeof operations)[Name][0]>;
 export type ReplyOf<Name extends Operation> = z.output<(typeof operations)[Name][1]>;
 export type Description = ReplyOf<"describe">;
+
+/** These only look, and a page repeats them. They don't keep a cluster awake, and are logged at the level debug. */
+export const observingOperations: ReadonlySet<string> = new Set<Operation>(["gateways", "askGateway"]);
 
 /** For every part of the cluster. All others need an operator's certificate. */
 export const openOperations: ReadonlySet<Operation> = new Set([

@@ -57,6 +57,7 @@ export type SidecarHandlers = {
     request: t.LeaseConnectionsRequest,
     context: CallContext,
   ): Promise<t.Reply<t.LeasedConnections>>;
+  answer?(request: t.AnswerRequest): void;
   getStatus(context: CallContext): Promise<t.NodeStatus>;
   /** Called once per watcher; the subscription's signal says when it is over. */
   watch(request: t.WatchRequest, subscription: Subscription): void;
@@ -164,6 +165,10 @@ export async function startSidecarServer(
     record: unary("record", codecs.record, handlers.record),
     events: unary("events", codecs.events, handlers.events),
     leaseConnections: unary("leaseConnections", codecs.leaseConnections, handlers.leaseConnections),
+    answer: unary("answer", codecs.answer, async (request) => {
+      handlers.answer?.(request);
+      return {};
+    }),
     getStatus: unary("getStatus", { request: emptyRequest, reply: statusCodec }, (_, context) =>
       handlers.getStatus(context),
     ),

@@ -206,7 +206,11 @@ export type WatchRequest = {
   readonly progressBytes?: number;
   /** `idleMs` also applies while positions advance by less than `progressBytes`. */
   readonly restsUnderLoad?: boolean;
+  /** The name of a gateway that takes questions (gateway-questions.ts). */
+  readonly answersAs?: string;
 };
+
+export type AnswerRequest = { readonly id: string; readonly json: string };
 
 export type { PostgresState, Receiver, RefusedNode };
 export { extensionStates, postgresStates };
@@ -297,6 +301,8 @@ export type NodeStatus = {
   readonly restsMs?: number;
   /** In a watch that asks for it, at the home of shards: an Announcement as JSON. */
   readonly topology?: string;
+  /** In the watch of a gateway that takes questions: a Question as JSON. */
+  readonly question?: string;
   /** The directory of this node whose disk is full; null: none. */
   readonly diskFull: string | null;
   /** Absent from sidecars of older releases, and while the node is suspended. */

@@ -198,6 +198,7 @@ const nodeStatusFields = z.object({
   delays: delays.nullish(),
   restsMs: uint32.default(0),
   topology: text.optional(),
+  question: text.optional(),
   sleep: z.enum(sleepPhases).optional().catch(undefined),
   slots: z.object({ names: z.array(text) }).nullish(),
   allSlots: z.object({ list: z.array(slotReport) }).nullish(),
@@ -222,6 +223,7 @@ const nodeStatus = nodeStatusFields.transform(
     disk,
     restsMs,
     topology,
+    question,
     sleep,
     slots,
     allSlots,
@@ -237,6 +239,7 @@ const nodeStatus = nodeStatusFields.transform(
     ...(delays ? { delays } : {}),
     ...(disk ? { disk } : {}),
     ...(topology ? { topology } : {}),
+    ...(question ? { question } : {}),
     ...(sleep ? { sleep } : {}),
     ...(pages ? { pages } : {}),
     ...(checks ? { checks: checks.list } : {}),
@@ -495,6 +498,10 @@ export const codecs = {
       (r) => ({ ...r }),
     ),
   },
+  answer: {
+    request: plain<t.AnswerRequest>(z.object({ id: text, json: text })),
+    reply: plain<object>(z.object({})),
+  },
   watch: {
     request: plain<t.WatchRequest>(
       z.object({
@@ -505,6 +512,7 @@ export const codecs = {
         progressBytes: uint32,
         restsUnderLoad: z.boolean(),
         withTopology: z.boolean(),
+        answersAs: text.max(300),
       }),
     ),
     reply: statusCodec,

@@ -365,6 +365,8 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.jobs.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),
+    gateways: async () => node.watchers.gateways,
+    askGateway: ({ name, show }) => node.watchers.askGateway(name, ["SHOW", ...show]),
     // A new leader may have a newer record in its database than in its file.
     record: async () => (node.status().state === "leader" ? recordStore.refresh() : recordStore.record),
     refreshRecord: ({ from }) => (from === undefined ? recordStore.refresh() : recordStore.takeFrom(from)),
