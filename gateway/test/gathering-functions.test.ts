@@ -116,10 +116,15 @@ test("functions that read several shards", async (t) => {
     });
   }
 
+  await t.test("functions with another role, and those that write", async (t) => {
+    for (const sql of ["set local role clerk; select with_rights() is null", "select clears()"]) {
+      t.same(await errorsOf(sharded, `begin; ${sql}`), [], sql);
+      await answer(sharded, "rollback");
+    }
+  });
+
   await t.test("refusals", async (t) => {
     for (const [sql, code] of [
-      ["set local role clerk; select with_rights()", "QR012"],
-      ["select clears()", "QR012"],
       ["update orders set total = total()", "QR012"],
       ["set local quorate.gather_in_functions = off; select total()", "QR012"],
       ["begin isolation level serializable read only deferrable; select total()", "0A000"],

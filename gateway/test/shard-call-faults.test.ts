@@ -1,8 +1,12 @@
 /** Calls with other roles, full pools, timeouts, deadlocks and lost shards. */
 import { gatewayKey, gatewayKeyHash } from "@quorate/config/gateway-key.ts";
+import { query } from "@quorate/wire/build.ts";
 import type pg from "pg";
 import t from "tap";
 import { Pools } from "../src/cluster/pools.ts";
+import { envelopeOf } from "../src/shards/calls/envelope.ts";
+import { call } from "../src/shards/execution/pieces.ts";
+import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
 
 let password = "secret";
@@ -10,7 +14,7 @@ t.capture(Pools.prototype, "gatewayKey", () => gatewayKey(password));
 
 const shards = await startShards(t, {
   shards: 2,
-  settings: ["quorate.calls = on", `quorate.gateway_key_hash = '${gatewayKeyHash(password)}'`],
+  settings: [`quorate.gateway_key_hash = '${gatewayKeyHash(password)}'`],
   config: { pool: { size: 3, waitMs: 10_000 } },
 });
 
@@ -75,8 +79,39 @@ await t.test("a call has its function's role, settings and policies", async (t) 
   t.match(await outcome(guest, "select quorate.deliver()"), /^(0A000|42501)$/);
 });
 
+/** A connection to home with the gateways' key, like that of a gateway which takes the database for unsharded. */
+async function directly(): Promise<RawClient> {
+  const map = await outcome(app, "select quorate.map_version()");
+  const client = await RawClient.login(`${shards.servers[0]?.socketDirectory}/.s.PGSQL.5432`, {
+    user: "guest",
+    database: "app",
+    options: `-c quorate.gateway_key=${gatewayKey(password)} -c quorate.map=${map}`,
+  });
+  t.teardown(() => client.close());
+  return client;
+}
+
+await t.test("a signed request holds only for one backend, and only once", async (t) => {
+  const [one, other] = [await directly(), await directly()];
+  const sender = { number: 1, caller: Buffer.from("app\0s1\0\0\0\0\0"), unfinished: [] };
+  const { cancelKey } = one;
+  const signed = (shard: string) =>
+    envelopeOf(sender, { shard, cancelKey }, query("select"), gatewayKey(password));
+  const deliver = async (client: RawClient, bytes: Buffer) => {
+    client.send(call("SELECT quorate.deliver()", [{ typeOid: 17, binary: true, bytes }]), wire.sync());
+    return (
+      /\|C(\w+)/.exec(readable(await client.until(1)).find((each) => each.startsWith("E")) ?? "")?.[1] ?? "ok"
+    );
+  };
+  const envelope = signed("s1");
+  t.equal(await deliver(other, envelope), "42501", "another backend");
+  t.equal(await deliver(one, signed("s2")), "42501", "another shard");
+  t.equal(await deliver(one, envelope), "ok", "control");
+  t.equal(await deliver(one, envelope), "42501", "a second time");
+});
+
 await t.test("an ordinary role can't change the setting", async (t) => {
-  await t.rejects((await connect("guest")).query("set quorate.calls = on"), { code: "42501" });
+  await t.rejects((await connect("guest")).query("set quorate.calls = off"), { code: "42501" });
 });
 
 await t.test("more callers than connections", async (t) => {

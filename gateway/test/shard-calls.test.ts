@@ -1,6 +1,9 @@
 /** Functions and triggers that use rows of other shards, without declarations, compared with one server. */
-import t from "tap";
-import { bound, startTwins } from "./lib/twins.ts";
+import { message } from "@quorate/wire/build.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import t, { type Test } from "tap";
+import { wire } from "./lib/raw-client.ts";
+import { bound, type Step, startTwins } from "./lib/twins.ts";
 
 const twins = await startTwins(t, { asSuperuser: true });
 const { same, errorsOf } = twins;
@@ -10,7 +13,6 @@ const fn = (head: string, body: string, options = ""): string =>
 
 await t.test("the schema", async (t) => {
   await same(t, [
-    "set quorate.calls = on",
     "create table accounts (tenant int primary key, balance int not null check (balance >= 0))",
     "create table notes (tenant int, id int, body text, primary key (tenant, id))",
     "create table totals (name text primary key, total int not null)",
@@ -217,7 +219,6 @@ await t.test("no notice shows an envelope", async (t) => {
   const client = await twins.client();
   const contexts: string[] = [];
   client.on("notice", ({ where }) => contexts.push(where ?? ""));
-  await client.query("set quorate.calls = on");
   for (const format of ["hex", "escape"]) {
     await client.query(`begin; set local bytea_output = ${format}; set local client_min_messages = log;
       set local log_parameter_max_length_on_error = -1; set local debug_print_plan = on`);
@@ -311,3 +312,219 @@ await t.test("the calls of triggers keep the order of an INSERT's rows", (t) =>
     "select balance from accounts where tenant = 1",
   ]),
 );
+
+/** Creates a table on both sides, and shards it by its tenant. */
+async function sharded(t: Test, name: string, columns: string): Promise<void> {
+  await same(t, [`create table ${name} (tenant int not null, ${columns})`]);
+  t.equal(await errorsOf(`select quorate.shard_table('${name}', 'tenant')`), "");
+}
+
+const trigger = (name: string, when: string, body: string): string[] => [
+  fn(`${name}() returns trigger`, `declare n int; begin ${body}; return new; end`),
+  `create trigger ${name} ${when} for each row execute function ${name}()`,
+];
+
+const copy = (target: string, ...parts: string[]): Step => [
+  wire.query(`copy ${target} from stdin`),
+  ...parts.map((part) => message(fe.copyData, part)),
+  message(fe.copyDone),
+];
+
+/** Its result shows the order of the rows. */
+const mixIn = "update totals set total = (total * 7 + new.tenant) % 100003 where name = 'notes'";
+const mixedTenants = [6, 1, 5, 2, 2, 4, 3, 1];
+
+await t.test("a trigger that only updates keeps the order of the rows, also under COPY", async (t) => {
+  await sharded(t, "visits", "seen int");
+  await same(t, [
+    ...trigger("mixes", "before insert on visits", `${mixIn} returning total into new.seen`),
+    `insert into visits values ${mixedTenants.map((n) => `(${n})`)}`,
+    "insert into visits select 9 - n from generate_series(1, 8) n",
+    copy("visits (tenant)", mixedTenants.map((n) => `${n}\n`).join("")),
+    "select * from visits order by 1, 2",
+    "create table imports (tenant int)",
+    ...trigger("imports", "before insert on imports", "insert into visits values (new.tenant)"),
+    copy("imports", ...mixedTenants.map((n) => `${n}\n`)),
+    "select * from visits order by 1, 2",
+  ]);
+});
+
+await t.test("a write that can't keep the order of its rows admits only calls that commute", async (t) => {
+  await sharded(t, "posts", "id int, parent int, primary key (tenant, id)");
+  const rows = (id: number): string => tenants.map((n) => `(${7 - n}, ${id})`).join();
+  const writes = (id: number): string[] => [
+    `insert into posts values ${rows(id)}`,
+    `merge into posts p using (values ${rows(id + 1)}) v (t, i) on (p.tenant, p.id) = (t, i)
+       when not matched then insert values (t, i)`,
+  ];
+  const counts = "update totals set total = total + new.tenant where name = 'notes'";
+  await same(t, [
+    "alter table posts add foreign key (tenant, parent) references posts",
+    ...trigger("posted", "after insert on posts", counts),
+    ...writes(1),
+    ...state,
+  ]);
+  for (const body of [mixIn, `${counts}; select total into n from totals`]) {
+    await same(t, ["drop function posted cascade", ...trigger("posted", "after insert on posts", body)]);
+    for (const sql of writes(3)) {
+      t.match(await errorsOf(sql), /C0A000.*order of their rows/, sql);
+    }
+  }
+  await same(t, ["insert into posts values (2, 9)", "select * from posts order by 1, 2", ...state]);
+});
+
+await t.test("an AFTER trigger sees all rows of its statement", async (t) => {
+  await sharded(t, "entries", "amount int");
+  await same(t, [
+    fn(
+      "balance_of(t int) returns int",
+      "begin return (select sum(amount) from entries where tenant = t); end",
+    ),
+    ...trigger("balanced", "after insert on entries", "assert balance_of(new.tenant) = 0"),
+    `insert into entries values ${[1, -1].flatMap((amount) => tenants.map((n) => `(${n}, ${amount})`))}`,
+  ]);
+});
+
+await t.test("SELECT INTO locks and computes only the row that it reads", async (t) => {
+  const next = "from jobs order by place for update skip locked";
+  await same(t, [
+    fn("peek() returns int", `declare job int; begin select tenant into job ${next}; return job; end`),
+    `create function peek_in_sql() returns int language sql as 'select tenant ${next}'`,
+    `create function peek_all() returns setof int language sql as 'select tenant ${next}'`,
+    fn(
+      "only_one() returns int",
+      `declare job int; begin select tenant into strict job ${next}; return job; end`,
+    ),
+  ]);
+  const other = await twins.client();
+  for (const name of ["peek", "peek_in_sql"]) {
+    await same(t, ["begin", `select ${name}()`]);
+    t.equal((await other.query(`select ${next}`)).rowCount, 5, `${name} leaves the other jobs`);
+    await same(t, ["rollback"]);
+  }
+  await other.end();
+  await same(t, ["select peek_all()", "select only_one()"], 1);
+  const loop = "for r in select give(1) from accounts order by tenant for update loop exit; end loop";
+  const found = await errorsOf(`do $$ declare r record; begin ${loop}; end $$`);
+  t.match(found, /C0A000/, "a loop that leaves early would hide effects");
+});
+
+await t.test("away from home, a name doesn't find the permanent table behind a temporary one", async (t) => {
+  await same(t, [
+    fn("raise_total() returns int", "begin update totals set total = total + 1; return 1; end"),
+    fn("empty_notes() returns int", "begin truncate notes; return 1; end"),
+    "create temp table totals as select 0 as total",
+    "create temp table notes ()",
+  ]);
+  for (const call of ["raise_total()", "empty_notes()"]) {
+    const errors: string[] = [];
+    for (const sql of onEachShard(call)) {
+      errors.push(await errorsOf(sql));
+    }
+    t.match(errors.join(), /CQR011.*temporary table/, call);
+  }
+  await same(t, [
+    "drop table pg_temp.totals, pg_temp.notes",
+    ...state,
+    ...onEachShard("raise_total()"),
+    ...state,
+  ]);
+});
+
+await t.test("a statement that has sent a notice is still repeated in a transaction", (t) =>
+  same(t, [
+    ...["one", "two"].map((name) =>
+      fn(
+        `${name}(n int) returns int`,
+        "begin raise notice 'a'; perform give(n); raise notice 'b'; return n; end",
+      ),
+    ),
+    "select one(1)",
+    bound("select two($1) from accounts where tenant = $2", "1", "2"),
+    "do $$ begin raise notice 'c'; insert into accounts values (31, 0), (32, 0), (33, 0); end $$",
+    ...state,
+  ]),
+);
+
+await t.test("a declaration is a hint where to start", async (t) => {
+  await same(t, [
+    fn("richest() returns int", "begin return (select max(balance) from accounts); end"),
+    fn("lend(a int, b int) returns text", "begin return transfer(a, b, 1) || richest(); end"),
+  ]);
+  t.equal(await errorsOf("select quorate.shard_function('lend(int, int)', 'a')"), "");
+  await same(t, [...tenants.map((n) => `select lend(${n}, 4)`), ...state]);
+});
+
+await t.test("a procedure that locks a table can still commit", async (t) => {
+  const body =
+    "lock accounts in share mode; update totals set total = 1; commit; update totals set total = 2";
+  await same(t, [
+    `create procedure steps() language plpgsql as $$ begin ${body}; end $$`,
+    "call steps()",
+    ...state,
+  ]);
+  t.match(await errorsOf("do $$ begin perform give(1); commit; end $$"), /C2D000.*one transaction/);
+});
+
+await t.test("DO blocks write any rows", (t) =>
+  same(t, [
+    "drop trigger counts on notes",
+    `do $$ declare a record; made int; begin
+       for a in select * from accounts order by tenant loop
+         insert into notes values (a.tenant, 1000, 'inbox') returning id into made;
+         update accounts set balance = balance + made where tenant = a.tenant;
+         update plans set uses = uses + a.tenant;
+       end loop;
+     end $$`,
+    `do $$ declare n int; begin
+       with gone as (delete from notes where id = 9 returning 1) select count(*) into n from gone;
+       raise notice '% gone', n;
+       alter table notes add flag bool;
+       loop
+         update notes set flag = true
+           where (tenant, id) in (select tenant, id from notes where flag is null order by 1, 2 limit 7);
+         get diagnostics n = row_count;
+         raise notice '% done', n;
+         exit when n = 0;
+       end loop;
+       alter table notes alter flag set not null;
+       create unique index on notes (id) where id = 1 and tenant = 21;
+     end $$`,
+    ...state,
+  ]),
+);
+
+await t.test("calls that race with each other are repeated like a client's statements", async (t) => {
+  await sharded(t, "handles", "name text unique");
+  await same(t, [
+    fn(
+      "claim(t int, wanted text) returns int",
+      `declare n int; begin
+        update plans set uses = uses + 1 where name = 'free';
+        insert into plans select wanted || t, count(*) from plans;
+        insert into handles values (t, wanted) on conflict do nothing;
+        select count(*) into n from accounts;
+        return n;
+      end`,
+    ),
+  ]);
+  const clients = await Promise.all(tenants.map(() => twins.client()));
+  const codes = new Set<unknown>();
+  const work = async (client: (typeof clients)[0], at: number): Promise<void> => {
+    for (let round = 0; round < 6; round++) {
+      const sql =
+        at === 0
+          ? `comment on table handles is '${round}'`
+          : `select claim(${at}, 'n${round}') from accounts where tenant = ${at}`;
+      await client
+        .query(sql)
+        .catch((error: { code: string; message: string }) => codes.add(`${error.code} ${error.message}`));
+    }
+    await client.end();
+  };
+  await Promise.all(clients.map(work));
+  t.same(
+    [...codes].filter((code) => !/^(40001|40P01)/.test(String(code))),
+    [],
+  );
+});

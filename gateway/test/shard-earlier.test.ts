@@ -9,7 +9,7 @@ import {
 import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import type pg from "pg";
 import { type Test, test } from "tap";
-import { startShards } from "./lib/shards.ts";
+import { startShards, withoutCalls } from "./lib/shards.ts";
 
 /** The first value of the last statement, or the SQLSTATE. */
 const outcome = (client: pg.Client, text: string): Promise<string | undefined> =>
@@ -33,7 +33,7 @@ const helper = (body: string): string =>
   `create or replace function helper(t int) returns text language plpgsql as $$ begin return (${body}); end $$`;
 
 test("helpers of declared code", async (t) => {
-  const client = await (await startShards(t)).client();
+  const client = await (await startShards(t, withoutCalls)).client();
   await client.query(shop);
   await client.query(rows);
   const join = "from tasks k join projects p on p.id = k.project";

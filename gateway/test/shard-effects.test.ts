@@ -202,7 +202,9 @@ test("effects over shards", async (t) => {
     await a.query(`create function again() returns trigger language plpgsql as
         'begin execute current_query() using 2; return new; end';
       create trigger again before update on t for each row when (new.id = 1) execute function again()`);
-    await t.rejects(a.query("update t set n = 9 where id = $1", [1]), { code: "QR012" });
+    await a.query("insert into t (id) values (1), (2) on conflict do nothing");
+    await a.query("update t set n = 9 where id = $1", [1]);
+    t.equal(await value(a, "select n from t where id = 2"), 9, "it has run on the shard of its own key");
     await a.query("drop trigger again on t");
   });
 });

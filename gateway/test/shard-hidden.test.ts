@@ -46,7 +46,7 @@ test("what a gateway doesn't see", async (t) => {
         await attempt(`select bumps(${second}, ${third})`),
         await attempt(`select bumps(${second}, ${second})`),
       ],
-      ["QR012", "ok"],
+      ["ok", "ok"],
     );
   });
 

@@ -196,7 +196,6 @@ test("filling a sharded database", async (t) => {
       "insert into items select generate_series(100, 110) on conflict (k, n) do update set k = 1",
       "insert into items select generate_series(100, 110) returning (select count(*) from items)",
       "set local array_nulls = off; insert into items select generate_series(100, 110)",
-      "do $$ begin create table mixed (n int); insert into items values (1); end $$",
     ]) {
       t.equal(await codeOf(text), "0A000", text);
     }

@@ -276,11 +276,7 @@ test("policies and views", async (t) => {
       ...[all, "commit"],
       "create view chosen as select set_config('app.tenant', org::text, true) from members where org = 2",
     ]);
-    t.match(
-      await errorsOf(`${asTenant}; select count_all(), count(*) from docs`),
-      /QR012/,
-      "no partial count",
-    );
+    await same(t, [`${asTenant}; select count_all(), count(*) from docs`]);
     // The other shards would keep the earlier tenant.
     for (const sql of [
       "table chosen",

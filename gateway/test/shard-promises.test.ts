@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
-import { startShards } from "./lib/shards.ts";
+import { startShards, withoutCalls } from "./lib/shards.ts";
 
 /** The first value of the last statement, or the SQLSTATE. */
 const outcome = (client: pg.Client, text: string, values: unknown[] = []): Promise<string | undefined> =>
@@ -15,7 +15,7 @@ const outcome = (client: pg.Client, text: string, values: unknown[] = []): Promi
 const code = (body: string): string => `language plpgsql as $$ declare found int; begin ${body}; end $$`;
 
 test("promises of shards", async (t) => {
-  const { servers, client, onEach } = await startShards(t, { shards: 3 });
+  const { servers, client, onEach } = await startShards(t, { shards: 3, ...withoutCalls });
   const [a, b] = [await client(), await client()];
   await a.query(`create table t (id int primary key, n int, friend int); select quorate.shard_table('t', 'id');
     insert into t select id, 1 from generate_series(1, 30) id; create table single (n int); insert into single values (0)`);

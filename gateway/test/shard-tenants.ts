@@ -45,18 +45,18 @@ test("tenants at home and away", async (t) => {
     ["select from plans", "ok"],
     ["insert into events values (KEY, 'select')", "ok"],
     ["insert into audit values ('x')", "ok"],
-    ["insert into audit values ('x') returning 1", "QR011"],
-    ["select from audit", "QR011"],
+    ["insert into audit values ('x') returning 1", "ok"],
+    ["select from audit", "ok"],
     ["select pg_notify('a', 'b')", "ok"],
     ["notify a", "ok"],
     ["select pg_advisory_xact_lock(1)", "QR011"],
-    ["select from plans for update", "QR011"],
+    ["select from plans for update", "ok"],
     ["create temp table scratch ()", "QR011"],
   ] as const) {
     await expect(`insert into events values (KEY, $u$${use}$u$)`, wanted);
     await expect(`select for_shop(KEY, $u$${use}$u$)`, wanted);
     await expect(`select plain($u$${use}$u$) from shops where id = KEY`, wanted);
-    await expect(`select plain($u$${use}$u$)`, use.includes("KEY") ? "QR012" : "ok");
+    await expect(`select plain($u$${use}$u$)`, "ok");
   }
   await expect("select plain('select from audit') from shops, audit where id = KEY", "ok");
   await expect("select plain('select from audit') from shops", "ok");
@@ -175,7 +175,9 @@ test("tenants at home and away", async (t) => {
     );
     const insert = "insert into events values (2, 'select')";
     t.equal(await attempt(insert), "ok");
-    t.equal(await attempt(`select quorate.unshard_function('count_up()'); ${insert}`), "QR012");
+    await app.query("begin; select quorate.unshard_function('count_up()')");
+    t.equal(await outcome(app.query(insert)), "ok", "it was only a hint");
+    await app.query("rollback");
   });
 
   for (const level of ["serializable", "repeatable read"]) {

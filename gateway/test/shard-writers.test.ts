@@ -215,11 +215,11 @@ test("a trigger's insert may have ON CONFLICT, if it needs no answer", async (t)
   for (const body of [
     `${notes}; if found then null; end if`,
     "insert into tally values ('a') on conflict (name) do update set n = (select count(*) from users)",
-    "insert into tally values ('a') returning name into new.name",
+    "insert into tally values (new.id) returning name into new.name",
   ]) {
     await a.query(trigger("asks", "shops", body));
     for (const key of [1, 2]) {
-      t.match(await outcome(a, `update shops set name = 'a' where id = ${key}`), /^QR011/, body);
+      t.equal(await outcome(a, `update shops set name = 'a' where id = ${key}`), "ok", body);
     }
     await a.query("drop function asks cascade");
   }
@@ -284,8 +284,8 @@ test("a DO block checks rows before a definition, and fills them after it", asyn
   );
   t.equal(await inCopies(columns), "checked size kept", "EXCEPTION takes back on all shards");
   for (const [body, wanted] of [
-    ["update shops set size = (select max(size) from shops)", /^0A000/],
-    ["insert into shops (id, size) values (1000, 0)", /^0A000/],
+    ["update shops set size = (select max(size) from shops); raise 'done'", /^P0001 done/],
+    ["insert into shops (id, size) values (1000, 0); raise 'done'", /^P0001 done/],
     ["update shops set size = null where id = 2", /^23502/],
     ["update shops set lost = 1; create unique index on shops (lost)", /^23505/],
     ["create unique index on shops (lost); update shops set lost = 1", /^23505/],

@@ -110,7 +110,7 @@ test("a shard sends the vectors", async (t) => {
       text: "begin; set local quorate.branch = 'a'; select empty()",
       varies: /^call \d+ \d+ [\da-f]+ [\da-f]+$/,
       waits: true,
-      options: `${asGateway} -c quorate_sharding.calls=on -c quorate.calls=on`,
+      options: `${asGateway} -c quorate_sharding.calls=on`,
     },
     probe: {
       text: "begin; select pg_current_xact_id()",

@@ -22,6 +22,7 @@ import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
 import {
   aborted,
+  Failure,
   failure,
   noTypes,
   oidsOf,
@@ -193,7 +194,10 @@ async function executeByPolicies(reply: Reply, usual: Routing): Promise<End> {
     return execute(reply, usual);
   }
   const { plan, found, text } = route;
-  const routed = { ...usual.routed, guards: guardsFor(scope.map.version, plan.readers) };
+  const routed = {
+    ...usual.routed,
+    guards: { ...usual.routed.guards, ...guardsFor(scope.map.version, plan.readers) },
+  };
   return execute(new Reply(context, { ...work, text }), {
     plan,
     found,
@@ -249,7 +253,10 @@ async function planAndRoute(
     aim === undefined || found.kind === "session"
       ? narrow(context, statement, found)
       : ({ kind: "place", at: aim } as const);
-  const guards = guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow");
+  const guards = {
+    ...guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow"),
+    ...names.hiddenTables(scope.map),
+  };
   return { plan, found, way, aim, routed: { scope, guards, values } };
 }
 
@@ -350,7 +357,8 @@ async function prepareRetry(
       cause,
       mapHasChanged,
       homeHasLeader: pool.endpoint !== undefined,
-      isPartlyAnswered: client.hasSentSince(mark),
+      isPartlyAnswered:
+        client.hasSentSince(mark) && !(cause === "needs transaction" && client.canRepeat(mark)),
       transaction: before === undefined ? "none" : before === transactions.current ? "open" : "ended",
       isInTime: pool.host.nowMs() - start.sinceMs < pool.limits.waitMs,
       isFirst: tries === 0,
@@ -366,10 +374,10 @@ async function prepareRetry(
     catalog.noteRelaying(subjectOf(work.statement.node));
   }
   if (retry === "fail") {
-    throw error;
+    throw start.retries.includes("repeat-in-transaction") ? explainFailedCommit(error) : error;
   }
   if (retry !== "plan-again") {
-    client.takeBack(mark);
+    client.repeatFrom(mark);
   }
   if (retry === "repeat-in-transaction") {
     await transactions.end();
@@ -385,6 +393,15 @@ async function prepareRetry(
   }
   return retry;
 }
+
+/** The client has begun no transaction, so PostgreSQL's own message would be a riddle. */
+const explainFailedCommit = (error: unknown): unknown =>
+  error instanceof Failure && error.code === "2D000"
+    ? error.with({
+        D: "A procedure or DO block that writes rows of other shards runs as one transaction.",
+        H: "Leave out COMMIT, or let the client run one batch at a time.",
+      })
+    : error;
 
 async function attemptExecute(reply: Reply): Promise<End> {
   // A position would be one in the prepared text.

@@ -9,6 +9,8 @@ export type Received = { readonly type: string; readonly body: Buffer };
 export type Address = number | string;
 
 export class RawClient {
+  /** The body of BackendKeyData. */
+  cancelKey: Buffer | undefined;
   readonly socket: net.Socket;
   #buffer: Buffer = Buffer.alloc(0);
   #received: Received[] = [];
@@ -52,7 +54,7 @@ export class RawClient {
   static async login(address: Address, parameters: Record<string, string>): Promise<RawClient> {
     const client = await RawClient.open(address);
     client.send(startup(Object.entries(parameters)));
-    await client.until(1);
+    client.cancelKey = (await client.until(1)).find(({ type }) => type === "K")?.body;
     return client;
   }
 

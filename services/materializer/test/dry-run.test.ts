@@ -5,7 +5,8 @@ import tap, { test } from "tap";
 import { workflowByHand } from "./lib/by-hand.ts";
 import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
-const shards = await startLogicalShards(tap, 2);
+// Without calls, shards refuse all code that needs another shard.
+const shards = await startLogicalShards(tap, 2, ["quorate.calls = off"]);
 const [app, home] = [await shards.client(), await shards.direct("s1")];
 const outcome = (sql: string): Promise<string | undefined> => app.query(sql).then(() => "ok", codeOf);
 const moveOf = (tables: object) => workflowByHand(shards, "move", { database: "app", tables });

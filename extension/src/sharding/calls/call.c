@@ -55,7 +55,7 @@
 #define DELIVERED_REFUSAL	'F' /* an error that no EXCEPTION block may hide */
 #define DELIVERED_DECLINE	'D' /* the gateway has done nothing, not even the call's steps */
 
-bool		shard_calls_enabled = false;
+bool		shard_calls_enabled = true;
 
 static bool gateway_has_calls = false;
 
@@ -255,6 +255,7 @@ describe_steps(StringInfo json)
 static bool
 describe_call(StringInfo json, Call *call)
 {
+	static const char *const effects[] = {"reads", "adds", "writes", "defines"};
 	WrittenTables *written = &shard_written_tables;
 	StringInfoData caller;
 	bool		has_reports;
@@ -279,8 +280,9 @@ describe_call(StringInfo json, Call *call)
 		add_name(json, shard_name_of_root(written->tables[i]));
 	appendStringInfoString(json, "],\"steps\":[");
 	has_reports = describe_steps(json);
-	appendStringInfo(json, "],\"needsIdleShards\":%s,\"isOptional\":%s,\"hasCommitted\":%s}",
-					 call->is_definition || written->count > MAX_WRITTEN_TABLES ? "true" : "false",
+	appendStringInfo(json, "],\"effect\":\"%s\",\"isOfNumberedRow\":%s,\"needsIdleShards\":%s,\"isOptional\":%s,\"hasCommitted\":%s}",
+					 effects[call->effect], shard_writes_numbered_rows() ? "true" : "false",
+					 call->effect == EFFECT_DEFINES || written->count > MAX_WRITTEN_TABLES ? "true" : "false",
 					 call->is_optional ? "true" : "false", quorate_request_has_committed() ? "true" : "false");
 	return has_reports;
 }
@@ -448,9 +450,10 @@ shard_define_calls(void)
 	DefineCustomBoolVariable("quorate.calls",
 							 "Lets functions and triggers run statements on other shards.",
 							 "While it is off, such a statement is refused, unless its function is declared or it only reads.",
-							 &shard_calls_enabled, false,
+							 &shard_calls_enabled, true,
 							 PGC_SUSET, 0,
 							 NULL, assign_calls, NULL);
+	shard_define_hidden_tables();
 }
 
 void

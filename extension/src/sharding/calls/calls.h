@@ -10,6 +10,8 @@
  *	pins.c		Find the values that decide whether a query's rows are all on this shard.
  *	choice.c	Choose where a function's query runs.
  *	queries.c	Turn a query into a call, and the call's answer into the query's result.
+ *	effects.c	Find out what a called statement does besides returning rows.
+ *	hidden_tables.c	Refuse code away from home that means a temporary table of the session.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
  *
@@ -45,6 +47,14 @@ typedef enum Whereabouts
 	PINS_KEY_ELSEWHERE,
 } Whereabouts;
 
+typedef enum Effect
+{
+	EFFECT_READS,
+	EFFECT_ADDS,				/* it only adds to counters */
+	EFFECT_WRITES,
+	EFFECT_DEFINES,				/* it is no query */
+} Effect;
+
 typedef struct Call
 {
 	const char *text;
@@ -52,7 +62,7 @@ typedef struct Call
 	List	   *formats;		/* of the result's columns, as in Bind */
 	List	   *temporary;		/* the OIDs of the temporary tables that it uses */
 	bool		only_reads;
-	bool		is_definition;
+	Effect		effect;
 	bool		is_optional;	/* it may also work without a call, so a shard of an earlier release must not fail it */
 
 	uint64		count;			/* the answer: the number in the statement's command tag */
@@ -78,6 +88,16 @@ extern void shard_install_choice(void);
 
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional);
+extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
+
+/* effects.c */
+extern Effect shard_effect_of(Query *query);
+
+/* hidden_tables.c */
+#define HIDDEN_TABLES_NAME	"quorate_sharding.hidden_tables"
+extern char *shard_hidden_tables;
+extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
+extern void shard_define_hidden_tables(void);
 
 /* call.c */
 extern bool shard_calls_enabled;

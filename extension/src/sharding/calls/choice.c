@@ -14,6 +14,10 @@
  *
  * If none of these is possible, the query starts as it is, and the guards refuse it.
  *
+ * SELECT INTO and an SQL function read only their query's first row, so one server locks
+ * and computes no others.  The executor learns that only when it runs.  So such a
+ * query starts with a placeholder, and its call is made then, with a LIMIT.
+ *
  * The planner leaves what the choice needs in an unused entry of the plan's range
  * table, so that it is cached with the plan.  The other shards must get a write as
  * it was before the rewriter added defaults, views and policies.  So parse analysis
@@ -28,9 +32,11 @@
 #include "access/parallel.h"
 #include "access/xact.h"
 #include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
 #include "optimizer/planner.h"
 #include "parser/analyze.h"
 #include "parser/parsetree.h"
@@ -64,11 +70,23 @@ typedef enum Need
 	NEEDS_OTHERS,
 } Need;
 
+/* How many rows the function will read.  As for ExecutorRun(), 0 means all. */
+#define WANTED_UNKNOWN	PG_UINT64_MAX
+
+/* The query that has just started with a placeholder, and what it needs to start again */
+static struct
+{
+	QueryDesc  *query;
+	PlannedStmt *plan;
+	int			eflags;
+}			postponed;
+
 static QueryDesc *proven_local = NULL;
 
 static post_parse_analyze_hook_type next_analyze = NULL;
 static planner_hook_type next_planner = NULL;
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
+static ExecutorRun_hook_type next_ExecutorRun = NULL;
 
 /* The guards ask this while the query starts. */
 bool
@@ -293,7 +311,7 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 	found = shard_locate_pins(notes->values_lists, query, !is_trusted);
 	if (found == PINS_KEY_ELSEWHERE || (inserts_unpinned && !shard_may_insert_own_rows()))
 		return NEEDS_OTHERS;
-	if (found == PINS_ID_MISSING || (reads_unpinned && !is_trusted))
+	if (found == PINS_ID_MISSING || (reads_unpinned && !is_trusted && !(may_read && shard_helper_is_limited(query))))
 		return may_read ? NEEDS_OTHERS_PERHAPS : NEEDS_OTHERS;
 	return reads_unpinned || found == PINS_NOT_LOOKED_UP ? NEEDS_TRUST : NEEDS_NOTHING;
 }
@@ -317,9 +335,55 @@ locks_rows(PlannedStmt *plan)
 	return false;
 }
 
+/* Will the function run this query only once?  A cursor or a set-returning SQL function comes back for more rows. */
+static bool
+is_run_once(QueryDesc *query)
+{
+	return query->dest->mydest == DestSPI ||
+		(query->dest->mydest == DestSQLFunction && !(OidIsValid(shard_watched_function()) && get_func_retset(shard_watched_function())));
+}
+
+/* A locking subquery or WITH query runs to its end anyway, as it does in a client's statement. */
+static bool
+can_take_limit(Query *source, PlannedStmt *plan)
+{
+	return !writes(source) && source->limitOption != LIMIT_OPTION_WITH_TIES && (source->rowMarks != NIL || !locks_rows(plan)) &&
+		!(source->hasAggs && source->groupClause == NIL && source->groupingSets == NIL);
+}
+
+static Query *
+with_limit(Query *source, uint64 wanted)
+{
+	Node	   *limit = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(wanted), false, FLOAT8PASSBYVAL);
+	MinMaxExpr *least = makeNode(MinMaxExpr);
+
+	source = copyObject(source);
+	*least = (MinMaxExpr) {.xpr.type = T_MinMaxExpr, .minmaxtype = INT8OID, .op = IS_LEAST, .args = list_make2(source->limitCount, limit), .location = -1};
+	source->limitCount = source->limitCount == NULL ? limit : eval_const_expressions(NULL, (Node *) least);
+	source->limitOption = LIMIT_OPTION_COUNT;
+	return source;
+}
+
+static bool
+start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, uint64 wanted)
+{
+	PlannedStmt *own = query->plannedstmt;
+
+	if (wanted == 0 || !is_run_once(query) || !can_take_limit(source, own))
+		return shard_start_called(query, eflags, source, is_optional);
+	if (wanted != WANTED_UNKNOWN)
+		return shard_start_called(query, eflags, with_limit(source, wanted), is_optional);
+	if (!shard_start_placeholder(query, eflags, source))
+		return false;
+	postponed.query = query;
+	postponed.plan = own;
+	postponed.eflags = eflags;
+	return true;
+}
+
 /* Returns false if the query hasn't been started, because no other shard can be asked now. */
 static bool
-start_with_others(QueryDesc *query, int eflags, Query *source, bool is_optional)
+start_with_others(QueryDesc *query, int eflags, Query *source, bool is_optional, uint64 wanted)
 {
 	PlannedStmt *plan = query->plannedstmt;
 	bool		may_call = shard_may_call() && !shard_is_in_call;
@@ -327,10 +391,10 @@ start_with_others(QueryDesc *query, int eflags, Query *source, bool is_optional)
 	if (source == NULL || (is_optional && IsolationUsesXactSnapshot() && !shard_shares_transaction_snapshot()))
 		return false;
 	if (plan->commandType != CMD_SELECT || plan->hasModifyingCTE || locks_rows(plan))
-		return may_call && shard_start_called(query, eflags, source, is_optional);
+		return may_call && start_called(query, eflags, source, is_optional, wanted);
 	if (!shard_gathers_in_functions || shard_would_gather(query, eflags))
 		return false;
-	if (may_call && has_own_snapshot() && shard_start_called(query, eflags, source, is_optional))
+	if (may_call && has_own_snapshot() && start_called(query, eflags, source, is_optional, wanted))
 		return true;
 	if (shard_start_gathering(query, eflags, source, is_optional))
 		return true;
@@ -338,7 +402,7 @@ start_with_others(QueryDesc *query, int eflags, Query *source, bool is_optional)
 	if (!may_call || has_own_snapshot() || (!IsolationUsesXactSnapshot() && has_token(query->snapshot, TOKEN_SHARED | TOKEN_READ)))
 		return false;
 	shard_check_not_behind_call(query->snapshot);
-	return shard_start_called(query, eflags, source, is_optional);
+	return start_called(query, eflags, source, is_optional, wanted);
 }
 
 /* Code that all shards run must do the same on each.  But a trigger of a sharded table runs only where its row is. */
@@ -351,7 +415,7 @@ has_choice(QueryDesc *query, int eflags)
 }
 
 static void
-start_query(QueryDesc *query, int eflags)
+start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 {
 	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	RangeTblEntry *notes = unlikely(shard_known) ? notes_of(query->plannedstmt) : NULL;
@@ -361,6 +425,8 @@ start_query(QueryDesc *query, int eflags)
 
 	if (unlikely(shard_known) && !shard_is_for_foreign_key(query, eflags))
 		shard_check_unfinished(query->plannedstmt);
+	if (unlikely(shard_hidden_tables[0] != '\0') && shard_known && has_choice(query, eflags))
+		shard_check_hidden_tables(query->sourceText, query->plannedstmt);
 	if (likely(notes == NULL) || !has_choice(query, eflags))
 	{
 		next(query, eflags);
@@ -369,7 +435,7 @@ start_query(QueryDesc *query, int eflags)
 	sharded = need_of_sharded_tables(query, notes, eflags);
 	need = need_of_other_tables(query);
 	need = Max(need, sharded);
-	if (need >= NEEDS_OTHERS_PERHAPS && start_with_others(query, eflags, notes->subquery, need == NEEDS_OTHERS_PERHAPS))
+	if (need >= NEEDS_OTHERS_PERHAPS && start_with_others(query, eflags, notes->subquery, need == NEEDS_OTHERS_PERHAPS, wanted))
 		return;
 	/* A query that also needs another shard's table must stay free to be gathered. */
 	proven_local = sharded == NEEDS_NOTHING && need != NEEDS_OTHERS ? query : NULL;
@@ -384,6 +450,30 @@ start_query(QueryDesc *query, int eflags)
 	PG_END_TRY();
 }
 
+static void
+start_query(QueryDesc *query, int eflags)
+{
+	postponed.query = NULL;
+	start_chosen(query, eflags, WANTED_UNKNOWN);
+}
+
+static void
+run_query(RUN_PARAMETERS)
+{
+	if (unlikely(query == postponed.query))
+	{
+		MemoryContext old = MemoryContextSwitchTo(MemoryContextGetParent(query->estate->es_query_cxt));
+
+		postponed.query = NULL;
+		standard_ExecutorFinish(query);
+		standard_ExecutorEnd(query);
+		query->plannedstmt = postponed.plan;
+		start_chosen(query, postponed.eflags, count);
+		MemoryContextSwitchTo(old);
+	}
+	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (RUN_ARGUMENTS);
+}
+
 /* It is installed after the other hooks of the sharding code, because it must see each query before they change it. */
 void
 shard_install_choice(void)
@@ -394,4 +484,6 @@ shard_install_choice(void)
 	planner_hook = plan_with_notes;
 	next_ExecutorStart = ExecutorStart_hook;
 	ExecutorStart_hook = start_query;
+	next_ExecutorRun = ExecutorRun_hook;
+	ExecutorRun_hook = run_query;
 }

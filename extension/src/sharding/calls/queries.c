@@ -56,6 +56,8 @@ typedef struct AnswerState
 	CustomScanState scan;
 	Tuplestorestate *rows;
 	uint64		count;
+	int64		rows_left;		/* that nobody has read yet */
+	bool		must_be_read;
 } AnswerState;
 
 /*
@@ -117,6 +119,8 @@ begin_answer(CustomScanState *node, EState *estate, int eflags)
 	state->count = call->count;
 	state->rows = tuplestore_begin_heap(true, false, work_mem);
 	store_rows(call, node->ss.ss_ScanTupleSlot->tts_tupleDescriptor, state->rows);
+	state->rows_left = tuplestore_tuple_count(state->rows);
+	state->must_be_read = call->only_reads && call->effect != EFFECT_READS;
 }
 
 /* The executor counts the rows of a SELECT itself, but leaves those of a write to the plan. */
@@ -127,6 +131,7 @@ next_answer_row(ScanState *node)
 	EState	   *estate = node->ps.state;
 	bool		found = tuplestore_gettupleslot(state->rows, !ScanDirectionIsBackward(estate->es_direction), false, node->ss_ScanTupleSlot);
 
+	state->rows_left -= found;
 	if (estate->es_plannedstmt->hasReturning)
 		estate->es_processed += found;
 	else if (estate->es_plannedstmt->commandType != CMD_SELECT)
@@ -146,10 +151,20 @@ run_answer(CustomScanState *node)
 	return ExecScan(&node->ss, next_answer_row, recheck_answer_row);
 }
 
+/* One server computes the rows of a cursor only when they are read, so the others would have had no effect. */
 static void
 end_answer(CustomScanState *node)
 {
-	tuplestore_end(((AnswerState *) node)->rows);
+	AnswerState *state = (AnswerState *) node;
+
+	tuplestore_end(state->rows);
+	if (state->must_be_read && state->rows_left > 0 && IsTransactionState())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function cannot leave rows of other shards unread if their query calls a volatile function"),
+				 errdetail("The other shards have already called it for all rows."),
+				 errhint("Add LIMIT to the query, or call the function in the body of the loop."),
+				 shard_note_refusal()));
 }
 
 static void
@@ -237,12 +252,28 @@ is_variable(Node *node)
 	return IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN;
 }
 
+/* A subquery gives the value its collation without making that explicit, so it ranks like a variable's. */
+static Node *
+with_collation(Param *param, Oid collation)
+{
+	CollateExpr *collated = makeNode(CollateExpr);
+	Query	   *query = makeNode(Query);
+	SubLink    *link = makeNode(SubLink);
+
+	*collated = (CollateExpr) {.xpr.type = T_CollateExpr, .arg = (Expr *) param, .collOid = collation, .location = -1};
+	query->commandType = CMD_SELECT;
+	query->jointree = makeFromExpr(NIL, NULL);
+	query->targetList = list_make1(makeTargetEntry((Expr *) collated, 1, "value", false));
+	link->subLinkType = EXPR_SUBLINK;
+	link->subselect = (Node *) query;
+	return (Node *) link;
+}
+
 /* Replaces each variable by a parameter, and lists the variables in the order of those. */
 static Node *
 number_variables(Node *node, List **variables)
 {
 	Param	   *param;
-	CollateExpr *collated;
 
 	if (node == NULL)
 		return NULL;
@@ -258,9 +289,7 @@ number_variables(Node *node, List **variables)
 		param->paramid = equal(variable, node) ? foreach_current_index(variable) + 1 : param->paramid;
 	if (!OidIsValid(exprCollation(node)) || exprCollation(node) == param->paramcollid)
 		return (Node *) param;
-	collated = makeNode(CollateExpr);
-	*collated = (CollateExpr) {.xpr.type = T_CollateExpr, .arg = (Expr *) param, .collOid = exprCollation(node), .location = -1};
-	return (Node *) collated;
+	return with_collation(param, exprCollation(node));
 }
 
 /* Each parameter is an array of its type, its format and its bytes in hex. */
@@ -351,6 +380,7 @@ shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional
 	if (!call.only_reads)
 		PreventCommandIfReadOnly(CreateCommandName((Node *) own));
 	shard_check_query_of_trigger(own);
+	call.effect = shard_effect_of(source);
 	is_answered = describe_query(query, source, &call) && shard_call(&call);
 	MemoryContextSwitchTo(old);
 	if (is_answered)
@@ -361,4 +391,18 @@ shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional
 	}
 	MemoryContextDelete(memory);
 	return is_answered;
+}
+
+/* Starts the executor for an answer without rows, and makes no call.  Returns false if no answer would fit the query. */
+bool
+shard_start_placeholder(QueryDesc *query, int eflags, Query *source)
+{
+	Call		call = {0};
+	PlannedStmt *plan = plan_answer(query->plannedstmt, source, &call);
+
+	if (plan == NULL)
+		return false;
+	query->plannedstmt = plan;
+	standard_ExecutorStart(query, eflags);
+	return true;
 }

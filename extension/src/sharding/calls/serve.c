@@ -13,7 +13,8 @@
  * fault of the gateway can leave a session with the role of a SECURITY DEFINER
  * function.  A role that the session couldn't take needs the gateway's signature.
  * The key of the connection isn't enough, because a gateway that takes a database
- * for unsharded passes on whatever its client sends.
+ * for unsharded passes on whatever its client sends.  A signature holds only for one
+ * backend of one shard, and only once, so a request that somebody has seen is useless.
  *
  * A waiting backend is in the middle of a statement.  So each request runs with the
  * guards' memory of that statement put aside, and a savepoint becomes a
@@ -110,6 +111,7 @@ typedef struct Interrupted
 	CallStack	functions;
 	FiredTrigger trigger;
 	Oid			statement_trigger;
+	void	   *row_order;
 	Leftovers	leftovers;
 	const PQcommMethods *methods;
 } Interrupted;
@@ -356,6 +358,27 @@ run_portal(Request *request, CommandDest destination)
 	EndCommand(&completion, destination, false);
 }
 
+/*
+ * A statement without a caller is the gateway's own, and must not get the role of the function that waits here.
+ * Otherwise SET CONSTRAINTS would run the session's deferred triggers with that role on PostgreSQL 17.
+ */
+static void
+run_simple_statement(Request *request, RawStmt *statement)
+{
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	if (request->caller.len == 0)
+		SetUserIdAndSecContext(GetOuterUserId(), security);
+	request->types = NULL;
+	request->ntypes = 0;
+	analyse(request, statement);
+	open_portal(request, NULL, 0, NULL);
+	run_portal(request, DestRemote);
+	SetUserIdAndSecContext(user, security);
+}
+
 static void
 run_query_message(Request *request, StringInfo message)
 {
@@ -367,13 +390,9 @@ run_query_message(Request *request, StringInfo message)
 			check_not_failed(request, statement->stmt);
 			run_savepoint_command(request, (TransactionStmt *) statement->stmt);
 			EndCommand(&(QueryCompletion) {CreateCommandTag(statement->stmt)}, DestRemote, false);
-			continue;
 		}
-		request->types = NULL;
-		request->ntypes = 0;
-		analyse(request, statement);
-		open_portal(request, NULL, 0, NULL);
-		run_portal(request, DestRemote);
+		else
+			run_simple_statement(request, statement);
 	}
 }
 
@@ -526,7 +545,8 @@ trigger_depth(void)
 static bool
 is_about_one_statement(const char *name)
 {
-	return strcmp(name, "quorate_sharding.counts_rows") == 0 || strcmp(name, "quorate_sharding.insert") == 0;
+	return strcmp(name, "quorate_sharding.counts_rows") == 0 || strcmp(name, "quorate_sharding.insert") == 0 ||
+		strcmp(name, HIDDEN_TABLES_NAME) == 0;
 }
 
 /* Anybody can set a parameter whose library isn't loaded yet.  PostgreSQL checks the right only when it loads that. */
@@ -743,10 +763,24 @@ shard_check_unfinished(PlannedStmt *plan)
  * The request
  */
 
+/* What a signature covers besides the envelope.  The secret of BackendKeyData tells this backend from others with its process ID. */
+static StringInfoData
+describe_addressee(void)
+{
+	StringInfoData addressee;
+
+	initStringInfo(&addressee);
+	pq_sendbytes(&addressee, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
+	pq_sendint32(&addressee, MyProcPid);
+	append_cancel_key(&addressee);
+	return addressee;
+}
+
 /* The key is the hash of the gateways' key, which only superusers can read.  While their password is rotated, there are several. */
 static bool
 is_signed_by_gateway(const char *signature, StringInfo envelope)
 {
+	StringInfoData addressee = describe_addressee();
 	bool		is_valid = false;
 
 	for (const char *key = shard_gateway_key_hash; *(key += strcspn(key, "0123456789abcdef")) != '\0';)
@@ -756,6 +790,7 @@ is_signed_by_gateway(const char *signature, StringInfo envelope)
 		uint8		expected[PG_SHA256_DIGEST_LENGTH];
 
 		if (pg_hmac_init(context, (const uint8 *) key, length) < 0 ||
+			pg_hmac_update(context, (const uint8 *) addressee.data, addressee.len) < 0 ||
 			pg_hmac_update(context, (const uint8 *) envelope->data + envelope->cursor, envelope->len - envelope->cursor) < 0 ||
 			pg_hmac_final(context, expected, sizeof(expected)) < 0)
 			elog(ERROR, "could not compute a signature: %s", pg_hmac_error(context));
@@ -769,10 +804,15 @@ is_signed_by_gateway(const char *signature, StringInfo envelope)
 static Request *
 open_envelope(StringInfo envelope)
 {
+	static int64 last_serial = 0;
 	Request    *request = palloc0_object(Request);
 	const char *signature = pq_getmsgbytes(envelope, PG_SHA256_DIGEST_LENGTH);
+	bool		has_signature = is_signed_by_gateway(signature, envelope);
+	int64		serial = pq_getmsgint64(envelope);
 
-	request->is_signed = is_signed_by_gateway(signature, envelope);
+	request->is_signed = has_signature && serial > last_serial;
+	if (request->is_signed)
+		last_serial = serial;
 	request->call = pq_getmsgint(envelope, 4);
 	request->caller = read_part(envelope, pq_getmsgint(envelope, 4));
 	for (int count = pq_getmsgint(envelope, 4); count > 0; count--)
@@ -797,7 +837,7 @@ interrupt_statement(Request *request)
 	Interrupted outer = {
 		current, debug_query_string, shard_executed_text, shard_running_query, shard_is_after_writes, shard_written_tables,
 		shard_swap_call_stack((CallStack) {NIL}), shard_swap_trigger((FiredTrigger) {ROWS_LOCAL}), shard_suspend_statement_trigger(),
-		.methods = PqCommMethods
+		shard_suspend_order(),.methods = PqCommMethods
 	};
 	Leftovers	own = {0};
 
@@ -834,6 +874,7 @@ resume_statement(Interrupted *outer)
 	(void) shard_swap_call_stack(outer->functions);
 	(void) shard_swap_trigger(outer->trigger);
 	shard_leave_trigger(outer->statement_trigger);
+	shard_resume_order(outer->row_order);
 	if (own.held.snapshot != NULL || own.staging != NULL)
 	{
 		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);

@@ -675,7 +675,7 @@ static bool
 is_called(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
-	Call		call = {.is_definition = true, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt)};
+	Call		call = {.effect = EFFECT_DEFINES, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt)};
 
 	if (u->context == PROCESS_UTILITY_TOPLEVEL || u->context == PROCESS_UTILITY_SUBCOMMAND || shard_in_own_code ||
 		shard_is_in_call || !shard_may_call() || !concerns_other_shards(node, u->text))
@@ -686,6 +686,7 @@ is_called(Utility *u)
 	call.text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
 	if (call.text == NULL)
 		return false;
+	shard_check_hidden_tables(call.text, NULL);
 	shard_note_effect();
 	if (!shard_call(&call))
 		return false;

@@ -489,9 +489,8 @@ shard_check_copy(CopyStmt *copy, const char *text)
 		shard_note_copy(relation);
 	if (copy->is_from)
 		shard_note_unwatched_links(table);
-	/* A COPY may be open on all shards at once, and then none of them can serve a call. */
 	if (copy->is_from && !use.nested)
-		shard_written_tables = (WrittenTables) {MAX_WRITTEN_TABLES + 1};
+		shard_written_tables = (WrittenTables) {1, {relation}};
 	if (copy->is_from && !use.nested)
 		shard_announce_triggers(relation, TRIGGER_TYPE_INSERT, &(List *) {NIL});
 	if (!copy->is_from)

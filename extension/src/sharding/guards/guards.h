@@ -153,6 +153,7 @@ extern List *shard_scan_conditions(Plan *plan);
 
 /* helpers.c */
 extern void shard_watch_helper(QueryDesc *query, int64 own_hash);
+extern bool shard_helper_is_limited(QueryDesc *query);
 
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);

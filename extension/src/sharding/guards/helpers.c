@@ -462,9 +462,9 @@ named_entry_of(Survey *survey, ScanState *scan)
 	return as_named(survey, (Column) {entry_of(scan)}).entry;
 }
 
-/* After ExecutorStart(), in the memory of the query.  "own_hash": of the caller's key. */
-void
-shard_watch_helper(QueryDesc *query, int64 own_hash)
+/* Returns a scan that breaks the rules, or NULL.  With "own_hash", it also watches the look-ups. */
+static ScanState *
+find_unlimited_scan(QueryDesc *query, int64 *own_hash)
 {
 	Survey		survey = {query->estate};
 	Bitmapset  *limited = NULL;
@@ -482,7 +482,8 @@ shard_watch_helper(QueryDesc *query, int64 own_hash)
 		else if (is_limited(scan, (Node *) shard_scan_conditions(scan->ps.plan), ids_of(scan), &survey, &values))
 		{
 			limited = bms_add_member(limited, named_entry_of(&survey, scan));
-			watch_look_up(&survey, scan, values, own_hash);
+			if (own_hash != NULL)
+				watch_look_up(&survey, scan, values, *own_hash);
 		}
 		else
 			others = lappend(others, scan);
@@ -491,6 +492,30 @@ shard_watch_helper(QueryDesc *query, int64 own_hash)
 	foreach_ptr(ScanState, scan, others)
 	{
 		if (!bms_is_member(named_entry_of(&survey, scan), limited))
-			refuse(scan, "Declared code has called it, and its statement names no key or id of that table.");
+			return scan;
 	}
+	return NULL;
+}
+
+/* After ExecutorStart(), in the memory of the query.  "own_hash": of the caller's key. */
+void
+shard_watch_helper(QueryDesc *query, int64 own_hash)
+{
+	ScanState  *scan = find_unlimited_scan(query, &own_hash);
+
+	if (scan != NULL)
+		refuse(scan, "Declared code has called it, and its statement names no key or id of that table.");
+}
+
+/* Before ExecutorStart().  A query that keeps the rules needs no call, even if calls/pins.c can't prove that. */
+bool
+shard_helper_is_limited(QueryDesc *query)
+{
+	QueryDesc	trial = *query;
+	bool		is_limited;
+
+	standard_ExecutorStart(&trial, EXEC_FLAG_EXPLAIN_ONLY | EXEC_FLAG_SKIP_TRIGGERS);
+	is_limited = find_unlimited_scan(&trial, NULL) == NULL;
+	standard_ExecutorEnd(&trial);
+	return is_limited;
 }

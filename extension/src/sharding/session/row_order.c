@@ -49,6 +49,7 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
@@ -427,15 +428,38 @@ shard_position(void)
 	return watch != NULL ? watch->position : (Position) {PHASE_NONE};
 }
 
+/* Is a write running whose rows have an order that spans several shards? */
+bool
+shard_writes_numbered_rows(void)
+{
+	return watch != NULL && (watch->write == NULL || watch->write->operation == CMD_INSERT || watch->column != InvalidAttrNumber);
+}
+
+/* A served request is no part of the write that waits for it (calls/serve.c).  Returns what shard_resume_order() needs. */
+void *
+shard_suspend_order(void)
+{
+	Watch	   *outer = watch;
+
+	watch = NULL;
+	return outer;
+}
+
+void
+shard_resume_order(void *outer)
+{
+	watch = outer;
+}
+
 /*
  * ON CONFLICT DO NOTHING
  */
 
-/* A statement with pieces begins.  It does so on all shards before any of them writes. */
+/* A statement with pieces begins.  It does so on all shards before any of them writes.  A called one leaves its caller's rows. */
 void
 shard_forget_inserted_rows(void)
 {
-	if (inserted_memory != NULL && watch == NULL)
+	if (inserted_memory != NULL && watch == NULL && !shard_is_serving())
 		MemoryContextDelete(inserted_memory);
 }
 

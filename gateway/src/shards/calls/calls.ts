@@ -2,7 +2,6 @@
  * A function or trigger hands the gateway a statement that needs other shards. The gateway runs it like a client's, in
  * the same transaction, while the calling backend waits and serves. See docs/decisions/0053-calls.md.
  */
-import type { LoadedMap } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type { Transport } from "../../transport/transport.ts";
@@ -15,6 +14,7 @@ import { Missed } from "../execution/by-id.ts";
 import type { Context } from "../execution/context.ts";
 import { misunderstood, call as statementCall } from "../execution/pieces.ts";
 import { countOf } from "../execution/reply.ts";
+import { allShardsServe } from "../routing/serving.ts";
 import { runCalled } from "../run.ts";
 import { runErrands } from "../transactions/errands.ts";
 import { openParcels } from "../transactions/relays.ts";
@@ -35,12 +35,12 @@ import {
 /** A call that is being answered, or a function's query that is being gathered with the function's role. */
 type Frame = {
   readonly number: number;
+  /** The shard that waits for the call. */
+  readonly asker: ShardSession | undefined;
   readonly unfinished: readonly string[];
   readonly missed: Missed;
   /** What the statement's own functions have set. */
   readonly settings: Buffer[];
-  /** A gathered query also uses shards that aren't in the transaction. */
-  readonly gathers: boolean;
   caller: Buffer;
   /** A shard has refused something, so no EXCEPTION block may hide the error. */
   isRefused: boolean;
@@ -74,20 +74,6 @@ const savepointName = (asker: ShardSession, block: number | string): string =>
 const othersOf = (transaction: Transaction, asker: ShardSession): ShardSession[] =>
   [...transaction.members.keys()].filter((each) => each !== asker);
 
-const mapsWithCalls = new WeakSet<LoadedMap>();
-
-/** A shard of an earlier release can't serve. One that doesn't answer fails only the statements that need it. */
-export async function allShardsServe({ names: { map }, askShard }: Context): Promise<boolean> {
-  if (mapsWithCalls.has(map)) {
-    return true;
-  }
-  const sql = "SELECT pg_catalog.current_setting('quorate.calls', true)\n/* gateway */";
-  const rows = await Promise.all(map.shards.map(({ name }) => askShard(name, sql).catch(() => [])));
-  const answers = rows.map(([row]) => row?.[0]);
-  void (answers.every((answer) => typeof answer === "string") && mapsWithCalls.add(map));
-  return !answers.includes(null);
-}
-
 export class Calls implements CallListener {
   readonly #contextOf: () => Context;
   readonly #transport: Transport;
@@ -112,17 +98,19 @@ export class Calls implements CallListener {
       return undefined;
     }
     const { transactions, pool } = this.#contextOf();
-    const takesPart = frame?.gathers === true || transactions.current?.members.has(shardSession) === true;
+    // A gathered query also uses shards that aren't in the transaction.
+    const takesPart = frame?.asker === undefined || transactions.current?.members.has(shardSession) === true;
     const isCallers = frame !== undefined && takesPart && !isControl(bytes);
     const sender: Sender = isCallers ? frame : { number: frame?.number ?? 0, caller: nobody, unfinished: [] };
+    const to = { shard: shardSession.shard, cancelKey: shardSession.session.branch.server?.login.cancelKey };
     if (wait !== undefined) {
-      const request = requestOf(envelopeOf(sender, bytes, pool.host.gatewayKey()));
+      const request = requestOf(envelopeOf(sender, to, bytes, pool.host.gatewayKey()));
       return { deliver: () => void this.#deliver(shardSession, wait, request) };
     }
     if (!isCallers) {
       return undefined;
     }
-    const envelope = envelopeOf(sender, bytes, pool.host.gatewayKey());
+    const envelope = envelopeOf(sender, to, bytes, pool.host.gatewayKey());
     const parameter = { typeOid: byteaOid, binary: true, bytes: envelope };
     return { bytes: Buffer.concat([statementCall("SELECT quorate.deliver()", [parameter]), syncBytes]) };
   }
@@ -151,7 +139,7 @@ export class Calls implements CallListener {
     }
   }
 
-  #push(caller: Buffer, written: readonly string[], gathers: boolean): Frame {
+  #push(caller: Buffer, written: readonly string[], asker?: ShardSession): Frame {
     const unfinished = [...(this.#frames.at(-1)?.unfinished ?? []), ...written];
     this.#count = (this.#count % 0x7fffffff) + 1;
     const number = this.#count;
@@ -159,7 +147,7 @@ export class Calls implements CallListener {
       number,
       caller,
       unfinished,
-      gathers,
+      asker,
       missed: new Missed(),
       settings: [],
       isRefused: false,
@@ -179,7 +167,7 @@ export class Calls implements CallListener {
     if (caller === undefined) {
       return gather();
     }
-    this.#push(caller, [], true);
+    this.#push(caller, []);
     return gather().finally(() => this.#frames.pop());
   }
 
@@ -201,7 +189,12 @@ export class Calls implements CallListener {
     const context = this.#contextOf();
     const { transactions, shardSessions, catalog, pool, tally } = context;
     const transaction = transactions.current;
-    if (!(await allShardsServe(context)) || (transaction === undefined && call.hasCommitted)) {
+    // In a transaction block a procedure couldn't commit.
+    const keepsOutOfBlock = call.hasCommitted || (call.isOptional && transactions.statement.mayCommit);
+    if (
+      !(await allShardsServe(context.names.map, context.askShard)) ||
+      (transaction === undefined && keepsOutOfBlock)
+    ) {
       return declined;
     }
     if (transaction === undefined) {
@@ -209,19 +202,21 @@ export class Calls implements CallListener {
     }
     const member = transaction.members.get(asker);
     const isUneven = transactions.isHalfDone || (this.#frames.at(-1)?.unfinished.length ?? 0) > 0;
-    if (
-      member === undefined ||
-      transaction.phase !== "open" ||
-      othersOf(transaction, asker).some(({ isBusy }) => isBusy) ||
-      (call.needsIdleShards && isUneven)
-    ) {
+    if (member === undefined || transaction.phase !== "open" || (call.needsIdleShards && isUneven)) {
+      return declined;
+    }
+    const obstacle = transactions.rowOrder.admit(call, transaction.reports.hasRelays);
+    if (obstacle !== undefined && !call.isOptional) {
+      throw obstacle;
+    }
+    if (obstacle !== undefined || !othersOf(transaction, asker).every((other) => this.#isFree(other))) {
       return declined;
     }
     tally.functionCalled();
     joinsForGood(transaction, member);
     transaction.runsQuery(transactions.statement.text); // a DO block hasn't counted as a query so far
     void wait.left.then((error) => isInterruption(error) && this.#cancelOthers(asker));
-    const frame = this.#push(nobody, transactions.isHalfDone ? call.written : [], false);
+    const frame = this.#push(nobody, transactions.isHalfDone ? call.written : [], asker);
     try {
       return await transactions.inCall(() => this.#run(asker, wait, call, frame));
     } catch (error) {
@@ -234,6 +229,11 @@ export class Calls implements CallListener {
       member.guards = guards;
       shardSessions.passed(asker);
     }
+  }
+
+  /** A shard that runs beside the caller may be waiting for a call of its own, which must not be answered meanwhile. */
+  #isFree(other: ShardSession): boolean {
+    return !other.isBusy && other.waits === this.#frames.filter(({ asker }) => asker === other).length;
   }
 
   #cancelOthers(asker: ShardSession): void {
@@ -256,9 +256,12 @@ export class Calls implements CallListener {
     const context = { ...outer, client, missed, checkCancel, portals: new Map(), prepared: new Map() };
     await takeSteps(context, transaction, asker, call.steps);
     frame.caller = call.caller;
+    const seesAll = call.effect === "defines" && asker.shard === outer.shardSessions.home;
     const putBack = transaction.reports.setAside();
     try {
-      const end = await outer.names.inCall(call, async () => runCalled(context, await workOf(context, call)));
+      const end = await outer.names.inCall({ ...call, seesAll }, async () =>
+        runCalled(context, await workOf(context, call)),
+      );
       return resultOf(countOf(end) || 0, settings, client.rows);
     } catch (error) {
       const found = asFailure(error);

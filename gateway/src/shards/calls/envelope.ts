@@ -18,6 +18,12 @@ export type Call = {
   readonly written: readonly string[];
   /** What must happen first. A number is an EXCEPTION block that needs a savepoint, and a text is a report. */
   readonly steps: readonly (number | string)[];
+  /** "adds": it only adds to counters. "defines": it is no query. */
+  readonly effect: "reads" | "adds" | "writes" | "defines";
+  /** Each shard has the whole source of the calling write, and writes its own rows of it in turn. */
+  readonly isOfNumberedRow: boolean;
+  /** It may also work on its own shard, as it did in earlier releases. */
+  readonly isOptional: boolean;
   /** It can't run while a statement has reached only some of its shards. */
   readonly needsIdleShards: boolean;
   /** The client's request has committed something, so it can't be repeated. */
@@ -48,10 +54,23 @@ export type Sender = {
   readonly unfinished: readonly string[];
 };
 
+/** The only backend for which a signature holds. `cancelKey`: the body of its BackendKeyData. */
+export type Addressee = { readonly shard: string; readonly cancelKey: Buffer | undefined };
+
+let lastSerial = 0;
+
+/** A backend accepts a signature only if its serial number is above the last one. Its connection never changes threads. */
+function nextSerial(): Buffer {
+  const bytes = Buffer.alloc(8);
+  bytes.writeBigInt64BE(BigInt(++lastSerial));
+  return bytes;
+}
+
 /** `key`: the gateways' key. Servers know only its hash. */
-export function envelopeOf(sender: Sender, messages: Buffer, key: string | undefined): Buffer {
+export function envelopeOf(sender: Sender, to: Addressee, messages: Buffer, key: string | undefined): Buffer {
   const { number, caller, unfinished } = sender;
   const content = Buffer.concat([
+    nextSerial(),
     int32Bytes(number),
     int32Bytes(caller.length),
     caller,
@@ -60,7 +79,10 @@ export function envelopeOf(sender: Sender, messages: Buffer, key: string | undef
     messages,
   ]);
   const hash = key && createHash("sha256").update(key).digest("hex");
-  const signature = hash ? createHmac("sha256", hash).update(content).digest() : Buffer.alloc(32);
+  const signature =
+    hash && to.cancelKey
+      ? createHmac("sha256", hash).update(`${to.shard}\0`).update(to.cancelKey).update(content).digest()
+      : Buffer.alloc(32);
   return Buffer.concat([signature, content]);
 }
 

@@ -1,11 +1,12 @@
 /** The client of a sharded session: its whole messages, and answers that can be taken back until they are sent. */
 
-import { fe } from "@quorate/wire/codec.ts";
+import { be, fe } from "@quorate/wire/codec.ts";
 import { isValidLength } from "@quorate/wire/frontend.ts";
 import type { RequestTrace } from "../../session/request-trace.ts";
 import { deadLink, type Link, queueHighBytes, type Transport } from "../../transport/transport.ts";
 import { MessageQueue } from "./message-queue.ts";
 import type { Failure } from "./messages.ts";
+import { Prelude, withoutSent } from "./preludes.ts";
 
 /** As PostgreSQL's own buffer. */
 export const heldBytes = 8192;
@@ -26,6 +27,9 @@ export class Client {
   #held: Buffer[] = [];
   #heldBytes = 0;
   #sent = 0;
+  #prelude: Prelude | undefined;
+  /** The types of the messages that it has got from an earlier attempt of its statement. */
+  #repeated: number[] | undefined;
   #waitsSinceMs: number | undefined;
 
   constructor(link: Link, transport: Transport, trace: Client["trace"] = () => undefined) {
@@ -172,6 +176,11 @@ export class Client {
 
   /** Within a turn: sends what is held, and then these bytes. */
   pass(bytes: Buffer, start: number, end: number): void {
+    if (this.#repeated !== undefined) {
+      this.send(Buffer.from(bytes.subarray(start, end)));
+      this.#sendHeld();
+      return;
+    }
     this.#sendHeld();
     this.#sent++;
     this.trace()?.tells(bytes, start);
@@ -181,6 +190,20 @@ export class Client {
   // --- what it gets
 
   send(bytes: Buffer): void {
+    if (this.#repeated === undefined) {
+      this.#hold(bytes);
+      return;
+    }
+    const before = this.#repeated.length;
+    const fresh = withoutSent(bytes, this.#repeated);
+    if (this.#repeated.length < before) {
+      this.#sent++; // no further attempt may take back what was left out
+    }
+    this.#repeated = this.#repeated.length > 0 ? this.#repeated : undefined;
+    fresh.forEach((message) => void this.#hold(message));
+  }
+
+  #hold(bytes: Buffer): void {
     this.trace()?.tells(bytes);
     this.#held.push(bytes);
     this.#heldBytes += bytes.length;
@@ -200,6 +223,10 @@ export class Client {
     if (held.length === 0) {
       return;
     }
+    if (held[held.length - 1]?.[0] === be.notice) {
+      this.#prelude = this.#prelude?.goesOnAt(this.#sent) ? this.#prelude : new Prelude(this.#sent);
+      this.#prelude.add(held);
+    }
     this.#sent += held.length;
     this.#held = [];
     this.#heldBytes = 0;
@@ -216,6 +243,18 @@ export class Client {
   /** Whether some of what it was given since `mark` has been sent, and so can't be taken back. */
   hasSentSince(mark: number): boolean {
     return mark < this.#sent;
+  }
+
+  /** Whether it has been sent nothing since `mark` but notices and what comes before rows. */
+  canRepeat(mark: number): boolean {
+    return this.#prelude?.between(mark, this.#sent) !== undefined;
+  }
+
+  /** Like `takeBack`. If it `canRepeat`, the messages that it has already got are left out of the next answer. */
+  repeatFrom(mark: number): boolean {
+    const sent = this.hasSentSince(mark) ? this.#prelude?.between(mark, this.#sent) : undefined;
+    this.#repeated = sent ?? this.#repeated;
+    return this.takeBack(sent === undefined ? mark : this.#sent);
   }
 
   /** Takes back what it was given since `mark`. Returns false, and does nothing, if some of that has been sent. */

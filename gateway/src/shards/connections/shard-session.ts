@@ -107,6 +107,11 @@ export class ShardSession implements Link {
     return this.#pending !== undefined;
   }
 
+  /** The number of calls that its backend waits for. */
+  get waits(): number {
+    return this.#waits.length;
+  }
+
   /** As in its last ReadyForQuery. */
   get status(): number {
     return this.#status;
@@ -236,10 +241,11 @@ export class ShardSession implements Link {
 
   /** More of a request that is under way: the data of COPY. Ends when the shard takes more. */
   async feed(bytes: Buffer): Promise<void> {
-    if (this.#pending !== undefined) {
+    const isUnderWay = (): boolean => this.#pending !== undefined || this.#waits.length > 0;
+    if (isUnderWay()) {
       this.turn(() => this.session.data(bytes, 0, bytes.length));
     }
-    if (this.#full && this.#pending !== undefined) {
+    while (this.#full && isUnderWay()) {
       await new Promise<void>((resolve) => {
         this.#whenRoom = resolve;
       });

@@ -21,7 +21,9 @@ import type { Unfinished } from "./unfinished.ts";
 
 /** Settings that only the gateway makes. */
 export const isGuard = (name: string): boolean =>
-  /^quorate\.(map|nested|everywhere|next_oid|now|branch|deciding|stamp)$/.test(name);
+  /^quorate(\.(map|nested|everywhere|next_oid|now|branch|deciding|stamp)|_sharding\.hidden_tables)$/.test(
+    name,
+  );
 
 /** A server keeps these in its own way: they are asked for, and set by statements. */
 const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";

@@ -125,9 +125,21 @@ export async function copyIn(
   guards: Guards,
   dealer?: CopyDealer,
 ): Promise<End> {
+  const { transactions } = reply.context;
+  // A trigger may need another shard, and a COPY can't be repeated in a transaction then.
+  await transactions.ensure();
+  const arrival = shards.length > 1 ? "at once" : "in order";
+  return transactions.withRows(arrival, () => copyToAll(reply, shards, guards, dealer));
+}
+
+async function copyToAll(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  dealer?: CopyDealer,
+): Promise<End> {
   const { context } = reply;
   const { transactions, client } = context;
-  await (shards.length > 1 && transactions.ensure());
   transactions.current?.needs(shards);
   const shardSessions: ShardSession[] = [];
   for (const shard of shards) {

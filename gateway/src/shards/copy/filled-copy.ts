@@ -210,7 +210,8 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const [data, text] = [dataOf(filler, { rows, fillings }), dealer.textFor(filler.text)];
     const shards = (await scout?.shardsOfRows(data, split)) ?? [];
     if (shards.length === 0) {
-      ends.push(...(await load(reply, dealer, text, data, toAll, loading)));
+      const loadAll = () => load(reply, dealer, text, data, toAll, loading);
+      ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));
       // The shards number the lines of the next batch from 1 again.
       await (loading.guards !== routed.guards && runErrands(reply.context));
     }

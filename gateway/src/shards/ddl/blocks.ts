@@ -1,6 +1,7 @@
 /**
- * A DO block that writes rows of other shards, or whose definitions depend on rows. Home runs it, and has the gateway repeat on the other shards
- * what they must do, too: see extension/src/sharding/ddl/blocks.c.
+ * A DO block that writes rows of other shards, or whose definitions depend on rows. Home runs it, and its statements become
+ * calls. Without calls, as while a shard runs release 0.2, home has the gateway repeat on the other shards what they must
+ * do, too: see extension/src/sharding/ddl/blocks.c.
  */
 import { type LoadedMap, planStatement, type Route, type ShardName, type ShardPlan } from "@quorate/sharding";
 import { librarySql } from "../connections/extension-versions.ts";
@@ -14,6 +15,7 @@ import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
 import { askMap } from "../routing/map-reading.ts";
+import { allShardsServe } from "../routing/serving.ts";
 import type { Scope } from "../routing/statements.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Transaction } from "../transactions/transaction.ts";
@@ -47,7 +49,30 @@ const tooOld = unsupported(
   "Send its statements by themselves.",
 );
 
+/** As shard_may_call() in extension/src/sharding/calls/call.c. */
+const mayCallSql =
+  "SELECT pg_catalog.current_setting('quorate.calls')::pg_catalog.bool " +
+  "AND pg_catalog.current_setting('standard_conforming_strings')::pg_catalog.bool " +
+  "AND pg_catalog.pg_client_encoding() OPERATOR(pg_catalog.~) '^(UTF8|SQL_ASCII)$'";
+
 export async function runBlock(reply: Reply, block: Block, routed: Routed): Promise<End> {
+  const { transactions, shardSessions, askShard } = reply.context;
+  const transaction = await transactions.ensure();
+  const { map } = routed.scope;
+  if (await allShardsServe(map, askShard)) {
+    const [[mayCall] = []] = await (await transactions.visit(shardSessions.home)).ask(mayCallSql);
+    if (mayCall === "t") {
+      await transactions.awaitLeaders(inOrder(map));
+      const home = await transactions.enter(map.home, routed.guards);
+      const end = await reply.run(home, reply.request(false));
+      transaction.ranCode(home);
+      return end;
+    }
+  }
+  return forwardBlock(reply, block, routed);
+}
+
+async function forwardBlock(reply: Reply, block: Block, routed: Routed): Promise<End> {
   const { transactions, names } = reply.context;
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);

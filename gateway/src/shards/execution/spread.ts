@@ -150,7 +150,17 @@ export async function withPositions({ work, context }: Reply, { scope, guards }:
 }
 
 /** `requests`: one for each piece. The rows that several return are held, to give them the order of VALUES. */
-export async function runPieces(
+export function runPieces(
+  reply: Reply,
+  deal: Deal,
+  requests: readonly Buffer[],
+  routed: Routed,
+): Promise<End> {
+  const arrival = deal.inRuns || deal.pieces.length === 1 ? "in order" : "by shard";
+  return reply.context.transactions.withRows(arrival, () => runInTurn(reply, deal, requests, routed));
+}
+
+async function runInTurn(
   reply: Reply,
   deal: Deal,
   requests: readonly Buffer[],

@@ -20,6 +20,7 @@ import { commit, rolledBack } from "../transactions/commit.ts";
 import { type Watch, watchForDeadlock } from "../transactions/deadlocks.ts";
 import { needsSharedSnapshot, retryFor } from "../transactions/decisions.ts";
 import { causeOf } from "../transactions/failure-causes.ts";
+import { wantsTransaction } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
 import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
 import { beginOf, Opening } from "./opening.ts";
@@ -439,7 +440,7 @@ export class FastPath implements RoundTripOwner {
             : causeOf(error),
         mapHasChanged: false, // the fast path has sent the request, so the planner and the gateway knew its shard
         homeHasLeader: pool.endpoint !== undefined,
-        isPartlyAnswered: client.hasSentSince(mark),
+        isPartlyAnswered: client.hasSentSince(mark) && !(wantsTransaction(error) && client.canRepeat(mark)),
         transaction:
           purpose === "more" || transaction?.marks.has("calls")
             ? "would lose work"
@@ -450,7 +451,7 @@ export class FastPath implements RoundTripOwner {
         isFirst: true,
         earlier: [],
       });
-      let isRepeated = retry === "repeat-in-transaction" && !this.#cancelled && client.takeBack(mark);
+      let isRepeated = retry === "repeat-in-transaction" && !this.#cancelled && client.repeatFrom(mark);
       if (retry === "undo-and-repeat" || retry === "undo-and-repeat-with-new-map") {
         transaction?.touched.clear();
         transaction?.touched.set(shardSession, false);

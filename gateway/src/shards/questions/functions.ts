@@ -9,6 +9,7 @@ import { txIdle } from "@quorate/wire/codec.ts";
 import { settingsOf } from "../../backend/settings.ts";
 import { nextStamp } from "../connections/clock.ts";
 import { asFailure, cancelled, failure, unsupported } from "../connections/messages.ts";
+import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import { noMoreQuestions, type ShardSession } from "../connections/shard-session.ts";
 import { answerBlock } from "../ddl/blocks.ts";
@@ -124,8 +125,14 @@ async function answerTo(
       newcomers.includes(shardSession) ? Buffer.concat([begin, ask]) : ask;
     return gatherRows(context, shardSessions, requestFor, shape, failed);
   }
-  await allOf(newcomers.map((shardSession) => shardSession.ask(beginSql)));
-  return calls.gatherAs(caller, () => gatherRows(context, shardSessions, () => ask, shape, failed));
+  // A signature is for one backend, which only a transaction holds on to.
+  const idle = shardSessions.filter(({ status }) => status === txIdle);
+  try {
+    await allOf(idle.map((shardSession) => shardSession.ask(beginSql)));
+    return await calls.gatherAs(caller, () => gatherRows(context, shardSessions, () => ask, shape, failed));
+  } finally {
+    await Promise.all(idle.filter((shardSession) => !kept.has(shardSession)).map(rollBack));
+  }
 }
 
 async function gatherRows(

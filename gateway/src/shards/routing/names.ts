@@ -1,10 +1,10 @@
 /** What names mean in a sharded session: its map, its search path and its temporary tables. And where it aims by hand. */
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import type { Pool } from "../../backend/pool.ts";
-import type { Reported } from "../../backend/settings.ts";
+import { quoteName, type Reported } from "../../backend/settings.ts";
 import { pins } from "../../facts/statement-facts.ts";
 import { failure } from "../connections/messages.ts";
-import type { ShardSessions } from "../connections/shard-sessions.ts";
+import type { Guards, ShardSessions } from "../connections/shard-sessions.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import type { Transactions } from "../transactions/transactions.ts";
 import type { Catalog } from "./catalog.ts";
@@ -45,7 +45,13 @@ function withoutIds(scope: Scope): Scope {
 }
 
 /** What names mean in a function that makes a call. */
-type CallersNames = { readonly path: readonly string[]; readonly temporary: readonly string[] };
+type CallersNames = {
+  readonly path: readonly string[];
+  /** The temporary tables that its statement names. */
+  readonly temporary: readonly string[];
+  /** It couldn't list those, so all of the session's count. */
+  readonly seesAll: boolean;
+};
 
 const scopesOfCalls = new WeakMap<LoadedMap, Map<string, Scope>>();
 const maxScopesOfCalls = 100;
@@ -80,6 +86,7 @@ export class Names {
   #aim: ShardName | undefined;
   #usual: Usual | undefined;
   #caller: CallersNames | undefined;
+  #hasHiddenTables = false;
 
   constructor(parts: NamesParts) {
     this.#parts = parts;
@@ -152,8 +159,10 @@ export class Names {
     }
     const map = own?.map ?? this.map;
     if (this.#caller !== undefined) {
-      const scope = scopeOfCall(map, this.#caller);
-      return transaction?.marks.has("apart") === true ? withoutIds(scope) : scope;
+      const known = scopeOfCall(map, this.#caller);
+      const scope = transaction?.marks.has("apart") === true ? withoutIds(known) : known;
+      const withAll = await this.#withTemporary(scope); // for `hiddenTables`
+      return this.#caller.seesAll ? withAll : scope;
     }
     const [{ settlings }, { told }] = [shardSessions, shardSessions.last.session.settings];
     const path = told.get("search_path");
@@ -169,6 +178,23 @@ export class Names {
     }
     this.#usual = own === undefined ? { scope, settlings, told } : undefined;
     return this.#withTemporary(transaction?.marks.has("apart") === true ? withoutIds(scope) : scope);
+  }
+
+  /**
+   * After `scope`: a guard with the temporary tables that hide permanent ones, so that functions away from home don't take
+   * the one for the other. See extension/src/sharding/calls/hidden_tables.c.
+   */
+  hiddenTables({ schemas }: LoadedMap): Guards | undefined {
+    if (typeof this.#temporary !== "object") {
+      return undefined;
+    }
+    const hidden = [...this.#temporary.names].filter((name) =>
+      [...schemas.values()].some(({ relations }) => relations.has(name)),
+    );
+    this.#hasHiddenTables ||= hidden.length > 0;
+    return this.#hasHiddenTables
+      ? { "quorate_sharding.hidden_tables": hidden.map(quoteName).join() }
+      : undefined;
   }
 
   async #askPath(): Promise<string[]> {

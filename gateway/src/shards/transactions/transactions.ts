@@ -16,6 +16,7 @@ import {
   requireLateSharing,
 } from "./late-snapshots.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
+import { type Arrival, RowOrder } from "./row-order.ts";
 import { spreadOf } from "./second-shard.ts";
 import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
 import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
@@ -64,6 +65,7 @@ export class Transactions {
   #current: Transaction | undefined;
   #isHalfDone = false;
   #isInCall = false;
+  #rowOrder: RowOrder | undefined;
   #aloneName: string | undefined;
   #statement: RunningStatement = { text: "", mayCommit: false };
   #missedBy: RunningStatement | undefined;
@@ -131,8 +133,22 @@ export class Transactions {
 
   async inParts<Result>(write: () => Promise<Result>): Promise<Result> {
     this.#isHalfDone = true;
-    return write().finally(() => {
+    return this.withRows("in order", write).finally(() => {
       this.#isHalfDone = false;
+    });
+  }
+
+  /** Of the innermost statement. */
+  get rowOrder(): RowOrder {
+    return this.#rowOrder ?? new RowOrder("in order");
+  }
+
+  /** Runs a write whose rows reach their shards in this way. */
+  async withRows<Result>(arrival: Arrival, write: () => Promise<Result>): Promise<Result> {
+    const outer = this.#rowOrder;
+    this.#rowOrder = new RowOrder(arrival);
+    return write().finally(() => {
+      this.#rowOrder = outer;
     });
   }
 
@@ -145,7 +161,7 @@ export class Transactions {
     const [isHalfDone, isInCall] = [this.#isHalfDone, this.#isInCall];
     const putBack = this.#current?.setSetterAside();
     [this.#isHalfDone, this.#isInCall] = [false, true];
-    return run().finally(() => {
+    return this.withRows("in order", run).finally(() => {
       [this.#isHalfDone, this.#isInCall] = [isHalfDone, isInCall];
       putBack?.();
     });

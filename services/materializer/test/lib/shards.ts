@@ -6,8 +6,16 @@ import type { Server } from "../../src/server.ts";
 
 export type Shards = LabShards & { readonly shard: (name: string, database: string) => Server };
 
-export async function startLogicalShards(t: Test, count: number): Promise<Shards> {
-  const shards = await startShards(t, count, ["wal_level = logical", "max_replication_slots = 20"]);
+export async function startLogicalShards(
+  t: Test,
+  count: number,
+  settings: readonly string[] = [],
+): Promise<Shards> {
+  const shards = await startShards(t, count, [
+    "wal_level = logical",
+    "max_replication_slots = 20",
+    ...settings,
+  ]);
   return {
     ...shards,
     shard: (name, database) => ({
