@@ -33,6 +33,7 @@ import {
   resourceManagerOption,
   waitOption,
 } from "./commands/options.ts";
+import { addQueries } from "./commands/queries.ts";
 import { addRegions } from "./commands/regions.ts";
 import { actionFor, run } from "./commands/run.ts";
 import { addShards } from "./commands/shards.ts";
@@ -46,6 +47,7 @@ export function buildProgram(exit: Exit): Command {
   const program = rootCommand();
   addStartAndStop(program);
   addMonitoring(program, exit);
+  addQueries(program);
   addConnections(program, exit);
   addLeaderChanges(program);
   addNodes(program);

@@ -40,6 +40,7 @@ import { SlotSync } from "./slots/slot-sync.ts";
 import { WalHold } from "./slots/wal-hold.ts";
 import { Twin } from "./twin/twin.ts";
 import { readState } from "./twin/twin-files.ts";
+import { UsageCollector } from "./usage/usage-collector.ts";
 
 /** What the parts may ask of the sidecar that runs them. */
 export type Controls = {
@@ -152,6 +153,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     slots,
     suspender,
     held,
+    core.usage,
     new WalHold({ config, status, logger }),
     shards,
     materializer,
@@ -237,7 +239,26 @@ async function loadCore(
   processHost.atEnd(() => node.abandon());
   const checks: NodeChecks = new NodeChecks(node, paths);
   const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
-  return { node, status, postgres, recordStore, removalWatch, settings, held, backup, checks, inPlace };
+  const usage = new UsageCollector({
+    node: config.node.id,
+    nodes: () => recordStore.record.nodes.map(({ id }) => id),
+    isLeader: () => status().state === "leader",
+    watchers: node.watchers,
+    restMs: processHost.isShared ? 30_000 : 10_000,
+  });
+  return {
+    usage,
+    node,
+    status,
+    postgres,
+    recordStore,
+    removalWatch,
+    settings,
+    held,
+    backup,
+    checks,
+    inPlace,
+  };
 }
 
 function poolerOf(

@@ -15,6 +15,7 @@ import { showEach } from "./clusters.ts";
 import type { AdminHost } from "./host.ts";
 import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
+import { takeUsage } from "./usage-report.ts";
 
 const shows: Record<string, (worker: AdminHost) => Table> = {
   POOLS: showPools,
@@ -67,6 +68,8 @@ export function runCommand(worker: AdminHost, words: readonly string[]): Table {
       const left = worker.allPools.reduce((sum, each) => sum + each.leftOfPaused(words[1]), 0);
       return { ...show(["paused", "servers"], [[paused, left]]), tag: first };
     }
+    case "TAKE":
+      return takeUsage(worker, words);
     case "RECONNECT":
       for (const pool of everyPool(worker)) {
         if (second === "" || pool.account.database === words[1]) {

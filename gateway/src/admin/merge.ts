@@ -1,5 +1,6 @@
 /** Several workers' answers made one: rows added up or put behind each other, metrics sorted by name. */
 
+import { addReports, type UsageReport } from "@quorate/proto/internal/query-usage.ts";
 import { Histogram, type Latency } from "../stats/histogram.ts";
 import type { Cell, Table } from "../stats/table.ts";
 
@@ -23,6 +24,9 @@ export function mergeTables(words: readonly string[], parts: readonly Part[]): T
   if (words[0] === "PAUSED") {
     return { ...first, rows: tables.flatMap((table) => table.rows) };
   }
+  if (words[0] === "TAKE") {
+    return mergeUsage(tables);
+  }
   switch ((words[1] ?? "").toUpperCase()) {
     case "CLIENTS":
     case "SERVERS":
@@ -40,6 +44,12 @@ export function mergeTables(words: readonly string[], parts: readonly Part[]): T
     default:
       return first;
   }
+}
+
+/** Each table has one cell, with the JSON of a worker's report. */
+function mergeUsage(tables: readonly Table[]): Table {
+  const reports = tables.map(({ rows }): UsageReport => JSON.parse(String(rows[0]?.[0])));
+  return { ...(tables[0] as Table), rows: [[JSON.stringify(addReports(reports))]] };
 }
 
 /** By the time that they have taken. What still runs counts, too: it may be what keeps all others waiting. */

@@ -50,6 +50,8 @@ async function order(worker: AdminHost, words: readonly string[], operator: Oper
         return { error: `database "${database}" does not exist`, code: "3D000", hint };
       }
       return verb.toUpperCase() === "PAUSE" ? pause(worker, database, operator) : everywhere(words);
+    case "TAKE":
+      return { error: `unknown command "${words.join(" ")}"` }; // a report is for sidecars, which would miss it
     case "BAN":
       return ban(worker, words, operator);
     case "SHUTDOWN":

@@ -11,13 +11,31 @@ import { hottestFirst } from "./merge.ts";
 
 /** What a server executes for this client now, and for how long. */
 export function runningOf(
-  { branch: { server }, activity }: Session,
+  { branch: { server }, activity, link }: Session,
   nowMs: number,
 ): { readonly fingerprint: number; readonly ms: number } | undefined {
-  const fingerprint = server?.ledger.executing ?? 0;
-  return fingerprint === 0
-    ? undefined
-    : { fingerprint, ms: Math.max(0, Math.round(nowMs - activity.executesSinceMs)) };
+  const meter = link.whole?.meter;
+  const [fingerprint, sinceMs] = meter?.running
+    ? [meter.running, meter.runningSinceMs]
+    : [server?.ledger.executing ?? 0, activity.executesSinceMs];
+  return fingerprint === 0 ? undefined : { fingerprint, ms: Math.max(0, Math.round(nowMs - sinceMs)) };
+}
+
+/** By fingerprint: how many clients run it now, and for how long the first of them has. */
+export function runningQueries(worker: AdminHost): Map<number, { count: number; ms: number }> {
+  const running = new Map<number, { count: number; ms: number }>();
+  const counted = new Set<unknown>();
+  const nowMs = worker.pools.nowMs();
+  for (const session of everySession(worker)) {
+    const now = runningOf(session, nowMs);
+    const client = session.link.whole ?? session;
+    if (now !== undefined && !counted.has(client)) {
+      counted.add(client);
+      const { count, ms } = running.get(now.fingerprint) ?? { count: 0, ms: 0 };
+      running.set(now.fingerprint, { count: count + 1, ms: Math.max(ms, now.ms) });
+    }
+  }
+  return running;
 }
 
 const queryColumns = [
@@ -35,16 +53,13 @@ const queryColumns = [
 ];
 
 export function showQueries(worker: AdminHost): Table {
-  const { pools } = worker;
-  const running = new Map<number, { count: number; ms: number }>();
-  for (const session of everySession(worker)) {
-    const now = runningOf(session, pools.nowMs());
-    if (now !== undefined) {
-      const { count, ms } = running.get(now.fingerprint) ?? { count: 0, ms: 0 };
-      running.set(now.fingerprint, { count: count + 1, ms: Math.max(ms, now.ms) });
-    }
-  }
-  const rows = pools.queries.hottest().map((each): Cell[] => {
+  const running = runningQueries(worker);
+  const hasShards = worker.shards !== undefined;
+  // The texts that shards get in the place of a client's statement have no calls of their own.
+  const shown = worker.pools.queries
+    .hottest()
+    .filter(({ calls, fingerprint }) => !hasShards || calls > 0 || running.has(fingerprint));
+  const rows = shown.map((each): Cell[] => {
     const { count, ms } = running.get(each.fingerprint) ?? { count: 0, ms: 0 };
     return [
       fingerprintName(each.fingerprint),
@@ -58,9 +73,10 @@ export function showQueries(worker: AdminHost): Table {
       count,
       ms,
       each.text,
+      ...(hasShards ? [each.shardCalls] : []),
     ];
   });
-  return show(queryColumns, hottestFirst(queryColumns, rows));
+  return show(hasShards ? [...queryColumns, "shard_calls"] : queryColumns, hottestFirst(queryColumns, rows));
 }
 
 export function showBans({ pools }: AdminHost): Table {
@@ -85,14 +101,21 @@ export function showBans({ pools }: AdminHost): Table {
 export function killQuery(worker: AdminHost, fingerprint: number): Table {
   const text = `canceling statement: an operator has ended this query (${fingerprintName(fingerprint)})`;
   const error = wireError("ERROR", "57014", text);
-  let cancelled = 0;
-  for (const { branch, host } of everySession(worker)) {
+  const cancelled = new Set<unknown>();
+  for (const { branch, host, link } of everySession(worker)) {
     const { server } = branch;
     if (server?.ledger.executes(fingerprint)) {
       server.cancels.because(error);
       host.cancelRequest(branch, server);
-      cancelled++;
+      cancelled.add(link.whole ?? branch);
     }
   }
-  return { columns: ["cancelled"], rows: [[cancelled]], tag: "KILL" };
+  // Shards may be running other texts for it.
+  for (const { link } of worker.clients.values()) {
+    if (link.whole?.meter?.running === fingerprint && fingerprint !== 0 && !cancelled.has(link.whole)) {
+      link.whole.cancel(() => {});
+      cancelled.add(link.whole);
+    }
+  }
+  return { columns: ["cancelled"], rows: [[cancelled.size]], tag: "KILL" };
 }

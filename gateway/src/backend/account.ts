@@ -17,6 +17,8 @@ export class Account {
   readonly user: string;
   /** Of the database, in fingerprints of queries: the same text means other tables elsewhere. */
   readonly mark: number;
+  /** Of the role, in the ids of tenants. */
+  readonly userMark: number;
   #keys: Secret | undefined;
   #keysReadAtMs = Number.NEGATIVE_INFINITY;
   #identity: string | undefined;
@@ -28,6 +30,7 @@ export class Account {
     this.database = database;
     this.user = user;
     this.mark = hashOf(database);
+    this.userMark = hashOf(user);
     this.#keys = keys;
     this.#identity = identity;
   }

@@ -66,7 +66,7 @@ export class Pools implements PoolHost {
     this.#shared = shared;
     this.#home = home;
     this.#family = (home === undefined ? new Map() : home.#family).set(this, { shard, clients });
-    this.queries = home?.queries ?? new Queries();
+    this.queries = home?.queries ?? new Queries(() => this.#executing());
     this.isTenant = options.tenant !== undefined;
     this.statements = new Statements(this.isTenant ? tenantStatementBytes : undefined);
     this.facts = options.facts;
@@ -93,6 +93,17 @@ export class Pools implements PoolHost {
         watchPool: (database) => this.#own(`${ownPrefix}\0${database}`, meetingDatabase, undefined),
       });
     this.#nextServer = (options.workerId << numberBits) + 1;
+  }
+
+  /** The fingerprints of what the servers of all shards execute now. */
+  *#executing(): Iterable<number> {
+    for (const pools of this.#family.keys()) {
+      for (const { servers } of pools.values()) {
+        for (const { ledger } of servers) {
+          yield ledger.executing;
+        }
+      }
+    }
   }
 
   get(name: string): Pool | undefined {

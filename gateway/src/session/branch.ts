@@ -656,7 +656,12 @@ export class Branch implements Waiter {
     }
     const { limits, account, host } = pool;
     const ms = session.activity.executed(session.host.nowMs());
-    host.queries.ran(fingerprint, account, ms, result, ended === "failed");
+    const { whole, shard } = session.link;
+    if (whole?.meter === undefined) {
+      host.queries.ran(fingerprint, account, ms, result, ended === "failed", session.settings.now);
+    } else {
+      whole.meter.ran(shard as string, fingerprint, ms, result, ended === "failed");
+    }
     session.trace?.ran(fingerprint, ms);
     if (limits.resultRows > 0 || limits.resultBytes > 0) {
       noteParts(result, fingerprint, account.mark, ended);

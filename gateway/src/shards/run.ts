@@ -13,11 +13,13 @@ import {
   explainRows,
   type Gathering,
   type LoadedMap,
+  namedKeyOf,
   type Parameter,
   type Route,
   type ShardName,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
+import { errorBytes } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
 import {
@@ -86,8 +88,36 @@ const inTransaction: readonly Retry[] = ["repeat-in-transaction"];
 /** Shards differ in their maps while a change of definitions commits. The pauses between attempts grow to this. */
 const longestPauseMs = 200;
 
-/** Attempts a statement until it works or may not be retried, does what its shards have left to the gateway, and answers. */
+/** Runs a client's statement, unless an operator has banned it, and counts it once, whatever its shards run for it. */
 export async function runStatement(context: Context, work: Work): Promise<void> {
+  const { client, meter, transactions, pool } = context;
+  const { statement, binding } = work;
+  const fingerprint = meter.begins(statement);
+  const ban = isCommand(statement.node) ? undefined : pool.host.queries.bans.refusal(fingerprint);
+  if (ban !== undefined) {
+    meter.settle();
+    throw new Failure(errorBytes(ban));
+  }
+  if (transactions.current === undefined) {
+    meter.forgetKey();
+  } else if (endsTransaction(statement.node)) {
+    meter.keepKey();
+  }
+  try {
+    await runToEnd(context, work);
+  } catch (error) {
+    meter.ends(client.takeResultSize(), true);
+    throw error;
+  }
+  if (binding === undefined || binding.limit !== undefined) {
+    meter.ends(client.takeResultSize(), false);
+  } else {
+    meter.settle();
+  }
+}
+
+/** Attempts a statement until it works or may not be retried, does what its shards have left to the gateway, and answers. */
+async function runToEnd(context: Context, work: Work): Promise<void> {
   const { client, transactions, catalog, pool } = context;
   if (transactions.current?.phase === "failed" && !endsTransaction(work.statement.node)) {
     throw aborted;
@@ -99,6 +129,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   let end: End;
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];
+    client.takeResultSize(); // earlier rows belong to another statement, or have been taken back
     before?.touched.clear();
     before?.reports.statementBegins();
     try {
@@ -169,6 +200,7 @@ async function attempt(reply: Reply): Promise<End> {
     refuseWithoutBlock(reply, node);
   }
   const routing = await planAndRoute(context, work);
+  noteTenant(context, routing);
   const isUnderPolicies = routing.plan.policies !== undefined && routing.aim === undefined;
   return (isUnderPolicies ? executeByPolicies : execute)(reply, routing);
 }
@@ -194,6 +226,7 @@ async function executeByPolicies(reply: Reply, usual: Routing): Promise<End> {
     return execute(reply, usual);
   }
   const { plan, found, text } = route;
+  noteTenant(context, { ...usual, plan, way: found }, route.key);
   const routed = {
     ...usual.routed,
     guards: { ...usual.routed.guards, ...guardsFor(scope.map.version, plan.readers) },
@@ -207,6 +240,17 @@ async function executeByPolicies(reply: Reply, usual: Routing): Promise<End> {
   }).catch((error: unknown) =>
     Promise.reject(context.policyKeys.failed(context, statement, usual.plan, error)),
   );
+}
+
+/** A statement that a function has handed over belongs to the tenant of the calling one. `text`: of the policies' key. */
+function noteTenant({ meter, transactions }: Context, { plan, way, routed }: Routing, text?: string): void {
+  if (transactions.isInCall || (way.kind !== "place" && plan.plan.byId === undefined)) {
+    return;
+  }
+  const key = namedKeyOf(plan.plan, routed.values?.parameters ?? []);
+  if (key !== undefined) {
+    meter.keyToSet().set(key.hash, key.shard, key.text ?? text ?? null);
+  }
 }
 
 type Routing = {

@@ -19,9 +19,10 @@ import { ask } from "./connections/ask.ts";
 import { brokenLength, Client } from "./connections/client.ts";
 import { asFailure, cancelled, Failure, failure } from "./connections/messages.ts";
 import { lineOf } from "./connections/probe-line.ts";
-import { type Answer, isProbe, ShardSession } from "./connections/shard-session.ts";
+import { type Answer, isProbe, noMoreQuestions, ShardSession } from "./connections/shard-session.ts";
 import type { ShardSessionOwner } from "./connections/shard-session-owner.ts";
 import { isGuard, ShardSessions } from "./connections/shard-sessions.ts";
+import { StatementMeter } from "./connections/statement-meter.ts";
 import { noteBuilt } from "./ddl/indexes.ts";
 import { Missed } from "./execution/by-id.ts";
 import { guardRefused } from "./execution/commands.ts";
@@ -65,6 +66,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   readonly home: ShardName;
   readonly spec: SessionSpec;
   readonly calls: Calls;
+  readonly meter: StatementMeter;
   readonly #context: Context;
   readonly #shards: Shards;
   readonly #fastPath: FastPath;
@@ -109,6 +111,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       transactions,
       aim: spec.settings.values.get(aimSetting) || undefined,
     });
+    this.meter = new StatementMeter(pool, shardSessions);
     this.#context = {
       client: this.client,
       shardSessions,
@@ -117,6 +120,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       catalog,
       texts: shards.texts,
       tally: shared.tally,
+      meter: this.meter,
       fetchedIds: new FetchedIds(),
       missed: new Missed(),
       policyKeys: new PolicyKeys(),
@@ -296,6 +300,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     const transaction =
       transactions.current?.marks.has("exports") === true ? undefined : transactions.current;
     missed.take();
+    this.meter.settle();
     for (const { session } of shardSessions.all) {
       if (takeLeftovers(session)) {
         client.send(leftoversStatus);
@@ -411,6 +416,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
 
   async answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void> {
     this.#questions++;
+    if (!isProbe(question) && question !== noMoreQuestions) {
+      this.meter.called();
+    }
     await (isProbe(question) ? answerProbe : answerFunction)(this.#context, shardSession, question, failed);
     this.#questions--;
   }

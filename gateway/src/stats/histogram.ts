@@ -1,7 +1,7 @@
 /** Latencies in buckets that grow by a quarter of a power of two: an addition per value, percentiles within 19 %. */
 const perOctave = 4;
 const lowestMs = 0.001;
-const bucketCount = 128;
+export const bucketCount = 128;
 
 /** 1 + 4 log2(value), rounded down, without the cost of a logarithm. */
 function bucketOf(value: number): number {
@@ -13,6 +13,8 @@ function bucketOf(value: number): number {
   const quarter = 31 - Math.clz32(Math.min(rest * rest * rest * rest, 8));
   return Math.min(bucketCount - 1, octave * perOctave + quarter + 1);
 }
+
+export const bucketOfMs = (ms: number): number => bucketOf(ms / lowestMs);
 
 /** /metrics shows one bucket for each octave. */
 export const shownBucketOf = (ms: number): number =>

@@ -4,6 +4,7 @@
  * `send` returns. Two implementations: net-transport.ts (Node's own sockets) and the native addon.
  */
 import type { SecureContext } from "node:tls";
+import type { Meter } from "../stats/meter.ts";
 import type { ConnectionCounts } from "./connection-counts.ts";
 
 export interface Link {
@@ -33,6 +34,8 @@ export interface Link {
 
 /** What the part of a sharded session on one shard must know of the whole. */
 export interface WholeSession {
+  /** Without it, a part counts what it runs by itself. */
+  readonly meter?: Meter;
   /** It holds locks or a connection on another shard, so others may be waiting for it. */
   readonly holds: boolean;
   /** It has neither a request nor a transaction. */

@@ -31,6 +31,7 @@ import { backupOperations, inRepository } from "./backup-operations.ts";
 import { gatewayOperations } from "./gateway-questions.ts";
 import { inPlaceOperations } from "./in-place.ts";
 import { leadershipOperations } from "./leadership-operations.ts";
+import { usageOperations } from "./query-usage.ts";
 import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
 
@@ -283,6 +284,7 @@ export const operations = {
   shedWal: [nothing, nothing],
 
   ...gatewayOperations,
+  ...usageOperations,
   ...inPlaceOperations,
   ...trustOperations,
   ...backupOperations,
@@ -348,7 +350,11 @@ export type ReplyOf<Name extends Operation> = z.output<(typeof operations)[Name]
 export type Description = ReplyOf<"describe">;
 
 /** These only look, and a page repeats them. They don't keep a cluster awake, and are logged at the level debug. */
-export const observingOperations: ReadonlySet<string> = new Set<Operation>(["gateways", "askGateway"]);
+export const observingOperations: ReadonlySet<string> = new Set<Operation>([
+  "gateways",
+  "askGateway",
+  "usage",
+]);
 
 /** For every part of the cluster. All others need an operator's certificate. */
 export const openOperations: ReadonlySet<Operation> = new Set([

@@ -1,8 +1,10 @@
 /**
  * What the statements and tenants of gateways have cost during some time. Workers, gateways, intervals and nodes are all
- * combined by `addUsages`, and `trimUsage` bounds the result. Pure.
+ * combined by `addUsages`, and `trimUsage` bounds the result.
  */
+import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { z } from "zod";
+import { gatewayOperations } from "./gateway-questions.ts";
 
 const number = z.number();
 const costShape = { calls: number, errors: number, rows: number, totalMs: number };
@@ -49,6 +51,35 @@ export const usageSchema = z.object({
   tenants: z.array(tenantSchema),
 });
 
+/** How many clients run a statement now, and for how long the first of them has. */
+const runningSchema = statementSchema
+  .pick({ fingerprint: true, database: true, text: true })
+  .extend({ count: number, ms: number });
+
+/** A gateway's answer to TAKE USAGE: the usage since its last report. */
+export const usageReportSchema = z.object({ usage: usageSchema, running: z.array(runningSchema) });
+
+const nodeUsageSchema = z.object({
+  /** All that watch the node. */
+  gateways: gatewayOperations.gateways[1],
+  /** Those that it has just asked. */
+  asked: z.array(
+    z.object({ name: z.string(), problem: z.string().nullable(), running: z.array(runningSchema) }),
+  ),
+  /** It has no figures from before its start. */
+  upMs: number,
+  slices: z.array(z.object({ fromAgeMs: number, toAgeMs: number, packed: z.string() })),
+});
+
+export const usageOperations = {
+  /** On a node of home: what it has collected from gateways. `also`: it asks these besides its own. */
+  usage: [z.object({ also: z.array(z.string()) }), nodeUsageSchema.extend({ suspended: z.boolean() })],
+} as const;
+
+export type RunningUsage = z.infer<typeof runningSchema>;
+export type UsageReport = z.infer<typeof usageReportSchema>;
+export type NodeUsage = z.infer<typeof nodeUsageSchema>;
+export type UsageSlice = NodeUsage["slices"][number];
 export type Cost = z.infer<typeof costSchema>;
 export type StatementUsage = z.infer<typeof statementSchema>;
 export type TenantUsage = z.infer<typeof tenantSchema>;
@@ -59,6 +90,14 @@ export const noCost: Cost = { calls: 0, errors: 0, rows: 0, totalMs: 0 };
 export const noUsage: Usage = { total: noCost, statements: [], brief: [], tenants: [] };
 /** Of a gateway's report, and of each interval that a sidecar keeps. */
 export const usageLimits: UsageLimits = { statements: 100, brief: 1_000, tenants: 50 };
+
+/** For how long a sidecar keeps what gateways have reported. */
+export const keptUsageMs = 3 * 3_600_000;
+
+export const packUsage = (usage: Usage): string =>
+  deflateRawSync(JSON.stringify(usage), { level: 1 }).toString("base64");
+export const unpackUsage = (packed: string): Usage =>
+  JSON.parse(inflateRawSync(Buffer.from(packed, "base64")).toString());
 
 /** As it is shown and typed. */
 export const fingerprintName = (fingerprint: number): string =>
@@ -197,6 +236,22 @@ export function trimUsage({ total, statements, brief, tenants }: Usage, limits: 
     tenants: tenants.toSorted(byTime).slice(0, limits.tenants),
   };
 }
+
+/** Keeps those that have run longest. */
+export const addRunning = (running: readonly RunningUsage[]): RunningUsage[] =>
+  addBy(
+    running,
+    ({ fingerprint }) => fingerprint,
+    (one, other) => ({ ...one, count: one.count + other.count, ms: Math.max(one.ms, other.ms) }),
+  )
+    .sort((one, other) => other.ms - one.ms)
+    .slice(0, usageLimits.statements);
+
+/** Of the workers of one gateway. */
+export const addReports = (reports: readonly UsageReport[]): UsageReport => ({
+  usage: trimUsage(addUsages(reports.map(({ usage }) => usage)), usageLimits),
+  running: addRunning(reports.flatMap(({ running }) => running)),
+});
 
 /** The time that this share of the calls didn't exceed, as the middle of its bucket. Undefined without calls. */
 export function percentileMs({ durations, longestMs }: StatementUsage, share: number): number | undefined {

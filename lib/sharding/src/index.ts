@@ -31,6 +31,7 @@ export {
   shardsOf,
 } from "./map.ts";
 export { type LoadedMap, mapFromJson } from "./map-json.ts";
+export { keyReader, type NamedKey, namedKeyOf } from "./named-key.ts";
 export { parentsSql, parentType, textsSql } from "./parents.ts";
 export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";

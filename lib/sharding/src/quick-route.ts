@@ -16,6 +16,8 @@ export class Spans {
   readonly ends: number[] = [];
   /** As `quickRoute` has last found it. */
   key: SoleKey;
+  /** The same of the parameters alone, and also while one shard has all keys. */
+  parameterKey: SoleKey;
   /** The same for a plan with an id: see `rowOf`. */
   row = 0;
 
@@ -192,6 +194,7 @@ function hashAt(type: KeyType, bytes: Uint8Array, values: Spans, index: number):
 export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): ShardName | undefined | false {
   let { at } = plan;
   values.key = plan.literal;
+  values.parameterKey = undefined;
   if (plan.byId !== undefined) {
     const { id, group, value } = plan.byId;
     const hash = typeof value === "number" ? value : hashAt(group.type, bytes, values, value.index);
@@ -211,6 +214,7 @@ export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): S
     }
     at = shard;
     values.key = withKey(values.key, keyIn(group, hash));
+    values.parameterKey = withKey(values.parameterKey, hash);
   }
   return plan.needsOneKey === true && values.key === false ? false : at;
 }

@@ -40,7 +40,7 @@ export type Route =
   /** The shard of each row. */
   | { readonly kind: "rows"; readonly shards: readonly (ShardName | { readonly draw: true })[] };
 
-function hashesOf(key: KeyInput, parameters: readonly Parameter[]): Hashes {
+export function hashesOf(key: KeyInput, parameters: readonly Parameter[]): Hashes {
   if (key.kind === "literal") {
     return key.hashes;
   }

@@ -43,6 +43,7 @@ import type { Suspender } from "../sleep/suspender.ts";
 import { ofMachine } from "../trust/certificate-manager.ts";
 import { settingHandlers } from "../tuning/setting-handlers.ts";
 import type { Twin } from "../twin/twin.ts";
+import type { UsageCollector } from "../usage/usage-collector.ts";
 import { checkNodeName, markNode } from "./admission.ts";
 import { askPostgres, askProgram, type SettingsOnTrial } from "./cluster-settings.ts";
 import { findPostgres, programsOfRelease } from "./find-postgres.ts";
@@ -70,6 +71,7 @@ export type OperationParts = {
   readonly twin: Twin;
   readonly shards: ShardRole;
   readonly suspender: Suspender;
+  readonly usage: UsageCollector;
   readonly gateways: () => string[];
   readonly gatewayWarnings: () => string[];
   readonly restart: () => void;
@@ -365,6 +367,10 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.jobs.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),
+    usage: async ({ also }) => ({
+      ...(await parts.usage.read(also)),
+      suspended: node.status().sleep === "suspended",
+    }),
     gateways: async () => node.watchers.gateways,
     askGateway: ({ name, show }) => node.watchers.askGateway(name, ["SHOW", ...show]),
     // A new leader may have a newer record in its database than in its file.

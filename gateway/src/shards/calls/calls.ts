@@ -213,6 +213,7 @@ export class Calls implements CallListener {
       return declined;
     }
     tally.functionCalled();
+    context.meter.called();
     joinsForGood(transaction, member);
     transaction.runsQuery(transactions.statement.text); // a DO block hasn't counted as a query so far
     void wait.left.then((error) => isInterruption(error) && this.#cancelOthers(asker));

@@ -30,6 +30,8 @@ export class Client {
   #prelude: Prelude | undefined;
   /** The types of the messages that it has got from an earlier attempt of its statement. */
   #repeated: number[] | undefined;
+  #rows = 0;
+  #rowBytes = 0;
   #waitsSinceMs: number | undefined;
 
   constructor(link: Link, transport: Transport, trace: Client["trace"] = () => undefined) {
@@ -205,6 +207,10 @@ export class Client {
 
   #hold(bytes: Buffer): void {
     this.trace()?.tells(bytes);
+    if (bytes[0] === be.dataRow || bytes[0] === be.copyData) {
+      this.#rows++;
+      this.#rowBytes += bytes.length;
+    }
     this.#held.push(bytes);
     this.#heldBytes += bytes.length;
     if (this.#heldBytes > heldBytes) {
@@ -233,6 +239,13 @@ export class Client {
     for (const bytes of held) {
       this.#link.send(bytes, 0, bytes.length);
     }
+  }
+
+  /** Returns the rows that the general path has given it since the last call, and their size. */
+  takeResultSize(): { rows: number; bytes: number } {
+    const size = { rows: this.#rows, bytes: this.#rowBytes };
+    this.#rows = this.#rowBytes = 0;
+    return size;
   }
 
   /** How many messages it was given. */

@@ -8,6 +8,7 @@ import type { Client } from "../connections/client.ts";
 import type { ProbeLine } from "../connections/probe-line.ts";
 import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { ShardSessions } from "../connections/shard-sessions.ts";
+import type { StatementMeter } from "../connections/statement-meter.ts";
 import type { Catalog } from "../routing/catalog.ts";
 import type { Names } from "../routing/names.ts";
 import type { PolicyKeys } from "../routing/policies.ts";
@@ -27,6 +28,7 @@ export type Context = {
   readonly catalog: Catalog;
   readonly texts: Texts;
   readonly tally: Tally;
+  readonly meter: StatementMeter;
   readonly fetchedIds: FetchedIds;
   readonly missed: Missed;
   readonly policyKeys: PolicyKeys;

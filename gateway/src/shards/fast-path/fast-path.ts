@@ -36,6 +36,8 @@ import { RoundTrip, type RoundTripOwner } from "./round-trip.ts";
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
 const commitQuery = query("COMMIT");
+const commitStatement = { text: "COMMIT" };
+const noResult = { rows: 0, bytes: 0 };
 const commitTag = commandComplete("COMMIT");
 
 /** A request that may have to be read again. */
@@ -128,7 +130,7 @@ export class FastPath implements RoundTripOwner {
   }
 
   #control({ fastPlan, bound, synced }: Control): boolean {
-    const { client, transactions, prepared, portals } = this.context;
+    const { client, transactions, prepared, portals, meter } = this.context;
     const transaction = transactions.current;
     const members = transaction?.members.size ?? 0;
     const shardSession =
@@ -153,14 +155,18 @@ export class FastPath implements RoundTripOwner {
     }
     if (fastPlan.kind === "commit") {
       client.lend();
+      meter.keepKey();
       if (shardSession === undefined) {
+        meter.begins(commitStatement);
         this.#await(commit(this.context), () => this.#committed());
       } else {
+        meter.passes(shardSession.shard, false);
         transaction?.to("ending");
         shardSession.pass(commitQuery, 0, commitQuery.length, new RoundTrip(this, shardSession, "commit"));
       }
       return true;
     }
+    meter.forgetKey();
     transactions.beginSettled(fastPlan.modes);
     client.send(fastPlan.tag);
     client.active();
@@ -171,6 +177,7 @@ export class FastPath implements RoundTripOwner {
   }
 
   #committed(): void {
+    this.context.meter.ends(noResult, false);
     this.context.client.send(commitTag);
     this.#handOver(syncBytes); // any member may have changed what the client is told
   }
@@ -199,6 +206,7 @@ export class FastPath implements RoundTripOwner {
     }
     this.#keep(bytes, start, end);
     client.lend();
+    this.context.meter.widens();
     this.#await(transactions.widen(transaction, shard, fastPlan.ofMember), () => this.#takeKeptAgain());
     return true;
   }
@@ -279,6 +287,8 @@ export class FastPath implements RoundTripOwner {
       this.#watch = watchForDeadlock(this.context, shardSession);
     }
     shardSessions.passed(shardSession);
+    this.context.meter.passes(shardSession.shard, byId !== undefined);
+    this.#reader.noteKey(reading, bytes, this.context.meter);
     shardSession.session.statements.areParsedWith(this.context.catalog.steadyDefinitions);
     if (reading.length === 0) {
       shardSession.pass(bytes, start, end, trip, begin?.messages);
@@ -367,6 +377,7 @@ export class FastPath implements RoundTripOwner {
       this.#searchOn(trip);
       return;
     }
+    this.context.meter.settle();
     if (purpose === "commit") {
       names.committed(transaction as Transaction);
       transactions.over();
@@ -469,6 +480,9 @@ export class FastPath implements RoundTripOwner {
   }
 
   #fail(error: unknown): void {
+    if (this.context.meter.running !== 0) {
+      this.context.meter.ends(noResult, true); // a commit on several shards
+    }
     this.#failure = error;
     this.#handOver(syncBytes);
   }

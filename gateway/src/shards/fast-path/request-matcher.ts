@@ -1,10 +1,11 @@
 /** Reads a client's request where it lies, and finds out whether the fast path can take it. Nothing is done yet. */
 
-import { quickRoute, type ShardName, type Spans } from "@quorate/sharding";
+import { keyReader, quickRoute, type ShardName, type Spans } from "@quorate/sharding";
 import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { fe, putInt32 } from "@quorate/wire/codec.ts";
 import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { noData, noTypes } from "../connections/messages.ts";
+import type { StatementMeter } from "../connections/statement-meter.ts";
 import type { FastPlan, FastPlanCache, KnownText, StatementFastPlan } from "../routing/plan-cache.ts";
 import type { Description, Prepared, Scope } from "../routing/statements.ts";
 
@@ -33,6 +34,8 @@ export type Statements = {
   readonly parsed: readonly (Prepared | undefined)[];
   /** So much of `rewritten` goes to the shard. 0: the request goes as it is. */
   readonly length: number;
+  /** False: its statements name different keys, so it belongs to no single tenant. */
+  readonly hasOneKey: boolean;
 };
 
 /** "incomplete": it ends in the middle of a message, and may still become one for the fast path. */
@@ -91,6 +94,22 @@ export class RequestMatcher {
     return reading === "incomplete" && all - start >= longestRequest ? "no" : reading;
   }
 
+  /** Tells the meter the key of the request that was read last, if it has one. */
+  noteKey({ fastPlan, shard, hasOneKey }: Statements, bytes: Buffer, meter: StatementMeter): void {
+    const { key, plan } = fastPlan;
+    const { parameterKey, forms, starts, ends } = this.#fastPlans.values;
+    if (!hasOneKey || shard === undefined) {
+      return;
+    }
+    if (key !== undefined) {
+      meter.keyToSet().set(key.hash, shard, key.text);
+    } else if (typeof parameterKey === "number") {
+      const { group, index } = plan.keys[0] as (typeof plan.keys)[number];
+      const read = keyReader(group.type, forms[index] ?? "text");
+      meter.keyToSet().setBytes(parameterKey, shard, read, bytes, starts[index] ?? 0, ends[index] ?? 0);
+    }
+  }
+
   #came(known: KnownText | undefined): KnownText | undefined {
     if (known !== undefined && this.#last !== undefined) {
       this.#last.next = known;
@@ -124,6 +143,7 @@ export class RequestMatcher {
           row: fastPlans.values.row,
           parsed: noneParsed,
           length: 0,
+          hasOneKey: true,
         };
   }
 
@@ -137,6 +157,8 @@ export class RequestMatcher {
     let shard: ShardName | undefined;
     let copied = message.at;
     let length = 0;
+    let hasOneKey = true;
+    let keyBefore: Spans["parameterKey"];
     for (;;) {
       let text: KnownText | undefined;
       let parsed: Prepared | undefined;
@@ -209,6 +231,9 @@ export class RequestMatcher {
         prepared.shape = fastPlan.shape; // as it will be in any case
       }
       shard ??= own;
+      const key = fastPlan.key?.hash ?? values.parameterKey;
+      hasOneKey &&= before === undefined || key === keyBefore;
+      keyBefore = key;
       before = fastPlan;
       all.push(parsed);
       if (parsed === undefined) {
@@ -226,7 +251,7 @@ export class RequestMatcher {
       onShard = known;
       if (synced) {
         length = length === 0 ? 0 : add(bytes, copied, end, length);
-        return { kind: "statements", fastPlan, end, shard, row: values.row, parsed: all, length };
+        return { kind: "statements", fastPlan, end, shard, row: values.row, parsed: all, length, hasOneKey };
       }
     }
   }

@@ -3,6 +3,8 @@
 import { isUtf8 } from "node:buffer";
 import {
   fills,
+  type NamedKey,
+  namedKeyOf,
   outlineOf,
   type QuickPlan,
   quickPlan,
@@ -35,6 +37,8 @@ import {
 export type StatementFastPlan = {
   readonly kind: "statement";
   readonly plan: QuickPlan;
+  /** Its one key, if that is written in its text and is no hole of a template. */
+  readonly key: NamedKey | undefined;
   /** As JSON: those of a shard session outside of a transaction. */
   readonly guards: string;
   /** Those of a member. */
@@ -128,6 +132,7 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
   return {
     kind: "statement",
     plan: quick,
+    key: namedKeyOf(plan, []),
     ...planGuards(scope, readers),
     runsCode,
     hasRivals: rivals.length > 0,

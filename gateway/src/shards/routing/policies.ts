@@ -36,6 +36,8 @@ type Answer = {
   readonly premises: readonly string[];
   readonly readsTables: boolean;
   readonly hashes: readonly KeyHash[] | null;
+  /** The key as a text, if there is one. */
+  readonly key?: string;
 };
 
 /** The part of an answer that depends only on the statement and on its scope, which includes the role. */
@@ -58,7 +60,12 @@ export type Statement = {
 };
 
 /** `text`: with the comment that makes the shard check the route. */
-export type PolicyRoute = { readonly plan: Planned; readonly found: Route; readonly text: string };
+export type PolicyRoute = {
+  readonly plan: Planned;
+  readonly found: Route;
+  readonly text: string;
+  readonly key: string | undefined;
+};
 
 /** A role's attributes and a shard's release can change without the map. So a "no" is believed only for this long. */
 const believedMs = 5_000;
@@ -148,6 +155,8 @@ export class PolicyKeys {
   /** Statements that have changed their own key while they ran, and when. */
   readonly #unsteady = new WeakMap<Parsed, number>();
   #wasAsked = false;
+  /** The last key that a shard has named, for the statistics of tenants. */
+  #named: Pick<Answer, "hashes" | "key"> | undefined;
 
   /** Undefined: the statement keeps its usual route. */
   async route(context: Context, given: Statement): Promise<PolicyRoute | undefined> {
@@ -193,6 +202,7 @@ export class PolicyKeys {
       plan: { ...plan, plan: keyed },
       found: { kind: "place", at: shard },
       text: `${given.text}\n/* quorate: routed by policies ${pins.name} */`,
+      key: this.#named?.hashes?.[0] === hashes[0] ? this.#named?.key : undefined,
     };
   }
 
@@ -233,6 +243,7 @@ export class PolicyKeys {
       return { hashes: null };
     }
     const { tables, name, hashes } = answer;
+    this.#named = answer;
     const [earlier, askedAtMs] = [pinsOfPlans.get(plan), context.pool.host.nowMs()];
     // Plans are cached by their scope, so the same pins keep theirs.
     const pinned =

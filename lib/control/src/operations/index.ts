@@ -19,6 +19,7 @@ const families = [
   () => import("./workflows.ts"),
   () => import("./jobs.ts"),
   () => import("./logins.ts"),
+  () => import("./queries.ts"),
 ] as const;
 
 type Family = Awaited<ReturnType<(typeof families)[number]>>["rows"];

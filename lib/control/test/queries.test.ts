@@ -1,0 +1,85 @@
+/** How reports become the results of `queries` and `tenants`, and when a query counts as slower. */
+import { noUsage, type StatementUsage, trimUsage } from "@quorate/proto/internal/query-usage.ts";
+import t from "tap";
+import { queriesOf, tenantsOf } from "../src/insight/queries.ts";
+import { slowdownOf } from "../src/insight/slowdown.ts";
+import type { ClusterUsage, Slice } from "../src/insight/usage.ts";
+
+/** One point every five seconds, the last of them now. */
+const slowdown = (meansMs: readonly number[], calls = 100) =>
+  slowdownOf(
+    meansMs.map((ms, at) => {
+      const toAgeMs = (meansMs.length - 1 - at) * 5_000;
+      return { fromAgeMs: toAgeMs + 5_000, toAgeMs, calls, totalMs: ms * calls };
+    }),
+  );
+
+t.test("a query that has become slow", async (t) => {
+  const found = slowdown([1, 1, 1, 1, 40, 40]);
+  t.same([found?.beforeMs.toFixed(1), found?.nowMs.toFixed(1), found?.sinceMs], ["1.0", "40.0", 10_000]);
+  t.ok(slowdown([1, 40, 40, 40, 40, 40, 40]), "long ago");
+  t.ok(slowdown([1, 1, 1, 1, 900, 1, 1, 1, 1, 1, 1, 30, 30, 30]), "after an earlier pile-up");
+  t.ok(slowdown([1, 1, 1, 1, 1, 5_000], 1), "one call that is far slower");
+  t.equal(slowdown([1, 1, 1, 1, 1, 4], 1), null, "one call that is a little slower");
+  t.equal(slowdown([1, 1, 1, 40, 40, 1]), null, "it is fast again");
+  t.equal(slowdown([1, 1.4, 0.9, 1.2, 1.6, 1.5]), null, "noise");
+  t.equal(slowdown([0.1, 0.1, 0.4, 0.4]), null, "too little to matter");
+  t.equal(slowdown([40, 40, 1, 1]), null, "it has become faster");
+  t.equal(slowdown([40]), null, "it is new");
+});
+
+const statement = (fingerprint: number, calls: number, totalMs: number): StatementUsage => ({
+  ...{ fingerprint, database: "app", text: `select q${fingerprint}`, calls, errors: 0, rows: calls, totalMs },
+  ...{ longestMs: totalMs, durations: [[40, calls]], shards: [], shardCalls: 0 },
+});
+
+function slice(toAgeMs: number, statements: StatementUsage[], keys: Record<string, number> = {}): Slice {
+  const sum = (field: "calls" | "totalMs") => statements.reduce((all, each) => all + each[field], 0);
+  const total = { calls: sum("calls"), errors: 0, rows: sum("calls"), totalMs: sum("totalMs") };
+  const tenants = Object.entries(keys).map(([key, totalMs]) => ({
+    ...{ id: Number(key), kind: "key" as const, database: "app", key, shard: "s1", user: null },
+    ...{ application: null, calls: 1, errors: 0, rows: 0, totalMs, query: 1, queryLeadMs: 1 },
+  }));
+  const usage = trimUsage(
+    { ...noUsage, total, statements, tenants },
+    { statements: 1, brief: 9, tenants: 9 },
+  );
+  return { fromAgeMs: toAgeMs + 5_000, toAgeMs, usage };
+}
+
+const cluster: ClusterUsage = {
+  ...{ gaps: [], suspended: false, gateways: ["n1"], upMs: 3_600_000 },
+  running: [{ fingerprint: 3, database: "app", text: "lock table t", count: 2, ms: 60_000 }],
+  slices: [
+    slice(900_000, [statement(1, 10, 990), statement(2, 10, 10)], { 7: 100, 8: 900 }),
+    slice(0, [statement(1, 2, 200), statement(2, 10, 800)], { 7: 900, 8: 100 }),
+  ],
+};
+
+t.test("the recent past is shown, and compared with the time before", async (t) => {
+  const { queries, slower, others, total, periodMs } = queriesOf(cluster, {});
+  t.equal(periodMs, 300_000);
+  t.match(queries, [
+    { query: "lock table t", calls: 0, running: 2, meanMs: null },
+    { fingerprint: "00000002", calls: 10, share: 0.8 },
+  ]);
+  t.match(
+    slower,
+    [{ fingerprint: "00000002", slowdown: { beforeMs: 1, nowMs: 80 } }],
+    "it wasn't listed before",
+  );
+  t.match([total, others], [{ calls: 12 }, { calls: 2, totalMs: 200, share: 0.2 }]);
+  t.match(queriesOf(cluster, { last: 3_600_000, sort: "mean", limit: 3 }).queries[1], {
+    fingerprint: "00000001",
+    calls: 12,
+    totalMs: 1_190,
+  });
+});
+
+t.test("a hot tenant, and what a viewer sees of it", async (t) => {
+  t.match(tenantsOf(cluster, {}).tenants[0], { key: "7", share: 0.9, earlierShare: 0.1 });
+  t.same(
+    tenantsOf(cluster, { hideKeys: true }).tenants.map(({ key }) => key),
+    [null, null],
+  );
+});
