@@ -18,6 +18,7 @@ import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByTask } from "./commands/help.ts";
 import { addJobs } from "./commands/jobs.ts";
 import { addLeadership } from "./commands/leadership.ts";
+import { addLive } from "./commands/live.ts";
 import { addLogins } from "./commands/logins.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
@@ -48,6 +49,7 @@ export function buildProgram(exit: Exit): Command {
   addStartAndStop(program);
   addMonitoring(program, exit);
   addQueries(program);
+  addLive(program, exit);
   addConnections(program, exit);
   addLeaderChanges(program);
   addNodes(program);

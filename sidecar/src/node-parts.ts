@@ -19,6 +19,7 @@ import { Membership } from "./cluster/membership.ts";
 import { RecordStore } from "./cluster/record-store.ts";
 import { ExtensionUpdater } from "./extensions/extension-updater.ts";
 import { Participant } from "./in-place/participant.ts";
+import { Inspector } from "./inspection/inspector.ts";
 import { JobService } from "./jobs/job-service.ts";
 import { DelayMarks } from "./leadership/delay-marks.ts";
 import { NodeSecrets } from "./logins/node-secrets.ts";
@@ -131,11 +132,13 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
   });
   const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, logger });
   const slots = slotSyncOf(context, core);
+  const questions = new SuspendQueries(postgres, config.replication.user);
+  const inspector = new Inspector({ ...context, node, unnoticed: (work) => questions.unnoticed(work) });
   const suspender = new Suspender({
     config,
     node,
     recordStore,
-    questions: new SuspendQueries(postgres, config.replication.user),
+    questions,
     forbidden: () => whyNeverSuspended(isUpgrading(), shards.isShard),
     runsWorkflow: () => materializer.isRunning,
     busy: () => list.keepsAwake(),
@@ -152,6 +155,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     membership,
     slots,
     suspender,
+    inspector,
     held,
     core.usage,
     new WalHold({ config, status, logger }),
@@ -178,7 +182,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     materializer,
     extensions,
   };
-  return { ...core, ...served, slots, suspender, connections, registry, list };
+  return { ...core, ...served, inspector, slots, suspender, connections, registry, list };
 }
 
 /** Loads the node, the cluster's record, and the parts that contribute to the node's status. */

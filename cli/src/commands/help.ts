@@ -5,6 +5,7 @@ const tasks: Readonly<Record<string, readonly string[]>> = {
   "Start and stop:": ["up", "down", "prepare"],
   "Connect:": ["url", "psql", "database", "role", "login", "rest", "context"],
   "Monitor:": ["status", "web", "queries", "tenants", "logs", "events", "explain", "tracing"],
+  "Look inside the database:": ["doctor", "sessions", "locks", "session", "tables", "indexes", "vacuum"],
   "Change the cluster:": [
     "switchover",
     "failover",

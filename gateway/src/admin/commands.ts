@@ -15,12 +15,14 @@ import { showEach } from "./clusters.ts";
 import type { AdminHost } from "./host.ts";
 import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
+import { showSessions, signalSession } from "./sessions.ts";
 import { takeUsage } from "./usage-report.ts";
 
 const shows: Record<string, (worker: AdminHost) => Table> = {
   POOLS: showPools,
   CLIENTS: showClients,
   SERVERS: showServers,
+  SESSIONS: showSessions,
   STATS: showStats,
   DATABASES: showDatabases,
   CONFIG: showConfig,
@@ -39,6 +41,7 @@ const shows: Record<string, (worker: AdminHost) => Table> = {
 const help = [
   "SHOW POOLS | DATABASES | CLIENTS | SERVERS | STATS | LEADER | LEASES | CONFIG | VERSION",
   "SHOW QUERIES | BANS",
+  "SHOW SESSIONS | CANCEL SESSION id | KILL SESSION id",
   "PAUSE [database] | RESUME [database] | RECONNECT [database]",
   "RELOAD",
   "KILL CLIENT id | KILL SERVER id | KILL QUERY fingerprint",
@@ -48,6 +51,9 @@ const help = [
 
 export function runCommand(worker: AdminHost, words: readonly string[]): Table {
   const [first = "", second = "", third = ""] = words.map((word) => word.toUpperCase());
+  if (second === "SESSION" && (first === "CANCEL" || first === "KILL")) {
+    return signalSession(worker, first, third.toLowerCase());
+  }
   switch (first) {
     case "SHOW": {
       const handler = shows[second];

@@ -30,6 +30,8 @@ export function mergeTables(words: readonly string[], parts: readonly Part[]): T
   switch ((words[1] ?? "").toUpperCase()) {
     case "CLIENTS":
     case "SERVERS":
+    case "SESSIONS":
+    case "SESSION":
       return { ...first, rows: tables.flatMap((table) => table.rows) };
     case "POOLS":
     case "DATABASES":

@@ -3,6 +3,7 @@
  * reads or writes rows and calls only functions known to leave the session alone? Anything else goes to the parser,
  * so a doubt is always resolved towards "parse".
  */
+import { skipComment, skipLine } from "@quorate/wire/internal/sql-words.ts";
 import {
   hashStart,
   hashStep,
@@ -14,6 +15,8 @@ import {
   wordsBeforeParenthesis,
   writeWords,
 } from "./words.ts";
+
+export { skipComment, skipLine };
 
 export type QuickLook =
   | "plain-read"
@@ -261,30 +264,3 @@ export function skipString(bytes: Uint8Array, start: number, end: number): numbe
 }
 
 /** What follows "--": a carriage return ends it, too. */
-export function skipLine(bytes: Uint8Array, start: number, end: number): number {
-  let at = start;
-  while (at < end && bytes[at] !== 0x0a && bytes[at] !== 0x0d) {
-    at++;
-  }
-  return at;
-}
-
-export function skipComment(bytes: Uint8Array, start: number, end: number): number {
-  let depth = 0;
-  let at = start;
-  while (at + 1 < end) {
-    if (bytes[at] === slash && bytes[at + 1] === star) {
-      depth++;
-      at += 2;
-    } else if (bytes[at] === star && bytes[at + 1] === slash) {
-      depth--;
-      at += 2;
-      if (depth === 0) {
-        return at;
-      }
-    } else {
-      at++;
-    }
-  }
-  return -1;
-}

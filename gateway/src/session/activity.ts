@@ -1,5 +1,7 @@
 /** Since when a session does what it does, and how often it has done it. */
 export class Activity {
+  readonly connectedAtMs: number;
+  #lastFingerprint = 0;
   #requestSinceMs = 0;
   #askedAtMs = Number.POSITIVE_INFINITY;
   #transactionSinceMs = 0;
@@ -9,7 +11,13 @@ export class Activity {
   #transactions = 0;
 
   constructor(nowMs: number) {
+    this.connectedAtMs = nowMs;
     this.#idleSinceMs = nowMs;
+  }
+
+  /** Of the statement that was executed last; 0: none. */
+  get lastFingerprint(): number {
+    return this.#lastFingerprint;
   }
 
   get requestSinceMs(): number {
@@ -62,7 +70,8 @@ export class Activity {
   }
 
   /** It has been executed. Returns how long that took. */
-  executed(nowMs: number): number {
+  executed(nowMs: number, fingerprint = 0): number {
+    this.#lastFingerprint = fingerprint;
     const sinceMs = this.executesSinceMs;
     this.#executedAtMs = nowMs;
     return nowMs - sinceMs;

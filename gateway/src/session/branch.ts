@@ -655,7 +655,7 @@ export class Branch implements Waiter {
       return;
     }
     const { limits, account, host } = pool;
-    const ms = session.activity.executed(session.host.nowMs());
+    const ms = session.activity.executed(session.host.nowMs(), fingerprint);
     const { whole, shard } = session.link;
     if (whole?.meter === undefined) {
       host.queries.ran(fingerprint, account, ms, result, ended === "failed", session.settings.now);

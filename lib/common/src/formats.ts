@@ -31,6 +31,7 @@ export const formats = {
   nodeMemory: { version: 1, writer: "quorate" },
   peerAddresses: { version: 1, writer: "quorate" },
   pages: { version: 1, writer: "quorate" },
+  sizes: { version: 1, writer: "quorate" },
   outdated: { version: 1, writer: "quorate" },
   founding: { version: 1, writer: "quorate" },
   inPlaceUpgrade: { version: 1, writer: "quorate" },

@@ -19,6 +19,8 @@ export type NodePaths = {
   /** The last addresses of the names of its peers. */
   readonly addresses: string;
   readonly pages: string;
+  /** Earlier sizes of tables and indexes. */
+  readonly sizes: string;
   readonly events: string;
   /** The node's copy of the cluster's record. */
   readonly record: string;
@@ -72,6 +74,7 @@ export function nodePaths(root: string): NodePaths {
     memory: join(state, "node.json"),
     addresses: join(state, "addresses.json"),
     pages: join(state, "pages.json"),
+    sizes: join(state, "sizes.json"),
     events: join(state, "events.jsonl"),
     record: join(state, "record.json"),
     backupSettings: join(root, "backup-settings", "settings.json"),

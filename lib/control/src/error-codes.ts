@@ -40,6 +40,10 @@ export const cliErrors = defineErrors({
     means: "No pgBackRest that supports PostgreSQL 18 is available. Nothing was started or changed.",
     todo: "Install a version of pgBackRest that the message names, or start the cluster with --no-backup.",
   },
+  no_session: {
+    means: "No gateway or node that has answered has a session with that id. Nothing was changed.",
+    todo: 'Take an id from "quorate sessions".',
+  },
   no_workflow: {
     means: "The cluster has no workflow of that name, or it isn't clear which one is meant.",
     todo: 'Take a name from "quorate workflow list".',

@@ -30,6 +30,7 @@ import { z } from "zod";
 import { backupOperations, inRepository } from "./backup-operations.ts";
 import { gatewayOperations } from "./gateway-questions.ts";
 import { inPlaceOperations } from "./in-place.ts";
+import { inspectionOperations } from "./inspection.ts";
 import { leadershipOperations } from "./leadership-operations.ts";
 import { usageOperations } from "./query-usage.ts";
 import { shardOperations } from "./shard-operations.ts";
@@ -285,6 +286,7 @@ export const operations = {
 
   ...gatewayOperations,
   ...usageOperations,
+  ...inspectionOperations,
   ...inPlaceOperations,
   ...trustOperations,
   ...backupOperations,
@@ -354,6 +356,8 @@ export const observingOperations: ReadonlySet<string> = new Set<Operation>([
   "gateways",
   "askGateway",
   "usage",
+  "activity",
+  "relations",
 ]);
 
 /** For every part of the cluster. All others need an operator's certificate. */

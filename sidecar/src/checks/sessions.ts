@@ -10,7 +10,10 @@ const timeoutMs = 5_000;
 export type Session = { readonly sql: Sql; readonly end: () => void };
 
 /** Connects at the first statement. After a lost connection or a timeout, all further statements fail at once. */
-export function openSession(config: pg.ClientConfig & { readonly replication?: string }): Session {
+export function openSession(config: pg.ClientConfig & { readonly replication?: string }): Session & {
+  /** Is fulfilled when the server has closed the connection. */
+  readonly closed: Promise<unknown>;
+} {
   const client = new pg.Client({
     application_name: "quorate checks",
     connectionTimeoutMillis: timeoutMs,
@@ -21,6 +24,7 @@ export function openSession(config: pg.ClientConfig & { readonly replication?: s
   let ready: Promise<unknown> | undefined;
   let broken: unknown;
   return {
+    closed: new Promise((resolve) => client.once("end", () => resolve(undefined))),
     async sql<Row>(text: string, values: readonly unknown[] = []): Promise<Row[]> {
       if (broken !== undefined) {
         throw broken;

@@ -29,6 +29,7 @@ import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
+import type { Inspector } from "../inspection/inspector.ts";
 import type { JobService } from "../jobs/job-service.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import { loginHandlers } from "../logins/recorded-logins.ts";
@@ -64,6 +65,7 @@ export type OperationParts = {
   readonly materializer: Materializer;
   readonly extensions: ExtensionUpdater;
   readonly inPlace: Participant;
+  readonly inspector: Inspector;
   readonly jobs: JobService;
   readonly secrets: NodeSecrets;
   readonly backupSettings: SettingsFollower;
@@ -364,6 +366,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...loginHandlers(config, recordStore),
     checkLogins: (lines) => node.accessLines.check(lines).then(done),
     tryLogins: tryLoginService,
+    ...parts.inspector.handlers,
     ...parts.jobs.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),

@@ -58,6 +58,21 @@ export class SuspendQueries {
     return { idleMs, sessions: row["sessions"] as string[] };
   }
 
+  /** The sessions of `work` change the counters, too. That must not look like use, or monitoring would keep the cluster awake. */
+  async unnoticed<T>(work: () => Promise<T>): Promise<T> {
+    if (this.#counted.counters === "") {
+      return work();
+    }
+    await this.use().catch(() => undefined);
+    const { sinceMs } = this.#counted;
+    try {
+      return await work();
+    } finally {
+      await this.use().catch(() => undefined);
+      this.#counted = { ...this.#counted, sinceMs };
+    }
+  }
+
   /** What a suspension would lose or stop, besides sessions. */
   async losses(signal: AbortSignal): Promise<string[]> {
     const found = await this.#list(wholeServerSql);

@@ -181,6 +181,11 @@ export type IndexInfo = {
   readonly use: "used" | "unused" | "constraint" | "unknown" | "invalid";
 };
 
+export const tableOrders = ["size", "growth", "bloat", "dead", "scans", "writes"] as const;
+export type TableOrder = (typeof tableOrders)[number];
+export const indexOrders = ["size", "growth", "bloat", "scans"] as const;
+export type IndexOrder = (typeof indexOrders)[number];
+
 type Counted = Coverage & {
   /** How many there are, and their size. The list has at most `limit` of them. */
   readonly total: number;

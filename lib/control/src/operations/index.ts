@@ -9,6 +9,7 @@ import { type InputOf, performRow, type ResultOf, type Row } from "./row.ts";
 /** They are loaded in this order until a name is found, so `status` loads only its own. */
 const families = [
   () => import("./status.ts"),
+  () => import("./live.ts"),
   () => import("./access.ts"),
   () => import("./nodes.ts"),
   () => import("./settings.ts"),

@@ -1,0 +1,136 @@
+/** SHOW SESSIONS, CANCEL SESSION and KILL SESSION, on which `quorate sessions` and `quorate session` rest. */
+
+import { randomBytes } from "node:crypto";
+import { wireError } from "@quorate/wire/errors.ts";
+import type { Connection } from "../backend/connection.ts";
+import type { Clients } from "../cluster/clients.ts";
+import { stateOf } from "../cluster/session-sweep.ts";
+import type { Session } from "../session/session.ts";
+import { ShardSession } from "../shards/connections/shard-session.ts";
+import { type Cell, show, type Table } from "../stats/table.ts";
+import { clustersOf } from "./clusters.ts";
+import type { AdminHost } from "./host.ts";
+
+/** A client of a sharded database has one part for each shard that it has used. Home's comes first. */
+type Part = { readonly session: Session; readonly clients: Clients };
+
+const longestQuery = 120;
+
+/** An id is made when a client is first listed. Unlike the number that the client was told, it is never used again. */
+const ids = new WeakMap<object, string>();
+
+function idOf(session: Session): string {
+  const owner = session.link instanceof ShardSession ? session.link.whole.client : session;
+  const id = ids.get(session) ?? ids.get(owner) ?? randomBytes(5).toString("hex");
+  ids.set(owner, id);
+  // A part loses its link when the client leaves, but its statement may run on.
+  ids.set(session, id);
+  return id;
+}
+
+function partsById(worker: AdminHost): Map<string, Part[]> {
+  const parts = clustersOf(worker).flatMap(({ clients }) =>
+    [...clients.values()].map((session) => ({ session, clients })),
+  );
+  return Map.groupBy(parts, ({ session }) => idOf(session));
+}
+
+function stateOfWhole(sessions: readonly Session[], nowMs: number): [state: string, ms: number] {
+  for (const state of ["waiting", "active"]) {
+    const found = sessions.find((each) => stateOf(each) === state);
+    if (found !== undefined) {
+      return [state, nowMs - Math.max(found.activity.arrivedAtMs, found.activity.connectedAtMs)];
+    }
+  }
+  const [first] = sessions as [Session];
+  const isOpen = sessions.some((each) => stateOf(each) !== "idle") || first.link.whole?.rests === false;
+  return [isOpen ? "idle in transaction" : "idle", nowMs - (first.link.whole ?? first.activity).idleSinceMs];
+}
+
+function clientCells(id: string, sessions: readonly Session[], nowMs: number): Cell[] {
+  const [{ link, branch, settings, activity, gone }] = sessions as [Session];
+  const last = sessions.reduce((a, b) => (b.activity.executesSinceMs > a.activity.executesSinceMs ? b : a));
+  const [state, stateMs] = stateOfWhole(sessions, nowMs);
+  return [
+    id,
+    gone ? null : link.peer,
+    branch.pool.account.user,
+    branch.pool.account.database,
+    settings.now.values.get("application_name") ?? "",
+    state,
+    Math.max(0, Math.round(stateMs)),
+    Math.round(nowMs - activity.connectedAtMs),
+    last.branch.pool.host.queries.get(last.activity.lastFingerprint)?.text.slice(0, longestQuery) || null,
+  ];
+}
+
+const clientColumns = [
+  "session",
+  "address",
+  "user",
+  "database",
+  "application_name",
+  "state",
+  "state_ms",
+  "connected_ms",
+  "last_query",
+];
+const serverColumns = ["shard", "node", "process_id", "held_ms"];
+
+/**
+ * A client has one row for each server connection that it holds, or one without any. Server connections that no client
+ * holds have a row, too. `shard` is null for home.
+ */
+export function showSessions(worker: AdminHost): Table {
+  const nowMs = worker.nowMs();
+  const servers = new Map<Connection, Cell[]>();
+  for (const [at, { name = null, pools }] of clustersOf(worker).entries()) {
+    for (const server of [...pools.values()].flatMap((pool) => [...pool.servers])) {
+      const heldMs = Math.round(nowMs - server.usage.usedAtMs);
+      servers.set(server, [at === 0 ? null : name, server.endpoint.node, server.processId, heldMs]);
+    }
+  }
+  const rows: Cell[][] = [];
+  for (const [id, parts] of partsById(worker)) {
+    const sessions = parts.map(({ session }) => session);
+    const client = clientCells(id, sessions, nowMs);
+    const held = sessions.flatMap(({ branch: { server } }) => {
+      const cells = server && servers.get(server);
+      return server !== undefined && cells !== undefined && servers.delete(server) ? [cells] : [];
+    });
+    for (const cells of held.length > 0 ? held : [serverColumns.map(() => null)]) {
+      rows.push([...client, ...cells]);
+    }
+  }
+  for (const cells of servers.values()) {
+    rows.push([...clientColumns.map(() => null), ...cells]);
+  }
+  const limit = worker.config.limits.clients;
+  return show(
+    [...clientColumns, ...serverColumns, "max_clients"],
+    rows.map((row) => [...row, limit]),
+  );
+}
+
+const terminated = wireError("FATAL", "57P01", "terminating connection due to administrator command");
+
+/**
+ * It goes the way of the client's own cancel request, so its server connection isn't given to another client until
+ * that has arrived. Returns no row if this worker has no such session.
+ */
+export function signalSession(worker: AdminHost, verb: "CANCEL" | "KILL", id: string): Table {
+  const parts = partsById(worker).get(id) ?? [];
+  const whole = parts[0]?.session.link.whole;
+  if (whole === undefined) {
+    for (const { session, clients } of parts) {
+      clients.cancelSession(session, () => {});
+    }
+  } else {
+    whole.cancel(() => {});
+  }
+  if (verb === "KILL" && parts[0] !== undefined) {
+    parts[0].session.fatal(terminated);
+    parts[0].session.closed(); // a client that reads nothing would keep its link, and so its locks, for longer
+  }
+  return { columns: ["session"], rows: parts.length > 0 ? [[id]] : [], tag: verb };
+}

@@ -1,0 +1,107 @@
+/** quorate session cancel | end */
+import { sleep } from "@quorate/common";
+import { manage, type RequestOf } from "@quorate/proto/management.ts";
+import type { Shard } from "../deployment/deployment.ts";
+import { cliErrors } from "../error-codes.ts";
+import { type Joined, joinSessions, type Process, transactionId } from "./join-sessions.ts";
+import type { SignalResult } from "./live-types.ts";
+import { canBeSignalled, remedyFor } from "./remedies.ts";
+import { type Snapshot, takeSnapshot } from "./snapshot.ts";
+
+type Request = RequestOf<"signalSession">;
+
+const signalTimeoutMs = 8_000;
+/** A session that has been told to end gets this long. Then its server processes are terminated. */
+const graceMs = 2_000;
+const endMs = 15_000;
+
+/** An id that was listed while a gateway didn't answer names a transaction, which is still found afterwards. */
+function find(snapshot: Snapshot, id: string): Joined | undefined {
+  return joinSessions(snapshot).find(
+    ({ session, processes }) => session.id === id || processes.some((each) => transactionId(each) === id),
+  );
+}
+
+function notFound({ gaps }: Snapshot, id: string): Error {
+  const silent = gaps.map(({ kind, name, reason }) => `\n  ${kind} ${name}: ${reason}`).join("");
+  return cliErrors.error(
+    "no_session",
+    gaps.length === 0
+      ? `there is no session ${id} any more, and nothing was changed. "quorate sessions" lists the present ones`
+      : `session ${id} wasn't found, and nothing was changed. Take its present id from "quorate sessions", because these couldn't be asked:${silent}`,
+  );
+}
+
+function signalProcess(
+  request: Omit<Request, "at">,
+  { server, backend }: Process,
+  onlyThisTransaction: boolean,
+) {
+  const at = {
+    pid: backend.pid,
+    started: backend.started,
+    since: onlyThisTransaction ? backend.since : null,
+  };
+  return manage(server.address, "signalSession", { ...request, at }, signalTimeoutMs);
+}
+
+/** A function can catch a cancel request, so the statement of a client that has been disconnected may run on. */
+async function untilGone(cluster: Shard, id: string, request: Omit<Request, "at">): Promise<void> {
+  const beganMs = performance.now();
+  for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, 1_000)) {
+    const left = find(await takeSnapshot(cluster), id);
+    if (left === undefined) {
+      return;
+    }
+    const waitedMs = performance.now() - beganMs;
+    if (waitedMs > endMs) {
+      const message = `session ${id} was told to end, but still runs. It may wait for a disk or for the quorum: see "quorate status"`;
+      throw cliErrors.error("refused", message);
+    }
+    if (waitedMs > graceMs) {
+      await Promise.all(left.processes.map((each) => signalProcess(request, each, true)));
+    }
+    await sleep(pauseMs);
+  }
+}
+
+/** `by`: for the log, if the caller acts for somebody else, as the web server does. */
+export async function signalSession(
+  cluster: Shard,
+  action: Request["action"],
+  { id, by }: { readonly id: string; readonly by?: string },
+): Promise<SignalResult> {
+  const snapshot = await takeSnapshot(cluster);
+  const found = find(snapshot, id);
+  if (found === undefined) {
+    throw notFound(snapshot, id);
+  }
+  const { session, gateway, processes } = found;
+  if (!canBeSignalled(session)) {
+    const { advice, command } = remedyFor(found);
+    throw cliErrors.error("refused", `${id} has no client that could be ended. ${advice}\n  ${command}`);
+  }
+  if (action === "cancel" && (session.state === "idle" || session.state === "idle in transaction")) {
+    const message = `session ${id} is ${session.state}, so it has no statement to cancel. To disconnect it, run "quorate session end ${id}"`;
+    throw cliErrors.error("refused", message);
+  }
+  const { user, database, application, address, query } = session;
+  const request = { action, about: { id, user, database, application, address, query, by: by ?? null } };
+  const [process] = processes as [Process];
+  const isDone =
+    gateway === undefined
+      ? await signalProcess(request, process, transactionId(process) === id)
+      : await manage(
+          gateway.through,
+          "signalSession",
+          { ...request, at: { gateway: gateway.name, id: session.id } },
+          signalTimeoutMs,
+        );
+  if (!isDone) {
+    throw notFound(snapshot, id);
+  }
+  if (action === "end") {
+    await untilGone(cluster, session.id, request);
+  }
+  return { done: action === "end" ? "ended" : "cancelled", session };
+}

@@ -1,0 +1,102 @@
+/** The problems that `status` knows, as findings of `doctor`. Pure. */
+import type { statusOfShards } from "../shards/status.ts";
+import { oldPointSeconds } from "../shards/view.ts";
+import { adviceOn } from "../status/advice.ts";
+import { lowDisks } from "../status/disk-advice.ts";
+import type { status } from "../status/status.ts";
+import type { Finding } from "./live-types.ts";
+import { briefTime, counted } from "./remedies.ts";
+
+type OfShards = Awaited<ReturnType<typeof statusOfShards>>;
+type OfOne = Awaited<ReturnType<typeof status>>;
+type Picture = OfOne | OfShards["shards"][number];
+
+const doubtMs = 30_000;
+
+/** In the lines of `status`, a problem begins with a heading in capitals, or after an empty line. */
+function paragraphs(lines: readonly string[]): { summary: string; cause: string | null }[] {
+  const groups: string[][] = [[]];
+  for (const line of lines) {
+    if (line === "" || /^[A-Z]{2,}\b/.test(line)) {
+      groups.push([]);
+    }
+    groups.at(-1)?.push(...(line === "" ? [] : [line.trim()]));
+  }
+  return groups.flatMap(([summary, ...rest]) =>
+    summary === undefined ? [] : [{ summary, cause: rest.join(" ") || null }],
+  );
+}
+
+function ofShard(picture: Picture, isShard: boolean): Finding[] {
+  const { cluster, leader, suspended, nodes, alarms, warnings, backup } = picture;
+  const shard = isShard ? ` --shard ${cluster}` : "";
+  const finding = (
+    severity: Finding["severity"],
+    check: string,
+    summary: string,
+    cause: string | null,
+    command = "quorate status",
+  ): Finding => ({
+    severity,
+    check,
+    summary: isShard ? `${cluster}: ${summary}` : summary,
+    cause,
+    command: command + shard,
+  });
+  const away = leader === null ? [] : nodes.filter(({ id, streaming }) => id !== leader && !streaming);
+  const disks = lowDisks(picture);
+  const doubts = ("inDoubt" in picture ? (picture.inDoubt ?? []) : []).filter(
+    ({ ageMs }) => ageMs >= doubtMs,
+  );
+  return [
+    ...(leader === null && !suspended
+      ? [finding("critical", "leader", "No leader answers, so writes wait or fail.", null, "quorate explain")]
+      : []),
+    ...paragraphs(alarms).map(({ summary, cause }) => finding("critical", "status", summary, cause)),
+    ...doubts
+      .slice(0, 1)
+      .map(({ ageMs, why }) =>
+        finding(
+          "critical",
+          "status",
+          `${counted(doubts.length, "transaction is", "transactions are")} in doubt for ${briefTime(ageMs)}, with their locks.`,
+          why,
+        ),
+      ),
+    ...away.map(({ id, role, problem, lastExit }) =>
+      finding(
+        "warning",
+        "node",
+        `${id} doesn't follow the leader. Its role is ${role}.`,
+        problem ?? lastExit,
+        problem === null ? `quorate logs ${id}` : "quorate status",
+      ),
+    ),
+    ...(backup?.alarms ?? []).map(({ node, message, todo }) =>
+      finding("warning", "backup", `Backups on ${node}: ${message}`, todo),
+    ),
+    ...paragraphs(disks).map(({ summary, cause }) => finding("warning", "status", summary, cause)),
+    ...warnings.map((line) => finding("warning", "status", line, null)),
+    ...paragraphs(adviceOn(picture).filter((line) => !disks.includes(line))).map(({ summary, cause }) =>
+      finding("notice", "status", summary, cause),
+    ),
+  ];
+}
+
+export function statusFindings(seen: OfOne | OfShards): Finding[] {
+  if (!("shards" in seen)) {
+    return ofShard(seen, false);
+  }
+  const { ageSeconds = 0, problem = null } = seen.restorePoint ?? {};
+  const oldPoint: Finding = {
+    severity: "warning",
+    check: "backup",
+    summary: `The newest common restore point of the shards is ${briefTime(ageSeconds * 1_000)} old.`,
+    cause: problem,
+    command: "quorate status",
+  };
+  return [
+    ...seen.shards.flatMap((each) => ofShard(each, true)),
+    ...(ageSeconds > oldPointSeconds ? [oldPoint] : []),
+  ];
+}
