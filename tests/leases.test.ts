@@ -227,7 +227,7 @@ class Load {
 
 async function open(): Promise<number> {
   const { rows } = await sampler.query<{ count: number }>(
-    "select count(*)::int as count from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() and application_name <> 'quorate checks'",
+    "select count(*)::int as count from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() and application_name not in ('quorate checks', 'quorate history')",
   );
   return rows[0]?.count ?? 0;
 }

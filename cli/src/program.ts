@@ -16,6 +16,7 @@ import { Argument, type Command, Option } from "commander";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByTask } from "./commands/help.ts";
+import { addHistory } from "./commands/history.ts";
 import { addJobs } from "./commands/jobs.ts";
 import { addLeadership } from "./commands/leadership.ts";
 import { addLive } from "./commands/live.ts";
@@ -51,6 +52,7 @@ export function buildProgram(exit: Exit): Command {
   addQueries(program);
   addLive(program, exit);
   addConnections(program, exit);
+  addHistory(program);
   addLeaderChanges(program);
   addNodes(program);
   addExplanations(program);

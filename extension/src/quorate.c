@@ -208,6 +208,7 @@ _PG_init(void)
 	shard_install_calls();
 	shard_install_twin();
 	quorate_install_act_as();
+	quorate_install_ddl_notes();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

@@ -5,6 +5,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Check, SlotReport } from "@quorate/consensus";
+import type { NodeWarning } from "@quorate/proto";
 import type { NodeBackups } from "./backup/node-backups.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import type { SidecarEvent } from "./part.ts";
@@ -22,10 +23,11 @@ export type SidecarNodeOptions = {
   readonly logger: Logger;
   /** This is absent if the node makes no backups. */
   readonly backup?: NodeBackups;
-  /** These three provide the fields of the same names in NodeStatus. */
+  /** These four provide the fields of the same names in NodeStatus. */
   readonly slots?: () => readonly string[] | undefined;
   readonly allSlots?: () => readonly SlotReport[] | undefined;
   readonly checks?: () => readonly Check[] | undefined;
+  readonly warnings?: () => readonly NodeWarning[] | undefined;
   /** Returns why the node starts no Postgres and refuses coordinators, for example during an upgrade in place. */
   readonly hold?: () => string | undefined;
   readonly wakeTurn?: WakeTurn | undefined;

@@ -3,21 +3,26 @@
  * here and put it into the list in `assembleParts`.
  */
 
+import { crc32 } from "node:zlib";
 import { runningRelease } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { Registry } from "prom-client";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
 import { type NodeBackups, prepareBackups } from "./backup/node-backups.ts";
 import { registerPointMetrics } from "./backup/point-metrics.ts";
 import { SettingsFollower } from "./backup/settings-follower.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
+import type { ConnectionBudget } from "./budget/connection-budget.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
 import { NodeChecks } from "./checks/node-checks.ts";
 import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import { Membership } from "./cluster/membership.ts";
 import { RecordStore } from "./cluster/record-store.ts";
 import { ExtensionUpdater } from "./extensions/extension-updater.ts";
+import { NodeHistory } from "./history/node-history.ts";
+import { Sampler } from "./history/sampler.ts";
 import { Participant } from "./in-place/participant.ts";
 import { Inspector } from "./inspection/inspector.ts";
 import { JobService } from "./jobs/job-service.ts";
@@ -144,6 +149,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     busy: () => list.keepsAwake(),
   });
 
+  const { history, sampler } = historyOf(context, core, { registry, connections, pooler });
+
   // The orchestrator (in `membership`) starts before the gateway, whose start may have to wait for an old process.
   list.add(
     removalWatch,
@@ -151,6 +158,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     hosts,
     new DelayMarks({ recordStore, status, postgres, logger }),
     checks,
+    history,
+    sampler,
     inPlace,
     membership,
     slots,
@@ -182,7 +191,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     materializer,
     extensions,
   };
-  return { ...core, ...served, inspector, slots, suspender, connections, registry, list };
+  return { ...core, ...served, inspector, slots, suspender, history, connections, registry, list };
 }
 
 /** Loads the node, the cluster's record, and the parts that contribute to the node's status. */
@@ -227,6 +236,7 @@ async function loadCore(
     slots: () => held.names,
     allSlots: () => held.all,
     checks: () => checks.list,
+    warnings: () => list.warnings(),
     hold: () => inPlace.hold ?? removalWatch.hold,
     wakeTurn: processHost.wakeTurn,
     postgresNiceness: processHost.postgresNiceness,
@@ -288,6 +298,38 @@ function poolerOf(
     wrote,
     logger,
   });
+}
+
+function historyOf(
+  { config, paths, processHost, logger }: NodeContext,
+  { node, recordStore, checks, usage }: Core,
+  {
+    registry,
+    connections,
+    pooler,
+  }: { registry: Registry; connections: ConnectionBudget; pooler: Pooler | undefined },
+) {
+  const history = new NodeHistory({
+    id: config.node.id,
+    paths,
+    events: node.events,
+    role: () => node.control,
+    jobs: () => recordStore.record.jobs ?? [],
+    logger,
+  });
+  const sampler = new Sampler({
+    config,
+    paths,
+    node,
+    history,
+    registry,
+    offsetMs: processHost.isShared ? crc32(config.cluster) % 5_000 : 0,
+    xidAge: () => checks.ages.xid,
+    connections: () => connections.use,
+    usage: () => usage.takeInterval(),
+    gatewayMetrics: async () => (await pooler?.metrics()) ?? "",
+  });
+  return { history, sampler };
 }
 
 function slotSyncOf(

@@ -3,6 +3,7 @@
  * them in the order of its list. Periodic work uses a `Ticker`. node-parts.ts has the list.
  */
 import type { NodeRequest } from "@quorate/consensus";
+import type { NodeWarning } from "@quorate/proto";
 import type { Peer } from "./conninfo.ts";
 
 export type SidecarEvent =
@@ -47,6 +48,8 @@ export interface Part {
   suspend?(isSuspended: boolean): void;
   /** Describes work that ends by itself, and that a suspension should wait for. */
   keepsAwake?(): string | undefined;
+  /** These go into each status of the node, so reading them must be quick. */
+  readonly statusWarnings?: readonly NodeWarning[];
   /** Is called before Postgres stops, and may be called again. The parts end concurrently. */
   end?(reason: EndReason): Promise<void> | void;
   /** Is called after a stop of the sidecar has dealt with Postgres, for a part that Postgres needs until then. */
@@ -114,6 +117,10 @@ export class PartList {
 
   keepsAwake(): string[] {
     return this.#parts.flatMap((part) => part.keepsAwake?.() ?? []);
+  }
+
+  warnings(): NodeWarning[] {
+    return this.#parts.flatMap((part) => part.statusWarnings ?? []);
   }
 
   async end(reason: EndReason): Promise<void> {

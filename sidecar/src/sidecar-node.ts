@@ -307,6 +307,7 @@ export class SidecarNode {
       damage: this.dataWatch.damage,
       pages: this.pages.report,
       checks: this.#options.checks?.(),
+      warnings: this.#options.warnings?.(),
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),

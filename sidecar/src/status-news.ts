@@ -48,6 +48,7 @@ export function routeOf(status: NodeStatus): string {
 const ages = new Set([
   "seq",
   "controlAgeMs",
+  "stalenessMs",
   "diskStuckMs",
   "freeBytes",
   "freeInodes",

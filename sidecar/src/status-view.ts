@@ -34,6 +34,7 @@ export type StatusParts = {
   readonly damage: string | null;
   readonly pages?: NodeStatus["pages"];
   readonly checks?: NodeStatus["checks"];
+  readonly warnings?: NodeStatus["warnings"];
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
   readonly slots?: readonly string[] | undefined;
@@ -117,6 +118,10 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     ...(parts.sleep === undefined ? {} : { sleep: parts.sleep }),
     ...(parts.pages === undefined ? {} : { pages: parts.pages }),
     ...(parts.checks === undefined ? {} : { checks: parts.checks }),
+    ...(parts.warnings?.length ? { warnings: parts.warnings } : {}),
+    ...(control?.inRecovery && control.stalenessMs !== null
+      ? { stalenessMs: Math.round(control.stalenessMs) }
+      : {}),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.allSlots === undefined ? {} : { allSlots: parts.allSlots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),

@@ -8,6 +8,7 @@
  *	timing.c		The times of commits and flushes, for the traces of gateways.
  *	consumers.c		Give the consumers of logical slots PostgreSQL's usual timeout.
  *	disk_room.c		Refuse growth before the disk is full.
+ *	ddl_notes.c		Tell the sidecar which DDL was committed.
  *	lost_peers.c	tcp_user_timeout ends the connections of silent peers, and no others.
  *
  *-------------------------------------------------------------------------
@@ -50,6 +51,9 @@ extern void quorate_check_room_for_plan(PlannedStmt *statement);
 extern void quorate_check_room_for_utility(Node *statement);
 extern int64 quorate_min_free_bytes(void);
 extern void quorate_allow_growth(const char *nodes, uint64 bytes, bool is_exhausted, int timeout_ms);
+
+/* ddl_notes.c */
+extern void quorate_install_ddl_notes(void);
 
 /* lost_peers.c */
 extern void quorate_install_lost_peers(void);

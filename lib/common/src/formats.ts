@@ -40,6 +40,7 @@ export const formats = {
   rotation: { version: 1, writer: "quorate" },
   leases: { version: 1, writer: "quorate" },
   event: { version: 1, writer: "quorate" },
+  history: { version: 1, writer: "quorate" },
   marker: { version: 1, writer: "quorate" },
   fleetMap: { version: 1, writer: "quorate" },
   fleetTables: { version: 1, writer: "quorate" },

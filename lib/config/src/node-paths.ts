@@ -22,6 +22,8 @@ export type NodePaths = {
   /** Earlier sizes of tables and indexes. */
   readonly sizes: string;
   readonly events: string;
+  /** The directory with the samples and marks of `quorate history`. */
+  readonly history: string;
   /** The node's copy of the cluster's record. */
   readonly record: string;
   /** Its copy of the cluster's backup settings. Their secrets are beside it. */
@@ -76,6 +78,7 @@ export function nodePaths(root: string): NodePaths {
     pages: join(state, "pages.json"),
     sizes: join(state, "sizes.json"),
     events: join(state, "events.jsonl"),
+    history: join(state, "history"),
     record: join(state, "record.json"),
     backupSettings: join(root, "backup-settings", "settings.json"),
     founding: join(state, "founding.json"),

@@ -182,7 +182,10 @@ t.test("a leader that doesn't answer isn't taken for none", async (test) => {
 
 t.test("the table shows how far replay is behind", async (test) => {
   const shown = withSilent(n1, n2, { ...n3, appliedLsn: lsn(0x3800) });
-  test.match(shown, /FLUSHED +LAG +NOTE\nn1 .* -\nn2 .* 0 B +streaming\nn3 .* 2\.0 kB +streaming/);
+  test.match(
+    shown,
+    /LAG +FLUSHED +NOTE\nn1 .* - +\S+\nn2 .* 0 B, 0 s +\S+ +streaming\nn3 .* 2\.0 kB +\S+ +streaming/,
+  );
 });
 
 t.test("a history that was given up is put back only if no other is left", async (test) => {

@@ -21,4 +21,11 @@ export type {
 export { startSidecarServer } from "./server.ts";
 export * from "./tls.ts";
 export type * from "./types.ts";
-export { extensionStates, missedBy, overdueMs, postgresStates, suspendedRestMs } from "./types.ts";
+export {
+  extensionStates,
+  lagSecondsOf,
+  missedBy,
+  overdueMs,
+  postgresStates,
+  suspendedRestMs,
+} from "./types.ts";

@@ -133,7 +133,39 @@ export function addManagement(server: Server, options: ManagementOptions): void 
   });
 }
 
-/** Throws what the node has thrown, with its code, or RpcError. */
+export type ManagementClient = {
+  /** Throws what the node has thrown, with its code, or RpcError. */
+  perform<Name extends Operation>(
+    operation: Name,
+    request: RequestOf<Name>,
+    timeoutMs: number,
+  ): Promise<ReplyOf<Name>>;
+  close(): void;
+};
+
+/** For repeated calls, which would otherwise each pay for a TLS handshake. Close it after a failure, and connect again. */
+export function connectManagement(address: string, options: ConnectOptions = {}): ManagementClient {
+  const { stub, metadata } = dial(ManagementService, address, options);
+  return {
+    async perform<Name extends Operation>(operation: Name, request: RequestOf<Name>, timeoutMs: number) {
+      const asked: Asked = { operation, json: JSON.stringify(request) };
+      const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
+        const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
+          error === null ? resolve(reply) : reject(failureOf(error, address, operation));
+        stub["perform"]?.(asked, metadata(), { deadline: Date.now() + timeoutMs }, answered);
+      });
+      if (code !== "") {
+        const condition =
+          json === "" ? conditionInOldError(problem) : asCondition(JSON.parse(json).condition);
+        throw new QuorateError(code, problem, withCondition(condition));
+      }
+      return operations[operation][1].parse(JSON.parse(json)) as ReplyOf<Name>;
+    },
+    close: () => stub.close(),
+  };
+}
+
+/** Makes one call on a connection of its own. Throws what the node has thrown, with its code, or RpcError. */
 export async function manage<Name extends Operation>(
   address: string,
   operation: Name,
@@ -141,18 +173,8 @@ export async function manage<Name extends Operation>(
   timeoutMs = 60_000,
   options: ConnectOptions = {},
 ): Promise<ReplyOf<Name>> {
-  const { stub, metadata } = dial(ManagementService, address, options);
-  const asked: Asked = { operation, json: JSON.stringify(request) };
-  const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
-    const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
-      error === null ? resolve(reply) : reject(failureOf(error, address, operation));
-    stub["perform"]?.(asked, metadata(), { deadline: Date.now() + timeoutMs }, answered);
-  }).finally(() => stub.close());
-  if (code !== "") {
-    const condition = json === "" ? conditionInOldError(problem) : asCondition(JSON.parse(json).condition);
-    throw new QuorateError(code, problem, withCondition(condition));
-  }
-  return operations[operation][1].parse(JSON.parse(json)) as ReplyOf<Name>;
+  const client = connectManagement(address, options);
+  return await client.perform(operation, request, timeoutMs).finally(client.close);
 }
 
 /** A machine that dies closes no connection. */

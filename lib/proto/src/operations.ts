@@ -29,6 +29,7 @@ import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/confi
 import { z } from "zod";
 import { backupOperations, inRepository } from "./backup-operations.ts";
 import { gatewayOperations } from "./gateway-questions.ts";
+import { historyOperations } from "./history-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
 import { inspectionOperations } from "./inspection.ts";
 import { leadershipOperations } from "./leadership-operations.ts";
@@ -291,6 +292,7 @@ export const operations = {
   ...trustOperations,
   ...backupOperations,
   ...leadershipOperations,
+  ...historyOperations,
 
   listBackups: [inRepository, z.array(backup)],
   /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
@@ -358,6 +360,7 @@ export const observingOperations: ReadonlySet<string> = new Set<Operation>([
   "usage",
   "activity",
   "relations",
+  "history",
 ]);
 
 /** For every part of the cluster. All others need an operator's certificate. */
@@ -375,6 +378,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "shedWal",
   "usedBackups",
   "pauseLeft",
+  "keepHistory",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

@@ -315,6 +315,10 @@ export type NodeStatus = {
   readonly pages?: Pages;
   /** Absent from sidecars of older releases. */
   readonly checks?: readonly Check[];
+  /** Absent if there are none. */
+  readonly warnings?: readonly NodeWarning[];
+  /** On a follower, the age of its data when Postgres last reported. Absent if that isn't known. */
+  readonly stalenessMs?: number;
   /** Absent from sidecars of older releases. */
   readonly leadership?: Leadership;
   /** Absent: no node is delayed. */
@@ -325,3 +329,16 @@ export type NodeStatus = {
   /** JSON, see lib/backup/src/backup-report.ts; absent: this node has nothing to do with backups. */
   readonly backup?: string;
 };
+
+/** Something that the node's clients do and that needs attention. A later release may add kinds. */
+export type NodeWarning = { readonly kind: string; readonly reason: string; readonly advice: string };
+
+/** A follower has every commit that is older than this. Undefined: it is no follower, or doesn't know. */
+export function lagSecondsOf({
+  stalenessMs,
+  controlAgeMs,
+}: Pick<NodeStatus, "stalenessMs" | "controlAgeMs">): number | undefined {
+  // A Postgres that reports as usual has gone on replaying since its last report.
+  const silentMs = (controlAgeMs ?? 0) >= 1_000 ? (controlAgeMs ?? 0) : 0;
+  return stalenessMs === undefined ? undefined : (stalenessMs + silentMs) / 1_000;
+}

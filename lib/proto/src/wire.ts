@@ -208,6 +208,8 @@ const nodeStatusFields = z.object({
   damage: optionalText,
   pages: pages.nullish(),
   checks: z.object({ list: z.array(check) }).nullish(),
+  warnings: z.array(z.object({ kind: text, reason: text, advice: text })).default([]),
+  stalenessMsPlusOne: uint32.default(0),
   leadership: leadership.nullish(),
   replayDelays: z.record(text, uint32).default({}),
   refused: z.array(z.object({ node: nodeId, ageMs: uint32 })),
@@ -229,6 +231,8 @@ const nodeStatus = nodeStatusFields.transform(
     allSlots,
     pages,
     checks,
+    warnings,
+    stalenessMsPlusOne,
     leadership,
     replayDelays,
     ...fields
@@ -243,6 +247,8 @@ const nodeStatus = nodeStatusFields.transform(
     ...(sleep ? { sleep } : {}),
     ...(pages ? { pages } : {}),
     ...(checks ? { checks: checks.list } : {}),
+    ...(warnings.length === 0 ? {} : { warnings }),
+    ...(stalenessMsPlusOne === 0 ? {} : { stalenessMs: stalenessMsPlusOne - 1 }),
     ...(leadership ? { leadership } : {}),
     ...(Object.keys(replayDelays).length === 0 ? {} : { replayDelays }),
     ...(restsMs === 0 ? {} : { restsMs }),
@@ -271,10 +277,11 @@ const putPages = (p: NonNullable<t.NodeStatus["pages"]>): Wire => ({
 });
 
 function putStatus(status: t.NodeStatus): Wire {
-  const { controlAgeMs, backup, slots, ...s } = status;
+  const { controlAgeMs, stalenessMs, backup, slots, ...s } = status;
   return {
     ...s,
     controlAgeMsPlusOne: controlAgeMs === null ? 0 : controlAgeMs + 1,
+    stalenessMsPlusOne: stalenessMs === undefined ? 0 : Math.min(stalenessMs + 1, 0xffffffff),
     backup: backup ?? "",
     slots: slots === undefined ? null : { names: slots },
     allSlots: s.allSlots === undefined ? null : { list: s.allSlots },

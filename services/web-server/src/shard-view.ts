@@ -12,6 +12,7 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import { stuckWriterLines } from "@quorate/control/internal/warning-advice.ts";
 import {
   ableNodes,
   adviceOn,
@@ -99,7 +100,8 @@ export function writesOf(seen: Seen, stoppedForMs: number): Writes {
   }
   if (rule && !leader.frozen && canFulfil(rule, new Set([nodeId(leader.id), ...acknowledging(seen)]))) {
     const held = stoppedForMs < regroupMs ? "waiting" : "no";
-    return seen.hold === null ? "yes" : held;
+    const free = stuckWriterLines(picture).length === 0 ? "yes" : "stuck";
+    return seen.hold === null ? free : held;
   }
   if (isLeaderUnknown(picture)) {
     return "unknown";
@@ -138,7 +140,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
   const working = workingOf(seen);
   const end = parseLsn(picture.commitLsn ?? "");
   // The verdict knows more than the picture: the alarms must not contradict it.
-  const alarms = hindrancesOf(picture, writes === "yes" || writes === "waiting" || undefined);
+  const alarms = hindrancesOf(picture, ["yes", "waiting", "stuck"].includes(writes) || undefined);
   return {
     name: cluster,
     writes,
@@ -148,6 +150,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     policy: ruleset?.policy ?? null,
     alarms: [
       ...(writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms),
+      ...stuckWriterLines(picture),
       ...pauseAlarms(picture),
       ...slotAlarms(picture),
     ],

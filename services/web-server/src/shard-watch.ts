@@ -99,10 +99,10 @@ export class ShardWatch {
     const isNew = shape !== this.#shape;
     let margin = this.known.view?.margin ?? null;
     if (isNew) {
-      margin = writes === "yes" ? provenMargin(seen) : null;
+      margin = writes === "yes" || writes === "stuck" ? provenMargin(seen) : null;
       this.#changedAtMs = nowMs;
     }
-    this.#wroteAtMs = writes === "yes" || writes === "suspended" ? nowMs : this.#wroteAtMs;
+    this.#wroteAtMs = ["yes", "stuck", "suspended"].includes(writes) ? nowMs : this.#wroteAtMs;
     this.#shape = shape;
     this.#picture = picture;
     this.known.view = shardView(seen, writes, margin, Date.now());

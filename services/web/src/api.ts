@@ -14,7 +14,7 @@ export type Session = {
 };
 
 /** `waiting`: writes have just stopped, and the nodes that are left can go on by themselves. */
-export type Writes = "yes" | "suspended" | "waiting" | "no" | "unknown";
+export type Writes = "yes" | "suspended" | "waiting" | "stuck" | "no" | "unknown";
 
 export type Margin = {
   /** Any so many more nodes may fail. */

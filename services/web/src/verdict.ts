@@ -6,6 +6,12 @@ export type Verdict = { readonly tone: Tone; readonly title: string; readonly te
 
 const troubles = [
   ["no", "bad", "No writes", "Commits wait or fail until this is mended."],
+  [
+    "stuck",
+    "bad",
+    "Writers are stuck",
+    "The nodes work, but sessions wait for locks that another session holds.",
+  ],
   ["unknown", "unsure", "Can't tell about writes", "Nodes that don't answer this server may still work."],
   ["waiting", "warn", "Writes are waiting", "Enough nodes are left. They are regrouping by themselves."],
   ["suspended", "good", "Suspended", "The next client of a gateway wakes it."],

@@ -73,6 +73,12 @@ export class ConnectionBudget {
     );
   }
 
+  /** The connections that gateways had open when they last renewed, and those that they must leave to others. */
+  get use(): { readonly pooled: number; readonly reserved: number } {
+    const open = this.holders.map((holder) => this.#table.holders.get(holder)?.open ?? 0);
+    return { pooled: open.reduce((sum, each) => sum + each, 0), reserved: this.#options.reserved };
+  }
+
   /** The gateways that have a lease. */
   get holders(): string[] {
     return [...this.#table.holders].flatMap(([name, { expiresAtMs }]) =>

@@ -32,8 +32,13 @@ export class NodeChecks implements Part {
     return this.#checker()?.list ?? [];
   }
 
+  /** They are 0 until the first round has seen them. */
+  get ages(): ReturnType<typeof lastAges> {
+    return this.#checker()?.kept(lastAges) ?? lastAges();
+  }
+
   registerMetrics(registry: Registry): void {
-    registerAgeMetrics(registry, () => this.#checker()?.kept(lastAges) ?? lastAges());
+    registerAgeMetrics(registry, () => this.ages);
   }
 
   noticed(): void {

@@ -28,6 +28,7 @@ import { backupHandlers, backupSecret } from "../backup/handlers.ts";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
+import type { NodeHistory } from "../history/node-history.ts";
 import type { Participant } from "../in-place/participant.ts";
 import type { Inspector } from "../inspection/inspector.ts";
 import type { JobService } from "../jobs/job-service.ts";
@@ -67,6 +68,7 @@ export type OperationParts = {
   readonly inPlace: Participant;
   readonly inspector: Inspector;
   readonly jobs: JobService;
+  readonly history: Pick<NodeHistory, "handlers">;
   readonly secrets: NodeSecrets;
   readonly backupSettings: SettingsFollower;
   readonly lacksSlot: (name: string) => Promise<boolean>;
@@ -368,6 +370,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     tryLogins: tryLoginService,
     ...parts.inspector.handlers,
     ...parts.jobs.handlers,
+    ...parts.history.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),
     usage: async ({ also }) => ({

@@ -166,11 +166,13 @@ export function joinRoutes(
   return joining.joinRoutes(withPresentNames(options));
 }
 
-export type OperationParts = Omit<Former<operations.OperationParts>, "gatewayWarnings">;
+export type OperationParts = Omit<Former<operations.OperationParts>, "gatewayWarnings" | "history">;
 export function operationHandlers(
   parts: OperationParts | operations.OperationParts,
 ): Omit<OperationHandlers, "provisions"> {
-  return operations.operationHandlers(withPresentNames({ gatewayWarnings: () => [], ...(parts as object) }));
+  return operations.operationHandlers(
+    withPresentNames({ gatewayWarnings: () => [], history: { handlers: {} }, ...(parts as object) }),
+  );
 }
 
 export function settingHandlers(

@@ -6,10 +6,10 @@ export type { Figure, FigureInfo };
 /** Each time is a moment such as "03:00", "2026-11-21 03:00 +01", an ISO time, or "2h" for two hours ago. */
 export type HistoryInput = {
   /** The moment whose before and after are compared. By default it is where the figures changed most. */
-  readonly at?: string;
-  /** The default is 15 minutes before `at`, or else an hour before `until`. */
+  readonly moment?: string;
+  /** The default is 15 minutes before `moment`, or else an hour before `until`. */
   readonly since?: string;
-  /** The default is 15 minutes after `at`, or else now. */
+  /** The default is 15 minutes after `moment`, or else now. */
   readonly until?: string;
   /** For a viewer's login: tenant keys and the arguments of jobs are left out. */
   readonly hideValues?: boolean;
@@ -48,7 +48,7 @@ export type Usage = {
 /** A side is null if the query or tenant was never among the costliest there. */
 export type UsageChange = {
   readonly database: string;
-  /** This is the normalised text of a query, or the key of a tenant. */
+  /** This is the normalised text of a query, or a tenant such as "key 42" or "role app, application shop". */
   readonly text: string;
   readonly before: Usage | null;
   readonly after: Usage | null;
@@ -98,7 +98,7 @@ export type History = {
   readonly since: string;
   readonly at: string;
   readonly until: string;
-  /** `at` wasn't given, and was chosen from the figures. */
+  /** No moment was given, and `at` was chosen from the figures. */
   readonly isAtChosen: boolean;
   /** A series has at most about 240 steps of this length. */
   readonly stepSeconds: number;

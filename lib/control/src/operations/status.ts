@@ -27,6 +27,13 @@ export const rows = {
     run: async (cluster, input, target) =>
       (await import("../status/logs.ts")).logs(cluster, input.id, { ...target, ...input }),
   }),
+  history: row({
+    scope: "either",
+    input: { moment: text, since: text, until: text, hideValues: flag },
+    requires: [],
+    run: async (cluster, input, target) =>
+      (await import("../insight/history.ts")).history(cluster, input, isForAllShards(cluster, target)),
+  }),
   events: row({
     scope: "shard",
     input: { id: text, lines: count },

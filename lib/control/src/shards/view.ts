@@ -5,9 +5,10 @@ import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
 import { type JobStatus, runningJobLines, type WorkflowStatus, workflowLines } from "../jobs/view.ts";
 import { alarmsOn, isLeaderUnknown } from "../status/advice.ts";
-import { type ClusterPicture, formatTable, isWhole, withVerdicts } from "../status/cluster-status.ts";
+import { type ClusterPicture, formatTable, isWhole, lagOf, withVerdicts } from "../status/cluster-status.ts";
 import { lowDisks } from "../status/disk-advice.ts";
 import { standbyLines } from "../status/standby.ts";
+import { warningLines } from "../status/warning-advice.ts";
 
 export type ShardPicture = {
   readonly picture: ClusterPicture;
@@ -37,6 +38,11 @@ function rowOf(shard: ShardPicture, at: number): string[] {
     leader ?? "-",
     answers(shard) ? String(term) : "-",
     `${working.length} of ${nodes.length}`,
+    lagOf(
+      nodes
+        .filter((node) => node.replayDelaySeconds === undefined)
+        .sort((a, b) => (b.lagBytes ?? -1) - (a.lagBytes ?? -1))[0] ?? {},
+    ),
     commitLsn ?? "-",
     String(inDoubt?.length ?? "?"),
     [
@@ -97,12 +103,12 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
     `${shards.length} shards: ${led === shards.length ? "each has a leader" : `${shards.length - led} WITHOUT A KNOWN LEADER`}`,
     "",
     ...formatTable([
-      ["SHARD", "LEADER", "TERM", "NODES", "COMMIT LSN", "IN DOUBT", "NOTE"],
+      ["SHARD", "LEADER", "TERM", "NODES", "LAG", "COMMIT LSN", "IN DOUBT", "NOTE"],
       ...shards.map(rowOf),
     ]),
     "",
     ...named(({ picture }) => standbyLines(picture).slice(1)),
-    ...named(({ picture }) => lowDisks(picture)),
+    ...named(({ picture }) => [...lowDisks(picture), ...warningLines(picture)]),
     ...pointLines(shards[0], nowMs),
     ...doubtLines(shards),
     ...named(({ jobs = [], workflows = [], warnings }) => [

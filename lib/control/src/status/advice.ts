@@ -15,6 +15,7 @@ import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
 import { promotionAdvice, standbyAlarms } from "./standby.ts";
+import { stuckWriterLines, warningLines } from "./warning-advice.ts";
 
 /** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
 function isDoubted({ ignored }: NodePicture): boolean {
@@ -264,6 +265,7 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
 export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
   return [
     ...hindrancesOf(picture, goesOn),
+    ...stuckWriterLines(picture),
     ...pauseAlarms(picture),
     ...slotAlarms(picture),
     ...standbyAlarms(picture),
@@ -334,7 +336,13 @@ export function adviceOn(picture: ClusterPicture): string[] {
       return `${node.id} keeps ${directory} (${formatBytes(bytes)}), which ${what}${verbs === "" ? "" : `: ${verbs}`}`;
     });
   });
-  const notes = [...lostWal(picture), ...lowDisks(picture), ...unknownCheckLines(picture), ...kept];
+  const notes = [
+    ...lostWal(picture),
+    ...lowDisks(picture),
+    ...warningLines(picture),
+    ...unknownCheckLines(picture),
+    ...kept,
+  ];
   return [
     ...contenders(picture),
     ...hangingSidecarLines(picture),

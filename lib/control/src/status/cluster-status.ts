@@ -12,7 +12,7 @@ import type { Check, Delays } from "@quorate/consensus";
 import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { isCounted } from "@quorate/consensus/node-status.ts";
 import { formatLsn } from "@quorate/consensus/types.ts";
-import type { Aside, NodeStatus } from "@quorate/proto";
+import { type Aside, lagSecondsOf, type NodeStatus, type NodeWarning } from "@quorate/proto";
 import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
 import { checkNote } from "./check-advice.ts";
 import { type LeadershipPicture, leadershipPicture, sayPreference } from "./leadership-advice.ts";
@@ -60,6 +60,8 @@ export type NodePicture = {
   readonly acknowledges?: boolean;
   /** Committed WAL that it hasn't replayed. Null: it leads, or that is unknown. */
   readonly lagBytes?: number | null;
+  /** It has replayed every commit that is older than this. Null: it leads, or that is unknown. */
+  readonly lagSeconds?: number | null;
   readonly receivedLsn: string | null;
   readonly flushedLsn: string | null;
   readonly appliedLsn: string | null;
@@ -81,6 +83,8 @@ export type NodePicture = {
   readonly pages?: NonNullable<NodeStatus["pages"]>;
   /** Absent: its sidecar makes none, or doesn't answer. */
   readonly checks?: readonly Check[];
+  /** About what its clients do; absent: there are none. */
+  readonly warnings?: readonly NodeWarning[];
   /** Its replication slots; absent: not known. */
   readonly slots?: NonNullable<NodeStatus["allSlots"]>;
   /** It replays so much later on purpose. Absent: it doesn't. */
@@ -203,6 +207,8 @@ function pictureOfNode(
     .flatMap((each) => each ?? [])
     .reduce<bigint | null>(max, null);
   const isLagKnown = id !== leader?.node && commitLsn !== null && applied !== null;
+  const lagBytes = isLagKnown ? Math.max(0, Number(commitLsn - applied)) : null;
+  const seconds = status === undefined ? undefined : lagSecondsOf(status);
   const replayDelaySeconds = teller === undefined ? 0 : replayDelayOf(teller, id);
   return {
     id,
@@ -223,7 +229,9 @@ function pictureOfNode(
     streaming: isStreaming(status, leader),
     hearsLeader: status?.receiver?.state === "streaming" && status.receiver.lastMessageAgeMs < frozenAfterMs,
     acknowledges: counted !== undefined,
-    lagBytes: isLagKnown ? Math.max(0, Number(commitLsn - applied)) : null,
+    lagBytes,
+    // The data of a node that lacks nothing isn't old, however long ago the last heartbeat was.
+    lagSeconds: lagBytes === 0 ? 0 : lagBytes === null ? null : (seconds ?? null),
     receivedLsn: lsn(status?.receivedLsn ?? null),
     flushedLsn: lsn(status?.flushedLsn ?? null),
     appliedLsn: lsn(status?.appliedLsn ?? null),
@@ -237,6 +245,7 @@ function pictureOfNode(
     ...(status?.disk && { disk: status.disk }),
     ...(status?.pages && { pages: status.pages }),
     ...(status?.checks && { checks: status.checks }),
+    ...(status?.warnings && { warnings: status.warnings }),
     ...(status?.allSlots && { slots: status.allSlots }),
     ...(replayDelaySeconds > 0 && { replayDelaySeconds }),
     frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
@@ -356,10 +365,20 @@ const allColumns: readonly Column[] = [
   ["PID", (node) => String(node.pid ?? "-")],
   ["PORT", (node) => String(node.port)],
   poolerColumn,
+  ["LAG", lagOf],
   ["FLUSHED", (node) => node.flushedLsn ?? "-"],
-  ["LAG", ({ lagBytes = null }) => (lagBytes === null ? "-" : formatBytes(lagBytes))],
   ["NOTE", noteOf],
 ];
+
+export function lagOf({
+  lagBytes = null,
+  lagSeconds: seconds = null,
+}: Pick<NodePicture, "lagBytes" | "lagSeconds">): string {
+  if (lagBytes === null || seconds === null) {
+    return lagBytes === null ? "-" : formatBytes(lagBytes);
+  }
+  return `${formatBytes(lagBytes)}, ${seconds < 60 ? `${Number(seconds.toFixed(1))} s` : formatDuration(1_000 * seconds)}`;
+}
 
 export function noteOf(node: NodePicture): string {
   const { replayDelaySeconds: seconds } = node;

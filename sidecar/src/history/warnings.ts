@@ -1,0 +1,142 @@
+/**
+ * Decides what `quorate status` warns of. It is pure. Unlike a failed check, a warning says nothing about a node's
+ * fitness, so no orchestrator reads it. Each change of a text is sent to all watchers, so the texts have times of day
+ * and rounded amounts instead of ages.
+ */
+import type { NodeWarning } from "@quorate/proto";
+import type { Activity, LockSession, SessionFacts } from "./activity.ts";
+import { type PileUp, waitSecondsOf } from "./pile-ups.ts";
+
+export const warningKinds = [
+  "writers_stuck",
+  "lock_waits",
+  "long_transaction",
+  "many_connections",
+  "disk_filling",
+] as const;
+export type Warning = NodeWarning & { readonly kind: (typeof warningKinds)[number] };
+
+const stuckMs = 8_000;
+const idleTransactionSeconds = 300;
+const longTransactionSeconds = 3_600;
+
+const timeOf = (ms: number): string => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+
+function describe({ pid, user, database, application, state }: SessionFacts): string {
+  if (pid === 0) {
+    return "a prepared transaction";
+  }
+  const names = Object.entries({ role: user, database, application }).filter(([, name]) => name !== "");
+  const facts = [...names.map(([what, name]) => `${what} "${name.replace(/\p{Cc}/gu, "?")}"`), state];
+  return `process ${pid} (${facts.join(", ")})`;
+}
+
+/** Applications wait for advisory locks on purpose, and so does CREATE INDEX CONCURRENTLY for older transactions. */
+const isHeldUp = ({ isClient, wait }: LockSession): boolean =>
+  isClient && wait !== null && wait.type !== "advisory" && wait.type !== "virtualxid";
+
+/** A lock that keeps readers from a table keeps its writers away too. Stronger modes are those of DDL. */
+const showsStuckWrites = ({ wait }: LockSession): boolean =>
+  wait?.type === "relation"
+    ? ["AccessShareLock", "RowShareLock", "RowExclusiveLock"].includes(wait.mode)
+    : ["transactionid", "tuple", "spectoken"].includes(wait?.type ?? "");
+
+/** For each transaction that holds others up, the time since when it does. */
+export type BlockedSince = ReadonlyMap<string, number>;
+
+const keyOf = ({ head }: PileUp): string => `${head.pid} ${head.beganMs}`;
+
+/** Clients with a timeout give up and try again, so that none of them waits long. That is why the head is tracked. */
+export function blockedSinceAfter(
+  before: BlockedSince,
+  pileUps: readonly PileUp[],
+  nowMs: number,
+): BlockedSince {
+  return new Map(
+    pileUps.flatMap((pileUp) => {
+      const longest = pileUp.waiters.find(isHeldUp);
+      const key = keyOf(pileUp);
+      return longest === undefined ? [] : [[key, before.get(key) ?? nowMs - 1_000 * waitSecondsOf(longest)]];
+    }),
+  );
+}
+
+export type LockFacts = {
+  readonly sessions: readonly LockSession[];
+  readonly pileUps: readonly PileUp[];
+  readonly blockedSince: BlockedSince;
+  readonly leads: boolean;
+  readonly nowMs: number;
+};
+
+export function lockWarning({ sessions, pileUps, blockedSince, leads, nowMs }: LockFacts): Warning[] {
+  const sinceMs = (pileUp: PileUp): number => blockedSince.get(keyOf(pileUp)) ?? nowMs;
+  const lasting = pileUps.filter((pileUp) => nowMs - sinceMs(pileUp) >= stuckMs);
+  const stuck = lasting.find(({ waiters }) => leads && waiters.filter(isHeldUp).some(showsStuckWrites));
+  const worst = stuck ?? lasting[0];
+  if (worst === undefined) {
+    return [];
+  }
+  const count = sessions.filter(isHeldUp).length;
+  return [
+    {
+      kind: stuck === undefined ? "lock_waits" : "writers_stuck",
+      reason: `${count === 1 ? "1 session waits" : `${count} sessions wait`} for locks. Since ${timeOf(sinceMs(worst))}, the queue has been held up by ${describe(worst.head)}`,
+      advice: '"quorate locks" shows who blocks whom, and the command that ends the blocking session.',
+    },
+  ];
+}
+
+export function transactionWarning({ oldest, idlest }: Pick<Activity, "oldest" | "idlest">): Warning[] {
+  const idle = (idlest?.seconds ?? 0) >= idleTransactionSeconds ? idlest : null;
+  const session = (oldest?.seconds ?? 0) >= longTransactionSeconds ? oldest : idle;
+  if (session === null || session.beganMs === null) {
+    return [];
+  }
+  // A busy transaction changes its state all the time, which would be news each time.
+  const state = session.pid === idle?.pid ? session.state : "still working";
+  return [
+    {
+      kind: "long_transaction",
+      reason: `${describe({ ...session, state })} has had a transaction open since ${timeOf(session.beganMs)}`,
+      advice:
+        'It keeps its locks, and may hold vacuum back on all nodes. See "quorate vacuum" and "quorate sessions".',
+    },
+  ];
+}
+
+/**
+ * Gateways fill their share of the connections under ordinary load. So this warns only if others have more than the
+ * `reserved` connections that the gateways leave to them.
+ */
+export function connectionWarning(
+  { connections, maxConnections }: Pick<Activity, "connections" | "maxConnections">,
+  { pooled, reserved }: { readonly pooled: number; readonly reserved: number },
+): Warning[] {
+  return connections < 0.8 * maxConnections || connections - pooled <= Math.max(reserved, maxConnections / 4)
+    ? []
+    : [
+        {
+          kind: "many_connections",
+          reason: `at least 80 % of the ${maxConnections} connections are taken, many of them by clients that don't use a gateway`,
+          advice: '"quorate sessions" shows which application has them.',
+        },
+      ];
+}
+
+export function diskWarning(fullInSeconds: number): Warning[] {
+  const within = [
+    [3_600, "an hour"],
+    [6 * 3_600, "6 hours"],
+  ] as const;
+  const [, words] = within.find(([seconds]) => fullInSeconds < seconds) ?? [];
+  return words === undefined
+    ? []
+    : [
+        {
+          kind: "disk_filling",
+          reason: `at the present rate, the disk will have no room for writes within ${words}`,
+          advice: 'Enlarge the disk, or find what grows with "quorate tables" and "quorate history".',
+        },
+      ];
+}
