@@ -180,18 +180,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     node.watchers.end();
     return list.end("abandon");
   });
-  const served = {
-    shards,
-    twin,
-    pooler,
-    secrets,
-    backupSettings,
-    jobs,
-    membership,
-    materializer,
-    extensions,
-  };
-  return { ...core, ...served, inspector, slots, suspender, history, connections, registry, list };
+  const served = { shards, twin, pooler, secrets, backupSettings, jobs, membership, history, inspector };
+  return { ...core, ...served, materializer, extensions, slots, suspender, connections, registry, list };
 }
 
 /** Loads the node, the cluster's record, and the parts that contribute to the node's status. */
