@@ -37,6 +37,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "diagnose",
+    what: "sessions, locks and indexes over shards, and looking at a cluster without keeping it awake",
+    needs: clusters,
+    files: ["tests/long/diagnose.ts"],
+    timeoutMinutes: 15,
+  },
+  {
     name: "without-dns",
     what: "failovers and restarts of named nodes while their resolver fails or hangs",
     needs: clusters,

@@ -47,9 +47,22 @@ function stateOfWhole(sessions: readonly Session[], nowMs: number): [state: stri
   return [isOpen ? "idle in transaction" : "idle", nowMs - (first.link.whole ?? first.activity).idleSinceMs];
 }
 
+/**
+ * Null if the server knows it better. But shards get rewritten statements, and the gateway's own queries. The text of an
+ * idle client is cut short, because there may be very many of those.
+ */
+function queryOf({ link, branch, activity }: Session, state: string): string | null {
+  const meter = link.whole?.meter;
+  const textOf = (fingerprint = 0): string => branch.pool.host.queries.get(fingerprint)?.text ?? "";
+  if (state === "idle") {
+    return textOf(meter?.last ?? activity.lastFingerprint).slice(0, longestQuery) || null;
+  }
+  return textOf(state === "idle in transaction" ? meter?.last : meter?.running) || null;
+}
+
 function clientCells(id: string, sessions: readonly Session[], nowMs: number): Cell[] {
-  const [{ link, branch, settings, activity, gone }] = sessions as [Session];
-  const last = sessions.reduce((a, b) => (b.activity.executesSinceMs > a.activity.executesSinceMs ? b : a));
+  const [first] = sessions as [Session];
+  const { link, branch, settings, activity, gone } = first;
   const [state, stateMs] = stateOfWhole(sessions, nowMs);
   return [
     id,
@@ -60,7 +73,7 @@ function clientCells(id: string, sessions: readonly Session[], nowMs: number): C
     state,
     Math.max(0, Math.round(stateMs)),
     Math.round(nowMs - activity.connectedAtMs),
-    last.branch.pool.host.queries.get(last.activity.lastFingerprint)?.text.slice(0, longestQuery) || null,
+    queryOf(first, state),
   ];
 }
 
@@ -73,7 +86,7 @@ const clientColumns = [
   "state",
   "state_ms",
   "connected_ms",
-  "last_query",
+  "query",
 ];
 const serverColumns = ["shard", "node", "process_id", "held_ms"];
 

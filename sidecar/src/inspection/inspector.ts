@@ -23,7 +23,7 @@ export type InspectorOptions = {
   readonly logger: Logger;
 };
 
-const connectMs = 2_000;
+const connectMs = 3_000;
 const closeMs = 200;
 const quickMs = 2_000;
 const relationsStatementMs = 10_000;
@@ -105,11 +105,11 @@ export class Inspector implements Part {
     );
   }
 
-  #relations(only: string | undefined): Promise<DatabaseReport[]> {
-    return this.#shared(JSON.stringify(["relations", only]), () => this.#readDatabases(only));
+  #relations(only: string | undefined, isPeriodic = false): Promise<DatabaseReport[]> {
+    return this.#shared(JSON.stringify(["relations", only]), () => this.#readDatabases(only, isPeriodic));
   }
 
-  async #readDatabases(only: string | undefined): Promise<DatabaseReport[]> {
+  async #readDatabases(only: string | undefined, isPeriodic: boolean): Promise<DatabaseReport[]> {
     const { paths, logger } = this.#options;
     const beganMs = Date.now();
     const samples = await readSamples(paths.sizes, beganMs);
@@ -148,7 +148,9 @@ export class Inspector implements Part {
         reports.push({ name, problem: messageOf(error), countedSince: null, earlierMs: null, relations: [] });
       }
     }
-    if (only === undefined && isSampleDue(samples, beganMs)) {
+    // An operator may ask during an incident. A sample that lacks databases then would stand for six hours.
+    const isUsable = isPeriodic || all.every(({ oid }) => oid in sample.bytes);
+    if (isUsable && isSampleDue(samples, beganMs)) {
       this.#sampledAtMs = beganMs;
       await writeSamples(paths.sizes, [...samples, sample]).catch((error: unknown) =>
         logger.warn({ err: error }, "could not store the sizes of tables"),
@@ -170,7 +172,7 @@ export class Inspector implements Part {
     const samples = await readSamples(paths.sizes, nowMs);
     this.#sampledAtMs = samples.at(-1)?.atMs ?? 0;
     if (isSampleDue(samples, nowMs)) {
-      await this.#relations(undefined).catch((error: unknown) =>
+      await this.#relations(undefined, true).catch((error: unknown) =>
         logger.debug({ err: error }, "could not read the sizes of tables"),
       );
     }

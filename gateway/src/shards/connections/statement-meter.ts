@@ -57,6 +57,10 @@ export class StatementMeter implements Meter {
     return this.#state === "general" ? this.#fingerprint : 0;
   }
 
+  get last(): number {
+    return this.#fingerprint;
+  }
+
   get runningSinceMs(): number {
     return this.#sinceMs;
   }

@@ -1,23 +1,29 @@
 /** quorate doctor */
 import { messageOf } from "@quorate/common";
 import type { Deployment } from "../deployment/deployment.ts";
+import { describeAll } from "../deployment/observe.ts";
 import { statusOfShards } from "../shards/status.ts";
+import { securityWarnings } from "../status/postgres-security.ts";
 import { status } from "../status/status.ts";
 import {
   connectionFindings,
   gapFinding,
   leakFindings,
   lockFindings,
+  queryFindings,
   relationFindings,
+  tenantFindings,
   vacuumFindings,
 } from "./findings.ts";
 import { joinSessions } from "./join-sessions.ts";
 import type { Coverage, DoctorResult, Finding } from "./live-types.ts";
 import { locksOf } from "./locks.ts";
+import { queriesOf, tenantsOf } from "./queries.ts";
 import { readRelations } from "./relations.ts";
 import { sessionsOf } from "./sessions.ts";
 import { homeOf, takeSnapshot } from "./snapshot.ts";
 import { statusFindings } from "./status-findings.ts";
+import { fetchUsage } from "./usage.ts";
 import { vacuumOf } from "./vacuum.ts";
 
 type Examined = Partial<Coverage> & { readonly findings: readonly Finding[] };
@@ -26,6 +32,8 @@ const severities: readonly Finding["severity"][] = ["critical", "warning", "noti
 
 /** Among findings of one severity, causes come before their effects. */
 const causesFirst = ["leader", "locks", "leak", "pool"];
+/** The finding about a pile-up tells these, too. */
+const effectsOfPileUp = ["pool", "writers"];
 
 async function examineInside(home: Deployment, hideLiterals: boolean | undefined): Promise<Examined> {
   const snapshot = await takeSnapshot(home);
@@ -44,8 +52,26 @@ async function examineInside(home: Deployment, hideLiterals: boolean | undefined
 }
 
 async function examineStatus(home: Deployment): Promise<Examined> {
+  const [seen, described] = await Promise.all([
+    home.file.shards === undefined ? status(home) : statusOfShards(home),
+    describeAll(home),
+  ]);
+  // The fixed release of PostgreSQL may not be packaged yet, and a script must not page anybody until then.
   return {
-    findings: statusFindings(await (home.file.shards === undefined ? status(home) : statusOfShards(home))),
+    findings: statusFindings(seen, securityWarnings(described.map(({ versions }) => versions.postgres))),
+  };
+}
+
+/** A node that doesn't answer is a gap of the other checks, and one that has only restarted is no problem. */
+async function examineQueries(home: Deployment, hideKeys = false): Promise<Examined> {
+  const last = 60_000;
+  const usage = await fetchUsage(home, last);
+  return {
+    findings: [
+      ...queryFindings(queriesOf(usage, { last })),
+      ...tenantFindings(tenantsOf(usage, { last, hideKeys })),
+    ],
+    gaps: usage.gaps.filter(({ kind }) => kind === "gateway"),
   };
 }
 
@@ -55,7 +81,11 @@ export async function doctor(
   { hideLiterals }: { readonly hideLiterals?: boolean },
 ): Promise<DoctorResult> {
   const home = await homeOf(cluster);
-  const checks = { status: examineStatus(home), sessions: examineInside(home, hideLiterals) };
+  const checks = {
+    status: examineStatus(home),
+    sessions: examineInside(home, hideLiterals),
+    queries: examineQueries(home, hideLiterals),
+  };
   const results = await Promise.all(
     Object.entries(checks).map(([name, check]) =>
       check.catch(
@@ -74,7 +104,9 @@ export async function doctor(
   const rank = ({ severity, check }: Finding): number =>
     10 * severities.indexOf(severity) +
     (causesFirst.includes(check) ? causesFirst.indexOf(check) : causesFirst.length);
-  const findings = [...results.flatMap((each) => each.findings), ...gaps.map(gapFinding)];
+  const all = [...results.flatMap((each) => each.findings), ...gaps.map(gapFinding)];
+  const hasPileUp = all.some(({ check, severity }) => check === "locks" && severity === "critical");
+  const findings = all.filter(({ check }) => !(hasPileUp && effectsOfPileUp.includes(check)));
   return {
     gaps,
     suspended: results.some(({ suspended }) => suspended === true),

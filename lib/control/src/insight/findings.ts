@@ -11,6 +11,7 @@ import type {
   VacuumHolder,
   VacuumResult,
 } from "./live-types.ts";
+import type { QueriesResult, TenantsResult } from "./queries-types.ts";
 import type { Relations } from "./relations.ts";
 import { briefTime, counted, describeSession, whoIs } from "./remedies.ts";
 import { placeName } from "./snapshot.ts";
@@ -225,6 +226,50 @@ export function relationFindings({ tables, indexes, countedSince }: Relations, n
       "quorate indexes --unused",
     ),
   ];
+}
+
+const milliseconds = (ms: number): string => `${Number(ms.toPrecision(2)).toLocaleString("en-US")} ms`;
+
+export function queryFindings({ slower }: QueriesResult): Finding[] {
+  return slower.slice(0, maxFindings).flatMap(({ fingerprint, query, slowdown }): Finding[] =>
+    slowdown === null
+      ? []
+      : [
+          {
+            severity: "warning",
+            check: "queries",
+            summary: `The query ${fingerprint} takes ${milliseconds(slowdown.nowMs)} instead of ${milliseconds(slowdown.beforeMs)}, for about the last ${briefTime(slowdown.sinceMs)}.`,
+            cause: `Look for a missing index, a changed plan or a lock. The query: ${query}`,
+            command: "quorate queries",
+          },
+        ],
+  );
+}
+
+/** Among fewer than three, one usually takes most of the time. So does a database's main application, unless that is new. */
+export function tenantFindings({ tenants }: TenantsResult): Finding[] {
+  const [top] = tenants;
+  if (top === undefined || top.share < 0.5 || top.totalMs < 5 * second) {
+    return [];
+  }
+  const { kind, key, user, application, shard, share, earlierShare, topQuery } = top;
+  const hasRisen = earlierShare !== null && earlierShare <= share / 2;
+  const hasPeers = tenants.filter((each) => each.kind === kind).length >= 3;
+  const percent = (part: number): string => `${Math.round(100 * part)} %`;
+  const name =
+    kind === "client"
+      ? `The client ${application || user}`
+      : key === null
+        ? "One tenant"
+        : `The tenant ${key}`;
+  const finding: Finding = {
+    severity: hasRisen && kind !== "client" ? "warning" : "notice",
+    check: "tenants",
+    summary: `${name}${shard === null ? "" : ` on ${shard}`} takes ${percent(share)} of all query time${hasRisen ? `, up from ${percent(earlierShare)}` : ""}.`,
+    cause: topQuery && `Its costliest query: ${topQuery.query}`,
+    command: "quorate tenants",
+  };
+  return hasPeers && (hasRisen || kind !== "client") ? [finding] : [];
 }
 
 export const gapFinding = ({ kind, name, reason }: Gap): Finding => ({

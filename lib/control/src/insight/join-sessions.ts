@@ -87,8 +87,6 @@ function ofClient(gateway: Gateway, row: GatewayRow, processes: readonly Process
   const [latest] = open.toSorted(
     (a, b) => Number(b.state === "active") - Number(a.state === "active") || a.stateMs - b.stateMs,
   );
-  const lastQuery = row["last_query"] as string | null;
-  const isIdle = state === "idle" || state === "idle in transaction";
   const session: Session = {
     id: String(row["session"]),
     kind: "client",
@@ -102,7 +100,7 @@ function ofClient(gateway: Gateway, row: GatewayRow, processes: readonly Process
     transactionMs:
       open.length === 0 ? null : Math.max(...open.map(({ transactionMs }) => transactionMs ?? 0)),
     connectedMs: Number(row["connected_ms"]),
-    query: state === "waiting for pool" ? null : latest?.query || (isIdle ? lastQuery : null),
+    query: (row["query"] as string | null) ?? (latest?.query || null),
     backends: processes.map(backendOf),
     blockedBy: [],
   };

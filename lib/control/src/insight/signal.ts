@@ -71,7 +71,10 @@ export async function signalSession(
   action: Request["action"],
   { id, by }: { readonly id: string; readonly by?: string },
 ): Promise<SignalResult> {
-  const snapshot = await takeSnapshot(cluster);
+  const first = await takeSnapshot(cluster);
+  // In an incident, a gateway or a node may only have been slow.
+  const snapshot =
+    first.gaps.length > 0 && find(first, id) === undefined ? await takeSnapshot(cluster) : first;
   const found = find(snapshot, id);
   if (found === undefined) {
     throw notFound(snapshot, id);

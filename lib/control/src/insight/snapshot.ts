@@ -25,7 +25,7 @@ export type Snapshot = Coverage & {
 };
 
 export const placeName = ({ shard, node }: Pick<Server, "shard" | "node">): string =>
-  shard === null ? node : `${shard}/${node}`;
+  shard === null || node.startsWith(shard) ? node : `${shard}/${node}`;
 
 export const coverageOf = ({ gaps, suspended }: Coverage): Coverage => ({ gaps, suspended });
 

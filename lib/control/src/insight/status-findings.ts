@@ -4,6 +4,7 @@ import { oldPointSeconds } from "../shards/view.ts";
 import { adviceOn } from "../status/advice.ts";
 import { lowDisks } from "../status/disk-advice.ts";
 import type { status } from "../status/status.ts";
+import { stuckWriterLines, warningLines } from "../status/warning-advice.ts";
 import type { Finding } from "./live-types.ts";
 import { briefTime, counted } from "./remedies.ts";
 
@@ -13,11 +14,13 @@ type Picture = OfOne | OfShards["shards"][number];
 
 const doubtMs = 30_000;
 
-/** In the lines of `status`, a problem begins with a heading in capitals, or after an empty line. */
+/** In the lines of `status`, a problem begins with a new heading in capitals, or after an empty line. */
 function paragraphs(lines: readonly string[]): { summary: string; cause: string | null }[] {
   const groups: string[][] = [[]];
+  const headingOf = (line = ""): string | undefined => /^[A-Z]{2,}\b[^:]*/.exec(line)?.[0];
   for (const line of lines) {
-    if (line === "" || /^[A-Z]{2,}\b/.test(line)) {
+    const heading = headingOf(line);
+    if (line === "" || (heading !== undefined && heading !== headingOf(groups.at(-1)?.[0]))) {
       groups.push([]);
     }
     groups.at(-1)?.push(...(line === "" ? [] : [line.trim()]));
@@ -27,7 +30,7 @@ function paragraphs(lines: readonly string[]): { summary: string; cause: string 
   );
 }
 
-function ofShard(picture: Picture, isShard: boolean): Finding[] {
+function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): Finding[] {
   const { cluster, leader, suspended, nodes, alarms, warnings, backup } = picture;
   const shard = isShard ? ` --shard ${cluster}` : "";
   const finding = (
@@ -45,6 +48,14 @@ function ofShard(picture: Picture, isShard: boolean): Finding[] {
   });
   const away = leader === null ? [] : nodes.filter(({ id, streaming }) => id !== leader && !streaming);
   const disks = lowDisks(picture);
+  const stuck = stuckWriterLines(picture);
+  const toldApart = [...disks, ...warningLines(picture)];
+  // The check `connections` also names the client that has most of them.
+  const sampled = nodes.flatMap(({ id, warnings = [] }) =>
+    warnings
+      .filter(({ kind }) => kind !== "writers_stuck" && kind !== "many_connections")
+      .map((each) => ({ id, ...each })),
+  );
   const doubts = ("inDoubt" in picture ? (picture.inDoubt ?? []) : []).filter(
     ({ ageMs }) => ageMs >= doubtMs,
   );
@@ -52,7 +63,10 @@ function ofShard(picture: Picture, isShard: boolean): Finding[] {
     ...(leader === null && !suspended
       ? [finding("critical", "leader", "No leader answers, so writes wait or fail.", null, "quorate explain")]
       : []),
-    ...paragraphs(alarms).map(({ summary, cause }) => finding("critical", "status", summary, cause)),
+    ...paragraphs(stuck).map(({ summary, cause }) => finding("critical", "writers", summary, cause)),
+    ...paragraphs(alarms.filter((line) => !stuck.includes(line))).map(({ summary, cause }) =>
+      finding("critical", "status", summary, cause),
+    ),
     ...doubts
       .slice(0, 1)
       .map(({ ageMs, why }) =>
@@ -76,16 +90,18 @@ function ofShard(picture: Picture, isShard: boolean): Finding[] {
       finding("warning", "backup", `Backups on ${node}: ${message}`, todo),
     ),
     ...paragraphs(disks).map(({ summary, cause }) => finding("warning", "status", summary, cause)),
-    ...warnings.map((line) => finding("warning", "status", line, null)),
-    ...paragraphs(adviceOn(picture).filter((line) => !disks.includes(line))).map(({ summary, cause }) =>
+    ...sampled.map(({ id, reason, advice }) => finding("warning", "status", `On ${id}, ${reason}.`, advice)),
+    ...warnings.map((line) => finding(minor.includes(line) ? "notice" : "warning", "status", line, null)),
+    ...paragraphs(adviceOn(picture).filter((line) => !toldApart.includes(line))).map(({ summary, cause }) =>
       finding("notice", "status", summary, cause),
     ),
   ];
 }
 
-export function statusFindings(seen: OfOne | OfShards): Finding[] {
+/** `minor`: those of its warnings that are only worth a notice. */
+export function statusFindings(seen: OfOne | OfShards, minor: readonly string[] = []): Finding[] {
   if (!("shards" in seen)) {
-    return ofShard(seen, false);
+    return ofShard(seen, false, minor);
   }
   const { ageSeconds = 0, problem = null } = seen.restorePoint ?? {};
   const oldPoint: Finding = {
@@ -96,7 +112,7 @@ export function statusFindings(seen: OfOne | OfShards): Finding[] {
     command: "quorate status",
   };
   return [
-    ...seen.shards.flatMap((each) => ofShard(each, true)),
+    ...seen.shards.flatMap((each) => ofShard(each, true, minor)),
     ...(ageSeconds > oldPointSeconds ? [oldPoint] : []),
   ];
 }

@@ -6,7 +6,7 @@ import { optional, row } from "./row.ts";
 const { flag, text, count } = optional;
 const relations = () => import("../insight/relations.ts");
 
-/** `hideLiterals` is for a viewer's login. It leaves out the names of prepared transactions. */
+/** `hideLiterals` is for a viewer's login. It leaves out the names of prepared transactions and the keys of tenants. */
 const forViewers = { hideLiterals: flag };
 
 const signalRow = (action: "cancel" | "end") =>
