@@ -78,7 +78,7 @@ const relation = z.object({
   writes: number,
   vacuumedAgoMs: number.nullable(),
   xidAge: number,
-  /** Words among `no autovacuum`, `constraint` and `invalid`. */
+  /** Words among `autovacuum_off`, `constraint` and `invalid`. */
   flags: z.array(text),
 });
 

@@ -43,7 +43,7 @@ const relationsSql = `with rel as materialized (
       (pg_stat_get_tuples_inserted(t.oid) + pg_stat_get_tuples_updated(t.oid) + pg_stat_get_tuples_deleted(t.oid))::float8 as writes,
       case when vacuumed is not null then ${msSince("vacuumed")} end as "vacuumedAgoMs",
       case when t.relfrozenxid::text <> '0' then greatest(age(t.relfrozenxid), age(toast.relfrozenxid)) else 0 end as "xidAge",
-      array(select 'no autovacuum'::text from pg_options_to_table(t.reloptions)
+      array(select 'autovacuum_off'::text from pg_options_to_table(t.reloptions)
         where case when option_name = 'autovacuum_enabled' then not option_value::bool end) as flags
     from sized t left join indexed i using (oid) left join widths using (oid)
       left join sized toast on toast.oid = t.reltoastrelid left join indexed ti on ti.oid = t.reltoastrelid,

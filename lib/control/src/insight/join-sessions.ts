@@ -42,9 +42,12 @@ const backendOf = ({ server: { shard, node }, backend: { pid, waitEvent } }: Pro
   waitEvent: waitEvent === "Client:ClientRead" ? null : waitEvent,
 });
 
-function stateOfBackend({ state }: BackendReport): SessionState {
-  return state === "idle" ? "idle" : state?.startsWith("idle in") ? "idle in transaction" : "active";
-}
+/** By the values of pg_stat_activity's `state`. All others count as active. */
+const idleStates: ReadonlyMap<string | null, SessionState> = new Map([
+  ["idle", "idle"],
+  ["idle in transaction", "idle in transaction"],
+  ["idle in transaction (aborted)", "idle in transaction"],
+]);
 
 function kindOf({ type, isOwn }: BackendReport): Session["kind"] {
   if (type === "autovacuum worker") {
@@ -64,7 +67,7 @@ function ofProcess(process: Process, isPooled: boolean, mayBePooled: boolean): U
     user,
     database,
     application: backend.type === "startup" ? "WAL replay" : backend.application || typeName(backend),
-    state: stateOfBackend(backend),
+    state: idleStates.get(backend.state) ?? "active",
     stateMs,
     transactionMs,
     connectedMs,

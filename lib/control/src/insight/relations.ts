@@ -81,7 +81,7 @@ function tableOf(all: readonly Copy[], own: readonly Copy[], indexScans: number)
     writes: sum(own, ({ writes }) => writes),
     vacuumedAgoMs: vacuumed.every((each) => each === null) ? null : Math.max(...vacuumed.map(Number)),
     xidAge: Math.max(...own.map(({ xidAge }) => xidAge)),
-    autovacuum: !own.some(({ flags }) => flags.includes("no autovacuum")),
+    autovacuum: !own.some(({ flags }) => flags.includes("autovacuum_off")),
   };
 }
 
