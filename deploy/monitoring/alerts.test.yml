@@ -306,6 +306,64 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_warning{kind="writers_stuck",cluster="well",instance="well"}', values: 0x39 1 0x20 }
+      - { series: 'quorate_warning{kind="writers_stuck",cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateWritersStuck",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_warning{kind="lock_waits",cluster="well",instance="well"}', values: 0x36 1x4 0x20 }
+      - { series: 'quorate_warning{kind="lock_waits",cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateLockWaits",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_warning{kind="long_transaction",cluster="well",instance="well"}', values: 0x30 1x10 0x20 }
+      - { series: 'quorate_warning{kind="long_transaction",cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateLongTransaction",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_warning{kind="many_connections",cluster="well",instance="well"}', values: 0x36 1x4 0x20 }
+      - { series: 'quorate_warning{kind="many_connections",cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateConnectionsHigh",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_disk_full_in_seconds{cluster="well",instance="well"}', values: 900000x30 3000x10 900000x20 }
+      - { series: 'quorate_disk_full_in_seconds{cluster="ill",instance="ill"}', values: 20000-30x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateDiskFilling",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_temp_bytes_total{cluster="well",instance="well"}', values: 0+30000000x60 }
+      - { series: 'quorate_temp_bytes_total{cluster="ill",instance="ill"}', values: 0+900000000x60 }
+      - { series: 'quorate_temp_file_bytes{cluster="well",instance="well"}', values: 1000x60 }
+      - { series: 'quorate_disk_free_bytes{cluster="well",instance="well"}', values: 5000x60 }
+      - { series: 'quorate_temp_file_bytes{cluster="ill",instance="other"}', values: 9000x60 }
+      - { series: 'quorate_disk_free_bytes{cluster="ill",instance="other"}', values: 5000x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateTempFilesHigh",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 2 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_in_doubt_seconds{cluster="well",instance="well"}', values: 2x60 }
       - { series: 'quorate_in_doubt_seconds{cluster="ill",instance="ill"}', values: 0+30x60 }
     promql_expr_test:

@@ -305,6 +305,66 @@ groups:
           action: Look for long transactions in pg_stat_activity. If there are none, enlarge the pool or max_connections.
           runbook: docs/runbooks.md#quorateclientswait
 
+      - alert: QuorateWritersStuck
+        expr: quorate_warning{kind="writers_stuck"} == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Writers on {{ $labels.node }} wait for locks that one transaction holds."
+          action: Run "quorate locks". It shows the blocking session, and the command that ends it.
+          runbook: docs/runbooks.md#quoratewritersstuck
+
+      - alert: QuorateLockWaits
+        expr: quorate_warning{kind="lock_waits"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A session on {{ $labels.node }} has been waiting for a lock for minutes."
+          action: Run "quorate locks". End the blocking session, or cancel the one that waits.
+          runbook: docs/runbooks.md#quoratelockwaits
+
+      - alert: QuorateLongTransaction
+        expr: quorate_warning{kind="long_transaction"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A transaction on {{ $labels.node }} has been open or idle for long, and may hold vacuum back."
+          action: Run "quorate vacuum". It names the session, and the command that ends it.
+          runbook: docs/runbooks.md#quoratelongtransaction
+
+      - alert: QuorateConnectionsHigh
+        expr: quorate_warning{kind="many_connections"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients that bypass the gateways are using up the connections of {{ $labels.node }}."
+          action: Run "quorate sessions". It shows which application has the connections.
+          runbook: docs/runbooks.md#quorateconnectionshigh
+
+      - alert: QuorateDiskFilling
+        expr: quorate_disk_full_in_seconds < 6 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "At the present rate, {{ $labels.node }} will have no room for writes in {{ $value | humanizeDuration }}."
+          action: Enlarge the disk. "quorate tables" shows which tables grow.
+          runbook: docs/runbooks.md#quoratediskfilling
+
+      - alert: QuorateTempFilesHigh
+        expr: rate(quorate_temp_bytes_total[10m]) > 20 * 2^20 or quorate_temp_file_bytes > quorate_disk_free_bytes
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Queries on {{ $labels.node }} write large temporary files."
+          action: Run "quorate queries". Look for large sorts and joins, and for a missing index.
+          runbook: docs/runbooks.md#quoratetempfileshigh
+
       - alert: QuorateInDoubt
         expr: max by (cluster) (quorate_in_doubt_seconds) > 10
         labels:

@@ -9,6 +9,12 @@ export const chart = path.resolve(import.meta.dirname, "../../deploy/kubernetes/
 export const definitionsFile = path.join(chart, "crds/definitions.yaml");
 export const plainFile = path.join(chart, "../operator.yaml");
 
+/** Helm reads only files within the chart, so it has copies of these files of deploy/monitoring/. */
+export const copiedFiles = ["alerts.yml", "dashboard.json"].map((name) => ({
+  original: path.join(chart, "../../monitoring", name),
+  copy: path.join(chart, "files", name),
+}));
+
 const header = '# Made by "npm run manifests". docs/kubernetes.md says how to install it.\n';
 
 export const definitionsText = (): string =>

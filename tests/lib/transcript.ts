@@ -22,7 +22,8 @@ function masked(line: string): string {
     .replace(/(--token |#login=|only now: |sslrootcert=)[^\s&]+/g, "$1")
     .replace(/\b[\dA-F]+\/[\dA-F]+\b/g, "0")
     .replace(/^(n\d +(?:[\d.]+ +)?)[abc] /, "$1")
-    .replace(/\d+(\.\d+)?( ?(ms|s|min|bytes|B|kB|MB|GB)\b)?/g, "0");
+    .replace(/\d+(\.\d+)?( ?(ms|s|min|bytes|B|kB|MB|GB)\b)?/g, "0")
+    .replace(/ 0, 0 /g, " 0 "); // a follower that has just started knows its lag only in bytes
 }
 
 /**

@@ -159,7 +159,10 @@ t.test("the leader says whether it can write, if its followers' sidecars are sil
   const heard = { ...n1, followers: [member("n2")] };
   test.match(withSilent(heard), /^NO ANSWER from n2\. Writes continue/);
   test.notMatch(withSilent(heard), /NO WRITE|cluster recover/);
-  test.match(withSilent(heard), /^n2 .* 0 B +its sidecar doesn't answer, but its Postgres streams$/m);
+  test.match(
+    withSilent(heard),
+    /^n2 .* 0 B, 0 s +\S+ +its sidecar doesn't answer, but its Postgres streams$/m,
+  );
   for (const change of [{ replyAgeMs: 9_000 }, { member: false }, { ignored: "two_machines" }]) {
     test.match(withSilent({ ...n1, followers: [{ ...member("n2"), ...change }] }), /^NO WRITE IS POSSIBLE/);
   }

@@ -82,6 +82,8 @@ const rangeSchema = z.object({
   atMs: timeMs,
   stepMs: z.int().min(1),
   steps: z.int().min(1).max(1_000),
+  /** Marks are wanted up to this time, even if it is in a sample that isn't finished. */
+  marksUntilMs: timeMs.optional(),
 });
 export type HistoryRange = z.infer<typeof rangeSchema>;
 

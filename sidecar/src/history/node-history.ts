@@ -141,12 +141,13 @@ export class NodeHistory implements Part {
   }
 
   async #answer(range: HistoryRange, signal: AbortSignal): Promise<ReplyOf<"history">> {
-    const { sinceMs, stepMs, steps } = range;
-    const untilMs = sinceMs + steps * stepMs;
+    const { sinceMs, stepMs, steps, marksUntilMs = 0 } = range;
+    const samplesUntilMs = sinceMs + steps * stepMs;
+    const untilMs = Math.max(samplesUntilMs, marksUntilMs);
     const builders = new Map<string, SummaryBuilder>();
     for await (const records of this.#store.read(sinceMs, untilMs)) {
       signal.throwIfAborted();
-      for (const record of records) {
+      for (const record of records.filter(({ kind, at }) => kind === "mark" || at < samplesUntilMs)) {
         const builder = builders.get(record.node) ?? new SummaryBuilder(record.node, range);
         builders.set(record.node, builder);
         builder.add(record);

@@ -68,5 +68,5 @@ export function rangeOf({ moment: at, since, until }: HistoryInput, nowMs: numbe
   const edgeMs = atMs === undefined ? lastMs : down(atMs);
   const sinceMs = Math.max(0, edgeMs - Math.max(1, Math.ceil((edgeMs - down(startMs)) / stepMs)) * stepMs);
   const steps = Math.max(1, Math.ceil((lastMs - sinceMs) / stepMs));
-  return { sinceMs, atMs: atMs === undefined ? sinceMs : edgeMs, stepMs, steps };
+  return { sinceMs, atMs: atMs === undefined ? sinceMs : edgeMs, stepMs, steps, marksUntilMs: endMs };
 }
