@@ -34,6 +34,12 @@ test("calls on all shards", async (t) => {
   ]);
   await same(t, ["select run($$delete from rates; select 1 / 0$$)", read], 1);
 
+  // In other statements the declaration doesn't count, and the function makes calls.
+  await same(t, [
+    ...["select put('x', 1), 2", "select count(put(code, 1)) from rates", read],
+    `begin; select put('x', 1); select undeclared(); ${read}; rollback`,
+  ]);
+
   const bodies = [
     ...["table orders", "insert into orders values (1)", "table single", "truncate single", "truncate rates"],
     ...[
@@ -45,17 +51,8 @@ test("calls on all shards", async (t) => {
   ];
   for (const sql of [
     ...bodies.flatMap((body) => [`select run($$${body}$$)`, `select hide($$${body}$$)`]),
-    ...[
-      "select put('x', random()::numeric)",
-      "select put('x', (select max(n) from single))",
-      "select undeclared()",
-    ],
-    ...["select put('x', 1), 2", "select put(code, 1) from rates", "select put('x', 1); select undeclared()"],
-    ...[
-      "update rates set rate = put('x', 1)",
-      "explain analyze select put('x', 1)",
-      "set local quorate.shard = s2; select put('x', 1)",
-    ],
+    ...["select put('x', random()::numeric)", "select put('x', (select max(n) from single))"],
+    ...["update rates set rate = put('x', 1)", "set local quorate.shard = s2; select put('x', 1)"],
     "create temp table rates (code text primary key, rate numeric); select put('x', 1)",
   ]) {
     t.match(await errorsOf(sql), /0A000/, sql);
