@@ -494,6 +494,81 @@ await t.test("DO blocks write any rows", (t) =>
   ]),
 );
 
+await t.test("deferred triggers use other shards", async (t) => {
+  await sharded(t, "shares", "part int");
+  const deferred = (name: string, body: string): string[] => [
+    fn(`${name}() returns trigger`, `begin ${body}; return null; end`),
+    `create constraint trigger ${name} after insert or update on shares initially deferred
+       for each row execute function ${name}()`,
+  ];
+  const add = (tenant: number, part: number): string => `insert into shares values (${tenant}, ${part})`;
+  await same(
+    t,
+    [
+      ...deferred("sums_up", "if (select sum(part) from shares) <> 0 then raise 'no balance'; end if"),
+      ...["begin", add(1, 5), "savepoint s", add(2, -2), add(4, -2), add(1, -1), "commit"],
+      ...["begin", add(2, 5), "commit"],
+      ...["begin", add(2, 5), add(4, -5), "set constraints all immediate", "commit"],
+      ...["begin", add(2, 5), add(4, -4), "set constraints all immediate", "rollback"],
+      ...[add(2, 0), add(4, 1)],
+      "drop function sums_up cascade",
+      ...deferred("mixes_late", `${mixIn}; insert into audit (tenant) values (new.tenant)`),
+      ...tenants.map((n) => bound("insert into shares values ($1, 1)", String(n))),
+      ...["begin", add(2, 1), add(2, 2), add(1, 3), "commit"],
+      ...["begin", bound("insert into shares values ($1, 1)", "2"), "commit"],
+      "select tenant from audit order by id",
+      "select * from shares order by 1, 2",
+      ...state,
+    ],
+    3,
+  );
+  const mixed = `begin; ${[2, 1, 2].map((n) => add(n, 1)).join(";")}; commit`;
+  t.match(await errorsOf(mixed), /C0A000.*order of their rows/);
+  await same(t, state);
+});
+
+await t.test("a trigger of a reference table has its effects once", async (t) => {
+  await same(t, ["create table people (id int primary key, name text, touched timestamptz)"]);
+  t.equal(await errorsOf("select quorate.reference_table('people')"), "");
+  await sharded(t, "members", "person int references people, role text");
+  await same(
+    t,
+    [
+      ...trigger("touches", "before update on people", "new.touched := now()"),
+      ...trigger(
+        "welcomes",
+        "after insert or update on people",
+        `if new.name = '' then raise 'no name'; end if;
+         raise notice 'welcome %', new.name;
+         insert into members values (new.id, new.id, tg_op || (random() < 2));
+         insert into audit (tenant) values (new.id);
+         update plans set uses = uses + 1 where name = 'free'`,
+      ),
+      ...tenants.map((n) => bound("insert into people values ($1, 'a')", String(n))),
+      ...["begin", "insert into people select n, 'b' from generate_series(7, 12) n", "savepoint s"],
+      ...["insert into people values (13, 'c'), (14, '')", "rollback to s", "commit"],
+      "update people set name = 'd' where id = 2",
+      "update people set name = (random() < 2)::text where id = 4",
+      "select * from members order by 1, 3",
+      "select tenant from audit order by id",
+      "select uses from plans where name = 'free'",
+    ],
+    1,
+  );
+  const copies = await twins.onEach("select array_agg(p order by id)::text from people p");
+  t.equal(new Set(copies).size, 1, "the copies are equal");
+});
+
+await t.test("a trigger inserts rows whose keys it computes", async (t) => {
+  await sharded(t, "letters", "readers int[]");
+  await same(t, [
+    ...trigger("delivers", "after insert on letters", "insert into members select unnest(new.readers)"),
+    "insert into letters values (2, '{1, 2, 3, 4}')",
+    "select * from members order by 1, 3",
+  ]);
+});
+
+// It comes last, because only the sharded database gets its writes.
 await t.test("calls that race with each other are repeated like a client's statements", async (t) => {
   await sharded(t, "handles", "name text unique");
   await same(t, [

@@ -92,7 +92,7 @@ test("a change is refused for what it does to other relations", async (t) => {
     create view lower as select k from plain; create view upper as select k from lower;
     create policy only_known on guarded using (k in (select k from upper));
     create table copied (k int);
-    create function stamp() returns trigger language plpgsql immutable as 'begin return new; end';
+    create function stamp() returns trigger language plpgsql immutable as 'begin perform from plain; return new; end';
     create trigger stamp before insert on copied for each row execute function stamp();
     create trigger stamp before insert on guarded for each row execute function stamp();
     select quorate.shard_table('hidden', 'k'), quorate.reference_table('copied')`);

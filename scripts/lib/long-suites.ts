@@ -162,7 +162,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "extensions",
     what: "other projects' extensions",
     needs: clusters,
-    files: ["tests/extensions/suite.ts"],
+    files: ["tests/extensions/suite.ts", "gateway/test/shard-partman.ts"],
     timeoutMinutes: 30,
   },
   {
@@ -464,6 +464,13 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     files: ["tests/long/shard-workflows.ts"],
     timeoutMinutes: 30,
+  },
+  {
+    name: "shards-calls",
+    what: "calls between shards when a leader dies, and behind a gateway of release 0.2",
+    needs: clusters,
+    files: ["tests/long/shard-calls.ts", "gateway/test/shard-old-gateway.ts"],
+    timeoutMinutes: 15,
   },
   {
     name: "shards-machines",

@@ -398,7 +398,7 @@ RETURN g.tgtype & 1 = 0 AND EXISTS (SELECT FROM pg_proc p JOIN pg_language l ON 
 
 -- What fails with the present map.  "keys_at": the shard that has all keys, if there is one.  "rekeyed": the tables that
 -- had another key before.  "redeclared": the functions that are declared for the new one.
--- "despite": the functions that the user vouches for.
+-- "despite": the functions that the user vouches for.  What calls make work has the code 01Q01, and is only a cost.
 CREATE FUNCTION quorate.code_obstacles(keys_at name, rekeyed oid[], redeclared oid[], despite oid[]) RETURNS SETOF quorate.obstacle
 LANGUAGE SQL STABLE SET jit = off
 BEGIN ATOMIC
@@ -408,7 +408,15 @@ BEGIN ATOMIC
 			-- Its notifications and its inserts into single tables reach their shard.
 			(e.role = 'trigger' OR (e.role = 'function' AND e.kind <> 'reference'))
 				AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND g.tgdeferrable) AS relays
-		FROM quorate.code_entries() e),
+		FROM (
+			-- An undeclared AFTER trigger of a reference table fires on one shard, which needn't be home.
+			SELECT c.what, c.role, c.function, c.relation, c.expression, c.source, c.owner,
+				CASE WHEN o.fires_once THEN 'single' ELSE c.kind END, CASE WHEN NOT o.fires_once THEN c.place END, c.key_type, c.key_name
+			FROM quorate.code_entries() c, LATERAL (
+				SELECT (c.role, c.kind) = ('trigger', 'reference') AND NOT EXISTS (SELECT FROM quorate.functions f WHERE f.function = c.function)
+					AND (SELECT p.provolatile <> 'i' FROM pg_proc p WHERE p.oid = c.function)
+					AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.owner AND g.tgfoid = c.function AND g.tgtype & 2 <> 0)) o (fires_once)
+		) e (what, role, function, relation, expression, source, owner, kind, place, key_type, key_name)),
 	-- A view uses what its query does, and so does the refresh of a materialized one.
 	uses AS MATERIALIZED (
 		SELECT f.function AS caller, u.* FROM (SELECT DISTINCT e.function FROM entries e) f, quorate.uses_of(f.function) u
@@ -530,10 +538,21 @@ BEGIN ATOMIC
 		WHERE t.kind = 'sharded' AND keys_at IS NULL AND g.tgtype & 1 = 0 AND g.tgenabled IN ('O', 'A') AND p.oid <> ALL (despite)
 			AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_') AND NOT EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid)
 			AND NOT quorate.may_fire_on_each(g))
-	SELECT DISTINCT '0A000', v.what || ' ' || format(w.message, v.relation, v.place, v.name), NULL::text,
-		format(w.hint, v.function::regprocedure)
-			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --skip-check %L.', v.function::regprocedure) END
-	FROM verdicts v JOIN (VALUES
+	SELECT DISTINCT CASE WHEN c.is_cost THEN '01Q01' ELSE '0A000' END,
+		v.what || ' ' || CASE WHEN NOT c.is_cost OR v.relation IS NULL THEN format(w.message, v.relation, v.place, v.name)
+			ELSE format('may need other shards for %s', v.relation) END, NULL::text,
+		CASE WHEN c.is_cost THEN 'Each statement that does takes a few round trips.' ELSE format(w.hint, v.function::regprocedure)
+			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --skip-check %L.', v.function::regprocedure) END END
+	FROM verdicts v CROSS JOIN LATERAL (
+		SELECT coalesce(current_setting('quorate.calls', true) = 'on', false)
+			AND v.verdict IN ('unknown', 'lock', 'truncate', 'elsewhere', 'copies', 'keyless', 'other key', 'undeclared',
+				'no key in helper', 'no arguments', 'no argument')
+			AND EXISTS (
+				SELECT FROM entries e
+				WHERE e.what = v.what AND e.role IN ('trigger', 'function') AND e.kind <> 'reference'
+					AND NOT (e.is_declared AND e.kind = 'sharded' AND (v.verdict IN ('other key', 'unknown') OR e.role = 'trigger' AND NOT e.relays))
+					AND NOT EXISTS (SELECT FROM reached r WHERE r.id = e.id AND r.act = 'refresh'))) c (is_cost)
+	JOIN (VALUES
 		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
 		('home', 'would call %3$s away from home', 'Let the application do that in a statement of its own.'),
 		('varies', 'would call %3$s, which gives each copy of a reference table another value', 'Use now(), or compute the value first.'),

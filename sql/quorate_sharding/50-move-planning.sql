@@ -131,11 +131,29 @@ CREATE FUNCTION quorate.keys_at() RETURNS name
 LANGUAGE SQL STABLE
 RETURN (SELECT min(s.name::text) FROM quorate.shards s WHERE s.low IS NOT NULL HAVING count(*) = 1);
 
--- Code that fails with the present map is no reason against a change.
+-- Code that fails with the present map is no reason against a change.  Nor is a cost, which becomes a notice.
 CREATE FUNCTION quorate.new_code_obstacles(afterwards quorate.obstacle[]) RETURNS quorate.obstacle[]
-LANGUAGE SQL STABLE
-RETURN CASE WHEN cardinality(afterwards) > 0 THEN ARRAY(
-	SELECT a FROM unnest(afterwards) a WHERE a.message NOT IN (SELECT b.message FROM quorate.code_obstacles(quorate.keys_at(), '{}', '{}', '{}') b)) END;
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	o quorate.obstacle;
+	obstacles quorate.obstacle[];
+BEGIN
+	IF cardinality(afterwards) > 0 THEN
+		FOR o IN
+			SELECT a.* FROM unnest(afterwards) a
+			WHERE a.message NOT IN (SELECT b.message FROM quorate.code_obstacles(quorate.keys_at(), '{}', '{}', '{}') b)
+		LOOP
+			IF o.code = '01Q01' THEN
+				RAISE NOTICE USING ERRCODE = o.code, MESSAGE = o.message, HINT = o.hint;
+			ELSE
+				obstacles := obstacles || o;
+			END IF;
+		END LOOP;
+	END IF;
+	RETURN obstacles;
+END
+$$;
 
 -- "tables": MovedTable[].  It gives them their places of that side, and checks the map.  The caller takes that back.
 CREATE FUNCTION quorate.take_side(tables jsonb, side text) RETURNS quorate.obstacle[]

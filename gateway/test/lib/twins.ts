@@ -37,8 +37,11 @@ const titleOf = (messages: readonly Buffer[]): string =>
 
 const isError = (line: string): boolean => line.startsWith("E");
 
-export async function startTwins(t: Test, { asSuperuser = false } = {}): Promise<Twins> {
-  const shards = await startShards(t, { shards: 3 });
+export async function startTwins(
+  t: Test,
+  { asSuperuser = false, settings = [] as readonly string[] } = {},
+): Promise<Twins> {
+  const shards = await startShards(t, { shards: 3, settings });
   await (asSuperuser && Promise.all(shards.servers.map((server) => server.sql("alter role app superuser"))));
   const [home] = shards.servers;
   await home?.sql("create database plain owner app");

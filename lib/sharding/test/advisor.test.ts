@@ -109,6 +109,7 @@ function factsOf(text: string): Facts {
               table,
               function: `${name}()`,
               isForRows: mark !== "statement",
+              isAfter: mark !== undefined,
               isDeferrable: mark === "deferred",
             },
           ]

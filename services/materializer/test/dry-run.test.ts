@@ -423,6 +423,31 @@ test("declared triggers and functions work on both sides", async (t) => {
   );
 });
 
+test("with calls, code that needs other shards is only a cost", async (t) => {
+  await app.query(`create table boards (k int not null); create table signups (k int);
+    ${trigger("counts_boards", "boards", "update settings set n = n + 1")};
+    create function clears_boards() ${code("delete from boards", "int")};
+    create function welcomes() ${code("insert into boards values (new.k + random())")};
+    create trigger welcomes after insert on signups for each row execute function welcomes()`);
+  const tables = { boards: { key: "k" }, signups: { reference: true } };
+  t.equal((await dryRun(tables)).length, 3, "control");
+  const costs: (string | undefined)[] = [];
+  home.on("notice", ({ code, message }) => code === "01Q01" && costs.push(message));
+  await home.query("set quorate.calls = on");
+  t.same(await dryRun(tables), []);
+  t.same(costs, [
+    "function public.clears_boards() may need other shards for public.boards",
+    'trigger "counts_boards" on public.boards may need other shards for public.settings',
+    'trigger "welcomes" on public.signups may need other shards for public.boards',
+  ]);
+  await app.query(trigger("locks_board", "boards", "perform pg_advisory_xact_lock(1)"));
+  t.match(await dryRun(tables), [/"locks_board" .* away from home/]);
+  await home.query("reset quorate.calls");
+  await app.query(
+    "drop table boards, signups; drop function counts_boards, clears_boards, welcomes, locks_board",
+  );
+});
+
 test("a table with triggers becomes a reference table, and single again", async (t) => {
   await app.query(`
     create table towns (id int primary key, name text, words tsvector, updated_at timestamptz); insert into towns values (1);
@@ -434,7 +459,7 @@ test("a table with triggers becomes a reference table, and single again", async 
     /would call clock_timestamp/,
   ]);
   await app.query(
-    `create or replace function touch() ${code("new.updated_at := now()")}; select quorate.shard_function('touch()', null)`,
+    `create or replace function touch() ${code("perform from rates; new.updated_at := now()")}; select quorate.shard_function('touch()', null)`,
   );
   const move = moveOf(tables);
   await move.start();

@@ -74,16 +74,25 @@ shard_gateway_has_calls(void)
 	return gateway_has_calls && shard_calls_enabled && shard_is_gateways_session() && !IsParallelWorker();
 }
 
-/* A deferred trigger runs during a COMMIT or a gateway's order, when the other shards take no more statements. */
+/*
+ * A gateway's order takes no calls, unless it fires deferred triggers for that purpose.  A trigger that runs without a portal
+ * is in the commit.  The gateway declines its call, or repeats the statement in a transaction block (triggers.c).
+ */
+static bool
+is_moment_for_calls(void)
+{
+	if (ActivePortal == NULL)
+		return shard_is_in_hidden_function();
+	return ActivePortal->commandTag != CMDTAG_COMMIT && (ActivePortal->commandTag != CMDTAG_SET || shard_fires_before_commit());
+}
+
 bool
 shard_may_call(void)
 {
-	CommandTag	running = ActivePortal != NULL ? ActivePortal->commandTag : CMDTAG_COMMIT;
 	int			encoding = pg_get_client_encoding();
 
 	return shard_gateway_has_calls() && shard_nested != NESTED_ALLOW && !shard_everywhere && !shard_is_in_definition() &&
-		running != CMDTAG_COMMIT && running != CMDTAG_SET && running != CMDTAG_SET_CONSTRAINTS &&
-		!RecoveryInProgress() && !IsInParallelMode() && !InSecurityRestrictedOperation() &&
+		is_moment_for_calls() && !RecoveryInProgress() && !IsInParallelMode() && !InSecurityRestrictedOperation() &&
 		standard_conforming_strings && (encoding == PG_UTF8 || encoding == PG_SQL_ASCII);
 }
 

@@ -12,6 +12,7 @@
  *	queries.c	Turn a query into a call, and the call's answer into the query's result.
  *	effects.c	Find out what a called statement does besides returning rows.
  *	hidden_tables.c	Refuse code away from home that means a temporary table of the session.
+ *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
  *
@@ -98,6 +99,13 @@ extern Effect shard_effect_of(Query *query);
 extern char *shard_hidden_tables;
 extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
 extern void shard_define_hidden_tables(void);
+
+/* triggers.c */
+extern bool shard_fires_once(const Trigger *trigger);
+extern bool shard_is_last(void);
+extern void shard_announce_deferred(Relation table);
+extern bool shard_fires_before_commit(void);
+extern void shard_fire_before_commit(void);
 
 /* call.c */
 extern bool shard_calls_enabled;

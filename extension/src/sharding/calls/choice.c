@@ -41,6 +41,7 @@
 #include "parser/analyze.h"
 #include "parser/parsetree.h"
 #include "rewrite/rewriteHandler.h"
+#include "tcop/pquery.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -313,6 +314,9 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 		return NEEDS_OTHERS;
 	if (found == PINS_ID_MISSING || (reads_unpinned && !is_trusted && !(may_read && shard_helper_is_limited(query))))
 		return may_read ? NEEDS_OTHERS_PERHAPS : NEEDS_OTHERS;
+	/* Nobody has promised that the new rows belong here. */
+	if (inserts_unpinned && !may_read)
+		return NEEDS_OTHERS_PERHAPS;
 	return reads_unpinned || found == PINS_NOT_LOOKED_UP ? NEEDS_TRUST : NEEDS_NOTHING;
 }
 
@@ -388,7 +392,7 @@ start_with_others(QueryDesc *query, int eflags, Query *source, bool is_optional,
 	PlannedStmt *plan = query->plannedstmt;
 	bool		may_call = shard_may_call() && !shard_is_in_call;
 
-	if (source == NULL || (is_optional && IsolationUsesXactSnapshot() && !shard_shares_transaction_snapshot()))
+	if (source == NULL || (is_optional && (ActivePortal == NULL || (IsolationUsesXactSnapshot() && !shard_shares_transaction_snapshot()))))
 		return false;
 	if (plan->commandType != CMD_SELECT || plan->hasModifyingCTE || locks_rows(plan))
 		return may_call && start_called(query, eflags, source, is_optional, wanted);
@@ -472,6 +476,13 @@ run_query(RUN_PARAMETERS)
 		MemoryContextSwitchTo(old);
 	}
 	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (RUN_ARGUMENTS);
+	if (unlikely(shard_known) && (query->estate->es_processed > 0 || query->plannedstmt->hasModifyingCTE))
+	{
+		foreach_ptr(ResultRelInfo, table, query->estate->es_opened_result_relations)
+			shard_announce_deferred(table->ri_RelationDesc);
+		foreach_ptr(ResultRelInfo, table, query->estate->es_tuple_routing_result_relations)
+			shard_announce_deferred(table->ri_RelationDesc);
+	}
 }
 
 /* It is installed after the other hooks of the sharding code, because it must see each query before they change it. */

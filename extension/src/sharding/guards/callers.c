@@ -33,6 +33,7 @@
 #include "utils/rel.h"
 #include "utils/rls.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
@@ -130,14 +131,21 @@ run_trigger(PG_FUNCTION_ARGS)
 {
 	FiredTrigger outer = {fired_on, in_sharded_trigger, fired_event};
 	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
+	bool		fires_once = event != NULL && shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_REFERENCE &&
+		shard_fires_once(event->tg_trigger);
+	bool		was_everywhere = shard_everywhere;
 	volatile Oid outer_firing = InvalidOid;
 	Datum		result = (Datum) 0;
 
 	fcinfo->flinfo->fn_addr = trigger_code;
+	if (fires_once && !shard_is_last())
+		return PointerGetDatum(NULL);
+	/* No other shard runs such a trigger, so it is like one of a single table (calls/triggers.c). */
+	shard_everywhere &= !fires_once;
 	if (event != NULL)
 	{
 		fired_event = event;
-		fired_on = kind_for_trigger(event->tg_relation);
+		fired_on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
 		outer_firing = shard_enter_trigger(event);
 		if (!in_sharded_trigger)
 			shard_note_position(event);
@@ -154,6 +162,8 @@ run_trigger(PG_FUNCTION_ARGS)
 		if (event != NULL)
 			shard_leave_trigger(outer_firing);
 		(void) shard_swap_trigger(outer);
+		if (fires_once)
+			shard_everywhere = was_everywhere;
 	}
 	PG_END_TRY();
 	return result;

@@ -489,6 +489,8 @@ shard_check_copy(CopyStmt *copy, const char *text)
 		shard_note_copy(relation);
 	if (copy->is_from)
 		shard_note_unwatched_links(table);
+	if (copy->is_from)
+		shard_announce_deferred(table);
 	if (copy->is_from && !use.nested)
 		shard_written_tables = (WrittenTables) {1, {relation}};
 	if (copy->is_from && !use.nested)

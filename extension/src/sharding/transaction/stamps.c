@@ -69,6 +69,7 @@
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
@@ -781,10 +782,15 @@ shard_begin_copy_to(Oid relation)
  * PostgreSQL recycles the events, so no subtransaction may bring them back.
  */
 static void
-fire_deferred(void)
+fire_deferred(bool may_call)
 {
 	if (IsSubTransaction())
 		elog(ERROR, "cannot run deferred triggers in a subtransaction");
+	if (may_call)
+	{
+		shard_fire_before_commit();
+		return;
+	}
 	AfterTriggerFireDeferred();
 	shard_reserve_deleted_parents();
 	shard_raise_caught_refusal();
@@ -810,7 +816,7 @@ run_order(const char *order)
 	else if (strncmp(order, "open ", 5) == 0 || strncmp(order, "keep ", 5) == 0)
 		share_as_of(stamp, order[0] == 'k');
 	else if (strncmp(order, "fire ", 5) == 0)
-		fire_deferred();
+		fire_deferred(stamp == 1);
 	else if (strncmp(order, "relayed ", 8) == 0)
 		shard_confirm_relays(stamp);
 	else if (strncmp(order, "lead ", 5) == 0)

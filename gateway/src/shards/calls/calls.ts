@@ -128,10 +128,13 @@ export class Calls implements CallListener {
     }
   }
 
-  hear(word: string, ticket: string, bytes: Buffer): void {
+  hear(from: ShardSession, word: string, ticket: string, bytes: Buffer): void {
     const frame = this.#frames.at(-1);
     if (word === "as") {
       this.#announced = { ticket, caller: bytes };
+    } else if (word === "defers") {
+      const { transactions } = this.#contextOf();
+      transactions.current?.defersOn(from.shard, transactions.rowOrder.arrival);
     } else if (word === "set") {
       frame?.settings.push(bytes);
     } else if (word === "refused" && frame !== undefined) {
@@ -215,6 +218,7 @@ export class Calls implements CallListener {
     tally.functionCalled();
     context.meter.called();
     joinsForGood(transaction, member);
+    forgetStatementGuards(member);
     transaction.runsQuery(transactions.statement.text); // a DO block hasn't counted as a query so far
     void wait.left.then((error) => isInterruption(error) && this.#cancelOthers(asker));
     const frame = this.#push(nobody, transactions.isHalfDone ? call.written : [], asker);
@@ -225,9 +229,7 @@ export class Calls implements CallListener {
       throw error;
     } finally {
       this.#frames.pop();
-      // The backend puts back the guards of the calling statement.
-      const { "quorate.nested": _, "quorate.everywhere": __, ...guards } = member.guards;
-      member.guards = guards;
+      forgetStatementGuards(member);
       shardSessions.passed(asker);
     }
   }
@@ -295,6 +297,12 @@ export class Calls implements CallListener {
       await other.ask(sql, true);
     }
   }
+}
+
+/** The backend changes these by itself: for a trigger that fires only there, and back to the calling statement's after a call. */
+function forgetStatementGuards(member: Member): void {
+  const { "quorate.nested": _, "quorate.everywhere": __, ...guards } = member.guards;
+  member.guards = guards;
 }
 
 /** A member that is in the middle of a statement can't leave and join again. */

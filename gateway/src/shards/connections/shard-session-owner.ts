@@ -15,7 +15,7 @@ export interface CallListener {
   /** It never fails, and calls `resume` when it has no more requests for the waiting backend. */
   answer(asker: ShardSession, wait: Wait, bytes: Buffer, resume: () => void): Promise<void>;
   endBlock(asker: ShardSession, block: string, isUndone: boolean): Promise<void>;
-  hear(word: string, ticket: string, bytes: Buffer): void;
+  hear(from: ShardSession, word: string, ticket: string, bytes: Buffer): void;
   /** The caller that a shard has announced for the question with this ticket. */
   takeAnnounced(ticket: string): Buffer | undefined;
   gatherAs<Result>(caller: Buffer | undefined, gather: () => Promise<Result>): Promise<Result>;

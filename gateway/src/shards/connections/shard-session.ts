@@ -379,7 +379,7 @@ export class ShardSession implements Link {
       const fail = (error: unknown): void => failAnyway(pending, error);
       void this.#holdBack(async () => calls?.endBlock(this, first, word === "undo").catch(fail));
     } else {
-      calls?.hear(word, [first, ...rest].join(" "), bytes);
+      calls?.hear(this, word, [first, ...rest].join(" "), bytes);
     }
   }
 

@@ -55,7 +55,9 @@ export async function runCommand(reply: Reply): Promise<End> {
       reply.hear(dataRow([context.names.aim ?? ""]));
       return commandComplete("SHOW");
     case "ConstraintsSetStmt":
-      return runOnMembers(reply, "set");
+      return context.transactions.withRows(context.transactions.current?.deferredArrival ?? "in order", () =>
+        runOnMembers(reply, "set"),
+      );
     case "DiscardStmt":
       return runDiscard(reply, as(node, "DiscardStmt")?.target === "DISCARD_ALL");
     case "DeallocateStmt":
@@ -306,7 +308,11 @@ async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promis
     await context.transactions.shareSettings(transaction);
   } else if (transaction !== undefined) {
     const entry: Entry = kind === "call" ? { kind, bytes } : { kind, sql: work.statement.text };
-    for (const shardSession of [...transaction.members.keys()].filter((each) => each !== first)) {
+    // A deferred trigger's call may add members meanwhile.
+    for (const shardSession of transaction.members.keys()) {
+      if (shardSession === first) {
+        continue;
+      }
       await (entry.kind === "call" ? repeatCall(shardSession, entry) : shardSession.ask(work.statement.text));
     }
     transaction.add(entry);

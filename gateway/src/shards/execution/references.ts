@@ -132,7 +132,16 @@ async function runOnAll(
   const from = lead?.from ?? routed.scope.map.home;
   const first = await transactions.enter(from, guards);
   await (lead && first.ask("SET LOCAL quorate.stamp = 'lead 0'"));
-  const end = await reply.run(first, request, hear);
+  // Triggers that fire only once do so on the last shard, and expect that all copies have been written by then.
+  const last = inOrder(routed.scope.map).at(-1);
+  const arrival = from === last && routed.scope.map.shards.length > 1 ? "at once" : "in order";
+  let hasNoticed = false;
+  const hearFirst: Hear = (message) => {
+    hasNoticed ||= message[0] === be.notice;
+    hear(message);
+  };
+  const hearLast: Hear = (message) => void (message[0] === be.notice && !hasNoticed && hear(message));
+  const end = await transactions.withRows(arrival, () => reply.run(first, request, hearFirst));
   const worded = reports.takeWorded();
   if (lead !== undefined && worded === undefined) {
     throw lead.refusal;
@@ -141,7 +150,11 @@ async function runOnAll(
   for (const shard of inOrder(routed.scope.map).filter((each) => each !== from)) {
     let own: End;
     try {
-      own = await reply.run(await transactions.enter(shard, guards), others, unheard);
+      own = await reply.run(
+        await transactions.enter(shard, guards),
+        others,
+        shard === last ? hearLast : unheard,
+      );
     } catch (error) {
       if (isShared && mayBeRace(error, routed)) {
         return undefined;

@@ -134,7 +134,9 @@ export class FastPath implements RoundTripOwner {
     const transaction = transactions.current;
     const members = transaction?.members.size ?? 0;
     const shardSession =
-      transaction && members === 1 ? readyMember(this.context, transaction, undefined) : undefined;
+      transaction && members === 1 && !transaction.defers
+        ? readyMember(this.context, transaction, undefined)
+        : undefined;
     const mayCommit =
       (shardSession !== undefined || members > 1) && portals.size <= (portals.has("") ? 1 : 0);
     if (fastPlan.kind === "begin" ? transaction !== undefined : !mayCommit) {

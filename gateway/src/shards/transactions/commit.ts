@@ -16,13 +16,13 @@ import {
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
-import { quoteName } from "../../backend/settings.ts";
 import { knowsChangesSql } from "../connections/extension-versions.ts";
 import { type Failure, failure, tagOf } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
 import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfinished.ts";
 import type { TransactionContext } from "./context.ts";
+import { fireBeforeCommit, releaseAllSql } from "./deferred.ts";
 import { checkCopies, probePostponed } from "./errands.ts";
 import { markBarrier } from "./feed-barrier.ts";
 import { idSql } from "./home-id.ts";
@@ -50,11 +50,8 @@ const givenUp = rolledBack("its commit took too long, and a shard has given it u
  * Deferred triggers run before any branch is prepared. Readers wait for such a branch, it is aborted after 2 s, and the
  * search for deadlocks can't see it. As in a commit, savepoints end first, and there is no timeout.
  */
-function fireSql({ log }: Transaction): string {
-  const names = log.flatMap((each) => (each.kind === "savepoint" ? [each.name] : []));
-  const releases = names.filter((name) => name === names[0]).map((name) => `RELEASE ${quoteName(name)}; `);
-  return `${releases.join("")}SET LOCAL statement_timeout = 0; SET LOCAL quorate.stamp = 'fire 0'`;
-}
+const fireSql = (transaction: Transaction): string =>
+  `${releaseAllSql(transaction)}SET LOCAL statement_timeout = 0; SET LOCAL quorate.stamp = 'fire 0'`;
 
 /** After these errors an order may have been carried out. */
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
@@ -66,8 +63,11 @@ export async function commit(context: TransactionContext): Promise<void> {
   if (transaction === undefined) {
     return;
   }
-  transaction.to("ending");
   try {
+    if (transaction.defers) {
+      await fireBeforeCommit(context, transaction);
+    }
+    transaction.to("ending");
     if (!transaction.isEven) {
       await transactions.thinOut(transaction);
     }

@@ -25,7 +25,7 @@ const outOfOrder = failure({
 const atOnce = failure({
   code: "0A000",
   message: "a trigger cannot use other shards while its statement runs on several shards at the same time",
-  hint: "Use INSERT instead of COPY, or write the rows of one key at a time.",
+  hint: "Use a plain INSERT, UPDATE or DELETE with given values.",
 });
 
 /** Of one statement. */

@@ -7,6 +7,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { mayUseAnotherShard } from "./decisions.ts";
 import { Reports } from "./reports.ts";
+import type { Arrival } from "./row-order.ts";
 
 export type Entry =
   /** BEGIN, and SET TRANSACTION: they also count for a chained transaction, which has them `inherited`. */
@@ -105,6 +106,8 @@ export class Transaction {
   #spread: Spread | undefined;
   /** The member that has run code of the user, until the others have what that has set. */
   #setter: ShardSession | undefined;
+  /** The shards that have queued deferred triggers which may make calls, in the order in which they began to. */
+  #deferring: { readonly shards: ShardName[]; arrival: Arrival } | undefined;
 
   /** Without `modes` it is implicit: it ends with its request. */
   constructor(modes?: readonly Entry[]) {
@@ -226,6 +229,32 @@ export class Transaction {
       }
     }
     return guards;
+  }
+
+  /** `arrival`: of the statement's rows. */
+  defersOn(shard: ShardName, arrival: Arrival): void {
+    this.#deferring ??= { shards: [], arrival: "in order" };
+    const { shards } = this.#deferring;
+    if (shards.length > 0 && shards.at(-1) !== shard && (shards.includes(shard) || arrival !== "in order")) {
+      this.#deferring.arrival = "by shard";
+    }
+    void (shards.includes(shard) || shards.push(shard));
+  }
+
+  get defers(): boolean {
+    return this.#deferring !== undefined;
+  }
+
+  /** Whether the deferred triggers keep the order of their rows if each shard fires all of its own in turn. */
+  takeDeferring(): { readonly shards: readonly ShardName[]; readonly arrival: Arrival } {
+    const deferring = this.#deferring;
+    this.#deferring = undefined;
+    return deferring ?? { shards: [], arrival: "in order" };
+  }
+
+  /** For SET CONSTRAINTS, which reaches the members in any order. */
+  get deferredArrival(): Arrival {
+    return (this.#deferring?.shards.length ?? 0) > 1 ? "by shard" : "in order";
   }
 
   declaresHeld(shardSession: ShardSession): void {

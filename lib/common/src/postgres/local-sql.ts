@@ -4,6 +4,10 @@ import pg from "pg";
 export type LocalServer = { readonly socketDirectory: string; readonly port: number };
 
 export type LocalSqlOptions = {
+  readonly onNotice?: (notice: {
+    readonly message: string | undefined;
+    readonly code: string | undefined;
+  }) => void;
   readonly database?: string;
   readonly values?: readonly string[];
   readonly statementTimeoutMs?: number;
@@ -49,6 +53,7 @@ export async function localQuery(
     statementTimeoutMs = defaultStatementTimeoutMs,
     applicationName = "quorate backup",
     options = "",
+    onNotice,
   }: LocalSqlOptions = {},
 ): Promise<Record<string, unknown>[]> {
   const client = new pg.Client({
@@ -62,6 +67,7 @@ export async function localQuery(
     statement_timeout: statementTimeoutMs,
   });
   client.on("error", () => undefined);
+  client.on("notice", (notice) => onNotice?.(notice));
   await client.connect();
   try {
     // Of several statements the last one answers.

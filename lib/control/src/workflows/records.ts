@@ -9,6 +9,7 @@ import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
+import { say } from "../report.ts";
 
 export type Difference = {
   readonly table: string;
@@ -68,8 +69,11 @@ export async function askHome<Row>(
   sql: string,
   ...values: string[]
 ): Promise<Row[]> {
+  // The checks of a move or a reshard name the code that will be slower afterwards.
+  const onNotice = ({ code, message }: Record<"code" | "message", string | undefined>): void =>
+    void (code === "01Q01" && say(`cost: ${message}`));
   const rows = await withSocketOf(await leaderNode(cluster), (server) =>
-    localQuery(server, sql, { applicationName: "quorate", database, options, values }),
+    localQuery(server, sql, { applicationName: "quorate", database, options, values, onNotice }),
   ).catch((error: unknown) => {
     const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|3D|3F|42|55)/.test(error.code ?? "");
     throw isRefusal

@@ -1,4 +1,4 @@
-/** What shards would refuse in triggers and functions. The rules are those of quorate.code_obstacles(), for fewer cases. */
+/** What shards would refuse in triggers and functions, and what would need calls. The rules are those of quorate.code_obstacles(), for fewer cases. */
 import { codeReader, type Uses } from "./code.ts";
 import { type FunctionFacts, someOf, type TriggerFacts } from "./facts.ts";
 import { blocks, costs, type Found, type Obstacle, type Setting } from "./obstacle.ts";
@@ -19,7 +19,7 @@ const rekeyed = ({ places }: Placement, { tables, set }: Uses): string[] =>
 
 function* ofTrigger(
   placement: Placement,
-  { name, table, isForRows, isDeferrable }: TriggerFacts,
+  { name, table, isForRows, isAfter, isDeferrable }: TriggerFacts,
   own: FunctionFacts,
   uses: Uses,
 ): Found {
@@ -34,6 +34,14 @@ function* ofTrigger(
     );
   const found = (text: string, mend: string): Obstacle =>
     blocks("trigger", table, `the trigger "${name}" of ${table} ${text}`, mend);
+  // An undeclared AFTER trigger of a reference table fires on only one shard.
+  const isOnEachCopy = place?.kind === "reference" && (own.isDeclared || !isAfter);
+  const cannotCall = isOnEachCopy || (isDeferrable && own.isDeclared && isSharded(place));
+  const needsCalls = (text: string, mend: string): Obstacle =>
+    cannotCall
+      ? found(text, isOnEachCopy ? "Do that in an AFTER trigger that isn't declared." : "Don't declare it.")
+      : costs("trigger", table, `the trigger "${name}" of ${table} ${text}`, mend);
+  const roundTrips = "Each such statement takes a few round trips.";
   const byApplication = "Let the application do that.";
   const sharded = named((kind) => kind === "keyed" || kind === "follower");
   const copies = named((kind, act) => kind === "reference" && act !== "read");
@@ -42,7 +50,7 @@ function* ofTrigger(
     (kind, act, each) => kind === "single" && (act !== "insert" || isDeferrable || awaited.has(each)),
   );
   const atHome = [...uses.atHome, ...(uses.notifies && isDeferrable ? ["NOTIFY"] : [])].filter(
-    (each) => place?.kind !== "reference" || !each.includes("advisory"),
+    (each) => !isOnEachCopy || !each.includes("advisory"),
   );
   const locks = named((kind, _, each) => kind === "reference" && locked.has(each));
   const key = isSharded(place) ? place.key : "";
@@ -52,27 +60,30 @@ function* ofTrigger(
     named((kind, act) => (kind === "keyed" || kind === "follower") && act !== "insert") === "";
   const firesTooOften = !isForRows && (uses.needsWholeStatement === true || uses.notifies || isOpaque);
   if (copies !== "") {
-    yield found(`writes the reference table ${copies}`, byApplication);
+    yield needsCalls(
+      `writes the reference table ${copies}`,
+      `${roundTrips} Its transaction commits on all shards.`,
+    );
   }
   if (sharded !== "" && !isSharded(place)) {
-    yield found(`has no key, but uses the sharded table ${sharded}`, byApplication);
+    yield needsCalls(`has no key, but uses the sharded table ${sharded}`, roundTrips);
   }
   if (place?.kind === "single") {
     return;
   }
   if (single !== "") {
-    yield found(
+    yield needsCalls(
       `uses ${single}, which only home has`,
-      "A trigger that isn't deferrable may insert into it, without RETURNING. If it is only read, make it a reference table.",
+      `${roundTrips} If the table is only read, make it a reference table.`,
     );
   }
   if (atHome.length > 0) {
     yield found(`uses ${someOf(atHome)}, which only home can`, byApplication);
   }
   if (locks !== "" && isSharded(place)) {
-    yield found(
+    yield needsCalls(
       `locks rows of the reference table ${locks}`,
-      "Use FOR SHARE, or lock them in a statement of its own.",
+      "That needs all shards. FOR SHARE doesn't.",
     );
   }
   if (place?.kind === "keyed" && uses.assigned.has(key)) {
@@ -89,13 +100,16 @@ function* ofTrigger(
   }
   if (isOpaque) {
     const mend = `If it uses only reference tables and rows of its own tenant, add ${JSON.stringify(own.name)} to "despite" in the plan.`;
-    yield found("runs statements that can't be checked", mend);
+    const text = "runs statements that can't be checked";
+    yield cannotCall || own.isDeclared ? found(text, mend) : needsCalls(text, "They may need other shards.");
   }
-  if (place?.kind === "reference" && varies) {
+  const ifOfOneTenant = `If it needs only the rows of one tenant at a time, ${declaring(own)}.`;
+  if (isOnEachCopy && varies) {
     yield found("would give each copy another value", "Use now(), or compute the value first.");
-  } else if (isSharded(place) && !own.isDeclared && ((sharded !== "" && !onlyInserts) || firesTooOften)) {
-    const text = firesTooOften ? "would fire once on each shard that a statement writes" : `uses ${sharded}`;
-    yield found(text, `If it needs only the rows of one tenant at a time, ${declaring(own)}.`);
+  } else if (isSharded(place) && !own.isDeclared && firesTooOften) {
+    yield found("would fire once on each shard that a statement writes", ifOfOneTenant);
+  } else if (isSharded(place) && !own.isDeclared && sharded !== "" && !onlyInserts) {
+    yield needsCalls(`uses ${sharded}, which slows down inserts for several tenants`, ifOfOneTenant);
   }
 }
 
@@ -108,9 +122,13 @@ export function ofCode({ catalog: { facts }, placement }: Setting): Code {
     const own = functions.get(trigger.function);
     const found = own === undefined ? [] : [...ofTrigger(placement, trigger, own, usesOf(own))];
     obstacles.push(...found);
-    if (found.length > 0) {
+    if (found.length > 0 || (trigger.isAfter && own !== undefined && usesOf(own).varies)) {
       doubtful.add(trigger.function);
-    } else if (placement.places.get(trigger.table)?.kind === "reference" && own?.isDeclared === false) {
+    } else if (
+      placement.places.get(trigger.table)?.kind === "reference" &&
+      own?.isDeclared === false &&
+      !trigger.isAfter
+    ) {
       harmless.add(own.name);
     }
   }
@@ -129,18 +147,12 @@ export function ofCode({ catalog: { facts }, placement }: Setting): Code {
     }));
     const written = used.filter(({ act, place }) => act !== "read" && place?.kind !== "single");
     const read = used.filter(({ place }) => isSharded(place));
-    const local = read.filter(({ name }) => uses.changesRole || uses.local.has(name));
     if (written.length > 0) {
       const text = `the function ${own.name} writes ${someOf(written.map(({ name }) => name))}`;
       const mend = written.some(({ place }) => isSharded(place))
-        ? `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}. Otherwise let the application run its statements.`
-        : `If it uses only reference tables, and does the same on all shards, ${declaring(own)}.`;
-      obstacles.push(blocks("function", null, text, mend));
-    } else if (local.length > 0) {
-      const how = uses.changesRole ? "as another role" : "in a statement that writes or locks";
-      const text = `the function ${own.name} reads ${someOf(local.map(({ name }) => name))} ${how}, and so can't ask other shards`;
-      const mend = `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}. If it isn't used, add it to "despite".`;
-      obstacles.push(blocks("function", null, text, mend));
+        ? `Each write for a tenant away from home takes a few round trips. If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`
+        : "Each such write takes a few round trips, and its transaction commits on all shards.";
+      obstacles.push(costs("function", null, text, mend));
     } else if (read.length > 0) {
       const text = `the function ${own.name} asks all shards for ${someOf(read.map(({ name }) => name))}`;
       const mend = `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`;

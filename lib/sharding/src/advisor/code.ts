@@ -16,8 +16,6 @@ export type Uses = {
   readonly isOpaque: boolean;
   readonly notifies: boolean;
   readonly changesRole: boolean;
-  /** The tables of statements that write or lock, and so can't ask other shards. */
-  readonly local: ReadonlySet<string>;
   readonly locked: ReadonlySet<string>;
   /** It inserts into these, and needs an answer. */
   readonly awaited: ReadonlySet<string>;
@@ -85,14 +83,6 @@ function byName<Item extends RelationName>(items: readonly Item[]): ReadonlyMap<
     ...Map.groupBy(items, ({ schema, relname }) => `${schema} ${relname}`),
   ]);
 }
-
-/** Of a statement that begins with a write, or locks rows. */
-const isLocal = (words: readonly string[]): boolean =>
-  words.some((word, at) =>
-    word === "for"
-      ? /^(update|share|no|key)$/.test(words[at + 1] ?? "")
-      : /^(insert|change)$/.test(actOf(words[at - 1], word) ?? ""),
-  );
 
 function statementsOf(words: readonly string[]): string[][] {
   const statements: string[][] = [[]];
@@ -172,7 +162,7 @@ export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
   return (own) => {
     const found: Found = {
       ...{ tables: new Map(), varies: false, isOpaque: false, notifies: false, changesRole: own.changesRole },
-      ...{ local: new Set(), locked: new Set(), awaited: new Set(), set: new Set(), callees: new Set() },
+      ...{ locked: new Set(), awaited: new Set(), set: new Set(), callees: new Set() },
       ...{ atHome: new Set(), assigned: new Set(), ofRow: new Set(), copied: new Set() },
       needsWholeStatement: false,
     };
@@ -183,7 +173,6 @@ export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
       const updates = line.includes(" do update ");
       const conflictAwaits = !relays || (updates && (own.changesRole || / do update .* select /.test(line)));
       found.tables.set(table, strength.indexOf(act) > strength.indexOf(earlier) ? act : earlier);
-      void (isLocal(words) && found.local.add(table));
       void (/ for (no key )?update /.test(line) && found.locked.add(table));
       if (
         act === "insert" &&

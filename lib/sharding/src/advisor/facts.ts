@@ -76,6 +76,7 @@ export type TriggerFacts = {
   readonly table: string;
   readonly function: string;
   readonly isForRows: boolean;
+  readonly isAfter: boolean;
   readonly isDeferrable: boolean;
 };
 

@@ -1,0 +1,137 @@
+/*-------------------------------------------------------------------------
+ *
+ * triggers.c
+ *	  Let deferred triggers, and those of reference tables, make calls.
+ *
+ * A deferred trigger fires in the commit, when no other shard can join any more.
+ * So we tell the gateway that a statement has queued one, and it has them fired
+ * before it begins to commit (the order "fire 1").  A declared trigger needs only
+ * this shard, so its transactions don't pay for that round trip.
+ *
+ * Every shard runs a write of a reference table, but its AFTER triggers must have
+ * their effects once.  So an undeclared one fires only on the shard that the gateway
+ * asks last, when all copies have been written.
+ *
+ * Runs in all backends of a shard.  Locks: AccessShareLock on quorate.shards.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_trigger.h"
+#include "commands/trigger.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
+
+/* Of quorate.shards */
+enum
+{
+	SHARDS_NAME = 1, SHARDS_IDENTIFIER, SHARDS_LOW
+};
+
+static bool fires_before_commit = false;
+
+/*
+ * Triggers of reference tables
+ */
+
+/* Of a reference table.  quorate.hidden_query_obstacles() makes sure that any other trigger does the same on each copy. */
+bool
+shard_fires_once(const Trigger *trigger)
+{
+	return TRIGGER_FOR_AFTER(trigger->tgtype) && !trigger->tgisinternal && !shard_use_of(trigger->tgfoid).declared &&
+		func_volatile(trigger->tgfoid) != PROVOLATILE_IMMUTABLE && get_func_namespace(trigger->tgfoid) != this_shard.schema &&
+		strncmp(get_namespace_name(get_func_namespace(trigger->tgfoid)), "quorate_", 8) != 0;
+}
+
+/* Gateways begin with home, and take the others in the order of quorate.map(): by their ranges, and then by name. */
+bool
+shard_is_last(void)
+{
+	Relation	table = table_open(get_relname_relid("shards", this_shard.schema), AccessShareLock);
+	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
+	SysScanDesc scan = systable_beginscan(table, InvalidOid, false, snapshot, 0, NULL);
+	NameData	last = this_shard.home;
+	int64		last_low = -1;
+	HeapTuple	row;
+
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		bool		is_null;
+		Name		name = DatumGetName(heap_getattr(row, SHARDS_NAME, RelationGetDescr(table), &is_null));
+		Datum		value = heap_getattr(row, SHARDS_LOW, RelationGetDescr(table), &is_null);
+		int64		low = is_null ? PG_INT64_MAX : DatumGetInt64(value);
+
+		if (namestrcmp(name, NameStr(this_shard.home)) != 0 && (low > last_low || (low == last_low && namestrcmp(name, NameStr(last)) > 0)))
+		{
+			last = *name;
+			last_low = low;
+		}
+	}
+	systable_endscan(scan);
+	UnregisterSnapshot(snapshot);
+	table_close(table, AccessShareLock);
+	return namestrcmp(&last, NameStr(this_shard.name)) == 0;
+}
+
+/*
+ * Deferred triggers
+ */
+
+static bool
+may_call_later(Relation table)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		/* The look-ups may rebuild the table's description. */
+		Trigger		trigger = table->trigdesc->triggers[i];
+		RowsKind	kind;
+
+		if (!trigger.tgdeferrable || trigger.tgisinternal || trigger.tgenabled == TRIGGER_DISABLED)
+			continue;
+		kind = shard_rows_of(RelationGetRelid(table)).kind;
+		if (kind == ROWS_REFERENCE ? shard_fires_once(&trigger) && shard_is_last() : kind != ROWS_SHARDED || !shard_use_of(trigger.tgfoid).declared)
+			return true;
+	}
+	return false;
+}
+
+/* A statement writes this table.  Outside of a transaction block, a call in the commit has the statement repeated in one. */
+void
+shard_announce_deferred(Relation table)
+{
+	if (may_call_later(table) && IsTransactionBlock() && shard_gateway_has_calls())
+		shard_tell_caller("defers", NULL, 0);
+}
+
+bool
+shard_fires_before_commit(void)
+{
+	return fires_before_commit;
+}
+
+/* The order "fire 1" */
+void
+shard_fire_before_commit(void)
+{
+	fires_before_commit = true;
+	PG_TRY();
+	{
+		AfterTriggerFireDeferred();
+	}
+	PG_FINALLY();
+	{
+		fires_before_commit = false;
+	}
+	PG_END_TRY();
+}

@@ -1,0 +1,56 @@
+/** During a rolling upgrade, a gateway of release 0.2 meets shards that would make calls. */
+import { pathToFileURL } from "node:url";
+import { createLogger } from "@quorate/common";
+import { ensureSources, release02, whyNoRelease } from "@quorate/lab/machines/releases.ts";
+import pg from "pg";
+import { test } from "tap";
+import { startShards } from "./lib/shards.ts";
+
+const code = (head: string, body: string): string =>
+  `create function ${head} language plpgsql as $$ begin ${body}; end $$`;
+
+test("a gateway of release 0.2 makes no calls", {
+  skip: (await whyNoRelease(release02)) ?? false,
+}, async (t) => {
+  const { addresses, client } = await startShards(t);
+  const app = await client();
+  await app.query(`create table accounts (tenant int primary key, balance int);
+    create table users (id int primary key); create table log (n int);
+    select quorate.shard_table('accounts', 'tenant'), quorate.reference_table('users');
+    ${code("give(t int, other int) returns void", "update accounts set balance = balance + 1 where tenant = other")};
+    select quorate.shard_function('give(int, int)', 't');
+    ${code("give_all() returns void", "update accounts set balance = balance + 1")};
+    ${code("sign_up() returns trigger", "insert into accounts values (new.id, 0); return null")};
+    create trigger signs after insert on users for each row execute function sign_up()`);
+  await app.query("insert into users values (1), (2)");
+
+  const root = pathToFileURL(`${await ensureSources(release02)}/gateway/src/`);
+  const { parseConfig } = await import(new URL("config.ts", root).href);
+  const { startSingle } = await import(new URL("start.ts", root).href);
+  const config = parseConfig({
+    listen: { host: "127.0.0.1", port: 0 },
+    authentication: { method: "trust" },
+    transport: "net",
+    ...addresses,
+  });
+  const gateway = await startSingle({ config, log: createLogger({ name: "old", level: "warn" }) });
+  const old = new pg.Client({ host: "127.0.0.1", port: gateway.port, user: "app", database: "app" });
+  await old.connect();
+  t.teardown(() => old.end().then(() => gateway.close()));
+  for (const [sql, wanted] of [
+    ["select give(2, 2)", "ok"],
+    ["do $$ begin update accounts set balance = balance + 10; insert into log values (1); end $$", "ok"],
+    ["select give(2, 1)", "QR012"],
+    ["select give_all()", "QR012"],
+    ["insert into users values (3)", "QR012"],
+  ] as const) {
+    const found = await old.query(sql).then(
+      () => "ok",
+      (error: pg.DatabaseError) => error.code,
+    );
+    t.equal(found, wanted, sql);
+  }
+  await app.query("select give_all()");
+  const { rows } = await old.query("select balance from accounts order by tenant");
+  t.same(rows, [{ balance: 11 }, { balance: 12 }]);
+});
