@@ -26,6 +26,7 @@ const sharedSettings = [
   ...["shared_buffers", "effective_cache_size", "maintenance_work_mem", "work_mem", "max_connections"],
   ...["max_wal_size", "min_wal_size", "wal_keep_size", "wal_level", "wal_compression", "wal_buffers"],
   ...["checkpoint_timeout", "archive_timeout", "hot_standby_feedback", "vacuum_buffer_usage_limit"],
+  ...["log_lock_waits", "pg_stat_statements.track_utility"],
 ];
 
 /** Builds or fetches what is not in the cache yet. */
@@ -58,6 +59,7 @@ export async function startStock(test: Teardown, programs: StockPrograms, ours: 
     initdb: ["--encoding=UTF8", "--data-checksums", "--no-sync", ...initdbLocale()],
     parameters: {
       ...Object.fromEntries(settings.map(({ name, value }) => [name, value])),
+      shared_preload_libraries: "pg_stat_statements",
       archive_mode: "on",
       // The repository can only be made once there is a leader. Until then, WAL is not kept.
       archive_command: `test ! -e ${dir}/archiving || ${programs.pgbackrest} ${backrest.join(" ")} archive-push %p`,

@@ -1,7 +1,9 @@
 /** `quorate queries` and `quorate tenants` on the production layout, over two nodes' gateways. */
-import { poll } from "@quorate/common";
+import path from "node:path";
+import { poll, run as runProgram } from "@quorate/common";
 import type { QueriesResult, TenantsResult } from "@quorate/control/internal/queries-types.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";
@@ -30,6 +32,10 @@ t.test("a query that became slow, and a busy tenant", async (test) => {
   await poll(async () => (await queries()).gaps.length === 0, { what: "both gateways", timeoutMs: 60_000 });
 
   await nap(0, 50);
+  const counted =
+    "select sum(calls)::int as calls from pg_stat_statements where query like 'select pg_sleep%'";
+  test.same((await first.query(counted)).rows, [{ calls: 100 }], "a new cluster has pg_stat_statements");
+  test.same((await first.query("show log_lock_waits")).rows, [{ log_lock_waits: "on" }]);
   await test.rejects(first.query('select 1 / 0 as "\u001b[2J\nodd"'));
   const early = await queries();
   test.match(early, { gateways: ["n1", "n2"], gaps: [] });
@@ -55,4 +61,14 @@ t.test("a query that became slow, and a busy tenant", async (test) => {
   test.same(tenants.map(({ key, application }) => key ?? application).sort(), ["app.tenant_id=acme", "shop"]);
   test.notMatch(await run("tenants --json --hide-keys"), /acme/);
   test.match((await quorate("queries", "--last", "2d", "--dir", cluster.dir)).stderr, /quorate history/);
+
+  await withClient(cluster.superuser("n1", "app"), async (client) => {
+    const dump = await runProgram(path.join(cluster.bin, "pg_dump"), [gatewayUrl(cluster.open) as string]);
+    test.notMatch(dump.stdout, /pg_stat_statements/, "no dump has it");
+    await client.query("create extension pg_stat_statements");
+    test.ok(
+      (await client.query("select from public.pg_stat_statements")).rowCount,
+      "a program's own replaces it",
+    );
+  });
 });

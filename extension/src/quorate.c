@@ -155,6 +155,7 @@ _PG_init(void)
 	shard_define_one_shard();
 	shard_define_probes();
 	shard_define_numbers();
+	shard_define_statistics();
 	shard_define_calls();
 	shard_define_twin();
 	quorate_define_act_as();
@@ -178,6 +179,7 @@ _PG_init(void)
 	if (quorate_restoring)
 		return;
 
+	quorate_install_built_in_statements();
 	quorate_install_quiesce_hooks();
 	quorate_install_read_hooks();
 	quorate_install_refused();

@@ -47,4 +47,7 @@
 extern void quorate_define_sql_version(void);
 extern void quorate_check_sql_version(Oid extension);
 
+/* built_in_statements.c */
+extern void quorate_install_built_in_statements(void);
+
 #endif							/* QUORATE_H */

@@ -48,6 +48,13 @@ import { limitsBelowInitdb } from "./tuning/limits.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
 
+import {
+  statisticsFile,
+  statisticsFileText,
+  statisticsSql,
+  templateStatisticsSql,
+} from "./statement-statistics.ts";
+
 const outdatedSchema = z.object({ endLsn: z.string() });
 
 const initTimeoutMs = 110_000;
@@ -182,7 +189,11 @@ export class DataDirectory {
       await this.#put(join(dataNew, resourceManagerFile), `${resourceManagerId}\n`);
     }
     const limits = await this.#lowerLimits();
-    await this.#singleUser("postgres", this.#rolesAndDatabase(), limits, signal);
+    // The application's database is a copy of template1. Those of imports and of new shards are copies of template0.
+    await this.#singleUser("template0", templateStatisticsSql, limits, signal);
+    await this.#singleUser("template1", statisticsSql, limits, signal);
+    await this.#put(join(dataNew, statisticsFile), statisticsFileText);
+    await this.#singleUser("postgres", this.#rolesAndDatabase() + statisticsSql, limits, signal);
     // A shard's database gets the extension later. Here its id would look like that of a built-in object, and the
     // dump for a new shard would lack it.
     const { app } = this.#config;

@@ -12,6 +12,7 @@ import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
+import { hasStatistics, statisticsSettings } from "./statement-statistics.ts";
 
 /** This role runs SQL on the node's own socket (docs/sidecar.md). */
 export const controlUser = "quorate_control";
@@ -77,6 +78,13 @@ export function preloadLibraries(wanted: Setting | undefined): string {
   return ["quorate", ...others].join(",");
 }
 
+/** A cluster that was created with pg_stat_statements keeps it, too, because its views fail without the library. */
+function librariesOf({ postgres }: SidecarConfig, paths: NodePaths): string {
+  const wanted = preloadLibraries(postgres.settings["shared_preload_libraries"]);
+  const isMissing = hasStatistics(paths.data) && !/\bpg_stat_statements\b/.test(wanted);
+  return isMissing ? `${wanted},pg_stat_statements` : wanted;
+}
+
 /** The operator may do without copies of logical slots. */
 export function copiesSlots({ postgres }: SidecarConfig): boolean {
   const { sync_replication_slots: wanted = true } = postgres.settings;
@@ -101,12 +109,13 @@ export type Tuned = { readonly note: string; readonly sizes: Settings; readonly 
 export function quorateConf(config: SidecarConfig, paths: NodePaths, tuned?: Tuned): string {
   const settings: Settings = {
     ...defaultSettings,
+    ...(hasStatistics(paths.data) && statisticsSettings(config)),
     ...tuned?.sizes,
     ...config.postgres.settings,
     ...tuned?.limits,
     ...safetySettings(config, paths),
     ...shardSettings(config),
-    shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
+    shared_preload_libraries: librariesOf(config, paths),
   };
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${quoteSetting(value)}`);
   return [
@@ -145,7 +154,7 @@ export function postgresArguments(config: SidecarConfig, paths: NodePaths, limit
     ...shieldedSettings(config, paths),
     ...safetySettings(config, paths),
     ...(listened.length > 0 && { listen_addresses: listened.join() }),
-    shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
+    shared_preload_libraries: librariesOf(config, paths),
     // Tablespaces whose directory this machine lacks go here (extension/src/backup/restoring.c).
     "quorate.restoring_tablespaces": `${paths.root}/tablespaces`,
     // This is in no file, because a copy of the data must not take itself for a node.

@@ -26,6 +26,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { sizeOf } from "../aside.ts";
 import { refuse } from "../cluster/record-store.ts";
 import { preloadLibraries, quoteSetting } from "../settings.ts";
+import { hasStatistics, templateStatisticsSql } from "../statement-statistics.ts";
 import {
   columnVersionsSetting,
   hasComputedIndexes,
@@ -255,6 +256,13 @@ export class UpgradeWorkspace {
       "--set=huge_pages=off",
     ];
     await this.#run(join(this.#binDir, "initdb"), ["-D", upgraded, ...args]);
+    if (hasStatistics(this.#paths.data)) {
+      // pg_upgrade doesn't carry a built-in extension, but makes each database from template0. The ids must be above
+      // those of Quorate's own objects in the old cluster, which it keeps, and below those of users' objects.
+      await this.#run(join(this.#binDir, "pg_resetwal"), ["--next-oid=16100", "-D", upgraded]);
+      const single = ["--single", "-D", upgraded, "-c", "exit_on_error=on", "template0"];
+      await this.#run(join(this.#binDir, "postgres"), single, { input: templateStatisticsSql });
+    }
     if (identifier !== undefined) {
       const file = join(upgraded, "global/pg_control");
       await writeFile(file, withSystemIdentifier(await readFile(file), BigInt(identifier)));

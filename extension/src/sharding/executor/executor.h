@@ -14,6 +14,8 @@
  *	copy_versions.c	The xmin of a reference table's row, for a query away from home.
  *	home_snapshots.c	pg_current_snapshot() away from home, in terms of home's ids.
  *	sizes.c			The size of a table or a database on all shards.
+ *	statistics.c	PostgreSQL's statistics views describe all shards.
+ *	statistics_rows.c	The same for the views that have a row for each process, lock or statement.
  *	load.c			Sample the keys that cause the load on this shard.
  *
  *-------------------------------------------------------------------------
@@ -129,6 +131,22 @@ extern char *shard_ask_for_number(const char *purpose, const char *text);
 /* home_snapshots.c */
 extern void shard_note_homes_id(uint64 id);
 extern Datum shard_homes_snapshot(void);
+
+/* statistics.c */
+extern void shard_define_statistics(void);
+extern void shard_redirect_statistics(Query *query);
+extern bool shard_wants_all_statistics(void);
+extern void shard_send_text(StringInfo into, const char *text);
+extern StringInfo shard_begin_statistics_question(char kind);
+extern List *shard_ask_for_statistics(StringInfo question, int level, bool *is_whole);
+extern int	shard_pid_for_others(int shard, int pid);
+extern bool shard_is_others_pid(int number);
+extern int	shard_own_pid_in(int shard, int number);
+extern void shard_refuse_statistics_call(void);
+
+/* statistics_rows.c */
+extern bool shard_gives_statistics_rows(Oid function);
+extern void shard_answer_statistics_rows(int shard, StringInfo question, StringInfo answer);
 
 /* sizes.c */
 extern void shard_redirect_sizes(Query *query);

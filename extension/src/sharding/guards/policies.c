@@ -645,6 +645,7 @@ describe_pins(const char *text, ArrayType *types)
 	EState	   *estate = CreateExecutorState();
 	List	   *states = prepare_premises(premises, estate);
 	int64		found = NO_KEY;
+	char	   *shown = NULL;
 	StringInfoData json;
 
 	initStringInfo(&json);
@@ -660,11 +661,25 @@ describe_pins(const char *text, ArrayType *types)
 
 		if (hash != NO_KEY)
 			found = found == NO_KEY || found == hash ? hash : ALL_KEYS;
+		if (hash != NO_KEY && hash != ALL_KEYS)
+		{
+			Oid			output;
+			bool		is_varlena;
+
+			getTypeOutputInfo(type, &output, &is_varlena);
+			shown = OidOutputFunctionCall(output, key);
+		}
 		appendStringInfoString(&json, at == 0 ? "" : ",");
 		escape_json(&json, psprintf("%d %s", intVal(lsecond(premise)), deparse_expression(linitial(premise), NIL, false, false)));
 	}
-	appendStringInfo(&json, "],\"readsTables\":%s,\"hashes\":%s}", has_read_table ? "true" : "false",
+	appendStringInfo(&json, "],\"readsTables\":%s,\"hashes\":%s", has_read_table ? "true" : "false",
 					 found == ALL_KEYS ? "null" : found == NO_KEY ? "[]" : psprintf("[" INT64_FORMAT "]", found));
+	if (shown != NULL && found != ALL_KEYS)
+	{
+		appendStringInfoString(&json, ",\"key\":");
+		escape_json(&json, shown);
+	}
+	appendStringInfoChar(&json, '}');
 	FreeExecutorState(estate);
 	return json.data;
 }

@@ -196,6 +196,7 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 		note_draws_of(query);
 		(void) shard_substitute_calls((Node *) query);
 		shard_redirect_sizes(query);
+		shard_redirect_statistics(query);
 		shard_redirect_decision(query);
 	}
 	if (is_shard() && !shard_is_clients_text(text))

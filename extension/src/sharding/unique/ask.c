@@ -673,6 +673,25 @@ shard_ask_others(const char *purpose, StringInfo question)
 	return answer;
 }
 
+/* The same for an answer that doesn't fit into a seat.  The gateway delivers it like that of a call. */
+StringInfo
+shard_ask_others_at_length(const char *purpose, StringInfo question)
+{
+	StringInfo	ticket = makeStringInfo();
+	StringInfo	copy = makeStringInfo();
+	StringInfoData answer;
+	Question	delivery;
+
+	shard_open_question(&delivery);
+	shard_append_ticket(ticket, &delivery);
+	ask_probe(question, purpose, ticket->data);
+	leave_seat(0, (Datum) 0);
+	answer = shard_await_answer(&delivery);
+	appendBinaryStringInfo(copy, answer.data, answer.len);
+	dsm_detach(delivery.segment);
+	return copy;
+}
+
 Size
 shard_seats_size(void)
 {

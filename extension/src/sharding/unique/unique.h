@@ -187,6 +187,7 @@ extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 extern int	shard_probe(Batch *batch, Purpose purpose);
 extern char *shard_question_as_hex(Batch *batch, Purpose purpose);
 extern char *shard_ask_others(const char *purpose, StringInfo question);
+extern StringInfo shard_ask_others_at_length(const char *purpose, StringInfo question);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
 extern char *shard_name_of_waiter(int pid);
 

@@ -16,7 +16,7 @@ import type { Transport } from "../../transport/transport.ts";
 import { failure } from "./messages.ts";
 
 /** In this order, because a probe waits for its quorum. */
-const routines = ["answer_probes", "probe", "sizes", "draws"] as const;
+const routines = ["answer_probes", "probe", "sizes", "statistics", "draws"] as const;
 
 export type Routine = (typeof routines)[number];
 

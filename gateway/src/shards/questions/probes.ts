@@ -23,6 +23,7 @@ import type { Context } from "../execution/context.ts";
 import { isVictim } from "../transactions/deadlocks.ts";
 import { confirmSql } from "../transactions/transactions.ts";
 import { numberAnswerers } from "./numbers.ts";
+import { statisticsFor } from "./statistics.ts";
 
 /** As `Purpose` in extension/src/sharding/unique/unique.h. */
 type Purpose = "written" | "after-all" | "now" | "unwritten" | "built" | "stray";
@@ -275,8 +276,12 @@ export async function answerProbe(
       failed,
     );
   };
-  const verdict = await answer().catch(asVerdict);
-  const deliver = async () => context.lineTo(asker).call("answer_probes", `${seat} ${verdict}`);
+  // Statistics don't fit into a seat. Their question has a ticket in the place of a name, as a call has.
+  const delivery =
+    purpose === "statistics"
+      ? `call ${name.join(" ")} ${await statisticsFor(context, asker, values)}`
+      : `${seat} ${await answer().catch(asVerdict)}`;
+  const deliver = async () => context.lineTo(asker).call("answer_probes", delivery);
   const delivered =
     hasFailed ||
     (await Promise.race([

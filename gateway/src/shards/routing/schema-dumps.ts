@@ -3,7 +3,9 @@
  * wouldn't load into a database for tests. So its queries for them leave ours out. So does a subscriber's query for the
  * tables of publications: one FOR ALL TABLES has ours, too.
  */
-const ofExtensions = " WHERE extname !~ '^quorate(_(sharding|materialized))?$'";
+const ofExtensions =
+  " WHERE extname !~ '^quorate(_(sharding|materialized))?$'" +
+  " AND NOT (extname = 'pg_stat_statements' AND pg_extension.oid < 16384)";
 
 /** As it writes them, with single spaces: until Rails 7, from Rails 8 on, and for schemas. */
 const queries: readonly (readonly [text: string, more: string])[] = [

@@ -97,7 +97,8 @@ async function ofAddedExtensions(
 ): Promise<string[]> {
   const { rows } = await sessions.new.query<{ exclusion: string; schema: string; quotedSchema: string }>(
     `select '--exclude-extension=' || ${exact("extname")} as exclusion, nspname as schema, quote_ident(nspname) as "quotedSchema"
-     from pg_extension join pg_namespace n on n.oid = extnamespace where extname !~ '^quorate' and extname <> all ($1)`,
+     from pg_extension join pg_namespace n on n.oid = extnamespace where extname !~ '^quorate' and extname <> all ($1)
+       and not (extname = 'pg_stat_statements' and pg_extension.oid < 16384)`,
     [await readList(sessions.old, "extensions")],
   );
   if (rows.length === 0) {

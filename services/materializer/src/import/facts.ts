@@ -79,7 +79,8 @@ const listSql = {
       where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
     union select pg_get_userbyid(typowner) from pg_type t
       where typtype = 'd' and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}`,
-  extensions: `select extname from pg_extension where extname !~ '^quorate' and not ${isLeftOutExtension}`,
+  extensions: `select extname from pg_extension where extname !~ '^quorate' and not ${isLeftOutExtension}
+    and not (extname = 'pg_stat_statements' and oid < 16384)`,
   extensionTables: `select name from ${extensionTables} t`,
   leftOut: leftOutSql,
   lonePartitions: lonePartitionsSql,

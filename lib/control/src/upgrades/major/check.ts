@@ -21,6 +21,7 @@ export type Need = { readonly name: string; readonly version: string | null; rea
 
 const databaseNeedsSql = `
   select extname as name, extversion as version, 'the database ' || current_database() as by from pg_extension
+  where not (extname = 'pg_stat_statements' and oid < 16384)
   union select probin, null, 'the database ' || current_database() from pg_proc p
   where probin is not null and oid >= 16384
     and not exists (select from pg_depend where (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))`;

@@ -1,0 +1,48 @@
+/** Home reads a statistics view, and needs the other shards' parts: see extension/src/sharding/executor/statistics.c. */
+import { int32Bytes } from "@quorate/wire/build.ts";
+import { asFailure, failure } from "../connections/messages.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Context } from "../execution/context.ts";
+
+/** These views are needed most while a shard is in trouble, so the others' answers don't wait long for it. */
+const answerMs = 5_000;
+const [firstOtherPid, pidsOfAShard] = [1_500_000_000, 10_000_000];
+
+const late = failure({ code: "57P03", message: `it hasn't answered within ${answerMs / 1_000} s` });
+
+/** A signal ends with its process number, which has the shard's. Other questions are for all shards. */
+function onlyShardOf(question: Buffer): number | undefined {
+  return question.toString("latin1", 0, 1) === "s"
+    ? Math.floor((question.readInt32BE(question.length - 4) - firstOtherPid) / pidsOfAShard)
+    : undefined;
+}
+
+/** `code`: empty for an answer. Otherwise `bytes` is the error's message. */
+const packed = (shard: string, code: string, bytes: Buffer): Buffer =>
+  Buffer.concat([Buffer.from(`${shard}\0${code}\0`), int32Bytes(bytes.length), bytes]);
+
+/** Returns the answers of the other shards as hex. It never fails, because the asker reports a shard's error itself. */
+export async function statisticsFor(
+  context: Pick<Context, "names" | "probeLine">,
+  asker: ShardSession,
+  question: string,
+): Promise<string> {
+  const only = onlyShardOf(Buffer.from(question, "hex"));
+  const timeout = Promise.withResolvers<never>();
+  const timer = setTimeout(() => timeout.reject(late), answerMs);
+  const partOf = async (shard: string, number: number): Promise<Buffer> => {
+    try {
+      const asked = context.probeLine(shard).call("statistics", `${number} ${question}`);
+      return packed(shard, "", Buffer.from(await Promise.race([asked, timeout.promise]), "hex"));
+    } catch (error) {
+      const found = asFailure(error);
+      return packed(shard, found.code, Buffer.from(found.field("M") ?? ""));
+    }
+  };
+  const parts = context.names.map.shards.flatMap(({ name }, number) =>
+    name === asker.shard || (only ?? number) !== number ? [] : [partOf(name, number)],
+  );
+  const answer = Buffer.concat(await Promise.all(parts));
+  clearTimeout(timer);
+  return answer.toString("hex");
+}
