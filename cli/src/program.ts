@@ -21,6 +21,7 @@ import { addJobs } from "./commands/jobs.ts";
 import { addLeadership } from "./commands/leadership.ts";
 import { addLive } from "./commands/live.ts";
 import { addLogins } from "./commands/logins.ts";
+import { addLogs, addSupportBundle } from "./commands/logs.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
@@ -164,26 +165,8 @@ function addStartAndStop(program: Command): void {
 
 function addMonitoring(program: Command, exit: Exit): void {
   addStatus(program, exit);
-  clusterCommand(
-    program,
-    "logs",
-    "show the log of the whole cluster, or of one node, orchestrator or gateway",
-    "quorate logs n1 --lines 50",
-  )
-    .argument(
-      "[id]",
-      "a node (n1), an orchestrator (o1) or a gateway (g1) (default: all nodes and orchestrators, merged by time)",
-    )
-    .addOption(
-      new Option("-n, --lines <count>", "the number of lines to show (default: 100)").argParser(
-        positiveInteger,
-      ),
-    )
-    .option("-f, --follow", "keep running, and show new lines as they are written")
-    .option("--postgres", "include the PostgreSQL log (the default if you name a node)")
-    .option("--no-postgres", "leave out the PostgreSQL log")
-    .option("--json", "print one JSON object per line")
-    .action(actionFor("logs", "id"));
+  addLogs(program);
+  addSupportBundle(program);
 }
 
 function addExplanations(program: Command): void {

@@ -509,9 +509,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "web",
-    what: "every action of the web page",
+    what: "every action of the web page, and five incidents that are diagnosed with it",
     needs: clusters,
-    files: ["tests/web/suite.ts"],
+    files: ["tests/web/{suite,incidents}.ts"],
     timeoutMinutes: 30,
   },
   {

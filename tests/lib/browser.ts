@@ -37,6 +37,8 @@ export const shows = (where: Page | Locator, text: string | RegExp): Promise<voi
   where.getByText(text).filter({ visible: true }).first().waitFor();
 export const press = (where: Page | Locator, name: string): Promise<void> =>
   where.getByRole("button", { name, exact: true }).click();
+export const openView = (page: Page, name: string): Promise<void> =>
+  page.getByRole("navigation").getByRole("link", { name }).click();
 export const isCalm = (page: Page): Promise<void> => page.locator(".verdict.good").waitFor();
 
 const looks = [

@@ -7,8 +7,8 @@ import { formatStoryLine, type StoryLine } from "@quorate/control/status/log-lin
 
 const clearScreen = "\x1b[H\x1b[2J";
 
-const lineJson = ({ timeMs, source, text }: StoryLine): string =>
-  JSON.stringify({ at: new Date(timeMs).toISOString(), source, text });
+const lineJson = ({ timeMs, source, text, level = null }: StoryLine): string =>
+  JSON.stringify({ at: new Date(timeMs).toISOString(), source, text, level });
 
 const shardsJson = (shards: readonly ShardPicture[]): string => JSON.stringify(shardsStatus(shards));
 

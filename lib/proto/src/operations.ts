@@ -3,6 +3,7 @@
  * request and its reply. A later release may add rows and optional fields.
  */
 
+import { logLevels } from "@quorate/common/internal/log-search.ts";
 import {
   clusterRecordSchema,
   restSettingsSchema,
@@ -228,6 +229,21 @@ export const operations = {
   log: [
     z.object({ of: z.enum(["sidecar", "postgres"]), offset: z.int().min(0).nullable() }),
     z.object({ lines: texts, offset: z.number() }),
+  ],
+  /** The newest lines that match, also from the rotated files. */
+  searchLog: [
+    z.object({
+      of: z.enum(["sidecar", "postgres"]),
+      maxLines: z.int().min(0),
+      sinceMs: z.number().optional(),
+      untilMs: z.number().optional(),
+      level: z.enum(logLevels).optional(),
+    }),
+    z.object({
+      lines: z.array(z.object({ timeMs: z.number(), level: z.enum(logLevels).nullable(), line: text })),
+      offset: z.number(),
+      isCut: z.boolean(),
+    }),
   ],
 
   /** On the leader. It only reads. */

@@ -7,9 +7,11 @@ import { createLogger, keepHeapSmall } from "@quorate/common";
 import { askKey, askRevocations } from "@quorate/control/access/web-logins.ts";
 import { listedShards } from "@quorate/control/deployment/shard-set.ts";
 import { findShardOrHome } from "@quorate/control/deployment/target.ts";
+import { perform } from "@quorate/control/operations/index.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { ClusterWatcher } from "./cluster-watcher.ts";
 import { makeGuard } from "./guard.ts";
+import { Insight } from "./insight.ts";
 import { Jobs } from "./jobs.ts";
 import { placeOfServer } from "./place.ts";
 import { recent } from "./recent.ts";
@@ -47,12 +49,13 @@ const shards = recent(async () => listedShards(await findShardOrHome({ dir })));
 const find = () => shards(dir === ownDir ? findAgainMs : 0);
 const watcher = new ClusterWatcher(find, changed, log);
 const jobs = new Jobs({ dir, server: id, find: () => shards(0), changed, log });
+const insight = new Insight(({ name, input }) => perform(name, { dir }, input, { event: () => undefined }));
 const guard = makeGuard(
   async () => askKey(await find()),
   async () => askRevocations(await find()),
 );
 const server = createServer(
-  routes({ server: id, whyNodesAreFixed, guard, look: () => watcher.look(), jobs, news, log }),
+  routes({ server: id, whyNodesAreFixed, guard, look: () => watcher.look(), jobs, insight, news, log }),
 );
 
 let requests = 0;

@@ -10,6 +10,7 @@ import type { Topics } from "@quorate/web/api.ts";
 import { pageFiles } from "@quorate/web/files.ts";
 import { requestSchema, verbsOf } from "./actions.ts";
 import type { Guard } from "./guard.ts";
+import { type Insight, questions } from "./insight.ts";
 import { mergeJobs } from "./job-list.ts";
 import type { Jobs } from "./jobs.ts";
 
@@ -19,6 +20,7 @@ export type Parts = {
   readonly guard: Guard;
   readonly look: () => Partial<Topics>;
   readonly jobs: Pick<Jobs, "all" | "preview" | "start">;
+  readonly insight: Pick<Insight, "answer" | "signal">;
   /** Emits "change". */
   readonly news: EventEmitter;
   readonly log: Logger;
@@ -49,6 +51,7 @@ const statuses: Readonly<Record<string, number>> = {
   web_login: 401,
   web_forbidden: 403,
   web_not_found: 404,
+  no_session: 404,
   refused: 409,
   web_outdated: 409,
   web_busy: 429,
@@ -149,16 +152,19 @@ function stream(response: ServerResponse, login: Login, parts: Parts, open: Set<
   tell();
 }
 
-async function wishOf(request: IncomingMessage, { role }: Login, whyNodesAreFixed: string | undefined) {
+/** Only an operator's login may post. */
+function bodyOf(request: IncomingMessage, { role }: Login): Promise<unknown> {
   if (role !== "operate") {
     throw cliErrors.error(
       "web_forbidden",
       'this login may only look: make another with "quorate web login NAME --role operate"',
     );
   }
-  const parsed = requestSchema.safeParse(
-    await json(request).catch(() => Promise.reject(bad("the body is no JSON: see docs/api.md"))),
-  );
+  return json(request).catch(() => Promise.reject(bad("the body is no JSON: see docs/api.md")));
+}
+
+async function wishOf(request: IncomingMessage, login: Login, whyNodesAreFixed: string | undefined) {
+  const parsed = requestSchema.safeParse(await bodyOf(request, login));
   if (!parsed.success) {
     throw bad(
       parsed.error.issues
@@ -166,7 +172,7 @@ async function wishOf(request: IncomingMessage, { role }: Login, whyNodesAreFixe
         .join("; "),
     );
   }
-  if (!verbsOf(role, whyNodesAreFixed !== undefined).includes(parsed.data.action.verb)) {
+  if (!verbsOf(login.role, whyNodesAreFixed !== undefined).includes(parsed.data.action.verb)) {
     throw cliErrors.error("web_forbidden", whyNodesAreFixed ?? "this login may only look");
   }
   return parsed.data;
@@ -194,7 +200,20 @@ async function api(route: string, response: ServerResponse, parts: Parts, open: 
       }),
     );
   }
+  const question = questions.find((name) => route === `GET /api/v1/insight/${name}`);
+  if (question !== undefined) {
+    const parameters = Object.fromEntries(new URL(request.url ?? "", "http://localhost").searchParams);
+    return send(response, 200, await parts.insight.answer(question, parameters, login.role));
+  }
   switch (route) {
+    case "POST /api/v1/sessions/cancel":
+      return send(
+        response,
+        200,
+        await parts.insight.signal("cancel", await bodyOf(request, login), login.name),
+      );
+    case "POST /api/v1/sessions/end":
+      return send(response, 200, await parts.insight.signal("end", await bodyOf(request, login), login.name));
     case "GET /api/v1/stream":
       return stream(response, login, parts, open);
     case "POST /api/v1/previews":

@@ -8,11 +8,13 @@ import { text } from "node:stream/consumers";
 import { createLogger, poll, startGuardedHttp } from "@quorate/common";
 import type { Revocation } from "@quorate/config/cluster-record.ts";
 import { type Login, tokenOf } from "@quorate/control/access/web-token.ts";
+import type { Call } from "@quorate/control/operations/index.ts";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import type { Job } from "@quorate/web/api.ts";
 import t from "tap";
 import { verbsOf } from "../src/actions.ts";
 import { makeGuard } from "../src/guard.ts";
+import { Insight, questions } from "../src/insight.ts";
 import { routes, topics } from "../src/routes.ts";
 
 const dir = mkdtempSync(`${tmpdir()}/quorate-`);
@@ -32,11 +34,14 @@ const workflows = [
 ];
 let revoked: Revocation[] = [];
 let warning = "host=a password=hunter2";
+const calls: Call[] = [];
+const insight = new Insight(async (call) => ({ number: calls.push(call) }));
 const server = createServer(
   routes({
     server: "n1",
     news,
     log,
+    insight,
     guard: makeGuard(
       async () => "key",
       async () => revoked,
@@ -96,7 +101,7 @@ t.test("only a valid login gets an answer, and only at its own site", async (t) 
     token({ expiresAtMs: 1 }),
     look.replace("look", "operate"),
   ]) {
-    for (const path of [...topics, "stream"]) {
+    for (const path of [...topics, "stream", "insight/locks"]) {
       t.equal(await status(path, wrong), 401);
     }
   }
@@ -117,6 +122,44 @@ t.test("roles", async (t) => {
   t.notMatch(await text(await ask("jobs", token({ name: "other" }))), "invitation");
   t.match(await text(await ask("jobs")), "invitation", "control");
   t.same(verbsOf("operate", true), ["switchover", "restart", "start"], "in a pod");
+});
+
+t.test("a viewer sees no values, and ends nothing", async (t) => {
+  for (const question of questions) {
+    t.equal(await status(`insight/${question}`, look), 200);
+  }
+  const hiding = calls.splice(0).filter(({ input }) => /"hide\w+":true/.test(JSON.stringify(input)));
+  t.same(hiding.map(({ name }) => name).sort(), ["doctor", "history", "locks", "sessions", "tenants", "vacuum"]);
+  await status("insight/tenants");
+  t.match(calls.splice(0), [{ input: { hideKeys: false } }], "an operator doesn't share a viewer's answer");
+  for (const wrong of ["tenants?hideKeys=false", "queries?sort=x", "locks?x=1"]) {
+    t.equal(await status(`insight/${wrong}`, look), 400, wrong);
+  }
+  const post = async (bearer: string, signal: string) => {
+    const asked = { method: "POST", headers: { authorization: `Bearer ${bearer}` }, body: '{"id": "abc"}' };
+    return (await fetch(`http://127.0.0.1:${door.port}/api/v1/sessions/${signal}`, asked)).status;
+  };
+  t.same([await post(look, "cancel"), await post(look, "end"), calls], [403, 403, []]);
+  t.equal(await post(token(), "end"), 200, "control");
+  t.same(calls, [{ name: "session end", input: { id: "abc", by: job.by } }]);
+});
+
+t.test("viewers share one question to the nodes, and a slow question holds up no other", async (t) => {
+  const asked: string[] = [];
+  const slow = Promise.withResolvers<object>();
+  const shared = new Insight(async ({ name }) => {
+    asked.push(name);
+    return name === "history" ? slow.promise : {};
+  });
+  const moments = Array.from({ length: 6 }, (_, at) => shared.answer("history", { moment: `${at}h` }, "look"));
+  await t.rejects(shared.answer("history", {}, "look"), { code: "web_busy" });
+  await Promise.all(Array.from({ length: 50 }, () => shared.answer("locks", {}, "look")));
+  t.same(asked, ["history", "locks"]);
+  await shared.signal("end", { id: "abc" }, "alice");
+  await shared.answer("locks", {}, "look");
+  t.same(asked.slice(2), ["session end", "locks"], "an answer from before the signal isn't given again");
+  slow.resolve({});
+  t.equal((await Promise.all(moments)).length, 6);
 });
 
 t.test("an action can't smuggle options or code", async (t) => {
@@ -210,7 +253,7 @@ t.test("headers about the connection don't pass the door", async (t) => {
 
 t.test("docs/api.md has each topic and verb", async (t) => {
   const page = readFileSync(new URL("../../../docs/api.md", import.meta.url), "utf8");
-  const names = [...topics.map((topic) => `GET /api/v1/${topic}`), ...verbsOf("operate", false)];
+  const names = [...topics.map((topic) => `GET /api/v1/${topic}`), ...questions, ...verbsOf("operate", false)];
   t.same(
     names.filter((name) => !page.includes(`\`${name}\``)),
     [],

@@ -1,5 +1,6 @@
 /** The API's client, for the page and for the command line. */
 import type { Action, Job, Preview, Topics } from "./api.ts";
+import type { Answer, Question, Signal } from "./insight.ts";
 
 export class ApiError extends Error {
   readonly code: string;
@@ -41,6 +42,16 @@ export class Client {
 
   async get<Name extends keyof Topics>(topic: Name): Promise<Topics[Name]> {
     return (await (await this.#ask(topic)).json()) as Topics[Name];
+  }
+
+  /** `query` is the part of a URL after the question mark. */
+  async insight<Of extends Question>(question: Of, query: string, signal: AbortSignal): Promise<Answer<Of>> {
+    const limited = AbortSignal.any([signal, AbortSignal.timeout(askTimeoutMs)]);
+    return (await (await this.#ask(`insight/${question}?${query}`, undefined, limited)).json()) as Answer<Of>;
+  }
+
+  async signal(signal: Signal, id: string): Promise<void> {
+    await (await this.#ask(`sessions/${signal}`, { id })).json();
   }
 
   async preview(action: Action): Promise<Preview> {

@@ -14,6 +14,7 @@ import {
   runningRelease,
   writeDurable,
 } from "@quorate/common";
+import { searchLog } from "@quorate/common/internal/log-search.ts";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
@@ -434,6 +435,8 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     renewCertificates: async () =>
       renewCertificates(ofMachine(loadSidecarConfig(file)), Number.POSITIVE_INFINITY).then(done),
     log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),
+    searchLog: ({ of, ...search }, signal) =>
+      searchLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, search, signal),
 
     ...parts.inPlace.handlers,
     async inPlaceCheck(request, signal) {

@@ -1,4 +1,6 @@
 /** Operations that look at a cluster, and change nothing. */
+import { logLevels } from "@quorate/common/internal/log-search.ts";
+import { z } from "zod";
 import { isForAllShards } from "../deployment/target.ts";
 import { optional, row } from "./row.ts";
 
@@ -22,7 +24,15 @@ export const rows = {
   }),
   logs: row({
     scope: "either",
-    input: { id: text, lines: count, follow: flag, postgres: flag },
+    input: {
+      id: text,
+      lines: count,
+      follow: flag,
+      postgres: flag,
+      since: text,
+      until: text,
+      level: z.enum(logLevels).exactOptional(),
+    },
     requires: [],
     run: async (cluster, input, target) =>
       (await import("../status/logs.ts")).logs(cluster, input.id, { ...target, ...input }),
@@ -33,6 +43,13 @@ export const rows = {
     requires: [],
     run: async (cluster, input, target) =>
       (await import("../insight/history.ts")).history(cluster, input, isForAllShards(cluster, target)),
+  }),
+  "support-bundle": row({
+    scope: "either",
+    input: { output: text, since: text, until: text },
+    requires: [],
+    run: async (cluster, input, target) =>
+      (await import("../support/bundle.ts")).supportBundle(cluster, input, target),
   }),
   events: row({
     scope: "shard",

@@ -1,10 +1,14 @@
 /** Pure: log lines of all components become one readable story, ordered by time. */
+import { isForeseen } from "@quorate/common";
+import type { LogLevel } from "@quorate/common/internal/log-search.ts";
 import { mergeByTime } from "@quorate/common/internal/wrong-clocks.ts";
 
 export type StoryLine = {
   readonly timeMs: number;
   readonly source: string;
   readonly text: string;
+  /** Null if the line has none, as the output of a crash. */
+  readonly level?: LogLevel | null;
 };
 
 const shownElsewhere = new Set([
@@ -45,7 +49,7 @@ export function readPostgresLine(source: string, line: string, previousMs: numbe
   return { timeMs, source, text: line.slice(match[0].length) };
 }
 
-function parseRecord(line: string): Record<string, unknown> | undefined {
+export function parseRecord(line: string): Record<string, unknown> | undefined {
   if (!line.startsWith("{")) {
     return undefined;
   }
@@ -63,15 +67,25 @@ function showValue(value: unknown): string {
   if (typeof value !== "object" || value === null) {
     return String(value);
   }
-  if ("stack" in value && typeof value.stack === "string") {
+  const errors = withCauses(value);
+  if ("stack" in value && typeof value.stack === "string" && !errors.some(isExpected)) {
     return `\n${value.stack}`;
   }
-  // An error without a stack.
-  if ("type" in value && "message" in value && !("cause" in value)) {
-    return JSON.stringify("code" in value ? `${value.message} (${value.code})` : value.message);
-  }
-  return JSON.stringify(value);
+  const messages = errors.map(({ message, code }) => (code === undefined ? message : `${message} (${code})`));
+  return JSON.stringify(messages.length === 0 ? value : messages.join(": "));
 }
+
+type LoggedError = { readonly type: string; readonly message: string; readonly code?: unknown };
+
+/** Returns nothing if the value is no error. */
+function withCauses(value: unknown): LoggedError[] {
+  return typeof value === "object" && value !== null && "type" in value && "message" in value
+    ? [value as LoggedError, ...withCauses("cause" in value ? value.cause : undefined)]
+    : [];
+}
+
+/** A stack helps only with a mistake in the program. Earlier releases have logged one for every timeout. */
+const isExpected = ({ type, ...fields }: LoggedError): boolean => isForeseen({ ...fields, name: type });
 
 /** Stable: lines of one source keep their order, also if its clock was wrong for a while. */
 export function mergeStories(

@@ -5,11 +5,15 @@ import type { Overview } from "../api.ts";
 import { Client, tokenIn } from "../client.ts";
 import { type Verdict, verdictOf } from "../verdict.ts";
 import { ActionDialog, jobView, type Wish } from "./action-dialog.ts";
-import { History } from "./history.ts";
+import type { ViewProps } from "./answers.ts";
+import { Attention } from "./attention.ts";
 import { type Live, paused, useLive } from "./live.ts";
-import { attention, backups, orchestrators, workflows } from "./panels.ts";
-import { button, el, panel, prose, sentence, time } from "./parts.ts";
+import { backups, orchestrators, warningsOf, workflows } from "./panels.ts";
+import { button, el, link, panel, prose, sentence, time } from "./parts.ts";
+import { SignalDialog, type SignalWish } from "./signal-dialog.ts";
+import { Timeline } from "./timeline.ts";
 import { topology } from "./topology.ts";
+import { navigation, useView } from "./views.ts";
 
 const storageKey = "quorate.login";
 const marks = { good: "✓", warn: "!", bad: "✕", unsure: "?" };
@@ -91,14 +95,54 @@ function alarms({ shards }: Overview) {
   const lines = shards.flatMap((shard) =>
     shard.alarms.map((line) => el("p", shards.length > 1 && el("b", `${shard.name} `), prose(line))),
   );
-  return lines.length > 0 && el(".more", lines);
+  const isStuck = shards.some(({ writes }) => writes === "stuck");
+  return lines.length > 0 && el(".more", lines, isStuck && el("p", link("locks", "See who blocks whom")));
+}
+
+function overviewOf(live: Live, overview: Overview, props: ViewProps, ask: (wish: Wish) => void) {
+  const { session, details = [], stories, jobs = [], lost } = live;
+  const running = jobs.find(({ state }) => state === "running");
+  return [
+    running && panel("Under way", jobView(running)),
+    h(Attention, {
+      ...props,
+      warnings: warningsOf(overview, details),
+      isCalm: headline(live).tone === "good",
+    }),
+    topology({
+      overview,
+      details,
+      verbs: lost === undefined ? (session?.verbs ?? []) : [],
+      ask,
+    }),
+    el(
+      ".columns",
+      h(Timeline, { stories, hasShards: overview.shards.length > 1 }),
+      el(
+        ".stack",
+        workflows(details),
+        backups(overview),
+        orchestrators(details),
+        jobs.length > 0 &&
+          panel(
+            "Recent actions",
+            jobs.map((job) =>
+              h("details", { key: job.id }, el("summary", `${job.command}: ${job.state}`), jobView(job)),
+            ),
+          ),
+      ),
+    ),
+  ];
 }
 
 function Cluster({ token, logOut }: { token: string; logOut: (why: string) => void }) {
   const client = useMemo(() => new Client("", token), [token]);
   const live = useLive(client, logOut);
   const [wish, setWish] = useState<Wish>();
-  const { session, overview, details = [], stories, jobs = [], lost } = live;
+  const [signalWish, setSignalWish] = useState<SignalWish>();
+  const [signals, setSignals] = useState(0);
+  const view = useView();
+  const { session, overview, lost } = live;
   const { tone, title, text } = headline(live);
   useEffect(() => {
     document.title = `${title} · Quorate`;
@@ -106,7 +150,16 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
       document.title = "Quorate";
     };
   }, [title]);
-  const running = jobs.find(({ state }) => state === "running");
+  const mayAct = session?.role === "operate" && lost === undefined;
+  const props: ViewProps = {
+    client,
+    epoch: `${signals} ${title}`,
+    signal: mayAct ? setSignalWish : undefined,
+  };
+  const closeSignal = (): void => {
+    setSignalWish(undefined);
+    setSignals(signals + 1);
+  };
   return el(
     ".page",
     el(
@@ -124,40 +177,15 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
         lost === undefined ? overview && alarms(overview) : staleNote(overview),
         tone === "unsure" && overview && elsewhere(overview, token),
       ),
+      navigation(view),
       overview &&
         el(
           lost === undefined ? ".stack" : ".stack.stale",
-          running && panel("Under way", jobView(running)),
-          topology({
-            overview,
-            details,
-            verbs: lost === undefined ? (session?.verbs ?? []) : [],
-            ask: setWish,
-          }),
-          attention(overview, details),
-          el(
-            ".columns",
-            h(History, { stories, hasShards: overview.shards.length > 1 }),
-            el(
-              ".stack",
-              workflows(details),
-              backups(overview),
-              orchestrators(details),
-              jobs.length > 0 &&
-                panel(
-                  "Recent actions",
-                  jobs.map((job) =>
-                    h(
-                      "details",
-                      { key: job.id },
-                      el("summary", `${job.command}: ${job.state}`),
-                      jobView(job),
-                    ),
-                  ),
-                ),
-            ),
-          ),
+          view === undefined
+            ? overviewOf(live, overview, props, setWish)
+            : h(view.component, { key: view.name, ...props }),
         ),
+      signalWish && h(SignalDialog, { client, wish: signalWish, close: closeSignal }),
       wish && h(ActionDialog, { client, wish, live, close: () => setWish(undefined) }),
     ),
   );

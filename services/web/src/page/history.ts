@@ -1,94 +1,211 @@
-/** The time line. A leader change is a story: why, what was seen, and what was done. */
+/** "What changed at 03:00?": graphs of the main figures, and what ran before and after a chosen moment. */
+import type { Blocker, Mark, History as Past, UsageChange } from "@quorate/control/internal/history-types.ts";
 import { h } from "preact";
-import { useState } from "preact/hooks";
-import type { Story } from "../api.ts";
-import { button, el, panel, prose, sentence, time, took } from "./parts.ts";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { answered, incomplete, useAnswer, type ViewProps } from "./answers.ts";
+import { type Axis, graph, markClass, valueText } from "./graph.ts";
+import { button, counted, duration, el, number, panel, percent, span, time } from "./parts.ts";
+import { applicationOf } from "./signal-dialog.ts";
+import { below, type Column, choice, statement, table } from "./table.ts";
 
-const pageSize = 6;
-const names = { failover: "Failover", switchover: "Switchover" };
+const rangeNames = { "15min": "15 minutes", "1h": "1 hour", "6h": "6 hours", "24h": "24 hours" };
+type Range = keyof typeof rangeNames;
+const minuteMs = 60_000;
+const rangeMinutes: Readonly<Record<Range, number>> = { "15min": 15, "1h": 60, "6h": 360, "24h": 1_440 };
 
-function chart({ steps }: Story) {
-  const totalMs = Math.max(1, ...steps.map(({ afterMs, durationMs }) => afterMs + durationMs));
-  const share = (ms: number): string => `${(98 * ms) / totalMs}%`;
+/** These are always shown, and the others when they have changed. */
+const mainFigures: readonly string[] = [
+  "commits",
+  "statementMs",
+  "errors",
+  "clients",
+  "connections",
+  "lockWaits",
+  "transactionSeconds",
+  "lagSeconds",
+];
+
+const markNames: Readonly<Partial<Record<string, string>>> = { leader: "leader change", ddl: "DDL" };
+const iso = (ms: number): string => new Date(ms).toISOString();
+/** As a datetime-local field has it. */
+const localText = (ms: number): string => iso(ms - new Date(ms).getTimezoneOffset() * minuteMs).slice(0, 19);
+
+/** `nowMs` is the server's, because the browser's clock may differ. */
+const around = (atMs: number, halfMs: number, nowMs: number) => ({
+  since: iso(atMs - halfMs),
+  moment: iso(atMs),
+  ...(atMs + halfMs < nowMs && { until: iso(atMs + halfMs) }),
+});
+
+const legend = () =>
+  el(
+    "ul.legend.small.muted",
+    (["leader", "job", "ddl", "event"] as const).map((kind) =>
+      el(`li.${markClass({ kind })}`, kind === "event" ? "other event" : (markNames[kind] ?? kind)),
+    ),
+    el("li.moment", "the moment"),
+  );
+
+type GraphsProps = { past: Past; momentMs: number; pick: (atMs: number) => void };
+
+function Graphs({ past, momentMs, pick }: GraphsProps) {
+  const [pointed, point] = useState<number>();
+  const [showsAll, setShowsAll] = useState(false);
+  const { figures, marks, stepSeconds } = past;
+  const [sinceMs, stepMs, steps] = [
+    Date.parse(past.since),
+    stepSeconds * 1_000,
+    figures[0]?.values.length || 1,
+  ];
+  const axis: Axis = { sinceMs, stepMs, steps, marks, momentMs, pointed, point, pick };
+  const shown = figures.filter(
+    ({ name, hasChanged }) => showsAll || hasChanged || mainFigures.includes(name),
+  );
   return el(
-    "ol.steps",
-    steps.map(({ afterMs, durationMs, ok, text }) =>
-      el(
-        ok ? "li.good" : "li.warn",
-        el(
-          ".row",
-          el("span", ok ? "" : "Failed: ", text),
-          el("span.muted.end", `after ${took(afterMs + durationMs)}`),
-        ),
-        el(".track", h("div", { style: { marginLeft: share(afterMs), width: share(durationMs) } })),
+    ".item",
+    legend(),
+    el(
+      ".graphs",
+      shown.map((figure) => graph(figure, axis)),
+    ),
+    el(
+      ".buttons",
+      button(showsAll ? "Show the main figures" : `Show all ${figures.length} figures`, () =>
+        setShowsAll(!showsAll),
       ),
     ),
   );
 }
 
-function entry(story: Story, hasShards: boolean, isOpen: boolean) {
-  const { id, kind, ok, title, reason, by, seen } = story;
-  const tone = ok ? { failover: "warn", switchover: "good", other: "unsure" }[kind] : "bad";
-  return h(
-    "li",
-    { key: `${story.shard} ${id}`, class: tone },
-    el("p.muted.small", time(story.at), hasShards && ` · ${story.shard}`, ` · by ${by}`),
-    h(
-      "details",
-      { open: isOpen },
-      el(
-        "summary",
-        kind === "other" ? prose(title) : el("b", `${names[kind]}: ${title}`),
-        !ok && [" ", el("span.badge", "failed")],
-      ),
-      el(
-        ".story",
-        el("h3", "Why"),
-        el("p", sentence(reason)),
-        seen.length > 0 && [
-          el("h3", `What ${by} saw`),
-          el(
-            "ul.seen",
-            seen.map(({ node, well, text }) =>
-              el(well ? "li.note.unsure" : "li.note.bad", el("b", node), ` ${text}`),
+const markColumns = (pick: (atMs: number) => void): Column<Mark>[] => [
+  ["When", "text", (mark) => time(mark.at)],
+  ["Kind", "text", (mark) => el(`span.kind.${markClass(mark)}`, markNames[mark.kind] ?? mark.kind)],
+  ["What", "main", ({ text, nodes }) => [el("p", text), below(nodes.join(", "))]],
+  ["Moment", "actions", (mark) => button("Compare", () => pick(Date.parse(mark.at)))],
+];
+
+const change = (
+  { before, after }: UsageChange,
+  text: (usage: NonNullable<UsageChange["after"]>) => string,
+) => [el("span.muted", `${before ? text(before) : "–"} → `), el("b", after ? text(after) : "–")];
+
+const usageColumns = (title: string): Column<UsageChange>[] => [
+  [title, "main", ({ text, database }) => [statement(text), below(database)]],
+  ["Share of time", "number", (usage) => change(usage, ({ share }) => percent(share))],
+  ["Mean time", "number", (usage) => change(usage, ({ meanMs }) => duration(meanMs))],
+  ["Calls per second", "number", (usage) => change(usage, ({ callsPerSecond }) => number(callsPerSecond))],
+];
+
+const blockerView = (blocker: Blocker) =>
+  el(
+    ".culprit.bad",
+    el(
+      "h3",
+      `This session held up ${counted(blocker.waiting, "other")}, for up to ${span(blocker.waitSeconds * 1_000)}`,
+    ),
+    el(".row", applicationOf(blocker), el("span.muted.small", time(blocker.from), " to ", time(blocker.to))),
+    below(blocker.state, `${blocker.user}@${blocker.database}`, `${blocker.node} pid ${blocker.pid}`),
+    statement(blocker.query),
+    el("p.small", "The statement that waited longest:"),
+    statement(blocker.waitingQuery),
+  );
+
+function comparison({ since, at, until, figures, blockers, queries, tenants }: Past, isPicked: boolean) {
+  const changed = figures.filter(({ hasChanged }) => hasChanged);
+  const length = (from: string, to: string): string => span(Date.parse(to) - Date.parse(from));
+  return [
+    el(
+      "p",
+      el("b", time(at)),
+      `: the ${length(since, at)} before it, compared with the ${length(at, until)} after it. `,
+      !isPicked && "Click a graph to choose another moment.",
+    ),
+    changed.length === 0
+      ? el("p.muted", "No figure has changed much.")
+      : el(
+          "ul.seen",
+          changed.map((figure) =>
+            el(
+              "li.note.warn",
+              el("p", figure.label),
+              el("b", `${valueText(figure, figure.before)} → ${valueText(figure, figure.after)}`),
             ),
           ),
-        ],
-        story.steps.length > 0 && [el("h3", "What followed the decision"), chart(story)],
-      ),
-    ),
-  );
+        ),
+    blockers
+      .toSorted((a, b) => b.waiting - a.waiting)
+      .slice(0, 3)
+      .map(blockerView),
+    table(queries, usageColumns("Query"), { pageSize: 8 }) || el("p.muted", "No queries were recorded."),
+    table(tenants, usageColumns("Tenant"), { pageSize: 5 }),
+  ];
 }
 
-export function History({
-  stories,
-  hasShards,
-}: {
-  stories: readonly Story[] | undefined;
-  hasShards: boolean;
-}) {
-  const [count, setCount] = useState(pageSize);
-  const [onlyChanges, setOnlyChanges] = useState(false);
-  const changes = stories?.filter(({ kind }) => kind !== "other") ?? [];
-  const shown = onlyChanges ? changes : (stories ?? []);
-  return panel(
-    "What happened",
-    el(
-      "label.check.small",
-      h("input", { type: "checkbox", checked: onlyChanges, onChange: () => setOnlyChanges(!onlyChanges) }),
-      "Only leader changes",
-    ),
-    shown.length === 0 && el("p.muted", stories === undefined ? "Asking the nodes." : "Nothing lately."),
-    el(
-      "ol.timeline",
-      shown
-        .filter((story, at) => at < count || story === changes[0])
-        .map((story) => entry(story, hasShards, story === changes[0])),
-    ),
-    shown.length > count &&
-      el(
-        ".buttons",
-        button("Show earlier", () => setCount(count + 3 * pageSize)),
-      ),
+const gapsOf = ({ missing, omittedMarks }: Past): string[] => [
+  ...missing.map(
+    ({ node, problem, hasCopy }) =>
+      `${node}: ${problem}${hasCopy ? ". Other nodes had copies of its samples." : ""}`,
+  ),
+  ...(omittedMarks > 0 ? [`${counted(omittedMarks, "mark")} left out: choose a shorter period.`] : []),
+];
+
+/** The field is set only while it lacks the focus, because that would undo what is half typed. */
+function MomentField({ atMs, pick }: { atMs: number | undefined; pick: (atMs: number) => void }) {
+  const field = useRef<HTMLInputElement>(null);
+  useEffect(() => {
+    if (field.current !== null && field.current !== document.activeElement) {
+      field.current.value = atMs === undefined ? "" : localText(atMs);
+    }
+  }, [atMs]);
+  const onChange = (): void => {
+    if (field.current?.checkValidity()) {
+      pick(Date.parse(field.current.value));
+    }
+  };
+  const attributes = { ref: field, type: "datetime-local", step: 1, min: "2020-01-01T00:00", onChange };
+  return el("label.small", "Moment, in your time zone", h("input", attributes));
+}
+
+export function History(props: ViewProps) {
+  const [range, setRange] = useState<Range>("1h");
+  const [picked, setPicked] = useState<{ atMs: number; nowMs: number }>();
+  const rangeMs = rangeMinutes[range] * minuteMs;
+  // The graphs follow the present, unless the moment is too long ago for that.
+  const isFar = picked !== undefined && picked.atMs < picked.nowMs - rangeMs;
+  const whole = useAnswer(
+    props,
+    "history",
+    isFar ? around(picked.atMs, rangeMs / 2, picked.nowMs) : { since: range },
   );
+  const near = useAnswer(
+    props,
+    "history",
+    picked ? around(picked.atMs, Math.max(2 * minuteMs, rangeMs / 24), picked.nowMs) : null,
+  );
+  const pick = (atMs: number): void => {
+    const nowMs = Math.max(Date.parse(whole.answer?.answeredAt ?? iso(Date.now())), picked?.nowMs ?? 0);
+    setPicked(Number.isNaN(atMs) ? undefined : { atMs: Math.min(atMs, nowMs - 1_000), nowMs });
+  };
+  const marks = whole.answer?.marks.toReversed() ?? [];
+  return [
+    panel(
+      "History",
+      el(
+        ".controls",
+        choice("Period", range, rangeNames, setRange),
+        h(MomentField, { atMs: picked?.atMs, pick }),
+        picked && button("Back to now", () => setPicked(undefined)),
+      ),
+      answered(whole, (past) => [
+        incomplete(gapsOf(past)),
+        h(Graphs, { past, momentMs: picked?.atMs ?? Date.parse(past.at), pick }),
+      ]),
+    ),
+    (picked || whole.answer) &&
+      panel(
+        picked ? "Before and after the moment" : "Before and after the largest change",
+        answered(picked ? near : whole, (past) => comparison(past, picked !== undefined)),
+      ),
+    marks.length > 0 && panel("Marks", table(marks, markColumns(pick), { pageSize: 8 })),
+  ];
 }

@@ -13,7 +13,7 @@ const retryMs = 1_000;
 /** A browser has only six connections to one address, and a forgotten tab must cost nothing. */
 const hiddenMs = 5_000;
 
-function useIsWatched(): boolean {
+export function useIsWatched(): boolean {
   const [isWatched, set] = useState(true);
   useEffect(() => {
     let timer = 0;

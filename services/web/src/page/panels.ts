@@ -3,16 +3,13 @@ import { h } from "preact";
 import type { Overview, ShardDetails, ShardView, WorkflowView } from "../api.ts";
 import { counted, el, panel, prose, span, time } from "./parts.ts";
 
-export function attention({ shards }: Overview, details: readonly ShardDetails[]) {
-  const lines = shards.flatMap(({ name, advice, backup }) =>
+export const warningsOf = ({ shards }: Overview, details: readonly ShardDetails[]): string[] =>
+  shards.flatMap(({ name, advice }) =>
     [
-      ...(backup?.problems ?? []),
       ...(details.find((each) => each.name === name)?.warnings ?? []),
       ...advice,
-    ].map((line) => el("p", shards.length > 1 && el("b", `${name} `), prose(line))),
+    ].map((line) => (shards.length > 1 ? `${name}: ${line}` : line)),
   );
-  return lines.length > 0 && panel("Worth a look", el(".note.warn", lines));
-}
 
 function workflow({ name, kind, state, percent, progress, hasProblem, lines }: WorkflowView) {
   return h(
@@ -47,15 +44,11 @@ function backupOf({ backup, policy }: ShardView, now: string) {
   const { restorableFrom: from, restorableTo: to, lastAt, count, lines, problems } = backup;
   const age = (at: string): string => span(Date.parse(now) - Date.parse(at));
   return [
+    problems.map((problem) => el("p.note.warn", prose(problem))),
     from === null
       ? el("p", "Nothing can be restored yet.")
       : [
-          el(
-            "p",
-            "You can restore ",
-            el("b", `${age(from)} back`),
-            problems.length > 0 ? ", but see the warnings above." : ".",
-          ),
+          el("p", "You can restore ", el("b", `${age(from)} back`), "."),
           el(problems.length > 0 ? ".track.warn" : ".track.good", el("div")),
           el(".row.muted.small", time(from), el("span.end", to === null ? "end not known yet" : time(to))),
         ],

@@ -21,7 +21,8 @@ export const prose = (text: string) =>
 export const sentence = (text: string) =>
   prose(text.replace(/^[a-z](?=[a-z]*:? )/, (first) => first.toUpperCase()));
 
-export const counted = (count: number, noun: string): string => `${count} ${noun}${count === 1 ? "" : "s"}`;
+export const counted = (count: number, noun: string): string =>
+  `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 
 export function span(ms: number): string {
   const seconds = Math.max(0, Math.floor(ms / 1_000));
@@ -51,3 +52,23 @@ const clock = new Intl.DateTimeFormat("en-GB", {
 });
 
 export const time = (at: string) => h("time", { dateTime: at, title: at }, clock.format(new Date(at)));
+
+const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const small = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+const large = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+export const number = (value: number): string =>
+  (value < 10 ? small : value < 1e6 ? whole : large).format(value);
+
+export const percent = (part: number): string =>
+  part > 0 && part < 0.005 ? "<1%" : `${Math.round(100 * part)}%`;
+
+export function duration(ms: number | null): string {
+  if (ms === null) {
+    return "–";
+  }
+  return ms < 1_000 ? `${number(ms)} ms` : ms < 120_000 ? `${number(ms / 1_000)} s` : span(ms);
+}
+
+/** To another view of the page. */
+export const link = (view: string, text: string) => h("a", { href: `#${view}` }, text);

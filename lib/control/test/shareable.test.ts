@@ -1,0 +1,93 @@
+/** What a support bundle keeps. Each input has a canary where a secret or a row's value can be. */
+import t from "tap";
+import { shareablePostgresLine } from "../src/support/postgres-messages.ts";
+import { shareable, shareableMetrics, shareableRecord, shareableSetting } from "../src/support/shareable.ts";
+
+const canary = /canary|4111/i;
+const postgres = (text: string) => shareablePostgresLine(`2026-01-02 03:04:05.678 UTC [12] app@app ${text}`);
+
+t.test("PostgreSQL's log keeps only known messages", async (t) => {
+  for (const text of [
+    "ERROR:  no credit for canary",
+    "WARNING:  4111",
+    'ERROR:  invalid input syntax for type integer: "canary"',
+    'ERROR:  syntax error at or near "canary"',
+    "DETAIL:  Key (email)=(canary@example.com) already exists.",
+    "DETAIL:  Parameters: $1 = 'canary'",
+    "STATEMENT:  alter role app password 'canary'",
+    "STATEMENT:  select 'LOG:  checkpoint starting: canary'",
+    "CONTEXT:  COPY t, line 1: 4111",
+    "LOG:  duration: 12.5 ms  statement: select 4111",
+    'LOG:  parameter "app.key" changed to "canary"',
+    "LOG:  process 3 still waiting for ExclusiveLock on advisory lock [5,0,4111,1] after 1000.1 ms",
+    'FATAL:  password authentication failed for user "canary"',
+    "canary from an archive command",
+  ]) {
+    t.notMatch(postgres(text) ?? "", canary, text);
+  }
+  t.equal(
+    shareablePostgresLine("\tLOG:  checkpoint starting: canary"),
+    undefined,
+    "a statement's second line",
+  );
+  t.equal(postgres("ERROR:  no credit for canary"), "[12] ERROR:  (withheld)");
+  t.equal(postgres("LOG:  duration: 12.5 ms  statement: select 1"), "[12] LOG:  duration: 12.5 ms…");
+  for (const text of [
+    "LOG:  checkpoint complete: wrote 3 buffers (0.0%), write=0.1 s; lsn=0/1A",
+    "DETAIL:  Process holding the lock: 7. Wait queue: 8, 9.",
+    'LOG:  follows "n1" in term 4',
+  ]) {
+    t.equal(postgres(text), `[12] ${text}`);
+  }
+});
+
+t.test("our logs keep listed fields, and our own words", async (t) => {
+  const line = (fields: object) => shareableRecord(JSON.stringify({ component: "materializer", ...fields }));
+  const stack = "error: canary\n    at run (file:///home/canary/src/runner.ts:12:3)";
+  const kept = line({
+    msg: "the copy failed: no credit for canary",
+    term: 3,
+    node: "n1",
+    key: 4111,
+    problem: "canary",
+    later: { query: "select 'canary'", values: ["canary"] },
+    err: { type: "error", code: "23505", message: "canary", detail: "canary", stack },
+  });
+  t.notMatch(JSON.stringify(kept), canary);
+  t.has(kept, {
+    msg: "the copy failed …",
+    term: 3,
+    node: "n1",
+    err: { code: "23505", places: ["runner.ts:12"] },
+  });
+  t.equal(shareableRecord("canary"), undefined);
+  t.equal(line({ component: "postgres", msg: "canary" }), undefined);
+  const reason = "changing the leader: n1 doesn't answer";
+  t.has(line({ component: "orchestrator", msg: reason }), { msg: reason });
+});
+
+t.test("results, settings and metrics", async (t) => {
+  const result = {
+    role: "leader",
+    lagBytes: 3,
+    key: "canary",
+    command: "x canary",
+    warnings: ['JOB FAILED: "canary"'],
+  };
+  t.same(shareable(result), {
+    ...result,
+    key: "(withheld)",
+    command: "(withheld)",
+    warnings: ["JOB FAILED: …"],
+  });
+  t.same(
+    Object.entries({
+      work_mem: "16MB",
+      wal_level: "logical",
+      "app.pin": "4111",
+      archive_command: "canary",
+    }).map(([name, value]) => shareableSetting(name, value)),
+    ["16MB", "logical", "(withheld)", "(withheld)"],
+  );
+  t.equal(shareableMetrics('m{node="n1",tenant="can\\"ary"} 1'), 'm{node="n1",tenant="withheld 1"} 1');
+});

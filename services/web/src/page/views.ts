@@ -1,0 +1,51 @@
+/** The views beside the overview. The address names the one that is open, so reloading and going back work. */
+import { type FunctionComponent, h } from "preact";
+import { useEffect, useState } from "preact/hooks";
+import type { Question } from "../insight.ts";
+import type { ViewProps } from "./answers.ts";
+import { History } from "./history.ts";
+import { Locks } from "./locks.ts";
+import { Queries, Tenants } from "./queries.ts";
+import { Sessions } from "./sessions.ts";
+import { Indexes, Tables, Vacuum } from "./storage.ts";
+
+export type View = {
+  readonly name: Question;
+  readonly title: string;
+  readonly component: FunctionComponent<ViewProps>;
+};
+
+export const views: readonly View[] = [
+  { name: "history", title: "History", component: History },
+  { name: "locks", title: "Locks", component: Locks },
+  { name: "sessions", title: "Sessions", component: Sessions },
+  { name: "queries", title: "Queries", component: Queries },
+  { name: "tenants", title: "Tenants", component: Tenants },
+  { name: "tables", title: "Tables", component: Tables },
+  { name: "indexes", title: "Indexes", component: Indexes },
+  { name: "vacuum", title: "Vacuum", component: Vacuum },
+];
+
+/** Undefined stands for the overview. */
+export function useView(): View | undefined {
+  const [hash, setHash] = useState(location.hash);
+  useEffect(() => {
+    const follow = (): void => setHash(location.hash);
+    addEventListener("hashchange", follow);
+    return () => removeEventListener("hashchange", follow);
+  }, []);
+  return views.find(({ name }) => hash === `#${name}`);
+}
+
+export const navigation = (current: View | undefined) =>
+  h(
+    "nav",
+    { "aria-label": "Views" },
+    [{ name: "overview", title: "Overview" }, ...views].map(({ name, title }) =>
+      h(
+        "a",
+        { href: `#${name}`, "aria-current": name === (current?.name ?? "overview") ? "page" : undefined },
+        title,
+      ),
+    ),
+  );
