@@ -11,7 +11,7 @@ import t from "tap";
 import { connect, observerOf } from "./lib/incidents.ts";
 
 t.test("a bundle has what answers, and neither a secret nor a row", async (t) => {
-  const settings = { "app.key": "canary-setting", log_min_duration_statement: "0", max_prepared_transactions: "2" };
+  const settings = { "app.key": "canary-setting", log_statement: "mod", max_prepared_transactions: "2" };
   const cluster = await TestCluster.start(t, { settings });
   const leader = (await cluster.waitUntilWhole()).leader ?? "";
   const dir = mkdtempSync(path.join(tmpdir(), "quorate-bundle-"));
@@ -36,10 +36,10 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
 
   // As from another machine, so that the nodes search their own logs.
   const { host, ports } = cluster.node(leader);
-  const remote = ["--at", `${host}:${ports.grpc}`, "--cert", path.join(paths.node(cluster.dir, leader), machineFiles.operator)];
+  const remote = ["--at", `${host}:${ports.pooler}`, "--cert", path.join(paths.node(cluster.dir, leader), machineFiles.operator)];
   const { stdout: errors } = await quorate("logs", leader, "--since", "1h", "--level", "error", ...remote);
   t.match(errors, /Key \(email\)=\(canary-row\).*canary-password/s, "control: the logs have the canaries");
-  t.notMatch(errors, /duration:/);
+  t.notMatch(errors, /LOG: /);
 
   const file = path.join(dir, "bundle.tar.gz");
   const made = await poll(
@@ -63,7 +63,7 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
   );
   const node = `${cluster.open.file.cluster}/${leader}`;
   t.match(read(`${node}/postgres.log`), /ERROR: {2}duplicate key value violates unique constraint …/);
-  t.match(read(`${node}/settings.txt`), /^log_min_duration_statement = 0 /m);
+  t.match(read(`${node}/settings.txt`), /^log_statement = mod /m);
   t.match(read(`${node}/metrics.txt`), /^quorate_\w+/m);
   t.match(read("locks.json"), "delete from people where email = ?");
   t.match((await quorate("support-bundle", "-o", file, ...remote)).stderr, /exists already/);
