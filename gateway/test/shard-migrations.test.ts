@@ -58,11 +58,6 @@ test("migrations of an application whose tenants are a reference table", async (
     ],
     2,
   );
-  t.match(
-    await errorsOf("alter table projects add feature int references features"),
-    "42P16",
-    "a parent with rows",
-  );
   t.equal(await places(), before, "these stay single");
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
 });

@@ -124,11 +124,7 @@ test("one shard computes what each would compute otherwise", async (t) => {
   t.equal(await inCopies("select string_agg(concat(email, n), ' ' order by id) from users"), "ä'\\9 3 c0");
   t.match(await inCopies("select string_agg(distinct token::text, ' ') from users"), /^\S+ \S+ \S+$/);
   t.equal(await inCopies("select count(*)::int from teams"), 0);
-  t.match(
-    await outcome(a, "update users u set n = 1 from shops s where u.id = s.owner"),
-    /^0A000/,
-    "all keys",
-  );
+  t.equal(await outcome(a, "update users u set n = 1 from shops s where u.id = s.owner"), "ok", "all keys");
   await a.query("create table keyless (n float); select quorate.reference_table('keyless')");
   t.match(await outcome(a, "update keyless set n = random()"), /^0A000/, "no primary key");
 });

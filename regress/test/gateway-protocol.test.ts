@@ -104,6 +104,10 @@ test("a shard sends the vectors", async (t) => {
     loose: { text: `begin; set local quorate.branch = 'a'; ${orphan}` },
     // Without probes, the shard must assume that another one has the parent.
     apart: { text: `begin; ${orphan}`, options: withoutProbes },
+    moves: {
+      text: `begin; insert into t values (${keyOn.s2}) on conflict do nothing; set local quorate.everywhere = on;
+        select quorate.reference_table('t')`,
+    },
     settings: { text: `begin; ${block("set local work_mem = '5MB'")}` },
     query: { text: "select total()", varies: /^\S+ kept \d+ [\da-f]+( \d+ \S*)*$/, waits: true },
     call: {

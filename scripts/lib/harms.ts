@@ -24,7 +24,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   S5: [
     "tests/shards/differential.ts",
     "gateway/test/shard-guards.ts",
-    ...gateway("gathering", "shard-hidden", "shard-queues", "shard-calls"),
+    ...gateway("gathering", "shard-hidden", "shard-queues", "shard-calls", "shard-filled-migrations"),
     ...gateway("shard-numbers", "feed-consumers"),
     ...gateway("shard-bounds", "shard-orphans"),
     ...gateway("shard-policies"),

@@ -42,6 +42,7 @@ CREATE FUNCTION quorate.retire_index(index regclass) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_retire_index';
 
 -- A unique or exclusion index of a sharded table, whose rows can conflict although their keys differ.
+-- Rows with one parent have one key, so an exclusion constraint may compare the column of a valid link instead.
 CREATE FUNCTION quorate.lacks_key(index oid) RETURNS boolean
 LANGUAGE plpgsql STABLE
 AS $$
@@ -50,7 +51,9 @@ BEGIN
 		SELECT FROM pg_index i JOIN quorate.tables u ON u.relation = i.indrelid
 		WHERE i.indexrelid = index AND (i.indisunique OR i.indisexclusion) AND u.kind = 'sharded' AND NOT EXISTS (
 			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
-			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
+			WHERE (i.indkey[n] = u.key
+					OR NOT i.indisunique AND EXISTS (SELECT FROM quorate.valid_links(i.indrelid) l WHERE l.conkey = ARRAY[i.indkey[n]]))
+				AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
 				AND CASE WHEN i.indisexclusion
 					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
 						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]

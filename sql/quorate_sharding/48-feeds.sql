@@ -109,6 +109,7 @@ BEGIN
 					'version', own.version + own.schema_version,
 					'copies', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE t.kind = 'reference'), '[]'),
 					'hasOwn', coalesce(bool_or(t.place = own.name), false)),
+				'moved', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE t.moved_by = pg_current_xact_id()), '[]'),
 				'placed', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE is_barrier AND t.kind <> 'reference' AND age(t.xmin) <= 0), '[]'))
 			FROM quorate.tables t);
 	ELSIF NOT is_barrier THEN

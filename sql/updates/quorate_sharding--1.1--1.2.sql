@@ -995,3 +995,86 @@ BEGIN
 END
 $$;
 GRANT EXECUTE ON FUNCTION quorate.counter_over_shards, quorate.rows_over_shards, quorate.blockers_over_shards, quorate.signal_over_shards, quorate.statistics TO PUBLIC;
+
+CREATE OR REPLACE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false, steps jsonb DEFAULT NULL) RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+AS $$
+DECLARE
+	was_read_only boolean;
+	state quorate.feed_state;
+	own quorate.shard;
+	newest bigint;
+	content jsonb;
+BEGIN
+	-- Any role's definition is a barrier, but only a gateway can make this setting.
+	IF current_setting('quorate.deciding') <> 'mark' THEN
+		PERFORM quorate.check_replicator();
+	END IF;
+	IF spreads THEN
+		PERFORM pg_log_standby_snapshot();
+	END IF;
+	was_read_only := quorate.write_again();
+	state := quorate.lock_marks();
+	SELECT * INTO STRICT own FROM quorate.shard;
+	IF wanted IS NULL THEN
+		wanted := nextval('quorate.mark_numbers');
+	END IF;
+	newest := coalesce((SELECT max(m.number) FROM quorate.marks m), 0);
+	IF wanted <= newest AND is_barrier THEN
+		RAISE serialization_failure USING MESSAGE = format('shard "%s" has a later mark of change feeds than home', own.name),
+			HINT = 'Repeat the transaction.';
+	ELSIF wanted <= newest THEN
+		RETURN NULL;
+	END IF;
+	INSERT INTO quorate.marks VALUES (wanted);
+	IF NOT is_barrier THEN
+		-- While an old snapshot keeps the deleted ones, a search from 0 is slow.
+		DELETE FROM quorate.marks m WHERE m.number BETWEEN CASE wanted % 1024 WHEN 0 THEN 0 ELSE newest END AND newest;
+	END IF;
+
+	content := jsonb_build_object('number', wanted, 'xid', xid(pg_current_xact_id())::text::bigint, 'isBarrier', is_barrier);
+	IF steps IS NOT NULL THEN
+		content := content || jsonb_build_object('steps', steps);
+	END IF;
+	IF own.name <> own.home THEN
+		content := content || (
+			SELECT jsonb_build_object(
+				'tables', jsonb_build_object(
+					'version', own.version + own.schema_version,
+					'copies', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE t.kind = 'reference'), '[]'),
+					'hasOwn', coalesce(bool_or(t.place = own.name), false)),
+				'moved', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE t.moved_by = pg_current_xact_id()), '[]'),
+				'placed', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE is_barrier AND t.kind <> 'reference' AND age(t.xmin) <= 0), '[]'))
+			FROM quorate.tables t);
+	ELSIF NOT is_barrier THEN
+		content := content || jsonb_build_object('layout', jsonb_build_object('base', state.base::text,
+			'shards', (SELECT jsonb_agg(s.name ORDER BY s.name <> own.home, s.name) FROM quorate.shards s)));
+	END IF;
+	-- The first is decoded at once, and so before this transaction's BEGIN.  Without the second, pgoutput may send no BEGIN.
+	PERFORM pg_logical_emit_message(false, 'quorate ' || state.secret, content::text);
+	PERFORM pg_logical_emit_message(true, 'quorate ' || state.secret, ''::text);
+	IF was_read_only THEN
+		PERFORM set_config('transaction_read_only', 'on', true);
+	END IF;
+	RETURN content;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.lacks_key(index oid) RETURNS boolean
+LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+	RETURN EXISTS (
+		SELECT FROM pg_index i JOIN quorate.tables u ON u.relation = i.indrelid
+		WHERE i.indexrelid = index AND (i.indisunique OR i.indisexclusion) AND u.kind = 'sharded' AND NOT EXISTS (
+			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
+			WHERE (i.indkey[n] = u.key
+					OR NOT i.indisunique AND EXISTS (SELECT FROM quorate.valid_links(i.indrelid) l WHERE l.conkey = ARRAY[i.indkey[n]]))
+				AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
+				AND CASE WHEN i.indisexclusion
+					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
+						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
+						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
+					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END));
+END
+$$;

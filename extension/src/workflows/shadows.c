@@ -207,8 +207,7 @@ shard_check_not_moved(Snapshot snapshot, Oid relation)
 void
 shard_check_moved_plan(QueryDesc *query)
 {
-	/* Each move raises the version. */
-	if (this_shard.version == 1 || query->snapshot == NULL || !IsMVCCSnapshot(query->snapshot))
+	if (query->snapshot == NULL || !IsMVCCSnapshot(query->snapshot))
 		return;
 	foreach_node(RangeTblEntry, entry, query->plannedstmt->rtable)
 	{

@@ -41,6 +41,7 @@ import { runEverywhere } from "./ddl/definitions.ts";
 import { runFilled } from "./ddl/filled.ts";
 import { runStepsWithIds } from "./ddl/id-indexes.ts";
 import { checkLoadedLinks } from "./ddl/orphans.ts";
+import { relocate } from "./ddl/relocation.ts";
 import { runById } from "./execution/by-id.ts";
 import {
   endsTransaction,
@@ -55,6 +56,7 @@ import type { Binding, Context, End, Work } from "./execution/context.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
+import { runInParts } from "./execution/parts.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
 import { workToExecute } from "./execution/prepared.ts";
 import { writeComputed, writeReferences } from "./execution/references.ts";
@@ -136,6 +138,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
       context.checkCancel();
       await (retries.includes("repeat-in-transaction") && transactions.ensure());
       end = await attempt(new Reply(context, work));
+      await (transactions.current?.reports.relocating.length && relocate(context));
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       break;
     } catch (error) {
@@ -160,11 +163,12 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
   }
 }
 
-/** A statement that a function has handed over. It is a part of the calling statement, so only that can be retried. */
+/** A statement that a function has handed over, or a part of one. Only the client's whole statement can be retried. */
 export async function runCalled(context: Context, work: Work): Promise<End> {
   const transaction = context.transactions.current as Transaction;
   context.checkCancel();
   const end = await attempt(new Reply(context, work));
+  await (transaction.reports.relocating.length > 0 && relocate(context));
   await probePostponed(context);
   checkTriggers(transaction);
   await (transaction.reports.loadedLinks.length > 0 && checkLoadedLinks(context));
@@ -274,6 +278,10 @@ async function planAndRoute(
   let scope = await names.scope(
     isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(statement.node)),
   );
+  const marks = kindOf(statement.node) === "CopyStmt" ? transactions.current?.marks : undefined;
+  if (marks?.has("defines") || marks?.has("truncates")) {
+    scope = { ...scope, withoutBlocks: true };
+  }
   let plan = await plannedSoon(statement, scope);
   if (
     plan.duties.includes("confirm names") ||
@@ -584,6 +592,9 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
     case "rows":
       return transactions.inParts(() => runRows(reply, way.shards, routed));
     case "computed":
+      if (way.form === "parts") {
+        return runInParts(reply, way, routed, runCalled);
+      }
       return (way.form === "changes" ? writeComputed : runComputed)(reply, way, routed);
     case "filled":
       return runFilled(reply, way, routed);

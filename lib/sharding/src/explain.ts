@@ -30,8 +30,14 @@ function whereOf(route: Route, { shards, home }: LoadedMap): string[] {
         "  EXPLAIN without SHARDS shows the pieces",
       ];
     case "computed":
+      if (route.form === "parts") {
+        return ["Runs as several statements, each on the shards that it needs, in one transaction"];
+      }
       if (route.form === "changes") {
-        return [`Runs on ${route.at ?? home}, which gives its rows to the other shards, in one transaction`];
+        return [
+          `Runs on ${route.at ?? home}, which gives its rows to the other shards, in one transaction`,
+          ...(route.gathering ? [`  Reads on ${route.gathering.shards.toSorted().join(", ")}`] : []),
+        ];
       }
       return [
         `Computes on ${route.at ?? route.gathering?.shards.toSorted().join(", ") ?? "any one shard"}, and then sends each row to its shard, in one transaction`,

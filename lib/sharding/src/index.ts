@@ -36,7 +36,7 @@ export { parentsSql, parentType, textsSql } from "./parents.ts";
 export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
-export { type ById, describePlan, type ShardPlan } from "./plans.ts";
+export { type ById, describePlan, type Parts, type ShardPlan } from "./plans.ts";
 export { policiesMayRoute, withPinned, withPolicyKey } from "./policies.ts";
 export {
   type Bounds,
@@ -68,6 +68,7 @@ export { type SoleKey, withKey } from "./sole-key.ts";
 export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
 export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";
+export { type PartRows, splitWith, temporaryQuery, type WithQuery, withRows } from "./texts/parts.ts";
 export { passwordOf, withVerifier } from "./texts/passwords.ts";
 export { argumentsOfExecute, beforeExecute, partsOfPrepare } from "./texts/prepared.ts";
 export { sharesOf } from "./texts/runs.ts";

@@ -59,16 +59,32 @@ export type FixedPlan =
   | { readonly kind: "all lines"; readonly group: Group }
   | { readonly kind: "refused"; readonly refusal: Refusal };
 
+/** A WITH query that runs as a statement of its own. */
+export type Part = {
+  readonly name: string;
+  /** The names that it reads, among which are those of earlier parts. */
+  readonly uses: readonly string[];
+  /** The tables that later parts read. They would see what its triggers and foreign keys write there. */
+  readonly mustNotChange: readonly string[];
+};
+
+/** See planner/parts.ts. `queries`: the statement's first WITH queries, up to the last one that writes. */
+export type Parts = {
+  readonly temporary: readonly string[];
+  readonly queries: readonly Part[];
+  readonly writesCopies: boolean;
+};
+
 /**
  * INSERT in two steps. "values": the first one computes the keys of VALUES. "query": it computes whole rows.
  * "changes": one shard runs an UPDATE or DELETE of a reference table, and the others get its rows.
+ * "parts": it runs as several statements.
  * `refusal`: what to say if a default can't be computed first.
  */
-export type Computed = {
-  readonly kind: "computed";
-  readonly form: "values" | "query" | "changes";
-  readonly refusal: Refusal;
-};
+export type Computed = { readonly kind: "computed"; readonly refusal: Refusal } & (
+  | { readonly form: "values" | "query" | "changes" }
+  | { readonly form: "parts"; readonly parts: Parts }
+);
 
 /**
  * Each shard cuts the statement into pieces and runs those. Then one shard runs the rest over their rows; for a write of a
@@ -169,6 +185,9 @@ export function describePlan({ byId, ...plan }: ShardPlan): string {
       return `lines${plan.runsSql === undefined ? "" : " in order"}${byParent ?? ""}${filled.length > 0 ? ` filled with ${filled.join(", ")}` : ""}`;
     }
     case "computed":
+      if (plan.form === "parts") {
+        return `in parts (${[...plan.parts.temporary, ...plan.parts.queries.map(({ name }) => name)].join(", ")})`;
+      }
       return `${{ values: "keys", query: "rows", changes: "changes" }[plan.form]} from (${describePlan(plan.source)})`;
     case "filled":
       return `${plan.defines ? "everywhere, " : ""}filled from (${describePlan(plan.source)})`;

@@ -158,6 +158,32 @@ test("rows move while the consumer is away", async (t) => {
   t.equal(consumer.transactions.flat().length, 6 * (8 + 4), "only the application's changes");
 });
 
+test("a transaction moves the rows of a table between its own changes", async (t) => {
+  await app.query("create table lists (id int primary key, n int not null default 0)");
+  const consumer = new FeedConsumer({
+    config,
+    slot: "lists",
+    publication: "everything",
+    keys: { ...keys, lists: ["id"] },
+  });
+  t.teardown(async () => {
+    await consumer.stop();
+    await outcome(replicate("DROP_REPLICATION_SLOT lists WAIT"));
+    await app.query("drop table lists");
+  });
+  await consumer.create();
+  const update = "update lists set n = n + 1";
+  await app.query(
+    `insert into lists select generate_series(1, 8); select quorate.reference_table('lists'); ${update}`,
+  );
+  await app.query(`select quorate.shard_table('lists', 'id'); delete from lists where id < 5; ${update}`);
+  t.match(await outcome(app.query(`${update}; select quorate.reference_table('lists')`)), /^0A000/);
+  consumer.start();
+  await consumer.untilEqual();
+  t.same([consumer.mistakes, consumer.errors], [[], []]);
+  t.equal(consumer.transactions.flat().length, 8 + 8 + 4 + 4, "only the application's changes");
+});
+
 test("PostgreSQL's subscriber, with changes of definitions", async (t) => {
   await fill();
   const subscriber = await startPostgres({ wal_retrieve_retry_interval: "200ms" });

@@ -354,8 +354,8 @@ test("new tables are placed by their foreign keys", async (t) => {
       "ok",
     ],
     [
-      "create table e (line bigint not null); insert into e values (1); alter table e add foreign key (line) references lines",
-      "42P16",
+      "create table e (line bigint not null); insert into e values (1); alter table e add foreign key (line) references lines; drop table e",
+      "ok",
     ],
     [
       "alter table a drop constraint own; alter table a add foreign key (line) references lines on delete cascade",

@@ -30,6 +30,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
@@ -119,11 +120,11 @@ shard_is_marked(Oid database)
 	return found;
 }
 
-static bool
-has_own_rows(Oid relation)
+static int64
+count_own_rows(Oid relation, int64 limit)
 {
 	Relation	table = table_open(relation, AccessShareLock);
-	bool		found = false;
+	int64		found = 0;
 
 	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
 	{
@@ -131,7 +132,8 @@ has_own_rows(Oid relation)
 		TupleTableSlot *slot = table_slot_create(table, NULL);
 		TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
 
-		found = table_scan_getnextslot(scan, ForwardScanDirection, slot);
+		while (found < limit && table_scan_getnextslot(scan, ForwardScanDirection, slot))
+			found++;
 		ExecDropSingleTupleTableSlot(slot);
 		table_endscan(scan);
 		UnregisterSnapshot(snapshot);
@@ -148,13 +150,24 @@ shard_is_empty(Oid relation)
 
 	foreach_oid(member, family)
 	{
-		if (has_own_rows(member))
+		if (count_own_rows(member, 1) > 0)
 			return false;
 	}
 	return true;
 }
 
-/* The rows of this table are about to get another place.  Is it empty? */
+/* Counts the same rows.  Their number can't change afterwards, because this locks the tables. */
+int64
+shard_count_rows(Oid relation)
+{
+	int64		count = 0;
+
+	foreach_oid(member, find_all_inheritors(relation, AccessExclusiveLock, NULL))
+		count += count_own_rows(member, PG_INT64_MAX);
+	return count;
+}
+
+/* This table is about to get another place.  Is it empty, or can its rows go there (ddl/relocation.c)? */
 Datum
 quorate_sql_claim_table(PG_FUNCTION_ARGS)
 {
@@ -163,7 +176,7 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 	shard_check_not_held(relation);
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);
-	PG_RETURN_BOOL(!has_own_rows(relation));
+	PG_RETURN_BOOL(count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
 }
 
 Datum

@@ -9,6 +9,8 @@
  *	nested.c		Definitions that a DO block or a function makes.
  *	blocks.c		A DO block that changes definitions, and also uses rows.
  *	filled.c		Tables and materialized views that a query fills.
+ *	relocation.c	Move the rows of a table that a definition has given another place.
+ *	late_checks.c	Validate foreign keys when the rows of their tables have reached their shards.
  *	types.c			Give new types the same ids on all shards.
  *	trigger_order.c	Let the triggers of foreign keys fire in the same order on all shards.
  *	twin.c			Let a major upgrade copy each shard as if it were a plain database.
@@ -24,6 +26,14 @@
 #include "executor/execdesc.h"
 #include "parser/parse_node.h"
 #include "tcop/utility.h"
+
+/* Which tables the running definition may move together with their rows */
+typedef enum Relocating
+{
+	RELOCATES_NONE,
+	RELOCATES_UNPLACED,			/* single ones, and those that the transaction has created */
+	RELOCATES_ANY,
+} Relocating;
 
 /* statements.c */
 extern bool shard_changes_definitions(Node *node);
@@ -79,6 +89,21 @@ extern void shard_check_refresh(RefreshMatViewStmt *refresh);
 extern Query *shard_analyse_part(ParseState *state, Node *statement, Node *part, bool *runs);
 extern void shard_begin_as_owner(void);
 extern void shard_end_as_owner(void);
+
+/* relocation.c */
+extern void shard_allow_relocation(Relocating which);
+extern bool shard_may_relocate(void);
+extern bool shard_claim_rows(Oid relation);
+extern void shard_claim_copies(Oid relation);
+extern void shard_check_rows_arrived(Oid table);
+extern void shard_report_relocation(void);
+extern void shard_follow_relocation_order(StringInfo order);
+
+/* late_checks.c */
+extern PlannedStmt *shard_put_off_validation(PlannedStmt *pstmt, Oid table);
+extern void shard_check_later(Oid table);
+extern bool shard_has_late_checks(void);
+extern void shard_run_late_checks(bool is_last);
 
 /* types.c */
 extern Oid	shard_unused_type_id;

@@ -29,6 +29,7 @@
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
 #include "catalog/pg_class.h"
+#include "catalog/pg_inherits.h"
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
@@ -94,6 +95,8 @@ typedef struct Definition
 	List	   *created;		/* of ObjectAddress, with those of inner ones */
 	Oid			altered;		/* by ALTER TABLE */
 	bool		fills;			/* it runs a query, which only home does */
+	int			new_sequences;	/* of its new serial and identity columns, which it has yet to create */
+	int			serial_calls;	/* how many calls of nextval() its serial columns have yet to prepare */
 } Definition;
 
 static Definition *definition = NULL;
@@ -206,15 +209,89 @@ is_concurrent(Node *node)
 		(IsA(node, DropStmt) && ((DropStmt *) node)->concurrent);
 }
 
-/* ALTER TABLE is about to compute values for the rows that the table has. */
-static void
-check_new_values(Oid table, bool from_sequence)
+static bool
+may_have_rows_away(Oid table)
 {
 	Rows		rows = shard_rows_of(table);
-	bool		is_away = rows.kind == ROWS_SHARDED ||
-		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
 
-	if ((rows.kind == ROWS_REFERENCE || (is_away && from_sequence)) && !shard_is_empty(table))
+	return rows.kind == ROWS_SHARDED || (rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+}
+
+/* While home forwards the statements of a block, it can't answer. */
+static bool
+can_reserve_values(void)
+{
+	return shard_may_relocate() && !shard_runs_parcel();
+}
+
+static bool
+is_serial(TypeName *type)
+{
+	static const char *const names[] = {"smallserial", "serial2", "serial", "serial4", "bigserial", "serial8"};
+
+	for (int i = 0; i < lengthof(names) && list_length(type->names) == 1; i++)
+	{
+		if (strcmp(strVal(linitial(type->names)), names[i]) == 0)
+			return true;
+	}
+	return false;
+}
+
+static bool
+is_identity(ColumnDef *column)
+{
+	foreach_node(Constraint, constraint, column->constraints)
+	{
+		if (constraint->contype == CONSTR_IDENTITY)
+			return true;
+	}
+	return false;
+}
+
+/* Before ALTER TABLE.  It adds columns first, so theirs are the first sequences that it creates. */
+static void
+count_new_sequences(AlterTableStmt *alter, Definition *own)
+{
+	if (this_shard.is_home || !may_have_rows_away(own->altered) || !can_reserve_values())
+		return;
+	foreach_node(AlterTableCmd, command, alter->cmds)
+	{
+		ColumnDef  *column = (ColumnDef *) command->def;
+
+		if (command->subtype != AT_AddColumn || get_attnum(own->altered, column->colname) != InvalidAttrNumber)
+			continue;
+		own->new_sequences += is_serial(column->typeName) || is_identity(column);
+		foreach_oid(member, is_serial(column->typeName) ? find_all_inheritors(own->altered, NoLock, NULL) : NIL)
+			own->serial_calls += get_rel_relkind(member) == RELKIND_RELATION;
+	}
+}
+
+/* ALTER TABLE will fill a new column from this shard's own copy of the sequence, so that must give values that home has reserved. */
+static void
+prepare_new_sequence(Definition *alter, List *created)
+{
+	int64		rows = shard_count_rows(alter->altered);
+
+	alter->new_sequences--;
+	CommandCounterIncrement();
+	foreach_ptr(ObjectAddress, object, created)
+	{
+		if (rows > 0 && object->classId == RelationRelationId)
+			shard_reserve_values(object->objectId, rows);
+	}
+}
+
+/* ALTER TABLE is about to compute values for the rows that the table has.  "from_own_sequence": other shards may draw the same. */
+static void
+check_new_values(Oid table, bool from_own_sequence)
+{
+	bool		is_copy = shard_rows_of(table).kind == ROWS_REFERENCE;
+
+	if (!(is_copy || (from_own_sequence && may_have_rows_away(table))) || shard_is_empty(table))
+		return;
+	if (is_copy && shard_may_relocate())
+		shard_claim_copies(table);
+	else
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
@@ -251,9 +328,10 @@ shard_check_function_in_definition(Oid function)
 	if (OidIsValid(definition->altered) && shard_function_varies(function))
 	{
 		List	   *tables = tables_altered_with(definition->altered);
+		bool		from_own_sequence = function == F_NEXTVAL && (this_shard.is_home ? !shard_may_relocate() : --definition->serial_calls < 0);
 
 		foreach_oid(table, tables)
-			check_new_values(table, function == F_NEXTVAL);
+			check_new_values(table, from_own_sequence);
 	}
 }
 
@@ -263,13 +341,8 @@ check_new_identities(AlterTableStmt *alter, Oid table)
 {
 	foreach_node(AlterTableCmd, command, alter->cmds)
 	{
-		if (command->subtype != AT_AddColumn)
-			continue;
-		foreach_node(Constraint, constraint, castNode(ColumnDef, command->def)->constraints)
-		{
-			if (constraint->contype == CONSTR_IDENTITY)
-				check_new_values(table, true);
-		}
+		if (command->subtype == AT_AddColumn && is_identity(castNode(ColumnDef, command->def)))
+			check_new_values(table, !can_reserve_values());
 	}
 }
 
@@ -372,6 +445,7 @@ check_definitions(List *created, bool may_place)
 	shard_check_touched(relations, !keys_unchecked, may_place);
 	foreach_oid(relation, relations)
 		shard_check_built(relation);
+	shard_report_relocation();
 }
 
 static void
@@ -394,6 +468,7 @@ run_definition(Utility *u)
 	{
 		PreventCommandIfReadOnly(CreateCommandName(node));
 		shard_raise_schema_version();
+		shard_allow_relocation(IsA(node, AlterTableStmt) || IsA(node, CreateStmt) ? RELOCATES_UNPLACED : RELOCATES_NONE);
 	}
 	if (definitions_running == 0)
 		shard_begin_touching();
@@ -408,6 +483,8 @@ run_definition(Utility *u)
 		shard_check_not_held(own.altered);
 		shard_note_copy(own.altered);
 		u->pstmt = shard_spare_own_triggers(keep_logged(u->pstmt, own.altered));
+		u->pstmt = shard_put_off_validation(u->pstmt, own.altered);
+		count_new_sequences(alter, &own);
 		rewritable = own.outer == NULL && OidIsValid(own.altered) ? tables_altered_with(own.altered) : NIL;
 		index_files = shard_index_files(rewritable);
 		unwatched = shard_unwatched_columns(alter, own.altered);
@@ -439,6 +516,8 @@ run_definition(Utility *u)
 	}
 	PG_END_TRY();
 
+	if (IsA(node, CreateSeqStmt) && own.outer != NULL && own.outer->new_sequences > 0)
+		prepare_new_sequence(own.outer, own.created);
 	shard_number_triggers(node);
 	shard_restore_guards(unguarded);
 	shard_check_switched_on(own.altered, switched_off);
@@ -801,6 +880,7 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 				 errmsg("must be owner of %s", getObjectDescription(&address, false))));
 
 	postpone_foreign_keys();
+	shard_allow_relocation(definition == NULL && catalog == RelationRelationId ? RELOCATES_ANY : RELOCATES_NONE);
 	if (definitions_running == 0)
 		shard_begin_touching();
 	shard_touch_object(catalog, object);

@@ -118,6 +118,7 @@ extern int	shard_take_settings(Datum settings, Keeping *keeping);
 /* sequences.c */
 extern Size shard_blocks_size(void);
 extern void shard_attach_blocks(void);
+extern void shard_reserve_values(Oid sequence, int64 count);
 
 /* numbers.c */
 extern void shard_define_numbers(void);

@@ -792,7 +792,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_RETURN_NULL();
 }
 
-/* Values of the kinds S and A, and those of locks.c, each behind its length */
+/* Values of the kinds S and A, and those of locks.c and ddl/relocation.c, each behind its length */
 void
 shard_stage_chunks(StringInfo all)
 {
@@ -813,6 +813,9 @@ shard_stage_chunks(StringInfo all)
 					break;
 				case 'O':
 					shard_follow_lock_order(&chunk);
+					break;
+				case 'M':
+					shard_follow_relocation_order(&chunk);
 					break;
 				default:
 					shard_stage_rows(&chunk);

@@ -19,6 +19,8 @@
  *
  * An ordered sequence has no blocks, so that its values rise over all shards.
  * For each value the shard asks its gateway, which calls quorate.draws() at home.
+ * So it does for a sequence that the transaction has created or changed, because
+ * no sidecar can see that yet.
  *
  * The planner turns nextval() and identity columns into quorate.next_id()
  * (planner/sequence_calls.c), as COPY does with nextval() in defaults.  At home
@@ -264,6 +266,12 @@ try_to_draw(Oid sequence, const SequenceFacts *facts, int64 *value)
 	return drawn;
 }
 
+static bool
+is_new_in_transaction(Relation sequence)
+{
+	return sequence->rd_createSubid != InvalidSubTransactionId || sequence->rd_firstRelfilelocatorSubid != InvalidSubTransactionId;
+}
+
 static int64
 draw_from_block(Relation sequence)
 {
@@ -272,8 +280,7 @@ draw_from_block(Relation sequence)
 	SequenceFacts facts;
 	int64		value;
 
-	if (sequence->rd_createSubid != InvalidSubTransactionId ||
-		sequence->rd_firstRelfilelocatorSubid != InvalidSubTransactionId)
+	if (is_new_in_transaction(sequence))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("shard \"%s\" cannot draw from sequence \"%s\" in the transaction that created or changed it",
@@ -333,11 +340,11 @@ drawn_from(Oid sequence)
 
 /* No search for deadlocks sees the wait for a definition that has locked the sequence at home, so it has a bound. */
 static char *
-ask_home(Relation sequence, int count)
+ask_home(Relation sequence, int64 count)
 {
 	uint64		deadline = QuorumClock() + (uint64) shard_block_timeout_ms * 1000;
-	char	   *question = psprintf("%d %s", count, quote_qualified_identifier(get_namespace_name(RelationGetNamespace(sequence)),
-																			   RelationGetRelationName(sequence)));
+	char	   *question = psprintf(INT64_FORMAT " %s", count,
+									quote_qualified_identifier(get_namespace_name(RelationGetNamespace(sequence)), RelationGetRelationName(sequence)));
 	char	   *answer;
 
 	if (!shard_gateway_has_numbers())
@@ -381,12 +388,47 @@ draw_in_order(Relation sequence)
 	return drawn->values[drawn->next++];
 }
 
-/* "question": a count, a space, and the sequence's name.  One that we don't see may be new in the asker's transaction. */
+/* Away from home: the next so many values of this shard's own copy of a new sequence will be free on all shards. */
+void
+shard_reserve_values(Oid id, int64 count)
+{
+	Relation	sequence = sequence_open(id, RowExclusiveLock);
+	char	   *first = ask_home(sequence, -count);
+
+	sequence_close(sequence, NoLock);
+	DirectFunctionCall3(setval3_oid, ObjectIdGetDatum(id), Int64GetDatum(pg_strtoint64(first)), BoolGetDatum(false));
+}
+
+/* At home.  No other transaction sees the sequence yet, so its values have no gaps. */
+static int64
+reserve_run(Oid id, int64 count)
+{
+	Relation	sequence = sequence_open(id, NoLock);
+	HeapTuple	options = SearchSysCacheCopy1(SEQRELID, ObjectIdGetDatum(id));
+	int64		first;
+	int64		last;
+
+	if (!is_new_in_transaction(sequence))
+		elog(ERROR, "cannot reserve values of sequence %u, which is not new", id);
+	sequence_close(sequence, NoLock);
+	first = nextval_internal(id, false);
+	if (pg_mul_s64_overflow(count - 1, ((Form_pg_sequence) GETSTRUCT(options))->seqincrement, &last) || pg_add_s64_overflow(first, last, &last))
+		ereport(ERROR,
+				(errcode(ERRCODE_SEQUENCE_GENERATOR_LIMIT_EXCEEDED),
+				 errmsg("sequence \"%s\" has too few values for the rows of its table", get_rel_name(id))));
+	DirectFunctionCall2(setval_oid, ObjectIdGetDatum(id), Int64GetDatum(last));
+	return first;
+}
+
+/*
+ * "question": a count, a space, and the sequence's name.  A negative count asks for the first value of a
+ * run of that length.  A sequence that we don't see may be new in the asker's transaction.
+ */
 static void
 answer_draw(const char *question, StringInfo answer)
 {
 	char	   *name;
-	int			count = strtol(question, &name, 10);
+	int64		count = strtoi64(question, &name, 10);
 	Oid			sequence = RangeVarGetRelid(makeRangeVarFromNameList(stringToQualifiedNameList(name + 1, NULL)), NoLock, true);
 	SequenceFacts facts;
 
@@ -394,6 +436,11 @@ answer_draw(const char *question, StringInfo answer)
 		!ConditionalLockDatabaseObject(RelationRelationId, sequence, 0, RowExclusiveLock) || !read_facts(sequence, &facts))
 	{
 		appendStringInfoString(answer, "locked");
+		return;
+	}
+	if (count < 0)
+	{
+		appendStringInfo(answer, INT64_FORMAT, reserve_run(sequence, -count));
 		return;
 	}
 	for (int i = 0; i < Min(count, MAX_DRAWN_AT_ONCE); i++)
@@ -461,7 +508,11 @@ draw(Oid id, bool check_permissions)
 							RelationGetRelationName(sequence)),
 					 errhint("Use ALTER SEQUENCE ... SET LOGGED."),
 					 shard_note_refusal()));
-		value = shard_rows_of(id).is_listed ? draw_in_order(sequence) : draw_from_block(sequence);
+		/* While home forwards the statements of a block, it can't answer. */
+		if (shard_rows_of(id).is_listed || (is_new_in_transaction(sequence) && shard_gateway_has_numbers() && !shard_runs_parcel()))
+			value = draw_in_order(sequence);
+		else
+			value = draw_from_block(sequence);
 		sequence_close(sequence, NoLock);
 	}
 	shard_note_draw(id, value, setvals);

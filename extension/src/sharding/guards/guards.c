@@ -273,6 +273,7 @@ check_use(Oid relation, Use use)
 		return;
 	}
 	shard_compare_map_for(relation);
+	shard_check_rows_arrived(relation);
 	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),

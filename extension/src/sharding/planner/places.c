@@ -796,9 +796,11 @@ place_of_table(Level *level, RangeTblEntry *entry, int relation)
 	Rows		rows = shard_rows_of(entry->relid);
 	TableSampleClause *sample = entry->tablesample;
 
+	if (relation == level->query->resultRelation)
+		return unknown;
 	if (rows.kind == ROWS_REFERENCE && sample == NULL && !reads_xmin(level->query, entry))
 		return (Place) {SHARE_ALL};
-	if (rows.kind != ROWS_SHARDED || relation == level->query->resultRelation)
+	if (rows.kind != ROWS_SHARDED)
 		return unknown;
 	/* The built-in methods take a share of the rows.  Others may take a number. */
 	if (sample != NULL && (sample->tsmhandler >= FirstNormalObjectId || !is_same_on_all(level, (Node *) sample)))

@@ -294,6 +294,31 @@ redirect_raw_calls(Node *node, int *count)
 	return node != NULL && raw_expression_tree_walker(node, redirect_raw_calls, count);
 }
 
+/* The same for nextval(), which would draw from this shard's own copy of the sequence. */
+static bool
+redirect_raw_draws(Node *node, int *count)
+{
+	FuncCall   *call = (FuncCall *) node;
+
+	if (node != NULL && IsA(node, FuncCall) && LookupFuncName(call->funcname, 1, (Oid[]) {REGCLASSOID}, true) == F_NEXTVAL)
+	{
+		call->funcname = list_make2(makeString("quorate"), makeString("next_id"));
+		(*count)++;
+	}
+	return node != NULL && raw_expression_tree_walker(node, redirect_raw_draws, count);
+}
+
+/* The values of a reference table's copy don't matter, because home's will replace them. */
+static void
+redirect_new_values(Node *expression, Oid table, int *count)
+{
+	RowsKind	kind = shard_rows_of(table).kind;
+
+	(void) redirect_raw_calls(expression, count);
+	if (kind == ROWS_SHARDED || kind == ROWS_SINGLE)
+		(void) redirect_raw_draws(expression, count);
+}
+
 /* If a new column's only default is that of its domain and gives an id, the column gets it as its own for one statement. */
 static void
 borrow_default(ColumnDef *column)
@@ -337,7 +362,7 @@ redirect_alterations(AlterTableStmt *statement)
 
 		commands = lappend(commands, command);
 		if (command->subtype == AT_AlterColumnType)
-			(void) redirect_raw_calls(column->raw_default, &(int) {0});
+			redirect_new_values(column->raw_default, table, &(int) {0});
 		if (command->subtype != AT_AddColumn || (command->missing_ok && get_attnum(table, column->colname) != InvalidAttrNumber))
 			continue;
 		foreach_node(Constraint, constraint, column->constraints)
@@ -349,7 +374,7 @@ redirect_alterations(AlterTableStmt *statement)
 			restore->name = column->colname;
 			restore->def = copyObject(constraint->raw_expr);
 			if (constraint->contype == CONSTR_DEFAULT)
-				(void) redirect_raw_calls(constraint->raw_expr, &calls);
+				redirect_new_values(constraint->raw_expr, table, &calls);
 			if (calls > 0)
 				commands = lappend(commands, restore);
 		}

@@ -92,6 +92,18 @@ shard_note_copy(Oid relation)
 		table->old_columns++;
 }
 
+/* The transaction has written all rows of this table anew, so all of them are compared. */
+void
+shard_note_whole_copy(Oid relation)
+{
+	shard_note_copy(relation);
+	foreach_ptr(Written, each, written_tables())
+	{
+		if (each->relation == relation)
+			each->since = InvalidXLogRecPtr;
+	}
+}
+
 static char *
 text_of(Form_pg_attribute column, Datum value)
 {

@@ -107,6 +107,7 @@ extern bool shard_calls_gathering_function(Node *node, void *context);
 
 /* copies.c */
 extern void shard_note_copy(Oid relation);
+extern void shard_note_whole_copy(Oid relation);
 extern void shard_watch_copies(QueryDesc *query);
 extern void shard_tell_copies(void);
 extern uint64 shard_hash_of_values(TupleDesc columns, const Datum *values, const bool *nulls);

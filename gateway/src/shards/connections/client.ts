@@ -44,6 +44,10 @@ export class Client {
     return this.#link;
   }
 
+  get transport(): Transport {
+    return this.#transport;
+  }
+
   get gone(): boolean {
     return this.#link === deadLink;
   }

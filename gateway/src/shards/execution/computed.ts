@@ -55,12 +55,12 @@ const tooMany = failure({
 });
 
 /** True if every value is read back from its text as it was. Otherwise quorate.exact_text() must write it. */
-const exactSql =
+export const exactSql =
   "pg_catalog.current_setting('extra_float_digits')::pg_catalog.int4 OPERATOR(pg_catalog.>) 0 AND " +
   "pg_catalog.starts_with(pg_catalog.current_setting('DateStyle'), 'ISO')";
 
 /** Values travel in arrays. */
-const arrayNullsSql = "pg_catalog.current_setting('array_nulls')::pg_catalog.bool";
+export const arrayNullsSql = "pg_catalog.current_setting('array_nulls')::pg_catalog.bool";
 
 const inexact = unsupported("moving values between shards with these settings", "Set array_nulls to on.");
 

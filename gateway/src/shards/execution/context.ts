@@ -91,6 +91,8 @@ export type Work = {
   readonly amongOthers?: boolean;
   /** The binding is the gateway's: the client has sent EXECUTE as a simple query. */
   readonly wasSimple?: boolean;
+  /** It is a part of the client's statement, see parts.ts. */
+  readonly isPart?: boolean;
 };
 
 /** What ends a statement's answer. Undefined: it was only bound. */

@@ -66,8 +66,9 @@ export const kindAt = 11;
 export const chunksOf = (rows: readonly Buffer[]): Buffer =>
   Buffer.concat(rows.map((row) => row.subarray(lengthAt)));
 
-export const stageCall = (rows: readonly Buffer[]): Buffer =>
-  call(stageSql, [given(oids.bytea, chunksOf(rows))]);
+export const stageChunksCall = (chunks: Buffer): Buffer => call(stageSql, [given(oids.bytea, chunks)]);
+
+export const stageCall = (rows: readonly Buffer[]): Buffer => stageChunksCall(chunksOf(rows));
 
 export const deliverCall = (handle: string, secret: Buffer, answer: Buffer): Buffer =>
   call(deliverSql, [given(oids.int8, handle), given(oids.bytea, secret), given(oids.bytea, answer)]);

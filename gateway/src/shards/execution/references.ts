@@ -6,11 +6,11 @@
  */
 
 import { sleep } from "@quorate/common";
-import { errorOf, type Route, referenceLockSql, type ShardName } from "@quorate/sharding";
+import { errorOf, type Gathering, type Route, referenceLockSql, type ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { librarySql } from "../connections/extension-versions.ts";
+import { knowsPoliciesSql, librarySql } from "../connections/extension-versions.ts";
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
@@ -18,6 +18,7 @@ import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
+import { stageFor } from "./gather.ts";
 import type { Reply } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 
@@ -46,8 +47,14 @@ type Locked = {
   readonly tellChanges: boolean;
 };
 
-/** `from`: the shard that runs the statement, and words its changes for the others. `refusal`: if it can't. */
-type Lead = { readonly from: ShardName; readonly refusal: Failure };
+type Lead = {
+  /** The shard that runs the statement, and words its changes for the others. */
+  readonly from: ShardName;
+  /** How it gets the rows that the statement reads on other shards. */
+  readonly gathering: Gathering | undefined;
+  /** What to say if it can't. */
+  readonly refusal: Failure;
+};
 
 const unheard = (): void => {};
 
@@ -120,6 +127,15 @@ type Attempt = {
   readonly hear: Hear;
 };
 
+/** Returns the request that runs the statement over those rows. A shard of an earlier release would misplan that. */
+async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering: Gathering): Promise<Buffer> {
+  const leader = await reply.context.transactions.enter(lead.from, routed.guards);
+  if ((await leader.ask(`SELECT ${knowsPoliciesSql}`))[0]?.[0] !== "t") {
+    throw lead.refusal;
+  }
+  return reply.request(false, { text: await stageFor(reply, gathering, lead.from, reply.work.text, routed) });
+}
+
 /** Undefined: the shards have not done the same. */
 async function runOnAll(
   reply: Reply,
@@ -130,6 +146,7 @@ async function runOnAll(
   const { reports } = await transactions.ensure();
   const guards = { ...routed.guards, ...everywhere };
   const from = lead?.from ?? routed.scope.map.home;
+  const staged = lead?.gathering && (await stageForLead(reply, routed, lead, lead.gathering));
   const first = await transactions.enter(from, guards);
   await (lead && first.ask("SET LOCAL quorate.stamp = 'lead 0'"));
   // Triggers that fire only once do so on the last shard, and expect that all copies have been written by then.
@@ -141,7 +158,7 @@ async function runOnAll(
     hear(message);
   };
   const hearLast: Hear = (message) => void (message[0] === be.notice && !hasNoticed && hear(message));
-  const end = await transactions.withRows(arrival, () => reply.run(first, request, hearFirst));
+  const end = await transactions.withRows(arrival, () => reply.run(first, staged ?? request, hearFirst));
   const worded = reports.takeWorded();
   if (lead !== undefined && worded === undefined) {
     throw lead.refusal;
@@ -230,11 +247,11 @@ export async function writeReferences(
 /** An UPDATE or DELETE that only one shard can compute. */
 export function writeComputed(
   reply: Reply,
-  { at, nested, refusal }: Extract<Route, { kind: "computed" }>,
+  { at, nested, gathering, refusal }: Extract<Route, { kind: "computed" }>,
   routed: Routed,
 ): Promise<End> {
   const { home, version } = routed.scope.map;
   const guards = guardsFor(version, nested ? "declared" : "refuse");
-  const lead = { from: at ?? home, refusal: failure(errorOf(refusal)) };
+  const lead = { from: at ?? home, gathering, refusal: failure(errorOf(refusal)) };
   return writeReferences(reply, { ...routed, guards }, { lead });
 }

@@ -58,7 +58,7 @@ async function transactionId(
 }
 
 /**
- * Values of an ordered sequence. Home draws them outside of the transaction, unless that has changed the sequence.
+ * Values of an ordered or a new sequence. Home draws them outside of the transaction, unless that has changed the sequence.
  * Such a transaction has home as a member anyway.
  */
 async function drawInOrder(
@@ -69,8 +69,12 @@ async function drawInOrder(
   const { home } = context.shardSessions;
   const hex = Buffer.from(question).toString("hex");
   const transaction = context.transactions.current;
-  const mayHaveChanged = transaction?.marks.has("defines") || transaction?.marks.has("truncates");
-  const member = mayHaveChanged ? transaction?.memberAt(home) : undefined;
+  const atHome = transaction?.memberAt(home);
+  // The first definition of a transaction gives it its mark only when all shards have run it.
+  const isDefining = atHome && transaction?.members.get(atHome)?.guards["quorate.next_oid"] !== undefined;
+  const mayHaveChanged =
+    isDefining || transaction?.marks.has("defines") || transaction?.marks.has("truncates");
+  const member = mayHaveChanged ? atHome : undefined;
   return member === undefined || member.isBusy
     ? context.probeLine(home).call("draws", hex)
     : ((await member.ask(callSql("draws", [hex]), true))[0]?.[0] as string);

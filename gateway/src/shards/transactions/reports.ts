@@ -92,6 +92,8 @@ export class Reports {
   readonly steppedEarly = new Set<ShardName>();
   /** The foreign keys whose checks the present statement has switched on again, see orphans.ts. */
   readonly loadedLinks: { readonly from: ShardName; readonly json: string }[] = [];
+  /** The shards on which the present statement has left rows to move or foreign keys to check, see relocation.ts. */
+  readonly relocating: ShardName[] = [];
   #errands: Errand[] = [];
   #relays: Relay[] = [];
   /** Of the next relay of each shard. */
@@ -128,6 +130,8 @@ export class Reports {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "link") {
       this.loadedLinks.push({ from, json: rest });
+    } else if (kind === "moves") {
+      this.relocating.push(from);
     } else if (kind === "rows") {
       this.#worded = rest;
     } else if (kind === "copies") {
@@ -197,12 +201,14 @@ export class Reports {
   setAside(): () => void {
     const own = [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] as const;
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
+    const relocating = this.relocating.splice(0);
     [this.#dealt, this.#firings, this.#onlyOnce] = [new Map(), new Map(), new Set()];
     this.#worded = undefined;
     this.postponed.clear();
     return () => {
       [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] = own;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
+      this.relocating.splice(0, this.relocating.length, ...relocating);
       postponed.forEach((shard) => void this.postponed.add(shard));
     };
   }
@@ -214,6 +220,7 @@ export class Reports {
     this.#dealt.clear();
     this.#worded = undefined;
     this.loadedLinks.length = 0;
+    this.relocating.length = 0;
     this.#firings.clear();
     this.#onlyOnce.clear();
   }

@@ -100,6 +100,18 @@ function isLocal({ catalog, placement }: Setting, table: TableFacts, index: Uniq
   return hasParent || index.columns.some(isDrawn);
 }
 
+/** Rows with one parent are on one shard, as in quorate.lacks_key(). */
+const comparesParent = ({ catalog, placement }: Setting, table: TableFacts, index: UniqueFacts): boolean =>
+  catalog
+    .keysOf(table.name)
+    .some(
+      ({ columns: [column = "", second], parent, isValid }) =>
+        isValid &&
+        second === undefined &&
+        isSharded(placement.places.get(parent)) &&
+        index.columns.includes(column),
+    );
+
 function* ofTable(setting: Setting, table: TableFacts): Found {
   const { catalog, placement } = setting;
   const { name } = table;
@@ -119,6 +131,9 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
   if (isSharded(place)) {
     const key = place.kind === "keyed" ? place.key : undefined;
     for (const index of table.uniques.filter(({ columns }) => !columns.includes(key ?? ""))) {
+      if (index.kind === "exclusion" && comparesParent(setting, table, index)) {
+        continue;
+      }
       if (index.kind === "exclusion") {
         const text = `the exclusion constraint "${index.name}" of ${name} doesn't compare the key`;
         yield blocks("exclusion", name, text, `Add ${key ?? "a column for the tenant"} WITH =, or drop it.`);

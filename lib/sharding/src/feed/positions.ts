@@ -41,6 +41,8 @@ export type Mark = {
   readonly tables?: Tables;
   /** Tables that a barrier has made sharded or single. */
   readonly placed?: readonly number[];
+  /** Tables whose rows a barrier has moved. All its changes of them on this shard come after that. */
+  readonly moved?: readonly number[];
   /** Only at home, in a barrier that has freed unique values on one shard and taken them on another. */
   readonly steps?: readonly BarrierStep[];
 };

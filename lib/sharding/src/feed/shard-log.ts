@@ -287,10 +287,13 @@ export class ShardLog {
     }
   }
 
-  /** A table that changes its kind in a barrier is empty then. So only what follows an insert belongs to the new kind. */
+  /**
+   * Unless its rows are moved, a table that changes its kind in a barrier is empty then. So only what follows an insert
+   * belongs to the new kind.
+   */
   #isCopy({ mark, copies, filled }: Open, id: number, inserts: boolean): boolean {
     const [was, is] = [this.#copies.has(id), copies.has(id)];
-    if (was === is) {
+    if (was === is || mark?.moved?.includes(id) === true) {
       return is;
     }
     if (inserts) {

@@ -186,7 +186,10 @@ export function planCopy(
       if (relation.follows !== undefined) {
         return { ...plan, ...order, key: { group, field, follower: relation } };
       }
-      return wanted.length > 0 || order !== undefined
+      // Nor can home draw values for the other shards then.
+      const asksHome =
+        needs.setting.withoutBlocks === true && defaulted.some((each) => each.default === "volatile");
+      return wanted.length > 0 || order !== undefined || asksHome
         ? { ...plan, ...order, key: { group, field } }
         : { kind: "lines", group, field };
     }

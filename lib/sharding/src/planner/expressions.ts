@@ -1,5 +1,14 @@
 /** The subqueries and the calls in expressions. */
-import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, TypeName, WindowDef } from "libpg-query";
+import type {
+  A_Expr,
+  ColumnRef,
+  FuncCall,
+  Node,
+  SelectStmt,
+  SubLink,
+  TypeName,
+  WindowDef,
+} from "libpg-query";
 import { flowsOf, type Subqueries } from "./conditions.ts";
 import type { Column, Flow } from "./flows.ts";
 import { isMapFunction, readMapFunction } from "./map-functions.ts";
@@ -112,6 +121,27 @@ function readName(needs: Needs, names: readonly string[], scope: Scope): void {
   }
 }
 
+/** The reference to ctid whose value this is: by itself, as its min() or max(), or as the result of a subquery. */
+function ctidIn(node: Node | undefined): ColumnRef | undefined {
+  const [column, call, link] = [as(node, "ColumnRef"), as(node, "FuncCall"), as(node, "SubLink")];
+  if (call !== undefined) {
+    return /^(min|max)$/.test(String(namesOf(call.funcname))) ? ctidIn(call.args?.[0]) : undefined;
+  }
+  if (link?.subLinkType === "EXPR_SUBLINK") {
+    return ctidIn(as(as(link.subselect, "SelectStmt")?.targetList?.[0], "ResTarget")?.val);
+  }
+  return namesOf(column?.fields).at(-1) === "ctid" ? column : undefined;
+}
+
+function readColumn(needs: Needs, column: ColumnRef, scope: Scope): void {
+  const names = namesOf(column.fields);
+  if (needs.comparedCtids.has(column) && !mayBeOfCopy(scope, names)) {
+    needs.traits.add("varies").add("compares ctid");
+  } else if (!needs.onlyShown.has(column)) {
+    readName(needs, names, scope);
+  }
+}
+
 export type Contents = { readonly subqueries: Subqueries; readonly windows: readonly WindowDef[] };
 
 /** `trees`: any parts of a statement that have only expressions in them. */
@@ -125,8 +155,13 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
         needs.traits.add("varies");
         readQuery(needs, value as SelectStmt, scope);
         return false;
+      case "A_Expr": {
+        const sides = [(value as A_Expr).lexpr, (value as A_Expr).rexpr].map(ctidIn);
+        void (sides.includes(undefined) || needs.comparedCtids.add(sides[0]).add(sides[1]));
+        return true;
+      }
       case "ColumnRef":
-        void (needs.onlyShown.has(value) || readName(needs, namesOf((value as ColumnRef).fields), scope));
+        readColumn(needs, value as ColumnRef, scope);
         return false;
       case "indirection":
         // (value).f may be f(value).

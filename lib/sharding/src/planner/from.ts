@@ -57,6 +57,7 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
       relation.columns.map((column) => ({ String: { sval: column.name } })),
     );
   }
+  needs.read.add(name);
   let column: Column | undefined;
   if (relation.kind === "sharded") {
     column = needs.flows.column(relation.group.type);

@@ -15,6 +15,8 @@ export type Setting = {
   readonly withoutHome?: boolean;
   /** The open transaction may have rows with one id on several shards, because it has put off the check of a foreign key. */
   readonly withoutIds?: boolean;
+  /** The open transaction may have created or changed a sequence, whose values other shards must then ask home for. */
+  readonly withoutBlocks?: boolean;
   /** Row-level security confines these tables to one key, see policies.ts. */
   readonly pinned?: ReadonlySet<Relation>;
 };
@@ -44,6 +46,8 @@ export type Trait =
   | "varies once"
   /** It uses a value that each shard has of its own, such as a system column or the ID of its transaction. */
   | "of branch"
+  /** It compares the ctid of rows with each other, which means something only among the rows of one shard. */
+  | "compares ctid"
   /** It calls a function that isn't declared. */
   | "own code"
   | "declared code"
@@ -73,7 +77,11 @@ export class Needs {
   readonly places = new Map<ShardName, string>();
   /** The tables that the statement writes, also in WITH. `isMain`: not there. */
   readonly written: { readonly name: string; readonly relation: Relation | undefined; isMain?: true }[] = [];
+  /** The names of the tables that it reads, also through views. */
+  readonly read = new Set<string>();
   readonly traits = new Set<Trait>();
+  /** The references to ctid that are only compared with other ones. */
+  readonly comparedCtids = new Set<unknown>();
   /** Calls and columns whose values only the client gets. */
   readonly onlyShown = new Set<unknown>();
   /** How many tables have been read under FOR UPDATE that are sharded, and how many that need a place. */

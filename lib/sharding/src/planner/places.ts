@@ -54,6 +54,9 @@ function rowKey(key: RowKey, group: Group): KeyInput | "default" | undefined {
   return key.kind !== "column" && fits(key, group.type) ? inputOf(key, group) : undefined;
 }
 
+/** Values that each shard has of its own would meet in one place. */
+const mixesBranches = ({ traits }: Needs): boolean => traits.has("of branch") || traits.has("compares ctid");
+
 /** Each shard may write its own rows, if they need nothing but rows of the same key and reference tables. */
 function spreadPlan(needs: Needs, spread: Write["spread"], limits: Limits): ShardPlan | KeyNeed | undefined {
   const own = needs.keys.find(({ column }) => column === spread?.key);
@@ -92,7 +95,7 @@ const readKeys = ({ keys }: Needs): KeyNeed[] =>
 
 /** The keys whose shards write. Undefined: they can't, each by itself, even with all the rows that the statement reads. */
 function writersOf(needs: Needs, spread: Write["spread"]): KeyNeed[] | undefined {
-  const { keys, flows, traits, written } = needs;
+  const { keys, flows, written } = needs;
   const own = keys.find(({ column }) => column === spread?.key);
   const hasWritesInWith = written.length > 1 || own === undefined;
   const follows = (column: Column, from: readonly KeyNeed[]): boolean =>
@@ -102,7 +105,7 @@ function writersOf(needs: Needs, spread: Write["spread"]): KeyNeed[] | undefined
     !follows(column, hasWritesInWith ? keys.filter((key) => key.otherwise.id !== "key_changes") : [own]);
   const isStored = ({ relation }: Needs["written"][number]) =>
     /^(sharded|single)$/.test(relation?.kind ?? "");
-  if (keys.some(moves) || traits.has("of branch") || !written.every(isStored)) {
+  if (keys.some(moves) || mixesBranches(needs) || !written.every(isStored)) {
     return undefined;
   }
   if (hasWritesInWith) {
@@ -159,7 +162,7 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   return {
     kind: "gather",
     effect,
-    ...((effect !== "reads" || traits.has("of branch")) && { mayBeRefused: true }),
+    ...((effect !== "reads" || mixesBranches(needs)) && { mayBeRefused: true }),
     temporary: traits.has("reads temporary"),
     reads: reachOf(inWith ? needs.keys : readKeys(needs), known),
     // Subqueries that all shards need run on the first one.

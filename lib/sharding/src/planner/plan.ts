@@ -8,6 +8,7 @@ import { orComputed } from "./computed.ts";
 import { readExpressions } from "./expressions.ts";
 import { intoOf, planFilled } from "./filled.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
+import { partsOf } from "./parts.ts";
 import { planOf } from "./places.ts";
 import { readQuery } from "./queries.ts";
 import { planSameCall } from "./same-calls.ts";
@@ -97,14 +98,42 @@ function orFromOne(first: ShardPlan, node: Node, setting: Setting): ShardPlan {
   ) {
     return first;
   }
-  const needs = new Needs(setting);
-  readWrite(needs, node, { items: [], searchPath: setting.searchPath }, true);
-  const source = needs.written.splice(0).length === 1 ? planOf(needs) : first;
-  if (!/^(any|place|one)$/.test(source.kind)) {
+  const sourceAt = (place: "home" | "anywhere"): ShardPlan => {
+    const needs = new Needs(setting);
+    readWrite(needs, node, { items: [], searchPath: setting.searchPath }, true);
+    void (place === "home" && needs.atHome(first.refusal.name));
+    return needs.written.splice(0).length === 1 ? planOf(needs) : first;
+  };
+  const [alone, atHome] = [sourceAt("anywhere"), sourceAt("home")];
+  const wide = atHome.kind === "one" ? atHome.otherwise : atHome;
+  const gathered = wide.kind === "gather" ? wide : first;
+  const source =
+    alone.kind === "one"
+      ? { ...alone, otherwise: gathered }
+      : /^(any|place)$/.test(alone.kind)
+        ? alone
+        : gathered;
+  return source === first ? first : { kind: "computed", form: "changes", source, refusal: first.refusal };
+}
+
+/** What is refused as a whole may run in parts. */
+function orInParts(first: ShardPlan, node: Node, setting: Setting): ShardPlan {
+  if (first.kind === "one") {
+    const otherwise = orInParts(first.otherwise, node, setting);
+    return otherwise === first.otherwise ? first : { ...first, otherwise };
+  }
+  if (first.kind !== "refused" || !/^(Select|Insert|Update|Delete|Merge)Stmt$/.test(tagOf(node))) {
     return first;
   }
-  const alone = source.kind === "one" ? { ...source, otherwise: first } : source;
-  return { kind: "computed", form: "changes", source: alone, refusal: first.refusal };
+  const parts = partsOf(node, setting, (part) => {
+    const needs = new Needs(setting);
+    planWith(needs, part);
+    return needs;
+  });
+  const source = { kind: "everywhere", changes: "rows" } as const;
+  return parts === undefined
+    ? first
+    : { kind: "computed", form: "parts", parts, source, refusal: first.refusal };
 }
 
 /** S5: a plan gives the answer of one PostgreSQL that has all rows, or it is a refusal. */
@@ -113,8 +142,10 @@ export function planStatement(statement: Node, setting: Setting): ShardPlan {
     const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
     const insert = as(statement, "InsertStmt");
     return insert === undefined
-      ? (planFilled(statement, setting) ?? planSameCall(statement, setting) ?? planMain(statement, setting))
-      : orComputed(plan(statement), insert, setting, plan);
+      ? (planFilled(statement, setting) ??
+          planSameCall(statement, setting) ??
+          orInParts(planMain(statement, setting), statement, setting))
+      : orInParts(orComputed(plan(statement), insert, setting, plan), statement, setting);
   } catch (error) {
     if (error instanceof Refused) {
       return { kind: "refused", refusal: error.refusal };

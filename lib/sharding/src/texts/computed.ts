@@ -307,10 +307,19 @@ export class ComputedInsert {
       inRuns,
     );
     const pieces = (count === 0 ? [{ shard: shardFor(0), rows: [] }] : shares).map(({ shard, rows }) => {
-      const piece = this.#piece(cells, rows, parameters);
+      const piece = this.#piece(count === 0 ? this.#withoutDefaults(cells) : cells, rows, parameters);
       return { shard, rows: rows.length, ...(inRuns ? withOwnParameters(piece) : piece) };
     });
     return { pieces, order, key: this.#soleKey(cells), inRuns };
+  }
+
+  /** A shard refuses a volatile default of a reference table even if there is no row to compute it for. */
+  #withoutDefaults(cells: readonly Cells[]): Cells[] {
+    const left = this.table.columns.filter(
+      (column) => column.default === "volatile" && !cells.some(({ name }) => name === column.name),
+    );
+    const nulls = left.map(({ name }): Cells => ({ kind: "literal", name, sql: "NULL" }));
+    return [...cells, ...(this.table.kind === "reference" ? nulls : [])];
   }
 
   /** See runs.ts. */

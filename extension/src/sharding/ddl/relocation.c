@@ -1,0 +1,624 @@
+/*-------------------------------------------------------------------------
+ *
+ * relocation.c
+ *	  Move the rows of a table that a definition has given another place.
+ *
+ * The definition changes only the map.  A shard that has rows of the table notes
+ * that, and reports "moves".  When all shards have run the statement, the gateway
+ * gives them these orders through quorate.stage(), in the same transaction
+ * (gateway/src/shards/ddl/relocation.ts):
+ *
+ *	L		List the tables whose rows must move.
+ *	B		Begin with a table: write its rows to a temporary file, and empty it.
+ *	T		Take the next rows out of that file.
+ *	P		Put those of these rows into the table that belong here, and return the others.
+ *	E		End the table: build its indexes.
+ *	C		Check the foreign keys (late_checks.c).
+ *
+ * Like a rewrite by ALTER TABLE, this fires no trigger, and logical decoding doesn't
+ * see it.  The same orders replace the copies of a reference table by home's, after
+ * each shard has computed its own values for a column.
+ *
+ * Runs in client backends of a shard.  Locks: AccessExclusiveLock on the table.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/heapam.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/heap.h"
+#include "catalog/index.h"
+#include "catalog/namespace.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_inherits.h"
+#include "catalog/pg_publication.h"
+#include "catalog/pg_type.h"
+#include "commands/extension.h"
+#include "commands/tablecmds.h"
+#include "executor/executor.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "pgstat.h"
+#include "storage/buffile.h"
+#include "storage/lmgr.h"
+#include "storage/predicate.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+#include "utils/xid8.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
+
+#define BATCH_BYTES		(1024 * 1024)
+
+/* A table that has rows on this shard, and may get another place */
+typedef struct Claim
+{
+	Oid			table;
+	Rows		before;
+	bool		has_own_values; /* the copies of this reference table differ */
+	SubTransactionId made_in;
+} Claim;
+
+/* How this shard finds the parent of a row that follows */
+typedef struct ParentSearch
+{
+	Relation	table;
+	Oid			index;
+	Oid			equality;
+	Snapshot	snapshot;
+} ParentSearch;
+
+/* In TopTransactionContext */
+static List *claims = NIL;
+
+static Relocating relocating = RELOCATES_NONE;
+
+/* The table between the orders B and E.  The file has each row after its length. */
+static struct
+{
+	Oid			table;
+	BufFile    *file;
+	SubTransactionId begun_in;
+}			moving;
+
+/*
+ * During the definition
+ */
+
+static Claim *
+claim_of(Oid table)
+{
+	foreach_ptr(Claim, claim, claims)
+	{
+		if (claim->table == table)
+			return claim;
+	}
+	return NULL;
+}
+
+static bool
+has_new_place(const Claim *claim)
+{
+	Rows		now = shard_rows_of(claim->table);
+	const Rows *before = &claim->before;
+
+	return now.kind != before->kind || now.key != before->key || now.follows != before->follows || now.parent != before->parent ||
+		(now.kind == ROWS_SINGLE && namestrcmp(&now.place, NameStr(before->place)) != 0);
+}
+
+static bool
+must_move(const Claim *claim)
+{
+	return claim != NULL && get_rel_relkind(claim->table) == RELKIND_RELATION && (claim->has_own_values || has_new_place(claim));
+}
+
+/* Until its rows have moved, a statement would look for them in the wrong place. */
+void
+shard_check_rows_arrived(Oid table)
+{
+	if (likely(claims == NIL))
+		return;
+	foreach_ptr(Claim, claim, claims)
+	{
+		if (must_move(claim) && (!OidIsValid(table) || list_member_oid(find_all_inheritors(table, NoLock, NULL), claim->table)))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("the rows of \"%s\" reach their shards only when this statement ends", get_rel_name(claim->table)),
+					 errhint("End the DO block after the change of the table, and use its rows in the next statement."),
+					 shard_note_refusal()));
+	}
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+	{
+		if (OidIsValid(moving.table))
+			elog(ERROR, "a gateway has not finished moving the rows of table %u", moving.table);
+		shard_check_rows_arrived(InvalidOid);
+	}
+	claims = NIL;
+	moving.table = InvalidOid;
+}
+
+/* The subtransaction's resource owner closes the file. */
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	if (event != SUBXACT_EVENT_ABORT_SUB)
+		return;
+	while (claims != NIL && ((Claim *) llast(claims))->made_in >= ending)
+		claims = list_delete_last(claims);
+	if (moving.begun_in >= ending)
+		moving.table = InvalidOid;
+}
+
+static void
+listen_to_transactions(void)
+{
+	static bool listens = false;
+
+	if (!listens)
+	{
+		RegisterXactCallback(watch_transaction, NULL);
+		RegisterSubXactCallback(watch_subtransaction, NULL);
+	}
+	listens = true;
+}
+
+static Claim *
+add_claim(Oid table)
+{
+	Claim		own = {table, shard_rows_of(table), false, GetCurrentSubTransactionId()};
+	MemoryContext old;
+
+	if (claim_of(table) != NULL)
+		return claim_of(table);
+	listen_to_transactions();
+	old = MemoryContextSwitchTo(TopTransactionContext);
+	claims = lappend(claims, memcpy(palloc_object(Claim), &own, sizeof(Claim)));
+	MemoryContextSwitchTo(old);
+	return llast(claims);
+}
+
+/* A move also takes a gateway of this release, and version 1.2 of the extension's SQL, whose marks tell change feeds of it. */
+void
+shard_allow_relocation(Relocating which)
+{
+	bool		is_possible = !creating_extension && shard_gateway_has_numbers() &&
+		get_attnum(get_relname_relid("functions", this_shard.schema), "compared_id") != InvalidAttrNumber;
+
+	relocating = is_possible ? which : RELOCATES_NONE;
+}
+
+bool
+shard_may_relocate(void)
+{
+	return relocating != RELOCATES_NONE;
+}
+
+/* The valid foreign key by which the table follows its parent, or NULL */
+static ForeignKeyCacheInfo *
+key_to_parent(Relation table, Rows rows, Oid *index)
+{
+	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
+	{
+		HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(key->conoid));
+
+		*index = ((Form_pg_constraint) GETSTRUCT(row))->conindid;
+		if (key->confrelid == rows.parent && key->nkeys == 1 && key->conkey[0] == rows.follows && key->confkey[0] == rows.referenced &&
+			((Form_pg_constraint) GETSTRUCT(row))->convalidated)
+			return key;
+	}
+	return NULL;
+}
+
+static bool
+has_followers(Oid table)
+{
+	foreach_oid(referrer, heap_truncate_find_FKs(list_make1_oid(table)))
+	{
+		if (shard_rows_of(referrer).parent == table)
+			return true;
+	}
+	return false;
+}
+
+/*
+ * The table is locked, has rows here, and may be about to get another place.  Returns whether
+ * the rows can go there.  Those of a table that follows need a valid foreign key.  And the rows
+ * that follow this table would have to go along, which only a workflow does.
+ */
+bool
+shard_claim_rows(Oid relation)
+{
+	Rows		rows = shard_rows_of(relation);
+	Relation	table = table_open(relation, NoLock);
+	bool		lacks_parents = rows.follows != InvalidAttrNumber && key_to_parent(table, rows, &(Oid) {InvalidOid}) == NULL;
+	bool		is_unplaced = rows.kind == ROWS_SINGLE || table->rd_createSubid != InvalidSubTransactionId;
+
+	table_close(table, NoLock);
+	if (relocating == RELOCATES_NONE || lacks_parents)
+		return false;
+	if (claim_of(relation) == NULL && (!(is_unplaced || relocating == RELOCATES_ANY) || has_followers(relation)))
+		return false;
+	(void) add_claim(relation);
+	return true;
+}
+
+/* Each shard is about to compute values for its own copy of this reference table.  Home's will replace the others. */
+void
+shard_claim_copies(Oid relation)
+{
+	foreach_oid(member, find_all_inheritors(relation, AccessShareLock, NULL))
+		add_claim(member)->has_own_values = true;
+}
+
+/* After each definition */
+void
+shard_report_relocation(void)
+{
+	bool		needs_gateway = shard_has_late_checks();
+
+	foreach_ptr(Claim, claim, claims)
+	{
+		if (must_move(claim))
+			needs_gateway = true;
+		else
+			claims = foreach_delete_current(claims, claim);
+	}
+	if (needs_gateway)
+		shard_report("moves");
+}
+
+/*
+ * The gateway's orders
+ */
+
+/* For each: how many parents lie between it and a key, whether all shards get its rows, its schema and its name. */
+static void
+list_tables(void)
+{
+	foreach_ptr(Claim, claim, claims)
+	{
+		Rows		rows = shard_rows_of(claim->table);
+		StringInfoData value;
+		int			depth = 0;
+
+		if (!must_move(claim))
+			continue;
+		for (Rows above = rows; OidIsValid(above.parent) && depth <= MAX_KEY_STEPS; above = shard_rows_of(above.parent))
+			depth++;
+		initStringInfo(&value);
+		appendStringInfo(&value, "%c%c%s%c%s%c", depth, rows.kind == ROWS_REFERENCE,
+						 get_namespace_name(get_rel_namespace(claim->table)), '\0', get_rel_name(claim->table), '\0');
+		shard_send_value('N', &value);
+	}
+}
+
+/* Rows travel without dropped columns, because a shard that was added later has none. */
+static TupleDesc
+live_columns(Relation table)
+{
+	TupleDesc	all = RelationGetDescr(table);
+	TupleDesc	live;
+	int			count = 0;
+
+	for (int i = 0; i < all->natts; i++)
+		count += !TupleDescAttr(all, i)->attisdropped;
+	live = CreateTemplateTupleDesc(count);
+	count = 0;
+	for (int i = 0; i < all->natts; i++)
+	{
+		if (!TupleDescAttr(all, i)->attisdropped)
+			TupleDescCopyEntry(live, ++count, all, i + 1);
+	}
+	return live;
+}
+
+static void
+write_rows(Relation table, BufFile *file)
+{
+	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
+	TableScanDesc scan = table_beginscan_strat(table, snapshot, 0, NULL, true, false);
+	TupleTableSlot *stored = table_slot_create(table, NULL);
+	TupleTableSlot *row = MakeSingleTupleTableSlot(live_columns(table), &TTSOpsVirtual);
+	RowCoder   *coder = shard_row_coder(row->tts_tupleDescriptor, true);
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate moved row", ALLOCSET_DEFAULT_SIZES);
+
+	while (table_scan_getnextslot(scan, ForwardScanDirection, stored))
+	{
+		MemoryContext old = MemoryContextSwitchTo(memory);
+		StringInfoData bytes;
+
+		CHECK_FOR_INTERRUPTS();
+		slot_getallattrs(stored);
+		ExecClearTuple(row);
+		for (int from = 0, to = 0; from < table->rd_att->natts; from++)
+		{
+			if (TupleDescAttr(table->rd_att, from)->attisdropped)
+				continue;
+			row->tts_values[to] = stored->tts_values[from];
+			row->tts_isnull[to++] = stored->tts_isnull[from];
+		}
+		initStringInfo(&bytes);
+		shard_write_row(coder, ExecStoreVirtualTuple(row), &bytes);
+		/* The file allocates for its next segment in the current context. */
+		MemoryContextSwitchTo(TopTransactionContext);
+		BufFileWrite(file, &bytes.len, sizeof(bytes.len));
+		BufFileWrite(file, bytes.data, bytes.len);
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+	}
+	MemoryContextDelete(memory);
+	ExecDropSingleTupleTableSlot(row);
+	ExecDropSingleTupleTableSlot(stored);
+	table_endscan(scan);
+	UnregisterSnapshot(snapshot);
+}
+
+/* As CLUSTER does, it doesn't check unique values, because the rows are the same as before. */
+static void
+build_indexes(Oid table, int flags)
+{
+	CommandCounterIncrement();
+	(void) reindex_relation(NULL, table, flags, &(ReindexParams) {0});
+}
+
+static void
+empty_table(Relation table)
+{
+	CheckTableForSerializableConflictIn(table);
+	RelationSetNewRelfilenumber(table, table->rd_rel->relpersistence);
+	if (OidIsValid(table->rd_rel->reltoastrelid))
+	{
+		Relation	toast = table_open(table->rd_rel->reltoastrelid, AccessExclusiveLock);
+
+		RelationSetNewRelfilenumber(toast, toast->rd_rel->relpersistence);
+		table_close(toast, NoLock);
+	}
+	/* Each row will have all its values, and the defaults of older rows may differ between shards. */
+	RelationClearMissing(table);
+	build_indexes(RelationGetRelid(table), REINDEX_REL_PROCESS_TOAST);
+	pgstat_count_truncate(table);
+}
+
+/*
+ * A change feed gives a transaction's changes shard by shard, home first, and judges those of other
+ * shards by the table's last place.  So away from home all of them must come after the move.
+ */
+static void
+check_feeds(Relation table)
+{
+	PublicationDesc published;
+
+	if (this_shard.is_home || !CheckRelationLockedByMe(table, RowExclusiveLock, false))
+		return;
+	RelationBuildPublicationDesc(table, &published);
+	if (published.pubactions.pubinsert || published.pubactions.pubupdate || published.pubactions.pubdelete)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot move the rows of the published table \"%s\" after this transaction has written it on shard \"%s\"",
+						RelationGetRelationName(table), NameStr(this_shard.name)),
+				 errdetail("A change feed could give the changes of a row in the wrong order."),
+				 errhint("Give the table its place before you write it, or commit in between."),
+				 shard_note_refusal()));
+}
+
+static void
+begin_table(Relation table)
+{
+	Claim	   *claim = claim_of(RelationGetRelid(table));
+	ResourceOwner owner = CurrentResourceOwner;
+	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
+
+	CheckTableNotInUse(table, "move the rows of");
+	if (claim == NULL || has_new_place(claim))
+		check_feeds(table);
+	listen_to_transactions();
+	CurrentResourceOwner = CurTransactionResourceOwner;
+	moving.file = BufFileCreateTemp(false);
+	CurrentResourceOwner = owner;
+	MemoryContextSwitchTo(old);
+	moving.table = RelationGetRelid(table);
+	moving.begun_in = GetCurrentSubTransactionId();
+	if (claim == NULL && !shard_is_empty(moving.table))
+		elog(ERROR, "shard \"%s\" has not expected the rows of \"%s\" to move", NameStr(this_shard.name), RelationGetRelationName(table));
+	if (claim != NULL && (claim->before.kind != ROWS_REFERENCE || this_shard.is_home))
+		write_rows(table, moving.file);
+	if (BufFileSeek(moving.file, 0, 0, SEEK_SET) != 0)
+		elog(ERROR, "could not rewind the file with the rows of \"%s\"", RelationGetRelationName(table));
+	empty_table(table);
+	if (claim == NULL || has_new_place(claim))
+		shard_check_later(moving.table);
+	claims = list_delete_ptr(claims, claim);
+}
+
+static void
+take_rows(StringInfo rows)
+{
+	int			length;
+
+	while (rows->len < BATCH_BYTES && BufFileReadMaybeEOF(moving.file, &length, sizeof(length), true) > 0)
+	{
+		pq_sendint32(rows, length);
+		enlargeStringInfo(rows, length);
+		BufFileReadExact(moving.file, rows->data + rows->len, length);
+		rows->len += length;
+	}
+}
+
+static bool
+has_parent(ParentSearch *search, Rows *rows, Datum value)
+{
+	Relation	index = index_open(search->index, AccessShareLock);
+	Oid			left;
+	Oid			right;
+	ScanKeyData key;
+	SysScanDesc scan;
+	bool		found;
+
+	op_input_types(search->equality, &left, &right);
+	ScanKeyEntryInitialize(&key, 0, rows->referenced, BTEqualStrategyNumber, right, index->rd_indcollation[0],
+						   get_opcode(search->equality), value);
+	scan = systable_beginscan(search->table, search->index, true, search->snapshot, 1, &key);
+	found = systable_getnext(scan) != NULL;
+	systable_endscan(scan);
+	index_close(index, NoLock);
+	return found;
+}
+
+/* "takes_rest": no other shard has taken it.  A row whose parent is missing stays here, so that its foreign key fails. */
+static bool
+belongs_here(TupleTableSlot *row, Rows *rows, ParentSearch *search, bool takes_rest)
+{
+	int			column = Max(rows->key, rows->follows) - 1;
+
+	if (rows->kind != ROWS_SHARDED)
+		return rows->kind == ROWS_REFERENCE || namestrcmp(&rows->place, NameStr(this_shard.name)) == 0;
+	if (row->tts_isnull[column])
+		return takes_rest;
+	if (rows->follows != InvalidAttrNumber)
+		return takes_rest || has_parent(search, rows, row->tts_values[column]);
+	return shard_key_is_here(row->tts_values[column], TupleDescAttr(row->tts_tupleDescriptor, column)->atttypid);
+}
+
+static void
+put_rows(Relation table, StringInfo given, StringInfo others)
+{
+	bool		takes_rest = pq_getmsgbyte(given) != 0;
+	Rows		rows = shard_rows_of(moving.table);
+	TupleDesc	live = live_columns(table);
+	RowCoder   *coder = shard_row_coder(live, false);
+	Datum	   *values = palloc_array(Datum, live->natts);
+	bool	   *nulls = palloc_array(bool, live->natts);
+	TupleTableSlot *row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsVirtual);
+	BulkInsertState bulk = GetBulkInsertState();
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate moved row", ALLOCSET_DEFAULT_SIZES);
+	ParentSearch search = {0};
+
+	if (rows.follows != InvalidAttrNumber)
+	{
+		ForeignKeyCacheInfo *key = key_to_parent(table, rows, &search.index);
+
+		if (key == NULL)
+			ereport(ERROR,
+					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+					 errmsg("%s follows a parent, and needs a valid foreign key to it", RelationGetRelationName(table))));
+		search.equality = key->conpfeqop[0];
+		search.table = table_open(rows.parent, AccessShareLock);
+		search.snapshot = RegisterSnapshot(GetLatestSnapshot());
+	}
+	while (given->cursor < given->len)
+	{
+		MemoryContext old = MemoryContextSwitchTo(memory);
+		int			start = given->cursor;
+
+		CHECK_FOR_INTERRUPTS();
+		(void) pq_getmsgint(given, 4);
+		shard_read_row(coder, given, values, nulls);
+		ExecClearTuple(row);
+		for (int from = 0, to = 0; to < table->rd_att->natts; to++)
+		{
+			bool		is_dropped = TupleDescAttr(table->rd_att, to)->attisdropped;
+
+			row->tts_isnull[to] = is_dropped || nulls[from];
+			row->tts_values[to] = is_dropped ? (Datum) 0 : values[from++];
+		}
+		if (belongs_here(ExecStoreVirtualTuple(row), &rows, &search, takes_rest))
+			table_tuple_insert(table, row, GetCurrentCommandId(true), TABLE_INSERT_NO_LOGICAL, bulk);
+		else
+			appendBinaryStringInfo(others, given->data + start, given->cursor - start);
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+	}
+	FreeBulkInsertState(bulk);
+	ExecDropSingleTupleTableSlot(row);
+	if (search.table != NULL)
+	{
+		UnregisterSnapshot(search.snapshot);
+		table_close(search.table, NoLock);
+	}
+}
+
+/* Older snapshots would find the table empty, so "moved_by" makes them fail.  Only a new table can become single. */
+static void
+end_table(void)
+{
+	Oid			table = moving.table;
+
+	BufFileClose(moving.file);
+	moving.table = InvalidOid;
+	build_indexes(table, 0);
+	shard_note_whole_copy(table);
+	shard_run_own("UPDATE quorate.tables SET moved_by = $2 WHERE relation = $1 AND kind <> 'single'", 2, (Oid[]) {REGCLASSOID, XID8OID},
+				  (Datum[]) {ObjectIdGetDatum(table), FullTransactionIdGetDatum(GetTopFullTransactionId())}, NULL);
+	shard_announce_change();
+}
+
+static Oid
+table_named_in(StringInfo order)
+{
+	Oid			schema = get_namespace_oid(pq_getmsgrawstring(order), false);
+
+	return get_relname_relid(pq_getmsgrawstring(order), schema);
+}
+
+/* The functions of the table's types and indexes run as its owner. */
+static void
+work_on_table(char verb, StringInfo order, StringInfo answer)
+{
+	Relation	table = table_open(verb == 'B' ? table_named_in(order) : moving.table, AccessExclusiveLock);
+	int			level = shard_use_plain_settings();
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(table->rd_rel->relowner, security | SECURITY_RESTRICTED_OPERATION);
+	if (verb == 'B')
+		begin_table(table);
+	else
+		put_rows(table, order, answer);
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+	table_close(table, NoLock);
+}
+
+void
+shard_follow_relocation_order(StringInfo order)
+{
+	char		verb = pq_getmsgbyte(order);
+	StringInfoData answer;
+
+	if (!shard_has_changed_definitions() || OidIsValid(moving.table) != (verb == 'T' || verb == 'P' || verb == 'E'))
+		elog(ERROR, "the order \"%c\" to move rows is out of turn", verb);
+	initStringInfo(&answer);
+	if (verb == 'L')
+		list_tables();
+	else if (verb == 'B' || verb == 'P')
+		work_on_table(verb, order, &answer);
+	else if (verb == 'T')
+		take_rows(&answer);
+	else if (verb == 'E')
+		end_table();
+	else
+		shard_run_late_checks(false);
+	if (answer.len > 0)
+		shard_send_value('R', &answer);
+}
