@@ -35,6 +35,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
@@ -194,6 +195,7 @@ _PG_init(void)
 	quorate_install_own_logins();
 	shard_install_stamps();
 	shard_install_call_stack();
+	shard_install_shipping();
 	shard_install_refusals();
 	shard_install_samples();
 	shard_install_replication();

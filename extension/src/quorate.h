@@ -15,6 +15,7 @@
  *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
  *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *	sharding/guards/		Refuse what one shard would answer wrongly.
+ *	sharding/shipping/		Move a row to the shard of its new key, with the rows that follow it.
  *	sharding/unique/		Unique indexes without the key hold over all shards.
  *	sharding/transaction/	Transactions and snapshots that span shards.
  *	sharding/ddl/			Keep the definitions of all shards the same.

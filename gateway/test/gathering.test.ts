@@ -462,7 +462,6 @@ test("statements over several shards", async (t) => {
       "delete from orders o where id in (select id from orders where part = o.part order by random() limit 1)",
       "delete from orders using unnest(array[random()]) r where weight < r",
       "merge into archive a using orders o on a.id = o.id when not matched then insert values (o.customer, o.id)",
-      "update orders set customer = price from parts where code = part",
       "with gone as (delete from orders returning id) insert into countries select id from orders",
     ]) {
       await t.rejects(app.query(sql), { code: "0A000", hint: /./ }, sql);

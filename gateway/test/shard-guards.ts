@@ -38,7 +38,11 @@ const manySets = (count: number): string => `begin; ${add(1)}; ${"set local app.
 const long = (length: number): string => `select 1 /*${"x".repeat(length)}*/`;
 
 const pairs: readonly Pair[] = [
-  ["with d as (update t set id = id + 1) select", "0A000", "with d as (delete from t where id = 0) select"],
+  [
+    "update t set n = length(set_config('app.x', 'a', true))",
+    "0A000",
+    "with d as (delete from t where id = 0) select",
+  ],
   ["begin; prepare transaction 'x'", "0A000", "begin; commit"],
   ["set quorate.everywhere = on", "0A000", "set local quorate.block_timeout = 1"],
   ["set quorate.deciding = 'a'", "0A000", "set local app.deciding = 'a'"],
@@ -86,7 +90,7 @@ const pairs: readonly Pair[] = [
     "do 'begin perform 1 / 0; exception when others then null; end'",
   ],
   [
-    "prepare p as with d as (update t set id = id + 1) select; execute p",
+    "prepare p as update t set n = length(set_config('app.x', 'a', true)); execute p",
     "0A000",
     "prepare q as select count(*) from t where id = 2; execute q",
   ],

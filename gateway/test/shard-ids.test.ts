@@ -82,8 +82,8 @@ test("tables with ids", async (t) => {
         "a parent is replaced",
       );
       await t.rejects(app.query(`update projects set org = ${org} where id = 2`), {
-        code: "0A000",
-        message: /cannot change the key/,
+        code: "23503",
+        constraint: "of_project",
       });
 
       await app.query(`alter table notes add project int; update notes set project = 2 where id = ${org}`);

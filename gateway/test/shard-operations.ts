@@ -121,7 +121,7 @@ test("the gateway of a sharded database", async (t) => {
     await a.query(`begin; ${add(1)}`);
     home.set({ ...home.view, holding: true });
     const sinceMs = performance.now();
-    await t.rejects(a.query("update t set id = id + 1"), { code: "0A000" });
+    await t.rejects(a.query("update t set n = length(set_config('app.x', 'a', true))"), { code: "0A000" });
     assertWithin(
       t,
       performance.now() - sinceMs,

@@ -42,7 +42,7 @@ test("sessions of a sharded database", async (t) => {
 
   await t.test("what can't be done is refused", async (t) => {
     for (const text of [
-      "with d as (update t set id = id + 1) select",
+      "update t set n = length(set_config('app.x', 'a', true))",
       "begin; prepare transaction 'x'",
       "set quorate.everywhere = on",
       "select set_config('quorate.map', '', false)",

@@ -80,13 +80,13 @@ test("tenants at home and away", async (t) => {
   await expect("select for_shop(KEY, 'select') from audit", "0A000");
   await expect(
     "insert into events values (KEY, 'select'); update events set shop = NEIGHBOUR where shop = KEY",
-    "0A000",
+    "ok",
   );
   await expect("select for_shop(KEY, 'select'), for_shop(NEIGHBOUR, 'select')", "0A000");
   for (const { key, neighbour } of tenants) {
     const save = (to: number) =>
       outcome(app.query({ name: "save", text: "update shops set id = $1 where id = $2", values: [to, key] }));
-    t.same([await save(key), await save(key), await save(neighbour)], ["ok", "ok", "0A000"]);
+    t.same([await save(key), await save(key), await save(neighbour)], ["ok", "ok", "23505"]);
   }
 
   await t.test("two tenants, also if they are neighbours", async () => {

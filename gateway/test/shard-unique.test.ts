@@ -198,7 +198,7 @@ test("unique values on three shards", async (t) => {
       );
       t.match(await errorsOf(copy("cards (org, owner)", `${org},1\n`)), /23505.*cards_owner_key/);
       const moved = `update parts set org = ${org}, day = 3 where (id, day) = (1, 1)`;
-      t.match(await errorsOf(moved), /0A000.*cannot change the key/, "with its partition");
+      await same(t, ["begin", moved, "select * from parts order by 1, 2", "rollback"]);
     }
     await same(t, ["update parts set day = 3 where (id, day) = (1, 1)", "drop table cards"]);
   });

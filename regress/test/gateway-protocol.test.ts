@@ -101,6 +101,10 @@ test("a shard sends the vectors", async (t) => {
       text: `begin; set local quorate_sharding.counts_rows = on; insert into noted values (${keyOn.s2})`,
       options: `${asGateway} -c quorate_sharding.sorts=on`,
     },
+    arrived: {
+      text: "begin; set local quorate.stamp = 'relay R3:app;.2:s11:01:04:0/100:'",
+      varies: /^arrived s1 0\/10 [\dA-F]+\/[\dA-F]+$/,
+    },
     loose: { text: `begin; set local quorate.branch = 'a'; ${orphan}` },
     // Without probes, the shard must assume that another one has the parent.
     apart: { text: `begin; ${orphan}`, options: withoutProbes },

@@ -28,6 +28,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     ...gateway("shard-numbers", "feed-consumers"),
     ...gateway("shard-bounds", "shard-orphans"),
     ...gateway("shard-policies"),
+    ...gateway("shard-keys"),
   ],
   S6: [
     ...gateway("shard-unique", "shard-visibility", "shard-answers", "shard-row-order"),

@@ -10,7 +10,7 @@ import { anomaliesIn, hasCycleSoFar, type Operation, summaryOf } from "./histori
 import { listWays, startLists } from "./histories/lists.ts";
 import { repeatable } from "./histories/sessions.ts";
 import { Site } from "./histories/site.ts";
-import { startValues, valueWays } from "./histories/values.ts";
+import { cartWays, startCarts, startValues, valueWays } from "./histories/values.ts";
 
 const seed = Number(process.env["QUORATE_SEED"] ?? Date.now() % 1_000_000);
 
@@ -39,6 +39,8 @@ test("the checker finds each anomaly, and none in operations that overlap", asyn
   t.same(kindsIn({ ...claim, ...early }, { ...claim, ...late }), twice);
   t.same(kindsIn({ ...skip, ...early }, { ...claim, ...late }), skipped);
   t.same(kindsIn({ ...claim, ...early }, { ...skip, ...late, found: false }), skipped);
+  const counts = [0, 1, 2].map((rows) => kindsIn({ kind: "count", ...early, way: "a read", rows }).length);
+  t.same(counts, [1, 0, 1]);
   t.same(kindsIn({ ...claim, ...long }, { ...skip, ...early }), []);
 });
 
@@ -81,7 +83,8 @@ test(`histories on three shards (seed ${seed})`, async (t) => {
     startValues(sessions);
     await onEachShard(valueWays, 10);
     startCommits(sessions);
-    await onEachShard([...valueWays, ...commitWays], 8);
+    startCarts(sessions);
+    await onEachShard([...valueWays, ...commitWays, ...cartWays], 8);
     await sessions.stop();
     t.comment(JSON.stringify(Object.fromEntries(sessions.counts)));
     t.same(summaryOf(anomaliesIn(sessions.history)), [], `${sessions.history.length} operations`);

@@ -48,6 +48,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
@@ -179,6 +180,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 	if (is_shard())
 	{
 		shard_prepare_guards(queryDesc->estate);
+		shard_watch_new_keys(queryDesc->estate);
 		shard_watch_copies(queryDesc);
 		shard_watch_keys(queryDesc, eflags);
 		shard_watch_links(queryDesc);

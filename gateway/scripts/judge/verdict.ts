@@ -105,7 +105,6 @@ const refusals: readonly (readonly [RegExp, string?])[] = [
   [/^0A000: this statement needs rows of .* from several shards/, "rows of several shards in one statement"],
   [/^0A000: .* is on another shard than the rest/, "tables of several shards in one statement"],
   [/^0A000: the key for .* is not known/, "a key that is not known before the statement runs"],
-  [/^0A000: this statement may move a row/, "a change of a key"],
   [/^0A000: each shard of .* could compute another value/, "a value that each shard would compute by itself"],
   [/^0A000: can't make .* from a temporary table/, "a table from a temporary one"],
   [/^0A000: (.*) is not supported (?:in a sharded database|for a sequence that other shards)/],

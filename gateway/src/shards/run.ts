@@ -338,7 +338,14 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
   }
   if (byId !== undefined && executes) {
     await beginUnlessLast(reply);
-    return runById(reply, plan, byId, routed, () => runUnnamed(reply, way, routed, plan));
+    return runById(
+      reply,
+      plan,
+      byId,
+      routed,
+      () => runUnnamed(reply, way, routed, plan),
+      way.kind !== "refused",
+    );
   }
   if (!explains && way.kind === "gather" && !way.onEach && (executes || mayBeBound(node))) {
     await beginUnlessLast(reply);

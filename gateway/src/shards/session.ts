@@ -440,6 +440,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       this.#context.transactions.current?.loosens(text);
       return;
     }
+    void (text.startsWith("arrived ") && this.#context.transactions.current?.marks.add("hands over"));
     noteBuilt(this.#context, text);
     (this.calls.missed ?? this.#context.missed).hear(text);
     this.#context.transactions.current?.reports.hear(shardSession.shard, text);

@@ -45,7 +45,7 @@ export type ShardedTable = Columns & {
   readonly ids?: ReadonlyMap<string, string>;
   /** Row-level security is enabled, so its policies may confine a statement to one key. */
   readonly rowSecurity?: true;
-  /** Its shards refuse a change of a row's key. */
+  /** It has a unique constraint without the key, or a foreign key without the key to a sharded table. */
   readonly keepsKey?: true;
   /** UPDATE or DELETE fires a trigger even if it finds no row. */
   readonly statementTriggers?: true;

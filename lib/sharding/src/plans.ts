@@ -106,7 +106,7 @@ export type ById = {
   readonly id: string;
   /** Its group has the type of the id. */
   readonly value: KeyInput;
-  /** The key that it sets, which is the row's own unless it fails. */
+  /** The key that it sets, which is usually the row's own. */
   readonly likely?: KeyInput;
   /** It neither writes nor locks, and can be gathered. */
   readonly isRead: boolean;

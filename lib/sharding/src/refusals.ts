@@ -23,10 +23,6 @@ const refusals = {
     message: (name) => `the key for ${name} is not known before the statement runs`,
     hint: "Give the key as a literal or a parameter of the key's type.",
   },
-  key_changes: {
-    message: (name) => `this statement may move a row of ${name} to another shard`,
-    hint: "Leave the key out of SET, or compare it with the same value in WHERE. To change it, delete the row and insert it.",
-  },
   reference_differs: {
     message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,
     hint: "Compute the values first, and give all columns that have volatile defaults.",

@@ -123,9 +123,9 @@ t.test("EXPLAIN (SHARDS)", async (test) => {
     "  Plan: each",
   ]);
   test.match(explained("EXPLAIN (SHARDS) TABLE a"), [/^Runs pieces on s1, s2, and the rest on one of them/]);
-  test.match(explained("EXPLAIN (SHARDS) UPDATE a SET k = k + 1"), [
-    /^Refused: .* a row of a/,
-    /Hint: Leave the key out/,
+  test.match(explained("EXPLAIN (SHARDS) UPDATE a SET k = length(set_config('a.b', 'c', true))"), [
+    /^Refused: can't call set_config/,
+    /Hint: Call it in a statement of its own/,
   ]);
   test.match(explained("EXPLAIN (SHARDS) INSERT INTO a VALUES (1), (2), (3), (4)"), [
     /^Each row/,

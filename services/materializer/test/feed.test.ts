@@ -272,6 +272,9 @@ test("unique values that go from shard to shard", async (t) => {
         ...["begin", `delete from tickets where account = ${b} and id = ${y}`, add(y, c), "commit"],
         ...["begin", `delete from tickets where account = ${c} and id = ${y}`, add(y, b), "commit"],
         `${drop(y)}; ${add(y, c)}`,
+        ...[a, c, b].map((account) => `update tickets set account = ${account} where id = ${x}`),
+        [c, a, b].map((account) => `update tickets set account = ${account} where id = ${x}`).join("; "),
+        ...[1, 2].map(() => `update tickets set account = ${b + c} - account where id in (${x}, ${y})`),
       ]) {
         await client.query(sql);
       }

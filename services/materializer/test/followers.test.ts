@@ -174,6 +174,9 @@ test("they move while they are written", async (t) => {
     await app.query(`with parents as (insert into orders select n, n % 10 from generate_series(100, 109) n)
       insert into lines select n, 100 + n % 10, repeat('x', 100000) from generate_series(100, 159) n`);
     await carryOut(name, "compare");
+    await app.query(`update orders set shop = (shop + 1) % 10 where id between 100 and 109;
+      update lines set order_id = 100 + (order_id + 3) % 10 where id between 100 and 109`);
+    await carryOut(name, "compare");
     await app.query("delete from orders where id between 100 and 109");
     if (!skip) {
       await carryOut(name, "switch", "compare", "reverse", "compare");
@@ -258,25 +261,21 @@ test("what would work for only some keys is refused for all", async (t) => {
   const [own = 0, ...others] = await threeShops();
   for (const other of others) {
     const refused = {
-      [`update lines set order_id = ${20 + other} where id = ${20 + own}`]: "23503",
       [`insert into likes values (${20 + own}, ${other})`]: "23503",
       [`begin; insert into notes values (400); insert into lines values (400, ${20 + other}); commit`]:
-        "23503",
-      [`begin; delete from lines where id = ${20 + own}; update notes set line = ${20 + other} where line = ${20 + own}; commit`]:
         "23503",
       [`begin; delete from lines where id = ${20 + own}; insert into lines values (${20 + own}, ${20 + other}); commit`]:
         "23503",
       [`insert into lines values (${20 + own}, ${20 + other}) on conflict (id) do update set body = ''`]:
         "23505",
       [`insert into lines values (${20 + own}, ${20 + other})`]: "23505",
-      [`update orders set shop = ${other} where id = ${20 + own}`]: "0A000",
+      [`update orders set shop = ${other} where id = ${20 + own}`]: "23503",
       [`alter table likes alter order_id type int using case order_id when ${20 + own} then ${20 + other} else order_id end`]:
         "23503",
       [`alter table orders alter id type int using case id when ${20 + own} then ${20 + other} when ${20 + other} then ${20 + own} else id end`]:
         "23503",
       [`alter table likes drop constraint likes_order_id_fkey; update likes set order_id = ${20 + other} where order_id = ${20 + own};
         alter table likes add foreign key (order_id) references orders`]: "23503",
-      [`insert into logs values (90); update logs set order_id = ${20 + other} where id = 90`]: "23503",
     };
     for (const [sql, code] of Object.entries(refused)) {
       t.equal(await outcome(sql), code, sql);
@@ -307,11 +306,8 @@ test("the error names the foreign key that one server would name", async (t) => 
   for (const shop of await threeShops()) {
     t.equal(await blamed(`insert into tags values (${shop}, 999)`), "tags_order_id_fkey");
     t.equal(await blamed(`insert into tags values (999, ${20 + shop})`), "tags_user_id_fkey");
-    t.equal(
-      await blamed(`insert into logs values (90); update logs set order_id = ${20 + shop} where id = 90`),
-      "logs_order_id_fkey with a hint",
-    );
   }
+  t.equal(await blamed("update logs set order_id = 999 where id = 1"), "logs_order_id_fkey");
   t.equal(await blamed("insert into tags values (999, 999)"), "tags_user_id_fkey");
   await app.query("drop table tags");
 });
@@ -368,20 +364,16 @@ test("new tables are placed by their foreign keys", async (t) => {
   t.equal(new Set(await shards.onEach("select quorate.definitions_digest()")).size, 1);
 });
 
-test("a change of partition gives no row a parent with another key", async (t) => {
+test("a row can get a parent with another key while it changes its partition", async (t) => {
   const [own = 0, ...others] = await threeShops();
   await app.query(`create table days (day int, order_id int references orders) partition by list (day);
     create table day1 partition of days for values in (1); create table day2 (order_id int, day int);
     alter table days attach partition day2 default; insert into days values (1, ${20 + own}), (1, null)`);
-  const moving = (to: number, from: string) =>
-    outcome(`update days set day = 2, order_id = ${to} where order_id ${from}`);
-  for (const other of others) {
-    t.same(
-      [await moving(20 + other, "is not null"), await moving(20 + other, "is null")],
-      ["23503", "23503"],
-    );
+  for (const [at, shop] of [...others, own].entries()) {
+    await app.query(`update days set day = ${2 - (at % 2)}, order_id = ${20 + shop}`);
+    const joined = `select count(*)::int from days d join orders o on o.id = d.order_id where shop = ${shop}`;
+    t.equal(await firstValue(app, joined), 2);
   }
-  t.equal(await moving(30 + own, "is not null"), "ok", "control");
   await app.query("drop table days");
 });
 

@@ -42,6 +42,9 @@ async function carryOut(
     const [one, other] = ++round % 2 ? [1, 2] : [2, 1];
     await app.query(`update tasks set n = n + 1; delete from tasks where id in (79, 80, ${round});
       insert into tasks values (79, ${one}, ${one}), (80, ${other}, ${other})`);
+    await app.query(
+      `update projects set org = ${round + 8} where id = 8; update tasks set org = ${round + 8} where project = 8`,
+    );
     const before = await firstValue(app, rowsSql);
     await bench.order(name, order, { mostPauseMs: 60_000 });
     t.equal(await firstValue(app, rowsSql), before, order);
@@ -92,7 +95,7 @@ test("the tables are moved, resharded and altered, and each way leads back", asy
     "wider",
   );
   await carryOut(t, "wider", ["switch", "reverse", "switch", "complete"]);
-  await t.rejects(app.query("update projects set org = 4 where id = 2"), { code: "0A000" });
+  await t.rejects(app.query("update projects set org = 4 where id = 2"), violation);
 
   await start("merge_shards('app', '{s1,s2}', 's2')", "reshard-app");
   await carryOut(t, "reshard-app", ["switch", "reverse", "switch", "complete"]);

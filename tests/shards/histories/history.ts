@@ -21,6 +21,8 @@ export type Operation = Span &
     | { readonly kind: "claim"; readonly value: string; readonly told: Told }
     /** It has skipped the row. The span is that of the statement which took its snapshot. `found`: by a later SELECT. */
     | { readonly kind: "skip"; readonly value: string; readonly way: string; readonly found?: boolean }
+    /** A statement has looked for one row that exists all the time, and whose key changes. */
+    | { readonly kind: "count"; readonly way: string; readonly rows: number }
     /** A transaction of lists.ts has sent its COMMIT. */
     | ({ readonly kind: "lists"; readonly way: string; readonly told: Told } & ListTransaction)
     | { readonly kind: "final lists"; readonly lists: ReadonlyMap<string, readonly number[]> }
@@ -33,6 +35,7 @@ export type AnomalyKind =
   | "a rolled back commit is visible"
   | "a job is taken twice"
   | "a unique value is there twice"
+  | "a moving row is missed or is there twice"
   | "a row is skipped for one that the snapshot lacks"
   | "a list has other writers than those that have committed"
   | "transactions have no serial order"
@@ -73,6 +76,9 @@ function* anomaliesOfValues(history: readonly Operation[]): Generator<Anomaly> {
     for (const value of repeated(values)) {
       yield { kind: "a unique value is there twice", detail: `${value}, by ${way}` };
     }
+  }
+  for (const { way, rows } of all(history, "count").filter((each) => each.rows !== 1)) {
+    yield { kind: "a moving row is missed or is there twice", detail: `${rows} rows, by ${way}` };
   }
   const claims = all(history, "claim").filter(({ told }) => told !== "failed");
   for (const value of repeated(claims.filter(({ told }) => told === "committed").map((each) => each.value))) {

@@ -1,4 +1,4 @@
-/** Unique values pass from tenant to tenant while others list them, and sessions race to insert new ones. */
+/** Unique values and whole rows pass from tenant to tenant while others list them, and sessions race to insert new ones. */
 import { sleep } from "@quorate/common";
 import type pg from "pg";
 import { type Told, toldBy } from "../lib/books.ts";
@@ -7,7 +7,12 @@ import { repeatable, rowsOf, type Sessions, serializable, tenants, unless, withi
 export const valuesSql = `
   create table leases (tenant int not null, name text unique);
   create table tags (tenant int not null, name text unique);
-  select quorate.shard_table('leases', 'tenant'), quorate.shard_table('tags', 'tenant')`;
+  create table carts (id int primary key, tenant int not null, visits int not null default 0);
+  create table items (cart int not null references carts);
+  select quorate.shard_table('leases', 'tenant'), quorate.shard_table('tags', 'tenant'),
+    quorate.shard_table('carts', 'tenant'), quorate.shard_table('items', 'cart');
+  insert into carts select n, n from generate_series(1, 3) n;
+  insert into items select id from carts`;
 
 const listSql = "select name from leases";
 
@@ -32,6 +37,7 @@ const levels: Readonly<Record<string, Level>> = {
 };
 
 export const valueWays: readonly string[] = [...Object.keys(lists), ...Object.keys(levels), "a handover"];
+export const cartWays: readonly string[] = ["a new key", "a use of a moving row"];
 
 function startLeases(sessions: Sessions): void {
   const { random } = sessions;
@@ -60,6 +66,36 @@ function startLeases(sessions: Sessions): void {
     const values = (await lists[way]?.(client)) as string[];
     sessions.record({ kind: "list", began, ended: sessions.tick(), way, values }, way);
   });
+}
+
+/** Each of these must count one row, however often its cart changes the shard. */
+const usesOfCart = [
+  "select from carts where id = $1",
+  "select from carts c join items i on i.cart = c.id where c.id + 0 = $1",
+  "select from carts where id = $1 for share",
+  "update carts set visits = visits + 1 where id = $1",
+];
+
+export function startCarts(sessions: Sessions): void {
+  const { random } = sessions;
+  const use = async (client: pg.Client, name: string, sql: string, ...values: unknown[]): Promise<void> => {
+    const began = sessions.tick();
+    const mayWait = !sql.startsWith("select") || sql.endsWith("share");
+    const pending = client.query(sql, [random.whole(1, 3), ...values]);
+    const result = await (mayWait ? unless(client, /^40001$/, pending) : pending);
+    if (result !== undefined) {
+      sessions.record(
+        { kind: "count", began, ended: sessions.tick(), way: sql, rows: result.rowCount ?? 0 },
+        name,
+      );
+    }
+  };
+  sessions.start("a new key", 2, 40, (client) =>
+    use(client, "a new key", "update carts set tenant = $2 where id = $1", random.pick(tenants)),
+  );
+  sessions.start("a use of a moving row", 2, 20, (client) =>
+    use(client, "a use of a moving row", random.pick(usesOfCart)),
+  );
 }
 
 function startClaims(sessions: Sessions): void {

@@ -275,6 +275,11 @@ describe_call(StringInfo json, Call *call)
 	shard_append_hex(json, caller.data, caller.len);
 	appendStringInfoString(json, "\",\"text\":");
 	escape_json(json, call->text);
+	if (call->shard != NULL)
+	{
+		appendStringInfoString(json, ",\"shard\":");
+		escape_json(json, call->shard);
+	}
 	appendStringInfo(json, ",\"parameters\":[%s],\"formats\":[", call->parameters != NULL ? call->parameters : "");
 	foreach_int(format, call->formats)
 		appendStringInfo(json, "%s%d", foreach_current_index(format) > 0 ? "," : "", format);

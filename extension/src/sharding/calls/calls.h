@@ -59,6 +59,7 @@ typedef enum Effect
 typedef struct Call
 {
 	const char *text;
+	const char *shard;			/* NULL: the gateway plans the statement.  Otherwise it is our own, and runs there. */
 	const char *parameters;		/* as a JSON array, or NULL */
 	List	   *formats;		/* of the result's columns, as in Bind */
 	List	   *temporary;		/* the OIDs of the temporary tables that it uses */

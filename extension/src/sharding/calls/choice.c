@@ -54,6 +54,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -306,7 +307,8 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 		return NEEDS_NOTHING;
 	foreach_node(RTEPermissionInfo, table, query->plannedstmt->permInfos)
 		reads_unpinned |= shard_rows_of(table->relid).kind == ROWS_SHARDED && !list_member_oid(notes->coltypes, table->relid);
-	may_read = shard_may_read_own_rows();
+	reads_unpinned |= notes->coltypes != NIL && shard_may_have_parted_rows();
+	may_read = shard_may_read_own_rows() && !shard_has_shipped_rows();
 	is_trusted = may_read && !(shard_is_in_helper() && shard_reads_by_promise(query, eflags) &&
 							   !shard_is_of_first_version(shard_watched_function()));
 	found = shard_locate_pins(notes->values_lists, query, !is_trusted);

@@ -562,8 +562,11 @@ take_snapshot(Request *request)
 		return NULL;
 	if (taken != NULL && stamp->isnull && request->keeping == KEEP_FIRST)
 		shard_keep_snapshot(taken, shard_held_stamp(), false);
-	/* A cursor's function doesn't see what its transaction has written since the snapshot was kept. */
-	if (taken != NULL && request->keeping > KEEP_FIRST && request->ask == NULL)
+	/*
+	 * A cursor's function doesn't see what its transaction has written since the snapshot was kept.  Nor does
+	 * a write meet the rows that an earlier shard has shipped here since the snapshot was held.
+	 */
+	if (taken != NULL && (request->keeping > KEEP_FIRST || stamp->isnull) && request->ask == NULL)
 		command = taken->curcid;
 	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
 	GetActiveSnapshot()->curcid = command;

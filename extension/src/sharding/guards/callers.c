@@ -38,6 +38,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 
 /* The client's statement, while its executor runs */
 QueryDesc  *shard_running_query = NULL;
@@ -138,6 +139,8 @@ run_trigger(PG_FUNCTION_ARGS)
 	Datum		result = (Datum) 0;
 
 	fcinfo->flinfo->fn_addr = trigger_code;
+	if (event != NULL && shard_ship_before_trigger(event))
+		return PointerGetDatum(NULL);
 	if (fires_once && !shard_is_last())
 		return PointerGetDatum(NULL);
 	/* No other shard runs such a trigger, so it is like one of a single table (calls/triggers.c). */

@@ -9,14 +9,14 @@
  *
  *	- The parent must be there when the statement ends, also if the foreign key
  *	  is deferred or switched off.
- *	- A row can't get a parent with another key.
+ *	- A row that gets a parent with another key is shipped (shipping/).
  *	- No row with another key can take the place of a parent.
  *
  * A row with a null in that column has no key, and may be on any shard that has
- * keys.  It can't get a parent later.  Nothing links it to other rows: see
+ * keys.  It is shipped when it gets a parent.  Nothing links it to other rows: see
  * quorate.nullable_obstacles().
  *
- * So no row gets another key, which streams rely on.  Keys are compared by
+ * So no update gives a row another key, which streams rely on.  Keys are compared by
  * their hashes: those alone decide where rows are.  Parents are read past rights
  * and policies, as a foreign key does it.
  * sql/quorate_sharding/37-links.sql says which triggers a table has.
@@ -50,14 +50,21 @@
 #include "utils/rel.h"
 #include "utils/rls.h"
 #include "utils/snapmgr.h"
+#include "utils/timestamp.h"
 
+#include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 /* A gateway may ask outside of its transaction, where nobody would find a deadlock. */
 #define LOOKUP_LOCK_TIMEOUT_MS	30000
+
+/* A gateway sends a row within this time after it has found the parent. */
+#define JUST_SHIPPED_MS			2000
 
 PG_FUNCTION_INFO_V1(quorate_sql_check_follower);
 PG_FUNCTION_INFO_V1(quorate_sql_check_followed);
@@ -243,12 +250,51 @@ has_led_elsewhere(const KeyPath *path, int step, Datum value, Oid type, int64 ha
 	return result;
 }
 
+bool
+shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash)
+{
+	return has_led_elsewhere(path, 0, value, type, hash);
+}
+
+/*
+ * The gateway has sent a row here because its parent was here a moment ago.  If the
+ * parent has been shipped since, "not present" would be a wrong answer.
+ */
+static void
+check_parent_not_shipped(const KeyPath *path, Datum value, Oid type)
+{
+	Relation	parent = table_open(path->parents[0], AccessShareLock);
+	TupleTableSlot *row = table_slot_create(parent, NULL);
+	ScanKeyData condition;
+	Relation	index = index_open(index_for(parent, path->referenced[0], value, type, &condition), NoLock);
+	IndexScanDesc scan = index_beginscan(parent, index, SnapshotAny, NULL, 1, 0);
+
+	condition.sk_attno = 1;
+	index_rescan(scan, &condition, 1, NULL, 0);
+	while (index_getnext_slot(scan, ForwardScanDirection, row))
+	{
+		TransactionId shipper = shard_has_left(parent, row) ? shard_ender_of(row) : InvalidTransactionId;
+
+		if (TransactionIdIsValid(shipper) && !TransactionIdIsCurrentTransactionId(shipper) && TransactionIdDidCommit(shipper) &&
+			!TimestampDifferenceExceeds(shard_commit_time(shipper), GetCurrentStatementStartTimestamp(), JUST_SHIPPED_MS))
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_OTHER_MAP),
+					 errmsg("a row of \"%s\" has moved to another shard meanwhile", RelationGetRelationName(parent)),
+					 quorate_request_has_committed() ? errcondition_committed() : errcondition_lost_race(),
+					 shard_note_refusal()));
+	}
+	index_endscan(scan);
+	index_close(index, NoLock);
+	ExecDropSingleTupleTableSlot(row);
+	table_close(parent, NoLock);
+}
+
 /*
  * Triggers
  */
 
-static char *
-text_of(Datum value, Oid type)
+char *
+shard_text_of(Datum value, Oid type)
 {
 	Oid			output;
 	bool		is_varlena;
@@ -271,9 +317,9 @@ refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
 			(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
 			 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", RelationGetRelationName(table), name),
 			 errdetail("Key%s is not present in table \"%s\".",
-					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), text_of(value, column->atttypid)) : "",
+					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), shard_text_of(value, column->atttypid)) : "",
 					   get_rel_name(path->parents[0])),
-			 errhint("In a sharded database, a row that follows another is inserted after it, and can't get a parent with another key, or after having none."),
+			 errhint("In a sharded database, a row that follows another can refer to it only after that one has been inserted."),
 			 errtableconstraint(table, name)));
 }
 
@@ -356,8 +402,8 @@ check_foreign_keys(TriggerData *trigger, bool has_parent)
 			check->tginitdeferred || (has_parent && (check->tgdeferrable || check->tgconstrrelid == RelationGetRelid(table))) ||
 			check->tgenabled == TRIGGER_DISABLED || check->tgenabled == TRIGGER_FIRES_ON_REPLICA)
 			continue;
-		/* Another shard may have that parent, and then our hint is needed. */
-		if (is_own && is_update && !has_parent)
+		/* Another shard may have that parent, unless we could ask them. */
+		if (is_own && is_update && !has_parent && !shard_can_ship())
 			return;
 		if (is_update ? !RI_FKey_fk_upd_check_required(check, table, trigger->tg_trigslot, trigger->tg_newslot) :
 			!is_own && !has_parent && shard_may_have_parent_elsewhere(table, check, trigger->tg_trigslot))
@@ -399,7 +445,7 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
 	type = column_of(trigger->tg_relation, path.columns[0])->atttypid;
 	has_changed = shard_has_changed(trigger, path.columns[0], &old, &was_null);
-	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
+	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event) || shard_has_left(trigger->tg_relation, new_row_of(trigger)))
 		return PointerGetDatum(NULL);
 	value = slot_getattr(new_row_of(trigger), path.columns[0], &is_null);
 	if (is_null)
@@ -413,12 +459,18 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 	{
 		check_foreign_keys(trigger, true);
 		hash = hash_from(&path, 0, value, type);
-		if (was_null || has_led_elsewhere(&path, 0, old, type, hash))
+		if ((was_null || has_led_elsewhere(&path, 0, old, type, hash)) && !shard_ship_row(trigger->tg_relation, &new_row_of(trigger)->tts_tid))
 			refuse_parent(trigger, &path, value);
 	}
 	/* The statement may have removed the row again, with its parent. */
 	else if (hash == NO_PARENT && table_tuple_satisfies_snapshot(trigger->tg_relation, new_row_of(trigger), SnapshotSelf))
 	{
+		/* The gateway has looked for the parent of a new row, unless a trigger has chosen that. */
+		if ((has_changed || trigger->tg_relation->trigdesc->trig_insert_before_row) &&
+			shard_ship_row(trigger->tg_relation, &new_row_of(trigger)->tts_tid))
+			return PointerGetDatum(NULL);
+		if (shard_gateway_map[0] != '\0')
+			check_parent_not_shipped(&path, value, type);
 		/* A change of partition is an update, though it fires the triggers of an insert. */
 		if (!has_changed || TRIGGER_FIRED_BY_UPDATE(trigger->tg_event))
 			check_foreign_keys(trigger, false);
@@ -451,7 +503,7 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 	{
 		Oid			types[] = {OIDOID, INT2OID, TEXTOID};
 		Datum		values[] = {ObjectIdGetDatum(RelationGetRelid(table)), Int16GetDatum(column->attnum),
-		CStringGetTextDatum(text_of(value, column->atttypid))};
+		CStringGetTextDatum(shard_text_of(value, column->atttypid))};
 
 		shard_run_own("SELECT quorate.check_not_followed($1, $2, $3)", lengthof(types), types, values, NULL);
 	}
@@ -488,6 +540,14 @@ require_insert(Oid child, AttrNumber column)
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_TABLE, get_rel_name(child));
 }
 
+/* The foreign key would tell the same to whoever may write its column. */
+bool
+shard_may_find_parents(Oid child)
+{
+	return pg_class_aclcheck(child, GetUserId(), ACL_INSERT | ACL_UPDATE) == ACLCHECK_OK ||
+		pg_attribute_aclcheck(child, shard_rows_of(child).follows, GetUserId(), ACL_INSERT | ACL_UPDATE) == ACLCHECK_OK;
+}
+
 /* (table, value): if this shard has that parent, its first hash and the value.  See executor/new_rows.c. */
 Datum
 quorate_sql_find_parent(PG_FUNCTION_ARGS)
@@ -507,13 +567,13 @@ quorate_sql_find_parent(PG_FUNCTION_ARGS)
 	table_close(parent, NoLock);
 	if (!is_here)
 		PG_RETURN_NULL();
-	PG_RETURN_TEXT_P(cstring_to_text(psprintf(INT64_FORMAT " %s", this_shard.low, text_of(PG_GETARG_DATUM(1), type))));
+	PG_RETURN_TEXT_P(cstring_to_text(psprintf(INT64_FORMAT " %s", this_shard.low, shard_text_of(PG_GETARG_DATUM(1), type))));
 }
 
 /*
  * (table, values): for each value "1" if this shard has the row that it would
- * follow, else "0".  For whoever may insert it, as the foreign key would tell
- * them.  The answer only chooses a shard, and the insert compares the maps.
+ * follow, else "0".  For whoever may insert or update it.
+ * The answer only chooses a shard, and the insert compares the maps.
  */
 Datum
 quorate_sql_find_parents(PG_FUNCTION_ARGS)
@@ -533,7 +593,8 @@ quorate_sql_find_parents(PG_FUNCTION_ARGS)
 
 	if (rows.follows == InvalidAttrNumber)
 		PG_RETURN_NULL();
-	require_insert(child, rows.follows);
+	if (!shard_may_find_parents(child))
+		require_insert(child, rows.follows);
 	parent = open_briefly(rows.parent);
 	type = getBaseType(column_of(parent, rows.referenced)->atttypid);
 	getTypeInputInfo(type, &input, &parameter);

@@ -169,6 +169,7 @@ extern void shard_install_policies(void);
 extern void shard_watch_policies(QueryDesc *query);
 
 /* rows.c */
+extern bool shard_is_guard(const struct Trigger *trigger);
 extern void shard_prepare_guards(EState *estate);
 extern PlannedStmt *shard_spare_own_triggers(PlannedStmt *pstmt);
 extern List *shard_lift_guards(AlterTableStmt *alter);
@@ -191,6 +192,7 @@ extern void shard_note_given_id(void);
 /* links.c */
 extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
 extern bool shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row);
+extern bool shard_is_parted(Relation table, Oid constraint, TupleTableSlot *row);
 extern void shard_check_loaded_link(struct Trigger *trigger);
 
 /* orphans.c */
@@ -219,6 +221,9 @@ extern bool shard_may_have_parent_elsewhere(Relation table, struct Trigger *chec
 extern void shard_read_key_path(KeyPath *path, const char *text);
 extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
 extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
+extern bool shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash);
+extern char *shard_text_of(Datum value, Oid type);
+extern bool shard_may_find_parents(Oid child);
 
 /* moved_rows.c */
 extern bool shard_has_changed(struct TriggerData *trigger, AttrNumber number, Datum *old, bool *was_null);
@@ -250,6 +255,7 @@ extern void shard_install_refusals(void);
 extern int	shard_note_refusal(void);
 extern bool shard_has_refusal(void);
 extern void shard_note_misplaced_row(void);
+extern void shard_forget_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);
 extern void shard_raise_caught_refusal(void);
 

@@ -9,8 +9,8 @@
  * joined rows for equal.  So internal triggers demand equal keys.
  *
  * They fire after PostgreSQL's own, and are deferred with them.  That on the
- * parent is for a row that another one replaces.  No key can change: that would
- * not wait for the lock of a child that is being inserted.
+ * parent is for a row that another one replaces.  An update of a key would not wait
+ * for the lock of a child that is being inserted, so its row is shipped (shipping/).
  * sql/quorate_sharding/37-links.sql says which triggers a table has.
  *
  * Runs in all backends of a shard.  Locks: FOR KEY SHARE on the parent's row;
@@ -46,6 +46,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_check_link);
@@ -422,7 +423,7 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 	Fired		fired = {is_child ? &link.child : &link.parent};
 	TupleTableSlot *row = is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
 
-	if (shard_as_plain)
+	if (shard_as_plain || (is_child && shard_has_left(trigger->tg_relation, row)))
 		return PointerGetDatum(NULL);
 	open_link(&link, trigger->tg_trigger->tgconstraint, arguments[LINK_CHILD_KEY], arguments[LINK_PARENT_KEY]);
 	if (RelationGetRelid(fired.end->table) != RelationGetRelid(trigger->tg_relation))
@@ -534,7 +535,37 @@ shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row)
 	return false;
 }
 
-/* After an update that changes the key.  A partition also has it for inserts and deletes. */
+/* The row refers by this link to one that isn't here, or that has another key.  It locks the parent. */
+bool
+shard_is_parted(Relation table, Oid constraint, TupleTableSlot *row)
+{
+	bool		is_parted = false;
+
+	for (int i = 0; !is_parted && table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+		Oid			id = trigger->tgoid;
+		Link		link;
+		Fired		fired = {&link.child};
+
+		if (trigger->tgconstraint != constraint || !TRIGGER_FOR_INSERT(trigger->tgtype) || !shard_is_link_trigger(trigger, "child"))
+			continue;
+		open_link(&link, constraint, pstrdup(trigger->tgargs[LINK_CHILD_KEY]), pstrdup(trigger->tgargs[LINK_PARENT_KEY]));
+		if (read_fired(&fired, &link, row))
+		{
+			HeapTuple	parent;
+
+			SPI_connect();
+			parent = find_parent(&link, &fired, id, true);
+			is_parted = parent == NULL || may_have_other_key(&link, &fired, parent);
+			SPI_finish();
+		}
+		close_link(&link);
+	}
+	return is_parted;
+}
+
+/* After an update that changes the key, unless shipping/watch.c has seen it.  A partition also has it for inserts and deletes. */
 Datum
 quorate_sql_keep_key(PG_FUNCTION_ARGS)
 {
@@ -543,16 +574,9 @@ quorate_sql_keep_key(PG_FUNCTION_ARGS)
 	Datum		old;
 	bool		was_null;
 
-	if (!shard_has_changed(trigger, key, &old, &was_null))
-		return PointerGetDatum(NULL);
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("cannot change the key \"%s\" of a row of \"%s\"",
-					get_attname(RelationGetRelid(trigger->tg_relation), key, false), RelationGetRelationName(trigger->tg_relation)),
-			 errdetail("The table is sharded by that column, or a workflow is sharding it."),
-			 errhint("Delete the row, and insert it with the new key."),
-			 errtablecol(trigger->tg_relation, key),
-			 shard_note_refusal()));
+	/* If the row can't get to its shard, the table's guard refuses it. */
+	if (is_shard() && shard_has_changed(trigger, key, &old, &was_null))
+		(void) shard_ship_row(trigger->tg_relation, &(TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot)->tts_tid);
 	return PointerGetDatum(NULL);
 }
 

@@ -142,6 +142,14 @@ shard_note_misplaced_row(void)
 	MemoryContextSwitchTo(old);
 }
 
+/* The row will be shipped to its shard, so the guard raises no error after all. */
+void
+shard_forget_misplaced_row(void)
+{
+	if (refusal != NULL && refusal->sqlerrcode == ERRCODE_CHECK_VIOLATION)
+		(void) make_room();
+}
+
 /*
  * Notes a refusal that is raised when the statement ends.  It is for a setting's
  * assign hook, which must not fail.  The check hook could fail, but isn't called

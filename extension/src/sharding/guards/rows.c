@@ -72,6 +72,12 @@ condition_of(const Trigger *trigger)
 	return lsecond(llast(known));
 }
 
+bool
+shard_is_guard(const Trigger *trigger)
+{
+	return trigger->tgnargs == 0 && condition_of(trigger) != NIL;
+}
+
 /* The statement has its own copy of the table's triggers.  Without one for updates, it doesn't fetch the old rows. */
 static void
 ignore_updates(TriggerDesc *triggers, Trigger *guard)

@@ -9,6 +9,7 @@
  *	PARCEL_NOTIFY		channel, payload
  *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", ".", arbiter, update
  *	PARCEL_STATEMENT	text
+ *	PARCEL_ROWS			".", the arguments of shard_receive_rows()
  *
  * A gateway adds parcels of the kind PARCEL_HELD, which have only a phase, " ", a write, " ", a row and ".".
  * They stand for this shard's own parcels up to that position (held_parcels.c).
@@ -42,6 +43,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 
 /* This flag is sent as if it were a setting, because an older release then ignores it. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
@@ -113,7 +115,7 @@ shard_must_send_setting(struct config_generic *setting)
 void
 shard_begin_parcel(StringInfo parcel, char kind)
 {
-	Assert(kind == PARCEL_NOTIFY || kind == PARCEL_INSERT || kind == PARCEL_STATEMENT);
+	Assert(kind == PARCEL_NOTIFY || kind == PARCEL_INSERT || kind == PARCEL_STATEMENT || kind == PARCEL_ROWS);
 	initStringInfo(parcel);
 	appendStringInfoChar(parcel, kind);
 	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
@@ -245,6 +247,18 @@ insert_rows(const char **at, bool needs_all_rows)
 				 errhint("Let the function decide itself whether to insert the row, or shard that table by the same key.")));
 }
 
+/* A shipment names the role for each of its tables (shipping/departure.c). */
+static void
+receive_rows(const char **at)
+{
+	char	   *fields[5];
+
+	(void) skip_char(at, '.');
+	for (int i = 0; i < lengthof(fields); i++)
+		fields[i] = take_field(at);
+	shard_receive_rows(fields[0], pg_strtoint32(fields[1]), pg_strtoint32(fields[2]), fields[3], fields[4]);
+}
+
 /* Runs a forwarded statement.  The guards treat it as the client's own, and not as a nested one. */
 static void
 run_statement(const char *sql)
@@ -282,7 +296,7 @@ open_parcel(const char **at)
 	int			security;
 
 	GetUserIdAndSecContext(&user, &security);
-	if (kind != PARCEL_NOTIFY && role != user)
+	if (kind != PARCEL_NOTIFY && kind != PARCEL_ROWS && role != user)
 	{
 		if (!member_can_set_role(GetSessionUserId(), role) && (kind != PARCEL_INSERT || !shard_has_shown_key))
 			ereport(ERROR,
@@ -293,6 +307,8 @@ open_parcel(const char **at)
 	needs_all_rows = take_settings(at);
 	if (kind == PARCEL_INSERT)
 		insert_rows(at, needs_all_rows);
+	else if (kind == PARCEL_ROWS)
+		receive_rows(at);
 	else if (kind == PARCEL_STATEMENT)
 		run_statement(take_field(at));
 	else

@@ -213,6 +213,15 @@ add_relay(Name place, StringInfo parcel)
 	pfree(parcel->data);
 }
 
+/* For shipped rows that no call can carry now.  They have no place among the effects of the statement's rows. */
+void
+shard_relay_last(Name place, const char *parcel)
+{
+	if (!IsTransactionBlock())
+		refuse_without_block();
+	add_waiting(place, parcel, GetCurrentSubTransactionId(), (Position) {PHASE_NONE});
+}
+
 bool
 shard_has_relays(void)
 {

@@ -36,6 +36,7 @@ struct config_generic;
 #define PARCEL_INSERT		'I'
 #define PARCEL_STATEMENT	'S'
 #define PARCEL_HELD			'H'
+#define PARCEL_ROWS			'R'
 
 /* "quorate.nested": who may read sharded tables */
 typedef enum Nested
@@ -131,6 +132,7 @@ extern void shard_install_relays(void);
 extern void shard_notify(const char *channel, const char *payload);
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
 extern bool shard_is_starting_relay(void);
+extern void shard_relay_last(Name place, const char *parcel);
 extern bool shard_has_relays(void);
 extern void shard_send_relays(void);
 extern List *shard_relays_between(SubTransactionId from, SubTransactionId before);

@@ -688,7 +688,10 @@ share_as_of(int64 stamp, bool keeps)
 	tell_snapshot(!is_in_time, clock, shard_repeats_for_part());
 }
 
-/* The orders "hold" and "copy".  Above READ COMMITTED a statement has its transaction's snapshot. */
+/*
+ * The orders "hold" and "copy".  Above READ COMMITTED a statement has its transaction's snapshot.  With the
+ * stamp 0 we hold a copy of that, so that a write doesn't meet the rows that an earlier shard ships here.
+ */
 static void
 hold_as_of(int64 stamp, bool for_copy)
 {
@@ -697,6 +700,12 @@ hold_as_of(int64 stamp, bool for_copy)
 	drop_held();
 	if (!IsolationUsesXactSnapshot())
 		own.held = shard_snapshot_as_of(stamp, &clock);
+	else if (stamp == 0)
+	{
+		PushCopiedSnapshot(GetTransactionSnapshot());
+		own.held = RegisterSnapshotOnOwner(GetActiveSnapshot(), TopTransactionResourceOwner);
+		PopActiveSnapshot();
+	}
 	own.held_stamp = stamp;
 	own.held_for_copy = for_copy;
 	own.held_has_command = false;

@@ -49,6 +49,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_collect_values);
@@ -364,6 +365,8 @@ quorate_sql_collect_values(PG_FUNCTION_ARGS)
 		shard_note_freeing();	/* also by ON CONFLICT */
 
 	if (!is_shard() || (event->tg_trigger->tgdeferrable && !table_tuple_satisfies_snapshot(event->tg_relation, row, SnapshotSelf)))
+		return PointerGetDatum(NULL);
+	if (shard_has_left(event->tg_relation, row))
 		return PointerGetDatum(NULL);
 	if (collector == NULL)
 	{

@@ -2,7 +2,8 @@
  * A function or trigger hands the gateway a statement that needs other shards. The gateway runs it like a client's, in
  * the same transaction, while the calling backend waits and serves. See docs/decisions/0053-calls.md.
  */
-import { syncBytes } from "@quorate/wire/build.ts";
+import type { ShardName } from "@quorate/sharding";
+import { query, syncBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { asFailure, cancelled, type Failure, failure, typesOf, valuesOf } from "../connections/messages.ts";
@@ -11,12 +12,12 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { CallListener, Wrapped } from "../connections/shard-session-owner.ts";
 import type { Wait } from "../connections/waiting.ts";
 import { Missed } from "../execution/by-id.ts";
-import type { Context } from "../execution/context.ts";
+import type { Context, End } from "../execution/context.ts";
 import { misunderstood, call as statementCall } from "../execution/pieces.ts";
 import { countOf } from "../execution/reply.ts";
 import { allShardsServe } from "../routing/serving.ts";
 import { runCalled } from "../run.ts";
-import { runErrands } from "../transactions/errands.ts";
+import { probePostponed, runErrands } from "../transactions/errands.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
 import { guardsFor } from "../transactions/transactions.ts";
@@ -263,7 +264,9 @@ export class Calls implements CallListener {
     const putBack = transaction.reports.setAside();
     try {
       const end = await outer.names.inCall({ ...call, seesAll }, async () =>
-        runCalled(context, await workOf(context, call)),
+        call.shard === undefined
+          ? runCalled(context, await workOf(context, call))
+          : runAt(context, call.shard, call.text),
       );
       return resultOf(countOf(end) || 0, settings, client.rows);
     } catch (error) {
@@ -338,6 +341,20 @@ async function takeSteps(
       await runErrands(context);
     }
   }
+}
+
+/** The extension's own queries read the latest rows, so they need no snapshot that holds on all shards. */
+async function runAt(context: Context, shard: ShardName, text: string): Promise<End> {
+  const { transactions, names, client, checkCancel } = context;
+  const member = await transactions.enter(shard, guardsFor(names.map.version), true);
+  checkCancel();
+  const { end, error } = await member.request(query(text), { hear: (message) => client.send(message) });
+  if (error !== undefined) {
+    throw error;
+  }
+  await probePostponed(context);
+  await (transactions.current?.hasErrands && runErrands(context));
+  return end;
 }
 
 async function workOf({ texts }: Context, { text, parameters, formats }: Call) {

@@ -8,6 +8,8 @@ export type Call = {
   /** The role, the trigger depth and the settings of the calling code. Only shards read them. */
   readonly caller: Buffer;
   readonly text: string;
+  /** With it, the text is a query of the extension's own for that shard, such as one that ships rows. It gets no plan. */
+  readonly shard?: string;
   readonly parameters: readonly Parameter[];
   /** Of the result's columns. */
   readonly formats: readonly number[];

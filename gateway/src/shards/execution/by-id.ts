@@ -3,18 +3,19 @@
  * statement has no effect on the others. So the likeliest shard is tried first, and a row in its answer ends the search.
  *
  * After a miss, a read asks all shards in one snapshot: between two tries a transaction may delete the row, and insert it
- * with another key. A write or a lock tries one shard after the other. On one server it would miss such a row, too.
+ * with another key, or change its key. A write or a lock first tries one shard after the other, because that keeps its
+ * transaction on one shard. It needs the snapshot only if it has missed on all of them.
  */
 import { type ById, rowOf, type ShardName, shardsOf } from "@quorate/sharding";
 import { be } from "@quorate/wire/codec.ts";
 import { Failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
-import type { Planned } from "../routing/statements.ts";
+import { kindOf, type Planned } from "../routing/statements.ts";
 import type { End } from "./context.ts";
 import type { Reply } from "./reply.ts";
 import { runOne } from "./run-one.ts";
-import type { Routed } from "./spread.ts";
+import { type Routed, runEach } from "./spread.ts";
 
 /** The message in [start, end) ends a statement that counts no row. */
 export const isMiss = (bytes: Buffer, start: number, end: number): boolean =>
@@ -56,13 +57,14 @@ export class Missed {
 const canTry = ({ work: { binding } }: Reply): boolean =>
   binding === undefined || (binding.portal === "" && binding.limit !== undefined);
 
-/** `everywhere`: runs the statement as if it named no row. */
+/** `everywhere`: runs the statement as if it named no row. Without `canAskAll`, the planner has refused that. */
 export async function runById(
   reply: Reply,
   plan: Planned,
   byId: ById,
   routed: Routed,
   everywhere: () => Promise<End>,
+  canAskAll: boolean,
 ): Promise<End> {
   const { context } = reply;
   const { transactions, catalog } = context;
@@ -109,7 +111,15 @@ export async function runById(
   if ((missed === undefined && (await tryNext())) || ((!byId.isRead || keepsToOne) && (await tryOthers()))) {
     return last;
   }
-  if (last !== undefined && !keepsToOne && (!byId.isRead || shards.length === 1)) {
+  const isLockedOrWritten = last !== undefined && !keepsToOne && !byId.isRead;
+  const hasSeenAll = shards.length === 1 || (!byId.isRead && transaction?.isShared === true);
+  if (last !== undefined && !keepsToOne && hasSeenAll) {
+    return last;
+  }
+  if (isLockedOrWritten && kindOf(reply.work.statement.node) !== "SelectStmt") {
+    return transactions.inParts(() => runEach(reply, shards, routed));
+  }
+  if (isLockedOrWritten && !canAskAll) {
     return last;
   }
   try {
@@ -123,7 +133,7 @@ export async function runById(
     // Whether a row is found must not depend on the guess.
     const isRefused =
       error instanceof Failure && error.code === "0A000" && transactions.current === undefined;
-    if (isRefused && (await tryOthers())) {
+    if (isRefused && (isLockedOrWritten || (await tryOthers()))) {
       return last;
     }
     throw error;

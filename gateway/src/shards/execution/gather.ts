@@ -24,7 +24,7 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
-import { allOf, holdSnapshot, maxTries, Repeats, tooLate } from "../transactions/snapshots.ts";
+import { allOf, holdForWrite, holdSnapshot, maxTries, Repeats, tooLate } from "../transactions/snapshots.ts";
 import type { End } from "./context.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
@@ -305,7 +305,8 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const text = mayStayWhole ? `${asked.text}${wholeMark}` : asked.text;
   const transaction = await context.transactions.ensure();
   await context.transactions.awaitLeaders(shards);
-  const shardSessions = await holdSnapshot(context, shards, { ...guards, ...insertGuards(way, text) });
+  const hold = effect === "locks" ? holdForWrite : holdSnapshot;
+  const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, text) });
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;

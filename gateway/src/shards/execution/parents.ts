@@ -44,9 +44,9 @@ export async function findParents(
     shard === likeliest ? 0 : transactions.current?.memberAt(shard) === undefined ? 2 : 1;
   let left = values;
   const oneEach = new Map(group.ranges.map((range) => [range.shard, range]));
-  for (const { shard, low } of [...oneEach.values()].toSorted(
-    (one, other) => turnOf(one.shard) - turnOf(other.shard),
-  )) {
+  const turns = [...oneEach.values()].toSorted((one, other) => turnOf(one.shard) - turnOf(other.shard));
+  // A parent whose key changes meanwhile may move to a shard that has been asked already.
+  for (const { shard, low } of [...turns, ...turns.slice(0, -1)]) {
     for (let from = 0; from < left.length; from += maxValuesAtOnce) {
       context.checkCancel();
       const some = left.slice(from, from + maxValuesAtOnce);

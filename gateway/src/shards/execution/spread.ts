@@ -23,7 +23,7 @@ import { aboutOf, isPlannedAside } from "../routing/large.ts";
 import { askPlanner } from "../routing/planner-threads.ts";
 import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
-import { holdSnapshot } from "../transactions/snapshots.ts";
+import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
@@ -44,7 +44,7 @@ export async function runEach(
   const { transactions } = reply.context;
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
-  await holdSnapshot(reply.context, inOrder(scope.map, shards), guards);
+  await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
     ends.push(await reply.run(await transactions.enter(shard, guards), reply.request(false)));

@@ -237,7 +237,9 @@ export function read(text: string): Parsed[] | undefined {
 export function subjectOf(node: Node): string {
   const { relation } = Object.values(node)[0] as { relation?: RangeVar };
   if (relation !== undefined) {
-    return `${kindOf(node)} ${relation.relname}`;
+    // An update that moves a row to another shard says nothing about those that set other columns.
+    const columns = (as(node, "UpdateStmt")?.targetList ?? []).map((each) => as(each, "ResTarget")?.name);
+    return [kindOf(node), relation.relname, ...columns].join(" ");
   }
   return kindOf(node) === "SelectStmt"
     ? callsIn(node)

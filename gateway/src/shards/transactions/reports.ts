@@ -128,6 +128,9 @@ export class Reports {
       this.#holders.set(from, { numbers: this.#dealt.get(from), lastRow: Number(rest) });
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
+    } else if (kind === "arrived") {
+      const [source = "", deletedAt = "", insertsFrom = ""] = rest.split(" ");
+      this.steps.push([from, insertsFrom], [source, deletedAt]);
     } else if (kind === "link") {
       this.loadedLinks.push({ from, json: rest });
     } else if (kind === "moves") {

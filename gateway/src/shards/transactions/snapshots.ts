@@ -97,3 +97,18 @@ export async function holdSnapshot(
   await (transaction.isShared || shareSnapshot(shardSessions, taker, new Repeats(shards.length, context)));
   return shardSessions;
 }
+
+/**
+ * The same for a write that runs on one shard after the other. An earlier shard may ship rows to a later one, which must
+ * not write them again. So the later ones hold a snapshot even if the transaction has one.
+ */
+export async function holdForWrite(
+  context: Pick<TransactionContext, "transactions" | "names">,
+  shards: readonly ShardName[],
+  guards: Guards,
+): Promise<ShardSession[]> {
+  const shardSessions = await holdSnapshot(context, shards, guards);
+  const later = context.transactions.current?.isShared === true ? shardSessions.slice(1) : [];
+  await allOf(later.map((each) => each.ask("SET LOCAL quorate.stamp = 'hold 0'")));
+  return shardSessions;
+}

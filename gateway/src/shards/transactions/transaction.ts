@@ -49,7 +49,7 @@ export type Mark =
   | "truncates"
   /** A function has had the gateway run a statement. */
   | "calls"
-  /** It has freed a unique value on one shard and taken it on another, and a change feed exists. */
+  /** It has moved a row or a unique value from one shard to another, and a change feed exists. */
   | "hands over"
   /** The client doesn't know of it: it keeps the snapshot of a new change feed until the next command. */
   | "exports"

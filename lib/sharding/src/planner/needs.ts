@@ -96,7 +96,7 @@ export class Needs {
   named: readonly Flow[] = [];
   /** What the WHERE of each other query demands. */
   readonly namedInside: Flow[] = [];
-  /** What UPDATE sets the key to, where the shard refuses a change. */
+  /** What UPDATE sets the key to. Often that is the key which the row has already. */
   assignedKey: Source | undefined;
   /** How many calls have been read that may be aggregates. */
   aggregates = 0;

@@ -100,12 +100,9 @@ function writersOf(needs: Needs, spread: Write["spread"]): KeyNeed[] | undefined
   const hasWritesInWith = written.length > 1 || own === undefined;
   const follows = (column: Column, from: readonly KeyNeed[]): boolean =>
     from.some((key) => flows.following(key.column).has(column));
-  const moves = ({ otherwise, column }: KeyNeed): boolean =>
-    otherwise.id === "key_changes" &&
-    !follows(column, hasWritesInWith ? keys.filter((key) => key.otherwise.id !== "key_changes") : [own]);
   const isStored = ({ relation }: Needs["written"][number]) =>
     /^(sharded|single)$/.test(relation?.kind ?? "");
-  if (keys.some(moves) || mixesBranches(needs) || !written.every(isStored)) {
+  if (mixesBranches(needs) || !written.every(isStored)) {
     return undefined;
   }
   if (hasWritesInWith) {

@@ -231,16 +231,18 @@ function noteDefault(needs: Needs, { relation }: Target, name: string | undefine
   }
 }
 
-/** SET. Returns the new key, if it is given one. `isKept`: a shard refuses another one than the row has. */
+/**
+ * SET. Returns the rows' new key if it may get one, which is undefined if that is unknown. The statement doesn't need the
+ * shard of that key, because the shard that updates a row ships it there.
+ */
 function readAssignments(
   needs: Needs,
   target: Target,
   list: readonly Node[] = [],
   scope: Scope,
-  isKept = false,
-): Column[] {
+): (Column | undefined)[] {
   readExpressions(needs, list, scope);
-  const { sharded, name: table } = target;
+  const { sharded } = target;
   return list.flatMap((node) => {
     const { name: written, val } = as(node, "ResTarget") ?? {};
     const name = storedAs(target, written);
@@ -250,13 +252,12 @@ function readAssignments(
     if (isDefault(value) || row?.some(isStar) === true) {
       noteDefault(needs, target, name);
     }
-    if (isKept && name === sharded?.key) {
-      needs.assignedKey = sourceOf(value, scope);
+    if (sharded === undefined || name !== placingColumn(sharded)) {
       return [];
     }
-    return sharded === undefined || name !== sharded.key
-      ? []
-      : [needs.newKey(sharded.group, allKnown([sourceOf(value, scope)]), { id: "key_changes", name: table })];
+    const source = keyFor(sharded, sourceOf(value, scope));
+    needs.assignedKey = sharded.follows === undefined ? source : undefined;
+    return [source && needs.flows.madeOf(sharded.group.type, [source])];
   });
 }
 
@@ -422,7 +423,7 @@ function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope)
   if (change === needs.main) {
     needs.named = named;
   }
-  const changed = readAssignments(needs, target, change.targetList, level, target.sharded?.keepsKey);
+  const changed = readAssignments(needs, target, change.targetList, level);
   if (target.rewritten !== undefined) {
     const assigned = (change.targetList ?? []).flatMap((node) => as(node, "ResTarget") ?? []);
     const given = new Map(assigned.map(({ name, val }) => [storedAs(target, name), [sourceOf(val, level)]]));
@@ -463,7 +464,7 @@ function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
     const level = within(scope, seen);
     readExpressions(needs, condition, level);
     if (commandType !== "CMD_INSERT") {
-      return readAssignments(needs, target, targetList, level, target.sharded?.keepsKey);
+      return readAssignments(needs, target, targetList, level);
     }
     readExpressions(needs, targetList, level);
     const given = readRow(needs, target, columnsOf(target, targetList), values, level);

@@ -317,7 +317,9 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
       return [];
     }
     const place = table[from];
+    const share = shareOf(move, table, from, source);
     const own = {
+      ...("key" in place && typeof share !== "string" && { isOwn: filterOf(share).has }),
       source: { schema: table.schema, name: table.name },
       target: shadow,
       ...rows,

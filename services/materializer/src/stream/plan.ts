@@ -40,6 +40,8 @@ export type TablePlan = {
   readonly filter?: RowFilter;
   /** Several sources write the target, and each has its own values in this column. Rows are found by it, too. */
   readonly sourceKey?: string;
+  /** Whether a value of that column is this source's. A row that moves to another shard has its new key here for a moment. */
+  readonly isOwn?: (value: string) => boolean;
   /** Without it, the target has the source's rows as they are. */
   readonly derivation?: Derivation;
   readonly conversions?: Conversions;

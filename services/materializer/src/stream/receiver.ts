@@ -28,6 +28,11 @@ export function laneTest(table: Table, relation: Relation, bound: Bound | undefi
       row[at] === null ? filter.takesNull === true : filter.has(readable(row[at] as string | Buffer)),
     );
   }
+  const { sourceKey, isOwn } = table;
+  if (sourceKey !== undefined && isOwn !== undefined) {
+    const at = identifying(table, relation, sourceKey);
+    tests.push((row) => isOwn(readable(row[at] as string | Buffer)));
+  }
   if (bound !== undefined) {
     const at = identifying(table, relation, bound.column);
     tests.push((row) => bound.covers(row[at]));

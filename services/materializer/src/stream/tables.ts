@@ -4,7 +4,7 @@ import { materializerErrors } from "../error-codes.ts";
 import type { Server, Session } from "../server.ts";
 import type { Conversions } from "./conversion.ts";
 import type { Derivation } from "./derivation.ts";
-import { type LanePlan, type RowFilter, sqlName, type TableName } from "./plan.ts";
+import { type LanePlan, type RowFilter, sqlName, type TableName, type TablePlan } from "./plan.ts";
 
 export type Column = {
   readonly name: string;
@@ -75,6 +75,8 @@ export type Table = {
   readonly source: Described;
   readonly target: Described;
   readonly filter: RowFilter | undefined;
+  readonly sourceKey?: TablePlan["sourceKey"];
+  readonly isOwn?: TablePlan["isOwn"];
   readonly derivation?: Derivation;
   readonly conversions?: Conversions | undefined;
 };
@@ -212,7 +214,7 @@ export async function describeTables(
       tables.map(({ target }) => target),
     ),
   ]);
-  return tables.map(({ filter, derivation, conversions, sourceKey }, at) => {
+  return tables.map(({ filter, derivation, conversions, sourceKey, isOwn }, at) => {
     const [source, target] = [withKey(sources[at] as Described, sourceKey), targets[at] as Described];
     if (derivation !== undefined) {
       return { source, target, filter, derivation };
@@ -222,7 +224,7 @@ export async function describeTables(
     if (needsSameTypes === true) {
       requireTypes(source, target, server);
     }
-    return { source, target, filter, conversions };
+    return { source, target, filter, conversions, sourceKey, isOwn };
   });
 }
 

@@ -1,0 +1,238 @@
+/*-------------------------------------------------------------------------
+ *
+ * children.c
+ *	  Find and lock the rows that refer to departing rows.
+ *
+ * The parents have been deleted, so no further child can come.  We read the children
+ * as a foreign key's action does: as their table's owner, and with the latest
+ * snapshot.  Above READ COMMITTED it is an error if the transaction's snapshot shows
+ * other children, because the transaction would then see rows come or go.
+ *
+ * The triggers of links say which foreign keys count, so that a table which a
+ * workflow holds is treated as on both of its sides (sql/quorate_sharding/37-links.sql).
+ *
+ * Runs in backends of a shard.  Locks: AccessShareLock on the tables that refer to
+ * the parent; exclusive locks on the children's rows.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_inherits.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/ruleutils.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+#include "utils/tuplestore.h"
+
+#include "sharding/guards/guards.h"
+#include "sharding/shipping/shipping.h"
+
+/* The query for the children of some parents, whose values it reads from the relation "parents" */
+typedef struct Search
+{
+	Oid			owner;
+	StringInfoData sql;
+	EphemeralNamedRelationData parents;
+} Search;
+
+bool
+shard_is_link_trigger(const Trigger *trigger, const char *role)
+{
+	return trigger->tgisinternal && trigger->tgnargs == LINK_ARGUMENTS && strcmp(trigger->tgargs[LINK_ROLE], role) == 0;
+}
+
+static List *
+add_referrers(List *referrers, Oid table, Oid declared)
+{
+	Relation	child = table_open(table, AccessShareLock);
+	TriggerDesc *triggers = CopyTriggerDesc(child->trigdesc);
+
+	table_close(child, NoLock);
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	{
+		Trigger    *trigger = &triggers->triggers[i];
+		bool		follows = shard_is_link_trigger(trigger, "follower");
+		Referrer   *referrer;
+
+		if (!TRIGGER_FOR_INSERT(trigger->tgtype) || !(follows || shard_is_link_trigger(trigger, "child")) ||
+			shard_declared_key(trigger->tgconstraint)->oid != declared)
+			continue;
+		referrer = palloc_object(Referrer);
+		*referrer = (Referrer) {table, trigger->tgconstraint, follows};
+		referrers = follows ? lcons(referrer, referrers) : lappend(referrers, referrer);
+	}
+	return referrers;
+}
+
+/* Those that follow come first, so that their rows aren't locked for a link before they are deleted. */
+List *
+shard_referrers_of(Relation parent)
+{
+	TriggerDesc *triggers = CopyTriggerDesc(parent->trigdesc);
+	List	   *referrers = NIL;
+
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	{
+		Trigger    *action = &triggers->triggers[i];
+		Form_pg_constraint key;
+
+		if (RI_FKey_trigger_type(action->tgfoid) != RI_TRIGGER_PK || !TRIGGER_FOR_DELETE(action->tgtype))
+			continue;
+		key = shard_declared_key(action->tgconstraint);
+		foreach_oid(table, get_rel_relkind(key->conrelid) == RELKIND_PARTITIONED_TABLE ?
+					find_all_inheritors(key->conrelid, AccessShareLock, NULL) : list_make1_oid(key->conrelid))
+			referrers = add_referrers(referrers, table, key->oid);
+	}
+	return referrers;
+}
+
+static void
+store_parents(Search *search, Relation parent, List *parents, AttrNumber *referenced)
+{
+	TupleDesc	columns = search->parents.md.tupdesc;
+	TupleTableSlot *slot = table_slot_create(parent, NULL);
+	Datum		values[INDEX_MAX_KEYS];
+	bool		nulls[INDEX_MAX_KEYS];
+
+	search->parents.reldata = tuplestore_begin_heap(false, false, work_mem);
+	search->parents.md.enrtuples = list_length(parents);
+	foreach_ptr(ChangedRow, row, parents)
+	{
+		if (!table_tuple_fetch_row_version(parent, &row->place, SnapshotAny, slot))
+			elog(ERROR, "could not fetch a row of \"%s\" that changes its key", RelationGetRelationName(parent));
+		for (int i = 0; i < columns->natts; i++)
+			values[i] = slot_getattr(slot, referenced[i], &nulls[i]);
+		tuplestore_putvalues(search->parents.reldata, columns, values, nulls);
+	}
+	ExecDropSingleTupleTableSlot(slot);
+}
+
+static void
+begin_search(Search *search, Relation parent, List *parents, Relation child, Oid constraint)
+{
+	HeapTuple	key = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	AttrNumber	referenced[INDEX_MAX_KEYS];
+	Oid			equals[INDEX_MAX_KEYS];
+	int			count;
+
+	DeconstructFkConstraintRow(key, &count, columns, referenced, equals, NULL, NULL, NULL, NULL);
+	*search = (Search) {child->rd_rel->relowner,.parents.md = {"parents",.tupdesc = CreateTemplateTupleDesc(count),.enrtype = ENR_NAMED_TUPLESTORE}};
+	initStringInfo(&search->sql);
+	appendStringInfo(&search->sql, "SELECT c.ctid FROM ONLY %s c WHERE EXISTS (SELECT FROM parents p WHERE true",
+					 quote_qualified_identifier(get_namespace_name(RelationGetNamespace(child)), RelationGetRelationName(child)));
+	for (int i = 0; i < count; i++)
+	{
+		Form_pg_attribute given = TupleDescAttr(RelationGetDescr(child), columns[i] - 1);
+		Form_pg_attribute wanted;
+
+		/* The foreign key names the partitioned table, whose columns may have other numbers. */
+		referenced[i] = get_attnum(RelationGetRelid(parent), get_attname(((Form_pg_constraint) GETSTRUCT(key))->confrelid, referenced[i], false));
+		wanted = TupleDescAttr(RelationGetDescr(parent), referenced[i] - 1);
+		TupleDescCopyEntry(search->parents.md.tupdesc, i + 1, RelationGetDescr(parent), referenced[i]);
+		appendStringInfoString(&search->sql, " AND ");
+		generate_operator_clause(&search->sql, quote_qualified_identifier("p", NameStr(wanted->attname)), wanted->atttypid, equals[i],
+								 quote_qualified_identifier("c", NameStr(given->attname)), given->atttypid);
+		/* The child's collation lets its index be used, and all deterministic ones agree on equality. */
+		if (OidIsValid(wanted->attcollation) && wanted->attcollation != given->attcollation)
+			appendStringInfo(&search->sql, " COLLATE %s",
+							 generate_collation_name(get_collation_isdeterministic(wanted->attcollation) &&
+													 get_collation_isdeterministic(given->attcollation) ?
+													 given->attcollation : wanted->attcollation));
+	}
+	appendStringInfoChar(&search->sql, ')');
+	store_parents(search, parent, parents, referenced);
+}
+
+/* The query fires no triggers, by which the guards know it for that of a foreign key. */
+static List *
+find_children(Search *search, Snapshot snapshot)
+{
+	MemoryContext outer = CurrentMemoryContext;
+	List	   *children = NIL;
+	SPIPlanPtr	plan;
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(search->owner, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | SECURITY_RESTRICTED_OPERATION);
+	snapshot = RegisterSnapshot(snapshot);
+	SPI_connect();
+	SPI_register_relation(&search->parents);
+	plan = SPI_prepare(search->sql.data, 0, NULL);
+	if (plan == NULL || SPI_execute_snapshot(plan, NULL, NULL, snapshot, InvalidSnapshot, true, false, 0) != SPI_OK_SELECT)
+		elog(ERROR, "could not run \"%s\"", search->sql.data);
+	MemoryContextSwitchTo(outer);
+	for (uint64 i = 0; i < SPI_processed; i++)
+	{
+		ChangedRow *row = palloc0_object(ChangedRow);
+
+		row->place = *DatumGetItemPointer(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &(bool) {false}));
+		children = lappend(children, row);
+	}
+	SPI_finish();
+	UnregisterSnapshot(snapshot);
+	SetUserIdAndSecContext(user, security);
+	return children;
+}
+
+static TM_Result
+take_child(Relation child, ItemPointer place, bool deletes, TupleTableSlot *slot)
+{
+	Snapshot	own = IsolationUsesXactSnapshot() ? GetTransactionSnapshot() : InvalidSnapshot;
+	TM_FailureData failure;
+	TM_Result	result;
+
+	if (deletes)
+		return table_tuple_delete(child, place, GetCurrentCommandId(true), InvalidSnapshot, own, true, &failure, true);
+	result = table_tuple_lock(child, place, GetActiveSnapshot(), slot, GetCurrentCommandId(true), LockTupleExclusive, LockWaitBlock, 0, &failure);
+	return result == TM_Ok && own != InvalidSnapshot && !table_tuple_satisfies_snapshot(child, slot, own) ? TM_Updated : result;
+}
+
+/* Returns the children of these rows.  They have been deleted if they follow, and are locked otherwise. */
+List *
+shard_take_children(Relation parent, List *parents, Relation child, Referrer *referrer)
+{
+	TupleTableSlot *slot = table_slot_create(child, NULL);
+	List	   *taken = NIL;
+	Search		search;
+	bool		has_missed;
+
+	begin_search(&search, parent, parents, child, referrer->constraint);
+	do
+	{
+		List	   *found = find_children(&search, GetLatestSnapshot());
+
+		if (IsolationUsesXactSnapshot())
+			found = list_concat(found, find_children(&search, GetTransactionSnapshot()));
+		has_missed = false;
+		foreach_ptr(ChangedRow, row, found)
+		{
+			TM_Result	result;
+
+			CHECK_FOR_INTERRUPTS();
+			result = take_child(child, &row->place, referrer->follows, slot);
+			if (result == TM_Ok)
+				taken = lappend(taken, row);
+			else if (result != TM_SelfModified)
+				has_missed = true;
+			if (has_missed && IsolationUsesXactSnapshot())
+				ereport(ERROR,
+						(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+						 errmsg("could not serialize access due to concurrent update")));
+		}
+	} while (has_missed);
+	tuplestore_end(search.parents.reldata);
+	ExecDropSingleTupleTableSlot(slot);
+	return taken;
+}

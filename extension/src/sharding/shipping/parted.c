@@ -1,0 +1,171 @@
+/*-------------------------------------------------------------------------
+ *
+ * parted.c
+ *	  Let a linked row and its parent get their new key one after the other.
+ *
+ * A row and the row that it refers to must have equal keys (guards/links.c).  But an
+ * application changes the key of a project in one statement, and those of its tasks
+ * in the next.  So the rows that shipping has parted are remembered, and must be with
+ * their parents again at the commit.  Until then, the planners don't rely on links.
+ *
+ * The transaction has locked each such row, so only its own updates can replace the
+ * version that we remember.  Nothing is forgotten when a savepoint is rolled back,
+ * because it does no harm to check a row that is in order.
+ *
+ * Runs in backends of a shard.  Locks: FOR KEY SHARE on the parents.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/pg_constraint.h"
+#include "executor/tuptable.h"
+#include "miscadmin.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
+
+typedef struct LinkedRow
+{
+	Oid			table;
+	RelFileNumber file;
+	Oid			constraint;
+	ItemPointerData place;
+} LinkedRow;
+
+/* In the memory of the transaction */
+static List *parted = NIL;
+
+void *
+shard_copy_linked_row(void *row)
+{
+	return memcpy(palloc_object(LinkedRow), row, sizeof(LinkedRow));
+}
+
+void *
+shard_linked_row(Relation table, Oid constraint, ItemPointer place)
+{
+	return shard_copy_linked_row(&(LinkedRow) {RelationGetRelid(table), table->rd_locator.relNumber, constraint, *place});
+}
+
+/* Only the shard of the children has them in its list.  The gateway tells the others. */
+bool
+shard_may_have_parted_rows(void)
+{
+	const char *without_ids = shard_has_shipped_rows() ? GetConfigOption(WITHOUT_IDS_NAME, true, false) : NULL;
+
+	return parted != NIL || (without_ids != NULL && strcmp(without_ids, "on") == 0);
+}
+
+static bool
+has_parted_row(Relation table, Oid constraint, TupleTableSlot *slot)
+{
+	TableScanDesc scan = table_beginscan(table, SnapshotSelf, 0, NULL);
+	bool		found = false;
+
+	while (!found && table_scan_getnextslot(scan, ForwardScanDirection, slot))
+		found = shard_is_parted(table, constraint, slot);
+	table_endscan(scan);
+	return found;
+}
+
+/* If the table has been rewritten since, all of its rows count.  "rewritten" has the foreign keys for which they have passed. */
+static bool
+is_parted(LinkedRow *row, List **rewritten)
+{
+	Relation	table = list_member_oid(*rewritten, row->constraint) ? NULL : try_table_open(row->table, AccessShareLock);
+	MemoryContext memory;
+	MemoryContext old;
+	TupleTableSlot *slot;
+	bool		is_rewritten;
+	bool		found;
+
+	CHECK_FOR_INTERRUPTS();
+	if (table == NULL)
+		return false;
+	is_rewritten = table->rd_locator.relNumber != row->file;
+	if (is_rewritten)
+		*rewritten = lappend_oid(*rewritten, row->constraint);
+	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parted row", ALLOCSET_SMALL_SIZES);
+	old = MemoryContextSwitchTo(memory);
+	slot = table_slot_create(table, NULL);
+	found = is_rewritten ? has_parted_row(table, row->constraint, slot) :
+		shard_fetch_latest(table, row->place, slot) && shard_is_parted(table, row->constraint, slot);
+	ExecDropSingleTupleTableSlot(slot);
+	table_close(table, NoLock);
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+	return found;
+}
+
+pg_noreturn static void
+refuse_parted(LinkedRow *row)
+{
+	Form_pg_constraint key = shard_declared_key(row->constraint);
+	Relation	table = table_open(row->table, AccessShareLock);
+
+	ereport(ERROR,
+			(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
+			 errmsg("a change of a key violates foreign key constraint \"%s\" on table \"%s\"", NameStr(key->conname), RelationGetRelationName(table)),
+			 errdetail("A row of \"%s\" would have another key than the row of \"%s\" that it refers to.",
+					   RelationGetRelationName(table), get_rel_name(key->confrelid)),
+			 errhint("In a sharded database, these rows must have equal keys. Change both in the same transaction."),
+			 errtableconstraint(table, NameStr(key->conname))));
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	List	   *rows = parted;
+	List	   *rewritten = NIL;
+
+	parted = NIL;
+	if (likely(rows == NIL) || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE))
+		return;
+	PushActiveSnapshot(GetTransactionSnapshot());
+	foreach_ptr(LinkedRow, row, rows)
+	{
+		if (is_parted(row, &rewritten))
+			refuse_parted(row);
+	}
+	PopActiveSnapshot();
+}
+
+/* "rows" have arrived here, or their parents have left.  The ordinary triggers look after those that are with their parents now. */
+void
+shard_remember_parted_rows(List *rows)
+{
+	static bool listens = false;
+	List	   *rewritten = NIL;
+	int			before = list_length(parted);
+
+	if (rows == NIL)
+		return;
+	/* Later callbacks run first, so ours precedes the one that takes a stamp. */
+	if (!listens)
+		RegisterXactCallback(watch_transaction, NULL);
+	listens = true;
+	PushActiveSnapshot(GetTransactionSnapshot());
+	foreach_ptr(LinkedRow, row, rows)
+	{
+		MemoryContext old;
+
+		if (!is_parted(row, &rewritten))
+			continue;
+		old = MemoryContextSwitchTo(TopTransactionContext);
+		parted = lappend(parted, shard_copy_linked_row(row));
+		MemoryContextSwitchTo(old);
+	}
+	PopActiveSnapshot();
+	if (list_length(parted) > before)
+		shard_report("apart");
+}
