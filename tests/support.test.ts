@@ -36,33 +36,63 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
 
   // As from another machine, so that the nodes search their own logs.
   const { host, ports } = cluster.node(leader);
-  const remote = ["--at", `${host}:${ports.pooler}`, "--cert", path.join(paths.node(cluster.dir, leader), machineFiles.operator)];
+  const remote = [
+    "--at",
+    `${host}:${ports.pooler}`,
+    "--cert",
+    path.join(paths.node(cluster.dir, leader), machineFiles.operator),
+  ];
   const { stdout: errors } = await quorate("logs", leader, "--since", "1h", "--level", "error", ...remote);
   t.match(errors, /Key \(email\)=\(canary-row\).*canary-password/s, "control: the logs have the canaries");
-  t.notMatch(errors, /LOG: /);
+  const plainEntry = /\[\d+\] (\S+ )?LOG: /;
+  t.notMatch(errors, plainEntry);
+  t.match(
+    (await quorate("logs", leader, "--since", "1h", ...remote)).stdout,
+    plainEntry,
+    "control: without --level",
+  );
 
   const file = path.join(dir, "bundle.tar.gz");
+  let missing: unknown[] = [];
   const made = await poll(
     async () => {
       rmSync(file, { force: true });
       const result = JSON.parse((await quorate("support-bundle", "-o", file, "--json", ...remote)).stdout);
-      return result.missing.length === 0 && result;
+      missing = result.missing;
+      return missing.length === 0 && result;
     },
-    { what: "a bundle for which every node has answered", timeoutMs: 120_000 },
+    {
+      what: "a bundle for which every node has answered",
+      timeoutMs: 120_000,
+      seen: () => JSON.stringify(missing),
+    },
   );
   t.equal(statSync(file).mode & 0o777, 0o600);
   await run("tar", ["-xzf", file, "-C", dir, "--strip-components=1"]);
   const read = (name: string): string => readFileSync(path.join(dir, name), "utf8");
-  const names = readdirSync(dir, { recursive: true, encoding: "utf8" }).filter((name) => /\.(json|txt|log)$/.test(name));
+  const names = readdirSync(dir, { recursive: true, encoding: "utf8" }).filter((name) =>
+    /\.(json|txt|log)$/.test(name),
+  );
   t.same(names.sort(), ["README.txt", ...made.contents.map(({ name }: { name: string }) => name)].sort());
-  const secrets = await Promise.all(["app", "monitor", "monitoring"].map((name) => done(t, cluster, "secret", name)));
+  const secrets = await Promise.all(
+    ["app", "monitor", "monitoring"].map((name) => done(t, cluster, "secret", name)),
+  );
   const forbidden = ["canary", "4111111111111111", "PRIVATE KEY", ...secrets.map((secret) => secret.trim())];
   t.same(
-    names.flatMap((name) => read(name).split("\n").filter((line) => forbidden.some((each) => line.includes(each))).map((line) => `${name}: ${line}`)),
+    names.flatMap((name) =>
+      read(name)
+        .split("\n")
+        .filter((line) => forbidden.some((each) => line.includes(each)))
+        .map((line) => `${name}: ${line}`),
+    ),
     [],
   );
   const node = `${cluster.open.file.cluster}/${leader}`;
-  t.match(read(`${node}/postgres.log`), /ERROR: {2}duplicate key value violates unique constraint …/);
+  t.match(
+    read(`${node}/postgres.log`),
+    /ERROR: {2}duplicate key value violates unique constraint "people_pkey"/,
+  );
+  t.match(read(`${node}/postgres.log`), /still waiting for RowExclusiveLock on relation \d+/);
   t.match(read(`${node}/settings.txt`), /^log_statement = mod /m);
   t.match(read(`${node}/metrics.txt`), /^quorate_\w+/m);
   t.match(read("locks.json"), "delete from people where email = ?");
@@ -71,5 +101,8 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
   const stopped = cluster.ids.find((id) => id !== leader) ?? "";
   await done(t, cluster, "node", "stop", stopped);
   const partial = JSON.parse(await done(t, cluster, "support-bundle", "-o", `${file}.2`, "--json"));
-  t.match(partial.missing.find(({ name }: { name: string }) => name === "sessions.json"), { reason: stopped });
+  t.match(
+    partial.missing.find(({ name }: { name: string }) => name === "sessions.json"),
+    { reason: stopped },
+  );
 });

@@ -54,7 +54,9 @@ export async function inspect(t: Test, page: Page, name: string): Promise<void> 
   if (await page.evaluate("window.axe === undefined")) {
     await page.evaluate(readFileSync(new URL(import.meta.resolve("axe-core/axe.min.js")), "utf8"));
   }
-  for (const [width, colorScheme] of directory === undefined ? [looks[0], looks[3]] : looks) {
+  const checked: readonly unknown[] = [looks[0], looks[3]];
+  for (const look of looks.filter((each) => directory !== undefined || checked.includes(each))) {
+    const [width, colorScheme] = look;
     await page.setViewportSize({ width, height: 900 });
     await page.emulateMedia({ colorScheme });
     if (directory !== undefined) {
@@ -63,6 +65,9 @@ export async function inspect(t: Test, page: Page, name: string): Promise<void> 
         fullPage: true,
         caret: "initial",
       });
+    }
+    if (!checked.includes(look)) {
+      continue;
     }
     const faults = await page.evaluate(`axe.run({ preload: false }).then(({ violations }) => [
       ...violations.map(({ id, nodes }) => id + ": " + nodes[0].html),

@@ -1,6 +1,7 @@
 /** Five incidents are staged on the production layout, and each is diagnosed from the page alone. */
-import { poll } from "@quorate/common";
+import { poll, sleep } from "@quorate/common";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { freshMs } from "@quorate/web/internal/insight.ts";
 import { test } from "tap";
 import { inspect, needsBrowser, openPage, openView, press, shows } from "../lib/browser.ts";
 import { connect, observerOf } from "../lib/incidents.ts";
@@ -18,7 +19,8 @@ test("five incidents, and a thousand sessions", needsBrowser, async (t) => {
   const shop = await connect(t, first, "shop");
   await shop.query(`create table orders (id int primary key, customer int, total int);
     insert into orders select i, i % 1000, i from generate_series(1, 20000) i; create index on orders (total); analyze orders`);
-  const price = (seconds: number) => shop.query("select total, pg_sleep($1) from orders where id = 7", [seconds]);
+  const price = (seconds: number) =>
+    shop.query("select total, pg_sleep($1) from orders where id = 7", [seconds]);
   for (let count = 0; count < 40; count++) {
     await price(0);
   }
@@ -28,11 +30,18 @@ test("five incidents, and a thousand sessions", needsBrowser, async (t) => {
   await shows(page, "Taking writes");
   await shows(page, "As of");
   await inspect(t, page, "overview");
-  t.same(asked.filter((name) => name !== "doctor"), [], "only what is looked at is asked for");
+  t.same(
+    asked.filter((name) => name !== "doctor" && name !== "history"),
+    [],
+    "only what is looked at is asked for",
+  );
 
   await t.test("a query that became slow, and a hot tenant", async (t) => {
     await shop.query("set app.tenant_id = 'acme'");
-    await poll(() => price(0.5).then(async () => (await ask("queries", {})).slower.length > 0), { what: "the slowdown", timeoutMs: 120_000 });
+    await poll(() => price(0.5).then(async () => (await ask("queries", {})).slower.length > 0), {
+      what: "the slowdown",
+      timeoutMs: 120_000,
+    });
     await openView(page, "Queries");
     await shows(page.locator(".culprit"), "select total, pg_sleep(?)");
     await inspect(t, page, "queries");
@@ -61,14 +70,22 @@ test("five incidents, and a thousand sessions", needsBrowser, async (t) => {
     for (let count = 0; count < 20; count++) {
       const url = [first, second, third][count % 3] ?? "";
       await Promise.all(
-        Array.from({ length: 50 }, async () => (await connect(t, url, "mailer")).query("select total from orders where id = 1")),
+        Array.from({ length: 50 }, async () =>
+          (await connect(t, url, "mailer")).query("select total from orders where id = 1"),
+        ),
       );
     }
     const holder = await connect(t, first, markup);
     await holder.query("begin; update orders set total = 0 where id = 1");
-    const migrated = (await connect(t, second, "migrate")).begin("alter table orders add column paid boolean");
+    const migrated = (await connect(t, second, "migrate")).begin(
+      "alter table orders add column paid boolean",
+    );
     await until("locks", {}, ({ blocked }) => blocked === 1);
-    const writers = await Promise.all(Array.from({ length: 30 }, () => connect(t, third, "shop")));
+    // They fit into the pool, because a client that waits for a connection gives up after a while.
+    const writers = await Promise.all(Array.from({ length: 12 }, () => connect(t, third, "shop")));
+    const reader = await connect(t, second, "export");
+    await reader.query("select 1");
+    const read = reader.begin('select total as "a\u202eb\u001b" from orders');
     const written = writers.map((each, at) => each.begin(`update orders set total = 1 where id = ${at + 2}`));
     await openView(page, "Overview");
     await shows(page, "Writers are stuck");
@@ -78,13 +95,31 @@ test("five incidents, and a thousand sessions", needsBrowser, async (t) => {
     await shows(page.locator("tbody tr", { hasText: "mailer" }).first(), /^1,000$/);
     await inspect(t, page, "sessions");
     await press(page.locator("tbody tr", { hasText: "migrate" }).first(), "Show");
-    await shows(page.getByRole("region", { name: "Sessions" }).locator("tbody tr:only-child"), "alter table orders");
+    await shows(
+      page.getByRole("region", { name: "Sessions" }).locator("tbody tr:only-child"),
+      "alter table orders",
+    );
 
-    await page.goto(await linkOf("look"));
+    const viewer = await linkOf("look");
+    await page.goto(viewer);
     await shows(page, "look may look");
     await openView(page, "Locks");
     await shows(page.locator(".culprit"), markup);
     t.equal(await page.getByRole("button", { name: /End session|Cancel query/ }).count(), 0);
+    const [origin = "", token] = viewer.split("#login=");
+    const api = (route: string, body?: object) =>
+      fetch(`${origin}api/v1/${route}`, {
+        headers: { authorization: `Bearer ${token}`, "content-type": "application/json" },
+        ...(body && { method: "POST", body: JSON.stringify(body) }),
+      });
+    const id = (await ask("locks", {})).trees[0]?.session.id;
+    for (const signal of ["cancel", "end"]) {
+      t.equal((await api(`sessions/${signal}`, { id })).status, 403, `a viewer can't ${signal}`);
+    }
+    for (const question of Object.keys(freshMs)) {
+      const response = await api(`insight/${question}`);
+      t.same([response.status, /acme/.test(await response.text())], [200, false], `a viewer's ${question}`);
+    }
     await openView(page, "Tenants");
     await shows(page, "key hidden");
     t.notMatch(await page.content(), "acme");
@@ -94,6 +129,12 @@ test("five incidents, and a thousand sessions", needsBrowser, async (t) => {
     await page.getByRole("link", { name: "See who blocks whom" }).click();
     await shows(page, /more sessions like this/);
     await inspect(t, page, "locks");
+    const waiter = page.locator(".waiter", { hasText: "export" });
+    t.notMatch(await waiter.textContent(), /[\p{Cc}\p{Bidi_Control}]/u);
+    await press(waiter, "Cancel query");
+    await press(page, "Carry it out");
+    t.equal(await read, "57014");
+    await press(page, "Close");
     await press(page.locator(".culprit"), "End session");
     await inspect(t, page, "end");
     await press(page, "Carry it out");
@@ -104,17 +145,48 @@ test("five incidents, and a thousand sessions", needsBrowser, async (t) => {
     await shows(page, "Taking writes");
   });
 
+  await t.test("transactions that nobody ends use up the pool", async (t) => {
+    const leaked = await Promise.all(Array.from({ length: 40 }, () => connect(t, first, "importer")));
+    // A client that has given up waiting tries again, as an application would.
+    for (const client of leaked) {
+      void (async () => {
+        while (!["ok", "lost"].includes(await client.begin("rollback; begin; select 1"))) {
+          await sleep(100);
+        }
+      })();
+    }
+    await shows(page.getByRole("heading", { level: 1 }), "Clients are waiting");
+    await page.getByRole("link", { name: "See who holds the connections" }).click();
+    await shows(page.locator("tbody tr", { hasText: "importer" }).first(), /\d+ idle in transaction/);
+    await inspect(t, page, "pool");
+    await Promise.all(leaked.map((client) => client.end()));
+    await shows(page, "Taking writes");
+  });
+
   await t.test("the history shows it afterwards", async (t) => {
+    await done(t, cluster, "cluster", "set", "work_mem=8MB");
     await done(t, cluster, "switchover", "--to", follower);
-    await until("history", {}, ({ marks, blockers }) => blockers.length > 0 && marks.some(({ text }) => /alter table/i.test(text)));
+    await until(
+      "history",
+      {},
+      ({ marks, blockers }) => blockers.length > 0 && marks.some(({ text }) => /alter table/i.test(text)),
+    );
     await openView(page, "History");
     await page.getByLabel("Period").selectOption("15min");
     await page.locator('[data-figure="lockWaits"] .mark-ddl').first().waitFor({ state: "attached" });
     await page.locator('[data-figure="lockWaits"] .mark-leader').first().waitFor({ state: "attached" });
+    await page.locator('[data-figure="lockWaits"] .mark-job').first().waitFor({ state: "attached" });
     const graph = page.locator('[data-figure="lockWaits"] svg');
     await graph.click({ position: { x: 0.96 * ((await graph.boundingBox())?.width ?? 0), y: 20 } });
     await shows(page, "Before and after the moment");
-    await press(page.locator("tr", { hasText: /alter table/i }).filter({ hasText: "DDL" }).first(), "Compare");
+    await press(page.getByRole("region", { name: "Marks" }), "Show more");
+    await press(
+      page
+        .locator("tr", { hasText: /alter table/i })
+        .filter({ hasText: "DDL" })
+        .first(),
+      "Compare",
+    );
     await shows(page.locator(".culprit"), markup);
     await shows(page.locator("tbody"), "update orders set total");
     await inspect(t, page, "history");

@@ -4,7 +4,18 @@ import type { Command } from "commander";
 const tasks: Readonly<Record<string, readonly string[]>> = {
   "Start and stop:": ["up", "down", "prepare"],
   "Connect:": ["url", "psql", "database", "role", "login", "rest", "context"],
-  "Monitor:": ["status", "web", "queries", "tenants", "history", "logs", "events", "explain", "tracing", "support-bundle"],
+  "Monitor:": [
+    "status",
+    "web",
+    "queries",
+    "tenants",
+    "history",
+    "logs",
+    "events",
+    "explain",
+    "tracing",
+    "support-bundle",
+  ],
   "Look inside the database:": ["doctor", "sessions", "locks", "session", "tables", "indexes", "vacuum"],
   "Change the cluster:": [
     "switchover",

@@ -1,7 +1,13 @@
 /** What a support bundle keeps. Each input has a canary where a secret or a row's value can be. */
 import t from "tap";
 import { shareablePostgresLine } from "../src/support/postgres-messages.ts";
-import { shareable, shareableMetrics, shareableRecord, shareableSetting } from "../src/support/shareable.ts";
+import {
+  ownWords,
+  shareable,
+  shareableMetrics,
+  shareableRecord,
+  shareableSetting,
+} from "../src/support/shareable.ts";
 
 const canary = /canary|4111/i;
 const postgres = (text: string) => shareablePostgresLine(`2026-01-02 03:04:05.678 UTC [12] app@app ${text}`);
@@ -36,9 +42,13 @@ t.test("PostgreSQL's log keeps only known messages", async (t) => {
     "LOG:  checkpoint complete: wrote 3 buffers (0.0%), write=0.1 s; lsn=0/1A",
     "DETAIL:  Process holding the lock: 7. Wait queue: 8, 9.",
     'LOG:  follows "n1" in term 4',
+    "LOG:  begins term 2 under rule n1@vSn4",
+    'ERROR:  duplicate key value violates unique constraint "people_pkey"',
   ]) {
     t.equal(postgres(text), `[12] ${text}`);
   }
+  const waits = "LOG:  process 3 still waiting for ShareLock on relation 9 of database 5 after 1000.1 ms";
+  t.equal(postgres(`${waits} at character 8`), `[12] ${waits}`);
 });
 
 t.test("our logs keep listed fields, and our own words", async (t) => {
@@ -64,6 +74,32 @@ t.test("our logs keep listed fields, and our own words", async (t) => {
   t.equal(line({ component: "postgres", msg: "canary" }), undefined);
   const reason = "changing the leader: n1 doesn't answer";
   t.has(line({ component: "orchestrator", msg: reason }), { msg: reason });
+});
+
+t.test("a sentence keeps what explains a failure", async (t) => {
+  for (const text of [
+    'WRITERS STUCK on n1: since 03:04:05, held up by process 7 (role "app", idle in transaction)',
+    'NO BACKUPS: add them with "quorate backup set".',
+    "the copy failed: connect ECONNREFUSED 10.0.0.1:5432",
+    "the copy failed: deadlock detected",
+  ]) {
+    t.equal(ownWords(text), text);
+  }
+  for (const text of [
+    "can't reach postgres://app:canary@db/app",
+    "no account for canary@example.com",
+    "password=canary",
+  ]) {
+    t.notMatch([ownWords(text), ownWords(text, true)].join(), canary);
+  }
+  const sidecar = (fields: object) => shareableRecord(JSON.stringify({ component: "sidecar", ...fields }));
+  const step = { term: 2, ports: { grpc: 5433 }, before: "fenced", msg: "recruit n1: it has promised" };
+  t.has(sidecar(step), step);
+  t.has(sidecar({ err: { message: "ENOSPC: no space left on device, open '/canary'" } }), {
+    err: { message: "ENOSPC: no space left on device" },
+  });
+  const failed = { msg: "the job failed: canary", problem: "canary", err: { message: "canary" } };
+  t.notMatch(JSON.stringify(sidecar(failed)), canary);
 });
 
 t.test("results, settings and metrics", async (t) => {

@@ -63,9 +63,15 @@ function callOf(question: Question, given: object, role: Role): Call {
     case "tenants":
       return { name: question, input: { ...parsed({ last }, given), limit: maxRows, hideKeys: hides } };
     case "tables":
-      return { name: question, input: { ...parsed({ sort: z.enum(tableOrders).default("size") }, given), limit: maxRows } };
+      return {
+        name: question,
+        input: { ...parsed({ sort: z.enum(tableOrders).default("size") }, given), limit: maxRows },
+      };
     case "indexes":
-      return { name: question, input: { ...parsed({ sort: z.enum(indexOrders).default("size") }, given), limit: maxRows } };
+      return {
+        name: question,
+        input: { ...parsed({ sort: z.enum(indexOrders).default("size") }, given), limit: maxRows },
+      };
     default:
       return question satisfies never;
   }

@@ -129,7 +129,14 @@ t.test("a viewer sees no values, and ends nothing", async (t) => {
     t.equal(await status(`insight/${question}`, look), 200);
   }
   const hiding = calls.splice(0).filter(({ input }) => /"hide\w+":true/.test(JSON.stringify(input)));
-  t.same(hiding.map(({ name }) => name).sort(), ["doctor", "history", "locks", "sessions", "tenants", "vacuum"]);
+  t.same(hiding.map(({ name }) => name).sort(), [
+    "doctor",
+    "history",
+    "locks",
+    "sessions",
+    "tenants",
+    "vacuum",
+  ]);
   await status("insight/tenants");
   t.match(calls.splice(0), [{ input: { hideKeys: false } }], "an operator doesn't share a viewer's answer");
   for (const wrong of ["tenants?hideKeys=false", "queries?sort=x", "locks?x=1"]) {
@@ -151,7 +158,9 @@ t.test("viewers share one question to the nodes, and a slow question holds up no
     asked.push(name);
     return name === "history" ? slow.promise : {};
   });
-  const moments = Array.from({ length: 6 }, (_, at) => shared.answer("history", { moment: `${at}h` }, "look"));
+  const moments = Array.from({ length: 6 }, (_, at) =>
+    shared.answer("history", { moment: `${at}h` }, "look"),
+  );
   await t.rejects(shared.answer("history", {}, "look"), { code: "web_busy" });
   await Promise.all(Array.from({ length: 50 }, () => shared.answer("locks", {}, "look")));
   t.same(asked, ["history", "locks"]);
@@ -253,7 +262,11 @@ t.test("headers about the connection don't pass the door", async (t) => {
 
 t.test("docs/api.md has each topic and verb", async (t) => {
   const page = readFileSync(new URL("../../../docs/api.md", import.meta.url), "utf8");
-  const names = [...topics.map((topic) => `GET /api/v1/${topic}`), ...questions, ...verbsOf("operate", false)];
+  const names = [
+    ...topics.map((topic) => `GET /api/v1/${topic}`),
+    ...questions,
+    ...verbsOf("operate", false),
+  ];
   t.same(
     names.filter((name) => !page.includes(`\`${name}\``)),
     [],

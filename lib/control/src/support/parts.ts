@@ -58,14 +58,19 @@ function logPart(dir: string, source: LogSource, filter: LogFilter): Part {
   };
 }
 
-function metricsPart(shard: Deployment, id: string, host: string, port: number): Part {
+/** A node's certificate names its address, and that of a separate orchestrator or gateway names its id. */
+function metricsPart(
+  shard: Deployment,
+  id: string,
+  at: { host: string; port: number; serverName?: string },
+): Part {
   return {
     name: `${shard.file.cluster}/${id}/metrics.txt`,
     description: "the metrics, as Prometheus gets them",
     async collect() {
       const { tls, tokenFile } = accessOf(shard);
       const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
-      const asked = { host, port, path: "/metrics", serverName: id, tls, token, timeoutMs: askTimeoutMs };
+      const asked = { ...at, path: "/metrics", tls, token, timeoutMs: askTimeoutMs };
       const { code, body } = await guardedGet(asked);
       if (code !== 200) {
         throw new Error(`the request was answered with HTTP status ${code}`);
@@ -103,7 +108,7 @@ function nodeParts(shard: Deployment, node: ClusterNode): Part[] {
         return { text: lines.join("") };
       },
     },
-    metricsPart(shard, node.id, node.host, node.ports.http),
+    metricsPart(shard, node.id, { host: node.host, port: node.ports.http }),
   ];
 }
 
@@ -147,8 +152,12 @@ export function shardParts(shard: Deployment, filter: LogFilter): Part[] {
       },
     },
     ...nodes.flatMap((node) => nodeParts(shard, node)),
-    ...orchestrators.map(({ id, host, httpPort }) => metricsPart(shard, id, host, httpPort)),
-    ...gateways.map(({ id, host, ports }) => metricsPart(shard, id, host, ports.http)),
+    ...orchestrators.map(({ id, host, httpPort }) =>
+      metricsPart(shard, id, { host, port: httpPort, serverName: id }),
+    ),
+    ...gateways.map(({ id, host, ports }) =>
+      metricsPart(shard, id, { host, port: ports.http, serverName: id }),
+    ),
     ...logs.map((source) => logPart(dir, source, filter)),
   ];
 }
@@ -167,10 +176,17 @@ export function insightParts(home: Deployment, { sinceMs = 0, untilMs }: LogFilt
     queries: () => queries(home, { limit }),
     tenants: () => tenants(home, { limit, hideKeys: true }),
   };
-  const describe = (name: string) => ({ name: `${name}.json`, description: `the result of "quorate ${name}"` });
+  const describe = (name: string) => ({
+    name: `${name}.json`,
+    description: `the result of "quorate ${name}"`,
+  });
   const past = async (): Promise<Content> => {
     const until = untilMs === undefined ? {} : { until: new Date(untilMs).toISOString() };
-    const result = await history(home, { since: new Date(sinceMs).toISOString(), ...until, hideValues: true });
+    const result = await history(home, {
+      since: new Date(sinceMs).toISOString(),
+      ...until,
+      hideValues: true,
+    });
     // Under that name, the text of a query is kept whole.
     const queries = result.queries.map(({ text, ...rest }) => ({ query: text, ...rest }));
     return {
@@ -185,7 +201,10 @@ export function insightParts(home: Deployment, { sinceMs = 0, untilMs }: LogFilt
       async collect() {
         const result = await ask();
         const gaps = result.gaps.map((gap) => `the ${gap.kind} ${gap.name} couldn't be asked`);
-        return { text: asJson(shareable(result)), gaps: result.suspended ? ["the cluster is suspended"] : gaps };
+        return {
+          text: asJson(shareable(result)),
+          gaps: result.suspended ? ["the cluster is suspended"] : gaps,
+        };
       },
     })),
   ];

@@ -25,6 +25,13 @@ terminating any other active server processes
 %s (PID %d) was terminated by signal %d: %s
 %s (PID %d) exited with exit code %d
 entering standby mode
+registered custom resource manager "%n" with ID %d
+specified neither "primary_conninfo" nor "restore_command"
+replication slot synchronization requires "primary_conninfo" to be set
+slot sync worker started
+WAL receiver process shutdown requested
+starting backup recovery with %t
+completed backup recovery with %t
 redo starts at %d
 redo done at %t
 consistent recovery state reached at %d
@@ -55,9 +62,14 @@ checkpoint complete: %t
 restartpoint starting: %t
 restartpoint complete: %t
 checkpoints are occurring too frequently %t
+automatic %n of table "%n"%s
 automatic %n of table %s
+automatic aggressive vacuum %s
+skipping %n of %s --- lock not available
 canceling autovacuum task
 database "%n" must be vacuumed within %d transactions
+process %d still waiting for %n on relation %d of database %d after %d ms
+process %d still waiting for %n on transaction %d after %d ms
 process %d still waiting for %n on %s after %d ms
 process %d acquired %n on %s after %d ms
 process %d detected deadlock while waiting for %n on %s after %d ms
@@ -89,6 +101,7 @@ remaining connection slots are reserved for %s
 password authentication failed for user %s
 no pg_hba.conf entry for %s
 permission denied for %s
+permission denied to %s
 out of memory
 out of shared memory
 could not %n file %s: %m
@@ -98,6 +111,7 @@ page verification failed, calculated checksum %d but expected %d
 could not serialize access due to %s
 current transaction is aborted, commands ignored until end of transaction block
 cannot execute %s in a read-only transaction
+duplicate key value violates unique constraint "%n"
 duplicate key value violates unique constraint %s
 %s violates foreign key constraint %s
 %s violates not-null constraint
@@ -106,6 +120,17 @@ invalid input syntax for %s
 syntax error at %s
 relation %s does not exist
 column %s does not exist
+control listens on %s
+cannot run with %s
+runs with "%n" off
+replay is limited to %d until a leader commits more
+elected for term %d, waiting for the quorum
+term %d is committed, leaving recovery
+quiesce ended with the connection that asked for it
+closed a connection to the control socket whose client does not read
+refused a connection to the control socket
+dropped logical replication slot "%n"
+file %s is corrupt: %s
 admits no new transactions
 admits transactions
 applied ruleset %d of term %d
@@ -134,7 +159,7 @@ const placeholders: Readonly<Record<string, string>> = {
   "%d": "[\\dA-F./]+",
   "%n": "[\\w.-]+",
   "%m": systemErrors,
-  "%t": "[\\w ,;:=%()./+~-]*",
+  "%t": "[\\w ,;:=%()./+~@-]*",
 };
 
 const patterns = forms
@@ -154,9 +179,11 @@ const additions: ReadonlySet<string> = new Set(["DETAIL", "HINT", "QUERY", "CONT
 /** Only the server writes a DETAIL about a lock. A function can choose any other. */
 const knownDetail = /^Process(es)? holding/;
 
-function knownPartOf(message: string): string | undefined {
+/** Returns undefined for a message that isn't listed. */
+export function knownPartOf(message: string): string | undefined {
+  const text = message.slice(0, maxLength).replace(/ at character \d+$/, "");
   for (const { parts, pattern } of patterns) {
-    const found = pattern.exec(message);
+    const found = pattern.exec(text);
     if (found !== null) {
       return parts.map((part, at) => (part === "%s" ? "…" : found[at + 1])).join("");
     }

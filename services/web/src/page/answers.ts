@@ -5,7 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import { ApiError, type Client } from "../client.ts";
 import { type Answer, freshMs, type Question } from "../insight.ts";
 import { useIsWatched } from "./live.ts";
-import { el, sentence, time } from "./parts.ts";
+import { el, sentence, time, visible } from "./parts.ts";
 import type { SignalWish } from "./signal-dialog.ts";
 
 /** What every view gets. */
@@ -24,6 +24,10 @@ export type Asked<Of extends Question> = {
 
 const retryMs = 5_000;
 
+/** Clients choose names and queries. A browser would hide their control characters, or obey those that reverse text. */
+const withEscapes = <Value>(value: Value): Value =>
+  JSON.parse(JSON.stringify(value), (_, each) => (typeof each === "string" ? visible(each) : each));
+
 /** Without `parameters` nothing is asked. With `until` the answer is about the past, so it is asked for only once. */
 export function useAnswer<Of extends Question>(
   { client, epoch }: ViewProps,
@@ -41,7 +45,7 @@ export function useAnswer<Of extends Question>(
     let timer = 0;
     const ask = async (): Promise<void> => {
       try {
-        const answer = await client.insight(question, query, over.signal);
+        const answer = withEscapes(await client.insight(question, query, over.signal));
         setState({ query, answer });
         timer = parameters?.["until"] === undefined ? setTimeout(ask, freshMs[question]) : 0;
       } catch (error) {

@@ -5,11 +5,12 @@ import type { Overview } from "../api.ts";
 import { Client, tokenIn } from "../client.ts";
 import { type Verdict, verdictOf } from "../verdict.ts";
 import { ActionDialog, jobView, type Wish } from "./action-dialog.ts";
-import type { ViewProps } from "./answers.ts";
+import { type Asked, useAnswer, type ViewProps } from "./answers.ts";
 import { Attention } from "./attention.ts";
+import { LastHour } from "./history.ts";
 import { type Live, paused, useLive } from "./live.ts";
 import { backups, orchestrators, warningsOf, workflows } from "./panels.ts";
-import { button, el, link, panel, prose, sentence, time } from "./parts.ts";
+import { button, counted, el, link, panel, prose, sentence, time } from "./parts.ts";
 import { SignalDialog, type SignalWish } from "./signal-dialog.ts";
 import { Timeline } from "./timeline.ts";
 import { topology } from "./topology.ts";
@@ -68,6 +69,21 @@ function headline({ overview, lost }: Live): Verdict {
     : verdictOf(overview.shards);
 }
 
+/**
+ * The nodes don't know that a gateway's pool is used up, for example by transactions that nobody ends. The doctor finds
+ * out whether clients have waited for long. Its answer may be old, so the quicker question says whether they still do.
+ */
+function useStarvedClients(props: ViewProps, { answer }: Asked<"doctor">, isTakingWrites: boolean): number {
+  const haveWaited = answer?.findings.some(({ check }) => check === "pool" || check === "locks");
+  return useAnswer(props, "locks", isTakingWrites && haveWaited ? {} : null).answer?.waitingForPool ?? 0;
+}
+
+const starvedVerdict = (count: number): Verdict => ({
+  tone: "bad",
+  title: "Clients are waiting",
+  text: `The nodes work, but other sessions hold all connections of a pool, with ${counted(count, "client")} in its queue.`,
+});
+
 function elsewhere({ places }: Overview, token: string) {
   const others = places.filter(({ url }) => url !== `${location.origin}/`);
   return el(
@@ -99,13 +115,15 @@ function alarms({ shards }: Overview) {
   return lines.length > 0 && el(".more", lines, isStuck && el("p", link("locks", "See who blocks whom")));
 }
 
-function overviewOf(live: Live, overview: Overview, props: ViewProps, ask: (wish: Wish) => void) {
+type OverviewProps = ViewProps & { readonly doctor: Asked<"doctor">; readonly ask: (wish: Wish) => void };
+
+function overviewOf(live: Live, overview: Overview, { doctor, ask, ...props }: OverviewProps) {
   const { session, details = [], stories, jobs = [], lost } = live;
   const running = jobs.find(({ state }) => state === "running");
   return [
     running && panel("Under way", jobView(running)),
     h(Attention, {
-      ...props,
+      asked: doctor,
       warnings: warningsOf(overview, details),
       isCalm: headline(live).tone === "good",
     }),
@@ -115,6 +133,7 @@ function overviewOf(live: Live, overview: Overview, props: ViewProps, ask: (wish
       verbs: lost === undefined ? (session?.verbs ?? []) : [],
       ask,
     }),
+    h(LastHour, props),
     el(
       ".columns",
       h(Timeline, { stories, hasShards: overview.shards.length > 1 }),
@@ -143,19 +162,22 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
   const [signals, setSignals] = useState(0);
   const view = useView();
   const { session, overview, lost } = live;
-  const { tone, title, text } = headline(live);
+  const ofNodes = headline(live);
+  const props: ViewProps = {
+    client,
+    epoch: `${signals} ${ofNodes.title}`,
+    signal: session?.role === "operate" && lost === undefined ? setSignalWish : undefined,
+  };
+  const doctor = useAnswer(props, "doctor", overview === undefined ? null : {});
+  const isTakingWrites = lost === undefined && overview?.shards.every(({ writes }) => writes === "yes");
+  const starved = useStarvedClients(props, doctor, isTakingWrites === true);
+  const { tone, title, text } = starved > 0 ? starvedVerdict(starved) : ofNodes;
   useEffect(() => {
     document.title = `${title} · Quorate`;
     return () => {
       document.title = "Quorate";
     };
   }, [title]);
-  const mayAct = session?.role === "operate" && lost === undefined;
-  const props: ViewProps = {
-    client,
-    epoch: `${signals} ${title}`,
-    signal: mayAct ? setSignalWish : undefined,
-  };
   const closeSignal = (): void => {
     setSignalWish(undefined);
     setSignals(signals + 1);
@@ -175,14 +197,15 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
         h("span", { class: "mark", "aria-hidden": true }, marks[tone]),
         h("div", { role: "status" }, el("h1", title), el("p", sentence(text))),
         lost === undefined ? overview && alarms(overview) : staleNote(overview),
+        starved > 0 && el("p.more", link("sessions", "See who holds the connections")),
         tone === "unsure" && overview && elsewhere(overview, token),
       ),
-      navigation(view),
+      navigation(view, doctor.answer?.findings ?? []),
       overview &&
         el(
           lost === undefined ? ".stack" : ".stack.stale",
           view === undefined
-            ? overviewOf(live, overview, props, setWish)
+            ? overviewOf(live, overview, { ...props, doctor, ask: setWish })
             : h(view.component, { key: view.name, ...props }),
         ),
       signalWish && h(SignalDialog, { client, wish: signalWish, close: closeSignal }),

@@ -9,7 +9,7 @@ export type Axis = {
   readonly stepMs: number;
   readonly steps: number;
   readonly marks: readonly Mark[];
-  readonly momentMs: number;
+  readonly momentMs: number | undefined;
   /** The step under the pointer. */
   readonly pointed: number | undefined;
   readonly point: (step: number | undefined) => void;
@@ -33,12 +33,16 @@ export const valueText = ({ unit }: FigureHistory, value: number | null | undefi
 export const markClass = ({ kind }: Pick<Mark, "kind">): string =>
   `mark-${kind === "leader" || kind === "job" || kind === "ddl" ? kind : "other"}`;
 
+/** There may be hundreds of marks, which would hide the graph if all of them crossed it. */
+const markLengths: Readonly<Partial<Record<string, number>>> = { leader: height, job: 16, ddl: 12 };
+const markLength = ({ kind }: Mark): number => markLengths[kind] ?? 7;
+
 /** One outline for each run of known values. What is unknown stays empty, because it isn't zero. */
 function outlines(values: Series, max: number): { line: string; area: string } {
   let [line, area] = ["", ""];
   for (const [step, value] of values.entries()) {
     if (value !== null) {
-      const y = (height * (1 - (0.94 * value) / max)).toFixed(1);
+      const y = (height * (1 - (0.82 * value) / max)).toFixed(1);
       const isFirst = (values[step - 1] ?? null) === null;
       line += `${isFirst ? `M${step} ` : "V"}${y}h1`;
       area += `${isFirst ? `M${step} ${height}` : ""}V${y}h1${(values[step + 1] ?? null) === null ? `V${height}z` : ""}`;
@@ -55,8 +59,8 @@ export function graph(figure: FigureHistory, axis: Axis) {
   const { sinceMs, stepMs, steps, marks, momentMs, pointed, point, pick } = axis;
   const max = Math.max(0, ...values.map((value) => value ?? 0));
   const { line, area } = outlines(values, max || 1);
-  const rule = (atMs: number, kind: string) =>
-    h("path", { class: kind, d: `M${(atMs - sinceMs) / stepMs} 0V${height}` });
+  const rule = (atMs: number, kind: string, length = height) =>
+    h("path", { class: kind, d: `M${(atMs - sinceMs) / stepMs} 0V${length}` });
   const stepAt = ({ currentTarget, clientX }: MouseEvent): number => {
     const { left, width } = (currentTarget as Element).getBoundingClientRect();
     return Math.max(0, Math.min(steps - 1, Math.floor((steps * (clientX - left)) / width)));
@@ -88,9 +92,11 @@ export function graph(figure: FigureHistory, axis: Axis) {
         onClick: (event: MouseEvent) => pick(sinceMs + stepAt(event) * stepMs),
       },
       h("path", { class: "area", d: area }),
-      marks.map((mark) => rule(Date.parse(mark.at), `rule ${markClass(mark)}`)),
       h("path", { class: "line", d: line }),
-      rule(momentMs, "moment"),
+      marks
+        .toSorted((a, b) => markLength(a) - markLength(b))
+        .map((mark) => rule(Date.parse(mark.at), `rule ${markClass(mark)}`, markLength(mark))),
+      momentMs !== undefined && rule(momentMs, "moment"),
       pointed !== undefined && rule(sinceMs + (pointed + 0.5) * stepMs, "pointer"),
     ),
     el(

@@ -1,12 +1,18 @@
 /** "What changed at 03:00?": graphs of the main figures, and what ran before and after a chosen moment. */
-import type { Blocker, Mark, History as Past, UsageChange } from "@quorate/control/internal/history-types.ts";
+import type {
+  Blocker,
+  FigureHistory,
+  Mark,
+  History as Past,
+  UsageChange,
+} from "@quorate/control/internal/history-types.ts";
 import { h } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { answered, incomplete, useAnswer, type ViewProps } from "./answers.ts";
 import { type Axis, graph, markClass, valueText } from "./graph.ts";
 import { button, counted, duration, el, number, panel, percent, span, time } from "./parts.ts";
 import { applicationOf } from "./signal-dialog.ts";
-import { below, type Column, choice, statement, table } from "./table.ts";
+import { below, type Column, choice, inDatabase, statement, table } from "./table.ts";
 
 const rangeNames = { "15min": "15 minutes", "1h": "1 hour", "6h": "6 hours", "24h": "24 hours" };
 type Range = keyof typeof rangeNames;
@@ -37,43 +43,74 @@ const around = (atMs: number, halfMs: number, nowMs: number) => ({
   ...(atMs + halfMs < nowMs && { until: iso(atMs + halfMs) }),
 });
 
-const legend = () =>
+const legend = (hasMoment: boolean) =>
   el(
     "ul.legend.small.muted",
     (["leader", "job", "ddl", "event"] as const).map((kind) =>
       el(`li.${markClass({ kind })}`, kind === "event" ? "other event" : (markNames[kind] ?? kind)),
     ),
-    el("li.moment", "the moment"),
+    hasMoment && el("li.moment", "the moment"),
   );
 
-type GraphsProps = { past: Past; momentMs: number; pick: (atMs: number) => void };
+type GraphsProps = {
+  readonly past: Past;
+  readonly figures: readonly FigureHistory[];
+  readonly momentMs: number | undefined;
+  readonly pick: (atMs: number) => void;
+};
 
-function Graphs({ past, momentMs, pick }: GraphsProps) {
+/** A young cluster's graphs still cover this many steps. */
+const minSteps = 12;
+
+/** The axis begins with the first sample. It ends after the last mark, which may be newer than the last sample. */
+function Graphs({ past, figures, momentMs, pick }: GraphsProps) {
   const [pointed, point] = useState<number>();
-  const [showsAll, setShowsAll] = useState(false);
-  const { figures, marks, stepSeconds } = past;
-  const [sinceMs, stepMs, steps] = [
-    Date.parse(past.since),
-    stepSeconds * 1_000,
-    figures[0]?.values.length || 1,
-  ];
+  const { marks } = past;
+  const stepMs = past.stepSeconds * 1_000;
+  const stepOf = (at: string): number => Math.floor((Date.parse(at) - Date.parse(past.since)) / stepMs);
+  const end = Math.max(past.figures[0]?.values.length ?? 1, ...marks.map(({ at }) => stepOf(at) + 1));
+  const firsts = past.figures.map(({ values }) => values.findIndex((value) => value !== null));
+  const begin = Math.max(
+    0,
+    Math.min(end - minSteps, ...firsts.filter((step) => step >= 0), ...marks.map(({ at }) => stepOf(at))),
+  );
+  const [sinceMs, steps] = [Date.parse(past.since) + begin * stepMs, end - begin];
   const axis: Axis = { sinceMs, stepMs, steps, marks, momentMs, pointed, point, pick };
-  const shown = figures.filter(
-    ({ name, hasChanged }) => showsAll || hasChanged || mainFigures.includes(name),
+  const near = marks.filter(
+    ({ at }) => pointed !== undefined && Math.abs(stepOf(at) - begin - pointed) <= steps / 80,
   );
   return el(
     ".item",
-    legend(),
+    legend(momentMs !== undefined),
     el(
       ".graphs",
-      shown.map((figure) => graph(figure, axis)),
+      figures.map((figure) => graph({ ...figure, values: figure.values.slice(begin) }, axis)),
     ),
-    el(
-      ".buttons",
-      button(showsAll ? "Show the main figures" : `Show all ${figures.length} figures`, () =>
-        setShowsAll(!showsAll),
+    near.length > 0 &&
+      el(
+        "ul.pointed.small",
+        near.slice(-5).map((mark) => el(`li.kind.${markClass(mark)}`, time(mark.at), ` ${mark.text}`)),
       ),
-    ),
+  );
+}
+
+const overviewFigures: readonly string[] = ["commits", "statementMs", "clients", "lockWaits"];
+
+/** For the overview. A click leads to the whole history. */
+export function LastHour(props: ViewProps) {
+  return panel(
+    "The last hour",
+    answered(useAnswer(props, "history", { since: "1h" }), (past) => [
+      incomplete(gapsOf(past)),
+      h(Graphs, {
+        past,
+        figures: past.figures
+          .filter(({ name }) => overviewFigures.includes(name))
+          .map((figure) => ({ ...figure, hasChanged: false })),
+        momentMs: undefined,
+        pick: () => location.assign("#history"),
+      }),
+    ]),
   );
 }
 
@@ -90,7 +127,7 @@ const change = (
 ) => [el("span.muted", `${before ? text(before) : "–"} → `), el("b", after ? text(after) : "–")];
 
 const usageColumns = (title: string): Column<UsageChange>[] => [
-  [title, "main", ({ text, database }) => [statement(text), below(database)]],
+  [title, "main", ({ text, database }) => [statement(text), below(inDatabase(database))]],
   ["Share of time", "number", (usage) => change(usage, ({ share }) => percent(share))],
   ["Mean time", "number", (usage) => change(usage, ({ meanMs }) => duration(meanMs))],
   ["Calls per second", "number", (usage) => change(usage, ({ callsPerSecond }) => number(callsPerSecond))],
@@ -121,7 +158,10 @@ function comparison({ since, at, until, figures, blockers, queries, tenants }: P
       !isPicked && "Click a graph to choose another moment.",
     ),
     changed.length === 0
-      ? el("p.muted", "No figure has changed much.")
+      ? el(
+          "p.muted",
+          at < until ? "No figure has changed much." : "The first sample after it isn't finished yet.",
+        )
       : el(
           "ul.seen",
           changed.map((figure) =>
@@ -169,6 +209,7 @@ function MomentField({ atMs, pick }: { atMs: number | undefined; pick: (atMs: nu
 export function History(props: ViewProps) {
   const [range, setRange] = useState<Range>("1h");
   const [picked, setPicked] = useState<{ atMs: number; nowMs: number }>();
+  const [showsAll, setShowsAll] = useState(false);
   const rangeMs = rangeMinutes[range] * minuteMs;
   // The graphs follow the present, unless the moment is too long ago for that.
   const isFar = picked !== undefined && picked.atMs < picked.nowMs - rangeMs;
@@ -187,6 +228,14 @@ export function History(props: ViewProps) {
     setPicked(Number.isNaN(atMs) ? undefined : { atMs: Math.min(atMs, nowMs - 1_000), nowMs });
   };
   const marks = whole.answer?.marks.toReversed() ?? [];
+  // The graphs name the changes at the moment that they mark.
+  const figuresOf = ({ figures }: Past): FigureHistory[] =>
+    figures
+      .filter(({ name, hasChanged }) => showsAll || hasChanged || mainFigures.includes(name))
+      .map((figure) => {
+        const compared = picked ? near.answer?.figures.find(({ name }) => name === figure.name) : figure;
+        return { ...figure, hasChanged: false, ...compared, values: figure.values };
+      });
   return [
     panel(
       "History",
@@ -194,11 +243,12 @@ export function History(props: ViewProps) {
         ".controls",
         choice("Period", range, rangeNames, setRange),
         h(MomentField, { atMs: picked?.atMs, pick }),
+        button(showsAll ? "Show the main figures" : "Show all figures", () => setShowsAll(!showsAll)),
         picked && button("Back to now", () => setPicked(undefined)),
       ),
       answered(whole, (past) => [
         incomplete(gapsOf(past)),
-        h(Graphs, { past, momentMs: picked?.atMs ?? Date.parse(past.at), pick }),
+        h(Graphs, { past, figures: figuresOf(past), momentMs: picked?.atMs ?? Date.parse(past.at), pick }),
       ]),
     ),
     (picked || whole.answer) &&

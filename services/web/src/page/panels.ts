@@ -5,10 +5,9 @@ import { counted, el, panel, prose, span, time } from "./parts.ts";
 
 export const warningsOf = ({ shards }: Overview, details: readonly ShardDetails[]): string[] =>
   shards.flatMap(({ name, advice }) =>
-    [
-      ...(details.find((each) => each.name === name)?.warnings ?? []),
-      ...advice,
-    ].map((line) => (shards.length > 1 ? `${name}: ${line}` : line)),
+    [...(details.find((each) => each.name === name)?.warnings ?? []), ...advice].map((line) =>
+      shards.length > 1 ? `${name}: ${line}` : line,
+    ),
   );
 
 function workflow({ name, kind, state, percent, progress, hasProblem, lines }: WorkflowView) {

@@ -13,9 +13,17 @@ export const button = (text: string, onClick: () => void, more: object = {}) =>
 export const panel = (title: string, ...children: ComponentChildren[]) =>
   h("section", { class: "panel", "aria-label": title }, el("h2", title), ...children);
 
+export const visible = (text: string): string =>
+  text.replace(
+    /[^\P{Cc}\n\t]|\p{Bidi_Control}/gu,
+    (each) => `\\u${each.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
+
 /** The command line quotes its commands. Here they become code. */
 export const prose = (text: string) =>
-  text.split(/"(quorate [^"]+)"/).map((part, at) => (at % 2 === 0 ? part : el("code", part)));
+  visible(text)
+    .split(/"(quorate [^"]+)"/)
+    .map((part, at) => (at % 2 === 0 ? part : el("code", part)));
 
 /** Names of nodes stay as they are. */
 export const sentence = (text: string) =>
@@ -39,7 +47,7 @@ export const took = (ms: number): string => (ms < 1_000 ? `${ms} ms` : `${(ms / 
 
 export function bytes(count: number): string {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(1, count)) / 3));
-  return `${Math.round(count / 1_000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+  return `${number(count / 1_000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
 const clock = new Intl.DateTimeFormat("en-GB", {

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import type { periodsMs } from "../insight.ts";
 import { answered, nothing, useAnswer, type ViewProps } from "./answers.ts";
 import { counted, duration, el, link, number, panel, percent, span } from "./parts.ts";
-import { below, type Column, choice, share, statement, table } from "./table.ts";
+import { below, type Column, choice, inDatabase, share, statement, table } from "./table.ts";
 
 type Period = keyof typeof periodsMs;
 
@@ -30,7 +30,7 @@ const errors = (count: number) => (count === 0 ? "0" : el("span.badge.bad", numb
 const queryView = ({ query, database, shards, running, runningMs }: QueryInfo) => [
   statement(query),
   below(
-    database,
+    inDatabase(database),
     shards.map(({ shard, calls }) => `${shard}: ${counted(calls, "call")}`).join(", "),
     running > 0 && `${number(running)} running now, for up to ${duration(runningMs)}`,
   ),
@@ -95,7 +95,7 @@ export function Queries(props: ViewProps) {
 function tenantView({ kind, key, database, shard, user, application }: TenantInfo) {
   return kind === "client"
     ? [el("b", application || "unnamed application"), below(`${user}@${database}`, "no tenant key")]
-    : [el("b", key ?? "key hidden or unknown"), below(database, shard && `on ${shard}`)];
+    : [el("b", key ?? "key hidden or unknown"), below(inDatabase(database), shard && `on ${shard}`)];
 }
 
 const hasGrown = ({ share, earlierShare }: TenantInfo): boolean =>

@@ -2,9 +2,9 @@
 import type {
   IndexInfo,
   IndexOrder,
-  TableOrder,
   RunningVacuum,
   TableInfo,
+  TableOrder,
   TablesResult,
   VacuumHolder,
 } from "@quorate/control/internal/live-types.ts";
@@ -13,7 +13,7 @@ import { useState } from "preact/hooks";
 import { answered, nothing, useAnswer, type ViewProps } from "./answers.ts";
 import { bytes, counted, el, number, panel, percent, sentence, span, time } from "./parts.ts";
 import { sessionView, signalButtons } from "./signal-dialog.ts";
-import { below, type Column, choice, share, table } from "./table.ts";
+import { below, type Column, choice, inDatabase, share, table } from "./table.ts";
 
 const growthView = ({ growth }: Pick<TableInfo, "growth">) =>
   growth === null
@@ -26,7 +26,7 @@ const bloatView = ({ bloatBytes }: Pick<TableInfo, "bloatBytes">) =>
 const name: Column<TableInfo> = [
   "Table",
   "main",
-  (each) => [el("b", each.name), below(each.database, !each.autovacuum && "autovacuum is off")],
+  (each) => [el("b", each.name), below(inDatabase(each.database), !each.autovacuum && "autovacuum is off")],
 ];
 const rowColumns: readonly Column<TableInfo>[] = [
   ["Rows", "number", ({ liveRows }) => number(liveRows)],
@@ -61,7 +61,7 @@ const tableColumns: readonly Column<TableInfo>[] = [
 const useTones = { used: "good", unused: "warn", constraint: "unsure", unknown: "unsure", invalid: "bad" };
 
 const indexColumns: readonly Column<IndexInfo>[] = [
-  ["Index", "main", (each) => [el("b", each.name), below(each.database, `on ${each.table}`)]],
+  ["Index", "main", (each) => [el("b", each.name), below(inDatabase(each.database), `on ${each.table}`)]],
   ["Size", "number", (each) => bytes(each.bytes)],
   ["Growth", "number", growthView],
   ["Bloat", "number", bloatView],
@@ -79,8 +79,17 @@ const totals = ({ total, totalBytes, countedSince }: Omit<TablesResult, "tables"
     countedSince && ["Scans are counted on all nodes since at least ", time(countedSince), "."],
   );
 
-const indexOrders: Readonly<Record<IndexOrder, string>> = { size: "Size", growth: "Growth", bloat: "Bloat", scans: "Scans" };
-const tableOrders: Readonly<Record<TableOrder, string>> = { ...indexOrders, dead: "Dead rows", writes: "Writes" };
+const indexOrders: Readonly<Record<IndexOrder, string>> = {
+  size: "Size",
+  growth: "Growth",
+  bloat: "Bloat",
+  scans: "Scans",
+};
+const tableOrders: Readonly<Record<TableOrder, string>> = {
+  ...indexOrders,
+  dead: "Dead rows",
+  writes: "Writes",
+};
 
 export function Tables(props: ViewProps) {
   const [order, setOrder] = useState<TableOrder>("size");
@@ -132,7 +141,7 @@ function holderView(holder: VacuumHolder, signal: ViewProps["signal"]) {
 }
 
 const runningColumns: readonly Column<RunningVacuum>[] = [
-  ["Table", "main", (each) => [el("b", each.table), below(each.database, `on ${each.node}`)]],
+  ["Table", "main", (each) => [el("b", each.table), below(inDatabase(each.database), `on ${each.node}`)]],
   ["Phase", "text", ({ phase }) => phase],
   ["Scanned", "number", ({ scanned }) => share(scanned)],
   ["Running for", "number", ({ runningMs }) => span(runningMs)],

@@ -66,6 +66,8 @@ export function statement(text: string | null) {
 export const below = (...parts: (string | false | null | undefined)[]) =>
   el("p.muted.small", parts.filter(Boolean).join(" · "));
 
+export const inDatabase = (name: string): string => `database ${name}`;
+
 export const share = (part: number, tone = "unsure") =>
   el(
     `.share.${tone}`,

@@ -1,4 +1,5 @@
 /** The views beside the overview. The address names the one that is open, so reloading and going back work. */
+import type { Finding } from "@quorate/control/internal/live-types.ts";
 import { type FunctionComponent, h } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import type { Question } from "../insight.ts";
@@ -37,15 +38,25 @@ export function useView(): View | undefined {
   return views.find(({ name }) => hash === `#${name}`);
 }
 
-export const navigation = (current: View | undefined) =>
+export const severityTones = { critical: "bad", warning: "warn", notice: "unsure" };
+
+/** The view that shows the result of the finding's command. */
+export const viewOf = ({ command }: Finding): View | undefined =>
+  views.find(({ name }) => command.split(" ")[1] === name);
+
+/** Each view has the number of its findings, in the colour of the most urgent one, which comes first. */
+export const navigation = (current: View | undefined, findings: readonly Finding[]) =>
   h(
     "nav",
     { "aria-label": "Views" },
-    [{ name: "overview", title: "Overview" }, ...views].map(({ name, title }) =>
-      h(
+    [{ name: "overview", title: "Overview" }, ...views].map(({ name, title }) => {
+      const own = findings.filter((finding) => viewOf(finding)?.name === name);
+      return h(
         "a",
         { href: `#${name}`, "aria-current": name === (current?.name ?? "overview") ? "page" : undefined },
         title,
-      ),
-    ),
+        own[0] &&
+          h("span", { class: `badge ${severityTones[own[0].severity]}`, title: own[0].summary }, own.length),
+      );
+    }),
   );
