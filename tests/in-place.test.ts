@@ -32,6 +32,7 @@ t.test(
       "2",
     );
     test.equal(await ask(cluster, "show data_checksums"), "on");
+    test.equal(await ask(cluster, "select count(*) > 0 from pg_stat_statements"), true);
     test.equal(await ask(cluster, "select pg_stat_get_analyze_count('append_log'::regclass)"), "1");
 
     cluster.killPostgres(await cluster.leader());

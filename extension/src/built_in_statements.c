@@ -6,8 +6,8 @@
  * A new cluster has the extension in pg_catalog, with the ids of built-in
  * objects (sidecar/src/statement-statistics.ts).  But programs and dumps create
  * it themselves, and then expect it in the schema that they have named.  So a
- * superuser's command drops the built-in one first.  The counters are in shared
- * memory, and stay.
+ * superuser's command drops the built-in one first, unless something depends on
+ * it.  The counters are in shared memory, and stay.
  *
  * Runs in client backends.  Locks: those of DROP EXTENSION.
  *
@@ -15,9 +15,13 @@
  */
 #include "quorate.h"
 
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
 #include "access/transam.h"
 #include "access/xact.h"
 #include "catalog/dependency.h"
+#include "catalog/pg_depend.h"
 #include "catalog/pg_extension.h"
 #include "commands/defrem.h"
 #include "commands/extension.h"
@@ -25,6 +29,28 @@
 #include "tcop/utility.h"
 
 static ProcessUtility_hook_type next_ProcessUtility = NULL;
+
+/* A user's view or function needs it.  An extension's members have higher ids than the extension. */
+static bool
+is_in_use(Oid extension)
+{
+	Relation	catalog = table_open(DependRelationId, AccessShareLock);
+	SysScanDesc scan = systable_beginscan(catalog, InvalidOid, false, NULL, 0, NULL);
+	HeapTuple	row;
+	bool		is_used = false;
+
+	while (!is_used && (row = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_depend use = (Form_pg_depend) GETSTRUCT(row);
+
+		if (use->objid >= FirstNormalObjectId && use->refobjid >= extension && use->refobjid < FirstNormalObjectId)
+			is_used = use->refclassid == ExtensionRelationId ? use->refobjid == extension :
+				getExtensionOfObject(use->refclassid, use->refobjid) == extension;
+	}
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return is_used;
+}
 
 static void
 make_room_for(CreateExtensionStmt *statement)
@@ -39,7 +65,7 @@ make_room_for(CreateExtensionStmt *statement)
 			return;
 	}
 	ObjectAddressSet(built_in, ExtensionRelationId, get_extension_oid(statement->extname, true));
-	if (OidIsValid(built_in.objectId) && built_in.objectId < FirstNormalObjectId)
+	if (OidIsValid(built_in.objectId) && built_in.objectId < FirstNormalObjectId && !is_in_use(built_in.objectId))
 	{
 		performDeletion(&built_in, DROP_RESTRICT, PERFORM_DELETION_INTERNAL | PERFORM_DELETION_QUIETLY);
 		CommandCounterIncrement();

@@ -44,6 +44,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 15,
   },
   {
+    name: "statement-statistics",
+    what: "a new cluster's pg_stat_statements through settings, an import, a new shard and a restore",
+    needs: clusters,
+    files: ["tests/long/statement-statistics.ts"],
+    timeoutMinutes: 15,
+  },
+  {
     name: "without-dns",
     what: "failovers and restarts of named nodes while their resolver fails or hangs",
     needs: clusters,

@@ -44,16 +44,15 @@ import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
 import { writeOwnHba } from "./logins/login-files.ts";
 import { leaderConfFile, pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
-import { limitsBelowInitdb } from "./tuning/limits.ts";
-
-export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
-
 import {
   statisticsFile,
   statisticsFileText,
   statisticsSql,
   templateStatisticsSql,
 } from "./statement-statistics.ts";
+import { limitsBelowInitdb } from "./tuning/limits.ts";
+
+export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
 
 const outdatedSchema = z.object({ endLsn: z.string() });
 

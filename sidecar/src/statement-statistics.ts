@@ -20,9 +20,10 @@ export const templateStatisticsSql = `${statisticsSql}VACUUM FREEZE;\n`;
 export const hasStatistics = (dataDirectory: string): boolean =>
   existsSync(join(dataDirectory, statisticsFile));
 
-/** An operator's settings win over these. */
+/** Only such a cluster gets these. An operator's settings win over them. */
 export function statisticsSettings(config: SidecarConfig): Settings {
   return {
+    log_lock_waits: true,
     // The texts of utility statements may have passwords, and on shards each commit would add one.
     "pg_stat_statements.track_utility": false,
     // The default of 5,000 takes over 2 MB on each node, and a fleet's machine has hundreds of nodes.

@@ -34,7 +34,6 @@ export const defaultSettings: Settings = {
   log_destination: "stderr",
   log_line_prefix: "%m [%p] %q%u@%d ",
   log_checkpoints: true,
-  log_lock_waits: true,
   log_min_messages: "warning",
   timezone: "UTC",
   log_timezone: "UTC",

@@ -257,9 +257,8 @@ export class UpgradeWorkspace {
     ];
     await this.#run(join(this.#binDir, "initdb"), ["-D", upgraded, ...args]);
     if (hasStatistics(this.#paths.data)) {
-      // pg_upgrade doesn't carry a built-in extension, but makes each database from template0. The ids must be above
-      // those of Quorate's own objects in the old cluster, which it keeps, and below those of users' objects.
-      await this.#run(join(this.#binDir, "pg_resetwal"), ["--next-oid=16100", "-D", upgraded]);
+      // pg_upgrade doesn't carry a built-in extension, but makes each database from template0. The new ids are below
+      // those of all tables and types that it keeps, because prepareCatalogs() has given our view an ordinary one.
       const single = ["--single", "-D", upgraded, "-c", "exit_on_error=on", "template0"];
       await this.#run(join(this.#binDir, "postgres"), single, { input: templateStatisticsSql });
     }

@@ -127,7 +127,7 @@ async function copyExtensions({ home, added }: Both, database: string): Promise<
     home,
     `select concat(case when extname !~ '^quorate' and schema <> 'pg_catalog' then format('create schema if not exists %s;', schema) end,
        format('create extension if not exists %I', extname), case when extname !~ '^quorate' then ' schema ' || schema end) as sql
-     from pg_extension, cast(extnamespace::regnamespace as text) schema 
+     from pg_extension, cast(extnamespace::regnamespace as text) schema
      where extname = 'quorate' or ($1 and not (extname = 'pg_stat_statements' and oid < 16384)) order by oid`,
     [isOwnDatabase(database)],
   );
