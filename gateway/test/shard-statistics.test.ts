@@ -1,5 +1,5 @@
 /** Through a gateway, PostgreSQL's statistics views describe all shards. */
-import { poll } from "@quorate/common";
+import { descendants, poll, sendSignal } from "@quorate/common";
 import { test } from "tap";
 import { runCommand } from "../src/admin/commands.ts";
 import { startShards } from "./lib/shards.ts";
@@ -11,6 +11,22 @@ const blockersByLocks = `select w.pid, h.pid from pg_locks w join pg_locks h
   and w.pid <> h.pid where not w.granted`;
 const blockersByFunction = `select w.pid, h.pid from pg_stat_activity w
   join pg_stat_activity h on h.pid = any (pg_blocking_pids(w.pid))`;
+
+/** Each has rows only if it sees the open transaction on s2, or adds up the shards. */
+const ofTools = [
+  `select a.*, pg_blocking_pids(a.pid), l.* from pg_stat_activity a join pg_locks l using (pid)
+    join pg_database d on d.oid = l.database join pg_class c on c.oid = l.relation
+    where d.datname = current_database() and relname = 'wallets' and mode = 'RowExclusiveLock'`,
+  `with held as (select pid from pg_locks where relation::regclass::text = 'wallets')
+    select usename, state, count(*), max(now() - xact_start) from pg_stat_activity left join pg_stat_ssl using (pid)
+    where pid in (table held) and pid <> pg_backend_pid() group by 1, 2`,
+  `select (select to_json(a) from pg_stat_get_activity(l.pid) a) from pg_locks l where relation = 'wallets'::regclass`,
+  `select * from pg_stat_user_tables t join pg_statio_user_tables using (relid) join pg_stat_user_indexes i using (relid)
+    where t.relname = 'wallets' and pg_relation_size(relid) = 3 * 8192 and pg_relation_size(indexrelid) = 3 * 16384`,
+  `select d.*, pg_database_size(datid) from pg_stat_database d where datname = current_database()`,
+  `select rolname, s.* from pg_stat_statements s join pg_roles r on r.oid = userid
+    where dbid = (select oid from pg_database where datname = current_database()) order by total_exec_time desc limit 5`,
+];
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("statistics on three shards", async (t) => {
@@ -26,8 +42,11 @@ test("statistics on three shards", async (t) => {
   const rows = async (text: string, client = app): Promise<unknown[][]> =>
     (await client.query({ text, rowMode: "array" })).rows;
   const value = async (sql: string, client = app) => (await rows(sql, client))[0]?.[0];
-  const until = (sql: string, wanted: unknown) =>
-    poll(async () => (await value(sql)) === wanted, { what: `${sql} to give ${wanted}`, timeoutMs: 60_000 });
+  const until = (sql: string, wanted: unknown, client = app) =>
+    poll(async () => (await value(sql, client)) === wanted, {
+      what: `${sql} to give ${wanted}`,
+      timeoutMs: 60_000,
+    });
   await app.query(`create role clerk login; create table wallets (team int primary key, cents int);
     create table kinds (id int primary key); select quorate.shard_table('wallets', 'team'), quorate.reference_table('kinds');
     create view waiting as select pid from pg_stat_activity where wait_event_type = 'Lock'`);
@@ -159,17 +178,65 @@ test("statistics on three shards", async (t) => {
     t.match(found, { calls: 1, rows: 1, shards: { length: 3 } });
   });
 
+  await t.test("a reset reaches all shards", async (t) => {
+    const [admin, clerk] = [await connect(), await connect("clerk")];
+    const calls = "select sum(calls)::int from pg_stat_statements where query ~ '^select cents . cents'";
+    await t.rejects(clerk.query("select pg_stat_statements_reset()"), { code: "42501" });
+    await t.rejects(clerk.query("select pg_stat_reset()"), { code: "42501" });
+    await admin.query("select pg_stat_statements_reset(userid => 'clerk'::regrole)");
+    t.equal(await value(calls, admin), 4, "those of another role stay");
+    t.type(await value("select pg_stat_statements_reset()", admin), Date);
+    t.equal(await value(calls, admin), null);
+
+    const inserts = "select pg_stat_get_tuples_inserted('wallets'::regclass)::int";
+    await admin.query("select pg_stat_reset_single_table_counters('wallets'::regclass)");
+    t.same(await shards.onEach(inserts), [0, 0, 0]);
+    const ofKinds = inserts.replace("wallets", "kinds");
+    t.same(await shards.onEach(ofKinds), [1, 1, 1], "another table");
+    t.equal(await value("select pg_stat_reset()", admin), "");
+    t.same(await shards.onEach(ofKinds), [0, 0, 0]);
+  });
+
+  await t.test(
+    "the queries of tools and runbooks give all rows, also to a role without rights",
+    async (t) => {
+      const [holder, clerk] = [await connect(), await connect("clerk")];
+      await holder.query("begin; update wallets set cents = 3 where team = 2");
+      for (const client of [await connect(), clerk]) {
+        for (const sql of ofTools) {
+          t.ok((await rows(sql, client)).length > 0, sql);
+        }
+      }
+      await holder.query("rollback");
+    },
+  );
+
   await t.test("a shard that doesn't answer is named, and leaves no wrong sum", async (t) => {
     const client = await connect();
     const warnings: string[] = [];
     client.on("notice", ({ message = "" }) => warnings.push(message));
+    const missing = "select application_name from pg_stat_activity where backend_type = 'missing shard'";
+    const counters = "select n_tup_ins, seq_scan from pg_stat_user_tables where relname = 'wallets'";
+    const postmaster = shards.servers[2]?.pid() as number;
+    const frozen = [postmaster, ...descendants(postmaster).map(({ pid }) => pid)];
+    const signal = (name: NodeJS.Signals) => frozen.map((pid) => sendSignal(pid, name));
+    try {
+      signal("SIGSTOP");
+      t.same(await rows(missing, client), [["s3"]], "while it hangs");
+      t.same(await rows(counters, client), [[null, null]]);
+      await t.rejects(client.query("select pg_stat_reset()"), { code: "57P03" });
+    } finally {
+      signal("SIGCONT");
+    }
+    await until(`select count(*)::int from (${missing}) m`, 0, client);
+
+    warnings.length = 0;
     await shards.servers[2]?.kill9();
-    t.same(
-      await rows("select n_tup_ins, seq_scan from pg_stat_user_tables where relname = 'wallets'", client),
-      [[null, null]],
-    );
+    t.same(await rows(counters, client), [[null, null]]);
     t.match(warnings, { length: 1, 0: /shard "s3" are missing/ });
     await client.query("select from pg_locks where pid = pg_backend_pid()");
     t.equal(warnings.length, 1, "a question about the own process needs no other shard");
+    await client.query("set client_min_messages = error");
+    await t.rejects(client.query("select count(*) from pg_locks"), { code: "55000", message: /shard "s3"/ });
   });
 });

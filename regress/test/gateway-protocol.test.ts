@@ -52,8 +52,9 @@ test("a shard sends the vectors", async (t) => {
     text: string,
     interrupt?: { event: string; by: "cancel" | "terminate" },
     options = asGateway,
+    shard = "s2",
   ) => {
-    const session = new Session(await server.connect(options, "s2"));
+    const session = new Session(await server.connect(options, shard));
     const pid = await session.value("select pg_backend_pid()");
     await session.run(`set quorate.map = '${map}'; set quorate.nested = refuse`);
     const notices: Fields[] = [];
@@ -85,7 +86,10 @@ test("a shard sends the vectors", async (t) => {
   const withoutProbes = asGateway.replace("probes=on", "probes=off");
   const asks = { event: "Quorate", by: "cancel" } as const;
   // Numbers differ from run to run, so `varies` says what the message looks like.
-  const notices: Record<string, { text: string; varies?: RegExp; waits?: true; options?: string }> = {
+  const notices: Record<
+    string,
+    { text: string; varies?: RegExp; waits?: true; options?: string; shard?: string }
+  > = {
     clock: {
       text: `begin; insert into t values (${keyOn.s2}); set local quorate.stamp = 'decide 5'; commit`,
       varies: /^clock \d+$/,
@@ -125,13 +129,20 @@ test("a shard sends the vectors", async (t) => {
       varies: /^probe id \d+:\S+ \S+ \S+ [\da-f]* $/,
       waits: true,
     },
+    statistics: {
+      text: "select pg_blocking_pids(1510000001)",
+      varies: /^probe statistics \d+:\S+ \S+ \S+ 62[\da-f]+00 \d+ [\da-f]+$/,
+      waits: true,
+      options: `${asGateway} -c quorate_sharding.statistics=on`,
+      shard: "s1",
+    },
     forged: { text: block("raise info 'clock 7' using errcode = 'QR014'") },
     ordinary: { text: block("raise notice 'committed'") },
   };
   t.same(Object.keys(notices), Object.keys(vectors.notices), "each notice has a case");
-  for (const [name, { text, varies, waits, options }] of Object.entries(notices)) {
+  for (const [name, { text, varies, waits, options, shard }] of Object.entries(notices)) {
     const wanted = vectors.notices[name]?.fields ?? {};
-    const { notices: got } = await send(text, waits && asks, options);
+    const { notices: got } = await send(text, waits && asks, options, shard);
     const found = got.find(({ M = "" }) => varies?.test(M) ?? M === wanted["M"]);
     t.strictSame({ ...found, M: wanted["M"] }, wanted, name, { got });
     t.ok(varies?.test(wanted["M"] ?? "") ?? true, `the vector ${name} has that form`);

@@ -11,6 +11,8 @@ CREATE FUNCTION quorate.blockers_over_shards(pid integer) RETURNS integer[]
 LANGUAGE C STRICT PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'quorate_sql_blockers_over_shards';
 CREATE FUNCTION quorate.signal_over_shards(function oid, pid integer, timeout bigint) RETURNS boolean
 LANGUAGE C STRICT PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'quorate_sql_signal_over_shards';
+CREATE FUNCTION quorate.reset_over_shards(function oid, first oid, second oid, query bigint, only_extremes boolean) RETURNS timestamptz
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_reset_over_shards';
 
 -- Only for gateways.
 CREATE FUNCTION quorate.statistics(questions text[]) RETURNS text

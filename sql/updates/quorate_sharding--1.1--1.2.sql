@@ -971,6 +971,8 @@ CREATE FUNCTION quorate.blockers_over_shards(pid integer) RETURNS integer[]
 LANGUAGE C STRICT PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'quorate_sql_blockers_over_shards';
 CREATE FUNCTION quorate.signal_over_shards(function oid, pid integer, timeout bigint) RETURNS boolean
 LANGUAGE C STRICT PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'quorate_sql_signal_over_shards';
+CREATE FUNCTION quorate.reset_over_shards(function oid, first oid, second oid, query bigint, only_extremes boolean) RETURNS timestamptz
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_reset_over_shards';
 
 -- Only for gateways.
 CREATE FUNCTION quorate.statistics(questions text[]) RETURNS text
@@ -988,13 +990,14 @@ BEGIN
 	FOR r IN
 		SELECT p.oid::regprocedure AS name, a.grantee::regrole FROM pg_proc p, aclexplode(p.proacl) a
 		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee NOT IN (0, a.grantor)
-			AND p.proname IN ('counter_over_shards', 'rows_over_shards', 'blockers_over_shards', 'signal_over_shards', 'statistics')
+			AND p.proname IN ('counter_over_shards', 'rows_over_shards', 'blockers_over_shards', 'signal_over_shards', 'reset_over_shards', 'statistics')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.name, r.grantee);
 	END LOOP;
 END
 $$;
-GRANT EXECUTE ON FUNCTION quorate.counter_over_shards, quorate.rows_over_shards, quorate.blockers_over_shards, quorate.signal_over_shards, quorate.statistics TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.counter_over_shards, quorate.rows_over_shards, quorate.blockers_over_shards, quorate.signal_over_shards,
+	quorate.reset_over_shards, quorate.statistics TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false, steps jsonb DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off

@@ -70,7 +70,7 @@ export const writingFunctions: ReadonlySet<string> = new Set(
     "pg_clear_relation_stats pg_clear_attribute_stats pg_stat_reset pg_stat_reset_shared " +
     "pg_stat_reset_single_table_counters pg_stat_reset_single_function_counters pg_stat_reset_slru " +
     "pg_stat_reset_backend_stats pg_stat_reset_replication_slot pg_stat_reset_subscription_stats " +
-    "pg_wal_replay_pause pg_wal_replay_resume pg_log_standby_snapshot pg_sync_replication_slots " +
+    "pg_stat_statements_reset pg_wal_replay_pause pg_wal_replay_resume pg_log_standby_snapshot pg_sync_replication_slots " +
     "brin_summarize_new_values brin_summarize_range brin_desummarize_range gin_clean_pending_list " +
     // They read views that the text needn't name.
     "schema_to_xml schema_to_xml_and_xmlschema database_to_xml database_to_xml_and_xmlschema"

@@ -139,13 +139,15 @@ extern void shard_redirect_statistics(Query *query);
 extern bool shard_wants_all_statistics(void);
 extern void shard_send_text(StringInfo into, const char *text);
 extern StringInfo shard_begin_statistics_question(char kind);
-extern List *shard_ask_for_statistics(StringInfo question, int level, bool *is_whole);
+extern List *shard_ask_for_statistics(StringInfo question, int level, List **missing);
 extern int	shard_pid_for_others(int shard, int pid);
 extern bool shard_is_others_pid(int number);
 extern int	shard_own_pid_in(int shard, int number);
 extern void shard_refuse_statistics_call(void);
 
 /* statistics_rows.c */
+extern Oid	shard_statements_function(const char *name);
+extern bool shard_is_statements_function(Oid function, const char *name);
 extern bool shard_gives_statistics_rows(Oid function);
 extern void shard_answer_statistics_rows(int shard, StringInfo question, StringInfo answer);
 

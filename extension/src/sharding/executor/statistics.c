@@ -9,8 +9,8 @@
  * way of a probe (unique/ask.c), which works while all pooled connections are
  * blocked.  The other shards answer with the rights of the asker's role.
  *
- * This file has the counters of tables, indexes and databases, pg_blocking_pids()
- * and the signals.  statistics_rows.c has the functions that return rows.
+ * This file has the counters of tables, indexes and databases, their resets,
+ * pg_blocking_pids() and the signals.  statistics_rows.c has the functions that return rows.
  *
  * Object ids differ between shards, so objects are matched by their names.  A
  * process of another shard gets a number that has its shard and its pid, so that
@@ -18,6 +18,7 @@
  *
  * A shard that doesn't answer causes a warning.  Its rows are missing then, and
  * counters are null, because a partial sum would make a used index look unused.
+ * A session that gets no warnings gets an error instead.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on catalogs.
  *
@@ -34,6 +35,7 @@
 #include "catalog/catalog.h"
 #include "catalog/dependency.h"
 #include "catalog/index.h"
+#include "catalog/pg_class.h"
 #include "catalog/pg_database.h"
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
@@ -75,9 +77,14 @@
 /* Probes for unique values wait behind a signal. */
 #define LONGEST_SIGNAL_MS	2000
 
+/* Its arguments are a role, a database, a query's id, and whether it resets only the extremes.  Old versions have fewer. */
+#define STATEMENTS_RESET	"pg_stat_statements_reset"
+#define RESET_ARGUMENTS		4
+
 PG_FUNCTION_INFO_V1(quorate_sql_counter_over_shards);
 PG_FUNCTION_INFO_V1(quorate_sql_blockers_over_shards);
 PG_FUNCTION_INFO_V1(quorate_sql_signal_over_shards);
+PG_FUNCTION_INFO_V1(quorate_sql_reset_over_shards);
 PG_FUNCTION_INFO_V1(quorate_sql_statistics);
 
 typedef enum CounterKind
@@ -102,7 +109,8 @@ typedef struct Memory
 	FmgrInfo	routine;
 	TimestampTz fetched_at;		/* 0: never */
 	MemoryContext context;
-	HTAB	   *others;			/* NULL: a shard didn't answer */
+	HTAB	   *others;
+	bool		is_whole;		/* all shards have answered */
 } Memory;
 
 static bool gateway_answers = false;
@@ -135,6 +143,13 @@ kind_of_counter(Oid function)
 					" vacuum_count autovacuum_count analyze_count autoanalyze_count"
 					" total_vacuum_time total_autovacuum_time total_analyze_time total_autoanalyze_time ") ?
 		COUNTS_USE : COUNTS_NOTHING;
+}
+
+static bool
+is_reset(Oid function)
+{
+	return function == F_PG_STAT_RESET || function == F_PG_STAT_RESET_SINGLE_TABLE_COUNTERS ||
+		shard_is_statements_function(function, STATEMENTS_RESET);
 }
 
 /*
@@ -172,6 +187,17 @@ arguments_of(FuncExpr *call)
 }
 
 static void
+redirect_reset(FuncExpr *call)
+{
+	static const Oid types[] = {OIDOID, OIDOID, OIDOID, INT8OID, BOOLOID};
+	List	   *arguments = lcons(function_of(call), list_copy(arguments_of(call)));
+
+	for (int i = list_length(arguments); i <= RESET_ARGUMENTS; i++)
+		arguments = lappend(arguments, makeConst(types[i], -1, InvalidOid, get_typlen(types[i]), (Datum) 0, false, true));
+	(void) replace_call(call, "reset_over_shards", types, arguments);
+}
+
+static void
 redirect_value(FuncExpr *call)
 {
 	if (call->funcid == F_PG_BLOCKING_PIDS)
@@ -185,6 +211,8 @@ redirect_value(FuncExpr *call)
 		(void) replace_call(call, "signal_over_shards", (Oid[]) {OIDOID, INT4OID, INT8OID},
 							list_make3(function_of(call), linitial(given), timeout));
 	}
+	else if ((call->funcresulttype == VOIDOID || call->funcresulttype == TIMESTAMPTZOID) && is_reset(call->funcid))
+		redirect_reset(call);
 	else if (list_length(call->args) == 1 && exprType(linitial(call->args)) == OIDOID &&
 			 kind_of_counter(call->funcid) != COUNTS_NOTHING)
 		(void) replace_call(call, "counter_over_shards", (Oid[]) {OIDOID, OIDOID, ANYELEMENTOID},
@@ -331,15 +359,15 @@ shard_begin_statistics_question(char kind)
 
 /*
  * Returns the answers of the shards that have one, as gateway/src/shards/questions/statistics.ts
- * has packed them.  Each of the others is reported at "level", and clears "is_whole".
+ * has packed them.  Each of the others is reported at "level", and named in "missing".
  */
 List *
-shard_ask_for_statistics(StringInfo question, int level, bool *is_whole)
+shard_ask_for_statistics(StringInfo question, int level, List **missing)
 {
 	StringInfo	all = shard_ask_others_at_length("statistics", question);
 	List	   *answers = NIL;
 
-	*is_whole = true;
+	*missing = NIL;
 	while (all->cursor < all->len)
 	{
 		const char *shard = pq_getmsgrawstring(all);
@@ -353,14 +381,19 @@ shard_ask_for_statistics(StringInfo question, int level, bool *is_whole)
 			answers = lappend(answers, answer);
 			continue;
 		}
-		*is_whole = false;
+		*missing = lappend(*missing, pstrdup(shard));
 		missed_in = GetCurrentStatementStartTimestamp();
 		if (level >= ERROR)
 			ereport(level,
 					(errcode(MAKE_SQLSTATE(code[0], code[1], code[2], code[3], code[4])),
 					 errmsg_internal("%s", answer->data),
 					 errcontext("while asking shard \"%s\"", shard)));
-		ereport(level,
+		if (client_min_messages > WARNING)
+			ereport(ERROR,
+					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+					 errmsg("the statistics of shard \"%s\" are missing: %s", shard, answer->data),
+					 errhint("To see the other shards, use SET client_min_messages = warning.")));
+		ereport(WARNING,
 				(errmsg("the statistics of shard \"%s\" are missing: %s", shard, answer->data),
 				 errdetail("Its rows are left out, and counters that need it are null."),
 				 errhint("To see one shard alone, use SET quorate.shard.")));
@@ -498,13 +531,14 @@ static void
 fetch_counters(Memory *memory, Oid type)
 {
 	StringInfo	question = shard_begin_statistics_question('c');
-	bool		is_whole = false;
 	List	   *answers = NIL;
+	List	   *missing;
 
 	pq_sendint32(question, memory->function);
 	/* A view has dozens of counters, and each would wait for the shard that doesn't answer. */
 	if (missed_in != GetCurrentStatementStartTimestamp())
-		answers = shard_ask_for_statistics(question, WARNING, &is_whole);
+		answers = shard_ask_for_statistics(question, WARNING, &missing);
+	memory->is_whole = missed_in != GetCurrentStatementStartTimestamp();
 	forget_others(memory);
 	foreach_ptr(StringInfoData, answer, answers)
 	{
@@ -518,8 +552,6 @@ fetch_counters(Memory *memory, Oid type)
 			entry->value = found ? add_counters(type, entry->value, value) : value;
 		}
 	}
-	if (!is_whole)
-		memory->others = NULL;
 	memory->fetched_at = GetCurrentStatementStartTimestamp();
 }
 
@@ -545,7 +577,7 @@ quorate_sql_counter_over_shards(PG_FUNCTION_ARGS)
 	{
 		if (memory->fetched_at != GetCurrentStatementStartTimestamp())
 			fetch_counters(memory, type);
-		if (memory->others == NULL)
+		if (!memory->is_whole)
 			PG_RETURN_NULL();
 		if ((entry = hash_search(memory->others, &key, HASH_FIND, NULL)) != NULL)
 			return own.isnull ? entry->value : add_counters(type, own.value, entry->value);
@@ -594,9 +626,10 @@ answer_counters(StringInfo question, StringInfo answer)
 static void
 fetch_blockers(Memory *memory)
 {
-	bool		is_whole;
-	List	   *answers = shard_ask_for_statistics(shard_begin_statistics_question('b'), WARNING, &is_whole);
+	List	   *missing;
+	List	   *answers = shard_ask_for_statistics(shard_begin_statistics_question('b'), WARNING, &missing);
 
+	memory->is_whole = missing == NIL;
 	forget_others(memory);
 	foreach_ptr(StringInfoData, answer, answers)
 	{
@@ -616,7 +649,7 @@ fetch_blockers(Memory *memory)
 		}
 	}
 	/* If a shard hangs, it isn't asked again for each row. */
-	memory->fetched_at = GetCurrentTimestamp() + (is_whole ? 0 : USECS_PER_MINUTE);
+	memory->fetched_at = GetCurrentTimestamp() + (memory->is_whole ? 0 : USECS_PER_MINUTE);
 }
 
 /* (pid) */
@@ -632,6 +665,8 @@ quorate_sql_blockers_over_shards(PG_FUNCTION_ARGS)
 	if (TimestampDifferenceExceeds(memory->fetched_at, GetCurrentTimestamp(), BLOCKERS_KEPT_MS))
 		fetch_blockers(memory);
 	entry = hash_search(memory->others, &waiter, HASH_FIND, NULL);
+	if (entry == NULL && !memory->is_whole)
+		PG_RETURN_NULL();
 	PG_RETURN_ARRAYTYPE_P(entry != NULL ? DatumGetArrayTypePCopy(entry->value) : construct_empty_array(INT4OID));
 }
 
@@ -679,14 +714,14 @@ quorate_sql_signal_over_shards(PG_FUNCTION_ARGS)
 	if (shard_is_others_pid(pid) && shard_wants_all_statistics())
 	{
 		StringInfo	question = shard_begin_statistics_question('s');
-		bool		is_whole;
+		List	   *missing;
 		List	   *answers;
 
 		/* The gateway reads the pid, and asks only its shard. */
 		pq_sendint32(question, PG_GETARG_OID(0));
 		pq_sendint64(question, Min(PG_GETARG_INT64(2), LONGEST_SIGNAL_MS));
 		pq_sendint32(question, pid);
-		answers = shard_ask_for_statistics(question, ERROR, &is_whole);
+		answers = shard_ask_for_statistics(question, ERROR, &missing);
 		if (answers != NIL && ((StringInfo) linitial(answers))->len > 0)
 			PG_RETURN_BOOL(pq_getmsgbyte(linitial(answers)) != 0);
 	}
@@ -703,6 +738,91 @@ answer_signal(int shard, StringInfo question, StringInfo answer)
 
 	if (pid != 0 && pid != MyProcPid && BackendPidGetProc(pid) != NULL)
 		pq_sendbyte(answer, own_signal(function, pid, timeout_ms));
+}
+
+/*
+ * Resets
+ */
+
+/* A function ignores the arguments that it doesn't have. */
+static Datum
+own_reset(Oid function, Datum first, Datum second, Datum third, Datum fourth)
+{
+	FmgrInfo	routine;
+
+	if (!is_reset(function))
+		shard_refuse_statistics_call();
+	look_up(function, &routine, CurrentMemoryContext);
+	return FunctionCall4(&routine, first, second, third, fourth);
+}
+
+/*
+ * (function, its arguments).  Home comes first, because it checks the right.  A shard that
+ * doesn't answer is an error, because its old counts would seem to be new.
+ */
+Datum
+quorate_sql_reset_over_shards(PG_FUNCTION_ARGS)
+{
+	Oid			function = PG_GETARG_OID(0);
+	Datum		result = own_reset(function, PG_GETARG_DATUM(1), PG_GETARG_DATUM(2), PG_GETARG_DATUM(3), PG_GETARG_DATUM(4));
+	bool		is_of_table = function == F_PG_STAT_RESET_SINGLE_TABLE_COUNTERS;
+	bool		is_built_in = is_of_table || function == F_PG_STAT_RESET;
+	Oid			first = PG_GETARG_OID(1);
+	Oid			second = PG_GETARG_OID(2);
+	const char *role = is_built_in || !OidIsValid(first) ? "" : GetUserNameFromId(first, true);
+	const char *database = is_built_in || !OidIsValid(second) ? "" : get_database_name(second);
+
+	if (shard_wants_all_statistics() && role != NULL && database != NULL)
+	{
+		StringInfo	question = shard_begin_statistics_question('z');
+		List	   *missing;
+
+		pq_sendint32(question, is_built_in ? function : InvalidOid);
+		shard_send_text(question, role);
+		shard_send_text(question, database);
+		pq_sendint64(question, is_of_table ? key_of(COUNTS_USE, first) : PG_GETARG_INT64(3));
+		pq_sendbyte(question, PG_GETARG_BOOL(4));
+		(void) shard_ask_for_statistics(question, ERROR, &missing);
+	}
+	return result;
+}
+
+static Oid
+relation_with(uint64 key)
+{
+	Relation	catalog = table_open(RelationRelationId, AccessShareLock);
+	SysScanDesc scan = systable_beginscan(catalog, InvalidOid, false, NULL, 0, NULL);
+	HeapTuple	row;
+	Oid			found = InvalidOid;
+
+	while (key != 0 && !OidIsValid(found) && (row = systable_getnext(scan)) != NULL)
+	{
+		if (key_of(COUNTS_USE, ((Form_pg_class) GETSTRUCT(row))->oid) == key)
+			found = ((Form_pg_class) GETSTRUCT(row))->oid;
+	}
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return found;
+}
+
+/* An object that this shard lacks has nothing to reset, and its id of 0 would stand for all objects. */
+static void
+answer_reset(StringInfo question)
+{
+	Oid			function = pq_getmsgint(question, 4);
+	const char *role = pq_getmsgrawstring(question);
+	const char *database = pq_getmsgrawstring(question);
+	int64		number = pq_getmsgint64(question);
+	bool		only_extremes = pq_getmsgbyte(question) != 0;
+	bool		is_of_table = function == F_PG_STAT_RESET_SINGLE_TABLE_COUNTERS;
+	Oid			first = is_of_table ? relation_with(number) : get_role_oid(role, true);
+	Oid			second = get_database_oid(database, true);
+
+	if (!OidIsValid(function))
+		function = shard_statements_function(STATEMENTS_RESET);
+	if (OidIsValid(function) && (OidIsValid(first) || (role[0] == '\0' && !is_of_table)) &&
+		(OidIsValid(second) || database[0] == '\0'))
+		(void) own_reset(function, ObjectIdGetDatum(first), ObjectIdGetDatum(second), Int64GetDatum(number), BoolGetDatum(only_extremes));
 }
 
 /*
@@ -726,6 +846,8 @@ answer_to(int shard, StringInfo question, StringInfo answer)
 		answer_blockers(shard, answer);
 	else if (kind == 's')
 		answer_signal(shard, question, answer);
+	else if (kind == 'z')
+		answer_reset(question);
 	else if (kind == 'r')
 		shard_answer_statistics_rows(shard, question, answer);
 	else

@@ -23,6 +23,7 @@
 
 #include <math.h>
 
+#include "access/htup_details.h"
 #include "access/transam.h"
 #include "catalog/catalog.h"
 #include "catalog/dependency.h"
@@ -39,6 +40,7 @@
 #include "nodes/makefuncs.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
+#include "utils/catcache.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
@@ -81,16 +83,31 @@ typedef struct Statement
 	Row		   *row;
 } Statement;
 
-/* InvalidOid: this database lacks the extension. */
-static Oid
-statements_function(void)
+/* The function of this name in pg_stat_statements.  InvalidOid: this database lacks the extension. */
+Oid
+shard_statements_function(const char *name)
 {
 	Oid			extension = get_extension_oid(STATEMENTS, true);
-	Oid			function = !OidIsValid(extension) ? InvalidOid :
-		GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(STATEMENTS),
-						PointerGetDatum(buildoidvector((Oid[]) {BOOLOID}, 1)), ObjectIdGetDatum(get_extension_schema(extension)));
+	CatCList   *candidates = SearchSysCacheList1(PROCNAMEARGSNSP, CStringGetDatum(name));
+	Oid			found = InvalidOid;
 
-	return OidIsValid(function) && getExtensionOfObject(ProcedureRelationId, function) == extension ? function : InvalidOid;
+	for (int i = 0; i < candidates->n_members && OidIsValid(extension); i++)
+	{
+		Oid			function = ((Form_pg_proc) GETSTRUCT(&candidates->members[i]->tuple))->oid;
+
+		if (getExtensionOfObject(ProcedureRelationId, function) == extension)
+			found = function;
+	}
+	ReleaseSysCacheList(candidates);
+	return found;
+}
+
+bool
+shard_is_statements_function(Oid function, const char *name)
+{
+	char	   *own = function >= FirstGenbkiObjectId ? get_func_name(function) : NULL;
+
+	return own != NULL && strcmp(own, name) == 0 && function == shard_statements_function(name);
 }
 
 static bool
@@ -102,9 +119,7 @@ is_built_in(Oid function)
 bool
 shard_gives_statistics_rows(Oid function)
 {
-	char	   *name = function >= FirstGenbkiObjectId ? get_func_name(function) : NULL;
-
-	return is_built_in(function) || (name != NULL && strcmp(name, STATEMENTS) == 0 && function == statements_function());
+	return is_built_in(function) || shard_is_statements_function(function, STATEMENTS);
 }
 
 static Oid
@@ -252,7 +267,7 @@ shard_answer_statistics_rows(int shard, StringInfo question, StringInfo answer)
 		argument = (NullableDatum) {Int32GetDatum(shard_own_pid_in(shard, number)), number == 0};
 	else if (function == F_PG_STAT_GET_PROGRESS_INFO)
 		argument.value = CStringGetTextDatum(command);
-	else if (!is_built_in(function) && !OidIsValid(function = statements_function()))
+	else if (!is_built_in(function) && !OidIsValid(function = shard_statements_function(STATEMENTS)))
 		ereport(ERROR, (errcode(ERRCODE_UNDEFINED_OBJECT), errmsg("it lacks the extension %s", STATEMENTS)));
 	columns = columns_of(function);
 	if (columns->natts != count)
@@ -323,6 +338,30 @@ take_value(StringInfo answer)
 	return text;
 }
 
+/* Many tools show no warnings, so pg_stat_activity has this row in the place of a shard that didn't answer.  No process has its pid. */
+static Row *
+row_of_missing(TupleDesc columns, const char *shard)
+{
+	Row		   *row = new_row(columns);
+
+	for (int i = 0; i < columns->natts; i++)
+	{
+		const char *name = NameStr(TupleDescAttr(columns, i)->attname);
+
+		if (strcmp(name, "pid") == 0)
+			row->values[i] = Int32GetDatum(PG_INT32_MAX);
+		else if (strcmp(name, "backend_type") == 0)
+			row->values[i] = CStringGetTextDatum("missing shard");
+		else if (strcmp(name, "application_name") == 0)
+			row->values[i] = CStringGetTextDatum(shard);
+		else if (strcmp(name, "query") == 0)
+			row->values[i] = CStringGetTextDatum(psprintf("<the sessions of shard %s are missing>", shard));
+		else
+			row->nulls[i] = true;
+	}
+	return row;
+}
+
 static List *
 others_rows(Oid function, TupleDesc columns, NullableDatum argument)
 {
@@ -331,13 +370,18 @@ others_rows(Oid function, TupleDesc columns, NullableDatum argument)
 	bool		is_text = argument_type_of(function) == TEXTOID;
 	List	   *rows = NIL;
 	List	   *answers;
-	bool		is_whole;
+	List	   *missing;
 
 	pq_sendint32(question, is_built_in(function) ? function : InvalidOid);
 	pq_sendint32(question, columns->natts);
 	pq_sendint32(question, argument.isnull || is_text ? 0 : DatumGetInt32(argument.value));
 	shard_send_text(question, is_text ? TextDatumGetCString(argument.value) : "");
-	answers = shard_ask_for_statistics(question, WARNING, &is_whole);
+	answers = shard_ask_for_statistics(question, WARNING, &missing);
+	if (function == F_PG_STAT_GET_ACTIVITY && argument.isnull)
+	{
+		foreach_ptr(char, shard, missing)
+			rows = lappend(rows, row_of_missing(columns, shard));
+	}
 	foreach_ptr(StringInfoData, answer, answers)
 	{
 		while (answer->cursor < answer->len)

@@ -1,6 +1,7 @@
 /** Home reads a statistics view, and needs the other shards' parts: see extension/src/sharding/executor/statistics.c. */
 import { int32Bytes } from "@quorate/wire/build.ts";
 import { asFailure, failure } from "../connections/messages.ts";
+import type { ProbeLine } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
 
@@ -9,6 +10,28 @@ const answerMs = 5_000;
 const [firstOtherPid, pidsOfAShard] = [1_500_000_000, 10_000_000];
 
 const late = failure({ code: "57P03", message: `it hasn't answered within ${answerMs / 1_000} s` });
+
+/**
+ * The lines that still owe an answer whose time is over. They aren't asked again until it has come, because a query may
+ * have many questions, and a monitor would otherwise fill the line while its shard hangs.
+ */
+const overdue = new WeakSet<ProbeLine>();
+
+async function ask(line: ProbeLine, text: string): Promise<string> {
+  if (overdue.has(line)) {
+    throw late;
+  }
+  const timeout = Promise.withResolvers<never>();
+  const timer = setTimeout(() => {
+    overdue.add(line);
+    timeout.reject(late);
+  }, answerMs);
+  const answer = line.call("statistics", text).finally(() => {
+    clearTimeout(timer);
+    overdue.delete(line);
+  });
+  return Promise.race([answer, timeout.promise]);
+}
 
 /** A signal ends with its process number, which has the shard's. Other questions are for all shards. */
 function onlyShardOf(question: Buffer): number | undefined {
@@ -28,12 +51,10 @@ export async function statisticsFor(
   question: string,
 ): Promise<string> {
   const only = onlyShardOf(Buffer.from(question, "hex"));
-  const timeout = Promise.withResolvers<never>();
-  const timer = setTimeout(() => timeout.reject(late), answerMs);
   const partOf = async (shard: string, number: number): Promise<Buffer> => {
     try {
-      const asked = context.probeLine(shard).call("statistics", `${number} ${question}`);
-      return packed(shard, "", Buffer.from(await Promise.race([asked, timeout.promise]), "hex"));
+      const hex = await ask(context.probeLine(shard), `${number} ${question}`);
+      return packed(shard, "", Buffer.from(hex, "hex"));
     } catch (error) {
       const found = asFailure(error);
       return packed(shard, found.code, Buffer.from(found.field("M") ?? ""));
@@ -42,7 +63,5 @@ export async function statisticsFor(
   const parts = context.names.map.shards.flatMap(({ name }, number) =>
     name === asker.shard || (only ?? number) !== number ? [] : [partOf(name, number)],
   );
-  const answer = Buffer.concat(await Promise.all(parts));
-  clearTimeout(timer);
-  return answer.toString("hex");
+  return Buffer.concat(await Promise.all(parts)).toString("hex");
 }
