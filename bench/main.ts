@@ -13,6 +13,7 @@ const benchmarks = new Map([
   ["fleet-orchestrator", "one orchestrator with many clusters"],
   ["gateway", "the gateway's memory and unusual loads, beside PgBouncer"],
   ["idle", "what an idle node costs"],
+  ["insight", "memory, disk and the commands of diagnosis with 10,000 tables"],
   ["large-texts", "large statements, and another client's wait beside them"],
   ["many-tables", "a definition among 20 and among 2,000 sharded tables"],
   ["materializer", "an import, beside pg_dump and a subscription"],

@@ -5,10 +5,13 @@ import { Cgroup } from "./lib/cgroup.ts";
 import { gatewayUrlOf, startProduction } from "./lib/production.ts";
 import type { Side } from "./stack-side.ts";
 
-export async function startQuorate(test: Teardown): Promise<Side & { readonly cluster: TestCluster }> {
+export async function startQuorate(
+  test: Teardown,
+  env: NodeJS.ProcessEnv = {},
+): Promise<Side & { readonly cluster: TestCluster }> {
   const cgroup = new Cgroup("quorate");
   test.teardown(() => cgroup.remove());
-  const cluster = await startProduction(test, { onSpawn: (pid) => cgroup.add(pid) });
+  const cluster = await startProduction(test, { env, onSpawn: (pid) => cgroup.add(pid) });
   test.teardown(() => cgroup.thaw());
   const leader = await cluster.leader();
   const follower = cluster.ids.find((id) => id !== leader) ?? "";

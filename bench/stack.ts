@@ -13,10 +13,12 @@ import { Command } from "commander";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 import { type Cpu, countCpu, kindOf } from "./lib/cpu-by-kind.ts";
 import { enterOwnNetwork, type FarPorts, farPorts } from "./lib/far-ports.ts";
+import { InsightSwitch } from "./lib/insight-switch.ts";
 import { figure, table, withRange } from "./lib/markdown.ts";
 import { untilFirstBackup } from "./lib/production.ts";
 import { count, counts, runBenchmark, someOf } from "./lib/program.ts";
 import { type Turn, takeTurn } from "./lib/turn.ts";
+import { compareInsight } from "./stack-insight.ts";
 import { startQuorate } from "./stack-quorate.ts";
 import { type Line, loadTables, type Pair, ratioOf, throughput } from "./stack-report.ts";
 import { ask, type Side, untilArchived, untilReplayed } from "./stack-side.ts";
@@ -43,6 +45,7 @@ type Options = {
   readonly rate: number;
   readonly scale: number;
   readonly keep?: boolean;
+  readonly insight?: boolean;
 };
 
 type Load = {
@@ -266,6 +269,27 @@ function describe({ name, urls, superuser, cgroup }: Side): string {
   ].join("\n");
 }
 
+/** There is no stock side here: one cluster takes turns with and without its statistics. */
+async function measureInsight(test: Teardown, options: Options): Promise<void> {
+  await ensurePostgres();
+  const insight = new InsightSwitch(test);
+  say("starting Quorate, and loading the tables");
+  const ours = await startQuorate(test, insight.env);
+  const pgbench = path.join(ours.cluster.bin, "pgbench");
+  await untilFirstBackup(ours.cluster);
+  await fill(ours, pgbench, options.scale);
+  const lines = plan({ ...options, cases: ["leader"], clients: options.clients ?? [8] }).map((each) => ({
+    ...each,
+    ...loads[each.load],
+    clients: each.clients,
+  }));
+  const { rounds, seconds, warmUp } = options;
+  console.log(
+    `${availableParallelism()} cores. Scale ${options.scale}, ${rounds} rounds with turns of ${seconds} s.\n`,
+  );
+  console.log(await compareInsight({ side: ours, insight, pgbench, rounds, seconds, warmUp, say }, lines));
+}
+
 async function measure(test: Teardown, options: Options): Promise<void> {
   if (Math.max(options.seconds, options.warmUp) > longestTurnSeconds) {
     throw new Error(`a turn can take at most ${longestTurnSeconds} s, or the frozen Patroni loses its lease`);
@@ -332,8 +356,9 @@ const options = new Command("npm run bench -- stack")
   .option("--control-seconds <count>", "under load, and again at rest", count, 20)
   .option("--rate <count>", "transactions a second in the case control", count, 200)
   .option("--scale <count>", "of pgbench", count, 10)
+  .option("--insight", "compare Quorate with itself, with and without its statistics; use 15 rounds or more")
   .option("--keep", "measure nothing: start both sides, print their URLs and processes, and wait")
   .parse()
   .opts<Options>();
 
-await runBenchmark("stack", (test) => measure(test, options));
+await runBenchmark("stack", (test) => (options.insight === true ? measureInsight : measure)(test, options));
