@@ -230,7 +230,7 @@ test("unique values that go from shard to shard", async (t) => {
   await owner.query(`${table}; select quorate.shard_table('tickets', 'account')`);
   await owner.query("grant all on tickets to plain; create publication tickets for table tickets");
   await owner.query("insert into tickets select i, i from generate_series(1, 30) i");
-  const [a, b, c] = (await three.onEach("select min(account) from tickets")).map(Number);
+  const [a = 0, b = 0, c = 0] = (await three.onEach("select min(account) from tickets")).map(Number);
   await owner.query("delete from tickets");
   await owner.query(
     `begin; insert into tickets values (1, ${c}); delete from tickets; insert into tickets values (1, ${b}); commit`,
