@@ -83,6 +83,8 @@ const scenes: Record<string, readonly Step[]> = {
     "with gone as (delete from single where n = 6 returning n) insert into items select n + 200 from gone returning *",
     "insert into items (k, code) select g, 'abcd' || g from generate_series(50, 60) g",
     "insert into items (k, n) select g % 2 + 1, 9 from generate_series(1, 3) g on conflict (k, n) do update set code = 'z'",
+    "insert into items select generate_series(200, 205)",
+    "insert into items select generate_series(200, 210) on conflict (k, n) do update set k = items.k + 100 returning k",
     "insert into items (k) select g from generate_series(1, 4) g join (select 1 as conflict) c on conflict = 1 on conflict do nothing",
     `insert into kinds select g, 0.1 * g::float8, array[1 / 3.0, null], 'a'::char(2), B'101', '{"a": "\\""}'::jsonb, '\\x00ff'::bytea,
        'glad'::mood, row(g, 'NULL')::pair, 'items'::regclass from generate_series(11, 16) g returning *`,
@@ -193,7 +195,6 @@ test("filling a sharded database", async (t) => {
   await t.test("what can't be done this way is refused", async (t) => {
     const before = await onEach("select count(*)::int from items");
     for (const text of [
-      "insert into items select generate_series(100, 110) on conflict (k, n) do update set k = 1",
       "insert into items select generate_series(100, 110) returning (select count(*) from items)",
       "set local array_nulls = off; insert into items select generate_series(100, 110)",
     ]) {

@@ -186,10 +186,9 @@ test("workflows across leader changes and restores", async (t) => {
     });
 
   const move = ["move", "shops", "orders", "--key", "shop", "--name", "move"];
-  t.match(
-    (await cluster.try("move", "shops", "orders", "journal=n", "--key", "shop", "--dry-run")).stderr,
-    /2 obstacles.*publication "feed".*trigger "counts"/s,
-  );
+  const dryRun = await cluster.try("move", "shops", "orders", "journal=n", "--key", "shop", "--dry-run");
+  t.match(dryRun, { code: 1, stderr: /publication "feed"/ });
+  t.match(dryRun.stdout + dryRun.stderr, /cost: .*trigger "counts"/, "an undeclared trigger is no obstacle");
   await drive("move", ["s1", "s2"], ...move, "--declare", "count_order");
   if (t.passing() && kinds.includes("alter")) {
     await drive("alter", ["s2", "s1"], "alter", "orders", "ALTER amount TYPE bigint", "--name", "alter");

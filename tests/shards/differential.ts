@@ -45,8 +45,7 @@ test("shards answer as one PostgreSQL does", async (t) => {
   );
   t.match(control?.request.commands[0]?.sql, /^COPY shop.customers/, "control: other contents are found");
   for (const [what, text] of Object.entries({
-    "a refusal of an ordinary statement":
-      "DO 'DECLARE gone int; BEGIN DELETE FROM seats WHERE false RETURNING n INTO gone; END'",
+    "a refusal of an ordinary statement": "UPDATE seats SET n = length(set_config('app.x', 'a', true))",
     "another message": "SELECT current_user::text::int",
     "another notice": "DO 'BEGIN RAISE NOTICE ''%'', current_user; END'",
     "another reported setting":
