@@ -26,7 +26,8 @@ export type InspectorOptions = {
 const connectMs = 3_000;
 const closeMs = 200;
 const quickMs = 2_000;
-const relationsStatementMs = 10_000;
+/** No database is begun after `relationsMs`, and the caller waits twice as long. The rest is for sending the reply. */
+const allRelationsMs = 2 * relationsMs - 5_000;
 /** Of all databases together. That keeps a reply below gRPC's limit, and the file of sizes below 5 MB. */
 const maxRelations = 40_000;
 const lookForSampleMs = 600_000;
@@ -120,13 +121,14 @@ export class Inspector implements Part {
     for (const { oid, name } of all.filter((each) => each.name === (only ?? each.name))) {
       const earlier = samples.find(({ bytes }) => oid in bytes);
       try {
-        if (Date.now() - beganMs > relationsMs) {
+        const spentMs = Date.now() - beganMs;
+        if (spentMs > relationsMs) {
           throw refuse("there was no time left for it: name it with --database");
         }
         const read = await this.#inDatabase(
           name,
           (sql) => readRelations(sql, left + 1),
-          relationsStatementMs,
+          allRelationsMs - spentMs,
         );
         const isWhole = read.relations.length <= left;
         const relations = read.relations.slice(0, left);

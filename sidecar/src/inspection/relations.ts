@@ -23,11 +23,11 @@ const relationsSql = `with rel as materialized (
     from pg_class c join pg_namespace n on n.oid = relnamespace
     where relkind in ('r', 'm', 't', 'i') and relpersistence <> 't' and c.oid >= 16384 and nspname !~ '^quorate(_|$)'),
   files as materialized (
-    select dir || '/' || substring(file from '^[0-9]+') as path, sum(size)::float8 as bytes,
-      sum(size) filter (where file !~ '_')::float8 as main
-    from (select distinct regexp_replace(path, '/[^/]*$', '') as dir from rel) dirs,
-      pg_ls_dir(dir, true, false) file, pg_stat_file(dir || '/' || file, true)
-    where file ~ '^[0-9]' group by 1),
+    select dir || split_part(split_part(file, '.', 1), '_', 1) as path, sum(size)::float8 as bytes,
+      sum(size) filter (where strpos(file, '_') = 0)::float8 as main
+    from (select distinct rtrim(path, '0123456789') as dir from rel) dirs,
+      pg_ls_dir(dir, true, false) file, pg_stat_file(dir || file, true)
+    where ascii(file) between ascii('0') and ascii('9') group by 1),
   sized as materialized (select rel.*, coalesce(bytes, 0) as bytes, coalesce(main, 0) as main from rel left join files using (path)),
   indexed as materialized (select indrelid as oid, sum(bytes) as bytes from pg_index join sized on oid = indexrelid group by 1),
   widths as materialized (
@@ -71,6 +71,8 @@ export const databasesSql = `select oid::text, datname::text as name from pg_dat
 
 /** Returns the largest `limit` of them. */
 export async function readRelations(sql: Sql, limit: number) {
+  // Until the catalogs are analyzed, the planner expects a few rows. A nested loop would then take quadratic time.
+  await sql("set enable_nestloop = off");
   const relations = await sql<Measured>(relationsSql, [limit]);
   const [{ since = null } = {}] = await sql<{ since: string | null }>(sinceSql);
   return { relations, countedSince: since && new Date(since).toISOString() };
