@@ -21,7 +21,7 @@ const lock = (pid: number, mode: string, waitMs = 0): LockReport => ({
 
 const server = (shard: string | null, backends: BackendReport[], locks: LockReport[] = []): Server => ({
   ...{ shard, node: "n1", address: "", inRecovery: false, sendsFeedback: true, maxConnections: 100 },
-  ...{ backends, locks, prepared: [], slots: [], vacuums: [], databases: [] },
+  ...{ ageMs: 0, backends, locks, prepared: [], slots: [], vacuums: [], databases: [] },
 });
 
 type Held = readonly [session: string, shard: string | null, pid: number, heldMs?: number];
@@ -96,6 +96,9 @@ t.test("a client isn't blamed for the transaction that its server connection had
   const servers = [server(null, [backend(1), backend(2)], [lock(1, "Exclusive"), lock(2, "Share", 500)])];
   t.equal(locksIn(snapshotOf(servers, [["a", null, 1]])).trees[0]?.session.id, "a", "control");
   t.same(locksIn(snapshotOf(servers, [["a", null, 1, 20]])).trees, []);
+  const early = servers.map((each) => ({ ...each, ageMs: 6_000 }));
+  t.same(locksIn(snapshotOf(early, [["a", null, 1, 5_500]])).trees, [], "the gateways were asked late");
+  t.equal(locksIn(snapshotOf(early, [["a", null, 1, 11_000]])).trees[0]?.session.id, "a", "control");
 });
 
 t.test("an id never names a later process, nor a later transaction of one that may be pooled", async (t) => {

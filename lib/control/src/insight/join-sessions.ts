@@ -110,6 +110,10 @@ function ofClient(gateway: Gateway, row: GatewayRow, processes: readonly Process
   return { session, processes, gateway };
 }
 
+/** The age that its transaction has when the gateways answer, at least. 0 if it has none. */
+const presentAgeMs = ({ server, backend: { transactionMs } }: Process): number =>
+  transactionMs === null ? 0 : transactionMs + server.ageMs;
+
 function ofPrepared(server: Server, hideNames: boolean): Unblocked[] {
   return server.prepared.map(({ gid, user, database, ageMs, xidAge }) => ({
     session: {
@@ -174,7 +178,7 @@ export function joinSessions({ home, servers, gateways, gaps }: Snapshot, hideNa
         const key = keyOf(row["shard"] ?? home, row["node"], row["process_id"]);
         const process = unclaimed.get(key);
         unclaimed.delete(key);
-        const transactionMs = process?.backend.transactionMs ?? 0;
+        const transactionMs = process === undefined ? 0 : presentAgeMs(process);
         // An older transaction was another client's, and has ended since the server was asked.
         if (process === undefined || transactionMs > Number(row["held_ms"]) + slackMs) {
           continue;

@@ -15,6 +15,8 @@ export type Server = ServerReport & {
   readonly node: string;
   /** Of its sidecar. */
   readonly address: string;
+  /** How long before the gateways were asked it had answered. That is seconds if another node hangs. */
+  readonly ageMs: number;
 };
 
 export type Snapshot = Coverage & {
@@ -44,7 +46,7 @@ async function ask(shard: Shard, node: ClusterNode) {
       gateways: undefined,
     }),
   );
-  return { ...reply, place, node, cluster: shard.file.cluster };
+  return { ...reply, place, node, cluster: shard.file.cluster, atMs: performance.now() };
 }
 
 /**
@@ -67,9 +69,10 @@ export async function takeSnapshot(cluster: Shard, { withGateways = true } = {})
   const seen = replies.flatMap(({ cluster: name, node, gateways }) =>
     name === home.file.cluster && gateways !== undefined ? [{ node, gateways }] : [],
   );
+  const askedAtMs = performance.now();
   const asked = withGateways ? await askGateways(home, ["SESSIONS"], seen) : { answers: [], gaps: [] };
-  const servers = replies.flatMap(({ server, place, node }) =>
-    server === null ? [] : [{ ...server, ...place, address: grpcAddress(node) }],
+  const servers = replies.flatMap(({ server, place, node, atMs }) =>
+    server === null ? [] : [{ ...server, ...place, address: grpcAddress(node), ageMs: askedAtMs - atMs }],
   );
   return {
     home: home.file.shards === undefined ? null : home.file.cluster,
