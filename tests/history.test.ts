@@ -104,6 +104,34 @@ t.test("writers that are stuck are an alarm, and no reason for a leader change",
   t.has(await cluster.picture(), { leader, term });
 });
 
+t.test("so are leaked transactions that hold a whole pool", async (t) => {
+  const status = () => quorate("status", "--check", "--dir", cluster.dir);
+  const leaked = Array.from({ length: 40 }, () => new pg.Client({ connectionString: url }));
+  await Promise.all(leaked.map((client) => client.on("error", () => undefined).connect()));
+  // A client that has been refused after a long wait tries again.
+  let isLeaking = true;
+  const leaks = leaked.map(async (client) => {
+    for (let hasBegun = false; isLeaking && !hasBegun; ) {
+      hasBegun = await client.query("begin; select 1").then(Boolean, () => false);
+    }
+  });
+  const isWarned = async (): Promise<boolean> =>
+    (await cluster.picture()).nodes.some(({ warnings = [] }) =>
+      warnings.some(({ kind }) => kind === "clients_stuck"),
+    );
+  await poll(isWarned, { what: "the warning", timeoutMs, intervalMs: 1_000 });
+  const { code, stdout } = await status();
+  t.comment(stdout);
+  t.equal(code, 1);
+  t.match(
+    stdout,
+    /^CLIENTS STUCK on \w+: \d+ clients wait .*role "app", database "app".* idle in a transaction/m,
+  );
+  isLeaking = false;
+  await Promise.all([...leaked.map((client) => client.end()), ...leaks]);
+  await poll(async () => !(await isWarned()), { what: "the warning to end", timeoutMs, intervalMs: 1_000 });
+});
+
 t.test("the history outlasts the leader's machine, and needs no PostgreSQL", async (t) => {
   const followers = cluster.ids.filter((id) => id !== leader);
   await poll(async () => followers.every((id) => /"waiting":4/.test(stored(id))), {

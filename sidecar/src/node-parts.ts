@@ -317,6 +317,7 @@ function historyOf(
     xidAge: () => checks.ages.xid,
     connections: () => connections.use,
     usage: () => usage.takeInterval(),
+    fullPools: () => usage.fullPools,
     gatewayMetrics: async () => (await pooler?.metrics()) ?? "",
   });
   return { history, sampler };

@@ -24,6 +24,7 @@ import {
   blockedSinceAfter,
   connectionWarning,
   lockWarning,
+  poolWarning,
   transactionWarning,
 } from "../src/history/warnings.ts";
 import { changeBetween } from "../src/status-news.ts";
@@ -87,13 +88,21 @@ test("on a full disk, records wait in memory", async (t) => {
 test("old files go, and so do those of a clock that was ahead", async (t) => {
   const directory = t.testdir();
   const store = new HistoryStore(directory, never);
-  for (const hour of [9_000, ...Array.from({ length: 60 }, (_, index) => index)]) {
+  for (const hour of [900_000, ...Array.from({ length: 60 }, (_, index) => index)]) {
     await store.add([sample(hour * hourMs)]);
   }
   t.same(
     await timesIn(store),
     Array.from({ length: 49 }, (_, index) => (11 + index) * hourMs),
   );
+});
+
+test("a record from a clock that is behind doesn't cost the newest hour", async (t) => {
+  const store = new HistoryStore(t.testdir(), never, { ...storeLimits, files: 3 });
+  for (const hour of [0, 1, 2, -100]) {
+    await store.add([sample(hour * hourMs)]);
+  }
+  t.same(await timesIn(store), [-100 * hourMs, hourMs, 2 * hourMs]);
 });
 
 test("with ever new statements from three nodes, a file stays bounded and has all figures", async (t) => {
@@ -141,8 +150,13 @@ test("a summary counts a record once, and shows what is missing", async (t) => {
 
 test("a reset or a dropped database makes no counter fall or jump", async (t) => {
   const at = (commits: number) => ({ commits }) as Counters;
-  const before = { "1 ": at(100), "2 ": at(5_000), "3 ": at(900), "4 ": at(50) };
-  t.equal(growthOf(before, { "1 ": at(110), "2 reset": at(7), "4 ": at(3), "5 ": at(1) }).commits, 21);
+  const before = { 1: at(100), 2: at(5_000), 3: at(900), 4: at(50) };
+  t.equal(growthOf(before, { 1: at(110), 2: at(7), 4: at(3), 5: at(1) }).commits, 21);
+  const [old, reset] = [
+    { ...at(100), deadlocks: 1 },
+    { ...at(3), deadlocks: 2 },
+  ];
+  t.equal(growthOf({ 1: old }, { 1: reset }).deadlocks, 2, "all counters of a database are reset together");
 });
 
 const session = (
@@ -193,6 +207,17 @@ test("which waits for locks are a warning", async (t) => {
     "writers_stuck",
     "clients that time out",
   );
+});
+
+test("a full pool is an alarm if its holders are idle", async (t) => {
+  const pool = { shard: null, database: "app", user: "a\u001b", waiting: 2, kept: 10, unused: 1 };
+  t.same(poolWarning([]), []);
+  t.match(poolWarning([pool, pool]), [
+    { kind: "clients_wait", reason: /^4 clients wait .*"a\?".* keep 20 / },
+  ]);
+  t.match(poolWarning([pool, { ...pool, shard: "s2", waiting: 1, unused: 9 }]), [
+    { kind: "clients_stuck", reason: /^1 client waits .*shard s2.* keep 9 / },
+  ]);
 });
 
 test("long transactions and many connections", async (t) => {

@@ -2,6 +2,7 @@
 import {
   addRunning,
   addUsages,
+  type FullPool,
   trimUsage,
   type Usage,
   type UsageReport,
@@ -10,10 +11,35 @@ import {
 import type { Queries } from "../backend/queries.ts";
 import type { Table } from "../stats/table.ts";
 import { show } from "../stats/table.ts";
+import { clustersOf } from "./clusters.ts";
 import type { AdminHost } from "./host.ts";
 import { runningQueries } from "./query-commands.ts";
 
 const lastReports = new WeakMap<Queries, { asker: string; number: number; usage: Usage }>();
+
+const keptMs = 8_000;
+/** It is short, because clients with a timeout give up and try again. Opening a connection takes less. */
+const waitedMs = 500;
+
+/** A queue behind quick transactions is only load, and one during a pause or without a leader has another cause. */
+export function fullPools(worker: AdminHost, nowMs = worker.nowMs()): FullPool[] {
+  return clustersOf(worker).flatMap(({ name = null, pools }, at) =>
+    [...pools.values()].flatMap((pool) => {
+      if (!pool.gate.open || pool.endpoint === undefined || pool.longestWaitMs(nowMs) < waitedMs) {
+        return [];
+      }
+      const kept = [...pool.servers].filter(
+        ({ holder, usage }) => holder !== undefined && nowMs - usage.usedAtMs >= keptMs,
+      );
+      const { database, user } = pool.account;
+      const unused = kept.filter(({ ledger }) => ledger.length === 0).length;
+      const shard = at === 0 ? null : name;
+      return 2 * kept.length > pool.servers.size
+        ? [{ shard, database, user, waiting: pool.waitingCount, kept: kept.length, unused }]
+        : [];
+    }),
+  );
+}
 
 /**
  * TAKE USAGE asker number received. Each statement is in one report. A sidecar numbers its questions and says which
@@ -29,5 +55,6 @@ export function takeUsage(worker: AdminHost, [, , asker = "", number, received]:
     const { database = "", text = "" } = queries.get(fingerprint) ?? {};
     return { fingerprint, database, text, count, ms };
   });
-  return show(["report"], [[JSON.stringify({ usage, running: addRunning(running) } satisfies UsageReport)]]);
+  const report: UsageReport = { usage, running: addRunning(running), fullPools: fullPools(worker) };
+  return show(["report"], [[JSON.stringify(report)]]);
 }

@@ -56,8 +56,25 @@ const runningSchema = statementSchema
   .pick({ fingerprint: true, database: true, text: true })
   .extend({ count: number, ms: number });
 
-/** A gateway's answer to TAKE USAGE: the usage since its last report. */
-export const usageReportSchema = z.object({ usage: usageSchema, running: z.array(runningSchema) });
+/** A pool whose clients wait, because others have kept its server connections for long. */
+const fullPoolSchema = z.object({
+  /** Null for home. */
+  shard: z.string().nullable(),
+  database: z.string(),
+  user: z.string(),
+  waiting: number,
+  /** The connections that have been kept for long, and those of them on which no statement runs. */
+  kept: number,
+  unused: number,
+});
+const maxFullPools = 100;
+
+/** A gateway's answer to TAKE USAGE: the usage since its last report, and what is true now. */
+export const usageReportSchema = z.object({
+  usage: usageSchema,
+  running: z.array(runningSchema),
+  fullPools: z.array(fullPoolSchema).default([]),
+});
 
 const nodeUsageSchema = z.object({
   /** All that watch the node. */
@@ -77,6 +94,7 @@ export const usageOperations = {
 } as const;
 
 export type RunningUsage = z.infer<typeof runningSchema>;
+export type FullPool = z.infer<typeof fullPoolSchema>;
 export type UsageReport = z.infer<typeof usageReportSchema>;
 export type NodeUsage = z.infer<typeof nodeUsageSchema>;
 export type UsageSlice = NodeUsage["slices"][number];
@@ -251,6 +269,7 @@ export const addRunning = (running: readonly RunningUsage[]): RunningUsage[] =>
 export const addReports = (reports: readonly UsageReport[]): UsageReport => ({
   usage: trimUsage(addUsages(reports.map(({ usage }) => usage)), usageLimits),
   running: addRunning(reports.flatMap(({ running }) => running)),
+  fullPools: reports.flatMap(({ fullPools }) => fullPools).slice(0, maxFullPools),
 });
 
 /** The time that this share of the calls didn't exceed, as the middle of its bucket. Undefined without calls. */

@@ -12,7 +12,7 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
-import { stuckWriterLines } from "@quorate/control/internal/warning-advice.ts";
+import { stuckClientLines, stuckWriterLines } from "@quorate/control/internal/warning-advice.ts";
 import {
   ableNodes,
   adviceOn,
@@ -151,6 +151,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     alarms: [
       ...(writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms),
       ...stuckWriterLines(picture),
+      ...stuckClientLines(picture),
       ...pauseAlarms(picture),
       ...slotAlarms(picture),
     ],

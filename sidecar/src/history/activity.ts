@@ -54,7 +54,7 @@ export type Activity = {
   readonly oldest: (SessionFacts & { readonly seconds: number }) | null;
   /** The session that has been idle in its transaction for longest. */
   readonly idlest: (SessionFacts & { readonly seconds: number }) | null;
-  /** The counters of each database, by its oid and the time of their last reset. */
+  /** The counters of each database, by its oid. Its `stats_reset` is of no use, because a table's reset sets it too. */
   readonly databases: Readonly<Record<string, Counters>>;
   /** It is empty unless a statement that waits is at least a second old. */
   readonly locks: readonly LockSession[];
@@ -90,14 +90,17 @@ const activitySql = `prepare activity(name) as
       order by xact_start limit 1) s) as oldest,
     (select to_json(s) from (select ${factsColumns}, ${secondsSince("state_change")} as seconds from sessions
       where is_client and state = 'idle in transaction' order by state_change limit 1) s) as idlest,
-    (select coalesce(json_object_agg(concat(datid, ' ', stats_reset), json_build_object(
+    (select coalesce(json_object_agg(datid, json_build_object(
         'commits', xact_commit, 'rollbacks', xact_rollback, 'rowsRead', tup_returned,
         'rowsWritten', tup_inserted + tup_updated + tup_deleted, 'readBytes', blks_read * current_setting('block_size')::int,
         'tempBytes', temp_bytes, 'tempFiles', temp_files, 'deadlocks', deadlocks)), '{}')
       from pg_stat_database where datname <> 'postgres' or datname = $1) as databases
   from sessions`;
 
-/** pg_blocking_pids() locks the whole lock table for a moment, so it is called for a limited number of sessions. */
+/**
+ * pg_blocking_pids() locks the whole lock table for a moment, so it is called for a limited number of sessions. It gives
+ * 0 for any prepared transaction. The oldest one stands for them, so that a series of short ones isn't taken for one.
+ */
 const locksSql = `with waits as materialized (
     select pid, json_build_object('type', locktype, 'mode', mode, 'seconds', ${secondsSince("waitstart")}) as wait,
       case when row_number() over (order by waitstart) <= 100 then pg_blocking_pids(pid) end as blocked_by
@@ -105,7 +108,9 @@ const locksSql = `with waits as materialized (
   select ${factsColumns}, left(coalesce(query, ''), 1000) as query, coalesce(${isClientSql}, false) as "isClient", wait,
     blocked_by as "blockedBy"
   from pg_stat_activity left join waits using (pid)
-  where wait is not null or pid in (select unnest(blocked_by) from waits)`;
+  where wait is not null or pid in (select unnest(blocked_by) from waits)
+  union all
+  select 0, '', '', '', 'prepared', ${epochMs("min(prepared)")}, '', false, null, null from pg_prepared_xacts having count(*) > 0`;
 
 /** The files are read, because this session overrides some settings. The last entry of a name is the one that counts. */
 const settingsSql = `select distinct on (1) lower(f.name) as name, f.setting as value,

@@ -39,6 +39,16 @@ const hourMs = 3_600_000;
 const nameOf = (atMs: number): string => `${new Date(atMs).toISOString().slice(0, 13)}.jsonl`;
 const startOf = (name: string): number => Date.parse(name.replace(/\.jsonl$/, ":00:00Z"));
 
+/**
+ * Orders sorted names so that the last is removed first. That is the oldest, unless a clock that was ahead has left
+ * files. If most files seem to be such, it is our own clock that is behind.
+ */
+function byWorth(names: readonly string[], nowMs: number): string[] {
+  const ahead = names.filter((name) => startOf(name) > nowMs + hourMs);
+  const wrong = 2 * ahead.length < names.length ? ahead : [];
+  return [...names.filter((name) => !wrong.includes(name)).reverse(), ...wrong];
+}
+
 function withFewerDetails(record: HistoryRecord): HistoryRecord[] {
   if (record.kind === "mark") {
     return record.what === "ddl" ? [] : [record];
@@ -152,7 +162,7 @@ export class HistoryStore {
     await appendFile(join(this.#directory, name), text, { mode: 0o600 });
   }
 
-  /** Makes room. The files farthest from this one go first, so that those of a clock that was wrong don't stay. */
+  /** Makes room. */
   async #begin(name: string): Promise<{ bytes: number; readonly known: Set<string> }> {
     // The parent isn't made, because it may be missing on purpose: an upgrade moves it, and a purge removes it.
     await mkdir(this.#directory, { mode: 0o700 }).catch((error: unknown) =>
@@ -160,10 +170,10 @@ export class HistoryStore {
     );
     const sizeOf = async (each: string): Promise<number> =>
       (await stat(join(this.#directory, each)).catch(() => undefined))?.size ?? 0;
-    const distance = (each: string): number => Math.abs(startOf(each) - startOf(name));
-    const others = (await this.#names())
-      .filter((each) => each !== name)
-      .sort((a, b) => distance(a) - distance(b));
+    const others = byWorth(
+      (await this.#names()).filter((each) => each !== name),
+      Math.max(startOf(name), Date.now()),
+    );
     let bytes = this.#limits.fileBytes;
     for (const [index, other] of others.entries()) {
       bytes += await sizeOf(other);

@@ -9,11 +9,12 @@ export type Figures = Partial<Record<Figure, number | undefined>>;
  * statistics were reset, has counted from 0. One that was dropped takes nothing away.
  */
 export function growthOf(before: Activity["databases"], now: Activity["databases"]): Counters {
+  const databases = Object.entries(now).map(([key, counters]) => {
+    const wasReset = counterNames.some((name) => counters[name] < (before[key]?.[name] ?? 0));
+    return { counters, earlier: wasReset ? undefined : before[key] };
+  });
   const grown = counterNames.map((name) => {
-    const each = Object.entries(now).map(([key, counters]) => {
-      const earlier = before[key]?.[name] ?? 0;
-      return counters[name] >= earlier ? counters[name] - earlier : counters[name];
-    });
+    const each = databases.map(({ counters, earlier }) => counters[name] - (earlier?.[name] ?? 0));
     return [name, each.reduce((sum, value) => sum + value, 0)];
   });
   return Object.fromEntries(grown);

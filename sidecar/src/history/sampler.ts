@@ -9,7 +9,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { lagSecondsOf, type NodeStatus } from "@quorate/proto";
 import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
 import type { SampledBlocker } from "@quorate/proto/internal/history-operations.ts";
-import type { Usage } from "@quorate/proto/internal/query-usage.ts";
+import type { FullPool, Usage } from "@quorate/proto/internal/query-usage.ts";
 import type { Registry } from "prom-client";
 import { superuserConfig } from "../checks/sessions.ts";
 import type { Part } from "../part.ts";
@@ -28,6 +28,7 @@ import {
   connectionWarning,
   diskWarning,
   lockWarning,
+  poolWarning,
   transactionWarning,
   type Warning,
 } from "./warnings.ts";
@@ -45,6 +46,7 @@ export type SamplerOptions = {
   readonly connections: () => { readonly pooled: number; readonly reserved: number };
   /** Returns what gateways have reported to this node since the last call. */
   readonly usage: () => Usage;
+  readonly fullPools: () => readonly FullPool[];
   /** Returns the metrics of the node's own gateway, or an empty text. */
   readonly gatewayMetrics: () => Promise<string>;
 };
@@ -111,7 +113,11 @@ export class Sampler implements Part, Sampled {
   }
 
   get statusWarnings(): readonly Warning[] {
-    return [...(this.#current()?.warnings ?? []), ...diskWarning(this.diskFullInSeconds ?? Infinity)];
+    return [
+      ...(this.#current()?.warnings ?? []),
+      ...poolWarning(this.#options.fullPools()),
+      ...diskWarning(this.diskFullInSeconds ?? Infinity),
+    ];
   }
 
   get lagSeconds(): number | undefined {

@@ -4,12 +4,15 @@
  * and rounded amounts instead of ages.
  */
 import type { NodeWarning } from "@quorate/proto";
+import type { FullPool } from "@quorate/proto/internal/query-usage.ts";
 import type { Activity, LockSession, SessionFacts } from "./activity.ts";
 import { type PileUp, waitSecondsOf } from "./pile-ups.ts";
 
 export const warningKinds = [
   "writers_stuck",
   "lock_waits",
+  "clients_stuck",
+  "clients_wait",
   "long_transaction",
   "many_connections",
   "disk_filling",
@@ -22,12 +25,14 @@ const longTransactionSeconds = 3_600;
 
 const timeOf = (ms: number): string => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 
+const quoted = (name: string): string => `"${name.replace(/\p{Cc}/gu, "?")}"`;
+
 function describe({ pid, user, database, application, state }: SessionFacts): string {
   if (pid === 0) {
     return "a prepared transaction";
   }
   const names = Object.entries({ role: user, database, application }).filter(([, name]) => name !== "");
-  const facts = [...names.map(([what, name]) => `${what} "${name.replace(/\p{Cc}/gu, "?")}"`), state];
+  const facts = [...names.map(([what, name]) => `${what} ${quoted(name)}`), state];
   return `process ${pid} (${facts.join(", ")})`;
 }
 
@@ -83,6 +88,35 @@ export function lockWarning({ sessions, pileUps, blockedSince, leads, nowMs }: L
       kind: stuck === undefined ? "lock_waits" : "writers_stuck",
       reason: `${count === 1 ? "1 session waits" : `${count} sessions wait`} for locks. Since ${timeOf(sinceMs(worst))}, the queue has been held up by ${describe(worst.head)}`,
       advice: '"quorate locks" shows who blocks whom, and the command that ends the blocking session.',
+    },
+  ];
+}
+
+/** A pool that is full of running statements may empty by itself, but one that is full of idle sessions won't. */
+export function poolWarning(pools: readonly FullPool[]): Warning[] {
+  const total = (some: readonly FullPool[], count: "waiting" | "kept" | "unused"): number =>
+    some.reduce((sum, pool) => sum + pool[count], 0);
+  // Each worker of a gateway has its own pool for a role and a database.
+  const merged = Map.groupBy(pools, ({ shard, database, user }) => JSON.stringify([shard, database, user]));
+  const [worst] = [...merged.values()]
+    .map((all) => ({ all, isStuck: 2 * total(all, "unused") > total(all, "kept") }))
+    .sort(
+      (a, b) => Number(b.isStuck) - Number(a.isStuck) || total(b.all, "waiting") - total(a.all, "waiting"),
+    );
+  if (worst === undefined) {
+    return [];
+  }
+  const { all, isStuck } = worst;
+  const [{ shard, database, user }] = all as [FullPool];
+  const [waiting, held] = [total(all, "waiting"), total(all, isStuck ? "unused" : "kept")];
+  const pool = `role ${quoted(user)}, database ${quoted(database)}${shard === null ? "" : `, shard ${shard}`}`;
+  const holders = isStuck ? "sessions that are idle in a transaction or pinned" : "long transactions";
+  return [
+    {
+      kind: isStuck ? "clients_stuck" : "clients_wait",
+      reason: `${waiting === 1 ? "1 client waits" : `${waiting} clients wait`} for a server connection (${pool}), because ${holders} keep ${held} of the pool's connections`,
+      advice:
+        '"quorate sessions" shows which application keeps them, and "quorate session end" ends a session.',
     },
   ];
 }

@@ -8,6 +8,7 @@ import { messageOf } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import {
   addUsages,
+  type FullPool,
   type NodeUsage,
   noUsage,
   trimUsage,
@@ -20,6 +21,8 @@ import type { Watchers } from "../watchers.ts";
 import { UsageSlices } from "./usage-slices.ts";
 
 const intervalMs = 5_000;
+/** A report says nothing about the present after this time. */
+const staleMs = 3 * intervalMs;
 
 export type UsageCollectorOptions = {
   readonly node: string;
@@ -38,6 +41,7 @@ type Source = {
   received: number;
   receivedAtMs: number;
   restsUntilMs: number;
+  fullPools: readonly FullPool[];
   asking: Promise<Outcome> | undefined;
 };
 
@@ -71,6 +75,13 @@ export class UsageCollector implements Part {
     const usage = this.#interval;
     this.#interval = noUsage;
     return usage;
+  }
+
+  /** For the warnings of `quorate status`: the pools in which clients wait, by the latest reports. */
+  get fullPools(): FullPool[] {
+    return [...this.#sources.values()].flatMap(({ receivedAtMs, fullPools }) =>
+      this.#nowMs() - receivedAtMs < staleMs ? fullPools : [],
+    );
   }
 
   /** Asks its gateways once more, and also those that are named. Then it returns all that it has. */
@@ -113,6 +124,7 @@ export class UsageCollector implements Part {
       received: this.#questions,
       receivedAtMs: this.#nowMs() - intervalMs,
       restsUntilMs: 0,
+      fullPools: [],
       asking: undefined,
     };
     this.#sources.set(name, source);
@@ -132,7 +144,7 @@ export class UsageCollector implements Part {
     if ("error" in answer) {
       return { name, problem: answer.error, running: [] };
     }
-    const { usage, running } = usageReportSchema.parse(JSON.parse(String(answer.rows[0]?.[0])));
+    const { usage, running, fullPools } = usageReportSchema.parse(JSON.parse(String(answer.rows[0]?.[0])));
     const nowMs = this.#nowMs();
     const isIdle = usage.total.calls === 0;
     if (!isIdle) {
@@ -145,7 +157,8 @@ export class UsageCollector implements Part {
     }
     source.received = number;
     source.receivedAtMs = nowMs;
-    source.restsUntilMs = isIdle ? nowMs + restMs - intervalMs : 0;
+    source.fullPools = fullPools;
+    source.restsUntilMs = isIdle && fullPools.length === 0 ? nowMs + restMs - intervalMs : 0;
     return { name, problem: null, running };
   }
 }

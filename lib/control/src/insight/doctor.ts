@@ -106,7 +106,11 @@ export async function doctor(
     (causesFirst.includes(check) ? causesFirst.indexOf(check) : causesFirst.length);
   const all = [...results.flatMap((each) => each.findings), ...gaps.map(gapFinding)];
   const hasPileUp = all.some(({ check, severity }) => check === "locks" && severity === "critical");
-  const findings = all.filter(({ check }) => !(hasPileUp && effectsOfPileUp.includes(check)));
+  // If the sessions show a full pool too, their finding is the last one, and names the client.
+  const pool = all.findLast(({ check }) => check === "pool");
+  const findings = all
+    .filter((each) => each.check !== "pool" || each === pool)
+    .filter(({ check }) => !(hasPileUp && effectsOfPileUp.includes(check)));
   return {
     gaps,
     suspended: results.some(({ suspended }) => suspended === true),

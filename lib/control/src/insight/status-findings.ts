@@ -4,7 +4,7 @@ import { oldPointSeconds } from "../shards/view.ts";
 import { adviceOn } from "../status/advice.ts";
 import { lowDisks } from "../status/disk-advice.ts";
 import type { status } from "../status/status.ts";
-import { stuckWriterLines, warningLines } from "../status/warning-advice.ts";
+import { stuckClientLines, stuckWriterLines, warningLines } from "../status/warning-advice.ts";
 import type { Finding } from "./live-types.ts";
 import { briefTime, counted } from "./remedies.ts";
 
@@ -13,6 +13,8 @@ type OfOne = Awaited<ReturnType<typeof status>>;
 type Picture = OfOne | OfShards["shards"][number];
 
 const doubtMs = 30_000;
+/** These are alarms, or the checks `connections` and `pool` tell them, and also name the client. */
+const toldOtherwise = ["writers_stuck", "clients_stuck", "clients_wait", "many_connections"];
 
 /** In the lines of `status`, a problem begins with a new heading in capitals, or after an empty line. */
 function paragraphs(lines: readonly string[]): { summary: string; cause: string | null }[] {
@@ -49,12 +51,10 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
   const away = leader === null ? [] : nodes.filter(({ id, streaming }) => id !== leader && !streaming);
   const disks = lowDisks(picture);
   const stuck = stuckWriterLines(picture);
+  const starved = stuckClientLines(picture);
   const toldApart = [...disks, ...warningLines(picture)];
-  // The check `connections` also names the client that has most of them.
   const sampled = nodes.flatMap(({ id, warnings = [] }) =>
-    warnings
-      .filter(({ kind }) => kind !== "writers_stuck" && kind !== "many_connections")
-      .map((each) => ({ id, ...each })),
+    warnings.filter(({ kind }) => !toldOtherwise.includes(kind)).map((each) => ({ id, ...each })),
   );
   const doubts = ("inDoubt" in picture ? (picture.inDoubt ?? []) : []).filter(
     ({ ageMs }) => ageMs >= doubtMs,
@@ -64,7 +64,8 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
       ? [finding("critical", "leader", "No leader answers, so writes wait or fail.", null, "quorate explain")]
       : []),
     ...paragraphs(stuck).map(({ summary, cause }) => finding("critical", "writers", summary, cause)),
-    ...paragraphs(alarms.filter((line) => !stuck.includes(line))).map(({ summary, cause }) =>
+    ...paragraphs(starved).map(({ summary, cause }) => finding("critical", "pool", summary, cause)),
+    ...paragraphs(alarms.filter((line) => ![...stuck, ...starved].includes(line))).map(({ summary, cause }) =>
       finding("critical", "status", summary, cause),
     ),
     ...doubts

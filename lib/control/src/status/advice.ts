@@ -15,7 +15,7 @@ import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
 import { promotionAdvice, standbyAlarms } from "./standby.ts";
-import { stuckWriterLines, warningLines } from "./warning-advice.ts";
+import { stuckClientLines, stuckWriterLines, warningLines } from "./warning-advice.ts";
 
 /** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
 function isDoubted({ ignored }: NodePicture): boolean {
@@ -266,6 +266,7 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
   return [
     ...hindrancesOf(picture, goesOn),
     ...stuckWriterLines(picture),
+    ...stuckClientLines(picture),
     ...pauseAlarms(picture),
     ...slotAlarms(picture),
     ...standbyAlarms(picture),

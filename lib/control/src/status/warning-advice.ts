@@ -2,6 +2,7 @@
 import type { ClusterPicture } from "./cluster-status.ts";
 
 const isStuck = (kind: string): boolean => kind === "writers_stuck";
+const isStarved = (kind: string): boolean => kind === "clients_stuck";
 
 /** The heading is made from the kind, so the warnings of a later release are shown too. */
 function linesOf(nodes: ClusterPicture["nodes"], isWanted: (kind: string) => boolean): string[] {
@@ -22,4 +23,8 @@ export const stuckWriterLines = ({ nodes, leader }: ClusterPicture): string[] =>
     isStuck,
   );
 
-export const warningLines = ({ nodes }: ClusterPicture): string[] => linesOf(nodes, (kind) => !isStuck(kind));
+/** So is this one. Each node reports it for its own gateway, and the leader also for the standalone ones. */
+export const stuckClientLines = ({ nodes }: ClusterPicture): string[] => linesOf(nodes, isStarved);
+
+export const warningLines = ({ nodes }: ClusterPicture): string[] =>
+  linesOf(nodes, (kind) => !isStuck(kind) && !isStarved(kind));

@@ -42,7 +42,8 @@ const harmless = String.raw`(?<=\w)'|"quorate [a-z -]+"|\b(?:role|database|appli
 const firstClause = new RegExp(String.raw`^(?:${harmless}|[\w ,.;()%/#-])*`);
 const allClauses = new RegExp(String.raw`^(?:${harmless}|[\w ,.;()%/#:-])*`);
 /** The capitals that begin an alarm, and the name of a node or of a part before a message. */
-const labels = /^(?:(?:[A-Z][A-Z ]+(?: on [\w-]+)?|[a-z\d]*\d|backups|writers stuck): )*/;
+const labels =
+  /^(?:(?:[A-Z][A-Z ]+(?: on [\w-]+)?|[a-z\d]*\d|backups|writers stuck|clients stuck|clients wait): )*/;
 /** How Node reports an error of the operating system. */
 const systemError = /^(?:[a-z]+ E[A-Z_]{3,}(?: [\d.:]+)?$|E[A-Z]{3,}: [a-z/ ]+(?=, [a-z]+\b))/;
 

@@ -70,7 +70,7 @@ function headline({ overview, lost }: Live): Verdict {
 }
 
 /**
- * The nodes don't know that a gateway's pool is used up, for example by transactions that nobody ends. The doctor finds
+ * A gateway's pool can be used up while the nodes work, for example by transactions that nobody ends. The doctor finds
  * out whether clients have waited for long. Its answer may be old, so the quicker question says whether they still do.
  */
 function useStarvedClients(props: ViewProps, { answer }: Asked<"doctor">, isTakingWrites: boolean): number {
