@@ -53,13 +53,33 @@ t.test("a long text counts by its beginning, however many rows it has", (t) => {
   t.end();
 });
 
+t.test("each statement of a text counts, and so does the whole name of a setting", (t) => {
+  const shown = {
+    "rollback; begin; select 1": "rollback; begin; select ?",
+    "; begin ;; set local app.tenant_id = secret; select 1;": "begin; set local app.tenant_id = ?; select ?",
+    "savepoint secret; update t set a = b": "savepoint ?; update t set a = b",
+    'set session "app".org to secret, secret': 'set session "app".org ?',
+    "set session = secret": "set session = ?",
+    "set local role secret": "set local role ?",
+    "set a.b = ';secret'; notify c, $$;secret$$ /* ;secret */; end": "set a.b = ?; notify ?; end",
+    'listen ";secret"; select a': "listen ?; select a",
+  };
+  for (const [sql, expected] of Object.entries(shown)) {
+    t.equal(text(sql), expected);
+  }
+  t.not(of("set app.a = 1; select a"), of("set app.a = 1; delete from t"));
+  t.not(of("set app.a = 1"), of("set app.b = 1"));
+  t.equal(of("begin; savepoint a1; set app.a = x"), of("begin; savepoint b2; set app.a to 'y', z;"));
+  t.end();
+});
+
 t.test("no constant is shown", (t) => {
   t.equal(
     text("select  a, 'secret' from t /* secret */ where b in (1, 2);"),
     "select a, ? from t where b in (?)",
   );
   t.equal(text("alter role x password 'secret'"), "alter role x password ?");
-  t.equal(text("set my.key = secret"), "set my ?");
+  t.equal(text("set my.key = secret"), "set my.key = ?");
   // What a backslash means depends on settings, so nothing after it is shown.
   t.equal(text("select 'a\\' || secret || '"), "select ?");
   const random = new Random(1);

@@ -38,15 +38,37 @@ const dot = 0x2e;
 const slash = 0x2f;
 const star = 0x2a;
 const backslash = 0x5c;
+const semicolon = 0x3b;
+const equals = 0x3d;
 const questionMark = 0x3f;
 
 /** What follows these words is made up, or is a value. */
 const oneWordCounts = new WordSet(
   "savepoint release rollback fetch move close deallocate listen unlisten notify".split(" "),
 );
-const twoWordsCount = new WordSet(["set"]);
+const setWord = new WordSet(["set"]);
+const scopeWords = new WordSet(["local", "session"]);
 /** Constants where others may stand as well: in a list, and as the first of a row. */
 const constantWords = new WordSet(["null", "default", "true", "false"]);
+
+/** Where in a statement the reading is. Of `rest`, and of what follows a setting's name, only one `?` is kept. */
+const place = { start: 0, body: 1, name: 2, afterName: 3, rest: 4 } as const;
+
+function placeAfterWord(now: number, hash: number, bytes: Buffer, from: number, to: number): number {
+  if (now === place.name) {
+    return scopeWords.has(hash, bytes, from, to, true) ? place.name : place.afterName;
+  }
+  if (oneWordCounts.has(hash, bytes, from, to, true)) {
+    return place.rest;
+  }
+  return setWord.has(hash, bytes, from, to, true) ? place.name : place.body;
+}
+
+/** Returns the place of the part that begins with `byte`, in a statement that begins with SET. */
+function placeInSetting(now: number, byte: number): number {
+  const isName = now === place.name && (classes[byte] === letter || byte === doubleQuote);
+  return isName || byte === dot ? place.name : place.rest;
+}
 
 /** What came last. */
 const came = { other: 0, open: 1, constant: 2, constantAndComma: 3, row: 4, rowAndComma: 5 } as const;
@@ -155,7 +177,23 @@ class Fold {
 
   /** Only for those who read it. */
   show(part: string): void {
-    this.#text += part;
+    if (this.#reads) {
+      this.#text += part;
+    }
+  }
+
+  /** Another statement begins. The number doesn't depend on it. */
+  separate(): void {
+    if (this.#reads) {
+      this.#text = `${this.#text.trimEnd()}; `;
+    }
+  }
+
+  /** One constant stands for the rest of a statement, which begins with `byte`. */
+  rest(byte: number): void {
+    this.space();
+    this.show(byte === equals ? "= " : "");
+    this.constant();
   }
 
   space(): void {
@@ -166,6 +204,8 @@ class Fold {
 }
 
 const forHash = new Fold(false);
+/** Takes the parts that don't count. They are still read, to find the end of their statement. */
+const discarded = new Fold(false);
 
 /** Of the statement in [start, end), without its terminating zero. */
 export function fingerprintOf(bytes: Buffer, start: number, end: number): number {
@@ -182,16 +222,22 @@ export function withoutConstants(bytes: Buffer, start: number, end: number): str
   return text.length > longestShown ? `${text.slice(0, longestShown)} ...` : text;
 }
 
-function look(bytes: Buffer, start: number, end: number, fold: Fold, reads: boolean): void {
+function look(bytes: Buffer, start: number, end: number, result: Fold, reads: boolean): void {
   const stop = end - start > lookedAt ? start + lookedAt : end;
   let at = start;
-  /** So many words count yet; -1: all; 0: the first one tells. */
-  let words = 0;
+  let fold = result;
+  let now: number = place.start;
+  let hasEnded = false;
   let parts = 0;
   while (at < stop) {
     const byte = bytes[at] as number;
     const kind = classes[byte];
     if (kind === space) {
+      if (byte === semicolon) {
+        fold = result;
+        now = place.start;
+        hasEnded = parts > 0;
+      }
       at++;
       fold.space();
       continue;
@@ -202,13 +248,20 @@ function look(bytes: Buffer, start: number, end: number, fold: Fold, reads: bool
       continue;
     }
     if (parts++ === maxParts) {
-      fold.cut();
+      result.cut();
       return;
     }
-    if (words === 1) {
-      fold.space();
-      fold.constant();
-      return;
+    if (hasEnded) {
+      result.separate();
+      hasEnded = false;
+    }
+    if (now > place.body) {
+      now = now === place.rest ? now : placeInSetting(now, byte);
+      if (now === place.rest) {
+        result.rest(byte);
+        fold = discarded;
+        now = place.body;
+      }
     }
     if (kind === letter) {
       const from = at;
@@ -241,15 +294,7 @@ function look(bytes: Buffer, start: number, end: number, fold: Fold, reads: bool
           fold.show(bytes.utf8Slice(from, at));
         }
       }
-      if (words > 1) {
-        words--;
-      } else if (words === 0) {
-        words = oneWordCounts.has(hash, bytes, from, at, true)
-          ? 1
-          : twoWordsCount.has(hash, bytes, from, at, true)
-            ? 2
-            : -1;
-      }
+      now = now === place.body ? now : placeAfterWord(now, hash, bytes, from, at);
     } else if (kind === digit || (byte === dot && classes[bytes[at + 1] as number] === digit)) {
       at = afterName(bytes, at, stop, dot); // 1.5, 0x1F, 1_000, 2e5
       fold.constant();
@@ -270,14 +315,14 @@ function look(bytes: Buffer, start: number, end: number, fold: Fold, reads: bool
       if (reads) {
         fold.show(bytes.utf8Slice(from, Math.min(at, stop)));
       }
-      words = words > 1 ? words - 1 : words;
+      now = now === place.name ? place.afterName : now;
     } else {
       fold.sign(byte);
       at++;
     }
   }
   if (stop < end) {
-    fold.cut();
+    result.cut();
   }
 }
 
