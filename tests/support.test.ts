@@ -31,6 +31,7 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
   await withClient({ connectionString: cluster.url(leader) }, (direct) =>
     direct.query("begin; lock people; prepare transaction 'canary-prepared'"),
   );
+  await client.query("set client_connection_check_interval = 20"); // each check wakes the waiter
   void client.begin("delete from people where email = 'canary-waiting'");
   await observerOf(cluster.dir).until("locks", {}, ({ blocked }) => blocked === 1);
 
@@ -92,7 +93,8 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
     read(`${node}/postgres.log`),
     /ERROR: {2}duplicate key value violates unique constraint "people_pkey"/,
   );
-  t.match(read(`${node}/postgres.log`), /still waiting for RowExclusiveLock on relation \d+/);
+  const waits = read(`${node}/postgres.log`).match(/still waiting for RowExclusiveLock on relation \d+/g);
+  t.equal(waits?.length, 1, "a wait is logged once");
   t.match(read(`${node}/settings.txt`), /^log_statement = mod /m);
   t.match(read(`${node}/metrics.txt`), /^quorate_\w+/m);
   t.match(read("locks.json"), "delete from people where email = ?");

@@ -185,6 +185,7 @@ _PG_init(void)
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_lost_peers();
+	quorate_install_lock_log();
 	quorate_install_consumers();
 	quorate_install_revoked();
 	quorate_install_outcome();

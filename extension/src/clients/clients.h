@@ -9,6 +9,7 @@
  *	consumers.c		Give the consumers of logical slots PostgreSQL's usual timeout.
  *	disk_room.c		Refuse growth before the disk is full.
  *	ddl_notes.c		Tell the sidecar which DDL was committed.
+ *	lock_log.c		Log each wait for a lock once.
  *	lost_peers.c	tcp_user_timeout ends the connections of silent peers, and no others.
  *
  *-------------------------------------------------------------------------
@@ -54,6 +55,9 @@ extern void quorate_allow_growth(const char *nodes, uint64 bytes, bool is_exhaus
 
 /* ddl_notes.c */
 extern void quorate_install_ddl_notes(void);
+
+/* lock_log.c */
+extern void quorate_install_lock_log(void);
 
 /* lost_peers.c */
 extern void quorate_install_lost_peers(void);
