@@ -96,6 +96,8 @@ function shardsOf({ shards, calls }: QueryInfo): string {
   return `${Number(Math.max(1, perCall).toFixed(1))} of ${shards.length}`;
 }
 
+const historyHint = '"quorate history" shows whether DDL, a setting or a leader change came just before.';
+
 export function formatQueries(result: QueriesResult): string {
   const { queries, slower, others } = result;
   const columns: (Column<QueryInfo> | false)[] = [
@@ -119,7 +121,7 @@ export function formatQueries(result: QueriesResult): string {
   ];
   const parts = [
     heading(result),
-    slower.flatMap(slowerLines),
+    [...slower.flatMap(slowerLines), ...(slower.length === 0 ? [] : [historyHint])],
     queries.length === 0 ? [] : table(columns, queries, others),
   ];
   return paragraphs(parts);

@@ -85,6 +85,18 @@ test("a lost leader's part comes from the best copy, and a failover doesn't coun
   );
 });
 
+test("nothing counts as changed while one side of the moment has no sample", async (t) => {
+  const costs = [{ database: "app", text: "steady", calls: 600, ms: 990 }];
+  const [busy, unknown] = [side(1_000, costs, costs), { ...side(0), samples: 0 }];
+  const counts = (before: Side, after: Side): number[] => {
+    const { queries, tenants } = merged([answer("n1", summary("n1", { before, after }))]);
+    return [queries.length, tenants.length];
+  };
+  t.same(counts(busy, unknown), [0, 0]);
+  t.same(counts(unknown, busy), [0, 0]);
+  t.same(counts(busy, side(0)), [1, 1], "control: the work has ended");
+});
+
 test("the query and the tenant that have grown come first, and a viewer sees no values", async (t) => {
   const cost = (text: string, calls: number, ms: number) => ({ database: "app", text, calls, ms });
   const costs = {

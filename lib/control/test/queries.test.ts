@@ -1,6 +1,7 @@
 /** How reports become the results of `queries` and `tenants`, and when a query counts as slower. */
 import { noUsage, type StatementUsage, trimUsage } from "@quorate/proto/internal/query-usage.ts";
 import t from "tap";
+import { tenantFindings } from "../src/insight/findings.ts";
 import { queriesOf, tenantsOf } from "../src/insight/queries.ts";
 import { slowdownOf } from "../src/insight/slowdown.ts";
 import type { ClusterUsage, Slice } from "../src/insight/usage.ts";
@@ -55,6 +56,19 @@ const cluster: ClusterUsage = {
     slice(0, [statement(1, 2, 200), statement(2, 10, 800)], { 7: 900, 8: 100 }),
   ],
 };
+
+t.test("doctor names a tenant that has risen, also among clients without a tenant", async (t) => {
+  const result = tenantsOf(cluster, {});
+  const summaries = (earlierShare: number): string[] => {
+    const tenants = result.tenants.slice(0, 1).flatMap((top) => {
+      const client = { ...top, kind: "client" as const, key: null, share: 0.05 };
+      return [{ ...top, totalMs: 9_000, earlierShare }, client, client];
+    });
+    return tenantFindings({ ...result, tenants }).map(({ summary }) => summary);
+  };
+  t.same(summaries(0.1), ["The tenant 7 on s1 takes 90 % of all query time, up from 10 %."]);
+  t.same(summaries(0.9), [], "the only tenant has always had most of the time");
+});
 
 t.test("the recent past is shown, and compared with the time before", async (t) => {
   const { queries, slower, others, total, periodMs } = queriesOf(cluster, {});

@@ -239,7 +239,7 @@ export function queryFindings({ slower }: QueriesResult): Finding[] {
             severity: "warning",
             check: "queries",
             summary: `The query ${fingerprint} takes ${milliseconds(slowdown.nowMs)} instead of ${milliseconds(slowdown.beforeMs)}, for about the last ${briefTime(slowdown.sinceMs)}.`,
-            cause: `Look for a missing index, a changed plan or a lock. The query: ${query}`,
+            cause: `Look for a missing index, a changed plan or a lock. "quorate history" shows what changed then. The query: ${query}`,
             command: "quorate queries",
           },
         ],
@@ -254,7 +254,8 @@ export function tenantFindings({ tenants }: TenantsResult): Finding[] {
   }
   const { kind, key, user, application, shard, share, earlierShare, topQuery } = top;
   const hasRisen = earlierShare !== null && earlierShare <= share / 2;
-  const hasPeers = tenants.filter((each) => each.kind === kind).length >= 3;
+  // An application's only schema or setting always has most of the time, but a rise is news among tenants of any kind.
+  const hasPeers = tenants.filter((each) => hasRisen || each.kind === kind).length >= 3;
   const percent = (part: number): string => `${Math.round(100 * part)} %`;
   const name =
     kind === "client"

@@ -65,6 +65,12 @@ function usagesOf(sides: readonly Side[], list: "queries" | "tenants"): Map<stri
 
 /** What has grown counts double, because the others often shrink only as a result of it. */
 function changesOf(sources: readonly Source[], list: "queries" | "tenants"): UsageChange[] {
+  // Without a sample on one side, everything would seem to have begun or ended at the moment.
+  const isSampled = (side: "before" | "after"): boolean =>
+    sources.some(({ copies }) => copies.some((copy) => copy[side].samples > 0));
+  if (!isSampled("before") || !isSampled("after")) {
+    return [];
+  }
   const on = (side: "before" | "after"): Map<string, Usage> =>
     usagesOf(
       sources.flatMap(({ copies }) =>
