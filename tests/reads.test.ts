@@ -35,7 +35,7 @@ test("three ways, one answer", (t) =>
     for (const [what, sql, way] of [
       ["other rows", `SELECT ${port}`, "pushed"],
       ["another error", `SELECT 1 / (${port} = '5432')::int`, "pushed"],
-      ["a refusal", "SELECT lastval()", "pushed"],
+      ["a refusal", "SELECT quorate.deliver()", "pushed"],
       [
         "a difference of one way",
         "SELECT current_setting('quorate.push_down', true) = 'off' IS TRUE",

@@ -67,7 +67,8 @@ test("numbers that each shard counts for itself", async (t) => {
       `insert into tickets (org) values (${away}) returning id`,
       "commit",
     ]);
-    t.match(await errorsOf("select setval('events_id_seq', 1)"), /0A000/, "other shards have its values");
+    t.match(await errorsOf("begin; select setval('events_id_seq', 1)"), /0A000/, "a rollback would undo it");
+    await errorsOf("rollback");
     t.match(await errorsOf("select quorate.order_sequence('events')"), /42809/);
     t.match(
       await errorsOf("create sequence cached cache 5; select quorate.order_sequence('cached')"),

@@ -49,7 +49,7 @@ test("tenants at home and away", async (t) => {
     ["select from audit", "ok"],
     ["select pg_notify('a', 'b')", "ok"],
     ["notify a", "ok"],
-    ["select pg_advisory_xact_lock(1)", "QR011"],
+    ["select pg_advisory_xact_lock(1)", "ok"],
     ["select from plans for update", "ok"],
     ["create temp table scratch ()", "QR011"],
   ] as const) {

@@ -44,7 +44,11 @@ test("a shard sends the vectors", async (t) => {
     create schema away; select quorate.place_schema('away', 's2'); create table away.journal (k int);
     create function note() returns trigger language plpgsql as 'begin insert into away.journal values (new.k); return null; end';
     create table noted (k int not null); select quorate.shard_table('noted', 'k');
-    create trigger note after insert on noted for each row execute function note()`);
+    create trigger note after insert on noted for each row execute function note();
+    create sequence ids;
+    create table stamped (at timestamptz); select quorate.reference_table('stamped');
+    create function stamp() returns trigger language plpgsql as 'begin new.at = clock_timestamp(); return new; end';
+    create trigger stamp before insert on stamped for each row execute function stamp()`);
   const map = await s2.value("select quorate.map_version()");
 
   /** Runs the text as a gateway would. `interrupt` is called once the backend waits for this event. */
@@ -84,6 +88,7 @@ test("a shard sends the vectors", async (t) => {
   const open = "begin isolation level repeatable read; set local quorate.stamp = 'open 1'";
   const orphan = `insert into children values (${keyOn.s2}, 1)`;
   const withoutProbes = asGateway.replace("probes=on", "probes=off");
+  const withCalls = `${asGateway} -c quorate_sharding.calls=on`;
   const asks = { event: "Quorate", by: "cancel" } as const;
   // Numbers differ from run to run, so `varies` says what the message looks like.
   const notices: Record<
@@ -122,7 +127,20 @@ test("a shard sends the vectors", async (t) => {
       text: "begin; set local quorate.branch = 'a'; select empty()",
       varies: /^call \d+ \d+ [\da-f]+ [\da-f]+$/,
       waits: true,
-      options: `${asGateway} -c quorate_sharding.calls=on`,
+      options: withCalls,
+    },
+    drew: { text: "select nextval('ids')", options: withCalls, shard: "s1" },
+    last: {
+      text: "select currval('ids')",
+      varies: /^probe last \d+:\S+ \S+ \S+ 7075626c69632e696473 $/,
+      waits: true,
+      options: withCalls,
+    },
+    time: {
+      text: "begin; set local quorate.everywhere = on; insert into stamped default values",
+      varies: /^probe time \d+:\S+ \S+ \S+ (3\d)+ $/,
+      waits: true,
+      options: withCalls,
     },
     probe: {
       text: "begin; select pg_current_xact_id()",

@@ -44,6 +44,10 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_setval';
 CREATE FUNCTION quorate.checked_setval(regclass, bigint, boolean) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_setval';
 
+-- The planner puts it in the place of some built-in functions.  SQL can't call it.
+CREATE FUNCTION quorate.stand_in(internal, VARIADIC "any") RETURNS bigint
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_stand_in';
+
 -- In the place of a function's pg_notify().
 CREATE FUNCTION quorate.notify_listeners(channel text, payload text) RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_notify';

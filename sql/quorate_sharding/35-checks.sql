@@ -200,7 +200,8 @@ BEGIN
 		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND u.kind = 'reference'
 			AND p.provolatile <> 'i' AND f.function IS NULL AND NOT quorate.is_plain_trigger(p.oid)
 			-- An AFTER trigger fires on only one shard.  Any other must use nothing but its row.
-			AND g.tgtype & 2 <> 0 AND EXISTS (SELECT FROM quorate.uses_of(p.oid) x WHERE x.act NOT IN ('assign', 'role'))
+			AND g.tgtype & 2 <> 0 AND EXISTS (SELECT FROM quorate.uses_of(p.oid) x WHERE x.act NOT IN ('assign', 'role')
+				AND (x.act, x.name) <> ('varies', 'clock_timestamp'))
 	LOOP
 		RETURN NEXT ROW('0A000', format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
 			NULL,

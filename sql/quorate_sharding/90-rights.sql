@@ -26,7 +26,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
-	quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
+	quorate.stand_in, quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
 	quorate.find_parent, quorate.takes_follower, quorate.is_first, quorate.note_indexes, quorate.retire_index,
 	quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index,
 	quorate.watch_copied_row, quorate.open_line, quorate.call_on_line, quorate.record_decision,

@@ -539,9 +539,11 @@ BEGIN ATOMIC
 			WHEN e.relays AND ((r.act, r.name) = ('home', 'pg_notify') OR (r.act, t.kind) = ('insert', 'single')) THEN NULL
 			WHEN r.act = 'awaits' AND t.kind <> 'single' THEN NULL
 			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
+			WHEN (r.act, r.name, e.role) = ('varies', 'clock_timestamp', 'trigger') AND current_setting('quorate.calls', true) = 'on'
+				AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND g.tgtype & 2 = 0) THEN NULL
 			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' AND e.role <> 'event' THEN 'varies' END
 			WHEN r.act = 'set' THEN CASE WHEN keys_at IS NULL AND r.name IN (t.key_name, format('"%s"', t.key_name)) THEN 'set' END
-			-- Gateways refuse it everywhere.  It is this change's obstacle in code that has to do with other shards.
+			-- It must ask the gateway everywhere.  It is this change's obstacle in code that has to do with other shards.
 			WHEN r.act = 'lastval' THEN CASE WHEN (e.kind, e.place) IS DISTINCT FROM ('single', h.home) OR e.id IN (
 				SELECT x.id FROM quorate.shard s, reached x JOIN quorate.tables y ON y.relation = x.relation WHERE y.place IS DISTINCT FROM s.home) THEN 'lastval' END
 			WHEN r.act = 'temporary' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home THEN 'temporary' END
@@ -596,8 +598,9 @@ BEGIN ATOMIC
 			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --skip-check %L.', v.function::regprocedure) END END
 	FROM verdicts v CROSS JOIN LATERAL (
 		SELECT coalesce(current_setting('quorate.calls', true) = 'on', false)
-			AND v.verdict IN ('unknown', 'lock', 'truncate', 'elsewhere', 'copies', 'keyless', 'other key', 'undeclared',
-				'no key in helper', 'no arguments', 'no argument')
+			AND (v.verdict IN ('unknown', 'lock', 'truncate', 'elsewhere', 'copies', 'keyless', 'other key', 'undeclared',
+				'no key in helper', 'no arguments', 'no argument', 'lastval')
+				OR (v.verdict IN ('home', 'sequence') AND v.name ~ 'advisory|^(pg_notify|currval)$'))
 			AND EXISTS (
 				SELECT FROM entries e
 				WHERE e.what = v.what AND e.role IN ('trigger', 'function') AND e.kind <> 'reference'
@@ -607,7 +610,7 @@ BEGIN ATOMIC
 		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
 		('home', 'would call %3$s away from home', 'Let the application do that in a statement of its own.'),
 		('varies', 'would call %3$s, which gives each copy of a reference table another value', 'Use now(), or compute the value first.'),
-		('lastval', 'would call lastval, which a sharded database refuses', 'Use INSERT ... RETURNING.'),
+		('lastval', 'would call lastval, whose value only the gateway knows', 'Use INSERT ... RETURNING.'),
 		('sequence', 'would call %3$s for %1$s, which other shards draw from',
 			'Use INSERT ... RETURNING instead of currval(). Instead of setval(), let the application run ALTER SEQUENCE ... RESTART WITH.'),
 		('unlogged', 'is unlogged, so other shards could not draw from it', 'Use ALTER SEQUENCE ... SET LOGGED.'),
@@ -892,7 +895,8 @@ BEGIN
 		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND u.kind = 'reference'
 			AND p.provolatile <> 'i' AND f.function IS NULL AND NOT quorate.is_plain_trigger(p.oid)
 			-- An AFTER trigger fires on only one shard.  Any other must use nothing but its row.
-			AND g.tgtype & 2 <> 0 AND EXISTS (SELECT FROM quorate.uses_of(p.oid) x WHERE x.act NOT IN ('assign', 'role'))
+			AND g.tgtype & 2 <> 0 AND EXISTS (SELECT FROM quorate.uses_of(p.oid) x WHERE x.act NOT IN ('assign', 'role')
+				AND (x.act, x.name) <> ('varies', 'clock_timestamp'))
 	LOOP
 		RETURN NEXT ROW('0A000', format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
 			NULL,
@@ -1081,3 +1085,9 @@ BEGIN
 					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END));
 END
 $$;
+
+-- The planner puts it in the place of some built-in functions.  SQL can't call it.
+CREATE FUNCTION quorate.stand_in(internal, VARIADIC "any") RETURNS bigint
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_stand_in';
+REVOKE ALL ON FUNCTION quorate.stand_in FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.stand_in TO PUBLIC;

@@ -69,6 +69,15 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
     : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(more ?? 0) };
 }
 
+const drawHead = `SINFO\0VINFO\0C${forGateway}\0R${channels.call}\0Mdrew `;
+
+/** A shortcut for the frequent notice "drew" at `start`: its arguments. Undefined: it is another one, or incomplete. */
+export function readDraw(bytes: Buffer, start: number, end: number): string | undefined {
+  const next = end - start > 5 ? start + 1 + bytes.readInt32BE(start + 1) : Number.POSITIVE_INFINITY;
+  const body = next <= end ? bytes.toString("latin1", start + 5, next - 2) : "";
+  return body.startsWith(drawHead) ? body.slice(drawHead.length) : undefined;
+}
+
 export const isIndexProgress = (fields: Fields): boolean => fields.get("R") === channels.indexProgress;
 
 const conditions = [

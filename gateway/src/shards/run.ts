@@ -126,6 +126,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
   }
   const sinceMs = pool.host.nowMs();
   transactions.noteStatement({ text: work.statement.text, mayCommit: mayCommit(work.statement.node) });
+  context.lastValues.statementBegins();
   const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
   let retries = isKnownToRelay ? inTransaction : noRetries;
   let end: End;
@@ -146,6 +147,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
         ...retries,
         await prepareRetry(context, work, error, { mark, before, map, sinceMs, tries, retries }),
       ];
+      context.lastValues.takeBack();
     }
   }
   checkTriggers(transactions.current);

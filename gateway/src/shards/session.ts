@@ -29,6 +29,7 @@ import { guardRefused } from "./execution/commands.ts";
 import type { Context } from "./execution/context.ts";
 import { aimSetting } from "./execution/descriptions.ts";
 import { FetchedIds } from "./execution/fetched-ids.ts";
+import { LastValues } from "./execution/last-values.ts";
 import { FastPath } from "./fast-path/fast-path.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
 import { answerFunction } from "./questions/functions.ts";
@@ -122,6 +123,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       tally: shared.tally,
       meter: this.meter,
       fetchedIds: new FetchedIds(),
+      lastValues: new LastValues(),
       missed: new Missed(),
       policyKeys: new PolicyKeys(),
       feeds: shards.openFeeds(() => this.#context, spec, clientsOf),

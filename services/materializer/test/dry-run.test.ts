@@ -440,8 +440,10 @@ test("with calls, code that needs other shards is only a cost", async (t) => {
     'trigger "counts_boards" on public.boards may need other shards for public.settings',
     'trigger "welcomes" on public.signups may need other shards for public.boards',
   ]);
-  await app.query(trigger("locks_board", "boards", "perform pg_advisory_xact_lock(1)"));
-  t.match(await dryRun(tables), [/"locks_board" .* away from home/]);
+  await app.query(
+    trigger("locks_board", "boards", "perform pg_advisory_xact_lock(1), lastval(), lo_creat(-1)"),
+  );
+  t.match(await dryRun(tables), { length: 1, 0: /"locks_board" .* lo_creat away from home/ });
   await home.query("reset quorate.calls");
   await app.query(
     "drop table boards, signups; drop function counts_boards, clears_boards, welcomes, locks_board",
@@ -451,12 +453,12 @@ test("with calls, code that needs other shards is only a cost", async (t) => {
 test("a table with triggers becomes a reference table, and single again", async (t) => {
   await app.query(`
     create table towns (id int primary key, name text, words tsvector, updated_at timestamptz); insert into towns values (1);
-    ${trigger("touch", "towns", "new.updated_at := clock_timestamp()")};
+    ${trigger("touch", "towns", "new.updated_at := timeofday()")};
     create trigger words before update on towns for each row execute function tsvector_update_trigger(words, 'pg_catalog.simple', name)`);
   const tables = { towns: { reference: true } };
   t.match(await dryRun(tables), [
     /run SELECT quorate.shard_function\('public.touch\(\)', NULL\)/,
-    /would call clock_timestamp/,
+    /would call timeofday/,
   ]);
   await app.query(
     `create or replace function touch() ${code("perform from rates; new.updated_at := now()")}; select quorate.shard_function('touch()', null)`,

@@ -280,6 +280,8 @@ describe_call(StringInfo json, Call *call)
 		appendStringInfoString(json, ",\"shard\":");
 		escape_json(json, call->shard);
 	}
+	if (call->must_last)
+		appendStringInfoString(json, ",\"mustLast\":true");
 	appendStringInfo(json, ",\"parameters\":[%s],\"formats\":[", call->parameters != NULL ? call->parameters : "");
 	foreach_int(format, call->formats)
 		appendStringInfo(json, "%s%d", foreach_current_index(format) > 0 ? "," : "", format);
@@ -396,6 +398,7 @@ shard_call(Call *call)
 	char		kind;
 
 	Assert(!shard_everywhere);
+	shard_tell_last_values();
 	waiting->memory = CurrentMemoryContext;
 	saved_blocks = list_length(blocks);
 	/* The gateway sets the guards for the called statement.  The calling statement must get its own back. */
@@ -476,5 +479,6 @@ shard_install_calls(void)
 	RegisterXactCallback(watch_transaction, NULL);
 	RegisterSubXactCallback(watch_subtransaction, NULL);
 	shard_install_serving();
+	shard_install_last_values();
 	shard_install_choice();
 }

@@ -13,6 +13,8 @@
  *	effects.c	Find out what a called statement does besides returning rows.
  *	hidden_tables.c	Refuse code away from home that means a temporary table of the session.
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
+ *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
+ *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
  *
@@ -66,6 +68,7 @@ typedef struct Call
 	bool		only_reads;
 	Effect		effect;
 	bool		is_optional;	/* it may also work without a call, so a shard of an earlier release must not fail it */
+	bool		must_last;		/* no ROLLBACK may undo it, so it is declined in a client's transaction block */
 
 	uint64		count;			/* the answer: the number in the statement's command tag */
 	StringInfoData rows;		/* and its DataRow messages */
@@ -107,6 +110,25 @@ extern bool shard_is_last(void);
 extern void shard_announce_deferred(Relation table);
 extern bool shard_fires_before_commit(void);
 extern void shard_fire_before_commit(void);
+
+/* stand_ins.c */
+extern Query *shard_with_stand_ins(Query *query);
+extern bool shard_has_stand_ins(void);
+extern bool shard_is_stand_in(Oid function);
+extern bool shard_may_need_stand_in(const char *body, bool is_sql);
+extern bool shard_call_home(const char *text, bool *is_true);
+extern void shard_forget_common_time(void);
+
+/* last_values.c */
+extern bool shard_has_unseen_draws;
+extern void shard_note_last_value(Oid sequence, int64 value, bool is_drawn);
+extern bool shard_has_last_values(void);
+extern void shard_tell_last_values(void);
+extern void shard_finish_last_values(void);
+extern void shard_note_copied_identities(Relation table);
+extern bool shard_can_ask_for_last_values(void);
+extern int64 shard_last_value(Oid sequence);
+extern void shard_install_last_values(void);
 
 /* call.c */
 extern bool shard_calls_enabled;

@@ -66,6 +66,7 @@
 #include "utils/wait_event.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
@@ -445,7 +446,7 @@ answer_draw(const char *question, StringInfo answer)
 	}
 	for (int i = 0; i < Min(count, MAX_DRAWN_AT_ONCE); i++)
 		appendStringInfo(answer, INT64_FORMAT " ", nextval_internal(sequence, false));
-	/* As after a block, setval() and currval() are refused from now on. */
+	/* As after a block, setval() and currval() must consider other shards from now on. */
 	if (!shard_has_given_blocks(sequence, facts.file))
 		shard_run_own("INSERT INTO quorate.blocks SELECT $1, pg_relation_filenode($1), v, v FROM pg_sequence_last_value($1) v "
 					  "ON CONFLICT ON CONSTRAINT blocks_pkey DO UPDATE SET file = excluded.file, low = excluded.low, high = excluded.high",
@@ -516,6 +517,7 @@ draw(Oid id, bool check_permissions)
 		sequence_close(sequence, NoLock);
 	}
 	shard_note_draw(id, value, setvals);
+	shard_note_last_value(id, value, true);
 	return value;
 }
 
@@ -729,11 +731,16 @@ belongs_to_other_shards(Oid sequence)
 		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
 }
 
-/* Home doesn't know what this session has drawn on other shards. */
+/* Only the gateway knows what this session has drawn on other shards. */
 Datum
 quorate_sql_currval(PG_FUNCTION_ARGS)
 {
-	if (belongs_to_other_shards(PG_GETARG_OID(0)) || has_given_blocks(PG_GETARG_OID(0)))
+	bool		is_shared = is_shard() &&
+		(!this_shard.is_home || belongs_to_other_shards(PG_GETARG_OID(0)) || has_given_blocks(PG_GETARG_OID(0)));
+
+	if ((is_shared || shard_runs_for_key(false)) && shard_can_ask_for_last_values())
+		PG_RETURN_INT64(shard_last_value(PG_GETARG_OID(0)));
+	if (is_shared)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("currval() is not supported for a sequence that other shards draw from"),
@@ -752,24 +759,46 @@ quorate_sql_hold_sequence(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* The other shards would go on with their blocks. */
+/*
+ * A restart gives the sequence a new file on all shards, which ends their blocks.  Unlike setval(), it is
+ * a part of the transaction.  So it is made only where a rollback comes with an error for the client.
+ */
+static void
+end_blocks(Oid sequence)
+{
+	Call		call = {.effect = EFFECT_DEFINES, .must_last = true};
+
+	if (!shard_may_call() || shard_is_in_call || shard_is_in_exception_block() ||
+		!object_ownercheck(RelationRelationId, sequence, GetUserId()))
+		return;
+	PreventCommandIfReadOnly("setval()");
+	call.text = psprintf("ALTER SEQUENCE %s RESTART",
+						 quote_qualified_identifier(get_namespace_name(get_rel_namespace(sequence)), get_rel_name(sequence)));
+	(void) shard_call(&call);
+}
+
+/* The other shards must not go on with their blocks. */
 Datum
 quorate_sql_setval(PG_FUNCTION_ARGS)
 {
 	Datum		value;
 
 	shard_refuse_for_key("setval()", false);
+	if (has_given_blocks(PG_GETARG_OID(0)))
+		end_blocks(PG_GETARG_OID(0));
 	/* quorate.take_block() may be taking the first one. */
 	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	if (has_given_blocks(PG_GETARG_OID(0)))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("setval() is not supported for a sequence that other shards have drawn from"),
-				 errhint("Use ALTER SEQUENCE ... RESTART WITH."),
+				 errmsg("setval() is not supported here for a sequence that other shards have drawn from"),
+				 errhint("Let the owner of the sequence call it outside of a transaction block, or use ALTER SEQUENCE ... RESTART WITH."),
 				 shard_note_refusal()));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
 	(void) shard_count_setvals(true);
+	if (PG_NARGS() == 2 || PG_GETARG_BOOL(2))
+		shard_note_last_value(PG_GETARG_OID(0), PG_GETARG_INT64(1), false);
 	UnlockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	return value;
 }

@@ -150,6 +150,7 @@ shard_writes_copies(void)
 void
 shard_note_copies_written(void)
 {
+	shard_forget_common_time();
 	writes_copies_at = GetCurrentStatementStartTimestamp();
 }
 

@@ -57,6 +57,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
@@ -499,6 +500,8 @@ shard_check_copy(CopyStmt *copy, const char *text)
 	if (copy->is_from)
 		shard_note_unwatched_links(table);
 	if (copy->is_from)
+		shard_note_copied_identities(table);
+	if (copy->is_from)
 		shard_announce_deferred(table);
 	if (copy->is_from && !use.nested)
 		shard_written_tables = (WrittenTables) {1, {relation}};
@@ -532,8 +535,8 @@ check_truncate(Oid relation)
 		require_here(relation, &rows);
 }
 
-static bool
-takes_advisory_lock(Oid function)
+bool
+shard_takes_advisory_lock(Oid function)
 {
 	switch (function)
 	{
@@ -613,7 +616,7 @@ is_opaque(Oid function)
 		return true;
 	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
 	return (language == ClanguageId || language == INTERNALlanguageId) &&
-		(get_func_namespace(function) != this_shard.schema || shard_is_in_same_call());
+		(get_func_namespace(function) != this_shard.schema || (shard_is_in_same_call() && !shard_is_stand_in(function)));
 }
 
 /*
@@ -656,7 +659,7 @@ check_same_for_copies(Oid function)
 				 errhint("Compute the value first. Sums and averages of numeric don't depend on the order."),
 				 shard_note_refusal()));
 	if (is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
-		!takes_advisory_lock(function) && shard_function_varies(function))
+		!shard_takes_advisory_lock(function) && shard_function_varies(function))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
@@ -668,6 +671,7 @@ static void
 check_call(Oid function)
 {
 	check_same_for_copies(function);
+	shard_has_unseen_draws |= function == F_NEXTVAL && this_shard.is_home;
 	if (shard_is_in_hidden_function() && function >= FirstNormalObjectId && is_opaque(function) && shard_function_varies(function))
 		shard_note_unknown_effect();
 	shard_expect_helper((shard_is_in_declared_function() || shard_is_in_hidden_function()) && !is_opaque(function) ?
@@ -681,7 +685,7 @@ check_call(Oid function)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("%s() is not supported here in a sharded database", get_func_name(function)),
-				 errhint("Call it in a SELECT or in PL/pgSQL, not in a SQL function or an argument of CALL."),
+				 errhint("Call it in a SELECT or in PL/pgSQL, not in an argument of CALL or in a stored expression."),
 				 shard_note_refusal()));
 	if (shard_is_defining())
 		shard_check_function_in_definition(function);
@@ -700,12 +704,16 @@ check_call(Oid function)
 		shard_check_unlink();
 	else if (function == F_PG_NOTIFY)
 		shard_check_notify();
-	else if (takes_advisory_lock(function) && !shard_everywhere)
-		shard_require_home("advisory locks");
+	else if (shard_takes_advisory_lock(function))
+	{
+		/* On the other shards the same code would make a call. */
+		if (!shard_everywhere && !(this_shard.is_home && shard_may_call() && !shard_is_in_call))
+			shard_require_home("advisory locks");
+	}
 	else if (function == F_LASTVAL && has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("lastval() is not supported in a sharded database"),
+				 errmsg("lastval() is not supported here in a sharded database"),
 				 errhint("Use INSERT ... RETURNING."),
 				 shard_note_refusal()));
 	else if (!this_shard.is_home &&

@@ -104,6 +104,7 @@ extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
+extern bool shard_takes_advisory_lock(Oid function);
 extern void shard_check_own_table(Oid relation);
 extern void shard_check_trusted(Oid function);
 extern void shard_refuse_in_same_call(const char *what);

@@ -32,6 +32,7 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
@@ -63,7 +64,7 @@ substitute_for(Node *node)
 		case F_NEXTVAL:
 			return this_shard.is_home ? NULL : "next_id";
 		case F_CURRVAL:
-			return this_shard.is_home ? "checked_currval" : NULL;
+			return this_shard.is_home || shard_gateway_has_calls() ? "checked_currval" : NULL;
 		case F_SETVAL_REGCLASS_INT8:
 		case F_SETVAL_REGCLASS_INT8_BOOL:
 			return this_shard.is_home ? "checked_setval" : NULL;
@@ -198,6 +199,7 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 		shard_redirect_sizes(query);
 		shard_redirect_statistics(query);
 		shard_redirect_decision(query);
+		query = shard_with_stand_ins(query);
 	}
 	if (is_shard() && !shard_is_clients_text(text))
 		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});

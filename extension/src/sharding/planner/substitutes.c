@@ -34,6 +34,7 @@
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
@@ -389,7 +390,8 @@ body_has_call(HeapTuple row)
 
 	for (char *at = body; is_sql && *at != '\0'; at++)
 		*at = pg_ascii_tolower(*at);
-	found = shard_may_have_call(body, is_sql) || (!this_shard.is_home && strstr(body, is_sql ? "xmin" : ":varattno -2 ") != NULL);
+	found = shard_may_have_call(body, is_sql) || shard_may_need_stand_in(body, is_sql) ||
+		(!this_shard.is_home && strstr(body, is_sql ? "xmin" : ":varattno -2 ") != NULL);
 	pfree(body);
 	return found;
 }

@@ -37,6 +37,7 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -195,6 +196,8 @@ shard_send_errands(const char *text)
 {
 	bool		has_written = shard_everywhere && shard_writes_copies();
 
+	if (shard_has_last_values() && shard_is_clients_text(text))
+		shard_finish_last_values();
 	if (likely(errands == NIL && !has_written && !shard_has_relays()) || !shard_is_clients_text(text))
 		return;
 	if (has_written)

@@ -43,6 +43,7 @@
 #include "utils/rel.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -323,6 +324,16 @@ shard_confirm_relays(int64 count)
  * Notifications
  */
 
+/* A deferred trigger can't relay, but it can make a call. */
+static bool
+notify_by_call(const char *channel, const char *payload)
+{
+	return (!this_shard.is_home || shard_runs_for_key(true)) &&
+		shard_call_home(psprintf("SELECT pg_catalog.pg_notify(%s, %s), pg_catalog.pg_current_xact_id()" OWN_QUESTION,
+								 quote_literal_cstr(channel), quote_literal_cstr(payload != NULL ? payload : "")),
+						&(bool) {false});
+}
+
 /*
  * Sends a notification for a function or trigger.  A transaction that has notified
  * can't be prepared, so home must be the shard that decides its commit.  Assigning
@@ -335,6 +346,8 @@ shard_notify(const char *channel, const char *payload)
 	StringInfoData parcel;
 
 	shard_note_effect();
+	if (way == WAY_NONE && notify_by_call(channel, payload))
+		return;
 	if (way == WAY_NONE)
 		shard_check_notify();
 	if (way == WAY_DIRECT && IsTransactionBlock())

@@ -133,6 +133,8 @@ export class Calls implements CallListener {
     const frame = this.#frames.at(-1);
     if (word === "as") {
       this.#announced = { ticket, caller: bytes };
+    } else if (word === "drew") {
+      this.drew(from, `${ticket} ${bytes.toString("hex")}`);
     } else if (word === "defers") {
       const { transactions } = this.#contextOf();
       transactions.current?.defersOn(from.shard, transactions.rowOrder.arrival);
@@ -141,6 +143,10 @@ export class Calls implements CallListener {
     } else if (word === "refused" && frame !== undefined) {
       frame.isRefused = true;
     }
+  }
+
+  drew(from: ShardSession, told: string): void {
+    this.#contextOf().lastValues.hear(from.shard, told);
   }
 
   #push(caller: Buffer, written: readonly string[], asker?: ShardSession): Frame {
@@ -197,7 +203,7 @@ export class Calls implements CallListener {
     const keepsOutOfBlock = call.hasCommitted || (call.isOptional && transactions.statement.mayCommit);
     if (
       !(await allShardsServe(context.names.map, context.askShard)) ||
-      (transaction === undefined && keepsOutOfBlock)
+      (transaction === undefined ? keepsOutOfBlock : transaction.explicit && call.mustLast === true)
     ) {
       return declined;
     }
@@ -263,11 +269,11 @@ export class Calls implements CallListener {
     const seesAll = call.effect === "defines" && asker.shard === outer.shardSessions.home;
     const putBack = transaction.reports.setAside();
     try {
-      const end = await outer.names.inCall({ ...call, seesAll }, async () =>
+      const run = async () =>
         call.shard === undefined
           ? runCalled(context, await workOf(context, call))
-          : runAt(context, call.shard, call.text),
-      );
+          : runAt(context, call.shard, call.text);
+      const end = await outer.names.inCall({ ...call, seesAll }, () => outer.lastValues.inCall(run));
       return resultOf(countOf(end) || 0, settings, client.rows);
     } catch (error) {
       const found = asFailure(error);

@@ -26,6 +26,8 @@ export type Call = {
   readonly isOfNumberedRow: boolean;
   /** It may also work on its own shard, as it did in earlier releases. */
   readonly isOptional: boolean;
+  /** On one server no ROLLBACK would undo its effect. */
+  readonly mustLast?: true;
   /** It can't run while a statement has reached only some of its shards. */
   readonly needsIdleShards: boolean;
   /** The client's request has committed something, so it can't be repeated. */

@@ -16,6 +16,8 @@ export interface CallListener {
   answer(asker: ShardSession, wait: Wait, bytes: Buffer, resume: () => void): Promise<void>;
   endBlock(asker: ShardSession, block: string, isUndone: boolean): Promise<void>;
   hear(from: ShardSession, word: string, ticket: string, bytes: Buffer): void;
+  /** `told`: the arguments of the notice "drew". */
+  drew(from: ShardSession, told: string): void;
   /** The caller that a shard has announced for the question with this ticket. */
   takeAnnounced(ticket: string): Buffer | undefined;
   gatherAs<Result>(caller: Buffer | undefined, gather: () => Promise<Result>): Promise<Result>;

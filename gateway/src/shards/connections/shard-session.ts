@@ -12,6 +12,7 @@ import { readErrorFields, severityAt, type WireError } from "@quorate/wire/error
 import {
   type CallNotice,
   noMoreQuestions,
+  readDraw,
   readShardNotice,
   type ShardNotice,
   sharingAbilities,
@@ -490,7 +491,7 @@ export class ShardSession implements Link {
     const pending = this.#pending;
     let at = start;
     if (pending?.taker !== undefined && this.#queue.size === 0 && this.#asking === undefined) {
-      at = pending.taker.skim(bytes as Buffer, start, end);
+      at = this.#skim(pending.taker, bytes as Buffer, start, end);
       if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#transaction.hasAsked) {
         this.#ready(bytes[at + 5] as number);
         this.#pending = undefined;
@@ -502,6 +503,18 @@ export class ShardSession implements Link {
     this.#queue.add(bytes, at, end);
     for (let next = this.#queue.take(); next !== undefined; next = this.#queue.take()) {
       this.#hear(next);
+    }
+  }
+
+  /** Most inserts tell what they have drawn, so that notice doesn't send the rest of the answer through the queue. */
+  #skim(taker: Taker, bytes: Buffer, start: number, end: number): number {
+    for (let at = taker.skim(bytes, start, end); ; ) {
+      const told = bytes[at] === be.notice ? readDraw(bytes, at, end) : undefined;
+      if (told === undefined) {
+        return at;
+      }
+      this.whole.calls?.drew(this, told);
+      at = taker.skim(bytes, at + 1 + bytes.readInt32BE(at + 1), end);
     }
   }
 

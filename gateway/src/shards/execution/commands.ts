@@ -59,6 +59,9 @@ export async function runCommand(reply: Reply): Promise<End> {
         runOnMembers(reply, "set"),
       );
     case "DiscardStmt":
+      if (/^DISCARD_(ALL|SEQUENCES)$/.test(as(node, "DiscardStmt")?.target ?? "")) {
+        reply.context.lastValues.forget();
+      }
       return runDiscard(reply, as(node, "DiscardStmt")?.target === "DISCARD_ALL");
     case "DeallocateStmt":
       context.transactions.noteQuery();

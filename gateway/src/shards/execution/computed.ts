@@ -179,7 +179,8 @@ async function drawValues(
 }
 
 export async function runComputed(reply: Reply, way: Computed, routed: Routed): Promise<End> {
-  const { transactions, shardSessions } = reply.context;
+  const { transactions, shardSessions, lastValues } = reply.context;
+  lastValues.runsInSteps();
   const { statement, binding, text } = reply.work;
   const insert = new ComputedInsert(statement, routed.scope);
   const transaction = await transactions.ensure();
@@ -241,7 +242,9 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
       count > 1 && (await needsRuns(reply, insert.runsSql)),
     );
     const run = () => runDeal(reply, deal, insert.table.kind === "reference", routed);
-    return await (deal.pieces.length > 1 ? transactions.inParts(run) : run());
+    const end = await (deal.pieces.length > 1 ? transactions.inParts(run) : run());
+    lastValues.checkSteps();
+    return end;
   } catch (error) {
     return withoutPosition(error);
   }

@@ -18,6 +18,7 @@ import type { Transactions } from "../transactions/transactions.ts";
 import type { Missed } from "./by-id.ts";
 import type { SessionFeeds } from "./feeds.ts";
 import type { FetchedIds } from "./fetched-ids.ts";
+import type { LastValues } from "./last-values.ts";
 import type { SpreadPortal } from "./spread-portals.ts";
 
 export type Context = {
@@ -30,6 +31,7 @@ export type Context = {
   readonly tally: Tally;
   readonly meter: StatementMeter;
   readonly fetchedIds: FetchedIds;
+  readonly lastValues: LastValues;
   readonly missed: Missed;
   readonly policyKeys: PolicyKeys;
   readonly feeds: SessionFeeds;

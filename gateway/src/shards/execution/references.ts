@@ -64,7 +64,8 @@ const tellAll = (shardSessions: readonly ShardSession[], sql: string) =>
 async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promise<Locked> {
   const { transactions } = reply.context;
   const { map } = routed.scope;
-  const { marks } = await transactions.ensure();
+  const { marks, reports } = await transactions.ensure();
+  reports.commonTime = undefined; // a function may write several times in one statement of the client
   const mode = marks.has("only writer") ? "alone" : wanted;
   const shardSessions: ShardSession[] = [];
   let tellChanges = true;

@@ -207,6 +207,7 @@ async function runInTurn(
 /** Keys come from home. A function of the user may write there, so it is a part of the transaction. So is a time. */
 export async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
   const { transactions, texts, shardSessions } = context;
+  context.lastValues.runsInSteps();
   const [statement] = (await texts.statementsOf(sql)) ?? [];
   const isTime = /::pg_catalog\.(date|timestamp)/.test(sql);
   if (statement !== undefined && !isTime && !planned(statement, scope).runsCode) {

@@ -240,6 +240,7 @@ export class FastPath implements RoundTripOwner {
       return false;
     }
     transactions.noteStatement(fastPlan);
+    this.context.lastValues.statementBegins();
     this.#keep(bytes, start, end);
     client.lend();
     const begin = mode?.kind === "mode" ? beginOf(mode) : undefined;
@@ -474,6 +475,7 @@ export class FastPath implements RoundTripOwner {
         await catalog.refresh(pool).catch(() => {});
       }
       if (isRepeated && !this.#cancelled) {
+        this.context.lastValues.takeBack();
         this.#handOver(kept.copy.bytes.subarray(0, kept.length));
         return;
       }

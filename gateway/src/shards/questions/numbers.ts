@@ -4,10 +4,11 @@
  */
 
 import { literal } from "../../backend/settings.ts";
-import { asFailure } from "../connections/messages.ts";
+import { asFailure, unsupported } from "../connections/messages.ts";
 import { callSql } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
+import { allShardsServe } from "../routing/serving.ts";
 import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
 import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
 
@@ -157,6 +158,23 @@ async function homesVersion(
   return version ?? "own";
 }
 
+/** A shard of an earlier release doesn't tell what it draws, so the value might be outdated. */
+async function lastValue(context: Context, _: ShardSession, sequence: string): Promise<string> {
+  if (!(await allShardsServe(context.names.map, context.askShard))) {
+    throw unsupported("currval() or lastval(), while a shard runs the previous release,", "Use RETURNING.");
+  }
+  return context.lastValues.answer(sequence);
+}
+
+/** All copies of a reference table get the time of the shard that asks first. */
+async function commonTime({ transactions }: Context, _: ShardSession, own: string): Promise<string> {
+  const reports = transactions.current?.reports;
+  if (reports !== undefined) {
+    reports.commonTime ??= own;
+  }
+  return reports?.commonTime ?? own;
+}
+
 type Answerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;
 
 /** By the purpose that the shard names. */
@@ -171,6 +189,8 @@ export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map<string, An
   ["status", homesStatus],
   ["version", homesVersion],
   ["draw", drawInOrder],
+  ["last", lastValue],
+  ["time", commonTime],
   ["position", ({ feeds }, asker, name) => feeds.currentPosition(asker, name)],
   ["slot", ({ feeds }, asker, slot) => feeds.followSlot(asker, slot)],
 ]);

@@ -94,6 +94,8 @@ export class Reports {
   readonly loadedLinks: { readonly from: ShardName; readonly json: string }[] = [];
   /** The shards on which the present statement has left rows to move or foreign keys to check, see relocation.ts. */
   readonly relocating: ShardName[] = [];
+  /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
+  commonTime: string | undefined;
   #errands: Errand[] = [];
   #relays: Relay[] = [];
   /** Of the next relay of each shard. */
@@ -219,6 +221,7 @@ export class Reports {
   /** Also if it is tried again. */
   statementBegins(): void {
     this.dropErrands();
+    this.commonTime = undefined;
     this.changes.clear();
     this.#dealt.clear();
     this.#worded = undefined;

@@ -52,6 +52,7 @@ function* ofTrigger(
   const atHome = [...uses.atHome, ...(uses.notifies && isDeferrable ? ["NOTIFY"] : [])].filter(
     (each) => !isOnEachCopy || !each.includes("advisory"),
   );
+  const byCalls = atHome.filter((each) => /advisory|currval|lastval|NOTIFY/.test(each));
   const locks = named((kind, _, each) => kind === "reference" && locked.has(each));
   const key = isSharded(place) ? place.key : "";
   const onlyInserts =
@@ -77,8 +78,12 @@ function* ofTrigger(
       `${roundTrips} If the table is only read, make it a reference table.`,
     );
   }
-  if (atHome.length > 0) {
-    yield found(`uses ${someOf(atHome)}, which only home can`, byApplication);
+  if (atHome.length > byCalls.length) {
+    const others = atHome.filter((each) => !byCalls.includes(each));
+    yield found(`uses ${someOf(others)}, which only home can`, byApplication);
+  }
+  if (byCalls.length > 0) {
+    yield needsCalls(`uses ${someOf(byCalls)}, which needs home or the gateway`, roundTrips);
   }
   if (locks !== "" && isSharded(place)) {
     yield needsCalls(
@@ -104,7 +109,7 @@ function* ofTrigger(
     yield cannotCall || own.isDeclared ? found(text, mend) : needsCalls(text, "They may need other shards.");
   }
   const ifOfOneTenant = `If it needs only the rows of one tenant at a time, ${declaring(own)}.`;
-  if (isOnEachCopy && varies) {
+  if (isOnEachCopy && (varies || (isAfter && uses.readsClock))) {
     yield found("would give each copy another value", "Use now(), or compute the value first.");
   } else if (isSharded(place) && !own.isDeclared && firesTooOften) {
     yield found("would fire once on each shard that a statement writes", ifOfOneTenant);
@@ -122,7 +127,10 @@ export function ofCode({ catalog: { facts }, placement }: Setting): Code {
     const own = functions.get(trigger.function);
     const found = own === undefined ? [] : [...ofTrigger(placement, trigger, own, usesOf(own))];
     obstacles.push(...found);
-    if (found.length > 0 || (trigger.isAfter && own !== undefined && usesOf(own).varies)) {
+    if (
+      found.length > 0 ||
+      (trigger.isAfter && own !== undefined && (usesOf(own).varies || usesOf(own).readsClock))
+    ) {
       doubtful.add(trigger.function);
     } else if (
       placement.places.get(trigger.table)?.kind === "reference" &&

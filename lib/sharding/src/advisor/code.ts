@@ -12,6 +12,8 @@ export type Uses = {
   readonly tables: ReadonlyMap<string, Act>;
   /** It calls something that gives each shard another value. */
   readonly varies: boolean;
+  /** It calls clock_timestamp(), which all copies of a reference table share only in a BEFORE trigger. */
+  readonly readsClock?: boolean;
   /** It makes statements while it runs, or has another language. */
   readonly isOpaque: boolean;
   readonly notifies: boolean;
@@ -36,7 +38,7 @@ export type Uses = {
 const onlyAtHome = /^(pg_(try_)?advisory_.*lock.*|lo_\w+|loread|lowrite|currval|setval|lastval)$/;
 
 const varying =
-  /^(random\w*|clock_timestamp|timeofday|nextval|gen_random_\w+|uuid_generate_\w+|uuidv\d|txid_\w+|pg_current_\w+)$/;
+  /^(random\w*|timeofday|nextval|gen_random_\w+|uuid_generate_\w+|uuidv\d|txid_\w+|pg_current_\w+)$/;
 const strength: readonly Act[] = ["read", "insert", "change"];
 
 /** A dotted name is one word, with a space between its parts. */
@@ -162,6 +164,7 @@ export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
   return (own) => {
     const found: Found = {
       ...{ tables: new Map(), varies: false, isOpaque: false, notifies: false, changesRole: own.changesRole },
+      readsClock: false,
       ...{ locked: new Set(), awaited: new Set(), set: new Set(), callees: new Set() },
       ...{ atHome: new Set(), assigned: new Set(), ofRow: new Set(), copied: new Set() },
       needsWholeStatement: false,
@@ -203,6 +206,7 @@ export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
             noteTable(table.name, act, words, relays);
           } else if (words[at + 1] === "(") {
             found.varies ||= varying.test(word.split(" ").at(-1) ?? "");
+            found.readsClock ||= word.split(" ").at(-1) === "clock_timestamp";
             for (const callee of functions.get(word) ?? []) {
               sources.add(callee.source);
               found.callees.add(callee.name);

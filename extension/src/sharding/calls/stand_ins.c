@@ -1,0 +1,282 @@
+/*-------------------------------------------------------------------------
+ *
+ * stand_ins.c
+ *	  Built-in functions whose state belongs to the session, or to home.
+ *
+ * The planner replaces these calls by quorate.stand_in(), which gets the original
+ * function and its arguments:
+ *
+ *	advisory locks		away from home, they become a call that runs at home
+ *	lastval()			asks the gateway, see last_values.c
+ *	nextval()			at home it draws as usual, and notes the value
+ *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
+ *
+ * Where a stand-in can't ask, it runs the original, which the guards then judge.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/objectaccess.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "commands/sequence.h"
+#include "commands/trigger.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "utils/acl.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+#include "utils/syscache.h"
+#include "utils/timestamp.h"
+
+#include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_stand_in);
+
+/* The arguments of quorate.stand_in() are a null, the original function, and then these. */
+#define FIRST_ARGUMENT	2
+
+/* The time that all copies use for the present write of a reference table, or 0 */
+static TimestampTz common_time = 0;
+static TimestampTz common_time_asked_in = 0;
+
+static bool
+is_about_advisory_locks(Oid function)
+{
+	return shard_takes_advisory_lock(function) || function == F_PG_ADVISORY_UNLOCK_ALL ||
+		function == F_PG_ADVISORY_UNLOCK_INT8 || function == F_PG_ADVISORY_UNLOCK_INT4_INT4 ||
+		function == F_PG_ADVISORY_UNLOCK_SHARED_INT8 || function == F_PG_ADVISORY_UNLOCK_SHARED_INT4_INT4;
+}
+
+/*
+ * Planning
+ */
+
+typedef struct Redirection
+{
+	bool		shares_clock;
+	Oid			stand_in;
+} Redirection;
+
+/* InvalidOid: the extension's SQL is older than version 1.2. */
+static Oid
+stand_in_function(void)
+{
+	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("stand_in"),
+						   PointerGetDatum(buildoidvector((Oid[]) {INTERNALOID, ANYOID}, 2)), ObjectIdGetDatum(this_shard.schema));
+}
+
+bool
+shard_has_stand_ins(void)
+{
+	return OidIsValid(stand_in_function());
+}
+
+bool
+shard_is_stand_in(Oid function)
+{
+	return function == stand_in_function();
+}
+
+static bool
+needs_stand_in(Node *node, Redirection *how)
+{
+	FuncExpr   *call = (FuncExpr *) node;
+
+	if (!IsA(node, FuncExpr))
+		return IsA(node, NextValueExpr);
+	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || (how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) ||
+		(!this_shard.is_home && is_about_advisory_locks(call->funcid));
+}
+
+static bool
+has_original(Node *node, Redirection *how)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, has_original, how, 0);
+	return needs_stand_in(node, how) || expression_tree_walker(node, has_original, how);
+}
+
+static Const *
+make_id(Oid type, Oid id)
+{
+	return makeConst(type, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(id), false, true);
+}
+
+static Node *
+replace_originals(Node *node, Redirection *how)
+{
+	Oid			original;
+	List	   *arguments;
+	FuncExpr   *call;
+
+	if (node == NULL)
+		return NULL;
+	if (IsA(node, Query))
+		return (Node *) query_tree_mutator((Query *) node, replace_originals, how, 0);
+	node = expression_tree_mutator(node, replace_originals, how);
+	if (!needs_stand_in(node, how))
+		return node;
+	original = IsA(node, FuncExpr) ? ((FuncExpr *) node)->funcid : F_NEXTVAL;
+	/* An identity column keeps its expression, which needs no right on the sequence. */
+	arguments = IsA(node, FuncExpr) ? ((FuncExpr *) node)->args : list_make2(make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node);
+	call = makeFuncExpr(how->stand_in, INT8OID,
+						list_concat(list_make2(makeNullConst(INTERNALOID, -1, InvalidOid), make_id(OIDOID, original)), arguments),
+						InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+	/* In FROM, PostgreSQL would take the type of a bare call from the catalog.  All of these types are passed by value. */
+	return exprType(node) == INT8OID ? (Node *) call : (Node *) makeRelabelType((Expr *) call, exprType(node), -1, InvalidOid, COERCE_IMPLICIT_CAST);
+}
+
+/* PL/pgSQL plans a trigger function anew for each trigger, so a plan may depend on the trigger that is running. */
+Query *
+shard_with_stand_ins(Query *query)
+{
+	TriggerData *event = shard_fired_event();
+	Redirection how = {event != NULL && shard_is_in_reference_trigger() && TRIGGER_FIRED_BEFORE(event->tg_event) && query->rtable == NIL};
+
+	if (!shard_gateway_has_calls() || shard_in_own_code || !has_original((Node *) query, &how) || !OidIsValid(how.stand_in = stand_in_function()))
+		return query;
+	return (Query *) replace_originals((Node *) query, &how);
+}
+
+/* A quick look at the body of an SQL function, in lower case or as a stored tree.  If it is inlined, no planner hook sees its calls. */
+bool
+shard_may_need_stand_in(const char *body, bool is_sql)
+{
+	if (!shard_gateway_has_calls())
+		return false;
+	if (is_sql)
+		return strstr(body, "lastval") != NULL || strstr(body, "currval") != NULL || strstr(body, "setval") != NULL ||
+			strstr(body, this_shard.is_home ? "nextval" : "advisory") != NULL;
+	for (const char *at = body; (at = strstr(at, ":funcid ")) != NULL; at++)
+	{
+		Oid			function = atooid(at + strlen(":funcid "));
+
+		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
+			(this_shard.is_home ? function == F_NEXTVAL : is_about_advisory_locks(function)))
+			return true;
+	}
+	return false;
+}
+
+/*
+ * Running
+ */
+
+/* Has home run a SELECT of ours, and tells whether its first value is true.  Returns false if no call is possible. */
+bool
+shard_call_home(const char *text, bool *is_true)
+{
+	Call		call = {.text = text, .shard = NameStr(this_shard.home), .only_reads = true, .effect = EFFECT_READS};
+
+	/* A DataRow has its type, its length, the number of its values and the length of the first one before that value. */
+	const int	first_value = 1 + 4 + 2 + 4;
+
+	if (!shard_may_call() || shard_is_in_call || !shard_call(&call))
+		return false;
+	*is_true = call.rows.cursor + first_value < call.rows.len && call.rows.data[call.rows.cursor + first_value] == 't';
+	return true;
+}
+
+static bool
+lock_at_home(Oid function, FunctionCallInfo fcinfo, bool *result)
+{
+	int			count = PG_NARGS() - FIRST_ARGUMENT;
+	char	   *keys = count == 0 ? "" :
+		count == 1 ? psprintf("'" INT64_FORMAT "'::pg_catalog.int8", PG_GETARG_INT64(FIRST_ARGUMENT)) :
+		psprintf("'%d'::pg_catalog.int4, '%d'::pg_catalog.int4", PG_GETARG_INT32(FIRST_ARGUMENT), PG_GETARG_INT32(FIRST_ARGUMENT + 1));
+
+	return shard_call_home(psprintf("SELECT pg_catalog.%s(%s)", get_func_name(function), keys), result);
+}
+
+/* A write of a reference table begins. */
+void
+shard_forget_common_time(void)
+{
+	common_time = 0;
+}
+
+/* The gateway gives all shards the time of the one that has asked first. */
+static TimestampTz
+ask_for_common_time(void)
+{
+	if (common_time == 0 || common_time_asked_in != GetCurrentStatementStartTimestamp())
+		common_time = pg_strtoint64(shard_ask_for_number("time", psprintf(INT64_FORMAT, GetCurrentTimestamp())));
+	common_time_asked_in = GetCurrentStatementStartTimestamp();
+	return common_time;
+}
+
+static void
+check_right(Oid original)
+{
+	if (object_aclcheck(ProcedureRelationId, original, GetUserId(), ACL_EXECUTE) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, get_func_name(original));
+}
+
+/* As for nextval() itself, the right is checked and the guards are asked once for each expression. */
+static int64
+draw_at_home(FmgrInfo *call, Oid sequence)
+{
+	int64		value;
+
+	if (call->fn_extra == NULL)
+	{
+		bool		had_unseen_draws = shard_has_unseen_draws;
+
+		check_right(F_NEXTVAL);
+		InvokeFunctionExecuteHook(F_NEXTVAL);
+		shard_has_unseen_draws = had_unseen_draws;
+		call->fn_extra = call;
+	}
+	value = nextval_internal(sequence, true);
+	shard_note_last_value(sequence, value, true);
+	return value;
+}
+
+Datum
+quorate_sql_stand_in(PG_FUNCTION_ARGS)
+{
+	Oid			original = PG_GETARG_OID(1);
+	int			count = PG_NARGS() - FIRST_ARGUMENT;
+	bool		result;
+
+	for (int i = 1; i < PG_NARGS(); i++)
+	{
+		if (PG_ARGISNULL(i))
+			PG_RETURN_NULL();
+	}
+	if (original == F_NEXTVAL && count == 1)
+		PG_RETURN_INT64(draw_at_home(fcinfo->flinfo, PG_GETARG_OID(FIRST_ARGUMENT)));
+	if (original == F_NEXTVAL && count == 2)
+	{
+		shard_note_last_value(PG_GETARG_OID(FIRST_ARGUMENT), PG_GETARG_INT64(FIRST_ARGUMENT + 1), true);
+		return PG_GETARG_DATUM(FIRST_ARGUMENT + 1);
+	}
+	if (!(original == F_LASTVAL || original == F_CLOCK_TIMESTAMP || is_about_advisory_locks(original)) || count != get_func_nargs(original))
+		elog(ERROR, "function %u has no stand-in", original);
+	check_right(original);
+
+	if (original == F_LASTVAL && shard_can_ask_for_last_values())
+		PG_RETURN_INT64(shard_last_value(InvalidOid));
+	if (original == F_CLOCK_TIMESTAMP && shard_everywhere && shard_writes_copies() && shard_can_ask_for_numbers())
+		PG_RETURN_TIMESTAMPTZ(ask_for_common_time());
+	if (is_about_advisory_locks(original) && lock_at_home(original, fcinfo, &result))
+		PG_RETURN_BOOL(result);
+
+	InvokeFunctionExecuteHook(original);
+	return count == 0 ? OidFunctionCall0(original) :
+		count == 1 ? OidFunctionCall1(original, PG_GETARG_DATUM(FIRST_ARGUMENT)) :
+		OidFunctionCall2(original, PG_GETARG_DATUM(FIRST_ARGUMENT), PG_GETARG_DATUM(FIRST_ARGUMENT + 1));
+}
