@@ -235,6 +235,47 @@ test("keys change", async (t) => {
     ]);
   });
 
+  await t.test("a key that a trigger has chosen isn't joined on the wrong shard", async (t) => {
+    const update = `update visits set id = ${apart + 59} where customer = 1 and id = 60`;
+    await same(t, ["insert into visits values (60, 1)"]);
+    for (const sql of [
+      `${update} returning (select id from customers c where c.id = visits.customer)`,
+      `with v as (${update} returning *) select c.id from v join customers c on c.id = v.customer`,
+    ]) {
+      t.match(await errorsOf(sql), /C0A000.*"chooses"/, sql);
+    }
+    await same(t, [
+      "update visits set id = id where id = 60 and customer = 1 returning (select id from customers c where c.id = visits.customer)",
+      `with v as (${update} returning *) insert into plain select 3, id, customer from v`,
+      ...all("visits", "plain"),
+    ]);
+  });
+
+  await t.test("a trigger of a reference table finds the rows that its cascade has moved", (t) =>
+    same(t, [
+      "begin",
+      "insert into teams select generate_series(201, 209); insert into plain select n, n, 0 from generate_series(201, 209) n",
+      fn("bump() returns trigger", "begin update plain set n = n + 1 where team = new.id; return null; end"),
+      "create trigger bumps after update on teams for each row execute function bump()",
+      ...Array.from({ length: 9 }, (_, at) => `update teams set id = id + 100 where id = ${201 + at}`),
+      "update teams set id = id + 100 where id > 300",
+      ...all("plain"),
+      "rollback",
+    ]),
+  );
+
+  await t.test("stored values move whatever the session's settings are", (t) =>
+    same(t, [
+      "begin",
+      "create table papers (customer int not null, body xml); insert into papers select n, 'a<b/>' from generate_series(1, 6) n",
+      "set local xmloption = document",
+      "alter table papers add foreign key (customer) references customers",
+      "update papers set customer = 7 - customer",
+      ...all("papers"),
+      "rollback",
+    ]),
+  );
+
   await t.test("linked rows get their new key in one transaction, in any order", async (t) => {
     await same(t, [
       `create table projects (id int primary key, org int not null);
@@ -296,6 +337,18 @@ test("keys change", async (t) => {
       ],
       8,
     );
+    if (Number(await servers[0]?.value("show server_version_num")) >= 180_000) {
+      await same(
+        t,
+        [
+          "update docs set org = 1 where id = 1; alter table docs add twice int generated always as (id * 2) virtual",
+          "create policy small on docs as restrictive using (true) with check (twice is null or twice > 2 or not exists (select from members m where m.org = docs.org))",
+          `set role member; update docs set org = ${apart} where id = 1`,
+          ...all("docs"),
+        ],
+        1,
+      );
+    }
   });
 
   const codeOf = (pending: Promise<pg.QueryResult>): Promise<string> =>

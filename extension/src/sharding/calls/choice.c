@@ -316,6 +316,8 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 		return NEEDS_OTHERS;
 	if (found == PINS_ID_MISSING || (reads_unpinned && !is_trusted && !(may_read && shard_helper_is_limited(query))))
 		return may_read ? NEEDS_OTHERS_PERHAPS : NEEDS_OTHERS;
+	if (notes->coltypes != NIL && shard_may_await_cascaded_rows())
+		return NEEDS_OTHERS_PERHAPS;
 	/* Nobody has promised that the new rows belong here. */
 	if (inserts_unpinned && !may_read)
 		return NEEDS_OTHERS_PERHAPS;

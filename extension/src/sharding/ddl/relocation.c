@@ -589,6 +589,7 @@ work_on_table(char verb, StringInfo order, StringInfo answer)
 	Oid			user;
 	int			security;
 
+	shard_read_stored_values();
 	GetUserIdAndSecContext(&user, &security);
 	SetUserIdAndSecContext(table->rd_rel->relowner, security | SECURITY_RESTRICTED_OPERATION);
 	if (verb == 'B')

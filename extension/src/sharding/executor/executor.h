@@ -105,6 +105,7 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 extern bool shard_gathers_in_functions;
 extern void shard_install_functions(void);
 extern int	shard_write_exactly(void);
+extern void shard_read_stored_values(void);
 extern void shard_append_hex(StringInfo text, const char *bytes, int length);
 extern void shard_open_question(Question *question);
 extern void shard_append_ticket(StringInfo text, Question *question);

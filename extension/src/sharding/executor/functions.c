@@ -125,6 +125,14 @@ shard_write_exactly(void)
 	return level;
 }
 
+/* Until the caller's level of settings ends, the input functions accept every value that a table may have stored. */
+void
+shard_read_stored_values(void)
+{
+	set_for_now("xmloption", "content");
+	set_for_now("array_nulls", "on");
+}
+
 /*
  * The text
  */

@@ -159,6 +159,8 @@ run_trigger(PG_FUNCTION_ARGS)
 		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
 		if (event != NULL && fired_on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
 			report_skipped_row(event);
+		else if (event != NULL && fired_on == ROWS_SHARDED)
+			shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
 	}
 	PG_FINALLY();
 	{
@@ -225,6 +227,17 @@ bool
 shard_is_in_reference_trigger(void)
 {
 	return fired_on == ROWS_REFERENCE;
+}
+
+/*
+ * The trigger of a reference table that fires once runs after the cascades of all shards.  The
+ * rows that those have shipped wait in the gateway, which delivers them before it serves a call.
+ */
+bool
+shard_may_await_cascaded_rows(void)
+{
+	return fired_on == ROWS_SINGLE && fired_event != NULL && !TRIGGER_FIRED_BY_INSERT(fired_event->tg_event) &&
+		shard_rows_of(RelationGetRelid(fired_event->tg_relation)).kind == ROWS_REFERENCE;
 }
 
 /* With SET quorate.shard the client has chosen the shard. */

@@ -137,6 +137,7 @@ extern bool shard_trigger_can_be_declared(void);
 extern bool shard_trigger_has_key(void);
 extern bool shard_is_in_sharded_trigger(void);
 extern bool shard_is_in_reference_trigger(void);
+extern bool shard_may_await_cascaded_rows(void);
 extern bool shard_has_only_some_keys(void);
 extern struct TriggerData *shard_fired_event(void);
 extern FiredTrigger shard_swap_trigger(FiredTrigger next);

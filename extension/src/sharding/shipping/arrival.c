@@ -30,6 +30,7 @@
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "parser/parse_relation.h"
+#include "rewrite/rewriteHandler.h"
 #include "rewrite/rewriteManip.h"
 #include "rewrite/rowsecurity.h"
 #include "storage/lmgr.h"
@@ -38,6 +39,7 @@
 #include "tcop/utility.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -112,6 +114,10 @@ add_policies(List *policies, Relation table, Oid policies_of, CmdType command, b
 
 		if (!checkExprHasSubLink(check->qual))
 			continue;
+#if PG_VERSION_NUM >= 180000
+		/* The row has null in its virtual columns. */
+		check->qual = expand_generated_columns_in_expr(check->qual, holder, 1);
+#endif
 		sql = psprintf("SELECT FROM (SELECT ($1).*) %s WHERE %s", quote_identifier(name),
 					   deparse_expression(check->qual, deparse_context_for(name, policies_of), true, false));
 		policy = palloc_object(Policy);
@@ -321,7 +327,9 @@ insert_section(StringInfo from, EState *state, List **linked, bool is_from_here)
 	bool		also_for_select = pq_getmsgbyte(from);
 	Oid			user;
 	int			security;
+	int			level = NewGUCNestLevel();
 
+	shard_read_stored_values();
 	if (!is_from_here)
 		shard_compare_map_for(RelationGetRelid(table));
 	if (!is_from_here && shard_rows_of(RelationGetRelid(table)).kind != ROWS_SHARDED)
@@ -340,6 +348,7 @@ insert_section(StringInfo from, EState *state, List **linked, bool is_from_here)
 	insert_rows(&section, from, state, linked, outer);
 	ExecCloseIndices(&section.table);
 	SPI_finish();
+	AtEOXact_GUC(true, level);
 	SetUserIdAndSecContext(user, security);
 	table_close(table, NoLock);
 }

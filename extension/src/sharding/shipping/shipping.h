@@ -56,6 +56,7 @@ extern bool shard_can_ship(void);
 extern bool shard_is_link_trigger(const Trigger *trigger, const char *role);
 extern void shard_install_shipping(void);
 extern void shard_watch_new_keys(EState *state);
+extern void shard_check_chosen_key(TriggerData *event, HeapTuple result);
 extern bool shard_ship_before_trigger(TriggerData *event);
 extern void shard_receive_rows(const char *source, int offset, int length, const char *deleted_at, const char *base64);
 

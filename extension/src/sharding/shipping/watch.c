@@ -61,7 +61,16 @@ typedef struct Condition
 	uint8		policy;
 } Condition;
 
+/* A running query that may join the rows which it has written with other sharded rows */
+typedef struct Joiner
+{
+	EState	   *state;
+	MemoryContextCallback ends;
+	dlist_node	link;
+} Joiner;
+
 static dlist_head watches = DLIST_STATIC_INIT(watches);
+static dlist_head joiners = DLIST_STATIC_INIT(joiners);
 
 static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
 
@@ -221,6 +230,101 @@ check_has_no_subqueries(Relation table)
 }
 
 /*
+ * Keys that a BEFORE trigger chooses
+ *
+ * The planners know the key that a statement assigns, but not one that a trigger does.  So they
+ * let RETURNING, a view's CHECK OPTION and the rest of a WITH look for a row's partners on this shard.
+ */
+
+static bool
+has_subquery_for_new_rows(ResultRelInfo *table)
+{
+	foreach_node(WithCheckOption, check, table->ri_WithCheckOptions)
+	{
+		if (check->kind == WCO_VIEW_CHECK && contain_subplans(check->qual))
+			return true;
+	}
+	return contain_subplans((Node *) table->ri_returningList);
+}
+
+static void
+end_joiner(void *joiner)
+{
+	dlist_delete(&((Joiner *) joiner)->link);
+}
+
+static void
+add_joiner(EState *state)
+{
+	Joiner	   *joiner = palloc_object(Joiner);
+
+	*joiner = (Joiner) {state, {end_joiner, joiner}};
+	MemoryContextRegisterResetCallback(state->es_query_cxt, &joiner->ends);
+	dlist_push_tail(&joiners, &joiner->link);
+}
+
+/* Does such a query write this table, and use another sharded one for more than to insert into it? */
+static bool
+is_joined(Relation table)
+{
+	dlist_iter	each;
+
+	dlist_foreach(each, &joiners)
+	{
+		EState	   *state = dlist_container(Joiner, link, each.cur)->state;
+
+		foreach_ptr(ResultRelInfo, written, list_concat_copy(state->es_opened_result_relations, state->es_tuple_routing_result_relations))
+		{
+			ResultRelInfo *named = written->ri_RootResultRelInfo != NULL ? written->ri_RootResultRelInfo : written;
+			Index		own = written->ri_RelationDesc == table ? exec_rt_fetch(named->ri_RangeTableIndex, state)->perminfoindex : 0;
+
+			foreach_node(RTEPermissionInfo, other, own != 0 ? state->es_rteperminfos : NIL)
+			{
+				if (foreach_current_index(other) + 1 != own && (other->requiredPerms & ~ACL_SELECT) != ACL_INSERT &&
+					shard_rows_of(other->relid).kind == ROWS_SHARDED)
+					return true;
+			}
+		}
+	}
+	return false;
+}
+
+/* A trigger of a sharded table has returned this row. */
+void
+shard_check_chosen_key(TriggerData *event, HeapTuple result)
+{
+	Relation	table = event->tg_relation;
+	HeapTuple	given = TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple;
+	Rows		rows;
+	Form_pg_attribute column;
+	TupleTableSlot *row;
+	Datum		before;
+	Datum		after;
+	bool		was_null;
+	bool		is_null;
+
+	if (likely(dlist_is_empty(&joiners)) || !TRIGGER_FIRED_FOR_ROW(event->tg_event) || !TRIGGER_FIRED_BEFORE(event->tg_event) ||
+		TRIGGER_FIRED_BY_DELETE(event->tg_event) || result == given)
+		return;
+	rows = shard_rows_of(RelationGetRelid(table));
+	column = TupleDescAttr(RelationGetDescr(table), (rows.follows != InvalidAttrNumber ? rows.follows : rows.key) - 1);
+	before = heap_getattr(given, column->attnum, RelationGetDescr(table), &was_null);
+	after = heap_getattr(result, column->attnum, RelationGetDescr(table), &is_null);
+	if (is_null || (!was_null && datum_image_eq(before, after, column->attbyval, column->attlen)) || !is_joined(table))
+		return;
+	row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsHeapTuple);
+	if (will_leave(table, ExecStoreHeapTuple(result, row, false)))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("trigger \"%s\" gives a row of \"%s\" the key of another shard, in a statement that may join that row",
+						event->tg_trigger->tgname, RelationGetRelationName(table)),
+				 errdetail("A subquery in RETURNING or in a CHECK OPTION, or the rest of a WITH, would miss the rows of the new key."),
+				 errhint("Let the statement set the key itself, or read the other rows in a statement of their own."),
+				 shard_note_refusal()));
+	ExecDropSingleTupleTableSlot(row);
+}
+
+/*
  * The conditions of one execution
  */
 
@@ -302,6 +406,9 @@ shard_watch_new_keys(EState *state)
 		if (table->ri_TrigDesc != NULL)
 			watch_table(state, table);
 	}
+	if (state->es_plannedstmt->hasModifyingCTE ||
+		(state->es_plannedstmt->subplans != NIL && has_subquery_for_new_rows(linitial(state->es_opened_result_relations))))
+		add_joiner(state);
 	MemoryContextSwitchTo(old);
 }
 
