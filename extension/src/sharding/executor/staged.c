@@ -28,6 +28,8 @@
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
+#include "optimizer/prep.h"
+#include "parser/parsetree.h"
 #include "tcop/tcopprot.h"
 #include "utils/guc.h"
 #include "utils/memutils.h"
@@ -442,12 +444,29 @@ refuse_mark(void)
 			 errhint("Remove its last line. Only a gateway writes that comment.")));
 }
 
+/*
+ * A cursor with neither SCROLL nor NO SCROLL can move backward if its plan can, as a
+ * scan of one table does.  A scan of staged rows can't, so the rest is planned as for
+ * SCROLL.  That stores the fetched rows again, so a rest that may multiply rows is left alone.
+ */
+static bool
+replaces_scrollable_scan(Query *rest, int options)
+{
+	int			relation;
+
+	return (options & (CURSOR_OPT_FAST_PLAN | CURSOR_OPT_NO_SCROLL)) == CURSOR_OPT_FAST_PLAN &&
+		!rest->hasTargetSRFs && !rest->hasAggs && !rest->hasWindowFuncs && rest->groupClause == NIL &&
+		bms_get_singleton_member(get_relids_in_jointree((Node *) rest->jointree, false, false), &relation) &&
+		shard_piece_number(rt_fetch(relation, rest->rtable)) >= 0;
+}
+
 static PlannedStmt *
 plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 {
 	/* Without a Staging it must fail: a pool would use its plan again. */
 	if (unlikely(shard_known) && is_rest(text))
 	{
+		bool		locks_rows = query->rowMarks != NIL;
 		Split		split;
 
 		if (!is_awaited(text))
@@ -456,6 +475,8 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 		split = shard_split(query, waiting->gatherer, waiting->kind == SPLIT_FINAL, true, waiting->one_round);
 		if (split.kind != waiting->kind || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
+		if (!locks_rows && replaces_scrollable_scan(query, options))
+			options |= CURSOR_OPT_SCROLL;
 		(void) shard_staged_for(query);
 		shard_number_source(query);
 	}

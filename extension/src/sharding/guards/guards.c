@@ -422,7 +422,10 @@ shard_check_plan(QueryDesc *query, int eflags)
 	/* A cascade writes one table, unless a rule has put another statement in its place. */
 	if (shard_is_for_foreign_key(query, eflags) &&
 		(plan->commandType == CMD_SELECT || list_length(plan->permInfos) == 1))
+	{
+		shard_announce_cascade(plan);
 		return;
+	}
 	use.nested = !(shard_is_clients_text(query->sourceText) || shard_forwards_write(query, eflags)) || has_temporary_query(plan);
 	use.is_local = shard_is_proven_local(query);
 	if (!use.nested && (plan->commandType != CMD_SELECT || plan->hasModifyingCTE))

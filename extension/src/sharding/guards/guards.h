@@ -158,7 +158,9 @@ extern void shard_watch_helper(QueryDesc *query, int64 own_hash);
 extern bool shard_helper_is_limited(QueryDesc *query);
 
 /* statement_triggers.c */
+extern CommandId shard_finishing_command;
 extern void shard_announce_triggers(Oid relation, int events, List **told);
+extern void shard_announce_cascade(PlannedStmt *plan);
 extern Oid	shard_enter_trigger(struct TriggerData *event);
 extern Oid	shard_suspend_statement_trigger(void);
 extern void shard_leave_trigger(Oid outer);

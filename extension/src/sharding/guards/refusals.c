@@ -23,6 +23,7 @@
 #include "utils/memutils.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 
@@ -234,10 +235,26 @@ run_query(RUN_PARAMETERS)
 static void
 finish_query(QueryDesc *query)
 {
-	if (next_ExecutorFinish)
-		next_ExecutorFinish(query);
+	ExecutorFinish_hook_type next = next_ExecutorFinish ? next_ExecutorFinish : standard_ExecutorFinish;
+
+	if (likely(!shard_known) || (query->operation == CMD_SELECT && !query->plannedstmt->hasModifyingCTE))
+		next(query);
 	else
-		standard_ExecutorFinish(query);
+	{
+		CommandId	outer = shard_finishing_command;
+
+		shard_finishing_command = shard_is_clients_text(query->sourceText) || shard_forwards_write(query, query->estate->es_top_eflags) ?
+			query->estate->es_output_cid : InvalidCommandId;
+		PG_TRY();
+		{
+			next(query);
+		}
+		PG_FINALLY();
+		{
+			shard_finishing_command = outer;
+		}
+		PG_END_TRY();
+	}
 	end_query(query);
 }
 

@@ -11,7 +11,9 @@
  *	"fires" name	the client's statement may fire it on this shard
  *	"trigger" name	it has done something that is right only once per statement
  *
- * and fails the statement if both apply and the trigger fires more than once.
+ * and fails the statement if both apply and the trigger fires more than once.  The
+ * action of a foreign key runs one query for each parent row, but these queries fire
+ * the child's statement triggers only once, so they count as part of the statement.
  *
  * The manual of release 0.1 said that statement triggers fire on each shard.  So a
  * trigger of that time may use its transition tables in any way.  Only what that
@@ -48,6 +50,7 @@ typedef struct Announced
 {
 	Oid			trigger;
 	char	   *name;
+	List	   *commands;		/* the ids of the statements that have announced it */
 	bool		is_reported;
 } Announced;
 
@@ -58,6 +61,9 @@ typedef enum Reading
 	READS_EACH_ROW,				/* the results of all shards add up to that of one server */
 	READS_WHOLE,
 } Reading;
+
+/* The id of the innermost statement whose AFTER triggers are firing, or InvalidCommandId if it isn't the client's */
+CommandId	shard_finishing_command = InvalidCommandId;
 
 static MemoryContext memory = NULL;
 static List *announced = NIL;
@@ -77,11 +83,27 @@ find_announced(Oid trigger)
 	return NULL;
 }
 
+/* Whatever was announced after this statement began has at least its id, so the search can stop at a lower one. */
+static bool
+is_announced_by(Announced *own, CommandId command)
+{
+	for (int i = list_length(own->commands) - 1; i >= 0 && (CommandId) list_nth_int(own->commands, i) >= command; i--)
+	{
+		if ((CommandId) list_nth_int(own->commands, i) == command)
+			return true;
+	}
+	return false;
+}
+
+/* "cause": the statement whose foreign key's action writes the table, or InvalidCommandId. */
 static void
-announce(Trigger *trigger, Relation table)
+announce(Trigger *trigger, Relation table, CommandId cause)
 {
 	Announced  *own = find_announced(trigger->tgoid);
+	MemoryContext old;
 
+	if (own != NULL && cause != InvalidCommandId && is_announced_by(own, cause))
+		return;
 	if (memory == NULL)
 		memory = AllocSetContextCreate(TopMemoryContext, "quorate statement triggers", ALLOCSET_SMALL_SIZES);
 	if (announced_at != GetCurrentStatementStartTimestamp())
@@ -90,27 +112,23 @@ announce(Trigger *trigger, Relation table)
 		MemoryContextReset(memory);
 		announced_at = GetCurrentStatementStartTimestamp();
 	}
+	old = MemoryContextSwitchTo(memory);
 	if (own == NULL)
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
-
 		own = palloc0_object(Announced);
 		own->trigger = trigger->tgoid;
 		own->name = psprintf("\"%s\" of \"%s\"", trigger->tgname, RelationGetRelationName(table));
 		announced = lappend(announced, own);
-		MemoryContextSwitchTo(old);
 	}
+	own->commands = lappend_int(own->commands, cause != InvalidCommandId ? cause : GetCurrentCommandId(false));
+	MemoryContextSwitchTo(old);
 	own->is_reported = false;
 	shard_report(psprintf("fires %s", own->name));
 }
 
-/*
- * The client's statement writes this sharded table.  "events": TRIGGER_TYPE_INSERT
- * and its kin.  "told": the triggers that this plan has announced.  Those that an
- * import puts on its tables only refuse.
- */
-void
-shard_announce_triggers(Oid relation, int events, List **told)
+/* The triggers that an import puts on its tables only refuse. */
+static void
+announce_all(Oid relation, int events, List **told, CommandId cause)
 {
 	Relation	table;
 
@@ -130,10 +148,33 @@ shard_announce_triggers(Oid relation, int events, List **told)
 		trigger.tgname = pstrdup(trigger.tgname);
 		if (!shard_use_of(trigger.tgfoid).declared &&
 			strncmp(get_namespace_name(get_func_namespace(trigger.tgfoid)), "quorate_", 8) != 0)
-			announce(&trigger, table);
+			announce(&trigger, table, cause);
 		*told = lappend_oid(*told, trigger.tgoid);
 	}
 	RelationClose(table);
+}
+
+/*
+ * The client's statement writes this sharded table.  "events": TRIGGER_TYPE_INSERT
+ * and its kin.  "told": the triggers that this plan has announced.
+ */
+void
+shard_announce_triggers(Oid relation, int events, List **told)
+{
+	announce_all(relation, events, told, InvalidCommandId);
+}
+
+/*
+ * The action of a foreign key starts this plan.  If it is due to a statement of a
+ * function or a row trigger, one server fires the triggers for each such statement, too.
+ */
+void
+shard_announce_cascade(PlannedStmt *plan)
+{
+	if (plan->commandType != CMD_SELECT && shard_finishing_command != InvalidCommandId)
+		announce_all(linitial_node(RTEPermissionInfo, plan->permInfos)->relid,
+					 plan->commandType == CMD_DELETE ? TRIGGER_TYPE_DELETE : TRIGGER_TYPE_UPDATE,
+					 &(List *) {NIL}, shard_finishing_command);
 }
 
 /* The running code does something that must not be repeated on each shard. */

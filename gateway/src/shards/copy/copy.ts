@@ -91,12 +91,7 @@ type Stream = {
   readonly over: () => boolean;
 };
 
-async function start(
-  reply: Reply,
-  shardSession: ShardSession,
-  text: string,
-  heard: Hear | undefined,
-): Promise<Stream> {
+async function start(reply: Reply, shardSession: ShardSession, text: string, heard: Hear): Promise<Stream> {
   const { client, shardSessions } = reply.context;
   const { promise, resolve } = Promise.withResolvers<Buffer | undefined>();
   let over = false;
@@ -105,7 +100,7 @@ async function start(
       shardSession.wake();
       resolve(each);
     } else {
-      heard?.(each);
+      heard(each);
     }
   };
   const answer = shardSession.request(query(text), { hear }).finally(() => {
@@ -154,16 +149,12 @@ async function copyToAll(
   const streams: Stream[] = [];
   for (const shardSession of shardSessions) {
     if (!streams.some(({ over }) => over())) {
+      // Of a reference table's copies, only the last fires the AFTER triggers. So that one has all notices.
       const hear: Hear = (each) =>
-        dealer === undefined ? reply.hear(each) : dealer.hear(shardSession.shard, each);
-      streams.push(
-        await start(
-          reply,
-          shardSession,
-          text,
-          dealer !== undefined || streams.length === 0 ? hear : undefined,
-        ),
-      );
+        dealer === undefined
+          ? void (shardSession === shardSessions.at(each[0] === be.notice ? -1 : 0) && reply.hear(each))
+          : dealer.hear(shardSession.shard, each);
+      streams.push(await start(reply, shardSession, text, hear));
     }
   }
   let ending: Buffer | Failure | undefined;

@@ -22,6 +22,7 @@ import { literal } from "../../backend/settings.ts";
 import { copyDone, Failure, failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { End } from "../execution/context.ts";
+import { hearCopies } from "../execution/reference-notices.ts";
 import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import { countOf, totalOf } from "../execution/reply.ts";
@@ -99,6 +100,7 @@ async function load(
   const dealt = first.error === undefined ? [first, await dealer.deal(undefined)] : [first];
   const errors = dealt.flatMap(({ error }) => error ?? []);
   const ends: End[] = [];
+  const copies = hearCopies((each) => void (each[0] === be.notice && dealer.hear(shardSessions.home, each)));
   for (const shard of shards) {
     const source = toAll ? shardSessions.home : shard;
     const shardSession = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
@@ -108,8 +110,14 @@ async function load(
       ...parts.map((part) => message(fe.copyData, part)),
       copyDone,
     ]);
-    const hear = (each: Buffer) =>
-      void (shard === source && each[0] === be.notice && dealer.hear(shard, each));
+    const own = (each: Buffer) => void (each[0] === be.notice && dealer.hear(source, each));
+    const hear = !toAll
+      ? own
+      : shard === source
+        ? copies.first
+        : shard === shards.at(-1)
+          ? copies.last
+          : () => {};
     try {
       const end = await reply.run(shardSession, request, hear);
       ends.push(...(shard === source ? [end] : []));

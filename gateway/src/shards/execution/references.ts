@@ -19,6 +19,7 @@ import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import { stageFor } from "./gather.ts";
+import { hearCopies } from "./reference-notices.ts";
 import type { Reply } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 
@@ -153,13 +154,8 @@ async function runOnAll(
   // Triggers that fire only once do so on the last shard, and expect that all copies have been written by then.
   const last = inOrder(routed.scope.map).at(-1);
   const arrival = from === last && routed.scope.map.shards.length > 1 ? "at once" : "in order";
-  let hasNoticed = false;
-  const hearFirst: Hear = (message) => {
-    hasNoticed ||= message[0] === be.notice;
-    hear(message);
-  };
-  const hearLast: Hear = (message) => void (message[0] === be.notice && !hasNoticed && hear(message));
-  const end = await transactions.withRows(arrival, () => reply.run(first, staged ?? request, hearFirst));
+  const heard = hearCopies(hear);
+  const end = await transactions.withRows(arrival, () => reply.run(first, staged ?? request, heard.first));
   const worded = reports.takeWorded();
   if (lead !== undefined && worded === undefined) {
     throw lead.refusal;
@@ -171,7 +167,7 @@ async function runOnAll(
       own = await reply.run(
         await transactions.enter(shard, guards),
         others,
-        shard === last ? hearLast : unheard,
+        shard === last ? heard.last : unheard,
       );
     } catch (error) {
       if (isShared && mayBeRace(error, routed)) {
