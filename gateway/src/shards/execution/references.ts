@@ -66,7 +66,7 @@ async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promi
   const { transactions } = reply.context;
   const { map } = routed.scope;
   const { marks, reports } = await transactions.ensure();
-  reports.commonTime = undefined; // a function may write several times in one statement of the client
+  reports.forgetCommonTime(); // a function may write several times in one statement of the client
   const mode = marks.has("only writer") ? "alone" : wanted;
   const shardSessions: ShardSession[] = [];
   let tellChanges = true;

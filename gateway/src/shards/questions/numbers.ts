@@ -168,11 +168,7 @@ async function lastValue(context: Context, _: ShardSession, sequence: string): P
 
 /** All copies of a reference table get the time of the shard that asks first. */
 async function commonTime({ transactions }: Context, _: ShardSession, own: string): Promise<string> {
-  const reports = transactions.current?.reports;
-  if (reports !== undefined) {
-    reports.commonTime ??= own;
-  }
-  return reports?.commonTime ?? own;
+  return transactions.current?.reports.commonTime(own) ?? own;
 }
 
 type Answerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;

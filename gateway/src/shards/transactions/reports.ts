@@ -95,7 +95,7 @@ export class Reports {
   /** The shards on which the present statement has left rows to move or foreign keys to check, see relocation.ts. */
   readonly relocating: ShardName[] = [];
   /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
-  commonTime: string | undefined;
+  #commonTime: string | undefined;
   #errands: Errand[] = [];
   #relays: Relay[] = [];
   /** Of the next relay of each shard. */
@@ -218,10 +218,20 @@ export class Reports {
     };
   }
 
+  /** The first shard that asks gives its own time to all. */
+  commonTime(own: string): string {
+    this.#commonTime ??= own;
+    return this.#commonTime;
+  }
+
+  forgetCommonTime(): void {
+    this.#commonTime = undefined;
+  }
+
   /** Also if it is tried again. */
   statementBegins(): void {
     this.dropErrands();
-    this.commonTime = undefined;
+    this.#commonTime = undefined;
     this.changes.clear();
     this.#dealt.clear();
     this.#worded = undefined;
