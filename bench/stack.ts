@@ -285,7 +285,7 @@ async function measureInsight(test: Teardown, options: Options): Promise<void> {
   }));
   const { rounds, seconds, warmUp } = options;
   console.log(
-    `${availableParallelism()} cores. Scale ${options.scale}, ${rounds} rounds with turns of ${seconds} s.\n`,
+    `${availableParallelism()} cores. Scale ${options.scale}, ${rounds} rounds of ${seconds} s with the statistics and as long without.\n`,
   );
   console.log(await compareInsight({ side: ours, insight, pgbench, rounds, seconds, warmUp, say }, lines));
 }

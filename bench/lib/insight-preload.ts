@@ -7,68 +7,60 @@ import { readFileSync, watch, writeFileSync } from "node:fs";
 import { registerHooks } from "node:module";
 import path from "node:path";
 
-type Method = (this: object, ...args: unknown[]) => unknown;
-
 const directory = import.meta.dirname;
 const wishFile = path.join(directory, "wish");
-const parts = new Map<object, (isSuspended: boolean) => unknown>();
+const insightSwitch = { isOn: true };
 const patched: string[] = [];
-let isOn = true;
 
-function wrap(
-  of: Record<string, Method | undefined>,
-  name: string,
-  make: (original: Method) => Method,
-): void {
-  const original = of[name];
-  if (original === undefined) {
-    throw new Error(`the benchmark's switch needs the method ${name}()`);
-  }
-  of[name] = make(original);
-}
-
-const onlyIfOn = (original: Method): Method =>
-  function (a, b, c, d, e, f) {
-    return isOn ? original.call(this, a, b, c, d, e, f) : undefined;
-  };
-
-const asPart = (original: Method): Method =>
-  function (isSuspended) {
-    parts.set(this, (wanted) => original.call(this, wanted || isSuspended));
-    return original.call(this, isSuspended || !isOn);
-  };
-
-/** The sampler's session stays open while it is off, because otherwise each turn would pay for a login. */
-const patches: readonly (readonly [file: string, owner: string, method: string, make: typeof asPart])[] = [
-  ["/gateway/src/backend/queries.ts", "Queries", "ran", onlyIfOn],
-  ["/sidecar/src/history/sampler.ts", "Sampler", "suspend", asPart],
-  ["/sidecar/src/history/activity.ts", "ActivityReader", "close", onlyIfOn],
-  ["/sidecar/src/usage/usage-collector.ts", "UsageCollector", "suspend", asPart],
+/** The timers go on, and skip their work. A timer that was started again for each turn would never fire in a short one. */
+const patches = [
+  {
+    name: "Queries",
+    file: "/gateway/src/backend/queries.ts",
+    text: "this.count(",
+    replacement: "insightSwitch.isOn && this.count(",
+  },
+  {
+    name: "Sampler",
+    file: "/sidecar/src/history/sampler.ts",
+    text: "() => this.#tick()",
+    replacement: "() => (insightSwitch.isOn ? this.#tick() : this.#untilNextMs(readMs))",
+  },
+  {
+    name: "UsageCollector",
+    file: "/sidecar/src/usage/usage-collector.ts",
+    text: "() => this.#tick()",
+    replacement: "() => insightSwitch.isOn && this.#tick()",
+  },
 ];
 
 function obey(): void {
   const wish = readFileSync(wishFile, "utf8");
   // The file is empty for a moment while it is written.
   if (wish !== "") {
-    isOn = wish.startsWith("on");
-    parts.forEach((suspend) => void suspend(!isOn));
+    insightSwitch.isOn = wish.startsWith("on");
     writeFileSync(path.join(directory, "obeyed", String(process.pid)), `${wish} ${patched.join(" ")}`);
   }
 }
 
-Reflect.set(globalThis, "patchForInsight", (at: number, prototype: Record<string, Method>) => {
-  const [, owner, method, make] = patches[at] as (typeof patches)[number];
-  wrap(prototype, method, make);
-  if (patched.push(owner) === 1) {
-    watch(wishFile, obey).unref();
-  }
-});
+Reflect.set(globalThis, "insightSwitch", insightSwitch);
 
 registerHooks({
   load(url, context, next) {
     const loaded = next(url, context);
-    const at = patches.findIndex(([file]) => url.endsWith(file));
-    const call = `\npatchForInsight(${at}, ${patches[at]?.[1]}.prototype);\n`;
-    return at < 0 ? loaded : { ...loaded, source: Buffer.from(loaded.source as string).toString() + call };
+    const patch = patches.find(({ file }) => url.endsWith(file));
+    if (patch === undefined) {
+      return loaded;
+    }
+    const parts = Buffer.from(loaded.source as string)
+      .toString()
+      .split(patch.text);
+    if (parts.length !== 2) {
+      throw new Error(`the benchmark's switch needs "${patch.text}" exactly once in ${patch.file}`);
+    }
+    if (patched.push(patch.name) === 1) {
+      watch(wishFile, obey).unref();
+    }
+    return { ...loaded, source: parts.join(patch.replacement) };
   },
 });

@@ -45,6 +45,6 @@ export class InsightSwitch {
         (owner) => current.filter((answer) => answer.includes(owner)).length >= nodes,
       );
     };
-    await poll(haveAll, { what: "all sidecars and gateways to switch", timeoutMs: 30_000, intervalMs: 20 });
+    await poll(haveAll, { what: "all sidecars and gateways to switch", timeoutMs: 30_000, intervalMs: 5 });
   }
 }

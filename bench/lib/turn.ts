@@ -19,6 +19,7 @@ export type TurnOptions<Cpu> = {
 };
 
 export type Turn<Cpu> = {
+  readonly fromMs: number;
   readonly transactions: number;
   readonly seconds: number;
   readonly p50Ms: number;
@@ -29,7 +30,21 @@ export type Turn<Cpu> = {
 /** Logins of many clients may take this long. */
 const mostLoginSeconds = 60;
 
+type Span<Cpu> = { readonly fromMs: number; readonly toMs: number; readonly cpu: Cpu };
+
 export async function takeTurn<Cpu>(options: TurnOptions<Cpu>): Promise<Turn<Cpu>> {
+  const [turn] = await takeTurns(options, (measure) => measure(options.seconds));
+  if (turn === undefined || turn.transactions === 0) {
+    throw new Error(`pgbench ${options.args.join(" ")} finished no transaction in ${options.seconds} s`);
+  }
+  return turn;
+}
+
+/** pgbench runs until `lead` returns, which must be within `seconds`. Each call of `measure` is one turn. */
+export async function takeTurns<Cpu>(
+  options: TurnOptions<Cpu>,
+  lead: (measure: (seconds: number) => Promise<void>) => Promise<void>,
+): Promise<Turn<Cpu>[]> {
   const { pgbench, url, countCpu, args, clients, seconds } = options;
   const logs = await mkdtemp(path.join(tmpdir(), "quorate-latencies-"));
   try {
@@ -52,36 +67,53 @@ export async function takeTurn<Cpu>(options: TurnOptions<Cpu>): Promise<Turn<Cpu
       running.child.stderr?.on("data", (text) => String(text).includes("progress:") && resolve()),
     );
     await Promise.race([firstReport, running]);
-    const [stop, fromMs] = [countCpu(), Date.now()];
-    await Promise.race([delay(seconds * 1_000), running]);
-    const [cpu, toMs] = [stop(), Date.now()];
-    // This is how pgbench learns that its time is over. It finishes its transactions and writes its logs.
-    running.child.kill("SIGALRM");
-    await running;
-    const latencies = latenciesBetween(logs, fromMs, toMs);
-    if (latencies.length === 0) {
-      throw new Error(`pgbench ${args.join(" ")} finished no transaction in ${seconds} s`);
+    const spans: Span<Cpu>[] = [];
+    try {
+      await lead(async (turnSeconds) => {
+        const [stop, fromMs] = [countCpu(), Date.now()];
+        await Promise.race([delay(turnSeconds * 1_000), running]);
+        spans.push({ fromMs, cpu: stop(), toMs: Date.now() });
+      });
+    } finally {
+      // This is how pgbench learns that its time is over. It finishes its transactions and writes its logs.
+      running.child.kill("SIGALRM");
+      await running;
     }
-    return {
-      transactions: latencies.length,
-      seconds: (toMs - fromMs) / 1_000,
-      p50Ms: percentile(latencies, 0.5),
-      p99Ms: percentile(latencies, 0.99),
-      cpu,
-    };
+    const latencies = latenciesIn(logs, spans);
+    return spans.map(({ fromMs, toMs, cpu }, at) => {
+      const sorted = (latencies[at] ?? []).sort((one, other) => one - other);
+      return {
+        fromMs,
+        transactions: sorted.length,
+        seconds: (toMs - fromMs) / 1_000,
+        p50Ms: percentile(sorted, 0.5),
+        p99Ms: percentile(sorted, 0.99),
+        cpu,
+      };
+    });
   } finally {
     await rm(logs, { recursive: true });
   }
 }
 
-/** In ms, sorted. A line of pgbench's log has: client, number, latency in µs, script, and the end in s and µs. */
-function latenciesBetween(directory: string, fromMs: number, toMs: number): number[] {
-  return readdirSync(directory)
-    .flatMap((file) => readFileSync(path.join(directory, file), "utf8").split("\n"))
-    .flatMap((line) => {
+/**
+ * In ms, for each span. A line of pgbench's log has: client, number, latency in µs, script, and the end in s and µs.
+ * Each client has its own file, so the lines of a file are in the order of their ends.
+ */
+function latenciesIn(directory: string, spans: readonly Span<unknown>[]): number[][] {
+  const latencies = spans.map((): number[] => []);
+  for (const file of readdirSync(directory)) {
+    let at = 0;
+    for (const line of readFileSync(path.join(directory, file), "utf8").split("\n")) {
       const [, , latency = 0, , seconds = 0, microseconds = 0] = line.split(" ").map(Number);
       const endMs = seconds * 1_000 + microseconds / 1_000;
-      return endMs >= fromMs && endMs < toMs ? [latency / 1_000] : [];
-    })
-    .sort((one, other) => one - other);
+      while (endMs >= (spans[at]?.toMs ?? Infinity)) {
+        at++;
+      }
+      if (endMs >= (spans[at]?.fromMs ?? Infinity)) {
+        latencies[at]?.push(latency / 1_000);
+      }
+    }
+  }
+  return latencies;
 }
