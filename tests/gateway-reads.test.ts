@@ -190,6 +190,9 @@ t.test("a session never goes back in time when its follower changes", async (tes
           },
           { what: "a read on the paused follower", timeoutMs: 20_000 },
         );
+        const follower = paused.find((id) => portOf(id) === stale.port) as string;
+        const own = await withClient(cluster.superuser(follower), look);
+        test.equal(stale.n, own.n, "control: eventual shows the paused follower's last row");
         test.ok(stale.n < n, "control: eventual does go back");
       }
       await quorate("node", "start", current, "--dir", cluster.dir);
