@@ -708,17 +708,17 @@ BEGIN ATOMIC
 	ON CONFLICT DO NOTHING;
 END;
 
--- The update from 1.0 has made "described" after all objects that the database had by then.
+-- See extension/src/sharding/catalog/first_version.c.  The object 1 stands for the shard itself.
+CREATE FUNCTION quorate.has_id_of_first_version(object oid) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_has_id_of_first_version';
 INSERT INTO quorate.first_objects
 SELECT o.id FROM (
-	SELECT p.oid FROM pg_proc p WHERE p.pronamespace <> 'quorate'::regnamespace
+	SELECT 1::oid
+	UNION SELECT p.oid FROM pg_proc p WHERE p.pronamespace <> 'quorate'::regnamespace
 	UNION SELECT g.oid FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
 	WHERE NOT g.tgisinternal AND g.tgtype & 1 = 0 AND c.relnamespace <> 'quorate'::regnamespace) o (id)
-WHERE o.id > 'quorate.decisions'::regclass::oid AND o.id < 'quorate.described'::regclass::oid
--- A shard that release 0.2 has added has home's ids of tables, but its primary keys were made in the order of their names.
-UNION SELECT 1 WHERE 'quorate.decisions'::regclass::oid < 'quorate.described'::regclass::oid AND
-	(SELECT k.oid FROM pg_constraint k WHERE k.conrelid = 'quorate.decisions'::regclass AND k.contype = 'p') <
-	(SELECT k.oid FROM pg_constraint k WHERE k.conrelid = 'quorate.copied_guards'::regclass AND k.contype = 'p');
+WHERE quorate.has_id_of_first_version(o.id);
+DROP FUNCTION quorate.has_id_of_first_version;
 
 -- See extension/src/sharding/guards/bounds.c.
 CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid

@@ -17,12 +17,16 @@
  * have home's ids.  But its primary keys were made in the order of their names,
  * whereas the update from 1.0 makes that of "copied_guards" after that of "decisions".
  *
+ * A command that meets the server of an earlier release can't call this code, so
+ * lib/sharding/src/sql/shard-map-copy.ts has the same rule in SQL.
+ *
  * Runs in all backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "catalog/namespace.h"
 #include "catalog/pg_constraint.h"
 #include "utils/lsyscache.h"
 
@@ -31,36 +35,45 @@
 /* This row of quorate.first_objects stands for the shard itself. */
 #define WHOLE_SHARD		1
 
-static Oid
-own_table(const char *name)
-{
-	return get_relname_relid(name, this_shard.schema);
-}
+PG_FUNCTION_INFO_V1(quorate_sql_has_id_of_first_version);
 
 static Oid
-primary_key_of(const char *table)
+primary_key_of(const char *table, Oid schema)
 {
-	return get_relation_constraint_oid(own_table(table), psprintf("%s_pkey", table), false);
+	return get_relation_constraint_oid(get_relname_relid(table, schema), psprintf("%s_pkey", table), false);
 }
 
-bool
-shard_began_at_first_version(void)
+static bool
+has_id_of_first_version(Oid object, Oid schema)
 {
-	Oid			updated_at = own_table("described");
+	Oid			installed_at = get_relname_relid("decisions", schema);
+	Oid			updated_at = get_relname_relid("described", schema);
 
-	if (OidIsValid(own_table("first_objects")))
-		return shard_has_row("first_objects", WHOLE_SHARD);
-	return !OidIsValid(updated_at) ||
-		(own_table("decisions") < updated_at && primary_key_of("decisions") < primary_key_of("copied_guards"));
+	if (!OidIsValid(updated_at))
+		return true;
+	if (object == WHOLE_SHARD)
+		return installed_at < updated_at && primary_key_of("decisions", schema) < primary_key_of("copied_guards", schema);
+	return installed_at < object && object < updated_at;
+}
+
+/* (object): for the update to version 1.2, which may also run in a database that is no shard */
+Datum
+quorate_sql_has_id_of_first_version(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(has_id_of_first_version(PG_GETARG_OID(0), get_namespace_oid("quorate", false)));
 }
 
 /* CREATE OR REPLACE keeps an object's id, and so its age. */
 bool
 shard_is_of_first_version(Oid object)
 {
-	Oid			updated_at = own_table("described");
-
-	if (OidIsValid(own_table("first_objects")))
+	if (OidIsValid(get_relname_relid("first_objects", this_shard.schema)))
 		return OidIsValid(object) && shard_has_row("first_objects", object);
-	return !OidIsValid(updated_at) || (own_table("decisions") < object && object < updated_at);
+	return has_id_of_first_version(object, this_shard.schema);
+}
+
+bool
+shard_began_at_first_version(void)
+{
+	return shard_is_of_first_version(WHOLE_SHARD);
 }

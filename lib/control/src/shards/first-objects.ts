@@ -1,5 +1,6 @@
 /** What release 0.1 has created keeps that release's rules. Home has the list, and shards that came later need a copy. */
 import { messageOf } from "@quorate/common";
+import { beganAtFirstVersionSql } from "@quorate/sharding/internal/shard-map-copy.ts";
 import type pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
 import { everyShard } from "../deployment/shard-set.ts";
@@ -20,8 +21,9 @@ export async function copyFirstObjects(home: pg.Client, later: pg.Client): Promi
   return true;
 }
 
-const beganAtFirstSql =
-  "select where 'quorate.decisions'::regclass::oid < to_regclass('quorate.described')::oid";
+const beganAtFirstVersion = async (client: pg.Client): Promise<boolean> =>
+  (await column(client, "select where to_regclass('quorate.described') is not null")).length > 0 &&
+  (await column(client, `select where ${beganAtFirstVersionSql}`)).length > 0;
 
 async function copyToAll(cluster: Shard): Promise<void> {
   const [home, ...others] = await everyShard(cluster);
@@ -35,7 +37,7 @@ async function copyToAll(cluster: Shard): Promise<void> {
     for (const other of others) {
       const [name, leader] = await leaderOf(other);
       const isCopied = await copyFirstObjects(atHome, await sessions.open(leader, database));
-      if (!isCopied && (await column(atHome, beganAtFirstSql)).length > 0) {
+      if (!isCopied && (await beganAtFirstVersion(atHome))) {
         warn(
           `If release 0.2 has added ${name}, it may refuse triggers and functions of release 0.1 in the database ${database}. Run this command again when "quorate status" shows no pending update.`,
         );
