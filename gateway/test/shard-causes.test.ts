@@ -6,13 +6,14 @@ import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
+import { startTestGateway } from "./lib/gateway.ts";
 import { startShards } from "./lib/shards.ts";
 
 const firstValue = (client: pg.Client, text: string): Promise<string | undefined> =>
   client.query({ text, rowMode: "array" }).then(({ rows }) => String(rows[0]?.[0]), codeOf);
 
 test("no read shows a write without its cause", async (t) => {
-  const { servers, client, onEach } = await startShards(t, { shards: 3 });
+  const { servers, addresses, client, onEach } = await startShards(t, { shards: 3 });
   const [writer, reader, causer] = [await client(), await client(), await client()];
   await writer.query(`create table facts (k int not null, id int, what text);
     create table gates (k int not null); create table names (k int not null, name text unique);
@@ -138,7 +139,9 @@ test("no read shows a write without its cause", async (t) => {
           `insert into parents values (${away}, ${id}); insert into names values (${away}, 'old ${id}')`,
         );
         const seen = await read(id, async () => {
-          await causer.query(`insert into facts values (${away}, ${id}, 'cause');
+          // Home's snapshot and statuses tell only about the transactions that have an id there.
+          const takeId = /status|snapshot/.test(way) ? "select pg_current_xact_id();" : "";
+          await causer.query(`${takeId} insert into facts values (${away}, ${id}, 'cause');
             update names set name = '${id}' where k = ${away} and name = 'old ${id}';
             delete from parents where k = ${away} and id = ${id}`);
           for (const statement of statements) {
@@ -164,5 +167,35 @@ test("no read shows a write without its cause", async (t) => {
     t.equal(await asksOthers(askAtFar.replace("ID", "0")), false, "a reader");
     t.equal(await asksOthers(effect(far, "0")), false, "the next writer");
     t.equal(await asksOthers(effect(far, "causes(0)")), true);
+  });
+
+  await t.test("a shard that hangs", async (t) => {
+    const gateway = await startTestGateway(addresses.server, { ...addresses, pool: { waitMs: 4_000 } });
+    t.teardown(() => gateway.close());
+    const app = await gateway.client({ user: "app", database: "app" });
+    const whileFrozen = async (at: number, text: string): Promise<string | undefined> => {
+      const listed = await servers[at]?.value(`select concat_ws(',',
+        split_part(pg_read_file('postmaster.pid'), chr(10), 1), string_agg(pid::text, ','))
+        from pg_stat_activity where usename = 'app'`);
+      const pids = String(listed).split(",").map(Number);
+      pids.forEach((pid) => void process.kill(pid, "SIGSTOP"));
+      return firstValue(app, text).finally(() => pids.forEach((pid) => void process.kill(pid, "SIGCONT")));
+    };
+    const written = (id: string) => firstValue(app, `select count(*) from facts where id = ${id}`);
+    await app.query(`insert into names values (${away}, 'ID')`);
+
+    await app.query(`begin; ${effect(far, "-2")} returning pg_xact_status('3')`);
+    await whileFrozen(1, "commit");
+    t.equal(await written("-2"), "1", "doesn't matter to a writer that has asked only home");
+
+    await app.query(`begin; ${skipName}; ${effect(far, "-3")}`);
+    t.equal(await whileFrozen(1, "commit"), "40001", "fails a writer that has found its value there");
+    t.equal(await written("-3"), "0");
+
+    const version = "xmin::text::bigint";
+    const rows = `from facts where k = ${far} and id = -2`;
+    const bound = await firstValue(app, `select ${version} ${rows}`);
+    const poller = `select count(*), max(${version}) ${rows} and ${version} >= ${bound}`;
+    t.equal(await whileFrozen(0, poller), "1", "doesn't stop the poller of another shard's tenant");
   });
 });

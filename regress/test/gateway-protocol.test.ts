@@ -147,6 +147,11 @@ test("a shard sends the vectors", async (t) => {
       varies: /^probe id \d+:\S+ \S+ \S+ [\da-f]* $/,
       waits: true,
     },
+    confirm: {
+      text: `set quorate.ordered_commits = on; delete from t where id = ${keyOn.s2}; insert into t values (${keyOn.s2})`,
+      varies: /^probe confirm \d+:\S+ \S+ \S+ 616c6c $/,
+      waits: true,
+    },
     statistics: {
       text: "select pg_blocking_pids(1510000001)",
       varies: /^probe statistics \d+:\S+ \S+ \S+ 62[\da-f]+00 \d+ [\da-f]+$/,

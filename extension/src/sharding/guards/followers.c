@@ -389,7 +389,7 @@ check_foreign_keys(TriggerData *trigger, bool has_parent)
 
 	/* The gateway has looked for the parent on the other shards, so our error says that none of them has it. */
 	if (!has_parent)
-		shard_note_read_elsewhere();
+		shard_note_read_everywhere();
 	for (int i = 0; i < all->numtriggers && SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA; i++)
 	{
 		Trigger    *check = &all->triggers[i];

@@ -11,6 +11,7 @@
  * So this backend remembers that it has read elsewhere.  If the transaction turns
  * out to write, here or on another shard, the backend asks its gateway to run
  * quorate.confirm() on those shards, and relies on the highest of their clocks.
+ * The gateway knows which they are, because it has answered the backend's questions.
  * It must be the shard that asks, because the gateway doesn't see the commit of a
  * single statement or of a procedure.  Transactions that only read confirm nothing,
  * so they never make another reader repeat its work.
@@ -39,6 +40,9 @@ bool		shard_orders_commits = false;
 /* A rollback to a savepoint doesn't reset this, because the client keeps what it has learned. */
 static bool has_read_elsewhere = false;
 
+/* It depends on all shards, and not only on those that have answered its questions. */
+static bool has_read_everywhere = false;
+
 static ExecutorCheckPerms_hook_type next_check = NULL;
 
 void
@@ -47,15 +51,23 @@ shard_note_read_elsewhere(void)
 	has_read_elsewhere = true;
 }
 
+void
+shard_note_read_everywhere(void)
+{
+	has_read_elsewhere = has_read_everywhere = true;
+}
+
 /* The transaction writes, and is about to commit.  A gateway of an earlier release can't be asked. */
 void
 shard_confirm_causes(void)
 {
+	const char *shards = has_read_everywhere ? "all" : "asked";
+
 	if (likely(!has_read_elsewhere))
 		return;
-	has_read_elsewhere = false;
+	has_read_elsewhere = has_read_everywhere = false;
 	if (shard_gateway_has_numbers())
-		shard_rely_on_clock(strtoi64(shard_ask_for_number("confirm", ""), NULL, 10));
+		shard_rely_on_clock(strtoi64(shard_ask_for_number("confirm", shards), NULL, 10));
 }
 
 static void
@@ -70,7 +82,7 @@ watch_transaction(XactEvent event, void *arg)
 	}
 	/* With a portal, it is a procedure, whose variables last into its next transaction. */
 	else if (ActivePortal == NULL)
-		has_read_elsewhere = false;
+		has_read_elsewhere = has_read_everywhere = false;
 }
 
 /* This hook sees COPY as well as plans.  Our own tables are also written on connections that answer no question. */
@@ -84,7 +96,7 @@ note_ordered_write(List *range_table, List *permissions, bool may_raise)
 			if ((table->requiredPerms & (ACL_INSERT | ACL_UPDATE | ACL_DELETE)) != 0 &&
 				get_rel_namespace(table->relid) != this_shard.schema &&
 				get_rel_persistence(table->relid) != RELPERSISTENCE_TEMP)
-				has_read_elsewhere = true;
+				shard_note_read_everywhere();
 		}
 	}
 	return next_check == NULL || next_check(range_table, permissions, may_raise);

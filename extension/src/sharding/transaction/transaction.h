@@ -62,6 +62,7 @@ typedef struct HeldSnapshot
 /* causes.c */
 extern bool shard_orders_commits;
 extern void shard_note_read_elsewhere(void);
+extern void shard_note_read_everywhere(void);
 extern void shard_confirm_causes(void);
 extern void shard_install_causes(void);
 

@@ -70,6 +70,8 @@ export class ShardSession implements Link {
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
   readonly #waits: Wait[] = [];
   #transaction = nothingYet();
+  /** The shards that have answered questions of its open transaction, see questions/confirmation.ts. */
+  #consulted: Set<ShardName> | undefined;
   #whenRoom: (() => void) | undefined;
 
   constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
@@ -169,7 +171,17 @@ export class ShardSession implements Link {
     this.#status = status;
     if (status === txIdle) {
       this.#transaction = nothingYet();
+      this.#consulted = undefined;
     }
+  }
+
+  /** Its open transaction learns something from these shards, which needn't become members. */
+  consults(shards: readonly ShardName[]): void {
+    this.#consulted = new Set([...(this.#consulted ?? []), ...shards]);
+  }
+
+  hasConsulted(shard: ShardName): boolean {
+    return this.#consulted?.has(shard) === true;
   }
 
   #begin(options: Pending, action: () => void): Promise<Answer> {

@@ -116,6 +116,7 @@ async function answerTo(
     requireSnapshotOnAll(context, asker);
   }
   const shardSessions = await otherShardSessions(context, asker, snapshot === "kept");
+  asker.consults(shardSessions.map(({ shard }) => shard));
   const ask = call(piecesSql, parameters);
   const { kept } = context.shardSessions;
   const newcomers = snapshot === "kept" ? shardSessions.filter(({ status }) => status === txIdle) : [];

@@ -11,6 +11,7 @@ import type { Context } from "../execution/context.ts";
 import { allShardsServe } from "../routing/serving.ts";
 import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
 import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
+import { type Answerer, inTime, untilPassed } from "./answerer.ts";
 
 const assignedSql = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";
 
@@ -130,12 +131,16 @@ async function snapshotForFollower(context: Asking, asker: ShardSession, own: st
   return shortened((await context.askShard(asker.shard, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined);
 }
 
+const longestRecallMs = 5_000;
+
 /** What the shard's leader remembers about the number. A poller of one tenant must go on while that server is away. */
-const recall = (context: Asking, shard: ShardSession["shard"], number: string): Promise<string> =>
-  context.askShard(shard, `SELECT quorate.recall_number(${literal(number)})\n/* gateway */`).then(
+function recall(context: Context, shard: ShardSession["shard"], number: string): Promise<string> {
+  const asked = context.askShard(shard, `SELECT quorate.recall_number(${literal(number)})\n/* gateway */`);
+  return inTime(asked, Math.min(context.pool.limits.waitMs, longestRecallMs)).then(
     (rows) => rows[0]?.[0] ?? "unknown",
     () => "unknown",
   );
+}
 
 const homesStatus = async (context: Asking, _: ShardSession, id: string): Promise<string> =>
   (await valueAtHome(context, `SELECT pg_catalog.pg_xact_status(${literal(id)})`)) ?? "unknown";
@@ -171,22 +176,36 @@ async function commonTime({ transactions }: Context, _: ShardSession, own: strin
   return transactions.current?.reports.commonTime(own) ?? own;
 }
 
-type Answerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;
+type TextAnswerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;
 
-/** By the purpose that the shard names. */
-export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map<string, Answerer>([
-  ["id", transactionId],
-  ["assigned", hasWritten],
-  ["fetched", fetchedId],
-  ["snapshot", homesSnapshot],
-  ["follower", snapshotForFollower],
-  ["given", (context, _, number) => recall(context, context.shardSessions.home, number)],
-  ["leader", (context, asker, number) => recall(context, asker.shard, number)],
-  ["status", homesStatus],
-  ["version", homesVersion],
-  ["draw", drawInOrder],
-  ["last", lastValue],
-  ["time", commonTime],
-  ["position", ({ feeds }, asker, name) => feeds.currentPosition(asker, name)],
-  ["slot", ({ feeds }, asker, slot) => feeds.followSlot(asker, slot)],
-]);
+/** The transaction's writes may depend on what this answer says about home's transactions. */
+const consultingHome =
+  (answerer: TextAnswerer): TextAnswerer =>
+  (context, asker, question) => {
+    asker.consults([context.shardSessions.home]);
+    return answerer(context, asker, question);
+  };
+
+const byPurpose: Readonly<Record<string, TextAnswerer>> = {
+  id: transactionId,
+  assigned: hasWritten,
+  fetched: fetchedId,
+  snapshot: consultingHome(homesSnapshot),
+  follower: snapshotForFollower,
+  given: (context, _, number) => recall(context, context.shardSessions.home, number),
+  leader: (context, asker, number) => recall(context, asker.shard, number),
+  status: consultingHome(homesStatus),
+  version: homesVersion,
+  draw: (context, asker, question) => untilPassed(context, () => drawInOrder(context, asker, question)),
+  last: lastValue,
+  time: commonTime,
+  position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),
+  slot: ({ feeds }, asker, slot) => feeds.followSlot(asker, slot),
+};
+
+export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map(
+  Object.entries(byPurpose).map(([purpose, answerer]): [string, Answerer] => [
+    purpose,
+    (context, asker, question) => answerer(context, asker, question.toString()),
+  ]),
+);

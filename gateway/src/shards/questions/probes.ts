@@ -2,7 +2,6 @@
  * A shard has written values of a unique index, and asks whether another shard has one of them: see
  * extension/src/sharding/unique/ask.c. Its shard session is in the middle of a request, as in functions.ts.
  */
-import { sleep } from "@quorate/common";
 import {
   type HashSpan,
   type ProbeAnswer,
@@ -13,15 +12,15 @@ import {
   verdictOfProbe,
 } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
-import { heardClock } from "../connections/clock.ts";
-import { asFailure, Failure, failure } from "../connections/messages.ts";
+import { asFailure } from "../connections/messages.ts";
 import { callSql, type Routine } from "../connections/probe-line.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { runsBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { isVictim } from "../transactions/deadlocks.ts";
-import { confirmSql } from "../transactions/transactions.ts";
+import { type Answerer, untilPassed } from "./answerer.ts";
+import { confirmReads } from "./confirmation.ts";
 import { numberAnswerers } from "./numbers.ts";
 import { statisticsFor } from "./statistics.ts";
 
@@ -37,12 +36,6 @@ type Question = {
   /** A shard of an earlier release would misread a verdict that has a clock. */
   readonly takesClock: boolean;
 };
-
-const retryMs = 50;
-
-/** The leader may have changed. A probe changes nothing, so it can be repeated. */
-const mayPass = (error: unknown): boolean =>
-  error instanceof Failure && /^(08|57P0[12]|QR003)/.test(error.code);
 
 /** The transaction's own rows, locks and definitions are on its members. */
 function memberAt(
@@ -76,22 +69,6 @@ async function callAt(
     return (await member.ask(callSql(routine, [values]), true))[0]?.[0] ?? "";
   }
   return untilPassed(context, () => context.probeLine(shard).call(routine, values));
-}
-
-async function untilPassed<Value>(
-  { pool: { host, limits } }: Pick<Context, "pool">,
-  work: () => Promise<Value>,
-  isRepeated: (error: unknown) => boolean = mayPass,
-): Promise<Value> {
-  for (const sinceMs = host.nowMs(); ; await sleep(retryMs)) {
-    try {
-      return await work();
-    } catch (error) {
-      if (!isRepeated(error) || host.nowMs() - sinceMs > limits.waitMs) {
-        throw error;
-      }
-    }
-  }
 }
 
 function shardsFor(
@@ -154,6 +131,7 @@ async function verdictFor(
     return "stale";
   }
   const verdict = verdictOfProbe(purpose === "built" ? undefined : span, answers);
+  asker.consults(shards.filter((_, at) => purpose === "stray" || answers[at]?.finding === verdict));
   if (purpose === "stray" && verdict.kind !== "taken") {
     return "later";
   }
@@ -200,38 +178,12 @@ async function sizeFor(
   return sizes.includes("locked") ? "locked" : `size ${sizes.reduce((sum, size) => sum + BigInt(size), 0n)}`;
 }
 
-/**
- * The asker's transaction is about to commit, and its writes may depend on shards that aren't its members: see
- * extension/src/sharding/transaction/causes.c. Returns the highest of their clocks. A confirmation changes only what a
- * shard's sessions share, so any connection will do. Members are confirmed or prepared by the commit itself.
- */
-async function confirmOthers(
-  context: Pick<Context, "transactions" | "names" | "pool" | "askShard">,
-  asker: ShardSession,
-  hasFailed: () => boolean,
-): Promise<string> {
-  const { current } = context.transactions;
-  const committing = current?.phase === "ending" && current.members.has(asker) ? current : undefined;
-  const clockAt = async (shard: ShardName): Promise<bigint> => {
-    const [[, clock] = []] = await untilPassed(
-      context,
-      () => context.askShard(shard, `${confirmSql}, quorate.read_clock()\n/* gateway */`),
-      (error) => !hasFailed() && (mayPass(error) || asFailure(error).code === "57P03"),
-    ).catch((error: unknown) => {
-      // With the other shard's own code, the client would take the outcome for unknown.
-      const reason = `shard ${shard} could not confirm what it has read there: ${asFailure(error).field("M")}`;
-      throw failure({ code: "40001", message: `the transaction was rolled back, because ${reason}` });
-    });
-    return BigInt(clock ?? 0);
-  };
-  const others = inOrder(context.names.map).filter(
-    (shard) => shard !== asker.shard && committing?.memberAt(shard) === undefined,
-  );
-  const clocks = await Promise.all(others.map(clockAt));
-  const highest = clocks.reduce((one, other) => (other > one ? other : one), 0n);
-  heardClock(highest);
-  return String(highest);
-}
+/** By the purpose that the shard names. Any other purpose is that of a probe for unique values. */
+const answerers: ReadonlyMap<string, Answerer> = new Map<string, Answerer>([
+  ...numberAnswerers,
+  ["size", (context, asker, question) => sizeFor(context, asker, question.toString("hex"))],
+  ["confirm", confirmReads],
+]);
 
 function asVerdict(error: unknown): string {
   const found = asFailure(error);
@@ -255,18 +207,10 @@ export async function answerProbe(
     hasFailed = true;
   });
   const takesClock = seat.endsWith(":clock");
-  const answerer = numberAnswerers.get(purpose ?? "");
-  const text = (): string => Buffer.from(values, "hex").toString();
+  const answerer = answerers.get(purpose ?? "");
   const answer = (): Promise<string> => {
     if (answerer !== undefined) {
-      const isRepeated = (error: unknown): boolean => purpose === "draw" && mayPass(error);
-      return untilPassed(context, () => answerer(context, asker, text()), isRepeated);
-    }
-    if (purpose === "size") {
-      return sizeFor(context, asker, values);
-    }
-    if (purpose === "confirm") {
-      return confirmOthers(context, asker, () => hasFailed);
+      return answerer(context, asker, Buffer.from(values, "hex"), failed);
     }
     const waiter = name.join(" ");
     return verdictFor(
