@@ -13,6 +13,8 @@ import type { Config } from "./config/config.ts";
 export type Monitored = {
   readonly metrics: () => Promise<string>;
   readonly healthy: () => boolean;
+  /** Also true while home has no leader, if another shard has one. */
+  readonly servesAnyShard: () => boolean;
   readonly log: Logger;
 };
 
@@ -74,7 +76,13 @@ export class Monitoring {
   }
 }
 
-function optionsOf(config: Config, { metrics, healthy, log }: Monitored): GuardedHttpOptions | undefined {
+const healthAnswer = (isHealthy: boolean) =>
+  isHealthy ? { type: "text/plain", body: "ok\n" } : { code: 503, type: "text/plain", body: "no leader\n" };
+
+function optionsOf(
+  config: Config,
+  { metrics, healthy, servesAnyShard, log }: Monitored,
+): GuardedHttpOptions | undefined {
   if (config.metrics === undefined) {
     return undefined;
   }
@@ -89,13 +97,8 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
       "/metrics": {
         answer: async (_known, _body, accept = "") => exposition(await metrics(), accept),
       },
-      "/health": {
-        open: true,
-        answer: () =>
-          healthy()
-            ? { type: "text/plain", body: "ok\n" }
-            : { code: 503, type: "text/plain", body: "no leader\n" },
-      },
+      "/health": { open: true, answer: () => healthAnswer(healthy()) },
+      "/health/any-shard": { open: true, answer: () => healthAnswer(servesAnyShard()) },
     },
   };
 }

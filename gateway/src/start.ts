@@ -211,6 +211,7 @@ class GatewayProcess {
     this.#monitoring = new Monitoring(config, {
       metrics: () => this.#metrics(),
       healthy: () => this.#isHealthy,
+      servesAnyShard: () => this.#isHealthy || this.#servesOtherShards,
       log,
     });
   }
@@ -344,6 +345,11 @@ class GatewayProcess {
       (workers.serves?.() ?? (leader ?? suspended) !== undefined) &&
       !this.#isDraining
     );
+  }
+
+  get #servesOtherShards(): boolean {
+    const hasLeader = this.#shards.all.some(({ leaders }) => leaders.view.leader !== undefined);
+    return hasLeader && this.#workers !== undefined && !this.#isDraining;
   }
 
   async #metrics(): Promise<string> {

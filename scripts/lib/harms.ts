@@ -56,7 +56,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     ...raw("updates"),
   ],
   "a major upgrade of PostgreSQL loses data": ["tests/in-place.test.ts"],
-  "a revoked person keeps access to the data": ["tests/company-logins.test.ts"],
+  "a revoked person keeps access to the data": ["tests/company-logins.test.ts", ...gateway("shard-outages")],
   "a revoked certificate still commands the nodes": ["tests/long/authority.ts"],
   "a consumer of changes misses one, or gets one that is lost later": [
     "tests/logical-slots.test.ts",

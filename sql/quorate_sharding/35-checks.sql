@@ -144,6 +144,9 @@ BEGIN
 			CASE WHEN (r.source_kind, r.target_kind) = ('reference', 'sharded')
 			THEN format('Every shard has all rows of %1$s, but only some of %2$s. Keep the column without a foreign key, '
 				'or store the link in a table that is sharded like %2$s.', r.source, r.target)
+			WHEN (r.source_kind, r.target_kind) = ('single', 'sharded')
+			THEN format('If each row of %1$s belongs to one tenant, shard it like %2$s, or let it follow that table. '
+				'Otherwise keep the column without a foreign key, or store the link in a table that is sharded like %2$s.', r.source, r.target)
 			ELSE format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
 				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
 				'A migration that makes a table should add the foreign keys before the rows.', r.target) END)::quorate.obstacle;

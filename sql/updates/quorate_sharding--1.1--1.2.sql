@@ -599,12 +599,14 @@ BEGIN ATOMIC
 	FROM verdicts v CROSS JOIN LATERAL (
 		SELECT coalesce(current_setting('quorate.calls', true) = 'on', false)
 			AND (v.verdict IN ('unknown', 'lock', 'truncate', 'elsewhere', 'copies', 'keyless', 'other key', 'undeclared',
-				'no key in helper', 'no arguments', 'no argument', 'lastval')
+				'no key in helper', 'no arguments', 'no argument', 'lastval', 'set', 'assign')
 				OR (v.verdict IN ('home', 'sequence') AND v.name ~ 'advisory|^(pg_notify|currval)$'))
 			AND EXISTS (
 				SELECT FROM entries e
 				WHERE e.what = v.what AND e.role IN ('trigger', 'function') AND e.kind <> 'reference'
 					AND NOT (e.is_declared AND e.kind = 'sharded' AND (v.verdict IN ('other key', 'unknown') OR e.role = 'trigger' AND NOT e.relays))
+					-- No row can leave its shard in a deferred trigger.
+					AND (v.verdict <> 'set' OR e.relays)
 					AND NOT EXISTS (SELECT FROM reached r WHERE r.id = e.id AND r.act = 'refresh'))) c (is_cost)
 	JOIN (VALUES
 		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
@@ -617,7 +619,7 @@ BEGIN ATOMIC
 		('temporary', 'would make a temporary table or view away from home', 'Give a table ON COMMIT DROP.'),
 		('alone', 'would use %3$s, but runs on all shards', 'Let the application do that in a statement of its own.'),
 		('assign', 'would set the key "%3$s" after the shard of the row is chosen', 'Let the application or a default give the key.'),
-		('set', 'would update the key %3$s of %1$s, but a row cannot move to another shard', 'Let the application delete the row, and insert it with the new key.'),
+		('set', 'would update the key %3$s of %1$s, but cannot move a row to another shard', 'Let the application update the key in a statement of its own.'),
 		('statement', 'would fire once on each shard that a statement writes, but is not declared',
 			'If it may run for the rows of each shard by themselves, add --declare %L.'),
 		('lock', 'would lock rows of the reference table %1$s away from home', 'Use FOR SHARE, or lock them in a statement of its own.'),
@@ -848,6 +850,9 @@ BEGIN
 			CASE WHEN (r.source_kind, r.target_kind) = ('reference', 'sharded')
 			THEN format('Every shard has all rows of %1$s, but only some of %2$s. Keep the column without a foreign key, '
 				'or store the link in a table that is sharded like %2$s.', r.source, r.target)
+			WHEN (r.source_kind, r.target_kind) = ('single', 'sharded')
+			THEN format('If each row of %1$s belongs to one tenant, shard it like %2$s, or let it follow that table. '
+				'Otherwise keep the column without a foreign key, or store the link in a table that is sharded like %2$s.', r.source, r.target)
 			ELSE format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
 				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
 				'A migration that makes a table should add the foreign keys before the rows.', r.target) END)::quorate.obstacle;

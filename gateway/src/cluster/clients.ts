@@ -9,7 +9,7 @@ import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { isDelegated } from "../backend/delegation.ts";
 import type { Pool } from "../backend/pool.ts";
-import { settingsOf } from "../backend/settings.ts";
+import { type Reported, settingsOf } from "../backend/settings.ts";
 import { Listeners } from "../listen/listeners.ts";
 import { identityOf, maxConnections } from "../logins/access.ts";
 import type { Proof } from "../logins/login.ts";
@@ -38,6 +38,8 @@ export type SessionSpec = Pick<
 > & {
   /** The login, if it is one for logical replication, and may read change feeds over shards. */
   readonly replicates?: Startup | undefined;
+  /** What another shard reports with these settings. The session then needs no server before its first request. */
+  readonly greeting?: Reported;
   /**
    * Only for the shard sessions of a sharded session that another process has begun: what its client was told there.
    */
@@ -162,7 +164,7 @@ export class Clients implements SessionHost {
     this.#count();
     pool.account.clientComes();
     this.#pools.countClients(pool);
-    session.branch.greet();
+    session.branch.greet(request.greeting);
     return session;
   }
 

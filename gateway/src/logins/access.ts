@@ -22,6 +22,8 @@ export type UserEntry = {
   readonly database: DatabaseEntry | undefined;
   /** When the server said so. */
   readonly readAtMs: number;
+  /** Another shard has answered, and home's oids aren't known. */
+  readonly hasOtherOids?: true;
 };
 
 type DatabaseEntry = {
@@ -33,10 +35,13 @@ type DatabaseEntry = {
 
 /**
  * Connections belong to this, not to names: another role may get a role's old name. A role that is let in again after a
- * revocation counts as another one, so that its earlier sessions can't continue. `undefined`: there is no such database.
+ * revocation counts as another one, so that its earlier sessions can't continue. `undefined`: there is no such database,
+ * or the oids aren't home's.
  */
-export const identityOf = ({ oid, database, revocations }: UserEntry): string | undefined =>
-  database && `${oid} ${database.oid}${revocations === undefined ? "" : ` ${revocations}`}`;
+export const identityOf = ({ oid, database, revocations, hasOtherOids }: UserEntry): string | undefined =>
+  database === undefined || hasOtherOids
+    ? undefined
+    : `${oid} ${database.oid}${revocations === undefined ? "" : ` ${revocations}`}`;
 
 /**
  * Whether the role has been revoked since a login, which may have been by a password from before it opted in. A role

@@ -23,7 +23,7 @@ export class Directory {
   }
 }
 
-function readEntry(row: readonly (string | null)[]): UserEntry {
+export function readEntry(row: readonly (string | null)[]): UserEntry {
   const [verifier, mayLogin, expired, oid, superuser, limit, databaseOid, allows, mayConnect, databaseLimit] =
     row;
   return {
@@ -49,10 +49,10 @@ function readEntry(row: readonly (string | null)[]): UserEntry {
   };
 }
 
-/** The gateway's account may read four columns of pg_authid. Everybody may read the rest. */
-function lookupSql(user: string, database: string, withMethod: boolean): string {
+/** The gateway's account may read four columns of pg_authid. Everybody may read the rest. `first`: a further column. */
+export function lookupSql(user: string, database: string, withMethod: boolean, first?: string): string {
   return (
-    "SELECT a.rolpassword, a.rolcanlogin, " +
+    `SELECT ${first === undefined ? "" : `${first}, `}a.rolpassword, a.rolcanlogin, ` +
     "COALESCE(a.rolvaliduntil OPERATOR(pg_catalog.<) pg_catalog.now(), false), r.oid, r.rolsuper, r.rolconnlimit, " +
     "d.oid, d.datallowconn, pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datconnlimit " +
     `, ${revocationsSql("r")}, ${withMethod ? loginMethodSql("r.oid") : "NULL"}` +

@@ -103,10 +103,10 @@ export class Branch implements Waiter {
 
   // --- having a connection
 
-  /** Finds out what a server reports with the session's settings, from an earlier login or from a server. */
-  greet(): void {
+  /** Finds out what a server reports with the session's settings, from an earlier login, `otherwise`, or from a server. */
+  greet(otherwise?: Reported): void {
     const { session, pool } = this;
-    const known = pool.known.greetings.get(this.settings.key);
+    const known = pool.known.greetings.get(this.settings.key) ?? otherwise;
     if (known === undefined || this.#own) {
       this.acquire((this.#own && session.readOnly ? session.host.reader(this) : undefined) ?? pool);
       return;

@@ -98,6 +98,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       this,
       clientsOf,
       catalog.unfinishedOf(pool),
+      shards.outages,
     );
     const transactions = new Transactions(
       shardSessions,
@@ -185,7 +186,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       throw guardRefused(guard);
     }
     checkShard(names.map, names.aim);
-    const home = await shardSessions.of(shardSessions.home, (message) => client.send(message));
+    const home = await shardSessions.greet((message) => client.send(message));
     this.#told = home.session.settings.told;
     client.send(readyForQuery(txIdle));
   }

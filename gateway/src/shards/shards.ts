@@ -13,6 +13,7 @@ import type { Relays } from "../transport/relays.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { Arrival } from "./arrival.ts";
 import { failure } from "./connections/messages.ts";
+import { Outages, silenceMs } from "./connections/outages.ts";
 import { ShardSession } from "./connections/shard-session.ts";
 import type { OpenFeeds } from "./execution/feeds.ts";
 import { type MovedWhole, ShardedDepartures, specOf } from "./moving.ts";
@@ -33,6 +34,7 @@ const recheckMs = 2_000;
 export class Shards {
   readonly home: Cluster;
   readonly openFeeds: OpenFeeds;
+  readonly outages: Outages;
   readonly texts = new Texts();
   readonly fastPlans = new FastPlanCache(this.texts);
   #others: readonly OtherCluster[];
@@ -46,6 +48,21 @@ export class Shards {
     this.home = home;
     this.openFeeds = openFeeds;
     this.#others = home.shared.options.shards.map((each) => this.#open(each));
+    this.outages = new Outages(home.shared, () => this.#others);
+  }
+
+  /** False if the database's map is known, and lacks that shard. One that is being added or removed has outdated copies. */
+  mayBeMember(shard: ShardName, database: string): boolean {
+    return this.#catalogs.get(database)?.map?.shards.some(({ name }) => name === shard) ?? true;
+  }
+
+  #catalogOf(database: string): Catalog {
+    return (
+      this.#catalogs.get(database) ??
+      new Catalog(this.home.shared.options.transport, this.outages, (shard, pool) =>
+        this.mayBeMember(shard, database) ? this.reach(shard, pool).pool : undefined,
+      )
+    );
   }
 
   get others(): readonly OtherCluster[] {
@@ -89,7 +106,7 @@ export class Shards {
   begin(link: ServerSideLink, spec: SessionSpec, proof: Proof | undefined, moved?: MovedWhole): LinkOwner {
     const { clients, shared } = this.home;
     const { transport } = shared.options;
-    const catalog = this.#catalogs.get(spec.database) ?? new Catalog(transport);
+    const catalog = this.#catalogOf(spec.database);
     const unsharded = (): LinkOwner =>
       spec.replicates === undefined
         ? clients.begin(link, spec, proof)
@@ -116,7 +133,12 @@ export class Shards {
       catalog.map === undefined ? arrival.refuse(error) : admit(),
     );
     if (wasSharded) {
-      shared.later(answerMs, admit);
+      shared.later(answerMs, () => {
+        // If home hangs, the session would begin there, and hang too. So it waits until that is known.
+        const { outages } = this;
+        const mayHang = outages.awaitsHome && !outages.isHomeDown && outages.substitutes.length > 0;
+        void (mayHang && pool.gate.open ? shared.later(silenceMs, admit) : admit());
+      });
     }
     return arrival;
   }
@@ -134,7 +156,7 @@ export class Shards {
     const { pools, shared } = this.home;
     const { database, user } = pool.account;
     const atLeader = pools.get(`${database}\0${user}`);
-    const catalog = this.#catalogs.get(database) ?? new Catalog(shared.options.transport);
+    const catalog = this.#catalogOf(database);
     if (
       catalog.map !== undefined ||
       !atLeader?.account.clients ||

@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { AdminSession } from "../admin/console.ts";
 import { limitsFor } from "../backend/limits-for.ts";
+import type { Pool } from "../backend/pool.ts";
 import type { Counted } from "../budget/counters.ts";
 import { hostOf, isIn, type Network, readAddress, readNetwork } from "../config/address.ts";
 import type { Tls } from "../config/config-files.ts";
@@ -19,6 +20,7 @@ import { type Arrival, type From, Login, type LoginHost, type Proof } from "../l
 import { type Startup, Startups } from "../logins/startup.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
+import { ShardLogins } from "./shard-logins.ts";
 import type { Worker } from "./worker.ts";
 
 /** So many clients there may be. */
@@ -28,7 +30,7 @@ type Limit = { readonly of: Counted; readonly max: number };
 type Checks = {
   readonly rules: AccessRules;
   readonly serverRules: ServerRules;
-  readonly directory: Directory;
+  readonly directory: Pick<Directory, "find">;
 };
 
 const consoleCheckMs = 2_000;
@@ -48,6 +50,9 @@ export class Acceptor implements LoginHost {
   readonly #descriptors = maxDescriptors() / 4;
   /** By follower; undefined: the leader. */
   readonly #checks = new Map<string | undefined, Checks>();
+  /** By shard, for those other than home. */
+  readonly #shardChecks = new Map<string, Checks>();
+  #shardLogins: ShardLogins | undefined;
   #proxies: readonly Network[] = [];
   #hasHadCompanyLogins = false;
 
@@ -66,6 +71,8 @@ export class Acceptor implements LoginHost {
     this.companyLogins.reconfigure();
     this.#hasHadCompanyLogins ||= this.#worker.config.logins !== undefined;
     this.#checks.clear();
+    this.#shardChecks.clear();
+    this.#shardLogins ??= this.#worker.shards && new ShardLogins(this.#worker.shards);
     this.#checksOf(undefined);
     this.#proxies = this.#worker.config.proxyFrom.map(readNetwork);
   }
@@ -75,31 +82,52 @@ export class Acceptor implements LoginHost {
     if (known !== undefined) {
       return known;
     }
-    const { access, authentication } = this.#worker.config;
-    const options = {
-      pool: () => this.#worker.pools.ofGateway(follower),
-      keepMs: authentication.keepMs,
-      own: this.#ownNetworks,
-      hostNames: this.#hostNames,
-    };
-    const checks = {
-      rules: new AccessRules(access, options),
-      serverRules: new ServerRules(options),
-      directory: follower === undefined ? this.#directory : new Directory(options.pool, options.keepMs),
-    };
+    const { keepMs } = this.#worker.config.authentication;
+    const pool = () => this.#worker.pools.ofGateway(follower);
+    const checks = this.#newChecks(
+      pool,
+      follower === undefined ? this.#directory : new Directory(pool, keepMs),
+    );
     this.#checks.set(follower, checks);
     return checks;
   }
 
+  #checksAt(shard: string, logins: ShardLogins): Checks {
+    const checks =
+      this.#shardChecks.get(shard) ??
+      this.#newChecks(() => logins.poolAt(shard), {
+        find: (user, database, done, withMethod = false) =>
+          logins.find(shard, { user, database }, done, withMethod),
+      });
+    this.#shardChecks.set(shard, checks);
+    return checks;
+  }
+
+  #newChecks(pool: () => Pool, directory: Checks["directory"]): Checks {
+    const { access, authentication } = this.#worker.config;
+    const options = {
+      pool,
+      keepMs: authentication.keepMs,
+      own: this.#ownNetworks,
+      hostNames: this.#hostNames,
+    };
+    return { rules: new AccessRules(access, options), serverRules: new ServerRules(options), directory };
+  }
+
   /** Only for the console may a follower answer: it may not know of the last changes. */
   #ask<Found>(
-    { database }: Startup,
+    { database, replication }: Startup,
     ask: (checks: Checks, told: Told<Found>) => void,
     done: Told<Found>,
   ): void {
     const { config, shared } = this.#worker;
+    const logins = this.#shardLogins;
     if (database === config.admin.database) {
       askLeaderOrFollowers(shared, (follower, told) => ask(this.#checksOf(follower), told), done);
+    } else if (logins !== undefined && replication === undefined) {
+      const checksOf = (shard: string | undefined): Checks =>
+        shard === undefined ? this.#checksOf(undefined) : this.#checksAt(shard, logins);
+      logins.ask<Found>(database, (shard, told) => ask(checksOf(shard), told), done);
     } else {
       ask(this.#checksOf(undefined), done);
     }
@@ -132,6 +160,7 @@ export class Acceptor implements LoginHost {
   }
 
   sweep(): void {
+    this.#shardLogins?.sweep();
     const { loginTimeoutMs } = this.#worker.config.limits;
     for (const login of this.#logins) {
       if (!login.over && this.#worker.nowMs() - login.startedAtMs > loginTimeoutMs) {

@@ -25,7 +25,7 @@ const refusals = {
   },
   reference_differs: {
     message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,
-    hint: "Compute the values first, and give all columns that have volatile defaults.",
+    hint: "Read what it needs from volatile functions, volatile defaults or other tables first, and pass that as parameters.",
   },
   reference_from_shards: {
     message: (name) =>

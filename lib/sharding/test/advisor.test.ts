@@ -1,7 +1,8 @@
 /**
- * The advisor's scenarios in testdata/advice.scenarios. A table is "NAME [SIZE] [WRITES/s]: COLUMNS". Behind a column,
+ * The advisor's scenarios in testdata/advice.scenarios. A table is "NAME [SIZE] [WRITES/s [updated]]: COLUMNS". Behind a column,
  * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
- * ">~TABLE" can be deferred. "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
+ * ">~TABLE" can be deferred, and ">-TABLE" isn't validated.
+ * "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
  * "definer", "deferred" or "statement". A policy is "policy NAME on TABLE: CONDITION". The word "counted" shows how many
  * tables can be sharded. `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
@@ -18,12 +19,13 @@ const seconds = 86_400;
 const matches = (text: string, pattern: RegExp): string[][] =>
   [...text.matchAll(pattern)].map((each) => each.slice(1));
 
-function tableOf([name = "", size = "0MB", rate = "0", list = ""]: string[]): [
-  TableFacts,
-  ForeignKeyFacts[],
-] {
+/** A foreign key refers to the first column of its parent in the scenario's `text`, if that is serial. */
+function tableOf(
+  [name = "", size = "0MB", rate = "0", updated, list = ""]: string[],
+  text: string,
+): [TableFacts, ForeignKeyFacts[]] {
   const bytes = Number.parseInt(size, 10) * (size.endsWith("GB") ? 2 ** 30 : 2 ** 20);
-  const own = matches(list, /(?:^|, )(\w+)([+!?]?)(?:(>[>~]?)(\w+))?/g);
+  const own = matches(list, /(?:^|, )(\w+)([+!?]?)(?:(>[>~-]?)(\w+))?/g);
   const uniques = [
     ...own.filter(([, mark]) => mark === "+" || mark === "!").map(([column = ""]) => [column]),
     ...matches(list, /\((.*)\)/g).map(([columns = ""]) => columns.split(" ")),
@@ -39,7 +41,7 @@ function tableOf([name = "", size = "0MB", rate = "0", list = ""]: string[]): [
       hindrances: [],
       place: null,
     },
-    ...{ bytes, rows: bytes / 128, writes, inserts: writes },
+    ...{ bytes, rows: bytes / 128, writes, inserts: updated === undefined ? writes : 0 },
     columns: own.map(([column = "", mark]) => ({
       name: column,
       type: "integer",
@@ -60,17 +62,19 @@ function tableOf([name = "", size = "0MB", rate = "0", list = ""]: string[]): [
       table: name,
       partition: null,
       columns: [column],
-      references: ["id"],
+      references: [new RegExp(`^${parent}\\b[^:]*: (\\w+)\\+`, "m").exec(text)?.[1] ?? "id"],
     };
     return parent === undefined
       ? []
-      : [{ ...key, parent, isValid: true, cascades: arrow === ">>", isDeferrable: arrow === ">~" }];
+      : [{ ...key, parent, isValid: arrow !== ">-", cascades: arrow === ">>", isDeferrable: arrow === ">~" }];
   });
   return [table, keys];
 }
 
 function factsOf(text: string): Facts {
-  const tables = matches(text, /^(\w+)(?: (\d+[MG]B))?(?: (\d+)\/s)?: (.*)/gm).map(tableOf);
+  const tables = matches(text, /^(\w+)(?: (\d+[MG]B))?(?: (\d+)\/s)?( updated)?: (.*)/gm).map((each) =>
+    tableOf(each, text),
+  );
   const code = matches(
     text,
     /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred|statement))?: (.*)/gm,

@@ -299,7 +299,8 @@ export class Steps {
     assert(pause?.fence !== undefined, "the serving side is fenced");
     clearTimeout(pause.limit);
     pause.limit = this.#limit(maxDecideMs + maxDecideMsForTable * this.#opened().tableCount);
-    pause.waitsFor = "its last commit";
+    pause.waitsFor =
+      'its last commit, which has a limit of its own that --max-pause doesn\'t change. The commit may still have succeeded: "quorate workflow list" shows which side serves';
     await pause.fence.decide();
     clearTimeout(pause.limit);
     return Math.ceil(performance.now() - pause.sinceMs);

@@ -7,16 +7,23 @@ import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
-import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../../backend/settings.ts";
+import {
+  quoteName,
+  type Reported,
+  type Settings,
+  settingsChangeSql,
+  settingsOf,
+} from "../../backend/settings.ts";
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import { pins } from "../../facts/statement-facts.ts";
 import { isLevelSetting } from "../../route/choose-follower.ts";
 import { sameReads } from "../../session/session-settings.ts";
 import { KeptShardSessions } from "./kept-shard-sessions.ts";
 import { failure } from "./messages.ts";
+import type { Outages } from "./outages.ts";
 import { readingSettings } from "./reading.ts";
 import { type Hear, ShardSession } from "./shard-session.ts";
-import type { ShardSessionOwner } from "./shard-session-owner.ts";
+import { detachedFrom, type ShardSessionOwner } from "./shard-session-owner.ts";
 import type { Unfinished } from "./unfinished.ts";
 
 /** Settings that only the gateway makes. */
@@ -52,6 +59,7 @@ export class ShardSessions {
   readonly kept = new KeptShardSessions();
   readonly #owner: ShardSessionOwner;
   readonly #clientsOf: (shard: ShardName) => Clients;
+  readonly #outages: Outages;
   readonly #shardSessions = new Map<ShardName, ShardSession>();
   readonly #known = new WeakMap<ShardSession, Known>();
   #settings: Settings;
@@ -69,7 +77,9 @@ export class ShardSessions {
     owner: ShardSessionOwner,
     clientsOf: (shard: ShardName) => Clients,
     unfinished: Unfinished,
+    outages: Outages,
   ) {
+    this.#outages = outages;
     this.unfinished = unfinished;
     this.home = home;
     this.spec = spec;
@@ -106,20 +116,72 @@ export class ShardSessions {
     return this.#identity;
   }
 
-  /** For what any shard can answer: home, unless it has no leader. */
+  /** For what any shard can answer: home, unless it is down. */
   get atHand(): ShardName {
-    const pool = this.#shardSessions.get(this.home)?.session.branch.pool;
-    return pool?.endpoint === undefined ? this.last.shard : this.home;
+    return this.unlessDown(this.home);
   }
 
-  async of(shard: ShardName, hear?: Hear): Promise<ShardSession> {
+  /** That shard, or another one if it is down. */
+  unlessDown(shard: ShardName): ShardName {
+    const others = this.#isDown(shard)
+      ? [this.last.shard, this.home, ...this.#outages.substitutes]
+      : undefined;
+    return others?.find((each) => !this.#isDown(each)) ?? shard;
+  }
+
+  /** A session that keeps a connection on a shard may have temporary tables there, so it waits for that shard. */
+  #isDown(shard: ShardName): boolean {
+    const branch = this.#shardSessions.get(shard)?.session.branch;
+    if (branch === undefined || branch.server !== undefined) {
+      return false;
+    }
+    const { endpoint, target, idle } = branch.pool;
+    return (
+      endpoint === undefined ||
+      (target.lastError !== undefined && idle.length === 0) ||
+      (shard === this.home && this.#outages.isHomeDown)
+    );
+  }
+
+  /** Opens the shard session at home, which stands for the client. `hear` gets what the client gets after its login. */
+  async greet(hear: Hear): Promise<ShardSession> {
+    const needsOther = this.#outages.isHomeDown && !this.spec.own && this.spec.replicates === undefined;
+    return this.of(this.home, hear, needsOther ? await this.#greetingOfOthers() : undefined);
+  }
+
+  /** What another shard reports after a login with the session's settings. Undefined: home has to say that. */
+  #greetingOfOthers(): Promise<Reported | undefined> {
+    const outages = this.#outages;
+    return new Promise((resolve) => {
+      let isOver = false;
+      const greetAt = async (shard: ShardName): Promise<void> => {
+        const other = new ShardSession(shard, detachedFrom(this.#owner), this.#clientsOf(shard));
+        const { error } = await other.open(this.spec);
+        const { own, reported } = other.session.branch;
+        other.turn(() => other.close());
+        if (error?.code !== "57P03") {
+          isOver = true;
+          // A session for which login triggers run needs its own connection at home.
+          resolve(error === undefined && !own ? reported : undefined);
+        }
+      };
+      outages.askOthers(
+        () => isOver || !outages.isHomeDown || outages.substitutes.length === 0,
+        (shard) => void greetAt(shard).catch(() => {}),
+        () => resolve(undefined),
+      );
+    });
+  }
+
+  async of(shard: ShardName, hear?: Hear, greeting?: Reported): Promise<ShardSession> {
     const known = this.#shardSessions.get(shard);
     if (known?.state === "open") {
       return known;
     }
     const shardSession = new ShardSession(shard, this.#owner, this.#clientsOf(shard));
     this.#shardSessions.set(shard, shardSession);
-    const { error } = await shardSession.open(this.spec, hear, this.#last?.session.processId);
+    const spec = greeting === undefined ? this.spec : { ...this.spec, greeting };
+    const { error } = await shardSession.open(spec, hear, this.#last?.session.processId);
     if (error !== undefined) {
       this.#shardSessions.delete(shard);
       throw error;

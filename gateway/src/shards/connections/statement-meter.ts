@@ -143,6 +143,11 @@ export class StatementMeter implements Meter {
     this.#shardCalls++;
   }
 
+  /** How many of those it has made so far, in all its attempts. */
+  get shardCalls(): number {
+    return this.#shardCalls;
+  }
+
   ran(shard: string, fingerprint: number, ms: number, { rows, bytes }: ResultSize, failed: boolean): void {
     const state = this.#state;
     if (state === "widening") {

@@ -68,8 +68,8 @@ export async function describeQuery(
   const key = types.toString("latin1");
   let known = fresh ? undefined : descriptions.get(key);
   if (known === undefined) {
-    // Temporary tables are at home.
-    const place = "refusal" in plan ? shardSessions.home : "at" in plan ? plan.at : undefined;
+    // Temporary tables are at home. A session that has some stays there even while home is down.
+    const place = "refusal" in plan ? shardSessions.atHand : "at" in plan ? plan.at : undefined;
     known = await askDescription(await transactions.visit(place ?? transactions.atHand), text, types);
     if (descriptions.size >= maxDescriptions) {
       descriptions.clear();

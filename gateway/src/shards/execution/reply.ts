@@ -16,6 +16,7 @@ import {
 } from "../connections/messages.ts";
 import type { Answer, Hear, ShardSession } from "../connections/shard-session.ts";
 import type { Context, End, Work } from "./context.ts";
+import { withShardCalls } from "./explained-calls.ts";
 
 /** What a shard gets in the place of the client's own statement. */
 export type Instead = { readonly text: string; readonly types?: Buffer; readonly values?: Buffer };
@@ -70,12 +71,15 @@ export class Reply {
   #owesBind: boolean;
   #owesDescription: boolean;
   #rows = 0;
+  /** Of an EXPLAIN: the calls between shards that earlier attempts have made. */
+  readonly #callsBefore: number | undefined;
 
   constructor(context: Context, work: Work) {
     this.context = context;
     this.work = work;
     this.#owesBind = work.binding?.binds ?? false;
     this.#owesDescription = work.binding?.describes ?? true;
+    this.#callsBefore = "ExplainStmt" in work.statement.node ? context.meter.shardCalls : undefined;
   }
 
   /** Of a statement in pieces: the last shard that has sent rows, or else the gatherer. */
@@ -170,8 +174,13 @@ export class Reply {
         return;
       case be.dataRow:
         this.#rows++;
-        if (!this.#exceeds) {
+        if (this.#exceeds) {
+          return;
+        }
+        if (this.#callsBefore === undefined || this.work.binding?.limit) {
           client.send(message);
+        } else {
+          client.send(withShardCalls(message, this.context.meter.shardCalls - this.#callsBefore));
         }
         return;
       case be.notice:

@@ -1,13 +1,16 @@
 /**
- * The map of one database, as a worker knows it. It is read from home through the pool of the session that needs it.
+ * The map of one database, as a worker knows it. It is read through the pool of the session that needs it: from home,
+ * or from another shard while home is down.
  * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
  */
 
-import type { LoadedMap } from "@quorate/sharding";
+import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import type { Pool } from "../../backend/pool.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { ask } from "../connections/ask.ts";
+import { Failure } from "../connections/messages.ts";
+import type { Outages } from "../connections/outages.ts";
 import { Unfinished } from "../connections/unfinished.ts";
 import { NeededShards } from "../transactions/late-snapshots.ts";
 import { askMap } from "./map-reading.ts";
@@ -31,12 +34,20 @@ const shardedSql =
 
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 
+/** The pool on that shard for the role of this pool at home. Undefined: that shard must not be asked. */
+type PoolAt = (shard: ShardName, pool: Pool) => Pool | undefined;
+
+/** Both of its numbers only rise. */
+const countOf = (version: string): number => version.split(".").reduce((sum, each) => sum + Number(each), 0);
+
 export class Catalog {
   readonly rowShards = new RowShards();
   /** Subjects of statements that have needed a transaction with this map, see relays.ts. */
   readonly relaying = new Set<string>();
   readonly neededShards = new NeededShards(() => this.#transport.nowMs());
   readonly #transport: Transport;
+  readonly #outages: Outages;
+  readonly #poolAt: PoolAt;
   #map: LoadedMap | undefined;
   #oid: string | undefined;
   #definitions: { readonly sinceMs: number } | undefined;
@@ -51,7 +62,9 @@ export class Catalog {
   /** When the first and the last reading began that found no map. */
   #unsharded: { readonly sinceMs: number; readonly lastMs: number } | undefined;
 
-  constructor(transport: Transport) {
+  constructor(transport: Transport, outages: Outages, poolAt: PoolAt) {
+    this.#outages = outages;
+    this.#poolAt = poolAt;
     this.#transport = transport;
   }
 
@@ -112,15 +125,35 @@ export class Catalog {
   /** Nobody waits for it. While home is away, the map stays. */
   poll(pool: Pool): void {
     if (this.#transport.nowMs() - this.#askedAtMs > askEveryMs && !this.#readings.has(pool)) {
-      this.refresh(pool).catch(() => {});
+      this.#refreshAtHome(pool).catch(() => {});
     }
   }
 
-  /** Ends when the map is at least as new as home's is now. */
+  /** Ends when the map is at least as new as home's is now, or while home is down, as another shard's. */
   refresh(pool: Pool): Promise<void> {
+    return new Promise((resolve, reject) => {
+      let isOver = false;
+      const end = (): void => {
+        isOver = true;
+        resolve();
+      };
+      this.#refreshAtHome(pool).catch(reject).then(end, end);
+      this.#outages.askOthers(
+        () => isOver,
+        (shard) => {
+          this.#readAt(shard, pool).then(
+            (isSharded) => isSharded && end(),
+            () => {}, // another shard may answer, or home
+          );
+        },
+      );
+    });
+  }
+
+  #refreshAtHome(pool: Pool): Promise<void> {
     const reading = this.#readings.get(pool);
     if (reading !== undefined) {
-      const again = () => this.refresh(pool);
+      const again = () => this.#refreshAtHome(pool);
       reading.next ??= reading.now.then(again, again);
       return reading.next;
     }
@@ -133,7 +166,7 @@ export class Catalog {
     const number = ++this.#begun;
     const nowMs = this.#transport.nowMs();
     this.#askedAtMs = nowMs;
-    const oid = await this.#ask(pool, shardedSql);
+    const oid = await this.#askHomeForOid(pool);
     const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
     const same = oid === this.#oid && version === this.#map?.version;
     const before = oid === this.#oid ? this.#map : undefined;
@@ -143,16 +176,51 @@ export class Catalog {
       return;
     }
     if (!same) {
-      this.#map = map;
-      this.#oid = oid;
-      this.#definitions = { sinceMs: this.#transport.nowMs() };
-      this.relaying.clear();
-      this.#scopes = new Map();
+      this.#take(map, oid);
     }
     this.#taken = number;
     this.#confirmedAtMs = nowMs;
     this.#unsharded =
       oid === undefined ? { sinceMs: this.#unsharded?.sinceMs ?? nowMs, lastMs: nowMs } : undefined;
+  }
+
+  /** This question waits for no lock, so it also tells whether home is up. */
+  async #askHomeForOid(pool: Pool): Promise<string | undefined> {
+    void (pool.gate.open && this.#outages.homeIsAsked());
+    try {
+      const oid = await this.#ask(pool, shardedSql);
+      this.#outages.homeAnswers(undefined);
+      return oid;
+    } catch (error) {
+      this.#outages.homeAnswers(error instanceof Failure ? error.code : undefined);
+      throw error;
+    }
+  }
+
+  /** Returns whether that shard has a map. Only home can say that a database isn't sharded. */
+  async #readAt(shard: ShardName, poolAtHome: Pool): Promise<boolean> {
+    const pool = this.#poolAt(shard, poolAtHome);
+    const oid = pool && (await this.#ask(pool, shardedSql));
+    const version = pool && oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
+    if (pool === undefined || version === undefined) {
+      return false;
+    }
+    // That shard may not have finished the last change of definitions yet.
+    const isNewer = (other: string): boolean =>
+      this.#map === undefined || countOf(other) > countOf(this.#map.version);
+    const map = isNewer(version) ? await askMap((sql) => this.#ask(pool, sql), undefined) : undefined;
+    if (map?.shards.some(({ name }) => name === shard) === true && isNewer(map.version)) {
+      this.#take(map, undefined); // without an oid, the next reading at home replaces it
+    }
+    return this.#map !== undefined;
+  }
+
+  #take(map: LoadedMap | undefined, oid: string | undefined): void {
+    this.#map = map;
+    this.#oid = oid;
+    this.#definitions = { sinceMs: this.#transport.nowMs() };
+    this.relaying.clear();
+    this.#scopes = new Map();
   }
 
   async #ask(pool: Pool, sql: string): Promise<string | undefined> {

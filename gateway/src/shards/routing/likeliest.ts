@@ -15,6 +15,6 @@ export function likeliestShard(
   likely: ShardName | undefined,
 ): ShardName {
   const guess = likely ?? catalog.rowShards.get(row) ?? transactions.current?.workers.at(-1)?.shard;
-  const wanted = guess ?? shardSessions.last.shard;
+  const wanted = guess ?? shardSessions.unlessDown(shardSessions.last.shard);
   return (ranges.find(({ shard }) => shard === wanted) ?? (ranges[0] as Group["ranges"][0])).shard;
 }

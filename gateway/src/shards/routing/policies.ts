@@ -124,10 +124,10 @@ async function ask(shardSession: ShardSession, { text, parameters }: Statement):
 
 /** The shard that has answered last is probably the tenant's, so home needn't hear of every statement. */
 function shardToAsk({ transactions, shardSessions }: RoutingContext, { map }: Scope): ShardName {
-  const { shard, state, session } = shardSessions.last;
+  const { shard, state } = shardSessions.last;
   const isUsable =
     state === "open" &&
-    session.branch.pool.endpoint !== undefined &&
+    shardSessions.unlessDown(shard) === shard &&
     map.shards.some(({ name }) => name === shard);
   return transactions.current === undefined && isUsable ? shard : transactions.atHand;
 }

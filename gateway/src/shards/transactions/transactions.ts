@@ -178,8 +178,9 @@ export class Transactions {
     if (transaction === undefined) {
       return this.#unlessRemoved(this.#shardSessions.atHand);
     }
-    const member = transaction.memberAtHand(this.#shardSessions.home);
-    return member?.shard ?? this.#unlessRemoved(this.#shardSessions.last.shard);
+    const shardSessions = this.#shardSessions;
+    const member = transaction.memberAtHand(shardSessions.home);
+    return member?.shard ?? this.#unlessRemoved(shardSessions.unlessDown(shardSessions.last.shard));
   }
 
   #unlessRemoved(shard: ShardName): ShardName {

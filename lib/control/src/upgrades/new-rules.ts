@@ -52,17 +52,17 @@ const rules: readonly Rule[] = [
   },
   {
     since: "1.1",
-    text: "Declared code fails with QR012 if it looks up another key than its own.",
+    text: "If declared code looks up another key than its own, that now takes a few round trips. It fails with QR012 only in a deferred trigger, and until all shards and gateways are upgraded.",
     sql: `select c.name from code c where c.is_declared and ${usesKind("sharded")}`,
   },
   {
     since: "1.1",
-    text: "When declared code calls these undeclared functions, their statements must name a key or an id, or else fail with QR012.",
+    text: "When declared code calls these undeclared functions, their statements that name no key and no id now ask all shards. Until all shards and gateways are upgraded, those fail with QR012.",
     sql: `select c.name from called join code c using (oid) where not c.is_declared and ${usesKind("sharded")}`,
   },
   {
     since: "1.1",
-    text: "Code that runs on the shard of a key can insert into a single table. Any other use of one fails with QR011, now also for the keys at home.",
+    text: "Code that runs on the shard of a key can insert into a single table. Any other use of one now takes a few round trips. Until all shards and gateways are upgraded it fails with QR011, also for the keys at home.",
     sql: `select c.name from code c where (c.position is not null or c.oid in (select tgfoid from triggers)) and ${usesKind("single")}`,
   },
   {

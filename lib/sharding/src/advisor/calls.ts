@@ -31,6 +31,10 @@ export type Prediction = {
 export type Judged = Counted & {
   readonly way?: Way;
   readonly why?: string;
+  /** What to do about a refusal. */
+  readonly hint?: string;
+  /** The reference table that it writes. */
+  readonly writesCopies?: string | undefined;
   readonly skipsLocked?: boolean;
   readonly isSerializable?: boolean;
   readonly orders?: readonly OrderedColumn[];
@@ -234,6 +238,13 @@ export function judge(
       ? "oneShard"
       : wayOf(plan, target?.kind === "sharded" && target.follows !== undefined);
     const [skipsLocked, upsert] = [/\bskip\s+locked\b/i.test(text), upsertOf(catalog, node)];
+    const refusal = plan.kind === "refused" && way === "refused" ? errorOf(plan.refusal) : undefined;
+    const written = (
+      as(node, "InsertStmt") ??
+      as(node, "UpdateStmt") ??
+      as(node, "DeleteStmt") ??
+      as(node, "MergeStmt")
+    )?.relation;
     return [
       {
         ...counted,
@@ -241,7 +252,8 @@ export function judge(
         skipsLocked,
         upsert,
         orders: ordersOf(node),
-        ...(plan.kind === "refused" && !isRouted && { why: errorOf(plan.refusal).message }),
+        writesCopies: written && find(written)?.kind === "reference" ? written.relname : undefined,
+        ...(refusal && { why: refusal.message, hint: refusal.hint }),
       },
     ];
   });

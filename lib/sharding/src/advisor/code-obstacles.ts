@@ -92,16 +92,21 @@ function* ofTrigger(
     );
   }
   if (place?.kind === "keyed" && uses.assigned.has(key)) {
-    yield found(
-      `sets the key ${key} after the row's shard is chosen`,
-      "Let the application or a default give the key.",
+    yield costs(
+      "trigger",
+      table,
+      `the trigger "${name}" of ${table} sets the key ${key}, so a row may have to move to another shard`,
+      "Each such move takes a few round trips, and commits on two shards. If the application or a default gives the key, no row moves.",
     );
   }
   if (rekeyed(placement, uses).length > 0) {
-    yield found(
-      `gives rows of ${someOf(rekeyed(placement, uses))} another tenant`,
-      "Delete the row, and insert it with the new key.",
-    );
+    const text = `gives rows of ${someOf(rekeyed(placement, uses))} another tenant`;
+    yield isDeferrable
+      ? found(
+          text,
+          "A row can't leave its shard during the commit. Do that in a trigger that isn't deferred.",
+        )
+      : needsCalls(text, "A row that moves takes a few round trips, and commits on two shards.");
   }
   if (isOpaque) {
     const mend = `If it uses only reference tables and rows of its own tenant, add ${JSON.stringify(own.name)} to "despite" in the plan.`;

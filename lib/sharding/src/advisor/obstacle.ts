@@ -21,6 +21,7 @@ export type Obstacle = {
     | "policy"
     | "rule"
     | "nullable_parent"
+    | "unfit_key"
     | "deferred_parent"
     | "ordered_sequence"
     | "statement";

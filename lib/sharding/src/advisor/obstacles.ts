@@ -20,6 +20,8 @@ import { obstaclesOfSequences, type SequenceAdvice } from "./sequences.ts";
 
 /** A reference table with a greater share of all writes takes away much of what shards would add. */
 const busyShare = 0.25;
+/** Of all calls. A request has several, so such statements are in a far greater share of the requests. */
+const frequentShare = 0.01;
 
 const hindrances = {
   unlogged: ["is unlogged, so its changes can't be followed", "Use ALTER TABLE ... SET LOGGED."],
@@ -124,8 +126,8 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
     yield costs(
       "nullable_parent",
       name,
-      `${name} follows by ${place.key}, which may be null: a row without a parent can't get one later`,
-      "See that the application gives the parent when it inserts the row. Otherwise drop that foreign key.",
+      `${name} follows by ${place.key}, which may be null: a row that gets its parent later may have to move to another shard`,
+      "Each such move takes a few round trips, and commits on two shards. No row moves if the application gives the parent in the INSERT.",
     );
   }
   if (isSharded(place)) {
@@ -172,6 +174,9 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
   if (typeof optional === "string") {
     const mend = `To shard it, fill that column, and run ALTER TABLE ${name} ALTER "${optional}" SET NOT NULL.`;
     yield costs("nullable_key", name, `${name} is not sharded, because its ${optional} may be null`, mend);
+  } else if (optional !== undefined && "why" in optional) {
+    const text = `${name} belongs to tenants, but is not sharded, because ${optional.why}`;
+    yield costs("unfit_key", name, text, optional.mend);
   } else if (optional !== undefined) {
     const text = `${name} belongs to tenants, but is not sharded, because its parent ${optional.parent} isn't`;
     yield costs("nullable_key", name, text, "It can be sharded together with that table.");
@@ -248,6 +253,30 @@ function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
   }
 }
 
+/** Each statement that would fail, and those that would commit on all shards. */
+function* ofStatements(statements: readonly Judged[]): Found {
+  const counted = statements
+    .filter(({ way }) => way !== undefined)
+    .sort((one, other) => other.calls - one.calls);
+  const callsOf = (some: readonly Judged[]): number => sumOf(some, ({ calls }) => calls);
+  for (const { text, why, hint } of counted.filter(({ way }) => way === "refused")) {
+    const mend = hint ?? "Let it name one key, or split it into several statements.";
+    yield blocks("statement", null, `a statement would be refused${why ? ` (${why})` : ""}: ${text}`, mend);
+  }
+  const writers = counted.filter(({ way, writesCopies }) => way !== "refused" && writesCopies !== undefined);
+  for (const [table, own] of Map.groupBy(writers, ({ writesCopies }) => writesCopies)) {
+    const share = shareOf(callsOf(own), callsOf(counted));
+    if (share >= frequentShare) {
+      yield costs(
+        "statement",
+        null,
+        `${percent(share)} of the calls write the reference table ${table}, most often: ${own[0]?.text}`,
+        "A request with such a statement commits on all shards, and fails while any of them is down.",
+      );
+    }
+  }
+}
+
 function* ofHiddenQueries({ catalog, placement: { places } }: Setting, { local }: Policies): Found {
   for (const { kind, name, table, uses } of catalog.facts.hiddenQueries) {
     const isSingle = (each: string): boolean => places.get(each)?.kind === "single";
@@ -285,6 +314,7 @@ export function obstaclesOf(
     ...ofSamples(answers),
     ...ofForeignKeys(setting),
     ...tables.flatMap((table) => [...ofTable(setting, table)]),
+    ...ofStatements(statements),
     ...ofRefusals(setting, statements),
     ...obstaclesOfSequences(setting, sequences),
     ...ofHiddenQueries(setting, policies),

@@ -4,6 +4,7 @@
  * the rest stays single.
  */
 import type { KeyType } from "../key-hash.ts";
+import { isWrittenByRequests } from "./busy.ts";
 import { columnOf, type Facts, type ForeignKeyFacts, shareOf, sumOf, type TableFacts } from "./facts.ts";
 
 export type Tenant = {
@@ -25,13 +26,19 @@ export type Sharded =
 
 export type Place = Sharded | { readonly kind: "reference" | "single"; readonly why: string };
 
+/** Why a table that belongs to tenants has no column that could place it, and what to do about that. */
+export type Unfit = { readonly why: string; readonly mend: string };
+
+/** The column that may be null, the foreign key to a table that can't be sharded, or another reason. */
+type Unsharded = string | ForeignKeyFacts | Unfit;
+
 export type Placement = {
   readonly tenant: Tenant;
   readonly places: ReadonlyMap<string, Place>;
   /** All tables that belong to tenants, whether they can be sharded or not. It has the table of tenants, too. */
   readonly tenantTables: ReadonlySet<string>;
-  /** Those that can't be sharded because a row may lack a tenant: with the column that may be null, or with the way to such a table. */
-  readonly optional: ReadonlyMap<string, string | ForeignKeyFacts>;
+  /** Those that can't be sharded because no column gives each row's tenant, with the reason. */
+  readonly optional: ReadonlyMap<string, Unsharded>;
   /** Tenant tables that aren't sharded, each with the foreign key that prevents it. */
   readonly heldBack: ReadonlyMap<string, ForeignKeyFacts>;
   /** From tables that can't be sharded, to tables that are too important to hold back. */
@@ -288,7 +295,10 @@ function choose(catalog: Catalog, tenant: Tenant, left: readonly string[]): Choi
   return { sharded, heldBack, blocking: leadingIn(catalog, sharded) };
 }
 
-/** The table of tenants is copied, so that tables of all kinds may refer to it. It is sharded if that works better. */
+/**
+ * The table of tenants is copied, so that tables of all kinds may refer to it. It is sharded if it is large, if requests
+ * write it, or if more tables can then be sharded.
+ */
 function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
   const withTenants = choose(catalog, tenant, []);
   if (tenant.table === null) {
@@ -299,13 +309,15 @@ function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
     return copied;
   }
   const own = catalog.tables.get(tenant.table) as TableFacts;
+  const isBusy = isWrittenByRequests(catalog.facts, own);
   const isLarge =
-    catalog.weightOf([own.name]) > smallWeight &&
-    (own.bytes > 16 * minBytes || own.writes > 1_000 * minWrites);
+    isBusy ||
+    (catalog.weightOf([own.name]) > smallWeight &&
+      (own.bytes > 16 * minBytes || own.writes > 1_000 * minWrites));
   const gain = ({ sharded }: Choice): number =>
     catalog.weightOf([...sharded.keys()].filter((name) => isLarge || name !== own.name));
   const fewer = copied.blocking.length - withTenants.blocking.length;
-  if (fewer === 0 && own.place !== null && !("to" in own.place)) {
+  if (fewer === 0 && own.place !== null && ("key" in own.place || ("reference" in own.place && !isBusy))) {
     return "key" in own.place ? withTenants : copied;
   }
   return fewer > 0 || (fewer === 0 && gain(withTenants) > gain(copied) + 1e-9) ? withTenants : copied;
@@ -324,13 +336,40 @@ function isShared(catalog: Catalog, tenant: Tenant, table: string): boolean {
 /** Such a column is a preference, and doesn't say whose the row is. */
 const isPointer = (column: string): boolean => /^(last|current|default|active|selected)/.test(plain(column));
 
-/** The tables that belong to tenants only by a column that may be null, and their children. `certain`: the others. */
+/** Undefined: neither a foreign key nor a column says that the table belongs to tenants. */
+function unfitnessOf(
+  catalog: Catalog,
+  tenant: Tenant,
+  certain: ReadonlySet<string>,
+  table: TableFacts,
+): Unfit | undefined {
+  const keys = catalog.keysOf(table.name);
+  const key = keys.find(({ parent, columns }) => certain.has(parent) && !columns.some(isPointer));
+  if (key?.isValid === false) {
+    return {
+      why: `its foreign key "${key.name}" isn't validated`,
+      mend: `Run ALTER TABLE ${table.name} VALIDATE CONSTRAINT "${key.name}", and plan again.`,
+    };
+  }
+  const mend = `To shard it, give it a NOT NULL ${tenant.column} that isn't generated, and has the same type as in the other tables.`;
+  if (key !== undefined) {
+    return { why: `its rows can't follow those of ${key.parent} by "${key.name}"`, mend };
+  }
+  const isNamed =
+    plain(tenant.column) !== "id" &&
+    !isPointer(tenant.column) &&
+    columnOf(table, tenant.column) !== undefined &&
+    !keys.some(({ columns }) => String(columns) === tenant.column);
+  return isNamed ? { why: `its ${tenant.column} can't be a shard key`, mend } : undefined;
+}
+
+/** The tables that belong to tenants only by a column that may be null or can't place a row, and their children. `certain`: the others. */
 function optionalTables(
   catalog: Catalog,
   tenant: Tenant,
   certain: ReadonlySet<string>,
-): Map<string, string | ForeignKeyFacts> {
-  const optional = new Map<string, string | ForeignKeyFacts>();
+): Map<string, Unsharded> {
+  const optional = new Map<string, Unsharded>();
   const others = catalog.facts.tables.filter(
     ({ name }) => !certain.has(name) && !isShared(catalog, tenant, name),
   );
@@ -341,7 +380,10 @@ function optionalTables(
     const column = [...tenantColumns(catalog, tenant, table), ...parents].find(
       (name) => columnOf(table, name)?.isNullable && !isPointer(name),
     );
-    void (column !== undefined && optional.set(table.name, column));
+    const reason = column ?? unfitnessOf(catalog, tenant, certain, table);
+    if (reason !== undefined) {
+      optional.set(table.name, reason);
+    }
   }
   const names = new Set(others.map(({ name }) => name));
   // A Map's iterator also meets what is added meanwhile.
@@ -381,11 +423,32 @@ export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
         ? "it belongs to no tenant"
         : typeof reason === "string"
           ? `${reason} may be null`
-          : `${reason.parent} isn't sharded`;
+          : "why" in reason
+            ? reason.why
+            : `${reason.parent} isn't sharded`;
     places.set(name, { kind: "single", why });
   }
   const tenantTables = new Set([...certain, ...optional.keys(), ...sharded.keys()]);
   return { tenant, places, tenantTables, optional, heldBack, blocking };
+}
+
+/**
+ * Two tables may have the same key, such as "rooms" and "partial_state_rooms". Both then reach the same tables, so their
+ * scores say nothing. The tenants are listed in the one that the other refers to, or else in the one that has rows.
+ */
+function isOutranked(catalog: Catalog, one: Tenant, other: Tenant): boolean {
+  if (one.table === null || other.table === null || one.column !== other.column || one.type !== other.type) {
+    return false;
+  }
+  const refers = (table: string, to: string): boolean =>
+    catalog
+      .keysOf(table)
+      .some(({ parent, columns }) => parent === to && String(columns) === keyOfTenants(catalog, table));
+  const isEmpty = (table: string): boolean => catalog.tables.get(table)?.rows === 0;
+  return (
+    !refers(other.table, one.table) &&
+    (refers(one.table, other.table) || (isEmpty(one.table) && !isEmpty(other.table)))
+  );
 }
 
 export type Candidate = Tenant & { readonly tables: number; readonly weight: number };
@@ -412,7 +475,8 @@ export function candidatesOf(catalog: Catalog): Candidate[] {
       .filter(({ name }) => plain(presentKey(catalog, name) ?? "") === "id")
       .map((table) => tenantsIn(catalog, table)),
   ].filter((tenant) => tenant !== undefined);
-  return [...Map.groupBy(all, ({ table, column }) => table ?? ` ${column}`).values()]
+  const best = all.filter((one) => !all.some((other) => isOutranked(catalog, one, other)));
+  return [...Map.groupBy(best, ({ table, column }) => table ?? ` ${column}`).values()]
     .map(([first]) => {
       const tenant = first as Tenant;
       const sharded = [...shardedTables(catalog, tenant, new Set())];
