@@ -661,15 +661,12 @@ await t.test("currval() and lastval() are right or refused where shards draw in 
   ]) {
     t.equal(await errorsOf(`select quorate.${call}`), "");
   }
-  await same(
-    t,
-    [
-      // The insert into the journal waits to be relayed.
-      ...tenants.map((n) => `select log_it(${n})`),
-      "select nextval(case when random() < 2 then 'journal_id_seq' end::regclass)",
-      "select * from lastval()",
-    ],
-  );
+  await same(t, [
+    // The insert into the journal waits to be relayed.
+    ...tenants.map((n) => `select log_it(${n})`),
+    "select nextval(case when random() < 2 then 'journal_id_seq' end::regclass)",
+    "select * from lastval()",
+  ]);
   const all = tenants.map((n) => `(${n})`).join();
   const refused = async (...texts: string[]) => {
     for (const text of texts.slice(0, -1)) {
