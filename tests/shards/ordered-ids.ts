@@ -37,7 +37,8 @@ test("ids that rise over all tenants", async (t) => {
   t.equal(await polled(24), 24, "before the move");
 
   const text = await cluster.run("shard", "plan", "--key", "org_id");
-  t.match(text, /only within each tenant: events_id_seq, notes_id_seq/);
+  t.match(text, /the plan orders events_id_seq, because a statement relies on id/);
+  t.match(text, /only within each tenant: notes_id_seq\./);
   const file = path.join(cluster.dir, "plan.json");
   await writeFile(file, await cluster.run("shard", "plan", "--key", "org_id", "--json"));
   await t.rejects(cluster.run("move", "--plan", file, "--ordered", "nothing"), /can't order nothing/);

@@ -52,7 +52,7 @@ async function fill(random: Random): Promise<void> {
       const value = (column: string) => (column !== key && random.chance(0.1) ? "NULL" : random.pick(values));
       const rows = Array.from({ length: 8 }, () => `(${["k", "x", "y"].map(value)})`);
       return [
-        `CREATE TABLE ${table} (${columns}, CHECK (${isOn(schema, table)}), CHECK (${key ?? 1} IS NOT NULL))`,
+        `CREATE TABLE ${table} (${columns}, CONSTRAINT placed CHECK (${isOn(schema, table)}), CHECK (${key ?? 1} IS NOT NULL))`,
         `INSERT INTO ${table} ${schema === "whole" ? `VALUES ${rows}` : `SELECT * FROM whole.${table} WHERE ${isOn(schema, table)}`}`,
       ];
     });
@@ -115,6 +115,22 @@ function schemasOf(where: Route, random: Random): readonly string[] {
   }
 }
 
+/** A shard sends a row whose key has changed to its new shard, so only all shards together have the right rows. */
+async function isSameAfterMove(
+  text: string,
+  focus: number,
+  schemas: readonly string[],
+  wanted: Answer,
+): Promise<boolean> {
+  const [, table] = /^UPDATE (\w+)/.exec(text) ?? [];
+  await client.query("ROLLBACK TO routed");
+  await client.query(shards.map((shard) => `ALTER TABLE ${shard}.${table} DROP CONSTRAINT placed`).join(";"));
+  const found = await answerOf(text, focus, schemas);
+  const all = shards.map((shard) => `TABLE ${shard}.${table}`).join(" UNION ALL ");
+  const differing = `((${all}) EXCEPT ALL TABLE whole.${table}) UNION ALL (TABLE whole.${table} EXCEPT ALL (${all}))`;
+  return JSON.stringify(found) === JSON.stringify(wanted) && (await client.query(differing)).rowCount === 0;
+}
+
 /** "invalid": PostgreSQL refuses it on all rows, too. */
 async function compare(
   text: string,
@@ -128,7 +144,12 @@ async function compare(
     if ("error" in wanted) {
       return "invalid";
     }
-    const found = await answerOf(text, focus, schemasOf(where, random), where.kind === "everywhere");
+    const schemas = schemasOf(where, random);
+    await client.query("SAVEPOINT routed");
+    const found = await answerOf(text, focus, schemas, where.kind === "everywhere");
+    if (/^UPDATE [a-d] /.test(text) && "error" in found && found.error.includes('"placed"')) {
+      return (await isSameAfterMove(text, focus, schemas, wanted)) ? "same" : "different";
+    }
     const same =
       JSON.stringify(found) === JSON.stringify(wanted) &&
       (!/INSERT|UPDATE|DELETE/.test(text) ||

@@ -30,6 +30,10 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
 
 /** Any other refusal is a difference, so a statement that should run can't hide behind one. */
 export function isRefusal({ error }: Answer, failed: Failed): boolean {
+  // Above READ COMMITTED, a function can't extend the snapshot, and the first attempt fails (docs/isolation.md).
+  if (error?.code === "40001") {
+    return /a function needs a shard on which this transaction has no snapshot$/.test(error.message ?? "");
+  }
   return (
     /^(0A000|QR011|QR012)$/.test(error?.code ?? "") &&
     (failed.command?.kind === "doubtful" ||
