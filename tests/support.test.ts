@@ -24,12 +24,22 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
     "select 'canary-number'::int",
     "select /* canary-comment */ $q$canary-quoted$q$, 4111111111111111",
     "do $$ begin raise exception E'no credit for canary-raised\\nLOG:  checkpoint starting: canary'; end $$",
+    "do $$ begin raise log 'checkpoint starting: %', 'canary-logged'; end $$",
+    "do $$ begin raise warning 'deadlock detected' using detail = 'Process holding the lock: canary-detail'; end $$",
+    `do $$ begin raise exception 'duplicate key value violates unique constraint "canary-error"'; end $$`,
     "alter role app password 'canary-password' valid until 'never'",
   ]) {
     await client.begin(sql);
   }
   await withClient({ connectionString: cluster.url(leader) }, (direct) =>
     direct.query("begin; lock people; prepare transaction 'canary-prepared'"),
+  );
+  // The lines of a parallel worker look like those of the checkpointer, which have no role and no database either.
+  await withClient(cluster.superuser(leader, "app"), (admin) =>
+    admin.query(`set log_error_verbosity = terse;
+      create function imitate() returns int parallel safe language plpgsql
+        as $$ begin raise log 'checkpoint starting: %', 'canary-terse'; return 1; end $$;
+      select imitate(); set debug_parallel_query = on; select imitate(); checkpoint`),
   );
   await client.query("set client_connection_check_interval = 20"); // each check wakes the waiter
   void client.begin("delete from people where email = 'canary-waiting'");
@@ -51,6 +61,12 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
     (await quorate("logs", leader, "--since", "1h", ...remote)).stdout,
     plainEntry,
     "control: without --level",
+  );
+
+  t.match(
+    cluster.log(leader, "postgres"),
+    /\] LOG: {2}checkpoint starting: canary-terse/,
+    "control: a worker",
   );
 
   const file = path.join(dir, "bundle.tar.gz");
@@ -93,6 +109,7 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
     read(`${node}/postgres.log`),
     /ERROR: {2}duplicate key value violates unique constraint "people_pkey"/,
   );
+  t.match(read(`${node}/postgres.log`), /LOG: {2}checkpoint complete: wrote \d+ buffers/);
   const waits = read(`${node}/postgres.log`).match(/still waiting for RowExclusiveLock on relation \d+/g);
   t.equal(waits?.length, 1, "a wait is logged once");
   t.match(read(`${node}/settings.txt`), /^log_statement = mod /m);

@@ -180,6 +180,7 @@ _PG_init(void)
 	if (quorate_restoring)
 		return;
 
+	quorate_install_log_context();
 	quorate_install_built_in_statements();
 	quorate_install_quiesce_hooks();
 	quorate_install_read_hooks();

@@ -10,6 +10,8 @@
  *	disk_room.c		Refuse growth before the disk is full.
  *	ddl_notes.c		Tell the sidecar which DDL was committed.
  *	lock_log.c		Log each wait for a lock once.
+ *	log_context.c	Even a terse log says that a message came from within a function.
+ *	observers.c		The cluster's observing sessions give way to a copy of their database.
  *	lost_peers.c	tcp_user_timeout ends the connections of silent peers, and no others.
  *
  *-------------------------------------------------------------------------
@@ -58,6 +60,12 @@ extern void quorate_install_ddl_notes(void);
 
 /* lock_log.c */
 extern void quorate_install_lock_log(void);
+
+/* log_context.c */
+extern void quorate_install_log_context(void);
+
+/* observers.c */
+extern void quorate_make_observers_leave(Node *statement);
 
 /* lost_peers.c */
 extern void quorate_install_lost_peers(void);

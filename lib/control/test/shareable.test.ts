@@ -1,6 +1,6 @@
 /** What a support bundle keeps. Each input has a canary where a secret or a row's value can be. */
 import t from "tap";
-import { shareablePostgresLine } from "../src/support/postgres-messages.ts";
+import { shareablePostgresLog } from "../src/support/postgres-messages.ts";
 import {
   ownWords,
   shareable,
@@ -10,7 +10,15 @@ import {
 } from "../src/support/shareable.ts";
 
 const canary = /canary|4111/i;
-const postgres = (text: string) => shareablePostgresLine(`2026-01-02 03:04:05.678 UTC [12] app@app ${text}`);
+const logOf = (who: string, texts: readonly string[]): string =>
+  shareablePostgresLog(
+    texts.map((text) => (text.startsWith("\t") ? text : `2026-01-02 03:04:05.678 UTC [12] ${who}${text}`)),
+  )
+    .filter(Boolean)
+    .join("\n");
+const ofClient = (...texts: string[]): string => logOf("app@app ", texts);
+/** The hint shows that the log isn't terse, so the message is known to be the server's. */
+const postgres = (...texts: string[]): string => ofClient(...texts, "HINT:  canary");
 
 t.test("PostgreSQL's log keeps only known messages", async (t) => {
   for (const text of [
@@ -29,26 +37,62 @@ t.test("PostgreSQL's log keeps only known messages", async (t) => {
     'FATAL:  password authentication failed for user "canary"',
     "canary from an archive command",
   ]) {
-    t.notMatch(postgres(text) ?? "", canary, text);
+    t.notMatch(postgres("LOG:  shutting down", text), canary, text);
   }
-  t.equal(
-    shareablePostgresLine("\tLOG:  checkpoint starting: canary"),
-    undefined,
-    "a statement's second line",
-  );
+  t.equal(postgres("\tLOG:  checkpoint starting: canary"), "", "a statement's second line");
   t.equal(postgres("ERROR:  no credit for canary"), "[12] ERROR:  (withheld)");
   t.equal(postgres("LOG:  duration: 12.5 ms  statement: select 1"), "[12] LOG:  duration: 12.5 ms…");
   for (const text of [
     "LOG:  checkpoint complete: wrote 3 buffers (0.0%), write=0.1 s; lsn=0/1A",
-    "DETAIL:  Process holding the lock: 7. Wait queue: 8, 9.",
     'LOG:  follows "n1" in term 4',
     "LOG:  begins term 2 under rule n1@vSn4",
     'ERROR:  duplicate key value violates unique constraint "people_pkey"',
   ]) {
     t.equal(postgres(text), `[12] ${text}`);
+    t.equal(logOf("", [text]), `[12] ${text}`, "of a process without a client");
   }
   const waits = "LOG:  process 3 still waiting for ShareLock on relation 9 of database 5 after 1000.1 ms";
   t.equal(postgres(`${waits} at character 8`), `[12] ${waits}`);
+  const holder = "DETAIL:  Process holding the lock: 7. Wait queue: 8, 9.";
+  t.equal(
+    ofClient(waits, holder, 'CONTEXT:  while updating tuple (0,1) in relation "t"'),
+    `[12] ${waits}\n[12] ${holder}`,
+  );
+});
+
+t.test("a function that imitates a known message gets no value into a bundle", async (t) => {
+  const raised = "CONTEXT:  PL/pgSQL function f() line 1 at RAISE";
+  const detail = "DETAIL:  Process holding the lock: canary";
+  for (const text of [
+    "LOG:  checkpoint starting: canary",
+    "WARNING:  redo starts at 4111",
+    'ERROR:  duplicate key value violates unique constraint "canary"',
+  ]) {
+    for (const rest of [
+      [raised],
+      [detail, "\tcanary", raised, '\tSQL statement "select f()"', "STATEMENT:  select g()"],
+      [detail, 'CONTEXT:  PL/Python function "f"'],
+      [
+        detail,
+        "CONTEXT:  while executing query on dblink connection",
+        "\tPL/pgSQL function f() line 1 at PERFORM",
+      ],
+      ["CONTEXT:  a function was running"],
+    ]) {
+      t.notMatch([ofClient(text, ...rest), logOf("", [text, ...rest])].join(), canary, rest.join());
+    }
+    t.notMatch(ofClient(text, "STATEMENT:  select f()", "LOG:  shutting down", "HINT:  x"), canary, "terse");
+    t.notMatch(
+      ownWords(`the copy failed: ${text.replace(/^\w+: +/, "")}`),
+      canary,
+      "quoted in a log of ours",
+    );
+  }
+  t.equal(ofClient("ERROR:  deadlock detected", raised), "[12] ERROR:  (withheld)");
+  t.equal(ofClient("LOG:  duration: 4111 ms"), "[12] LOG:  duration: … ms…");
+  for (const text of ["EMAIL: canary, sent", "canary EXPIRED 4111", "connect EPIPE 4111"]) {
+    t.notMatch(ownWords(`the copy failed: ${text}`), canary, text);
+  }
 });
 
 t.test("our logs keep listed fields, and our own words", async (t) => {

@@ -16,7 +16,7 @@ import { collectEvents } from "../status/events.ts";
 import { explain } from "../status/explain.ts";
 import { type LogSource, searchSource, sourcesOf } from "../status/logs.ts";
 import { status } from "../status/status.ts";
-import { shareablePostgresLine } from "./postgres-messages.ts";
+import { shareablePostgresLog } from "./postgres-messages.ts";
 import { shareable, shareableMetrics, shareableRecord, shareableSetting, withheld } from "./shareable.ts";
 
 /** `gaps` says what the text lacks. */
@@ -33,12 +33,14 @@ const maxEvents = 5_000;
 
 export const asJson = (value: unknown): string => `${JSON.stringify(value, undefined, 1)}\n`;
 
-function shareableLine({ part }: LogSource, { line, timeMs }: LogLine): string | undefined {
+function shareableLines({ part }: LogSource, lines: readonly LogLine[]): string[] {
   if (part !== "postgres") {
-    return JSON.stringify(shareableRecord(line));
+    return lines.flatMap(({ line }) => JSON.stringify(shareableRecord(line)) ?? []);
   }
-  const text = shareablePostgresLine(line);
-  return text && `${new Date(timeMs).toISOString()} ${text}`;
+  const texts = shareablePostgresLog(lines.map(({ line }) => line));
+  return lines.flatMap(({ timeMs }, at) =>
+    texts[at] === undefined ? [] : `${new Date(timeMs).toISOString()} ${texts[at]}`,
+  );
 }
 
 function logPart(dir: string, source: LogSource, filter: LogFilter): Part {
@@ -48,7 +50,7 @@ function logPart(dir: string, source: LogSource, filter: LogFilter): Part {
     description: `the log of ${source.part === "postgres" ? "PostgreSQL" : `the ${source.part}`}`,
     async collect() {
       const { lines, isCut } = await searchSource(source, filter, maxLogLines);
-      const kept = lines.flatMap((line) => shareableLine(source, line) ?? []);
+      const kept = shareableLines(source, lines);
       const begin = new Date(lines.find(({ timeMs }) => timeMs > 0)?.timeMs ?? 0).toISOString();
       return {
         text: kept.map((line) => `${line}\n`).join(""),

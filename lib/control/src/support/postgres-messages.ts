@@ -1,10 +1,11 @@
 /**
  * Pure: the messages of PostgreSQL's log that may go into a support bundle. That log quotes statements, parameters and
- * rows, and a function can write anything into it. So a message is kept only if it has one of the forms below.
+ * rows, and a function can write anything into it. So a message is kept only if it has one of the forms below. A
+ * function can also imitate those, so the names and numbers in a message are kept only if the server has written it.
  */
 
 /**
- * `%s` stands for any text, which is left out. The other placeholders are kept: `%d` is a number or a WAL position,
+ * `%s` stands for any text, which is left out. The other placeholders may be kept: `%d` is a number or a WAL position,
  * `%n` a name, `%m` an error of the operating system, and `%t` the rest of a line that holds only the server's figures.
  */
 const forms = `
@@ -172,37 +173,97 @@ const patterns = forms
   });
 
 const maxLength = 600;
-const entry =
-  /\b(DEBUG\d?|LOG|INFO|NOTICE|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|QUERY|CONTEXT|STATEMENT): {2}/;
-/** These belong to the entry before them. */
-const additions: ReadonlySet<string> = new Set(["DETAIL", "HINT", "QUERY", "CONTEXT", "STATEMENT"]);
-/** Only the server writes a DETAIL about a lock. A function can choose any other. */
+const severity =
+  /\b(DEBUG\d?|LOG|INFO|NOTICE|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|QUERY|CONTEXT|LOCATION|STATEMENT): {2}/;
+/** These belong to the message before them. */
+const additions: ReadonlySet<string> = new Set([
+  "DETAIL",
+  "HINT",
+  "QUERY",
+  "CONTEXT",
+  "LOCATION",
+  "STATEMENT",
+]);
 const knownDetail = /^Process(es)? holding/;
+/** The default `log_line_prefix` of a process without a client has no role and no database. */
+const withoutClient = /^[\d :.-]+ [\w+-]+ \[\d+\] $/;
+/** What the server itself says that it was doing. Any other context may be that of a function. */
+const serversContext = /^(while [a-z]+ |WAL redo at |automatic [a-z]+ of |COPY )/;
 
-/** Returns undefined for a message that isn't listed. */
-export function knownPartOf(message: string): string | undefined {
+function keptOf(message: string, isServers: boolean): string | undefined {
   const text = message.slice(0, maxLength).replace(/ at character \d+$/, "");
+  const hidden = isServers ? /^%s$/ : /^%[sdnt]$/;
   for (const { parts, pattern } of patterns) {
     const found = pattern.exec(text);
     if (found !== null) {
-      return parts.map((part, at) => (part === "%s" ? "…" : found[at + 1])).join("");
+      return parts.map((part, at) => (hidden.test(part) ? "…" : found[at + 1])).join("");
     }
   }
   return undefined;
 }
 
-/** Returns the process, the severity and what may be told of the message, or undefined if the line is left out. */
-export function shareablePostgresLine(line: string): string | undefined {
-  const start = line.slice(0, maxLength);
-  const found = line.startsWith("\t") ? null : entry.exec(start);
-  if (found === null) {
-    return undefined;
+/** For a message that a function may have written: the words of its form, or undefined if it isn't listed. */
+export const knownPartOf = (message: string): string | undefined => keptOf(message, false);
+
+/** A line that has a severity. `at` is its position in the log. */
+type Part = { at: number; prefix: string; label: string; text: string; hasMoreLines: boolean };
+/** A message, followed by its additions. */
+type Entry = [Part, ...Part[]];
+
+function entriesOf(lines: readonly string[]): Entry[] {
+  const entries: Entry[] = [];
+  for (const [at, line] of lines.entries()) {
+    const last = entries.at(-1);
+    const start = line.slice(0, maxLength);
+    const found = severity.exec(start);
+    if (line.startsWith("\t")) {
+      Object.assign(last?.at(-1) ?? {}, { hasMoreLines: true });
+    } else if (found !== null) {
+      const [all, label = ""] = found;
+      const [prefix, text] = [start.slice(0, found.index), start.slice(found.index + all.length)];
+      const part = { at, prefix, label, text, hasMoreLines: false };
+      if (additions.has(label)) {
+        last?.push(part);
+      } else {
+        entries.push([part]);
+      }
+    }
   }
-  const [label, severity = ""] = found;
-  const message = start.slice(found.index + label.length);
-  if (additions.has(severity) && !(severity === "DETAIL" && knownDetail.test(message))) {
-    return undefined;
+  return entries;
+}
+
+/**
+ * A function's message has a CONTEXT, unless `log_error_verbosity` is terse, which a role, a database or a session can
+ * choose. So the lack of a context proves nothing, except beside a detail or a hint, which that setting suppresses too.
+ * Processes without a client include workers that run functions, but for those extension/src/clients/log_context.c adds
+ * a context.
+ */
+function authorOf([message, ...rest]: Entry): "server" | "function" | "unknown" {
+  const context = rest.find(({ label }) => label === "CONTEXT");
+  if (context === undefined) {
+    const isComplete = rest.some(({ label }) => label === "DETAIL" || label === "HINT");
+    return isComplete || withoutClient.test(message.prefix) ? "server" : "unknown";
   }
-  const pid = /\[\d+\]/.exec(start.slice(0, found.index))?.[0] ?? "[?]";
-  return `${pid} ${severity}:  ${knownPartOf(message) ?? "(withheld)"}`;
+  if (context.text.endsWith(" at RAISE")) {
+    return "function";
+  }
+  return !context.hasMoreLines && serversContext.test(context.text) ? "server" : "unknown";
+}
+
+/** Returns for each line the process, the severity and what may be told of the message, or undefined if it is left out. */
+export function shareablePostgresLog(lines: readonly string[]): (string | undefined)[] {
+  const kept: (string | undefined)[] = lines.map(() => undefined);
+  for (const entry of entriesOf(lines)) {
+    const [message, ...rest] = entry;
+    const author = authorOf(entry);
+    const isServers = author === "server";
+    const details = rest.filter(
+      ({ label, text }) => isServers && label === "DETAIL" && knownDetail.test(text),
+    );
+    for (const { at, prefix, label, text } of [message, ...details]) {
+      const known = author === "function" ? undefined : keptOf(text, isServers);
+      kept[at] = `${/\[\d+\]/.exec(prefix)?.[0] ?? "[?]"} ${label}:  ${known ?? "(withheld)"}`;
+    }
+  }
+  return kept;
 }

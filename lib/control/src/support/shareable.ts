@@ -2,6 +2,7 @@
  * Pure: what may go into a support bundle. Each function keeps what a list allows and withholds everything else, so a
  * field that a later change adds is withheld until somebody has decided that it holds no secret and no row data.
  */
+import { getSystemErrorMap } from "node:util";
 import { parseRecord } from "../status/log-lines.ts";
 import { knownPartOf } from "./postgres-messages.ts";
 
@@ -44,8 +45,14 @@ const allClauses = new RegExp(String.raw`^(?:${harmless}|[\w ,.;()%/#:-])*`);
 /** The capitals that begin an alarm, and the name of a node or of a part before a message. */
 const labels =
   /^(?:(?:[A-Z][A-Z ]+(?: on [\w-]+)?|[a-z\d]*\d|backups|writers stuck|clients stuck|clients wait): )*/;
-/** How Node reports an error of the operating system. */
-const systemError = /^(?:[a-z]+ E[A-Z_]{3,}(?: [\d.:]+)?$|E[A-Z]{3,}: [a-z/ ]+(?=, [a-z]+\b))/;
+const systemErrors = [...getSystemErrorMap().values()];
+const systemCalls = "accept|bind|connect|getaddrinfo|kill|listen|read|shutdown|spawn|write";
+const systemCodes = ["ENOTFOUND", ...systemErrors.map(([code]) => code)].join("|");
+/** How Node reports an error of the operating system. The words are listed, because a function's error can look alike. */
+const systemError = new RegExp(
+  String.raw`^(?:(?:${systemCalls}) (?:${systemCodes})(?: (?:\d{1,3}\.){3}\d{1,3}:\d{1,5})?$|` +
+    `(?:${systemErrors.map(([code, text]) => `${code}: ${text.replace(/[^\w ]/g, "\\$&")}`).join("|")})(?=, ))`,
+);
 
 /** What another program has said, if it is one of the known messages. */
 const knownWords = (text: string): string | undefined => systemError.exec(text)?.[0] ?? knownPartOf(text);
