@@ -226,6 +226,7 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 	quorate_note_utility(pstmt->utilityStmt);
 	if (unlikely(shard_gateway_key_hash[0] != '\0'))
 		shard_check_shared_objects(pstmt->utilityStmt);
+	quorate_make_observers_leave(pstmt->utilityStmt);
 	if (IsA(pstmt->utilityStmt, TransactionStmt))
 	{
 		shard_check_branch(castNode(TransactionStmt, pstmt->utilityStmt));

@@ -1,7 +1,8 @@
 /**
  * Reads what the node's Postgres is doing. The session stays open, because a login costs more than the query, and
  * because none may be possible when all connections are taken. The queries read only shared memory and shared
- * catalogs, so no lock on a user's table can hold them up.
+ * catalogs, so no lock on a user's table can hold them up. extension/src/clients/observers.c knows the session by its
+ * name, and ends it when somebody copies the database postgres.
  */
 import pg from "pg";
 import { openSession, type Session } from "../checks/sessions.ts";
@@ -142,7 +143,7 @@ export class ActivityReader {
 
   async #ask<Row>(text: string): Promise<Row[]> {
     const isNew = this.#session === undefined;
-    this.#session ??= openSession({ ...this.#config(), application_name: "quorate history" });
+    this.#session ??= this.#open();
     const { sql } = this.#session;
     try {
       if (isNew) {
@@ -153,6 +154,13 @@ export class ActivityReader {
       this.close();
       throw error;
     }
+  }
+
+  /** If the server ends the session between two readings, no reading is lost. */
+  #open(): Session {
+    const session = openSession({ ...this.#config(), application_name: "quorate history" });
+    void session.closed.then(() => this.#session === session && this.close());
+    return session;
   }
 
   /** The next query opens another session. */
