@@ -17,8 +17,9 @@ const patches = [
   {
     name: "Queries",
     file: "/gateway/src/backend/queries.ts",
-    text: "this.count(",
-    replacement: "insightSwitch.isOn && this.count(",
+    // Neither the batch nor the counting of it may go on. Sharded statements, which bypass the batch, aren't measured.
+    text: "if (settings !== this.#settings",
+    replacement: "if (!insightSwitch.isOn) return; if (settings !== this.#settings",
   },
   {
     name: "Sampler",

@@ -15,6 +15,7 @@ import { fingerprintOf } from "../src/facts/fingerprint.ts";
 import { startGateway } from "../src/start.ts";
 import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
+import { callsBySetting, checkLocalTenants } from "./lib/local-tenants.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { told } from "./lib/scene.ts";
 
@@ -91,6 +92,44 @@ t.test("what was executed is counted, in both protocols and in pipelines", async
     new RegExp(`query_seconds_total\\{worker="0",query="${slow["fingerprint"]}",database="postgres"\\} 0\\.`),
   );
   t.notMatch(metrics, /pg_sleep/);
+});
+
+t.test("a tenant that is named for one transaction is counted, also in a pipeline", async (t) => {
+  const { gateway } = await start(t);
+  const client = await gateway.client();
+  await checkLocalTenants(t, client, gateway.worker);
+  await client.end();
+
+  const raw = await RawClient.login(gateway.port, parameters);
+  const run = (sql: string, ...values: string[]) => [
+    wire.parse("", sql),
+    wire.bind("", "", values),
+    wire.execute(""),
+  ];
+  const name = (tenant: string) => run("select set_config('app.tenant', $1, true)", tenant);
+  const work = run("select 1");
+  raw.send(
+    ...[...name("implicit"), ...work, wire.sync(), ...work, wire.sync()],
+    ...[...run("begin"), ...name("first"), ...work, ...work, ...run("commit"), ...work],
+    ...[
+      ...run("begin"),
+      ...name("second"),
+      ...run("commit and chain"),
+      ...work,
+      ...run("commit"),
+      wire.sync(),
+    ],
+    wire.query("begin; set local app.tenant = 'whole'; select 1; commit"),
+    wire.query("select 1"),
+  );
+  await raw.until(5);
+  raw.close();
+  t.same(callsBySetting(gateway.worker), {
+    "app.tenant=implicit": 2,
+    "app.tenant=first": 4,
+    "app.tenant=second": 2,
+    "app.tenant=whole": 1,
+  });
 });
 
 t.test("however many different queries come, few are remembered, and those are the slow ones", async (t) => {

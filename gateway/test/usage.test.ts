@@ -11,6 +11,7 @@ import { runCommand } from "../src/admin/commands.ts";
 import { mergeTables } from "../src/admin/merge.ts";
 import { Account } from "../src/backend/account.ts";
 import { Queries } from "../src/backend/queries.ts";
+import { Result } from "../src/backend/result.ts";
 import { noSettings, settingsOf } from "../src/backend/settings.ts";
 import { TenantKey } from "../src/backend/tenants.ts";
 import { fingerprintOf } from "../src/facts/fingerprint.ts";
@@ -187,4 +188,28 @@ test("a report that didn't arrive is repeated, and those of workers are added up
   t.equal(callsIn(take()), undefined, "control: one that has arrived is not");
   const part = { table: repeated, latency: new Histogram() };
   t.equal(callsIn(reportIn(mergeTables(["TAKE", "USAGE"], [part, part])).usage), 4);
+});
+
+test("statements that wait in a batch are seen by every reader", async (t) => {
+  const [batched, direct] = [new Queries(), new Queries()];
+  const sessions = ["1", "2", "3"].map((id) => settingsOf(new Map([["app.tenant", id]])));
+  const result = new Result();
+  const count = (each: number): number => {
+    const bytes = Buffer.from(`select c${each % 7 === 0 ? each : each % 5}`);
+    const [fingerprint = 0] = [batched, direct].map((queries) =>
+      queries.begins(account, fingerprintOf(bytes, 0, bytes.length), bytes, 0, bytes.length),
+    );
+    const [ms, failed, settings = noSettings] = [each % 13, each % 11 === 0, sessions[each % 3]];
+    batched.ran(fingerprint, account, ms, result, failed, settings);
+    direct.count(fingerprint, account, settings, ms, 0, 0, failed);
+    return fingerprint;
+  };
+  const calls = (queries: Queries) => queries.hottest().map((query) => [query.text, query.calls]);
+  t.equal(batched.get(count(1))?.calls, 1);
+  count(2);
+  t.same(calls(batched), calls(direct));
+  for (let each = 3; each < 20_000; each++) {
+    count(each);
+  }
+  t.equal(JSON.stringify(batched.report()), JSON.stringify(direct.report()), "also if queries are forgotten");
 });

@@ -3,6 +3,7 @@
  * ever grow: nothing is allocated per message.
  */
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
+import type { SettingValues } from "../facts/tenant-settings.ts";
 import type { Statement } from "./statements.ts";
 
 /** Kinds of entries. "Hidden": the client didn't send it and doesn't see the answer. "Made": the server isn't asked, we answer. */
@@ -66,6 +67,8 @@ export class Ledger {
   #pushed = 0;
   #lastReset = 0;
   #mode: Mode = "answering";
+  /** For the few entries that name a tenant, by the value that `#pushed` had with them. */
+  #tenants: Map<number, SettingValues> | undefined;
 
   get length(): number {
     return this.#length;
@@ -157,6 +160,32 @@ export class Ledger {
    */
   get setsBack(): boolean {
     return this.#lastReset > this.#pushed - this.#length;
+  }
+
+  /** The last entry sets these. They count from when it has run, because a client may send many transactions at once. */
+  namesTenant(values: SettingValues | undefined): void {
+    if (values !== undefined) {
+      this.#tenants ??= new Map();
+      this.#tenants.set(this.#pushed, values);
+    }
+  }
+
+  /** Returns what the first entry sets, and forgets that of earlier ones, which the server has skipped. */
+  takeTenant(): SettingValues | undefined {
+    const tenants = this.#tenants;
+    if (tenants === undefined) {
+      return undefined;
+    }
+    const head = this.#pushed - this.#length + 1;
+    const values = tenants.get(head);
+    for (const number of tenants.keys()) {
+      if (number > head) {
+        return values;
+      }
+      tenants.delete(number);
+    }
+    this.#tenants = undefined;
+    return values;
   }
 
   kind(index: number): number {

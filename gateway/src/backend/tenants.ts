@@ -3,9 +3,9 @@
  * counting allocates nothing once its places are in use, however many tenants come.
  */
 import type { TenantUsage } from "@quorate/proto/internal/query-usage.ts";
+import { type SettingValues, tenantSetting } from "../facts/tenant-settings.ts";
 import { hashOf } from "../facts/words.ts";
 import type { Account } from "./account.ts";
-import type { Settings } from "./settings.ts";
 
 /** Of a key or a setting. Longer ones are still told apart by their hashes. */
 const longestShown = 64;
@@ -15,13 +15,18 @@ const [setBits, ways] = [8, 4];
 /** What a session's settings say of its tenant. */
 type SessionName = { readonly hash: number; readonly setting: string | null; readonly application: string };
 
-const tenantSetting =
-  /^(?!quorate\.).+\.(current_)?(tenant|org|organi[sz]ation|account|workspace|team|customer|company)(_?(id|key|name|slug))?$/;
+/** A session's settings, or those with what its transaction has set since. They never change. */
+export type TenantSettings = { readonly values: SettingValues };
+
+export const withValues = ({ values }: TenantSettings, more: SettingValues): TenantSettings => ({
+  values: new Map([...values, ...more]),
+});
+
 const sharedSchemas = /^([\s,"']|\$user|\b(public|pg_catalog|pg_temp)\b)*$/;
 
-const sessionNames = new WeakMap<Settings, SessionName>();
+const sessionNames = new WeakMap<TenantSettings, SessionName>();
 
-function sessionNameOf(settings: Settings): SessionName {
+function sessionNameOf(settings: TenantSettings): SessionName {
   let known = sessionNames.get(settings);
   if (known === undefined) {
     const { values } = settings;
@@ -194,7 +199,7 @@ export class Tenants {
   /** A statement belongs to its shard key, or else to what the session's settings say. */
   add(
     account: Account,
-    of: TenantKey | Settings,
+    of: TenantKey | TenantSettings,
     fingerprint: number,
     ms: number,
     rows: number,

@@ -18,6 +18,7 @@ import {
   type StatementFacts,
   unparsed,
 } from "./statement-facts.ts";
+import { tenantAssignmentsIn } from "./tenant-settings.ts";
 import { WordSet } from "./words.ts";
 
 const cacheBytes = 16 * 1024 * 1024;
@@ -149,7 +150,9 @@ export class Facts {
       return plainWrite;
     }
     try {
-      const facts = analyse(statementsOf(text) as never, (name) => this.#safeNames.has(name));
+      const analysed = analyse(statementsOf(text) as never, (name) => this.#safeNames.has(name));
+      const tenantSettings = /set/i.test(text) ? tenantAssignmentsIn(text) : [];
+      const facts = tenantSettings.length === 0 ? analysed : { ...analysed, tenantSettings };
       if (text.split(";").every((each) => ownStatement.test(each.trim()))) {
         this.#holdsFor = "all";
       }

@@ -1,6 +1,7 @@
 /** What a statement's text says about the session: filled by analyse.ts, read by the sessions. */
 
 import { nature } from "./nature.ts";
+import type { Assignment } from "./tenant-settings.ts";
 
 /** Reasons for keeping a client on its server connection, as bits. */
 export const pins = {
@@ -87,6 +88,8 @@ export type StatementFacts = {
   readonly changesParsing: boolean;
   /** Settings of one's own making that the text may change inside a function or DO block. */
   readonly customNames?: readonly string[];
+  /** The settings that name a tenant. Simple queries with other constants may share these facts, and must read their own. */
+  readonly tenantSettings?: readonly Assignment[];
   /** What sessions of a role or database begin with changes. */
   readonly changesDefaults: boolean;
   /** Calls pg_cancel_backend or pg_terminate_backend. */

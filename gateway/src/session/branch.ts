@@ -658,7 +658,9 @@ export class Branch implements Waiter {
     const ms = session.activity.executed(session.host.nowMs(), fingerprint);
     const { whole, shard } = session.link;
     if (whole?.meter === undefined) {
-      host.queries.ran(fingerprint, account, ms, result, ended === "failed", session.settings.now);
+      const { now } = session.settings;
+      const tenant = session.transaction?.tenantOfStatement(now, this.#server?.ledger.takeTenant()) ?? now;
+      host.queries.ran(fingerprint, account, ms, result, ended === "failed", tenant);
     } else {
       whole.meter.ran(shard as string, fingerprint, ms, result, ended === "failed");
     }

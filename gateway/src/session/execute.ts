@@ -7,6 +7,7 @@ import { type FrontendMessage, target } from "@quorate/wire/frontend.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { unparsed } from "../facts/statement-facts.ts";
+import { tenantValuesOf } from "../facts/tenant-settings.ts";
 import { doubt, mustDrain, note, noteOther } from "./admission.ts";
 import { aimParameters, aimStatement } from "./aim.ts";
 import { readsCurrent } from "./catch-up.ts";
@@ -73,7 +74,11 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
   request.extend();
   session.ensureTransaction().bind(message.portal(bytes), statement);
   let serverName = statement === undefined ? undefined : nameOnServer(session, server, statement, name);
-  const { signals = false, showsProcesses = false } = statement?.facts ?? {};
+  const { signals = false, showsProcesses = false, tenantSettings } = statement?.facts ?? {};
+  if (tenantSettings !== undefined && session.link.whole?.meter === undefined) {
+    const values = bytes.subarray(valuesAt, Math.min(next, end));
+    session.ensureTransaction().bindTenant(tenantValuesOf(tenantSettings, values));
+  }
   if (statement !== undefined && (signals || showsProcesses) && next <= end) {
     if (signals) {
       request.onlyOnce();
@@ -177,6 +182,9 @@ export function handleExecute(session: Session, bytes: Buffer, message: Frontend
   const fingerprint = statement === undefined ? 0 : host.queries.beginsPrepared(account, statement);
   const effects = facts?.effects ? facts : undefined;
   server.ledger.push(owed.execute, effects, statement, undefined, undefined, fingerprint);
+  if (facts?.tenantSettings !== undefined) {
+    server.ledger.namesTenant(transaction.boundTenant);
+  }
   server.link.send(bytes, at, next);
   return done;
 }

@@ -11,6 +11,7 @@ import { longestAnalysed } from "../facts/facts.ts";
 import { fingerprintOf, lookedAt } from "../facts/fingerprint.ts";
 import type { Known } from "../facts/patterns.ts";
 import { opaque, plainWrite } from "../facts/statement-facts.ts";
+import { tenantAssignmentsAt, tenantValuesOf } from "../facts/tenant-settings.ts";
 import { admit, doubt, noteOther, wantsFreshTemp } from "./admission.ts";
 import { aimText } from "./aim.ts";
 import { handleBind, handleClose, handleDescribe, handleExecute } from "./execute.ts";
@@ -247,6 +248,9 @@ function handleQuery(session: Session, bytes: Buffer, message: FrontendMessage):
   }
   const effects = facts.effects === null ? undefined : facts;
   server.ledger.push(owed.query, effects, undefined, undefined, undefined, fingerprint);
+  if (facts.tenantSettings !== undefined && session.link.whole?.meter === undefined) {
+    server.ledger.namesTenant(tenantValuesOf(tenantAssignmentsAt(bytes, textAt, next - 1)));
+  }
   session.statements.set("", undefined);
   server.statements.setUnnamed(undefined);
   session.activity.count();

@@ -2,7 +2,9 @@
 import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Change } from "../backend/settings.ts";
 import type { Statement } from "../backend/statements.ts";
+import { type TenantSettings, withValues } from "../backend/tenants.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
+import type { SettingValues } from "../facts/tenant-settings.ts";
 import { PendingSettings } from "./pending-settings.ts";
 
 /** What its statements do, as bits. */
@@ -28,6 +30,12 @@ export class Transaction {
   #resets: Set<string> | undefined;
   #portals: Map<string, Statement> | undefined;
   #unnamedPortal: Statement | undefined;
+  /** What the last Bind of a statement that names a tenant has given it. */
+  #boundTenant: SettingValues | undefined;
+  /** For the statistics: the session's settings, with the tenant that the transaction has named. */
+  #tenant: TenantSettings | undefined;
+  /** The statement that is being answered has ended the transaction, but still belongs to its tenant. */
+  #isTenantsLast = false;
 
   /** A statement is sent. */
   note(facts: StatementFacts): void {
@@ -79,10 +87,30 @@ export class Transaction {
     return name === "" ? this.#unnamedPortal : this.#portals?.get(name);
   }
 
+  get boundTenant(): SettingValues | undefined {
+    return this.#boundTenant;
+  }
+
+  bindTenant(values: SettingValues | undefined): void {
+    this.#boundTenant = values;
+  }
+
+  /** A statement has run, and has set `named`. Returns the settings that say for which tenant it counts. */
+  tenantOfStatement(ofSession: TenantSettings, named: SettingValues | undefined): TenantSettings {
+    const tenant = named === undefined ? this.#tenant : withValues(this.#tenant ?? ofSession, named);
+    if (tenant === undefined) {
+      return ofSession;
+    }
+    this.#tenant = this.#isTenantsLast && named === undefined ? undefined : tenant;
+    this.#isTenantsLast = false;
+    return tenant;
+  }
+
   // --- settings: they are the session's when it commits
 
   /** A statement with an effect has completed. Returns changes that have become the session's. */
   completed(effect: Effect, rolledBack: boolean): readonly Change[] | undefined {
+    this.#isTenantsLast ||= effect.kind === "commit" || effect.kind === "rollback";
     if (this.#pending === undefined) {
       if (effect.kind !== "set" && effect.kind !== "reset-all") {
         return undefined;
@@ -112,6 +140,7 @@ export class Transaction {
   takeChanges(): readonly Change[] | undefined {
     const changes = this.#pending?.changes;
     this.#pending = undefined;
+    this.#tenant = undefined;
     this.#resets = undefined;
     return changes;
   }

@@ -101,9 +101,13 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     throw new Failure(errorBytes(ban));
   }
   if (transactions.current === undefined) {
-    meter.forgetKey();
+    meter.forgetTenant();
   } else if (endsTransaction(statement.node)) {
     meter.keepKey();
+  }
+  const executes = binding === undefined || binding.limit !== undefined;
+  if (executes && ("VariableSetStmt" in statement.node || /set_config/i.test(statement.text))) {
+    meter.maySet(statement, binding?.values);
   }
   try {
     await runToEnd(context, work);
@@ -111,8 +115,11 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     meter.ends(client.takeResultSize(), true);
     throw error;
   }
-  if (binding === undefined || binding.limit !== undefined) {
+  if (executes) {
     meter.ends(client.takeResultSize(), false);
+    if (as(statement.node, "TransactionStmt")?.chain === true) {
+      meter.forgetTenant();
+    }
   } else {
     meter.settle();
   }

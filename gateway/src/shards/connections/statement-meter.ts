@@ -4,8 +4,9 @@
  */
 import type { Pool } from "../../backend/pool.ts";
 import type { Settings } from "../../backend/settings.ts";
-import { TenantKey } from "../../backend/tenants.ts";
+import { TenantKey, type TenantSettings, withValues } from "../../backend/tenants.ts";
 import { fingerprintOf, lookedAt } from "../../facts/fingerprint.ts";
+import { type Assignment, tenantAssignmentsIn, tenantValuesOf } from "../../facts/tenant-settings.ts";
 import type { Meter, ResultSize } from "../../stats/meter.ts";
 
 type Statement = { readonly text: string };
@@ -25,6 +26,7 @@ type State =
   | "general";
 
 const fingerprints = new WeakMap<Statement, number>();
+const assignments = new WeakMap<Statement, readonly Assignment[]>();
 
 const beginningOf = ({ text }: Statement): Buffer => Buffer.from(text.slice(0, lookedAt + 1));
 
@@ -34,6 +36,8 @@ export class StatementMeter implements Meter {
   readonly #key = new TenantKey();
   /** "earlier": the key is that of an earlier statement of the transaction, and so also of its COMMIT. */
   #keyIs: "none" | "earlier" | "present" = "none";
+  /** The session's settings, with the tenant that the transaction has named. */
+  #named: TenantSettings | undefined;
   #state: State = "idle";
   #passedTo = "";
   #statement: Statement | undefined;
@@ -71,9 +75,20 @@ export class StatementMeter implements Meter {
     return this.#key;
   }
 
-  /** No later statement belongs to the key of an earlier one. */
-  forgetKey(): void {
+  /** No later statement belongs to the key of an earlier one, or to a tenant that it has named. */
+  forgetTenant(): void {
     this.#keyIs = "none";
+    this.#named = undefined;
+  }
+
+  /** The present statement is executed, and may name a tenant by a setting. `bind` is what follows the names in Bind. */
+  maySet(statement: Statement, bind: Buffer | undefined): void {
+    const found = assignments.get(statement) ?? tenantAssignmentsIn(statement.text);
+    assignments.set(statement, found);
+    const values = tenantValuesOf(found, bind);
+    if (values !== undefined) {
+      this.#named = withValues(this.#named ?? this.#session.settings, values);
+    }
   }
 
   /** The present statement ends the transaction, so it belongs to that transaction's last key. */
@@ -95,7 +110,7 @@ export class StatementMeter implements Meter {
   begins(statement: Statement): number {
     const { account, host } = this.#pool;
     let ofText = fingerprints.get(statement);
-    if (ofText === undefined || !host.queries.get(ofText ^ account.mark)?.text) {
+    if (ofText === undefined || host.queries.textOf(ofText ^ account.mark) === "") {
       const bytes = beginningOf(statement);
       ofText ??= fingerprintOf(bytes, 0, bytes.length);
       fingerprints.set(statement, ofText);
@@ -115,7 +130,7 @@ export class StatementMeter implements Meter {
   /** The statement of the general path has ended, and its client has got this much. */
   ends({ rows, bytes }: ResultSize, failed: boolean): void {
     const { account, host } = this.#pool;
-    if (!host.queries.get(this.#fingerprint)?.text) {
+    if (host.queries.textOf(this.#fingerprint) === "") {
       const text = beginningOf(this.#statement as Statement); // it was forgotten meanwhile
       host.queries.begins(account, this.#fingerprint ^ account.mark, text, 0, text.length);
     }
@@ -181,7 +196,7 @@ export class StatementMeter implements Meter {
 
   #count(): void {
     const { account, host } = this.#pool;
-    const tenant = this.#keyIs === "present" ? this.#key : this.#session.settings;
+    const tenant = this.#keyIs === "present" ? this.#key : (this.#named ?? this.#session.settings);
     const query = host.queries.count(
       this.#fingerprint,
       account,

@@ -168,7 +168,7 @@ export class FastPath implements RoundTripOwner {
       }
       return true;
     }
-    meter.forgetKey();
+    meter.forgetTenant();
     transactions.beginSettled(fastPlan.modes);
     client.send(fastPlan.tag);
     client.active();
@@ -290,6 +290,9 @@ export class FastPath implements RoundTripOwner {
       this.#watch = watchForDeadlock(this.context, shardSession);
     }
     shardSessions.passed(shardSession);
+    if (transaction === undefined) {
+      this.context.meter.forgetTenant();
+    }
     this.context.meter.passes(shardSession.shard, byId !== undefined);
     this.#reader.noteKey(reading, bytes, this.context.meter);
     shardSession.session.statements.areParsedWith(this.context.catalog.steadyDefinitions);
