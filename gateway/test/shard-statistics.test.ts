@@ -2,6 +2,7 @@
 import { descendants, poll, sendSignal } from "@quorate/common";
 import { test } from "tap";
 import { runCommand } from "../src/admin/commands.ts";
+import { checkLocalTenants } from "./lib/local-tenants.ts";
 import { startShards } from "./lib/shards.ts";
 
 /** As in PostgreSQL's wiki. */
@@ -178,6 +179,10 @@ test("statistics on three shards", async (t) => {
     t.match(found, { calls: 1, rows: 1, shards: { length: 3 } });
   });
 
+  await t.test("a tenant that is named for one transaction", async (t) => {
+    await checkLocalTenants(t, await connect(), shards.gateway.worker);
+  });
+
   await t.test("a reset reaches all shards", async (t) => {
     const [admin, clerk] = [await connect(), await connect("clerk")];
     const calls = "select sum(calls)::int from pg_stat_statements where query ~ '^select cents . cents'";
@@ -211,32 +216,49 @@ test("statistics on three shards", async (t) => {
     },
   );
 
-  await t.test("a shard that doesn't answer is named, and leaves no wrong sum", async (t) => {
+  await t.test("a shard that doesn't answer is named in an error, instead of being left out", async (t) => {
     const client = await connect();
-    const warnings: string[] = [];
-    client.on("notice", ({ message = "" }) => warnings.push(message));
-    const missing = "select application_name from pg_stat_activity where backend_type = 'missing shard'";
+    const sessions = "select count(*) from pg_stat_activity";
     const counters = "select n_tup_ins, seq_scan from pg_stat_user_tables where relname = 'wallets'";
+    const missing = { code: "55000", message: /shard "s3"/, hint: /SET quorate\.shard/ };
     const postmaster = shards.servers[2]?.pid() as number;
     const frozen = [postmaster, ...descendants(postmaster).map(({ pid }) => pid)];
     const signal = (name: NodeJS.Signals) => frozen.map((pid) => sendSignal(pid, name));
     try {
       signal("SIGSTOP");
-      t.same(await rows(missing, client), [["s3"]], "while it hangs");
-      t.same(await rows(counters, client), [[null, null]]);
+      await t.rejects(client.query(sessions), missing, "while it hangs");
       await t.rejects(client.query("select pg_stat_reset()"), { code: "57P03" });
     } finally {
       signal("SIGCONT");
     }
-    await until(`select count(*)::int from (${missing}) m`, 0, client);
+    await poll(() => client.query(sessions).catch(() => false), { what: "s3 to answer", timeoutMs: 60_000 });
 
-    warnings.length = 0;
     await shards.servers[2]?.kill9();
-    t.same(await rows(counters, client), [[null, null]]);
-    t.match(warnings, { length: 1, 0: /shard "s3" are missing/ });
-    await client.query("select from pg_locks where pid = pg_backend_pid()");
-    t.equal(warnings.length, 1, "a question about the own process needs no other shard");
-    await client.query("set client_min_messages = error");
-    await t.rejects(client.query("select count(*) from pg_locks"), { code: "55000", message: /shard "s3"/ });
+    const all = [
+      `${sessions} where state = 'active'`,
+      "select count(*) from pg_locks",
+      "select count(*) from pg_stat_progress_vacuum",
+      "select count(*) from pg_stat_statements",
+      "select sum(xact_commit) from pg_stat_database",
+      "select pg_blocking_pids(1520000001)",
+      counters,
+    ];
+    for (const sql of all) {
+      await t.rejects(client.query(sql), missing, sql);
+    }
+    await t.resolves(
+      client.query("select from pg_locks where pid = pg_backend_pid()"),
+      "a question about the own process needs no other shard",
+    );
+    for (const way of [
+      "quorate.shard = 's1'",
+      "quorate.shard = 's2'",
+      "quorate_sharding.own_statistics = on",
+    ]) {
+      await client.query(`reset all; set ${way}`);
+      for (const sql of all) {
+        await t.resolves(client.query(sql), `${way}: ${sql}`);
+      }
+    }
   });
 });

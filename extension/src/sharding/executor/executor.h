@@ -140,7 +140,7 @@ extern void shard_redirect_statistics(Query *query);
 extern bool shard_wants_all_statistics(void);
 extern void shard_send_text(StringInfo into, const char *text);
 extern StringInfo shard_begin_statistics_question(char kind);
-extern List *shard_ask_for_statistics(StringInfo question, int level, List **missing);
+extern List *shard_ask_for_statistics(StringInfo question, bool is_action);
 extern int	shard_pid_for_others(int shard, int pid);
 extern bool shard_is_others_pid(int number);
 extern int	shard_own_pid_in(int shard, int number);

@@ -16,9 +16,8 @@
  * process of another shard gets a number that has its shard and its pid, so that
  * no signal can reach a process of the wrong shard.
  *
- * A shard that doesn't answer causes a warning.  Its rows are missing then, and
- * counters are null, because a partial sum would make a used index look unused.
- * A session that gets no warnings gets an error instead.
+ * A shard that doesn't answer is an error.  A partial count would look like a
+ * true one, and a used index like an unused one, because tools hide warnings.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on catalogs.
  *
@@ -110,14 +109,10 @@ typedef struct Memory
 	TimestampTz fetched_at;		/* 0: never */
 	MemoryContext context;
 	HTAB	   *others;
-	bool		is_whole;		/* all shards have answered */
 } Memory;
 
 static bool gateway_answers = false;
 static bool wants_own = false;
-
-/* The start of the last statement that has missed a shard's answer */
-static TimestampTz missed_in = 0;
 
 static bool
 is_among(const char *name, const char *names)
@@ -358,16 +353,15 @@ shard_begin_statistics_question(char kind)
 }
 
 /*
- * Returns the answers of the shards that have one, as gateway/src/shards/questions/statistics.ts
- * has packed them.  Each of the others is reported at "level", and named in "missing".
+ * Returns the answers of the shards, as gateway/src/shards/questions/statistics.ts has
+ * packed them.  If the question is an action, such as a signal, a shard's error keeps its code.
  */
 List *
-shard_ask_for_statistics(StringInfo question, int level, List **missing)
+shard_ask_for_statistics(StringInfo question, bool is_action)
 {
 	StringInfo	all = shard_ask_others_at_length("statistics", question);
 	List	   *answers = NIL;
 
-	*missing = NIL;
 	while (all->cursor < all->len)
 	{
 		const char *shard = pq_getmsgrawstring(all);
@@ -381,22 +375,18 @@ shard_ask_for_statistics(StringInfo question, int level, List **missing)
 			answers = lappend(answers, answer);
 			continue;
 		}
-		*missing = lappend(*missing, pstrdup(shard));
-		missed_in = GetCurrentStatementStartTimestamp();
-		if (level >= ERROR)
-			ereport(level,
+		if (is_action)
+			ereport(ERROR,
 					(errcode(MAKE_SQLSTATE(code[0], code[1], code[2], code[3], code[4])),
 					 errmsg_internal("%s", answer->data),
 					 errcontext("while asking shard \"%s\"", shard)));
-		if (client_min_messages > WARNING)
-			ereport(ERROR,
-					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-					 errmsg("the statistics of shard \"%s\" are missing: %s", shard, answer->data),
-					 errhint("To see the other shards, use SET client_min_messages = warning.")));
-		ereport(WARNING,
-				(errmsg("the statistics of shard \"%s\" are missing: %s", shard, answer->data),
-				 errdetail("Its rows are left out, and counters that need it are null."),
-				 errhint("To see one shard alone, use SET quorate.shard.")));
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("the statistics of shard \"%s\" are missing: %s", shard, answer->data),
+				 errdetail("Without that shard, counts and sums would be too low."),
+				 errhint("Ask the reachable shards one by one, for example after SET quorate.shard = %s. "
+						 "The commands \"quorate sessions\" and \"quorate locks\" show all reachable shards together.",
+						 quote_literal_cstr(NameStr(this_shard.name)))));
 	}
 	return answers;
 }
@@ -531,14 +521,10 @@ static void
 fetch_counters(Memory *memory, Oid type)
 {
 	StringInfo	question = shard_begin_statistics_question('c');
-	List	   *answers = NIL;
-	List	   *missing;
+	List	   *answers;
 
 	pq_sendint32(question, memory->function);
-	/* A view has dozens of counters, and each would wait for the shard that doesn't answer. */
-	if (missed_in != GetCurrentStatementStartTimestamp())
-		answers = shard_ask_for_statistics(question, WARNING, &missing);
-	memory->is_whole = missed_in != GetCurrentStatementStartTimestamp();
+	answers = shard_ask_for_statistics(question, false);
 	forget_others(memory);
 	foreach_ptr(StringInfoData, answer, answers)
 	{
@@ -577,8 +563,6 @@ quorate_sql_counter_over_shards(PG_FUNCTION_ARGS)
 	{
 		if (memory->fetched_at != GetCurrentStatementStartTimestamp())
 			fetch_counters(memory, type);
-		if (!memory->is_whole)
-			PG_RETURN_NULL();
 		if ((entry = hash_search(memory->others, &key, HASH_FIND, NULL)) != NULL)
 			return own.isnull ? entry->value : add_counters(type, own.value, entry->value);
 	}
@@ -626,10 +610,8 @@ answer_counters(StringInfo question, StringInfo answer)
 static void
 fetch_blockers(Memory *memory)
 {
-	List	   *missing;
-	List	   *answers = shard_ask_for_statistics(shard_begin_statistics_question('b'), WARNING, &missing);
+	List	   *answers = shard_ask_for_statistics(shard_begin_statistics_question('b'), false);
 
-	memory->is_whole = missing == NIL;
 	forget_others(memory);
 	foreach_ptr(StringInfoData, answer, answers)
 	{
@@ -648,8 +630,7 @@ fetch_blockers(Memory *memory)
 			MemoryContextSwitchTo(old);
 		}
 	}
-	/* If a shard hangs, it isn't asked again for each row. */
-	memory->fetched_at = GetCurrentTimestamp() + (memory->is_whole ? 0 : USECS_PER_MINUTE);
+	memory->fetched_at = GetCurrentTimestamp();
 }
 
 /* (pid) */
@@ -665,8 +646,6 @@ quorate_sql_blockers_over_shards(PG_FUNCTION_ARGS)
 	if (TimestampDifferenceExceeds(memory->fetched_at, GetCurrentTimestamp(), BLOCKERS_KEPT_MS))
 		fetch_blockers(memory);
 	entry = hash_search(memory->others, &waiter, HASH_FIND, NULL);
-	if (entry == NULL && !memory->is_whole)
-		PG_RETURN_NULL();
 	PG_RETURN_ARRAYTYPE_P(entry != NULL ? DatumGetArrayTypePCopy(entry->value) : construct_empty_array(INT4OID));
 }
 
@@ -714,14 +693,13 @@ quorate_sql_signal_over_shards(PG_FUNCTION_ARGS)
 	if (shard_is_others_pid(pid) && shard_wants_all_statistics())
 	{
 		StringInfo	question = shard_begin_statistics_question('s');
-		List	   *missing;
 		List	   *answers;
 
 		/* The gateway reads the pid, and asks only its shard. */
 		pq_sendint32(question, PG_GETARG_OID(0));
 		pq_sendint64(question, Min(PG_GETARG_INT64(2), LONGEST_SIGNAL_MS));
 		pq_sendint32(question, pid);
-		answers = shard_ask_for_statistics(question, ERROR, &missing);
+		answers = shard_ask_for_statistics(question, true);
 		if (answers != NIL && ((StringInfo) linitial(answers))->len > 0)
 			PG_RETURN_BOOL(pq_getmsgbyte(linitial(answers)) != 0);
 	}
@@ -775,14 +753,13 @@ quorate_sql_reset_over_shards(PG_FUNCTION_ARGS)
 	if (shard_wants_all_statistics() && role != NULL && database != NULL)
 	{
 		StringInfo	question = shard_begin_statistics_question('z');
-		List	   *missing;
 
 		pq_sendint32(question, is_built_in ? function : InvalidOid);
 		shard_send_text(question, role);
 		shard_send_text(question, database);
 		pq_sendint64(question, is_of_table ? key_of(COUNTS_USE, first) : PG_GETARG_INT64(3));
 		pq_sendbyte(question, PG_GETARG_BOOL(4));
-		(void) shard_ask_for_statistics(question, ERROR, &missing);
+		(void) shard_ask_for_statistics(question, true);
 	}
 	return result;
 }

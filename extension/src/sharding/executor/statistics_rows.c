@@ -338,30 +338,6 @@ take_value(StringInfo answer)
 	return text;
 }
 
-/* Many tools show no warnings, so pg_stat_activity has this row in the place of a shard that didn't answer.  No process has its pid. */
-static Row *
-row_of_missing(TupleDesc columns, const char *shard)
-{
-	Row		   *row = new_row(columns);
-
-	for (int i = 0; i < columns->natts; i++)
-	{
-		const char *name = NameStr(TupleDescAttr(columns, i)->attname);
-
-		if (strcmp(name, "pid") == 0)
-			row->values[i] = Int32GetDatum(PG_INT32_MAX);
-		else if (strcmp(name, "backend_type") == 0)
-			row->values[i] = CStringGetTextDatum("missing shard");
-		else if (strcmp(name, "application_name") == 0)
-			row->values[i] = CStringGetTextDatum(shard);
-		else if (strcmp(name, "query") == 0)
-			row->values[i] = CStringGetTextDatum(psprintf("<the sessions of shard %s are missing>", shard));
-		else
-			row->nulls[i] = true;
-	}
-	return row;
-}
-
 static List *
 others_rows(Oid function, TupleDesc columns, NullableDatum argument)
 {
@@ -370,18 +346,12 @@ others_rows(Oid function, TupleDesc columns, NullableDatum argument)
 	bool		is_text = argument_type_of(function) == TEXTOID;
 	List	   *rows = NIL;
 	List	   *answers;
-	List	   *missing;
 
 	pq_sendint32(question, is_built_in(function) ? function : InvalidOid);
 	pq_sendint32(question, columns->natts);
 	pq_sendint32(question, argument.isnull || is_text ? 0 : DatumGetInt32(argument.value));
 	shard_send_text(question, is_text ? TextDatumGetCString(argument.value) : "");
-	answers = shard_ask_for_statistics(question, WARNING, &missing);
-	if (function == F_PG_STAT_GET_ACTIVITY && argument.isnull)
-	{
-		foreach_ptr(char, shard, missing)
-			rows = lappend(rows, row_of_missing(columns, shard));
-	}
+	answers = shard_ask_for_statistics(question, false);
 	foreach_ptr(StringInfoData, answer, answers)
 	{
 		while (answer->cursor < answer->len)
