@@ -1,7 +1,10 @@
 /** Incidents are staged on the production layout, and diagnosed with the commands of docs/diagnose.md. */
-import { run, sendSignal } from "@quorate/common";
+import { poll, run, sendSignal } from "@quorate/common";
+import { tellToEnd } from "@quorate/control/internal/end-all.ts";
+import { joinSessions } from "@quorate/control/internal/join-sessions.ts";
+import { takeSnapshot } from "@quorate/control/internal/snapshot.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 import { connect, observerOf } from "./lib/incidents.ts";
 
@@ -191,10 +194,11 @@ await t.test("a follower holds vacuum back, and is the only one that uses an ind
 });
 
 await t.test("a connection leak", async (t) => {
+  const leaked = [];
   for (let count = 0; count < 50; count++) {
-    await (await connect(t, count % 2 === 0 ? first : second, "mailer")).query(
-      `select total from orders where id = ${count}`,
-    );
+    const client = await connect(t, count % 2 === 0 ? first : second, "mailer");
+    await client.query(`select total from orders where id = ${count}`);
+    leaked.push(client);
   }
   const { clients } = await until("sessions", {}, (seen) => isWhole(seen) && seen.states.idle === 50);
   t.match(clients[0], {
@@ -209,7 +213,61 @@ await t.test("a connection leak", async (t) => {
   );
   t.match(
     findings.find(({ check }) => check === "leak"),
-    { command: "quorate sessions --application mailer" },
+    { command: "quorate sessions --application mailer", cause: /quorate session end-all/ },
+  );
+
+  leaked.push(await connect(t, cluster.url(follower), "mailer"));
+  const [busy, other] = [await connect(t, first, "mailer"), await connect(t, first, "shop")];
+  await busy.query("begin; select 1");
+  await t.rejects(ask("session end-all", { yes: true }), {
+    code: "bad_option",
+    message: /at least one filter/,
+  });
+  await t.rejects(ask("session end-all", { idleFor: "soon" }), { code: "bad_option" });
+  await t.rejects(ask("session end-all", { idleFor: "1s", state: "active" }), { code: "bad_option" });
+  for (const filter of [
+    { idleFor: "1h" },
+    { address: "192.0.2.1" },
+    { database: "x" },
+    { user: "postgres" },
+  ]) {
+    const { matched } = await ask("session end-all", { ...filter, yes: true });
+    t.equal(matched, 0, JSON.stringify(filter));
+  }
+  const words = ["session", "end-all", "--application", "mailer", "--state", "idle", "--idle-for", "1ms"];
+  t.match(await shown(t, ...words), { code: 1, stdout: /would end 51 sessions.*add --yes/s });
+  t.equal((await until("sessions", { application: "mailer" }, isWhole)).total, 52, "nothing was ended");
+
+  // A session that no longer matches when its gateway or its node is told to end it is spared.
+  const found = await poll(
+    async () => {
+      const all = joinSessions(await takeSnapshot(cluster.open));
+      const own = all.filter(({ session }) => session.application === "mailer");
+      return own.length === 52 && own;
+    },
+    { what: "all of its sessions to be listed", timeoutMs: 90_000 },
+  );
+  t.same((await tellToEnd(found, { idleMs: 3_600_000 })).told, [], "not idle for so long");
+  t.same((await tellToEnd(found, { state: "active" })).told, [], "in another state");
+
+  t.match(await shown(t, ...words, "--yes"), { code: 0, stdout: /^Ended \d+ session|^No session matches/ });
+  t.notOk((await Promise.all(leaked.map((each) => each.begin("select 1")))).includes("ok"));
+  t.same([await busy.begin("select 1"), await other.begin("select 1")], ["ok", "ok"]);
+  const endRest = async () => {
+    const asJson = ["--application", "mailer", "--yes", "--json", "--dir", cluster.dir];
+    const result = JSON.parse((await quorate("session", "end-all", ...asJson)).stdout);
+    return (result.matched > 0 || isWhole(result)) && result;
+  };
+  t.match(await poll(endRest, { what: "the gateway to answer", timeoutMs: 90_000 }), {
+    confirmed: true,
+    matched: 1,
+    ended: 1,
+    sessions: [{ state: "idle in transaction" }],
+  });
+  t.equal(
+    (await onLeader("select from pg_stat_activity where usename = 'app' and state = 'idle in transaction'"))
+      .rowCount,
+    0,
   );
 });
 

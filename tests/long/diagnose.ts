@@ -1,4 +1,5 @@
 /** The commands of docs/diagnose.md on shards behind a standalone gateway, at a large size, and with suspension. */
+import { descendants, sendSignal } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -91,6 +92,28 @@ await t.test("shards", async (t) => {
       ["public.orders"],
     );
     t.same((await ask("doctor", {})).gaps, []);
+  });
+
+  await t.test("while a shard is down, the views fail, and the commands say what is missing", async (t) => {
+    const [client, leaked] = [
+      await connect(t, cluster.url, "monitor"),
+      await connect(t, cluster.url, "mailer"),
+    ];
+    await leaked.query("begin");
+    await leaked.query(update(one));
+    const down = cluster.shard("s2");
+    const postmasters = down.ids.map((id) => down.postmasterPid(id));
+    const frozen = postmasters.flatMap((pid) => [pid, ...descendants(pid).map((each) => each.pid)]);
+    const signal = (name: NodeJS.Signals) => frozen.map((pid) => sendSignal(pid, name));
+    t.teardown(() => void signal("SIGCONT"));
+    signal("SIGSTOP");
+    t.equal(await client.begin("select count(*) from pg_stat_activity"), "55000");
+    const names = ["sessions", "locks", "vacuum", "tables", "indexes", "doctor"] as const;
+    for (const [at, { gaps }] of (await Promise.all(names.map((name) => ask(name, {})))).entries()) {
+      t.match(JSON.stringify(gaps), /"name":"s2/, String(names[at]));
+    }
+    t.match(await ask("session end-all", { application: "mailer", yes: true }), { ended: 1, gaps: [{}] });
+    t.not(await leaked.begin("commit"), "ok");
   });
 });
 

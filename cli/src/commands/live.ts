@@ -31,7 +31,38 @@ const withLimit = <Given extends { json?: boolean; limit?: number }>(options: Gi
 const liveCommand = (program: Command, name: string, summary: string, example: string): Command =>
   clusterCommand(program, name, summary, example).addOption(jsonOption()).hook("preAction", shareConnections);
 
-function addSessions(program: Command): void {
+function addEndAll(session: Command, exit: Exit): void {
+  const states = sessionStates.filter((state) => state !== "prepared");
+  liveCommand(
+    session,
+    "end-all",
+    "end all sessions of clients that match the filters. Without --yes, it only shows them, and exits with 1",
+    "quorate session end-all --application mailer --idle-for 10min --yes",
+  )
+    .option("--application <name>", "end only sessions with this application_name")
+    .option("--user <name>", "end only this role's sessions")
+    .option("--database <name>", "end only sessions in this database")
+    .option("--address <address>", "end only the sessions of the client at this IP address")
+    .addOption(
+      new Option("--state <state>", "end only sessions in this state").choices(
+        states.map((state) => state.replaceAll(" ", "-")),
+      ),
+    )
+    .option(
+      "--idle-for <duration>",
+      "end only sessions that have been idle for so long, also in a transaction",
+    )
+    .option("--yes", "confirm the command")
+    .action(async ({ state, ...options }) => {
+      const input = { ...options, state: state?.replaceAll("-", " ") };
+      const { confirmed, matched, stillRunning, gaps } = await run("session end-all", input, async (result) =>
+        print((await sessionsFormat()).endAllLines(result)),
+      );
+      exit((!confirmed && matched > 0) || stillRunning.length > 0 || gaps.length > 0 ? 1 : 0);
+    });
+}
+
+function addSessions(program: Command, exit: Exit): void {
   liveCommand(
     program,
     "sessions",
@@ -64,7 +95,7 @@ function addSessions(program: Command): void {
   const session = commandGroup(
     program,
     "session",
-    "cancel a session's statement, or end the session",
+    "cancel a session's statement, or end sessions",
     "quorate session end 3f9a1c07be",
   );
   const summaries = {
@@ -80,6 +111,7 @@ function addSessions(program: Command): void {
         );
       });
   }
+  addEndAll(session, exit);
 }
 
 function addRelations(program: Command): void {
@@ -136,6 +168,6 @@ export function addLive(program: Command, exit: Exit): void {
       exit(doctorCodes.unknown);
     }
   });
-  addSessions(program);
+  addSessions(program, exit);
   addRelations(program);
 }

@@ -2,6 +2,7 @@
 import type { Target } from "@quorate/control/deployment/target.ts";
 import type {
   ClientGroup,
+  EndAllResult,
   Lock,
   LockNode,
   LocksResult,
@@ -49,6 +50,11 @@ const groupColumns: readonly Column<ClientGroup>[] = [
   ["MAX IDLE", "number", ({ longestIdleMs }) => (longestIdleMs === 0 ? "-" : briefTime(longestIdleMs))],
 ];
 
+const groupLines = (clients: readonly ClientGroup[]): string[] => [
+  ...table(groupColumns, clients.slice(0, maxGroups)),
+  ...(clients.length > maxGroups ? [`and ${counted(clients.length - maxGroups, "smaller client")}`] : []),
+];
+
 export function sessionLines(result: SessionsResult): string[] {
   const { total, states, sessions, clients, nodes, gateways } = result;
   const byState = Object.entries(states).map(([state, count]) => `${count} ${state}`);
@@ -73,8 +79,7 @@ export function sessionLines(result: SessionsResult): string[] {
   return [
     ...head,
     "",
-    ...table(groupColumns, clients.slice(0, maxGroups)),
-    ...(clients.length > maxGroups ? [`and ${counted(clients.length - maxGroups, "smaller client")}`] : []),
+    ...groupLines(clients),
     "",
     ...table(sessionColumns, sessions),
     ...(hidden > 0
@@ -185,3 +190,29 @@ export function lockLines(result: LocksResult, target: Target): string[] {
 
 export const signalLines = ({ done, session }: SignalResult): string[] =>
   wrap(`${done === "ended" ? "Ended" : "Sent a cancel request to"} ${describeSession(session)}.`);
+
+export function endAllLines(result: EndAllResult): string[] {
+  const { confirmed, matched, ended, stillRunning, clients, gaps } = result;
+  if (matched === 0) {
+    return [...coverageLines(result), "No session matches, and nothing was changed."];
+  }
+  const groups = clients.length === 0 ? [] : ["", ...groupLines(clients)];
+  if (!confirmed) {
+    return [
+      ...coverageLines(result),
+      `This would end ${counted(matched, "session")}, and roll back any open transaction in them:`,
+      ...groups,
+      "",
+      "Nothing was changed. To end them, add --yes.",
+    ];
+  }
+  const spared = matched - ended - stillRunning.length;
+  const why = `had left or no longer matched${gaps.length > 0 ? ", or couldn't be reached" : ""}`;
+  const slow = `${counted(stillRunning.length, "session")} didn't end in time, and may wait for a disk or for the quorum. See "quorate status".`;
+  return [
+    ...coverageLines(result),
+    ...wrap(`Ended ${counted(ended, "session")}.${spared > 0 ? ` Another ${spared} ${why}.` : ""}`),
+    ...(stillRunning.length === 0 ? [] : wrap(slow)),
+    ...groups,
+  ];
+}

@@ -15,7 +15,7 @@ import { showEach } from "./clusters.ts";
 import type { AdminHost } from "./host.ts";
 import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
-import { showSessions, signalSession } from "./sessions.ts";
+import { showSessions, signalSessions } from "./sessions.ts";
 import { takeUsage } from "./usage-report.ts";
 
 const shows: Record<string, (worker: AdminHost) => Table> = {
@@ -52,7 +52,7 @@ const help = [
 export function runCommand(worker: AdminHost, words: readonly string[]): Table {
   const [first = "", second = "", third = ""] = words.map((word) => word.toUpperCase());
   if (second === "SESSION" && (first === "CANCEL" || first === "KILL")) {
-    return signalSession(worker, first, third.toLowerCase());
+    return signalSessions(worker, first, words.slice(2));
   }
   switch (first) {
     case "SHOW": {

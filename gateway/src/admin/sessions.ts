@@ -53,7 +53,7 @@ function stateOfWhole(sessions: readonly Session[], nowMs: number): [state: stri
  */
 function queryOf({ link, branch, activity }: Session, state: string): string | null {
   const meter = link.whole?.meter;
-  const textOf = (fingerprint = 0): string => branch.pool.host.queries.get(fingerprint)?.text ?? "";
+  const textOf = (fingerprint = 0): string => branch.pool.host.queries.textOf(fingerprint);
   if (state === "idle") {
     return textOf(meter?.last ?? activity.lastFingerprint).slice(0, longestQuery) || null;
   }
@@ -129,11 +129,11 @@ const terminated = wireError("FATAL", "57P01", "terminating connection due to ad
 
 /**
  * It goes the way of the client's own cancel request, so its server connection isn't given to another client until
- * that has arrived. Returns no row if this worker has no such session.
+ * that has arrived.
  */
-export function signalSession(worker: AdminHost, verb: "CANCEL" | "KILL", id: string): Table {
-  const parts = partsById(worker).get(id) ?? [];
-  const whole = parts[0]?.session.link.whole;
+function signal(parts: readonly Part[], verb: "CANCEL" | "KILL"): void {
+  const [{ session: first }] = parts as [Part];
+  const { whole } = first.link;
   if (whole === undefined) {
     for (const { session, clients } of parts) {
       clients.cancelSession(session, () => {});
@@ -141,9 +141,35 @@ export function signalSession(worker: AdminHost, verb: "CANCEL" | "KILL", id: st
   } else {
     whole.cancel(() => {});
   }
-  if (verb === "KILL" && parts[0] !== undefined) {
-    parts[0].session.fatal(terminated);
-    parts[0].session.closed(); // a client that reads nothing would keep its link, and so its locks, for longer
+  if (verb === "KILL") {
+    first.fatal(terminated);
+    first.closed(); // a client that reads nothing would keep its link, and so its locks, for longer
   }
-  return { columns: ["session"], rows: parts.length > 0 ? [[id]] : [], tag: verb };
+}
+
+/**
+ * `words` are `id[,id…]`, perhaps followed by `IF state[,state…] milliseconds`. With that condition, only those are
+ * signalled that have been in one of these states for so long. Returns a row for each session that was signalled.
+ */
+export function signalSessions(worker: AdminHost, verb: "CANCEL" | "KILL", words: readonly string[]): Table {
+  const [ids = "", keyword, states = "", forMs = "0"] = words.map((word) => word.toLowerCase());
+  if (keyword !== undefined && (keyword !== "if" || words.length !== 4 || !/^\d+$/.test(forMs))) {
+    throw new Error(`${verb} SESSION takes one id, or several with commas and no spaces between them`);
+  }
+  const [all, nowMs] = [partsById(worker), worker.nowMs()];
+  const isWanted = (parts: readonly Part[]): boolean => {
+    const [state, stateMs] = stateOfWhole(
+      parts.map(({ session }) => session),
+      nowMs,
+    );
+    return (
+      keyword === undefined || (states.split(",").includes(state) && Math.max(0, stateMs) >= Number(forMs))
+    );
+  };
+  // All are chosen first, because the end of one session may wake another.
+  const chosen = [...new Set(ids.split(","))].filter((id) => all.has(id) && isWanted(all.get(id) ?? []));
+  for (const id of chosen) {
+    signal(all.get(id) ?? [], verb);
+  }
+  return { columns: ["session"], rows: chosen.map((id) => [id]), tag: verb };
 }

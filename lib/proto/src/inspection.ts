@@ -124,4 +124,20 @@ export const inspectionOperations = {
     }),
     z.boolean(),
   ],
+  /**
+   * Ends those of the sessions that have been in one of the `states` for `forMs`, and returns their ids. The states have
+   * the names that a gateway gives them. `filter` is for the log.
+   */
+  endSessions: [
+    z.object({
+      filter: z.record(text, text),
+      states: z.array(z.enum(["waiting", "active", "idle", "idle in transaction"])),
+      forMs: z.int().nonnegative(),
+      at: z.union([
+        z.object({ gateway: text, ids: z.array(text) }),
+        z.object({ processes: z.array(z.object({ id: text, pid: z.int(), started: text })) }),
+      ]),
+    }),
+    z.array(text),
+  ],
 } as const;

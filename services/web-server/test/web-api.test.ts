@@ -147,6 +147,7 @@ t.test("a viewer sees no values, and ends nothing", async (t) => {
     return (await fetch(`http://127.0.0.1:${door.port}/api/v1/sessions/${signal}`, asked)).status;
   };
   t.same([await post(look, "cancel"), await post(look, "end"), calls], [403, 403, []]);
+  t.same([await post(look, "end-all"), calls], [404, []], "only the command line has it");
   t.equal(await post(token(), "end"), 200, "control");
   t.same(calls, [{ name: "session end", input: { id: "abc", by: job.by } }]);
 });

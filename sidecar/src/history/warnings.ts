@@ -116,7 +116,7 @@ export function poolWarning(pools: readonly FullPool[]): Warning[] {
       kind: isStuck ? "clients_stuck" : "clients_wait",
       reason: `${waiting === 1 ? "1 client waits" : `${waiting} clients wait`} for a server connection (${pool}), because ${holders} keep ${held} of the pool's connections`,
       advice:
-        '"quorate sessions" shows which application keeps them, and "quorate session end" ends a session.',
+        '"quorate sessions" shows which application keeps them, and "quorate session end-all" ends its sessions.',
     },
   ];
 }

@@ -14,6 +14,12 @@ import { readActivity, sinceSql, startedSql } from "./activity.ts";
 import { isSampleDue, readSamples, type Sample, writeSamples } from "./earlier-sizes.ts";
 import { databasesSql, readRelations } from "./relations.ts";
 
+/** The call is in the select list, so that it runs only for rows that have passed all conditions. */
+const endAllSql = `select id, pg_terminate_backend(pid) as done
+  from json_to_recordset($1) as wanted (id text, pid int, started text) join pg_stat_activity using (pid)
+  where ${startedSql} = started and greatest(0, 1000 * extract(epoch from now() - state_change)) >= $3
+    and case when state = 'idle' then state when state like 'idle in%' then 'idle in transaction' else 'active' end = any ($2)`;
+
 export type InspectorOptions = {
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
@@ -43,10 +49,11 @@ export class Inspector implements Part {
     this.#options = options;
   }
 
-  readonly handlers: Pick<OperationHandlers, "activity" | "relations" | "signalSession"> = {
+  readonly handlers: Pick<OperationHandlers, "activity" | "relations" | "signalSession" | "endSessions"> = {
     activity: () => this.#shared("activity", () => this.#activity()),
     relations: ({ database }) => this.#relations(database),
     signalSession: (request) => this.#signal(request),
+    endSessions: (request) => this.#endAll(request),
   };
 
   suspend(isSuspended: boolean): void {
@@ -200,5 +207,23 @@ export class Inspector implements Part {
       ),
     );
     return rows[0]?.done === true;
+  }
+
+  async #endAll({ filter, states, forMs, at }: RequestOf<"endSessions">): Promise<string[]> {
+    const { node, logger } = this.#options;
+    const sessions = "gateway" in at ? at.ids : at.processes.map(({ id }) => id);
+    logger.info({ filter, sessions }, "an operator ends the sessions that match a filter");
+    if ("gateway" in at) {
+      const words = ["KILL", "SESSION", at.ids.join(), "IF", states.join(), String(forMs)];
+      const answer = await node.watchers.askGateway(at.gateway, words);
+      if ("error" in answer) {
+        throw refuse(`the gateway ${at.gateway} may not have done it: ${answer.error}`);
+      }
+      return answer.rows.map(([id]) => String(id));
+    }
+    const rows = await this.#inDatabase("postgres", (sql) =>
+      sql<{ id: string; done: boolean }>(endAllSql, [JSON.stringify(at.processes), states, forMs]),
+    );
+    return rows.flatMap(({ id, done }) => (done ? id : []));
   }
 }

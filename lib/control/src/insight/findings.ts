@@ -40,6 +40,8 @@ export function lockFindings({ trees, waitingForPool }: LocksResult): Finding[] 
 const sessionsOf = ({ application, address }: ClientGroup): string =>
   `quorate sessions ${application === "" && address !== null ? `--address ${shellWord(address)}` : `--application ${shellWord(application)}`}`;
 
+const cure = ' If they are leaked, end them with "quorate session end-all".';
+
 function largest(
   clients: readonly ClientGroup[],
   measure: "count" | "withServer",
@@ -48,7 +50,7 @@ function largest(
   return group === undefined || group[measure] === 0
     ? { cause: null, command: "quorate sessions" }
     : {
-        cause: `${whoIs(group)} holds the most, with ${counted(group[measure], "connection")}.${lastRan(group.lastQuery)}`,
+        cause: `${whoIs(group)} holds the most, with ${counted(group[measure], "connection")}.${cure}${lastRan(group.lastQuery)}`,
         command: sessionsOf(group),
       };
 }
@@ -112,11 +114,11 @@ export function leakFindings({ sessions, clients }: SessionsResult): Finding[] {
     const common = { check: "leak", command: sessionsOf(group) };
     if (open.length >= 5 || (open[0]?.stateMs ?? 0) >= 5 * minute) {
       const summary = `${whoIs(group)} has ${counted(open.length, "session")} idle in a transaction, for up to ${briefTime(open[0]?.stateMs ?? 0)}.`;
-      const cause = `It begins transactions and doesn't end them. Each keeps a server connection and its locks.${lastRan(open[0]?.query ?? null)}`;
+      const cause = `It begins transactions and doesn't end them. Each keeps a server connection and its locks.${cure}${lastRan(open[0]?.query ?? null)}`;
       return [{ ...common, severity: "warning", summary, cause }];
     }
     const summary = `${whoIs(group)} has ${counted(idle, "idle connection")}, for up to ${briefTime(group.longestIdleMs)}.`;
-    const cause = `If its pool is smaller than that, it leaks connections.${lastRan(group.lastQuery)}`;
+    const cause = `If its pool is smaller than that, it leaks connections, which "quorate session end-all" can end.${lastRan(group.lastQuery)}`;
     return idle >= 50 ? [{ ...common, severity: "notice", summary, cause }] : [];
   });
   return found.slice(0, maxFindings);

@@ -1,5 +1,5 @@
 /**
- * The results of `sessions`, `locks`, `session cancel`, `session end`, `tables`, `indexes`, `vacuum` and `doctor`.
+ * The results of `sessions`, `locks`, `session`, `tables`, `indexes`, `vacuum` and `doctor`.
  * Names and query texts are as clients chose them, so whoever shows them must escape them. Queries have no constants.
  * `shard` is null in a cluster without shards. A `command` is a complete shell command.
  */
@@ -137,6 +137,19 @@ export type SignalResult = {
   readonly done: "cancelled" | "ended";
   /** As it was just before. */
   readonly session: Session;
+};
+
+export type EndAllResult = Coverage & {
+  /** False: nothing was changed, and the result only shows what would be ended. */
+  readonly confirmed: boolean;
+  readonly matched: number;
+  /** The others have left or no longer matched when their turn came, or are behind one of the `gaps`. */
+  readonly ended: number;
+  /** The ids of those that were told to end, but haven't yet. */
+  readonly stillRunning: readonly string[];
+  /** Those that were ended, or else those that would be, as they were just before. `sessions` has at most 1,000. */
+  readonly clients: readonly ClientGroup[];
+  readonly sessions: readonly Session[];
 };
 
 /** Sizes and rows are those of the leaders, and scans those of all nodes. All are summed over the shards. */

@@ -23,7 +23,7 @@ export type SessionsInput = {
   readonly hideLiterals?: boolean;
 };
 
-const defaultLimit = 1_000;
+export const defaultLimit = 1_000;
 
 function countStates(sessions: readonly Session[]): SessionsResult["states"] {
   const byState = Map.groupBy(sessions, ({ state }) => state);
@@ -32,7 +32,7 @@ function countStates(sessions: readonly Session[]): SessionsResult["states"] {
   );
 }
 
-function groupsOf(sessions: readonly Session[]): ClientGroup[] {
+export function groupsOf(sessions: readonly Session[]): ClientGroup[] {
   const connected = sessions.filter(({ kind }) => kind !== "prepared");
   const groups = Map.groupBy(connected, ({ address, user, database, application }) =>
     JSON.stringify([address, user, database, application]),
@@ -58,7 +58,7 @@ function groupsOf(sessions: readonly Session[]): ClientGroup[] {
   return all.sort((a, b) => b.count - a.count);
 }
 
-function matches(session: Session, input: SessionsInput): boolean {
+export function matches(session: Session, input: SessionsInput): boolean {
   const fields = ["state", "user", "database", "application", "address"] as const;
   return (
     (input.internal === true || session.kind !== "internal" || session.state === "blocked") &&

@@ -4,22 +4,31 @@ import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { type Joined, joinSessions, type Process, transactionId } from "./join-sessions.ts";
-import type { SignalResult } from "./live-types.ts";
+import type { Session, SignalResult } from "./live-types.ts";
 import { canBeSignalled, remedyFor } from "./remedies.ts";
 import { type Snapshot, takeSnapshot } from "./snapshot.ts";
 
 type Request = RequestOf<"signalSession">;
 
-const signalTimeoutMs = 8_000;
+export const signalTimeoutMs = 8_000;
 /** A session that has been told to end gets this long. Then its server processes are terminated. */
 const graceMs = 2_000;
 const endMs = 15_000;
 
 /** An id that was listed while a gateway didn't answer names a transaction, which is still found afterwards. */
-function find(snapshot: Snapshot, id: string): Joined | undefined {
-  return joinSessions(snapshot).find(
-    ({ session, processes }) => session.id === id || processes.some((each) => transactionId(each) === id),
+function findAll(snapshot: Snapshot, ids: ReadonlySet<string>): Joined[] {
+  return joinSessions(snapshot).filter(
+    ({ session, processes }) => ids.has(session.id) || processes.some((each) => ids.has(transactionId(each))),
   );
+}
+
+const find = (snapshot: Snapshot, id: string): Joined | undefined => findAll(snapshot, new Set([id]))[0];
+
+function aboutOf(
+  { id, user, database, application, address, query }: Session,
+  by?: string,
+): Request["about"] {
+  return { id, user, database, application, address, query, by: by ?? null };
 }
 
 function notFound({ gaps }: Snapshot, id: string): Error {
@@ -45,21 +54,22 @@ function signalProcess(
   return manage(server.address, "signalSession", { ...request, at }, signalTimeoutMs);
 }
 
-/** A function can catch a cancel request, so the statement of a client that has been disconnected may run on. */
-async function untilGone(cluster: Shard, id: string, request: Omit<Request, "at">): Promise<void> {
-  const beganMs = performance.now();
+/**
+ * A function can catch a cancel request, so the statement of a client that has been disconnected may run on. Returns
+ * the ids of the sessions that are still there when the time is over.
+ */
+export async function untilGone(cluster: Shard, ids: readonly string[], by?: string): Promise<string[]> {
+  const [wanted, beganMs] = [new Set(ids), performance.now()];
   for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, 1_000)) {
-    const left = find(await takeSnapshot(cluster), id);
-    if (left === undefined) {
-      return;
-    }
+    const left = findAll(await takeSnapshot(cluster), wanted);
     const waitedMs = performance.now() - beganMs;
-    if (waitedMs > endMs) {
-      const message = `session ${id} was told to end, but still runs. It may wait for a disk or for the quorum: see "quorate status"`;
-      throw cliErrors.error("refused", message);
+    if (left.length === 0 || waitedMs > endMs) {
+      return left.map(({ session }) => session.id);
     }
-    if (waitedMs > graceMs) {
-      await Promise.all(left.processes.map((each) => signalProcess(request, each, true)));
+    // One session after the other, because each request takes one of the few connections that are reserved.
+    for (const { session, processes } of waitedMs > graceMs ? left : []) {
+      const request = { action: "end", about: aboutOf(session, by) } as const;
+      await Promise.all(processes.map((each) => signalProcess(request, each, true)));
     }
     await sleep(pauseMs);
   }
@@ -88,8 +98,7 @@ export async function signalSession(
     const message = `session ${id} is ${session.state}, so it has no statement to cancel. To disconnect it, run "quorate session end ${id}"`;
     throw cliErrors.error("refused", message);
   }
-  const { user, database, application, address, query } = session;
-  const request = { action, about: { id, user, database, application, address, query, by: by ?? null } };
+  const request = { action, about: { ...aboutOf(session, by), id } };
   const [process] = processes as [Process];
   const isDone =
     gateway === undefined
@@ -103,8 +112,9 @@ export async function signalSession(
   if (!isDone) {
     throw notFound(snapshot, id);
   }
-  if (action === "end") {
-    await untilGone(cluster, session.id, request);
+  if (action === "end" && (await untilGone(cluster, [session.id], by)).length > 0) {
+    const message = `session ${id} was told to end, but still runs. It may wait for a disk or for the quorum: see "quorate status"`;
+    throw cliErrors.error("refused", message);
   }
   return { done: action === "end" ? "ended" : "cancelled", session };
 }

@@ -9,6 +9,9 @@ const relations = () => import("../insight/relations.ts");
 /** `hideLiterals` is for a viewer's login. It leaves out the names of prepared transactions and the keys of tenants. */
 const forViewers = { hideLiterals: flag };
 
+/** An empty filter is more likely an unset variable of a script than a wish to end all sessions without a name. */
+const filter = z.string().min(1, "a filter can't be empty").exactOptional();
+
 const signalRow = (action: "cancel" | "end") =>
   row({
     scope: "either",
@@ -47,6 +50,21 @@ export const rows = {
   }),
   "session cancel": signalRow("cancel"),
   "session end": signalRow("end"),
+  "session end-all": row({
+    scope: "either",
+    input: {
+      state: z.enum(sessionStates).exclude(["prepared"]).exactOptional(),
+      user: filter,
+      database: filter,
+      application: filter,
+      address: filter,
+      idleFor: filter,
+      yes: flag,
+    },
+    requires: [],
+    run: async (cluster, input, { shard }) =>
+      (await import("../insight/end-all.ts")).endAll(cluster, { ...input, shard }),
+  }),
   tables: row({
     scope: "either",
     input: { database: text, sort: z.enum(tableOrders).exactOptional(), limit: count },

@@ -84,7 +84,7 @@ export function Sessions(props: ViewProps) {
         gauges(result),
         el(
           "p.muted",
-          "A client that leaks connections has many idle ones, and its last query points to the code that left them open.",
+          'A client that leaks connections has many idle ones, and its last query points to the code that left them open. The command "quorate session end-all" ends them.',
         ),
         table(clients, clientColumns(show), { pageSize: 8 }) || nothing(result, "No client is connected"),
       ),
