@@ -6,13 +6,23 @@ export const commonErrors = defineErrors({
     means: "The program found a mistake in itself and stopped the operation.",
     todo: "Report it together with the log. You may restart the component.",
   },
+  bad_bundle_source: {
+    means:
+      "What was given as an extension is no name of the catalogue, Debian package, source directory or bundle that can be used.",
+    todo: "Correct it as the message says. Nothing was changed.",
+  },
   bad_connection_string: {
     means: "A connection string is neither a postgresql:// URL nor a list like host=… user=….",
     todo: "Write it as psql takes it.",
   },
   build_failed: {
-    means: "PostgreSQL or the extension could not be built.",
+    means: "PostgreSQL or an extension could not be built.",
     todo: "The message shows the end of the build log and names its file. Install what is missing.",
+  },
+  bundle_does_not_fit: {
+    means:
+      "An extension was built for another PostgreSQL, architecture or C library, or needs system libraries that are missing.",
+    todo: "Install the packages that the message names, or use a build that fits. Nothing was changed.",
   },
   cache_closed: {
     means:
@@ -37,8 +47,12 @@ export const commonErrors = defineErrors({
   },
   no_build_tools: {
     means:
-      "PostgreSQL has to be built, and the system lacks a compiler or libraries that only root can install.",
+      "PostgreSQL or an extension has to be built, and the system lacks a compiler or libraries that only root can install.",
     todo: "Run the command in the message, then try again.",
+  },
+  no_extension_source: {
+    means: "The source of an extension of the catalogue was found neither on this system nor on the network.",
+    todo: "Put a tarball that the message names into a folder, and set QUORATE_SOURCE_DIR to that folder.",
   },
   no_pgbackrest: {
     means: "No pgBackRest that supports PostgreSQL 18 was found, neither on this system nor on the network.",
