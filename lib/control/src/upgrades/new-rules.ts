@@ -36,7 +36,7 @@ const commonSql = String.raw`with recursive
     select s.*, format('function %s', s.oid::regprocedure) as name, regexp_split_to_array(s.source, '[^\w$]+') as words from sources s),
   uses as (select distinct c.oid as function, t.oid as relation, t.kind from code c, unnest(c.words) w join tables t on t.word = w),
   triggers as (
-    select g.tgfoid, g.tgtype, format('trigger "%s" on %s', g.tgname, t.oid::regclass) as name
+    select g.tgfoid, g.tgtype, g.tgrelid, format('trigger "%s" on %s', g.tgname, t.oid::regclass) as name
     from pg_trigger g join tables t on t.oid = g.tgrelid and t.kind = 'sharded' where not g.tgisinternal and g.tgparentid = 0),
   called (oid) as (
     select c.oid from code c where c.is_declared
@@ -132,6 +132,15 @@ const rules: readonly Rule[] = [
     sql: `select format('foreign key "%s" of %s', k.conname, t.oid::regclass)
       from pg_constraint k join tables t on t.oid = k.conrelid join tables p on p.oid = k.confrelid
       where (t.kind, p.kind) = ('sharded', 'sharded') and k.convalidated and k.conparentid = 0 and t.key <> all (k.conkey)`,
+  },
+  {
+    since: "1.2",
+    text: "A statement now fails with 0A000 if the action of a foreign key fires these statement triggers on several shards, unless they only copy the rows of their transition tables. To let one fire on each shard, declare its function with quorate.shard_function(function, NULL).",
+    sql: `select g.name from triggers g join sources c on c.oid = g.tgfoid
+      where g.tgtype & 1 = 0 and not c.is_declared and exists (
+        select from pg_constraint k where k.conrelid = g.tgrelid and k.contype = 'f' and (
+          g.tgtype & 8 <> 0 and k.confdeltype = 'c' or
+          g.tgtype & 16 <> 0 and (k.confdeltype in ('n', 'd') or k.confupdtype in ('c', 'n', 'd'))))`,
   },
 ];
 
