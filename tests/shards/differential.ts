@@ -44,6 +44,17 @@ test("shards answer as one PostgreSQL does", async (t) => {
     newTally(),
   );
   t.match(control?.request.commands[0]?.sql, /^COPY shop.customers/, "control: other contents are found");
+  const raise = `DO $$ BEGIN IF current_setting('quorate.map', true) <> '' THEN
+    RAISE serialization_failure USING MESSAGE = 'a function needs a shard on which this transaction has no snapshot';
+    END IF; END $$`;
+  const atLevel = (level: string) =>
+    firstDifference(
+      databases,
+      [simple(`BEGIN ISOLATION LEVEL ${level}`), simple(raise), simple("ROLLBACK")],
+      newTally(),
+    );
+  t.equal(await atLevel("REPEATABLE READ"), undefined, "a missed snapshot is allowed above READ COMMITTED");
+  t.equal((await atLevel("READ COMMITTED"))?.at, 1, "control: it is found in READ COMMITTED");
   for (const [what, text] of Object.entries({
     "a refusal of an ordinary statement": "UPDATE seats SET n = length(set_config('app.x', 'a', true))",
     "another message": "SELECT current_user::text::int",

@@ -1,7 +1,7 @@
 /** Sends the same requests to a sharded database and to one plain server, and finds the first difference. */
 import type pg from "pg";
 import { type Answer, BareSession } from "./bare-session.ts";
-import { areEqual, isRefusal, tolerate } from "./judge.ts";
+import { areEqual, isAboveReadCommitted, isRefusal, levelSql, tolerate } from "./judge.ts";
 import { commandOf, hasNames, type Request, simple } from "./random-requests.ts";
 import { beforeContents, constraints, contents, definitions, emptying, placements, undoing } from "./shop.ts";
 import { count, newTally, note, type Tally } from "./tally.ts";
@@ -34,9 +34,14 @@ class Pair {
     const { length } = sharded.results;
     const example = request.commands[length]?.sql ?? "the end of a request";
     note(this.#tally.refusals, sharded.error?.message ?? "", example);
-    const commands = [...request.commands.slice(0, length), commandOf("SELECT 1 / 0")];
+    const needsLevel = sharded.error?.code === "40001";
+    const commands = [
+      ...request.commands.slice(0, length),
+      commandOf(needsLevel ? levelSql : "SELECT 1 / 0"),
+    ];
     const answer = await this.plain.run({ ...request, commands });
-    return answer.results.length === length && sharded.error ? { ...answer, error: sharded.error } : answer;
+    const isAllowed = answer.results.length === length && (!needsLevel || isAboveReadCommitted(answer));
+    return isAllowed && sharded.error ? { ...answer, error: sharded.error } : answer;
   }
 
   #count({ style, binary, commands }: Request, { results, error }: Answer, refused: boolean): void {

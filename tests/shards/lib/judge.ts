@@ -28,9 +28,17 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
   ],
 ];
 
+/** It takes the place of a statement that has got 40001, and its error names the transaction's isolation level. */
+export const levelSql = "SELECT current_setting('transaction_isolation')::int";
+
+/** `plain`: the plain server's answer to a request that ends with `levelSql`. */
+export const isAboveReadCommitted = (plain: Answer): boolean =>
+  /"(repeatable read|serializable)"$/.test(plain.error?.message ?? "");
+
 /** Any other refusal is a difference, so a statement that should run can't hide behind one. */
 export function isRefusal({ error }: Answer, failed: Failed): boolean {
   // Above READ COMMITTED, a function can't extend the snapshot, and the first attempt fails (docs/isolation.md).
+  // The caller must also check the level with `isAboveReadCommitted`.
   if (error?.code === "40001") {
     return /a function needs a shard on which this transaction has no snapshot$/.test(error.message ?? "");
   }
