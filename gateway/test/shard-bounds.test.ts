@@ -146,7 +146,39 @@ test("ids and snapshots beside xmin", async (t) => {
       "8",
       "a poll that returns each row's xmin goes on after its newest row has changed",
     );
+    for (const computed of [
+      `${version} % 4294967296`,
+      `(${version} & 4294967295)`,
+      `${version} + 1`,
+      `${version} - 10`,
+    ]) {
+      const poll = `select count(*) ${since} ${computed} > $1`;
+      t.equal(await first(app, poll, await forgotten(noRow)), "0A000", computed);
+      t.match(await first(app, poll, await forgotten(row)), /^[12]$/, `${computed}, with a row's xmin`);
+    }
+
+    const refused = await forgotten(noRow);
+    for (const results of ["count(*)", "count(*)", "n, xmin", `max(${version})`, "pg_current_snapshot()"]) {
+      t.equal(
+        await first(app, `select ${results} ${since} ${version} > $1`, refused),
+        "0A000",
+        `then ${results}`,
+      );
+    }
     await direct.query("delete from events where n = 8");
+
+    // The shard reaches a refused number, and gives it to a client.
+    const ahead = Number(await first(direct, noRow)) + 3;
+    const poll = (bound: number, table = "events") =>
+      first(app, `select count(*), max(${version}) from ${table} where k = 4 and ${version} >= $1`, bound);
+    t.equal(await poll(ahead), "0A000");
+    while (Number(await first(app, "insert into events values (4, 8) returning xmin")) < ahead) {}
+    t.equal(await poll(ahead), "0A000", "a refused bound stays refused");
+    t.equal(await first(direct, "insert into places values (4, 0) returning k"), "4");
+    t.equal(await poll(ahead, "places"), "1", "but not for the poller of another table");
+    await poll(0);
+    t.equal(await poll(ahead), "1", "nor after the poller has begun again");
+    await direct.query("delete from events where n = 8; delete from places");
   });
 
   await t.test("the manual's poller gets each row once or more", async (t) => {

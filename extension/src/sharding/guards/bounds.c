@@ -18,6 +18,10 @@
  * numbers too, and a bound is also refused if home has given it more recently than
  * this shard first gave it.  So is a lower bound that this shard hasn't reached.
  *
+ * A bound that was refused stays refused for that table and key, because evidence
+ * may turn up by chance while the poller retries.  That ends when it begins again
+ * from 0, since the shard may then give it the very same number.
+ *
  * A bound that has passed is remembered as well, so a poller whose bound stays
  * the same is checked only once.  A follower also asks what its leader remembers.
  * versions.c puts the calls into queries.
@@ -40,11 +44,13 @@
 #include "access/xlog.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_type.h"
+#include "common/hashfn.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "port/atomics.h"
 #include "storage/dsm_registry.h"
 #include "utils/builtins.h"
+#include "utils/datum.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
@@ -62,13 +68,13 @@
 #define IS_BOUND		1
 #define TIME_MASK		0x7FFFFFFF
 
+/* So many refusals are remembered. */
+#define REFUSALS		1024
+
 #define NEVER			PG_INT64_MAX
 
 /* A bound may be a column, with another value in each row. */
 #define MOST_QUESTIONS	8
-
-/* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
-#define LOWEST_GIVEN_ID	500
 
 /* We assume that no program adds more than this to an id. */
 #define LARGEST_OFFSET	1000000
@@ -95,7 +101,14 @@ typedef struct Recollection
 	bool		is_far_ahead;	/* of its counter */
 } Recollection;
 
-static pg_atomic_uint64 *slots = NULL;
+typedef struct Memory
+{
+	pg_atomic_uint64 slots[SLOTS];
+	pg_atomic_uint64 nrefusals;
+	pg_atomic_uint64 refusals[REFUSALS];	/* a ring.  Each has poller_of() in its upper half, and then the number. */
+} Memory;
+
+static Memory *shared = NULL;
 
 /* The transaction has called a function that gives its id, which it may not have had then. */
 static bool gives_id = false;
@@ -103,20 +116,31 @@ static bool gives_id = false;
 static ExecutorEnd_hook_type next_ExecutorEnd = NULL;
 
 static void
-make_slots(void *memory)
+make_memory(void *place)
 {
+	Memory	   *made = place;
+
 	for (int i = 0; i < SLOTS; i++)
-		pg_atomic_init_u64((pg_atomic_uint64 *) memory + i, 0);
+		pg_atomic_init_u64(&made->slots[i], 0);
+	pg_atomic_init_u64(&made->nrefusals, 0);
+	for (int i = 0; i < REFUSALS; i++)
+		pg_atomic_init_u64(&made->refusals[i], 0);
+}
+
+static Memory *
+memory(void)
+{
+	bool		found;
+
+	if (shared == NULL)
+		shared = GetNamedDSMSegment("quorate given numbers", sizeof(Memory), make_memory, &found);
+	return shared;
 }
 
 static pg_atomic_uint64 *
 slot_of(TransactionId number)
 {
-	bool		found;
-
-	if (slots == NULL)
-		slots = GetNamedDSMSegment("quorate given numbers", SLOTS * sizeof(pg_atomic_uint64), make_slots, &found);
-	return &slots[number % SLOTS];
+	return &memory()->slots[number % SLOTS];
 }
 
 static uint64
@@ -164,7 +188,7 @@ shard_note_given_snapshot(void)
 void
 shard_note_given_id(void)
 {
-	(void) slot_of(0);			/* an abort can't attach the memory */
+	(void) memory();			/* an abort can't attach the memory */
 	gives_id = true;
 }
 
@@ -192,9 +216,70 @@ quorate_sql_given_xid(PG_FUNCTION_ARGS)
 	return PG_GETARG_DATUM(0);
 }
 
-pg_noreturn static void
-refuse(const char *bound, const char *detail)
+/* The table that the planner has named in this call.  A search of it passes by all rights, so a client's own call has none. */
+static Oid
+table_of(FunctionCallInfo fcinfo)
 {
+	return castNode(FuncExpr, fcinfo->flinfo->fn_expr)->funcformat == COERCE_SQL_SYNTAX ? PG_GETARG_OID(3) : InvalidOid;
+}
+
+/* A hash of the database, the table and the key, as far as the call knows them */
+static uint32
+poller_of(FunctionCallInfo fcinfo)
+{
+	uint32		hash = hash_combine(murmurhash32(MyDatabaseId), murmurhash32(table_of(fcinfo)));
+	int16		length;
+	bool		is_by_value;
+
+	if (shard_rows_of(table_of(fcinfo)).kind != ROWS_SHARDED)
+		return hash;
+	get_typlenbyval(get_fn_expr_argtype(fcinfo->flinfo, 4), &length, &is_by_value);
+	return hash_combine(hash, datum_image_hash(PG_GETARG_DATUM(4), is_by_value, length));
+}
+
+static int
+count_refusals(void)
+{
+	uint64		count = pg_atomic_read_u64(&memory()->nrefusals);
+
+	return Min(count, REFUSALS);
+}
+
+static bool
+was_refused(FunctionCallInfo fcinfo, TransactionId number)
+{
+	int			count = count_refusals();
+	uint64		wanted = count > 0 ? (uint64) poller_of(fcinfo) << 32 | number : 0;
+
+	for (int i = 0; i < count; i++)
+	{
+		if (pg_atomic_read_u64(&shared->refusals[i]) == wanted)
+			return true;
+	}
+	return false;
+}
+
+static void
+forget_refusals(FunctionCallInfo fcinfo)
+{
+	int			count = count_refusals();
+	uint32		poller = count > 0 ? poller_of(fcinfo) : 0;
+
+	for (int i = 0; i < count; i++)
+	{
+		uint64		refusal = pg_atomic_read_u64(&shared->refusals[i]);
+
+		if (refusal >> 32 == poller)
+			(void) pg_atomic_compare_exchange_u64(&shared->refusals[i], &refusal, 0);
+	}
+}
+
+pg_noreturn static void
+refuse(FunctionCallInfo fcinfo, TransactionId number, const char *bound, const char *detail)
+{
+	if (!was_refused(fcinfo, number))
+		pg_atomic_write_u64(&shared->refusals[pg_atomic_fetch_add_u64(&shared->nrefusals, 1) % REFUSALS],
+							(uint64) poller_of(fcinfo) << 32 | number);
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
@@ -330,22 +415,22 @@ check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 	Recollection own = recall(number);
 	Recollection home = {NEVER};
 	bool		has_answered;
+	Oid			relation = table_of(fcinfo);
 
-	/* The search passes by all rights, so it isn't done for a call that a client has written. */
-	Oid			relation = castNode(FuncExpr, fcinfo->flinfo->fn_expr)->funcformat == COERCE_SQL_SYNTAX ? PG_GETARG_OID(3) : InvalidOid;
-
+	if (was_refused(fcinfo, id))
+		refuse(fcinfo, id, text, "That number has been refused before, and the poller has not begun again from 0.");
 	if (own.is_bound)
 		return;
 	if (is_lower && !RecoveryInProgress() && is_in_future(number))
-		refuse(text, "This shard has not reached that number.");
+		refuse(fcinfo, id, text, "This shard has not reached that number.");
 	if (RecoveryInProgress() && (needs_evidence || call->questions < MOST_QUESTIONS) && ask_to_recall("leader", number, &own))
 		own.given_ms = Min(own.given_ms, given_ago_ms(id));
 	has_answered = !own.is_bound && call->questions++ < MOST_QUESTIONS && ask_to_recall("given", number, &home);
 	if (home.given_ms < Min(own.given_ms, own.leads_ms))
-		refuse(text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
+		refuse(fcinfo, id, text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
 	if (needs_evidence && own.given_ms == NEVER && !home.is_far_ahead &&
 		!(OidIsValid(relation) && has_row_of(id, relation, PG_GETARG_DATUM(4))))
-		refuse(text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
+		refuse(fcinfo, id, text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
 	if (has_answered || own.is_bound)
 		note(id, true);
 }
@@ -365,6 +450,7 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 		bool		is_varlena;
 
 		call = MemoryContextAllocZero(fcinfo->flinfo->fn_mcxt, sizeof(Call));
+		call->passed = PG_INT64_MIN;
 		call->type = get_fn_expr_argtype(fcinfo->flinfo, 0);
 		getTypeOutputInfo(call->type, &function, &is_varlena);
 		fmgr_info_cxt(function, &call->output, fcinfo->flinfo->fn_mcxt);
@@ -392,6 +478,8 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	}
 	if (number != call->passed && number > FirstNormalTransactionId && TransactionIdIsNormal((TransactionId) number) && shard_can_ask_for_numbers())
 		check_bound(fcinfo, number, text);
+	else if (number != call->passed && number <= FirstNormalTransactionId && PG_GETARG_BOOL(1))
+		forget_refusals(fcinfo);
 	call->passed = number;
 	return PG_GETARG_DATUM(0);
 }

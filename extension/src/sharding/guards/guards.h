@@ -189,6 +189,10 @@ extern bool shard_tests_staged_version(Node *node, List *queries);
 extern void shard_check_whole_snapshot(Query *query, bool gives_position);
 
 /* bounds.c */
+
+/* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
+#define LOWEST_GIVEN_ID	500
+
 extern void shard_install_bounds(void);
 extern void shard_note_given_snapshot(void);
 extern void shard_note_given_id(void);

@@ -50,7 +50,7 @@ typedef struct Check
 /* Which values count as xmin */
 typedef enum Reach
 {
-	WITHOUT_ARITHMETIC,
+	WITHOUT_ARITHMETIC,			/* except that of id_operand() */
 	WITH_ARITHMETIC,
 	WITH_AGES,					/* and with arithmetic */
 } Reach;
@@ -129,6 +129,37 @@ is_age(Node *node)
 }
 
 static bool
+get_integer(Node *node, int64 *number)
+{
+	Const	   *value = (Const *) strip_implicit_coercions(node);
+
+	if (!IsA(value, Const) || value->constisnull || (value->consttype != INT4OID && value->consttype != INT8OID))
+		return false;
+	*number = value->consttype == INT4OID ? DatumGetInt32(value->constvalue) : DatumGetInt64(value->constvalue);
+	return true;
+}
+
+/*
+ * If the node is arithmetic that leaves an id an id, this gives its operand, and otherwise NULL.  Such
+ * arithmetic cuts off the epoch, or adds or subtracts a constant that is too small to be an id itself.
+ */
+static Node *
+id_operand(Node *node)
+{
+	OpExpr	   *operation = (OpExpr *) node;
+	int64		number;
+	char	   *name;
+
+	if (!IsA(node, OpExpr) || list_length(operation->args) != 2 || !get_integer(lsecond(operation->args), &number))
+		return NULL;
+	name = get_opname(operation->opno);
+	if ((strcmp(name, "%") == 0 && number == (int64) PG_UINT32_MAX + 1) || (strcmp(name, "&") == 0 && number == PG_UINT32_MAX) ||
+		((strcmp(name, "+") == 0 || strcmp(name, "-") == 0) && number >= 0 && number < LOWEST_GIVEN_ID))
+		return linitial(operation->args);
+	return NULL;
+}
+
+static bool
 has_version(Node *node, Search *search)
 {
 	check_stack_depth();
@@ -139,6 +170,8 @@ has_version(Node *node, Search *search)
 	if (IsA(node, SubLink))
 		return ((SubLink *) node)->subLinkType == EXPR_SUBLINK &&
 			gives_version((Query *) ((SubLink *) node)->subselect, 1, search->queries, search->reach);
+	if (id_operand(node) != NULL)
+		return has_version(id_operand(node), search);
 	if ((IsA(node, OpExpr) && (exprType(node) == BOOLOID || search->reach == WITHOUT_ARITHMETIC)) ||
 		(IsA(node, Aggref) && !is_extreme(node)) ||
 		(is_age(node) && search->reach != WITH_AGES) || (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_XACT_COMMIT_TIMESTAMP))
@@ -415,9 +448,12 @@ static Oid
 table_to_search(Node *version, List *queries, Var **key)
 {
 	Query	   *query = linitial_node(Query, queries);
-	Var		   *var = copyObject(table_column(version, query));
+	Var		   *var;
 	Oid			relation;
 
+	while (id_operand(version) != NULL)
+		version = id_operand(version);
+	var = copyObject(table_column(version, query));
 	if (var == NULL || is_version_or_age((Node *) get_sortgrouplist_exprs(query->groupClause, query->targetList), queries))
 		return InvalidOid;
 	relation = rt_fetch(var->varno, query->rtable)->relid;
@@ -462,7 +498,7 @@ watch_bound(ListCell *cell, Node *version, bool is_lower, List *queries)
 	if (!OidIsValid(function) || is_version(bound, queries) || has_own_number(bound, NULL))
 		return;
 	needs_evidence = version != NULL && is_plain_version(version, queries) && !gives_next_bound((Node *) whole->targetList, list_make1(whole));
-	relation = needs_evidence ? table_to_search(version, queries, &key) : InvalidOid;
+	relation = version != NULL ? table_to_search(version, queries, &key) : InvalidOid;
 	cell = without_offset(cell);
 	bound = lfirst(cell);
 	/* No call that a client writes has this form, so bounds.c can trust the arguments. */
