@@ -121,7 +121,10 @@ test("transactions with one snapshot on three shards", async (t) => {
       const [onA, onB] = [first(a, "fork"), first(b, "fork")];
       await one.query(`${begin}; ${onA}`);
       await two.query(`${begin}; ${onB}`);
-      await three.query(`${serializable}; ${add(a, 1)}; commit; ${serializable}; ${add(b, 1)}; commit`);
+      // Two sessions, because the commits of one session have an order.
+      for (const key of [a, b]) {
+        await (await client()).query(`${serializable}; ${add(key, 1)}; commit`);
+      }
       t.same([await run(one, onB), await run(two, onA)], ["101", "101"]);
       t.same([await run(one, "commit"), await run(two, "commit")], ["40001", "40001"]);
       await one.query(`${begin}; ${onA}; ${onB}`);

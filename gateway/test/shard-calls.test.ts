@@ -404,9 +404,21 @@ await t.test("SELECT INTO locks and computes only the row that it reads", async 
   }
   await other.end();
   await same(t, ["select peek_all()", "select only_one()"], 1);
-  const loop = "for r in select give(1) from accounts order by tenant for update loop exit; end loop";
-  const found = await errorsOf(`do $$ declare r record; begin ${loop}; end $$`);
-  t.match(found, /C0A000/, "a loop that leaves early would hide effects");
+  const loop = (query: string): string =>
+    `declare r record; begin for r in ${query} loop exit; end loop; end`;
+  const locking = "from accounts order by tenant for update";
+  await same(t, [
+    `begin; create sequence steps; do $$ ${loop(`select nextval('steps') ${locking}`)} $$`,
+    `do $$ ${loop(`select give(1) ${locking}`)} $$`,
+    "select nextval('steps'), sum(balance) from accounts",
+    "rollback",
+    `create function give_each() returns setof bool language sql as 'select give(1) is null ${locking}'`,
+  ]);
+  t.match(
+    await errorsOf("select give_each() limit 1"),
+    /C0A000/,
+    "a caller that stops early would hide effects",
+  );
 });
 
 await t.test("away from home, a name doesn't find the permanent table behind a temporary one", async (t) => {
@@ -796,9 +808,12 @@ await t.test("a BEFORE trigger gives all copies of a reference table one clock_t
   t.equal(await errorsOf("select quorate.reference_table('prices')"), "");
   // The gateway compares the copies at each commit.
   await same(t, [
+    "begin",
     fn("stamp() returns trigger", "begin new.changed_at = clock_timestamp(); return new; end"),
     "create trigger stamps before insert or update on prices for each row execute function stamp()",
-    "insert into prices values (1, 10), (2, 20), (3, 30)",
+    "insert into prices values (1, 10), (2, 20)",
+    "commit",
+    "insert into prices values (3, 30)",
     "begin",
     "update prices set cents = 11 where id = 1",
     "do $$ begin for n in 2..3 loop update prices set cents = cents + 1 where id = n; end loop; end $$",

@@ -5,6 +5,7 @@
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
+import { Connection } from "../src/backend/connection.ts";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { startShards } from "./lib/shards.ts";
@@ -95,6 +96,7 @@ test("no read shows a write without its cause", async (t) => {
   };
 
   const effect = (key: unknown, id = "ID") => `insert into facts values (${key}, ${id}, 'effect')`;
+  const cause = `insert into facts values (${away}, ID, 'cause')`;
   const askAtFar = `select causes(ID) from facts where k = ${far} and id = 0`;
   const skipName = `insert into names values (${far}, 'ID') on conflict do nothing`;
   const undone = (statement: string, key: unknown) => [
@@ -122,6 +124,24 @@ test("no read shows a write without its cause", async (t) => {
     "a lookup by id": ["begin", "select from parents where id = ID", effect(far), "commit"],
     "the status of a transaction": [`${effect(far)} returning pg_xact_status('3')`],
     "a snapshot of home": [`${effect(far)} returning pg_current_snapshot()`],
+    "the session's last commit": [cause, effect(far)],
+    "the same in transaction blocks": ["begin", cause, "commit", "begin", effect(far), "commit"],
+    "the same with statements that the gateway knows": [
+      effect(away, "-1"),
+      effect(far, "-1"),
+      cause,
+      effect(far),
+    ],
+    "the same before a read there": [cause, `select from facts where k = ${far}`, effect(far)],
+    "the session's commit before the last": [cause, effect(home, "-1"), effect(far)],
+    "the session's commit before a distributed one": [
+      cause,
+      "begin",
+      effect(far),
+      effect(home, "-1"),
+      "commit",
+    ],
+    "the session's distributed commit": ["begin", cause, effect(home, "-1"), "commit", effect(far)],
     "an earlier transaction, with ordered commits": [
       "set quorate.ordered_commits = on",
       causeCount(0),
@@ -141,7 +161,8 @@ test("no read shows a write without its cause", async (t) => {
         const seen = await read(id, async () => {
           // Home's snapshot and statuses tell only about the transactions that have an id there.
           const takeId = /status|snapshot/.test(way) ? "select pg_current_xact_id();" : "";
-          await causer.query(`${takeId} insert into facts values (${away}, ${id}, 'cause');
+          const isOwn = statements.includes(cause);
+          await causer.query(`${takeId} insert into facts values (${away}, ${isOwn ? -1 : id}, 'cause');
             update names set name = '${id}' where k = ${away} and name = 'old ${id}';
             delete from parents where k = ${away} and id = ${id}`);
           for (const statement of statements) {
@@ -153,6 +174,64 @@ test("no read shows a write without its cause", async (t) => {
       }
     });
   }
+
+  await t.test("a snapshot is extended unless the new shard shows an effect of what it lacks", async (t) => {
+    const extend = async (...meanwhile: [pg.Client, string][]): Promise<string | undefined> => {
+      id++;
+      await reader.query(
+        `begin isolation level repeatable read; ${causeCount(0)} and true${"::bool".repeat(id)}`,
+      );
+      for (const [by, text] of meanwhile) {
+        await by.query(text);
+      }
+      return firstValue(reader, `select 'extended' from facts where k = ${far} limit 1`).finally(() =>
+        reader.query("rollback"),
+      );
+    };
+    const [first, second, local] = [await client(), await client(), await client()];
+    const [atCause, atEffect] = [effect(away, "-1"), effect(far, "-1")];
+    t.equal(await extend([first, atCause], [second, atEffect]), "extended", "two sessions");
+    t.equal(await extend([second, atCause]), "extended", "the other direction");
+    await first.query(atEffect);
+    t.equal(await extend([second, atCause], [first, atEffect]), "extended", "a cause that it shows");
+    t.equal(await extend([first, atCause], [first, `begin; ${atEffect}; rollback`]), "extended", "no commit");
+    t.equal(await extend([first, atCause], [first, atEffect]), "40001");
+    await local.query("set quorate.snapshot = local");
+    t.equal(await extend([local, atCause], [local, atEffect]), "extended", "a writer that has opted out");
+  });
+
+  await t.test("a session tells a shard only about its commits on other shards, and only once", async (t) => {
+    const app = await client();
+    const { internal } = Connection.prototype;
+    t.teardown(() => void Object.assign(Connection.prototype, { internal }));
+    let orders = 0;
+    Connection.prototype.internal = function (sql, ...rest) {
+      orders += Number(sql.includes("'after "));
+      internal.call(this, sql, ...rest);
+    };
+    const ordersFor = async (text: string, key: unknown): Promise<number> => {
+      orders = 0;
+      await app.query(text, [key]);
+      return orders;
+    };
+    const [write, read] = [effect("$1", "-1"), "select from facts where k = $1 and id = 0"];
+    for (const key of [away, far, away, far]) {
+      await app.query(read, [key]); // so that the gateway knows the statement
+    }
+    const steps = [
+      [write, away],
+      [write, away],
+      [read, far],
+      [write, far],
+      [write, far],
+      [write, away],
+    ] as const;
+    const found: number[] = [];
+    for (const [text, key] of steps) {
+      found.push(await ordersFor(text, key));
+    }
+    t.same(found, [0, 0, 0, 1, 0, 1]);
+  });
 
   await t.test("only a writer that has learned something elsewhere asks the other shards", async (t) => {
     const clockAt = async (admin: pg.Client) =>
@@ -169,7 +248,7 @@ test("no read shows a write without its cause", async (t) => {
     t.equal(await asksOthers(effect(far, "causes(0)")), true);
   });
 
-  await t.test("a shard that hangs", async (t) => {
+  await t.test("a shard that hangs, or is down", async (t) => {
     const gateway = await startTestGateway(addresses.server, { ...addresses, pool: { waitMs: 4_000 } });
     t.teardown(() => gateway.close());
     const app = await gateway.client({ user: "app", database: "app" });
@@ -197,5 +276,22 @@ test("no read shows a write without its cause", async (t) => {
     const bound = await firstValue(app, `select ${version} ${rows}`);
     const poller = `select count(*), max(${version}) ${rows} and ${version} >= ${bound}`;
     t.equal(await whileFrozen(0, poller), "1", "doesn't stop the poller of another shard's tenant");
+
+    // The last case, because the shard stays down.
+    await app.query(effect(away, "-4"));
+    await writer.query(`begin; ${effect(far, "-5")}`);
+    await app.query(`begin; ${askAtFar.replace("ID", "0")}; ${effect(far, "-6")}`);
+    await atAway.end();
+    await servers[1]?.stop();
+    const error = await app.query("commit").catch((error: pg.DatabaseError) => error);
+    t.match(
+      error,
+      { code: "40001", message: /rolled back, because shard s2 could not confirm/ },
+      "without a leader",
+    );
+    await writer.query("commit");
+    await app.query(effect(far, "-7"));
+    const ids = `select string_agg(id::text, ' ' order by id) from facts where k = ${far} and id < -4`;
+    t.equal(await firstValue(app, ids), "-7 -5", "a session's earlier commit there needs no leader");
   });
 });

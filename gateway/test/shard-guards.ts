@@ -225,6 +225,7 @@ test("guards of a sharded database", async (t) => {
       attempt(`begin; create function stamp() returns trigger language plpgsql as 'begin new.at = ${body}; return new; end';
         select quorate.shard_function('stamp()', null);
         create trigger stamp before update on r for each row execute function stamp(); update r set id = id`);
+    // Without calls, the copies have no common clock_timestamp().
     t.same([await byTrigger("timeofday()"), await byTrigger("clock_timestamp()")], ["0A000", "0A000"]);
   });
 

@@ -322,6 +322,8 @@ test("a statement takes effect once", async (t) => {
       "reindex index own.people_email",
       "begin; reindex table own.people; commit",
       "reindex schema own",
+      "create function rebuild() returns void language plpgsql as 'begin reindex table own.people; end'; select rebuild()",
+      "begin; do $$ begin reindex index own.people_email; end $$",
       "reindex table concurrently own.people",
       "alter table own.people add r float8 default random()",
     ]) {

@@ -237,6 +237,98 @@ test("queues over shards", async (t) => {
     t.match(String(await answerOf(app, `explain ${writes["River"]}`)), /LockRows/);
   });
 
+  await t.test("a cursor skips the rows that its own transaction has changed", async (t) => {
+    const some = "select id, tries from jobs where id <= 30";
+    const changes = [
+      "update jobs set tries = 7 where id in (1, 4, 5, 6)",
+      "delete from jobs where id in (8, 9, 10)",
+      "savepoint s; delete from jobs where id between 11 and 14; rollback to s",
+      "select from jobs where id < 20 order by id for share",
+    ];
+    for (const query of [
+      `${some} order by id for update`,
+      `${some} order by id desc for key share`,
+      `${some} order by id offset 2 for no key update`,
+      `select id, wanted_kind() from jobs where id <= 30 order by id for update`,
+      `select id + 1 from (${some} order by id for update) s`,
+      `with j as (${some} order by id for update) select * from j`,
+      "select id from ready where id <= 30 order by id for update",
+      "select id from events order by id for update",
+      "select j.id from jobs j join teams t on t.id = j.team where j.id <= 30 order by j.id for update",
+      "select j.id from jobs j join lanes l on l.id = j.lane where j.id <= 30 order by j.id for update of j",
+      "select id from jobs order by id limit 3 for update",
+    ]) {
+      await same(t, [
+        `begin; declare c cursor for ${query}`,
+        "fetch 1 from c",
+        ...changes,
+        "fetch 2 from c",
+        "update teams set is_paused = true where id in (3, 7); delete from events where id in (7, 15, 16)",
+        "update jobs set team = team + 1 where id in (20, 21, 22)",
+        "fetch all from c",
+        "rollback",
+      ]);
+    }
+    await same(t, [
+      `begin; declare c cursor for select count(*) from (${some} for update) s`,
+      ...changes,
+      "fetch c; rollback",
+      // More rows than one answer of a shard covers
+      "begin; insert into finished select n, n % 12 from generate_series(1, 4000) n",
+      "declare c cursor for select id from finished order by id for update",
+      "delete from finished where id % 100 <> 0",
+      "fetch all from c; rollback",
+      "begin",
+      [
+        wire.parse("", `${some} order by id for update`),
+        wire.bind("p", ""),
+        wire.execute("p", 2),
+        wire.sync(),
+      ],
+      ...changes,
+      [wire.execute("p", 0), wire.sync()],
+      "rollback",
+      `begin; declare held cursor with hold for select id from (${some} order by id for update) s`,
+      "update jobs set tries = tries where id between 3 and 12",
+      "commit",
+      "fetch all from held; close held",
+    ]);
+    const reading = (name: string, declared: string, body: string): string =>
+      `create function ${name}() returns text language plpgsql as $$ declare r record; s text = ''; ${declared}
+        begin ${body}; return s; end $$`;
+    const rest = "loop fetch c into r; exit when not found; s = s || ' ' || r.id; end loop";
+    const removal = "delete from jobs where id % 3 = 2";
+    const functions = {
+      opens: [`c cursor for ${some} order by id for update;`, `open c; ${removal}; ${rest}; close c`],
+      one_key: [
+        "c cursor for select id from jobs where team in (1, 2) order by id for update;",
+        `open c; ${removal}; ${rest}`,
+      ],
+      moves: [
+        `c cursor for with j as (${some} order by id for update) select * from j;`,
+        `open c; move 3 in c; ${removal}; move 2 in c; ${rest}`,
+      ],
+      loops: [
+        "most int = 100;",
+        `for r in select id from jobs where id < most order by id for update loop
+          s = s || ' ' || r.id; if r.id in (1, 20) then delete from jobs where id % 7 = r.id % 7; end if; end loop`,
+      ],
+      catches: [
+        `c cursor for ${some} order by id for update;`,
+        `open c; begin fetch c into r; ${removal}; perform 1 / 0; exception when division_by_zero then end; ${rest}`,
+      ],
+    };
+    for (const [name, [declared = "", body = ""]] of Object.entries(functions)) {
+      await same(t, [reading(name, declared, body), `begin; select ${name}()`, "close all; rollback"]);
+    }
+    await same(t, ["begin; select loops(); select count(*) from pg_cursors where name <> ''; rollback"]);
+
+    await errorsOf(`begin; declare c cursor for ${next(9)}; delete from jobs where id = 5`);
+    t.equal(await errorsOf("fetch 4 from c"), "");
+    t.match(await errorsOf("fetch c"), /0A000/, "with LIMIT, one server would lock another row instead");
+    await errorsOf("rollback");
+  });
+
   await t.test("a worker that waits checks the row again", async (t) => {
     const changes = [
       "update jobs set state = 'done' where id <= 40",

@@ -129,14 +129,18 @@ test("one snapshot over shards", async (t) => {
   });
 
   await t.test("only transactions on several shards draw stamps", async (t) => {
+    // A session that moves to another shard draws one too, so each transaction has a new session.
+    const run = async (text: string) => (await client()).query(text);
+    await run(`${add(1, 0)}; ${add(2, 0)}`);
     const before = await clocks();
-    await writer.query(`begin; ${add(1, 0)}; commit; ${repeatable}; ${add(2, 0)}; commit`);
+    await run(`begin; ${add(1, 0)}; commit`);
+    await run(`${repeatable}; ${add(2, 0)}; commit`);
     t.same(await clocks(), before);
     const ahead = (before[0] ?? 0n) + 10n ** 9n;
     await (await servers[0]?.connect("", "app"))?.query(`set quorate.stamp = 'hold ${ahead}'`);
-    await writer.query(`select from accounts where id = 1; ${add(2, 0)}`);
+    await run(`select from accounts where id = 1; ${add(2, 0)}`);
     t.same(await clocks(), [ahead, ahead + 1n], "also one that has only read the other shard");
-    await writer.query(transfer);
+    await run(transfer);
     t.same(await clocks(), [ahead + 3n, ahead + 3n], "COMMIT PREPARED brings the stamp");
   });
 

@@ -93,13 +93,24 @@ test("a shard sends the vectors", async (t) => {
   // Numbers differ from run to run, so `varies` says what the message looks like.
   const notices: Record<
     string,
-    { text: string; varies?: RegExp; waits?: true; options?: string; shard?: string }
+    { text: string; varies?: RegExp; waits?: true; overtaken?: true; options?: string; shard?: string }
   > = {
     clock: {
       text: `begin; insert into t values (${keyOn.s2}); set local quorate.stamp = 'decide 5'; commit`,
       varies: /^clock \d+$/,
     },
     late: { text: open, varies: /^late \d+$/ },
+    wrote: { text: `delete from t where id = ${keyOn.s2}`, varies: /^wrote \d+ \d+ \d+$/ },
+    lacks: {
+      text: `begin isolation level repeatable read; select pg_advisory_xact_lock(62); set local quorate.stamp = 'keep ${2 ** 50}'`,
+      varies: /^lacks \d+ \d+ \d+$/,
+      overtaken: true,
+    },
+    changed: {
+      text: "select quorate.is_unchanged('0 s1', false)",
+      varies: /^probe changed \d+:\S+ \S+ \S+ 3020353030207331 $/,
+      waits: true,
+    },
     sharing: { text: "begin isolation level repeatable read, read only" },
     sharingLate: { text: "begin isolation level serializable" },
     report: { text: `begin; ${block("set constraints all deferred")}` },
@@ -163,9 +174,22 @@ test("a shard sends the vectors", async (t) => {
     ordinary: { text: block("raise notice 'committed'") },
   };
   t.same(Object.keys(notices), Object.keys(vectors.notices), "each notice has a case");
-  for (const [name, { text, varies, waits, options, shard }] of Object.entries(notices)) {
+  /** A transaction commits after the text has taken its snapshot, while it waits for the advisory lock 62. */
+  const sendOvertaken = async (text: string) => {
+    const other = new Session(await server.connect("", "s1"));
+    await other.run("begin; select pg_advisory_xact_lock(62), pg_current_xact_id()");
+    const sent = send(text, undefined, asGateway, "s1");
+    const waits = async () => (await server.value("select count(*) from pg_locks where not granted")) !== "0";
+    await poll(waits, { what: `${text} to wait`, timeoutMs: 60_000 });
+    await other.run("commit");
+    await other.client.end();
+    return sent;
+  };
+  for (const [name, { text, varies, waits, overtaken, options, shard }] of Object.entries(notices)) {
     const wanted = vectors.notices[name]?.fields ?? {};
-    const { notices: got } = await send(text, waits && asks, options, shard);
+    const { notices: got } = await (overtaken
+      ? sendOvertaken(text)
+      : send(text, waits && asks, options, shard));
     const found = got.find(({ M = "" }) => varies?.test(M) ?? M === wanted["M"]);
     t.strictSame({ ...found, M: wanted["M"] }, wanted, name, { got });
     t.ok(varies?.test(wanted["M"] ?? "") ?? true, `the vector ${name} has that form`);

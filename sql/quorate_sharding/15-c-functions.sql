@@ -157,3 +157,9 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_policy_key';
 
 CREATE FUNCTION quorate.is_local_policy(relation oid, condition pg_node_tree) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_local_policy';
+
+-- For cursors that lock rows: see extension/src/sharding/executor/changed_rows.c.
+CREATE FUNCTION quorate.is_unchanged(number text, has_limit boolean) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_unchanged';
+CREATE FUNCTION quorate.changed_rows(first bigint, count integer) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_changed_rows';

@@ -730,6 +730,12 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_recall_number';
 CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean, needs_evidence boolean, relation oid, key "any") RETURNS anyelement
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 
+-- For cursors that lock rows: see extension/src/sharding/executor/changed_rows.c.
+CREATE FUNCTION quorate.is_unchanged(number text, has_limit boolean) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_unchanged';
+CREATE FUNCTION quorate.changed_rows(first bigint, count integer) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_changed_rows';
+
 -- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
 CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_unseen_ids';
@@ -743,7 +749,8 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('export_awaited_parents', 'import_awaited_parents', 'index_questions',
-				'export_first_objects', 'import_first_objects', 'given_xid', 'recall_number', 'checked_bound', 'add_unseen_ids')
+				'export_first_objects', 'import_first_objects', 'given_xid', 'recall_number', 'checked_bound', 'add_unseen_ids',
+				'is_unchanged', 'changed_rows')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
 			WHERE c.oid IN ('quorate.awaited_parents'::regclass, 'quorate.first_objects'::regclass)) o (name, rights),
@@ -754,7 +761,8 @@ BEGIN
 	END LOOP;
 END
 $$;
-GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.recall_number, quorate.checked_bound, quorate.add_unseen_ids TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.recall_number, quorate.checked_bound, quorate.add_unseen_ids,
+	quorate.is_unchanged, quorate.changed_rows TO PUBLIC;
 
 -- Row-level security routes statements, policies may read rows of their own shard, and views can be written.
 -- For gateways: to which key does row-level security confine this statement?  See docs/shard-protocol.md.

@@ -219,6 +219,8 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 		standard_ProcessUtility;
 	bool		is_control = IsA(pstmt->utilityStmt, TransactionStmt) || IsA(pstmt->utilityStmt, VariableSetStmt);
 
+	if (is_control && context == PROCESS_UTILITY_TOPLEVEL && shard_take_earlier_commits(pstmt->utilityStmt))
+		return;
 	if (needs_admission(pstmt->utilityStmt))
 		admit();
 	quorate_check_utility(pstmt->utilityStmt);

@@ -43,6 +43,8 @@ export type ShardNotice =
   | { readonly kind: "session"; readonly text: string }
   /** Whether the transaction needs one snapshot on all shards. `abilities` has bits of `sharingAbilities`. */
   | { readonly kind: "sharing"; readonly mode: number; readonly abilities?: number }
+  /** See extension/src/sharding/transaction/session_order.c. The gateway passes the text on to other shards. */
+  | { readonly kind: "wrote" | "lacks"; readonly text: string }
   | { readonly kind: "clock"; readonly clock: bigint; readonly late: boolean; readonly repeats: number };
 
 /** Returns undefined for a notice that is meant for the client. */
@@ -64,18 +66,29 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
     return { kind: channel === channels.report ? "report" : "session", text };
   }
   const [word, number = "", more] = text.split(" ");
+  if (word === "wrote" || word === "lacks") {
+    return { kind: word, text: text.slice(word.length + 1) };
+  }
   return word === "wish"
     ? { kind: "sharing", mode: Number(number), ...(more !== undefined && { abilities: Number(more) }) }
     : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(more ?? 0) };
 }
 
-const drawHead = `SINFO\0VINFO\0C${forGateway}\0R${channels.call}\0Mdrew `;
+const frequentHeads = [
+  ["wrote", `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0Mwrote `],
+  ["drew", `SINFO\0VINFO\0C${forGateway}\0R${channels.call}\0Mdrew `],
+] as const;
 
-/** A shortcut for the frequent notice "drew" at `start`: its arguments. Undefined: it is another one, or incomplete. */
-export function readDraw(bytes: Buffer, start: number, end: number): string | undefined {
+/** A shortcut for the notices that most writes send. Undefined: the one at `start` is another one, or incomplete. */
+export function readFrequentNotice(
+  bytes: Buffer,
+  start: number,
+  end: number,
+): { readonly word: "wrote" | "drew"; readonly text: string } | undefined {
   const next = end - start > 5 ? start + 1 + bytes.readInt32BE(start + 1) : Number.POSITIVE_INFINITY;
   const body = next <= end ? bytes.toString("latin1", start + 5, next - 2) : "";
-  return body.startsWith(drawHead) ? body.slice(drawHead.length) : undefined;
+  const found = frequentHeads.find(([, head]) => body.startsWith(head));
+  return found && { word: found[0], text: body.slice(found[1].length) };
 }
 
 export const isIndexProgress = (fields: Fields): boolean => fields.get("R") === channels.indexProgress;

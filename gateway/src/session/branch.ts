@@ -148,7 +148,7 @@ export class Branch implements Waiter {
       if (held.ledger.length === 0 && !session.unsynced) {
         activity.requestBegins(host.nowMs(), held.status !== txIdle);
       }
-      return this.withOwnSequences(held);
+      return this.#prepared(held);
     }
     if (host.leaves(session)) {
       session.to(leaving);
@@ -165,18 +165,32 @@ export class Branch implements Waiter {
       return undefined;
     }
     this.#server = server;
-    return this.#mustWait(server) ? undefined : this.withOwnSequences(server);
+    return this.#mustWait(server) ? undefined : this.#prepared(server);
+  }
+
+  /** Sends what must be in front of the next message. */
+  #prepared(server: Connection): Connection {
+    const order = server.reader ? undefined : this.link.takeOrder?.(server);
+    if (order !== undefined) {
+      server.internal(order.sql, ({ error }) => {
+        void (error === undefined && order.done());
+        void (server.phase !== "closed" && this.#afterOwnQuery(server));
+      });
+    }
+    return this.withOwnSequences(server);
+  }
+
+  #afterOwnQuery(server: Connection): void {
+    const { session } = this;
+    if (this.server === server && (session.gone || session.phase.kind === "draining")) {
+      this.goOn();
+    }
   }
 
   /** currval() must not show another client's value, so that is discarded in front of the next message. */
   withOwnSequences(server: Connection): Connection {
     if (server.usage.showsOthersDraws) {
-      server.discardSequences(() => {
-        const { session } = this;
-        if (this.server === server && (session.gone || session.phase.kind === "draining")) {
-          this.goOn();
-        }
-      });
+      server.discardSequences(() => this.#afterOwnQuery(server));
     }
     return server;
   }

@@ -12,6 +12,7 @@ import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../clust
 import { reportedOf, rests } from "../session/moving.ts";
 import type { Relays } from "../transport/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
+import type { EarlierCommit, EarlierCommits } from "./connections/earlier-commits.ts";
 import { failure } from "./connections/messages.ts";
 import type { UnfinishedPart } from "./connections/unfinished.ts";
 import type { Context } from "./execution/context.ts";
@@ -24,8 +25,9 @@ export type MovedWhole = Omit<MovedShardedClient, "prepared"> & {
   readonly role: string | undefined;
   /** It reads on followers what it has written. */
   readonly readsOwn: boolean;
-  /** Absent if an older release has packed it. */
+  /** These two are absent if an older release has packed it. */
   readonly unfinished?: readonly UnfinishedPart[];
+  readonly earlierCommits?: readonly EarlierCommit[];
 };
 
 /** A sharded session, as far as it moves. */
@@ -35,6 +37,7 @@ export type MovableSession = LinkOwner &
     /** As at its login. */
     readonly spec: SessionSpec;
     readonly told: Reported;
+    readonly earlierCommits: EarlierCommits;
   };
 
 /** Its next message waits until it has gone, or stays. */
@@ -184,7 +187,11 @@ export class ShardedDepartures {
   }
 }
 
-function packUp({ context, spec, told }: MovableSession, clients: Clients, peer: string): MovedWhole {
+function packUp(
+  { context, spec, told, earlierCommits }: MovableSession,
+  clients: Clients,
+  peer: string,
+): MovedWhole {
   const { client, shardSessions, names, pool, prepared } = context;
   const { database, user, keys, identity } = pool.account;
   const { session: home } =
@@ -207,6 +214,7 @@ function packUp({ context, spec, told }: MovableSession, clients: Clients, peer:
     role: shardSessions.identity,
     readsOwn: told.readLevel.kind === "session",
     unfinished: shardSessions.unfinished.all,
+    earlierCommits: earlierCommits.all,
     kept: client.unread,
     cluster: clients.shared.config.upgrade?.systemIdentifier,
   };

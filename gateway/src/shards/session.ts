@@ -17,6 +17,7 @@ import type { Link, LinkOwner } from "../transport/transport.ts";
 import { Calls } from "./calls/calls.ts";
 import { ask } from "./connections/ask.ts";
 import { brokenLength, Client } from "./connections/client.ts";
+import { EarlierCommits } from "./connections/earlier-commits.ts";
 import { asFailure, cancelled, Failure, failure } from "./connections/messages.ts";
 import { lineOf } from "./connections/probe-line.ts";
 import { type Answer, isProbe, noMoreQuestions, ShardSession } from "./connections/shard-session.ts";
@@ -67,6 +68,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   readonly home: ShardName;
   readonly spec: SessionSpec;
   readonly calls: Calls;
+  readonly earlierCommits = new EarlierCommits();
   readonly meter: StatementMeter;
   readonly #context: Context;
   readonly #shards: Shards;
@@ -194,6 +196,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   async #arrive(moved: MovedWhole): Promise<void> {
     this.#request = "open"; // it can't move on, or be shut down, half unpacked
     await this.#context.shardSessions.of(this.home);
+    for (const [shard, told] of moved.earlierCommits ?? []) {
+      this.earlierCommits.add(shard, told);
+    }
     this.#told = await unpack(this.#context, moved);
     this.#request = "none";
   }

@@ -30,7 +30,12 @@ export interface Link {
   readonly shard?: string;
   /** How many answers and notifications that sharded session has got from its other shards. */
   readonly answersElsewhere?: number;
+  /** What a leader must be told in front of the present request. It is given once for each server. */
+  takeOrder?(server: object): LeadingOrder | undefined;
 }
+
+/** A query whose answer nobody waits for. `done` is called if it has succeeded. */
+export type LeadingOrder = { readonly sql: string; readonly done: () => void };
 
 /** What the part of a sharded session on one shard must know of the whole. */
 export interface WholeSession {

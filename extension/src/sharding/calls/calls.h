@@ -92,7 +92,8 @@ extern bool shard_is_proven_local(QueryDesc *query);
 extern void shard_install_choice(void);
 
 /* queries.c */
-extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional);
+extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
+extern void shard_expect_fetch(QueryDesc *query, uint64 count);
 extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
 
 /* effects.c */

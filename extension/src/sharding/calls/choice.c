@@ -351,6 +351,13 @@ is_run_once(QueryDesc *query)
 		(query->dest->mydest == DestSQLFunction && !(OidIsValid(shard_watched_function()) && get_func_retset(shard_watched_function())));
 }
 
+/* A portal's query has no receiver until it is fetched from. */
+static bool
+is_locking_cursor(QueryDesc *query, Query *source)
+{
+	return query->dest->mydest == DestNone && !writes(source) && locks_rows(query->plannedstmt);
+}
+
 /* A locking subquery or WITH query runs to its end anyway, as it does in a client's statement. */
 static bool
 can_take_limit(Query *source, PlannedStmt *plan)
@@ -378,9 +385,9 @@ start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, uint
 	PlannedStmt *own = query->plannedstmt;
 
 	if (wanted == 0 || !is_run_once(query) || !can_take_limit(source, own))
-		return shard_start_called(query, eflags, source, is_optional);
+		return shard_start_called(query, eflags, source, is_optional, is_locking_cursor(query, source));
 	if (wanted != WANTED_UNKNOWN)
-		return shard_start_called(query, eflags, with_limit(source, wanted), is_optional);
+		return shard_start_called(query, eflags, with_limit(source, wanted), is_optional, false);
 	if (!shard_start_placeholder(query, eflags, source))
 		return false;
 	postponed.query = query;
@@ -479,6 +486,7 @@ run_query(RUN_PARAMETERS)
 		start_chosen(query, postponed.eflags, count);
 		MemoryContextSwitchTo(old);
 	}
+	shard_expect_fetch(query, count);
 	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (RUN_ARGUMENTS);
 	if (unlikely(shard_known) && (query->estate->es_processed > 0 || query->plannedstmt->hasModifyingCTE))
 	{

@@ -11,6 +11,10 @@
  * rows and its count then takes the place of the function's plan.  So FOUND, INTO,
  * cursors and SQL functions work without knowing of the call.
  *
+ * A cursor that locks rows is the exception, because it must skip those that the
+ * function changes between two fetches.  Its call declares a cursor through the
+ * gateway, and each fetch is another call.
+ *
  * Runs in client backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -28,6 +32,7 @@
 #include "parser/parse_coerce.h"
 #include "parser/parsetree.h"
 #include "rewrite/prs2lock.h"
+#include "tcop/pquery.h"
 #include "tcop/utility.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
@@ -49,6 +54,7 @@ typedef struct AnswerScan
 {
 	CustomScan	scan;
 	Call	   *call;			/* valid only while the executor starts */
+	const char *cursor;			/* what the call has declared, or NULL if it has returned the rows */
 } AnswerScan;
 
 typedef struct AnswerState
@@ -58,6 +64,13 @@ typedef struct AnswerState
 	uint64		count;
 	int64		rows_left;		/* that nobody has read yet */
 	bool		must_be_read;
+
+	/* Only if the call has declared a cursor */
+	char	   *cursor;
+	List	   *formats;
+	Effect		effect;
+	uint64		wanted;			/* by the present fetch.  0: all. */
+	bool		is_drained;
 } AnswerState;
 
 /*
@@ -115,12 +128,55 @@ begin_answer(CustomScanState *node, EState *estate, int eflags)
 {
 	AnswerState *state = (AnswerState *) node;
 	Call	   *call = ((AnswerScan *) node->ss.ps.plan)->call;
+	const char *cursor = ((AnswerScan *) node->ss.ps.plan)->cursor;
 
 	state->count = call->count;
 	state->rows = tuplestore_begin_heap(true, false, work_mem);
 	store_rows(call, node->ss.ss_ScanTupleSlot->tts_tupleDescriptor, state->rows);
 	state->rows_left = tuplestore_tuple_count(state->rows);
 	state->must_be_read = call->only_reads && call->effect != EFFECT_READS;
+	if (cursor != NULL)
+	{
+		state->cursor = pstrdup(cursor);
+		state->formats = list_copy(call->formats);
+		state->effect = call->effect;
+		state->must_be_read = false;
+	}
+}
+
+/* Gets as many rows of the declared cursor as the present fetch still needs.  A cursor that locks can't move backward. */
+static void
+fetch_rows(AnswerState *state)
+{
+	uint64		count = state->wanted == 0 ? 0 : state->wanted - state->scan.ss.ps.state->es_processed;
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate call", ALLOCSET_DEFAULT_SIZES);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+	Call		call = {.formats = state->formats, .only_reads = true, .effect = state->effect};
+
+	count = Min(count, PG_INT32_MAX - 1);
+	call.text = psprintf("FETCH FORWARD %s FROM %s", count == 0 ? "ALL" : psprintf(UINT64_FORMAT, count), state->cursor);
+	if (!shard_may_call() || shard_is_in_call || !shard_call(&call))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a cursor that locks rows of other shards cannot be read here"),
+				 errhint("Fetch its rows in the function that has opened it."),
+				 shard_note_refusal()));
+	state->is_drained = count == 0 || call.count < count;
+	tuplestore_clear(state->rows);
+	store_rows(&call, state->scan.ss.ss_ScanTupleSlot->tts_tupleDescriptor, state->rows);
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+}
+
+/* Where no call is possible, the cursor ends with its transaction.  A client's CLOSE ALL may already have closed it. */
+static void
+close_cursor(const char *cursor)
+{
+	Call		call = {.text = psprintf("CLOSE %s", cursor), .only_reads = true, .effect = EFFECT_READS, .is_optional = true};
+
+	if (IsTransactionState() && shard_may_call() && !shard_is_in_call &&
+		(ActivePortal == NULL || (ActivePortal->commandTag != CMDTAG_CLOSE_CURSOR && ActivePortal->commandTag != CMDTAG_CLOSE_CURSOR_ALL)))
+		(void) shard_call(&call);
 }
 
 /* The executor counts the rows of a SELECT itself, but leaves those of a write to the plan. */
@@ -131,6 +187,11 @@ next_answer_row(ScanState *node)
 	EState	   *estate = node->ps.state;
 	bool		found = tuplestore_gettupleslot(state->rows, !ScanDirectionIsBackward(estate->es_direction), false, node->ss_ScanTupleSlot);
 
+	if (!found && state->cursor != NULL && !state->is_drained)
+	{
+		fetch_rows(state);
+		found = tuplestore_gettupleslot(state->rows, true, false, node->ss_ScanTupleSlot);
+	}
 	state->rows_left -= found;
 	if (estate->es_plannedstmt->hasReturning)
 		estate->es_processed += found;
@@ -158,6 +219,8 @@ end_answer(CustomScanState *node)
 	AnswerState *state = (AnswerState *) node;
 
 	tuplestore_end(state->rows);
+	if (state->cursor != NULL)
+		close_cursor(state->cursor);
 	if (state->must_be_read && state->rows_left > 0 && IsTransactionState())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -182,6 +245,14 @@ make_answer_state(CustomScan *scan)
 	state->scan.methods = &methods;
 	state->scan.slotOps = &TTSOpsMinimalTuple;
 	return (Node *) state;
+}
+
+/* The executor is about to read so many rows of this query, or all if the count is 0. */
+void
+shard_expect_fetch(QueryDesc *query, uint64 count)
+{
+	if (IsA(query->planstate, CustomScanState) && ((CustomScanState *) query->planstate)->methods->ExecCustomScan == run_answer)
+		((AnswerState *) query->planstate)->wanted = count;
 }
 
 static List *
@@ -362,9 +433,23 @@ describe_query(QueryDesc *query, Query *source, Call *call)
 	return true;
 }
 
-/* Makes the call for a query, and starts the executor for its answer.  Returns false, and has done nothing, if it can't. */
+/* Turns the call into one that declares a cursor, and returns a name that no other cursor of the transaction has. */
+static const char *
+declare_cursor(Call *call)
+{
+	static uint32 count = 0;
+	const char *name = quote_identifier(psprintf("<quorate %u %s>", ++count, NameStr(this_shard.name)));
+
+	call->text = psprintf("DECLARE %s NO SCROLL CURSOR FOR %s", name, call->text);
+	return name;
+}
+
+/*
+ * Makes the call for a query, and starts the executor for its answer.  Returns false, and has done nothing, if it can't.
+ * "is_lazy": the rows are fetched only when they are needed.
+ */
 bool
-shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional)
+shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy)
 {
 	PlannedStmt *own = query->plannedstmt;
 	Call		call = {.only_reads = own->commandType == CMD_SELECT && !own->hasModifyingCTE, .is_optional = is_optional};
@@ -381,7 +466,10 @@ shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional
 		PreventCommandIfReadOnly(CreateCommandName((Node *) own));
 	shard_check_query_of_trigger(own);
 	call.effect = shard_effect_of(source);
-	is_answered = describe_query(query, source, &call) && shard_call(&call);
+	is_answered = describe_query(query, source, &call);
+	if (is_answered && is_lazy)
+		((AnswerScan *) plan->planTree)->cursor = declare_cursor(&call);
+	is_answered = is_answered && shard_call(&call);
 	MemoryContextSwitchTo(old);
 	if (is_answered)
 	{

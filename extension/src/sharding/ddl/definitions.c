@@ -737,12 +737,23 @@ names_table_of_others(List *names)
 	return false;
 }
 
+/* PostgreSQL itself refuses the other forms in a function. */
+static bool
+reindexes_sharded_table(ReindexStmt *statement)
+{
+	List	   *tables = statement->relation != NULL ? shard_reindexed_tables(statement) : NIL;
+
+	return tables != NIL && shard_rows_of(linitial_oid(tables)).kind == ROWS_SHARDED;
+}
+
 /* Code that runs for a key needs only its own shard's rows, so its LOCK stays here. */
 static bool
 concerns_other_shards(Node *node, const char *text)
 {
 	if (IsA(node, LockStmt))
 		return !shard_runs_for_key(true) && names_table_of_others(((LockStmt *) node)->relations);
+	if (IsA(node, ReindexStmt))
+		return reindexes_sharded_table((ReindexStmt *) node);
 	if (IsA(node, TruncateStmt))
 		return ((TruncateStmt *) node)->restart_seqs ? !is_about_temporary_tables(((TruncateStmt *) node)->relations) :
 			names_table_of_others(((TruncateStmt *) node)->relations);
@@ -754,7 +765,7 @@ static bool
 is_called(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
-	Call		call = {.effect = EFFECT_DEFINES, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt)};
+	Call		call = {.effect = EFFECT_DEFINES, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt) || IsA(node, ReindexStmt)};
 
 	if (u->context == PROCESS_UTILITY_TOPLEVEL || u->context == PROCESS_UTILITY_SUBCOMMAND || shard_in_own_code ||
 		shard_is_in_call || !shard_may_call() || !concerns_other_shards(node, u->text))

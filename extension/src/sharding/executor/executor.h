@@ -5,6 +5,7 @@
  *
  *	pieces.c		Run a statement's pieces for a gateway.
  *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT.
+ *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
  *	rows.c			Encode and decode the rows that are sent from one shard to another.
@@ -70,12 +71,16 @@ extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind);
 
 /* locks.c */
-extern void shard_begin_locks(Query *query, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
+extern void shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
 							  const char *shape, int piece, char kind);
 extern void shard_take_candidates(StringInfo chunk);
 extern void shard_follow_lock_order(StringInfo chunk);
 extern void shard_require_locks_taken(const char *shape);
 extern void shard_end_staging_after_locks(void);
+
+/* changed_rows.c */
+extern void shard_number_locked_rows(QueryDesc *query);
+extern void shard_note_fetch(void);
 
 /* staged.c */
 extern bool shard_is_rest(const char *text);

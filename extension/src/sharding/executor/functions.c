@@ -471,6 +471,7 @@ is_declined(StringInfo error)
 
 /*
  * Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error.
+ * It is O if another shard shows what follows a commit that our snapshot lacks.
  * "is_guess": the other shards may not be needed after all.  If the gateway declines that, the result is NULL.
  */
 static char *
@@ -505,7 +506,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		dsm_detach(question.segment);
 		if (kind == 'R')
 			return rest;
-		if (keeping > KEEP_FIRST && kind != 'E')
+		if (kind == 'O' || (keeping > KEEP_FIRST && kind != 'E'))
 			shard_refuse_overtaken();
 		GetActiveSnapshot()->speculativeToken = token;
 		if (kind == 'E')

@@ -601,10 +601,11 @@ take_over_plan(Locker *locker)
 
 /* Starts the plan with the active snapshot, and sends its first candidates.  "kind": of the chunks of locked rows. */
 void
-shard_begin_locks(Query *query, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
+shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
 				  const char *shape, int piece, char kind)
 {
 	static bool has_callbacks = false;
+	Query	   *query = locking->query;
 	MemoryContext memory = AllocSetContextCreate(CurTransactionContext, "quorate row locks", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	ResourceOwner owner = CurrentResourceOwner;
@@ -629,6 +630,8 @@ shard_begin_locks(Query *query, PlannedStmt *plan, const char *text, ParamListIn
 	locker->query = CreateQueryDesc(copyObject(plan), pstrdup(text), GetActiveSnapshot(), InvalidSnapshot,
 									shard_piece_receiver(shape, piece, kind), copyParamList(params), staged, 0);
 	ExecutorStart(locker->query, 0);
+	if (locking->numbers_rows)
+		shard_number_locked_rows(locker->query);
 	take_over_plan(locker);
 	prepare_keys(locker, query);
 	CurrentResourceOwner = owner;

@@ -96,6 +96,7 @@ typedef struct Request
 	bool		runs;			/* false: nobody wants the rows */
 	bool		may_be_skipped;	/* only the shard of the rest will know */
 	bool		is_statement;	/* false: only the source of an INSERT is read */
+	bool		may_be_fetched;	/* it is DECLARE, or a SELECT that may be a portal's */
 	const char *gatherer;
 	int			round;
 	Snapshot	snapshot;
@@ -282,7 +283,9 @@ analyse(Request *request)
 		elog(ERROR, "a request for pieces must have one statement");
 	for (int i = 0; i < count; i++)
 		types[i] = request->params->params[i].ptype;
-	statement = query_in(request, linitial_node(RawStmt, statements)->stmt, stand_ins);
+	statement = linitial_node(RawStmt, statements)->stmt;
+	request->may_be_fetched = IsA(statement, DeclareCursorStmt) || (IsA(statement, SelectStmt) && ((SelectStmt *) statement)->intoClause == NULL);
+	statement = query_in(request, statement, stand_ins);
 	state->p_sourcetext = request->text;
 	state->p_queryEnv = stand_ins;
 	state->p_resolve_unknowns = request->is_statement;
@@ -522,6 +525,8 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, kind};
 	QueryDesc  *query = start_piece(request, plan, &receiver.functions, 0);
 
+	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
+		shard_number_locked_rows(query);
 	shard_watch_order(query, piece, true);
 	ExecutorRun(query, ForwardScanDirection, 0);
 	ExecutorFinish(query);
@@ -628,7 +633,7 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 			continue;
 		shard_check_files(request->snapshot, plan->rtable);
 		if (piece->takes_turns)
-			shard_begin_locks(piece->query, plan, request->text, request->params, request->staged, request->split.shape, number, kind);
+			shard_begin_locks(piece, plan, request->text, request->params, request->staged, request->split.shape, number, kind);
 		else
 			run_piece(request, plan, number, kind);
 	}
@@ -688,7 +693,8 @@ run_request(Request *request)
 	}
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);
-	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function);
+	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
+						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE);
 	if (is_alone && (split->rounds > 1 || may_write || request->keeping != KEEP_NOT))
 	{
 		tell_outcome(request, "transaction");

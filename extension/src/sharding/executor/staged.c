@@ -76,6 +76,7 @@ typedef struct Staging
 	const char *shape;
 	SplitKind	kind;			/* SPLIT_FINAL: the statement stays whole */
 	bool		one_round;
+	bool		is_cursor;
 	bool		has_writes;		/* among its pieces */
 	bool		is_suspended;	/* it will be waiting again */
 	Snapshot	snapshot;
@@ -218,7 +219,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
 		.number = count, .subtransaction = GetCurrentSubTransactionId(),
 		.text = shard_text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
-		.kind = split.kind, .one_round = split.one_round,
+		.kind = split.kind, .one_round = split.one_round, .is_cursor = split.is_cursor,
 		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
 	};
 	INSTR_TIME_SET_CURRENT(waiting->pieces_time);
@@ -472,7 +473,7 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 		if (!is_awaited(text))
 			refuse_mark();
 		shard_inline_ctes(query);
-		split = shard_split(query, waiting->gatherer, waiting->kind == SPLIT_FINAL, true, waiting->one_round);
+		split = shard_split(query, waiting->gatherer, waiting->kind == SPLIT_FINAL, true, waiting->one_round, waiting->is_cursor);
 		if (split.kind != waiting->kind || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
 		if (!locks_rows && replaces_scrollable_scan(query, options))
@@ -569,6 +570,8 @@ run_rest(RUN_PARAMETERS)
 
 	if (unlikely(staging != NULL) && staging->kind == SPLIT_FINAL)
 		check_reader(staging);
+	if (unlikely(staging != NULL) && staging->is_cursor)
+		shard_note_fetch();
 	if (pushes)
 		PushActiveSnapshot(query->snapshot);
 	if (likely(staging == NULL) || !staging->has_writes || shard_is_after_writes)

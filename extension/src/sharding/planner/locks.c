@@ -24,6 +24,9 @@
  */
 #include "quorate.h"
 
+#include "catalog/pg_collation.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
@@ -31,7 +34,9 @@
 #include "optimizer/tlist.h"
 #include "parser/parsetree.h"
 #include "rewrite/rewriteManip.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
+#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
@@ -462,4 +467,97 @@ shard_split_locks(Splitter *splitter, Query *query)
 		.stmt_location = query->stmt_location, .stmt_len = query->stmt_len
 	};
 	(void) query_tree_walker(query, shard_split_subqueries, splitter, 0);
+}
+
+/*
+ * Cursors
+ */
+
+typedef struct Skipping
+{
+	List	   *pieces;
+	Oid			function;
+} Skipping;
+
+/*
+ * Moves the query's scan, sort and result columns into a subquery, and returns the column that has "number"
+ * there.  PostgreSQL also computes a row's columns before it locks or skips the row.  The subquery's
+ * OFFSET keeps the planner from moving our condition into it.
+ */
+static Var *
+move_into_subquery(Query *query, TargetEntry *number)
+{
+	RangeTblEntry *entry = makeNode(RangeTblEntry);
+	Query	   *inner = makeNode(Query);
+
+	inner->commandType = CMD_SELECT;
+	inner->hasSubLinks = query->hasSubLinks;
+	inner->rtable = query->rtable;
+	inner->jointree = query->jointree;
+	inner->sortClause = copyObject(query->sortClause);
+	inner->limitOffset = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(0), false, FLOAT8PASSBYVAL);
+	inner->targetList = lappend(copyObject(query->targetList),
+								makeTargetEntry((Expr *) makeVarFromTargetEntry(1, number), list_length(query->targetList) + 1, NULL, false));
+	entry->rtekind = RTE_SUBQUERY;
+	entry->subquery = inner;
+	entry->eref = makeAlias("locked", NIL);
+	entry->inFromCl = true;
+	foreach_node(TargetEntry, column, inner->targetList)
+	{
+		column->resjunk = false;
+		entry->eref->colnames = lappend(entry->eref->colnames, makeString(psprintf("column%d", column->resno)));
+	}
+	foreach_node(TargetEntry, target, query->targetList)
+		target->expr = (Expr *) makeVarFromTargetEntry(1, target);
+	query->rtable = list_make1(entry);
+	query->jointree = shard_from_one(1);
+	return makeVarFromTargetEntry(1, llast(inner->targetList));
+}
+
+/* What has become of a locking query reads nothing but its piece. */
+static bool
+skip_changed_rows(Node *node, Skipping *skipping)
+{
+	Query	   *query = (Query *) node;
+	int			number;
+	Piece	   *piece;
+	Var		   *row_number;
+
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, skip_changed_rows, skipping);
+	(void) query_tree_walker(query, skip_changed_rows, skipping, 0);
+	number = list_length(query->rtable) == 1 ? shard_piece_number(linitial(query->rtable)) : -1;
+	piece = number >= 0 ? list_nth(skipping->pieces, number) : NULL;
+	if (piece == NULL || piece->query->rowMarks == NIL || piece->is_shared)
+		return false;
+	if (!piece->numbers_rows)
+	{
+		TargetEntry *column = makeTargetEntry((Expr *) makeNullConst(TEXTOID, -1, DEFAULT_COLLATION_OID),
+											  list_length(piece->query->targetList) + 1, NULL, false);
+
+		piece->query->targetList = lappend(piece->query->targetList, column);
+		(void) shard_staged_column(piece, 1, column);
+		piece->numbers_rows = true;
+	}
+	query->rtable = list_make1(copyObject(piece->staged));
+	row_number = move_into_subquery(query, llast(piece->query->targetList));
+	query->jointree->quals = (Node *)
+		makeFuncExpr(skipping->function, BOOLOID,
+					 list_make2(row_number, makeBoolConst(piece->takes_turns, false)),
+					 InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+	return false;
+}
+
+/* Makes a cursor's rest check each locked row when it gets there, see executor/changed_rows.c. */
+void
+shard_skip_changed_rows(Query *rest, List *pieces)
+{
+	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_unchanged"),
+										   PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, BOOLOID}, 2)), ObjectIdGetDatum(this_shard.schema));
+
+	/* Neither an earlier version of the extension's SQL nor an earlier gateway can answer. */
+	if (OidIsValid(function) && shard_gateway_has_numbers())
+		(void) skip_changed_rows((Node *) rest, &(Skipping) {pieces, function});
 }

@@ -78,6 +78,7 @@ typedef struct Piece
 	RangeTblEntry *staged;		/* in its place in the rest */
 	bool		is_shared;		/* every shard gets its rows, not only the gatherer */
 	bool		takes_turns;	/* it locks rows up to a LIMIT, see executor/locks.c */
+	bool		numbers_rows;	/* its last column is for executor/changed_rows.c */
 	int			round;			/* from 0 */
 } Piece;
 
@@ -96,6 +97,7 @@ typedef struct Split
 	List	   *pieces;
 	bool		on_each;		/* each shard runs the rest, for its own rows */
 	bool		one_round;		/* it may have no more */
+	bool		is_cursor;		/* other statements may run between its fetches */
 	int			rounds;
 	char		shape[SHAPE_LENGTH + 1];	/* the same on all shards, and for the rest */
 } Split;
@@ -144,7 +146,7 @@ extern bool shard_picks_rows(Query *query);
 
 /* split.c */
 extern bool shard_push_down;
-extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round);
+extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, bool is_cursor);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
 extern void shard_split_sources(Splitter *splitter, Query *query);
 extern bool shard_split_subqueries(Node *node, Splitter *splitter);
@@ -171,6 +173,7 @@ extern void shard_share_sources(Splitter *splitter, Query *query);
 extern bool shard_locks_sharded_rows(Query *query);
 extern bool shard_has_sharded_locks(Node *node, void *context);
 extern void shard_prepare_locks(Query *statement);
+extern void shard_skip_changed_rows(Query *rest, List *pieces);
 extern void shard_split_locks(Splitter *splitter, Query *query);
 
 /* partial.c */

@@ -870,9 +870,10 @@ find_round(Node *node, Splitter *splitter)
  * The query becomes the rest.  Its WITH queries must have been inlined.
  * "may_be_final": a piece's rows can go to the client as they are.
  * "is_statement": it isn't the source of an INSERT.
+ * "is_cursor": see Split.
  */
 Split
-shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round)
+shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, bool is_cursor)
 {
 	Split		split = {.kind = SPLIT_STAGED, .on_each = shard_written_rows(query).kind == ROWS_SHARDED, .rounds = 1};
 	Splitter	splitter = {is_statement ? query : NULL, gatherer, one_round};
@@ -893,6 +894,8 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		return (Split) {.kind = SPLIT_APART, .rounds = 1};
 	if (shard_tests_staged_version((Node *) query, NIL))
 		shard_cannot_split("this comparison of xmin with the transaction's id, or its age()", "Name one key, or compare them in a condition on that table alone.");
+	if (is_cursor && split.kind == SPLIT_STAGED)
+		shard_skip_changed_rows(query, splitter.pieces);
 	foreach_ptr(Piece, piece, splitter.pieces)
 	{
 		splitter.round = 0;
@@ -901,6 +904,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		split.rounds = Max(split.rounds, piece->round + 1);
 	}
 	split.one_round = one_round;
+	split.is_cursor = is_cursor;
 	split.pieces = splitter.pieces;
 	hash_shape(&splitter, query, split.shape);
 	return split;

@@ -103,6 +103,7 @@ extern bool shard_in_top_level_set;
 extern char *shard_gateway_key_hash;
 extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
+extern bool shard_is_trusted(void);
 extern bool shard_is_gateways_session(void);
 extern bool shard_is_spread(void);
 extern bool shard_superuser_asks(void);

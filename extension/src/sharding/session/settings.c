@@ -105,8 +105,9 @@ check_gateway_key(char **newval, void **extra, GucSource source)
 	return true;
 }
 
-static bool
-is_trusted(void)
+/* The session may give the orders of a gateway. */
+bool
+shard_is_trusted(void)
 {
 	return shard_has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
 }
@@ -114,7 +115,7 @@ is_trusted(void)
 bool
 shard_is_gateways_session(void)
 {
-	return is_trusted() && shard_gateway_map[0] != '\0';
+	return shard_is_trusted() && shard_gateway_map[0] != '\0';
 }
 
 /* The gateway's transaction has reached a second shard. */
@@ -152,7 +153,7 @@ shard_check_branch(TransactionStmt *statement)
 	if (statement->gid == NULL || !is_branch_name(statement->gid) ||
 		!IsTransactionState() || superuser_arg(GetSessionUserId()))
 		return;
-	if (is_shard() ? !is_trusted() || (quorate_is_pooled() && shard_gateway_map[0] == '\0') :
+	if (is_shard() ? !shard_is_trusted() || (quorate_is_pooled() && shard_gateway_map[0] == '\0') :
 		shard_gateway_key_hash[0] != '\0')
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
@@ -164,7 +165,7 @@ shard_check_branch(TransactionStmt *statement)
 static bool
 may_be_set(GucSource source)
 {
-	if ((shard_in_top_level_set && is_trusted()) || InitializingParallelWorker ||
+	if ((shard_in_top_level_set && shard_is_trusted()) || InitializingParallelWorker ||
 		(source == PGC_S_SESSION && !is_shard()))
 		return true;
 	GUC_check_errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);

@@ -240,6 +240,8 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 		else if (shard_shows_more_stamps(taken, caller) || shard_shows_more_causes(taken, caller) ||
 				 shard_shows_more_freers(taken, caller))
 			shard_refuse_overtaken();
+		else
+			shard_tell_lacking_commits(taken, caller);
 		UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
 		taken = RegisterSnapshotOnOwner(caller, TopTransactionResourceOwner);
 	}

@@ -445,6 +445,8 @@ keep_snapshot_as_of(Snapshot snapshot, uint64 readers_before, int64 stamp, int64
 	is_overtaken = shows_anything_more(present, snapshot) &&
 		(count_reading_branches() != readers_before || shard_shows_more_stamps(present, snapshot) ||
 		 shard_shows_more_freers(present, snapshot));
+	if (!is_overtaken)
+		shard_tell_lacking_commits(present, snapshot);
 	UnregisterSnapshotFromOwner(present, TopTransactionResourceOwner);
 	if (is_overtaken)
 		ereport(ERROR,

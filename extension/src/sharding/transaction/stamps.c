@@ -7,7 +7,8 @@
  * exactly those whose stamp is at most T, so it shows the same ones on all
  * shards.  A transaction on one shard has no stamp, unless it has probed a unique
  * value, which may be free only because another shard has deleted it, or has read
- * another shard in some other way (causes.c).
+ * another shard in some other way (causes.c), or may follow a session's commit on
+ * another shard (session_order.c).
  *
  *	participant		draws a bound from the clock just before its PREPARE
  *	decider			draws the stamp just before its commit, above all bounds
@@ -30,7 +31,7 @@
  *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
- * Others are those of session/relays.c, changes.c and ddl/blocks.c.
+ * Others are those of session_order.c, session/relays.c, changes.c and ddl/blocks.c.
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
  * a value that the stamp doesn't exceed.  The answers are messages as in
@@ -223,9 +224,12 @@ send_field(StringInfo message, char field, const char *text)
 	pq_send_ascii_string(message, text);
 }
 
-/* The same notice, but it goes out with the commit's answer.  ereport() would wake the gateway before the flush of WAL. */
-static void
-tell_clock_with_answer(int64 clock)
+/*
+ * A notice on the same channel, which goes out with the request's answer.  ereport() would wake the gateway
+ * before the flush of WAL.  The gateway's shortcut for frequent notices relies on this order of the fields.
+ */
+void
+tell_with_answer(const char *text)
 {
 	StringInfoData message;
 
@@ -235,8 +239,8 @@ tell_clock_with_answer(int64 clock)
 	send_field(&message, PG_DIAG_SEVERITY, "INFO");
 	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
 	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
-	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, psprintf("clock " INT64_FORMAT, clock));
 	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CLOCK);
+	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, text);
 	pq_sendbyte(&message, '\0');
 	pq_endmessage(&message);
 }
@@ -465,7 +469,7 @@ register_in_flight(FlightKind kind, bool is_serializable)
 	own.in_flight_xid = xid;
 	LWLockRelease(stamps->lock);
 	if (kind != FLIGHT_PROBED)
-		tell_clock_with_answer(stamp.low);
+		tell_with_answer(psprintf("clock " INT64_FORMAT, stamp.low));
 }
 
 static void
@@ -818,6 +822,11 @@ run_order(const char *order)
 		shard_open_parcels(space + 1);
 		return;
 	}
+	if (strncmp(order, "check ", 6) == 0)
+	{
+		tell_snapshot(follows_lacking_commit(space + 1), shard_read_clock(), 0);
+		return;
+	}
 	stamp = parse_stamp(space != NULL ? space + 1 : "");
 	own.in_use = true;
 	if (strncmp(order, "hold ", 5) == 0 || strncmp(order, "copy ", 5) == 0)
@@ -940,6 +949,7 @@ shard_install_stamps(void)
 	RegisterXactCallback(watch_transaction, NULL);
 	RegisterSubXactCallback(watch_subtransaction, NULL);
 	shard_install_causes();
+	shard_install_session_order();
 	shard_install_awaited();
 	shard_install_scans();
 	shard_install_serializable();

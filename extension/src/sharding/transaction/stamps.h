@@ -24,6 +24,9 @@
 /* So many transactions are remembered that have freed a unique value for another shard. */
 #define FREERS				4096
 
+/* One is needed for each other shard of each database. */
+#define PREDECESSORS		1024
+
 /* Databases whose OIDs are equal modulo this number share a counter of reading branches. */
 #define READER_COUNTERS		64
 
@@ -88,6 +91,24 @@ typedef struct Freer
 	TimestampTz probed_at;
 } Freer;
 
+/* The commits on another shard that sessions have made before they came here, see session_order.c */
+typedef struct Predecessor
+{
+	uint64		server;
+	Oid			database;		/* here */
+	uint64		announced;		/* the highest of their full transaction IDs */
+	uint64		followed;		/* the same when a transaction last began to commit here */
+} Predecessor;
+
+typedef struct SessionOrder
+{
+	int64		clock;			/* the next commit needs a stamp above it */
+	bool		has_announced;	/* since the last commit */
+	TimestampTz forgotten_at;	/* when the array was last emptied because it was full */
+	int			count;
+	Predecessor predecessors[PREDECESSORS];
+} SessionOrder;
+
 typedef struct Stamps
 {
 	LWLock	   *lock;
@@ -101,6 +122,7 @@ typedef struct Stamps
 	uint64		nreaders[READER_COUNTERS];	/* reads here on which a write on another shard may depend */
 	uint64		read_below[READER_COUNTERS];	/* writers' branches that have only read here saw no full ID from this on */
 	uint64		newest_checked_writer;	/* a full transaction ID.  SerializableXactHashLock protects this field. */
+	SessionOrder order;
 	int			nflights;
 	Flight		flights[FLEXIBLE_ARRAY_MEMBER];
 } Stamps;
@@ -144,6 +166,10 @@ extern Stamps *stamps;
 extern void lock_and_raise(int64 least, int step);
 extern Flight *flight_of(TransactionId xid);
 extern List *prepared_parts(void);
+extern void tell_with_answer(const char *text);
+
+/* session_order.c */
+extern bool follows_lacking_commit(const char *text);
 
 /* snapshots.c */
 extern bool is_running_in(Snapshot snapshot, TransactionId xid);

@@ -5,6 +5,8 @@
  *
  *	stamps.c		One snapshot over all shards (S4).
  *	clock.c			The clock that gives distributed transactions their stamps.
+ *	causes.c		Order a write after what its transaction has learned on other shards.
+ *	session_order.c	Order a session's commit after its earlier commits on other shards.
  *	decisions.c		Record the decision of a distributed transaction, without SQL.
  *	kept.c			One snapshot for a statement and its STABLE functions.
  *	callees.c		Guess whether a statement's STABLE functions will read other shards.
@@ -65,6 +67,11 @@ extern void shard_note_read_elsewhere(void);
 extern void shard_note_read_everywhere(void);
 extern void shard_confirm_causes(void);
 extern void shard_install_causes(void);
+
+/* session_order.c */
+extern bool shard_take_earlier_commits(Node *statement);
+extern void shard_tell_lacking_commits(Snapshot newer, Snapshot older);
+extern void shard_install_session_order(void);
 
 /* stamps.c */
 extern HeldSnapshot shard_swap_held_snapshot(HeldSnapshot next);

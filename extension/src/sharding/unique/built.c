@@ -310,7 +310,7 @@ shard_check_rebuilt(List *tables, List *before, bool with_new)
 			ereport(WARNING,
 					(errmsg("the unique index \"%s\" was rebuilt on shard \"%s\", but not compared with the other shards",
 							get_rel_name(now->index), NameStr(this_shard.name)),
-					 errhint("To find duplicates between shards, send REINDEX through a gateway, as a statement of its own.")));
+					 errhint("To find duplicates between shards, send REINDEX through a gateway, as a statement of its own, or call the procedure after BEGIN.")));
 	}
 }
 

@@ -75,6 +75,9 @@ const savepointName = (asker: ShardSession, block: number | string): string =>
 const othersOf = (transaction: Transaction, asker: ShardSession): ShardSession[] =>
   [...transaction.members.keys()].filter((each) => each !== asker);
 
+/** The cursors that calls have declared, see extension/src/sharding/calls/queries.c. The client doesn't see them. */
+const calledCursors = new WeakMap<Transaction, Context["portals"]>();
+
 export class Calls implements CallListener {
   readonly #contextOf: () => Context;
   readonly #transport: Transport;
@@ -263,7 +266,18 @@ export class Calls implements CallListener {
       }
     };
     const { missed, settings } = frame;
-    const context = { ...outer, client, missed, checkCancel, portals: new Map(), prepared: new Map() };
+    const portals: Context["portals"] = calledCursors.get(transaction) ?? new Map();
+    calledCursors.set(transaction, portals);
+    // Each call has its own unnamed portal, so only statements about cursors share the map.
+    const isAboutCursor = /^(DECLARE|FETCH|CLOSE) /.test(call.text);
+    const own = {
+      client,
+      missed,
+      checkCancel,
+      portals: isAboutCursor ? portals : new Map(),
+      prepared: new Map(),
+    };
+    const context = { ...outer, ...own };
     await takeSteps(context, transaction, asker, call.steps);
     frame.caller = call.caller;
     const seesAll = call.effect === "defines" && asker.shard === outer.shardSessions.home;

@@ -2,6 +2,7 @@
 import type { ShardName } from "@quorate/sharding";
 import type { WholeSession } from "../../transport/transport.ts";
 import type { Client } from "./client.ts";
+import type { EarlierCommits } from "./earlier-commits.ts";
 import type { Answer, ShardSession } from "./shard-session.ts";
 import type { Wait } from "./waiting.ts";
 
@@ -25,6 +26,7 @@ export interface CallListener {
 
 export interface ShardSessionOwner extends WholeSession {
   readonly calls?: CallListener;
+  readonly earlierCommits?: EarlierCommits;
   readonly client: Client;
   readonly home: ShardName;
   /** A shard session is over, with these words. */

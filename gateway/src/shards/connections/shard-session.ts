@@ -12,14 +12,14 @@ import { readErrorFields, severityAt, type WireError } from "@quorate/wire/error
 import {
   type CallNotice,
   noMoreQuestions,
-  readDraw,
+  readFrequentNotice,
   readShardNotice,
   type ShardNotice,
   sharingAbilities,
 } from "../../backend/extension-protocol.ts";
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import type { Session } from "../../session/session.ts";
-import { type Link, queueHighBytes } from "../../transport/transport.ts";
+import { type LeadingOrder, type Link, queueHighBytes } from "../../transport/transport.ts";
 import { heardClock } from "./clock.ts";
 import { MessageQueue } from "./message-queue.ts";
 import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
@@ -49,6 +49,9 @@ export const isProbe = (question: string): boolean => question.startsWith("probe
  */
 const nothingYet = () => ({ wrote: false, wish: 0, abilities: 0, hasAsked: false, hasNoticed: false });
 
+const finishesPrepared = (bytes: Buffer): boolean =>
+  bytes[0] === fe.query && bytes.toString("latin1", 5, 20) === "COMMIT PREPARED";
+
 /** For each sharded session: the answers and notifications that it has got from all shards. */
 const allAnswers = new WeakMap<ShardSessionOwner, { count: number }>();
 
@@ -72,6 +75,11 @@ export class ShardSession implements Link {
   #transaction = nothingYet();
   /** The shards that have answered questions of its open transaction, see questions/confirmation.ts. */
   #consulted: Set<ShardName> | undefined;
+  /** What its shard has said that its old snapshot lacks, until the other shards are checked for that. */
+  #lacks: string | undefined;
+  /** For the present request, and the server that has got it. A request that is repeated may go to a new leader. */
+  #order: LeadingOrder | undefined;
+  #orderedOn: object | undefined;
   #whenRoom: (() => void) | undefined;
 
   constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
@@ -169,8 +177,10 @@ export class ShardSession implements Link {
   #ready(status: number): void {
     this.#countAnswer();
     this.#status = status;
+    this.#order = undefined;
     if (status === txIdle) {
       this.#transaction = nothingYet();
+      this.#lacks = undefined;
       this.#consulted = undefined;
     }
   }
@@ -182,6 +192,27 @@ export class ShardSession implements Link {
 
   hasConsulted(shard: ShardName): boolean {
     return this.#consulted?.has(shard) === true;
+  }
+
+  takeLacking(): string | undefined {
+    const lacks = this.#lacks;
+    this.#lacks = undefined;
+    return lacks;
+  }
+
+  /** The next request may begin a transaction that writes, so its shard must know the session's earlier commits. */
+  #mayWrite(): void {
+    const begins = this.#status === txIdle && this.#waits.length === 0;
+    this.#order = begins ? this.whole.earlierCommits?.orderFor(this.shard) : undefined;
+    this.#orderedOn = undefined;
+  }
+
+  takeOrder(server: object): LeadingOrder | undefined {
+    if (this.#order === undefined || this.#orderedOn === server) {
+      return undefined;
+    }
+    this.#orderedOn = server;
+    return this.#order;
   }
 
   #begin(options: Pending, action: () => void): Promise<Answer> {
@@ -221,6 +252,7 @@ export class ShardSession implements Link {
         return wrapped.deliver();
       }
       const copy = wrapped?.bytes ?? Buffer.from(bytes); // the session may write into what it is given
+      void (finishesPrepared(bytes) || this.#mayWrite());
       this.session.statements.areParsedWith(undefined);
       this.session.data(copy, 0, copy.length);
     });
@@ -229,9 +261,10 @@ export class ShardSession implements Link {
 
   /**
    * The same for a shard session that is open and has no request, within a turn. The session may write into the bytes.
-   * `before`: messages of the gateway's own.
+   * `before`: messages of the gateway's own. `onlyReads`: the request is a whole transaction that writes nothing.
    */
-  pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer): void {
+  pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer, onlyReads = false): void {
+    void (onlyReads || this.#mayWrite());
     this.#pending = { taker, firm: taker.firm };
     this.session.drained();
     void (before && this.session.data(before, 0, before.length));
@@ -421,7 +454,11 @@ export class ShardSession implements Link {
     } else if (notice.kind === "sharing") {
       this.#transaction.wish = notice.mode;
       this.#transaction.abilities = notice.abilities ?? 0;
-    } else if (this.#pending !== undefined) {
+    } else if (notice.kind === "wrote") {
+      this.whole.earlierCommits?.add(this.shard, notice.text);
+    } else if (notice.kind === "lacks") {
+      this.#lacks = notice.text;
+    } else if (notice.kind === "clock" && this.#pending !== undefined) {
       this.#pending.told = notice;
       heardClock(notice.clock);
     }
@@ -518,14 +555,18 @@ export class ShardSession implements Link {
     }
   }
 
-  /** Most inserts tell what they have drawn, so that notice doesn't send the rest of the answer through the queue. */
+  /** Most writes tell of their commit and of what they have drawn. Those notices don't send the answer through the queue. */
   #skim(taker: Taker, bytes: Buffer, start: number, end: number): number {
     for (let at = taker.skim(bytes, start, end); ; ) {
-      const told = bytes[at] === be.notice ? readDraw(bytes, at, end) : undefined;
+      const told = bytes[at] === be.notice ? readFrequentNotice(bytes, at, end) : undefined;
       if (told === undefined) {
         return at;
       }
-      this.whole.calls?.drew(this, told);
+      if (told.word === "drew") {
+        this.whole.calls?.drew(this, told.text);
+      } else {
+        this.whole.earlierCommits?.add(this.shard, told.text);
+      }
       at = taker.skim(bytes, at + 1 + bytes.readInt32BE(at + 1), end);
     }
   }

@@ -24,7 +24,7 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
-import { allOf, holdForWrite, holdSnapshot, maxTries, Repeats, tooLate } from "../transactions/snapshots.ts";
+import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
 import type { End } from "./context.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
@@ -179,6 +179,12 @@ function unlessSerializable(error: unknown): undefined {
   }
 }
 
+/**
+ * Each attempt waits for its connections anew, so on a busy gateway the shards may get it at quite different moments, and
+ * commits keep overtaking it. A transaction has its connections before it asks for the snapshot.
+ */
+const maxTriesAlone = 8;
+
 /** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
 async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
   const { context, work } = reply;
@@ -191,7 +197,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
   const gatherer = shardSessions[0] as ShardSession;
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
   const [now, repeats] = [nowUs(), new Repeats(shardSessions.length, context)];
-  for (let tries = 0; tries < maxTries; tries++) {
+  for (let tries = 0; tries < maxTriesAlone; tries++) {
     const stamp = nextStamp(tries);
     const ask = piecesCall({ ...question, alone: { stamp, nowUs: now } });
     context.checkCancel();
@@ -235,7 +241,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
       await rollBack(gatherer);
     }
   }
-  throw tooLate;
+  return undefined;
 }
 
 const sharedKind = "A".charCodeAt(0);

@@ -296,10 +296,11 @@ export class FastPath implements RoundTripOwner {
     this.context.meter.passes(shardSession.shard, byId !== undefined);
     this.#reader.noteKey(reading, bytes, this.context.meter);
     shardSession.session.statements.areParsedWith(this.context.catalog.steadyDefinitions);
+    const onlyReads = transaction === undefined && fastPlan.onlyReads && parsed.length <= 1;
     if (reading.length === 0) {
-      shardSession.pass(bytes, start, end, trip, begin?.messages);
+      shardSession.pass(bytes, start, end, trip, begin?.messages, onlyReads);
     } else {
-      shardSession.pass(rewritten, 0, reading.length, trip, begin?.messages);
+      shardSession.pass(rewritten, 0, reading.length, trip, begin?.messages, onlyReads);
     }
     return true;
   }

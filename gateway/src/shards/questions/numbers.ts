@@ -9,6 +9,7 @@ import { callSql } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
 import { allShardsServe } from "../routing/serving.ts";
+import { changedRows } from "../transactions/changed-rows.ts";
 import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
 import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
 import { type Answerer, inTime, untilPassed } from "./answerer.ts";
@@ -197,6 +198,7 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   status: consultingHome(homesStatus),
   version: homesVersion,
   draw: (context, asker, question) => untilPassed(context, () => drawInOrder(context, asker, question)),
+  changed: ({ transactions }, _, question) => changedRows(transactions.current, question),
   last: lastValue,
   time: commonTime,
   position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),

@@ -8,6 +8,7 @@ import {
   outlineOf,
   type QuickPlan,
   quickPlan,
+  type ShardPlan,
   Spans,
   type Template,
   templateOf,
@@ -46,6 +47,8 @@ export type StatementFastPlan = {
   /** They are those that a shard session joins a transaction with. */
   readonly usual: boolean;
   readonly runsCode: boolean;
+  /** It neither writes nor calls anything that might. */
+  readonly onlyReads: boolean;
   readonly hasRivals: boolean;
   /** See relays.ts. */
   readonly subject: string;
@@ -111,6 +114,11 @@ function planGuards({ map }: Scope, readers: Readers): PlanGuards {
   return found;
 }
 
+const onlyReads = (plan: ShardPlan): boolean =>
+  plan.kind === "one"
+    ? onlyReads(plan.otherwise)
+    : plan.kind === "gather" && plan.effect === "reads" && plan.writes === undefined;
+
 /** Its plan, for these types of parameters. Undefined: no server has described it yet. */
 function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Scope): FastPlan | undefined {
   if (isControl(statement)) {
@@ -135,6 +143,7 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
     key: namedKeyOf(plan, []),
     ...planGuards(scope, readers),
     runsCode,
+    onlyReads: onlyReads(plan),
     hasRivals: rivals.length > 0,
     subject: subjectOf(statement.node),
     text: statement.text,

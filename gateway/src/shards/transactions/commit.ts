@@ -21,6 +21,7 @@ import { type Failure, failure, tagOf } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
 import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfinished.ts";
+import { noteChangedRows } from "./changed-rows.ts";
 import type { TransactionContext } from "./context.ts";
 import { fireBeforeCommit, releaseAllSql } from "./deferred.ts";
 import { checkCopies, probePostponed } from "./errands.ts";
@@ -151,6 +152,12 @@ class DistributedCommit {
     const states = this.#needsNoQuestion(members)
       ? members.map(({ shard }) => ({ shard, hasId: true }))
       : await this.#askMembers(members);
+    if (
+      states.some(({ hasId }) => hasId) &&
+      members.some(({ shard }) => this.#transaction.holdsCursorOn(shard))
+    ) {
+      await noteChangedRows(this.#transaction);
+    }
     this.#step = beginCommit(states, shardSessions.home);
     const { decider, participants } = this.#step.state;
     this.#takeIdSql = states.some(({ shard, hasId }) => shard === decider && !hasId)

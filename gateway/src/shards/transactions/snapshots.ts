@@ -49,6 +49,31 @@ export async function allOf<Value>(pending: readonly Promise<Value>[]): Promise<
   });
 }
 
+const followsLacking = failure({
+  code: "40001",
+  message:
+    "could not serialize access: the snapshot of this transaction is too old to be extended to another shard",
+  detail:
+    "Since the snapshot was taken, a session has committed on one of its shards, and then on the new one.",
+  hint: "Repeat the transaction. It will then take its snapshot on these shards together.",
+});
+
+/**
+ * The newcomers have just got a snapshot, and the keepers have an older one. Returns true if a newcomer may show a
+ * session's commit whose predecessor a keeper lacks. See extension/src/sharding/transaction/session_order.c.
+ */
+export async function showsLaterCommit(
+  newcomers: readonly ShardSession[],
+  keepers: readonly ShardSession[],
+): Promise<boolean> {
+  const lacking = keepers.flatMap((keeper) => keeper.takeLacking() ?? []).join(" ");
+  const checks = (lacking === "" ? [] : newcomers).map(async (shardSession) => {
+    const { told, error } = await shardSession.request(query(`SET LOCAL quorate.stamp = 'check ${lacking}'`));
+    return error === undefined ? told?.late !== false : Promise.reject(error);
+  });
+  return (await allOf(checks)).includes(true);
+}
+
 /** Who gets the snapshot: a statement that asks for it, the next COPY TO, or the whole transaction. */
 type Taker = "hold" | "copy" | "open";
 
@@ -74,6 +99,9 @@ export async function shareSnapshot(
     if (answers.some(({ told }) => told?.late !== false)) {
       tries++;
     } else if (!repeats?.needsAnother(Math.max(...answers.map(({ told }) => told?.repeats ?? 0)))) {
+      if (await showsLaterCommit(shardSessions, keepers)) {
+        throw followsLacking;
+      }
       return;
     }
     shardSessions[0]?.whole.wasLate();
