@@ -13,6 +13,7 @@ import {
 } from "@quorate/control/providers/local/plan.ts";
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
+import { addExtensions } from "./commands/extensions.ts";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByTask } from "./commands/help.ts";
@@ -58,6 +59,7 @@ export function buildProgram(exit: Exit): Command {
   addNodes(program);
   addExplanations(program);
   addOperations(program);
+  addExtensions(program);
   addRegions(program);
   addBackups(program);
   addLogins(program);

@@ -1,4 +1,5 @@
 /** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
+import { bundleNameSchema } from "@quorate/config/internal/bundle.ts";
 import { delaySecondsSchema, prioritiesSchema, returnAfterSchema } from "@quorate/config/leadership.ts";
 import { localeSchema } from "@quorate/config/locale.ts";
 import { loginMethods } from "@quorate/config/login-roles.ts";
@@ -274,6 +275,14 @@ export const clusterSpecSchema = z
           .describe("A higher one STOPS the cluster for pg_upgrade."),
         locale: locale.optional(),
         settings: anything.default({}),
+        extensions: z
+          .array(bundleNameSchema.max(63))
+          .max(50)
+          .meta({ "x-kubernetes-list-type": "set" })
+          .optional()
+          .describe(
+            "Extensions that the image has, like pgvector or pg_cron. A change may restart each node.",
+          ),
       })
       .meta(rules(sameLocale))
       .prefault({}),

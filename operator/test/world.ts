@@ -1,5 +1,7 @@
 /** A cluster and its Kubernetes as a model. It does what the steps ask for, and throws if one of them does harm. */
+
 import assert from "node:assert";
+import { bundlesIn, withBundles } from "@quorate/config/internal/bundle-list.ts";
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import { changeProblem, nodeId, preferredTo, type Ruleset } from "@quorate/consensus";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
@@ -279,6 +281,13 @@ export class World {
         "a shard that hasn't joined keeps its major version",
       );
       cohort.major = input.major;
+    } else if (name === "extension add" || name === "extension remove") {
+      const [added, removed] = "source" in input ? [input.source, ""] : [undefined, input.name];
+      for (const each of this.cohorts.values()) {
+        const others = bundlesIn(each.settings).filter((bundle) => ![added, removed].includes(bundle.name));
+        const own = added === undefined ? [] : [{ name: added, major: each.major, sha256: "0".repeat(64) }];
+        each.settings = withBundles(each.settings, [...others, ...own]) as Record<string, string>;
+      }
     } else if (name === "cluster set") {
       cohort.isSettingUnfinished = false;
       const all = Object.entries({ ...cohort.settings, ...input.value });

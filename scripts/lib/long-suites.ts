@@ -173,6 +173,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "added-extensions",
+    what: "added extensions in restores, new shards, a fleet and major upgrades",
+    needs: bothMajors,
+    files: ["tests/added-extensions/{restores,shards,fleet,majors}.ts"],
+    timeoutMinutes: 40,
+  },
+  {
     name: "fleet-bucket",
     what: "a fleet with its backups in S3",
     needs: clusters,

@@ -41,7 +41,7 @@ export const rotationFiles: readonly string[] = [
   "tests/{as-machines,backup-s3,checks,cli,damping,full-disk,gateway-relay,hand-over,leases,limits}.test.ts",
   "tests/{machines,major-upgrade,monitoring,odd-directory,own-roles,pgbackrest,pooler,programs}.test.ts",
   "tests/{reads,settings,sidecar-killed,supervisor,suspend,tls,tracing,tutorials}.test.ts",
-  "tests/backup-rights.test.ts",
+  "tests/{added-extensions,backup-rights}.test.ts",
   "tests/long/{away,backup-hosts,backup-takeover,backup-trouble,sick-repository}.ts",
   "tests/long/{busy-host,import,import-gateway,interrupted,operations,package,rest-cluster}.ts",
   // Shards

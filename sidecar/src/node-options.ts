@@ -20,6 +20,11 @@ export type SidecarNodeOptions = {
   readonly reload?: () => SidecarConfig;
   /** The cluster's settings. */
   readonly settings?: SettingsOnTrial;
+  /** The extensions that were added to the cluster. They give Postgres other programs and more settings. */
+  readonly bundles?: {
+    apply(config: SidecarConfig): SidecarConfig;
+    beforeStart(): Promise<void>;
+  };
   readonly logger: Logger;
   /** This is absent if the node makes no backups. */
   readonly backup?: NodeBackups;
@@ -37,7 +42,12 @@ export type SidecarNodeOptions = {
 };
 
 /** Settings and programs of Postgres are read at each start of it, so a restart is enough after a change. */
-export function freshConfig(
+export function freshConfig(options: SidecarNodeOptions, forNow: Settings = {}): SidecarConfig {
+  const config = configWithoutBundles(options, forNow);
+  return options.bundles?.apply(config) ?? config;
+}
+
+export function configWithoutBundles(
   { config, reload, settings, logger }: SidecarNodeOptions,
   forNow: Settings = {},
 ): SidecarConfig {

@@ -16,6 +16,7 @@ import { SettingsFollower } from "./backup/settings-follower.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import type { ConnectionBudget } from "./budget/connection-budget.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
+import { NodeBundles } from "./bundles/node-bundles.ts";
 import { NodeChecks } from "./checks/node-checks.ts";
 import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import { Membership } from "./cluster/membership.ts";
@@ -158,6 +159,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     hosts,
     new DelayMarks({ recordStore, status, postgres, logger }),
     checks,
+    core.bundles,
     history,
     sampler,
     inPlace,
@@ -212,6 +214,7 @@ async function loadCore(
     changed: removalChanged,
   });
   const settings = new SettingsOnTrial(() => recordStore.record);
+  const bundles: NodeBundles = new NodeBundles({ config, settings, recordStore, node: () => node });
   const held = new HeldSlots({ config, paths, status, logger });
   const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
@@ -220,12 +223,13 @@ async function loadCore(
     owner,
     sidecarVersion: runningRelease,
     settings,
+    bundles,
     reload: () => loadSidecarConfig(file),
     logger,
     ...(backup === undefined ? {} : { backup }),
     slots: () => held.names,
     allSlots: () => held.all,
-    checks: () => checks.list,
+    checks: () => bundles.withCheck(checks.list),
     warnings: () => list.warnings(),
     hold: () => inPlace.hold ?? removalWatch.hold,
     wakeTurn: processHost.wakeTurn,
@@ -242,7 +246,7 @@ async function loadCore(
   });
   processHost.atEnd(() => node.abandon());
   const checks: NodeChecks = new NodeChecks(node, paths);
-  const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
+  const inPlace: Participant = new Participant({ config, owner, node, bundles, restart }, upgrade);
   const usage = new UsageCollector({
     node: config.node.id,
     nodes: () => recordStore.record.nodes.map(({ id }) => id),
@@ -258,6 +262,7 @@ async function loadCore(
     recordStore,
     removalWatch,
     settings,
+    bundles,
     held,
     backup,
     checks,

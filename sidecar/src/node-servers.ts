@@ -5,6 +5,7 @@ import { hostPort } from "@quorate/common";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { serverCredentials, startSidecarServer } from "@quorate/proto";
 import { addManagement, observingOperations } from "@quorate/proto/management.ts";
+import { withBundleHandlers } from "./bundles/bundle-handlers.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
 import { startHttp } from "./http.ts";
@@ -30,7 +31,7 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     restart,
   });
   const management = {
-    handlers: bindToNode(processHost, checks.around(operations)),
+    handlers: bindToNode(processHost, checks.around(withBundleHandlers(parts, operations))),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),

@@ -100,6 +100,25 @@ async function handOver(session: CohortSession, node: SidecarNode, own: NodeStat
   }
 }
 
+async function hearOthers(session: CohortSession, timeoutMs: number): Promise<void> {
+  await session.waitFor(
+    () => session.watched().every((each) => each.reachable || each.lastEnd !== undefined) || undefined,
+    timeoutMs,
+  );
+}
+
+/** For a leader that is about to restart its Postgres. It still leads afterwards if no other node can. */
+export async function handOverLeadership(node: SidecarNode, peers: readonly string[]): Promise<void> {
+  const session = openSession(node.status(), peers, node.logger);
+  try {
+    await hearOthers(session, handOverMs);
+    const own = node.status();
+    await (own.state === "leader" && handOver(session, node, own));
+  } finally {
+    session.close();
+  }
+}
+
 /**
  * `alone` means that the other nodes continue, so a leader hands over. `clientsGone` waits until this node's own
  * gateway has stopped.
@@ -118,10 +137,7 @@ export async function stopAsPlanned(
   }
   const session = openSession(own, peers, node.logger);
   const moreMs = 4 * Math.min(5_000, strainOf(own.delays));
-  await session.waitFor(
-    () => session.watched().every((each) => each.reachable || each.lastEnd !== undefined) || undefined,
-    hearMs + moreMs,
-  );
+  await hearOthers(session, hearMs + moreMs);
   if (alone && own.state === "leader") {
     const inVain = session.waitFor(() => !isDispensable(session, own) || undefined, handOverMs + moreMs);
     await Promise.race([handOver(session, node, own), inVain]);

@@ -33,7 +33,7 @@ import type { LifeStore } from "./life-store.ts";
 import { AccessLineFiles } from "./logins/access-lines.ts";
 import { NodeDelays } from "./node-delays.ts";
 import type { MemoryStore } from "./node-memory.ts";
-import { freshConfig, type SidecarNodeOptions } from "./node-options.ts";
+import { configWithoutBundles, freshConfig, type SidecarNodeOptions } from "./node-options.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
 import { PageWatch } from "./pages/page-watch.ts";
 import { PartList, whileAwake } from "./part.ts";
@@ -330,6 +330,11 @@ export class SidecarNode {
     return freshConfig(this.#options);
   }
 
+  /** The same with the installation's own programs, and without the settings that bundles bring. */
+  get configWithoutBundles(): SidecarConfig {
+    return configWithoutBundles(this.#options);
+  }
+
   /** Returns the promise that the node obeys, even if it isn't on disk yet. */
   get promise(): Promised | null {
     return this.#runner.state.promise;
@@ -401,6 +406,7 @@ export class SidecarNode {
       await this.takeLife();
     }
     this.#options.settings?.beforeStart(this.supervisor.lastExit);
+    await this.#options.bundles?.beforeStart();
     await this.tuning.beforeStart(this.supervisor.lastExit);
     await this.accessLines.write();
     await this.data.configure();

@@ -23,6 +23,7 @@ const tasks: Readonly<Record<string, readonly string[]>> = {
     "leader",
     "node",
     "cluster",
+    "extension",
     "policy",
     "region",
     "job",

@@ -2,6 +2,8 @@
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { codeOf, messageOf } from "@quorate/common";
+import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
+import { viewedPrograms } from "@quorate/config/internal/bundle-view.ts";
 import type { ReplayClient } from "./archive-replay.ts";
 import type { BackupWork } from "./backup-work.ts";
 import { BackupError, backgroundNiceness } from "./pgbackrest.ts";
@@ -46,7 +48,8 @@ export async function testRestore(
       config: config.backup,
       stanza: work.stanza,
       conf: paths.conf,
-      binDir: config.postgres.binDir,
+      // The check compares values of the types that added extensions bring.
+      binDir: await viewedPrograms(new BundleStore(config.dir).view, config.postgres.binDir),
       osUser: config.postgres.osUser,
       owner,
       source,

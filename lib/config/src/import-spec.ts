@@ -59,6 +59,8 @@ const findingSchema = z.object({
   text: z.string(),
   /** Commands, or a sentence. */
   mend: z.array(z.string()),
+  /** The extensions that this cluster lacks, if the finding is about those. */
+  extensions: z.array(z.string()).exactOptional(),
 });
 
 export const importReportSchema = z.object({

@@ -40,6 +40,8 @@ export type NodePaths = {
   /** Written now and then, to see whether the disk works. */
   readonly diskCheck: string;
   readonly compileCache: string;
+  /** The files of the extensions that were added to the cluster. It exists only if there have been any. */
+  readonly bundles: string;
   readonly passFile: string;
   /** What Postgres knows of the cluster's own roles, outside its catalog, and its socket for the node's gateway. */
   readonly own: string;
@@ -88,6 +90,7 @@ export function nodePaths(root: string): NodePaths {
     leases: join(state, "leases.json"),
     diskCheck: join(state, "disk-check"),
     compileCache: join(state, "compile-cache"),
+    bundles: join(root, "bundles"),
     own: join(run, "own"),
     passFile: join(run, "replication.pgpass"),
     tls: {

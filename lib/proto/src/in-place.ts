@@ -1,4 +1,5 @@
 /** The operations of a major upgrade in place (docs/decisions/0023). */
+import { listedBundleSchema } from "@quorate/config/internal/bundle-list.ts";
 import { z } from "zod";
 
 const text = z.string();
@@ -39,8 +40,11 @@ export type InPlaceStep = z.infer<typeof stepSchema>;
 export const inPlaceOperations = {
   /** `major`: of the node's data. */
   inPlaceState: [z.object({}), z.object({ isUnderWay: z.boolean(), major: z.int().optional() })],
-  /** Returns what blocks it. The leader also runs pg_upgrade --check. */
-  inPlaceCheck: [target.extend({ shards: z.array(text).optional() }), z.array(text)],
+  /** Returns what blocks it. The leader also runs pg_upgrade --check. `bundles` are those for the new version. */
+  inPlaceCheck: [
+    target.extend({ shards: z.array(text).optional(), bundles: z.array(listedBundleSchema).optional() }),
+    z.array(text),
+  ],
   inPlaceHold: [inPlacePlanSchema, z.object({})],
   /** `digests`: of the definitions in each sharded database of a source's new data. */
   inPlaceStep: [

@@ -29,6 +29,7 @@ import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
 import { backupOperations, inRepository } from "./backup-operations.ts";
+import { bundleOperations } from "./bundle-operations.ts";
 import { gatewayOperations } from "./gateway-questions.ts";
 import { historyOperations } from "./history-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
@@ -307,6 +308,7 @@ export const operations = {
   ...inPlaceOperations,
   ...trustOperations,
   ...backupOperations,
+  ...bundleOperations,
   ...leadershipOperations,
   ...historyOperations,
 
@@ -364,6 +366,7 @@ export const operations = {
   ],
 } as const;
 
+export type { BundleContents, BundleOperation } from "./bundle-operations.ts";
 export type Operation = keyof typeof operations;
 export type RequestOf<Name extends Operation> = z.output<(typeof operations)[Name][0]>;
 export type ReplyOf<Name extends Operation> = z.output<(typeof operations)[Name][1]>;
@@ -395,6 +398,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "usedBackups",
   "pauseLeft",
   "keepHistory",
+  "readBundle",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

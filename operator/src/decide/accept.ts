@@ -3,6 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
+import { bundlesSetting } from "@quorate/config/internal/bundle-list.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { protectedSettings, shardSettings } from "@quorate/config/postgres-settings.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
@@ -193,6 +194,9 @@ export function whyRefused(
   const unsafe = Object.keys(spec.postgres.settings).find((name) => protectedSettings.has(name));
   if (unsafe !== undefined) {
     return `postgres.settings.${unsafe}: the cluster's safety depends on it. Remove it`;
+  }
+  if (bundlesSetting in spec.postgres.settings) {
+    return `postgres.settings.${bundlesSetting}: remove it, and list the extensions in postgres.extensions`;
   }
   const nodes = Array.from({ length: spec.nodes }, (_, at) =>
     recorded({

@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { backupPrint, hasGrown, runs, type Shard, withDone, withoutDone, withShard } from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
+import { addingExtensions, removingExtensions } from "./extensions.ts";
 import {
   cohortOf,
   type Facts,
@@ -326,7 +327,10 @@ export function* nextSteps(facts: Facts): Steps {
     yield backupAccess(backupPrint(roster));
   }
   if (areLed && areCurrent && joined.every((shard) => isWhole(facts, shard))) {
+    // A setting may name a library of an extension.
+    yield* addingExtensions(facts, joined);
     yield* settings(facts, joined);
+    yield* removingExtensions(facts, joined);
     yield* afterRolling(facts);
   }
   for (const shard of shards) {

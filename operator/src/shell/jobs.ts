@@ -148,6 +148,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       },
       postgres: {
         settings: spec.postgres.settings,
+        ...(spec.postgres.extensions && { extensions: spec.postgres.extensions }),
         ...(spec.postgres.locale && { locale: spec.postgres.locale }),
       },
       gateways: { ...spec.gateways, serviceType: "ClusterIP", serviceAnnotations: undefined },

@@ -12,7 +12,7 @@ import { copyFile, mkdir, mkdtemp, readdir, readFile, rename, rm, stat, writeFil
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { assert, run } from "@quorate/common";
-import type { BundleManifest } from "@quorate/config/internal/bundle.ts";
+import { type BundleManifest, manifestFile } from "@quorate/config/internal/bundle.ts";
 import { cacheRoot, makeCacheDirectory, withLock } from "../cache.ts";
 import { sha256Of } from "../postgres/source.ts";
 import { type Progress, silent } from "../progress.ts";
@@ -66,6 +66,10 @@ async function fromFile(file: string, { target, work }: Context): Promise<Bundle
 
 async function finish(tree: string, manifest: BundleManifest, { target, work }: Context): Promise<Bundle> {
   await assertTreeFits(tree, manifest, target);
+  return packIntoCache(tree, manifest, work);
+}
+
+async function packIntoCache(tree: string, manifest: BundleManifest, work: string): Promise<Bundle> {
   const packed = path.join(work, "bundle.tar.gz");
   await pack(tree, manifest, packed);
   const sha256 = await sha256Of(packed);
@@ -200,6 +204,30 @@ export async function makeBundle(
   const work = await mkdtemp(path.join(tmpdir(), "quorate-bundle-"));
   try {
     return await fromSource(source, { target, work, progress });
+  } finally {
+    await rm(work, { recursive: true, force: true });
+  }
+}
+
+/** For other machines, which test by themselves whether it fits them. So this one needs no PostgreSQL. */
+export async function makeBundleFromDeb(file: string, major: number): Promise<Bundle> {
+  const work = await mkdtemp(path.join(tmpdir(), "quorate-bundle-"));
+  try {
+    const tree = path.join(work, "tree");
+    return await packIntoCache(tree, await fromDeb(file, major, work, tree), work);
+  } finally {
+    await rm(work, { recursive: true, force: true });
+  }
+}
+
+/** Makes a copy of a bundle whose manifest preloads these libraries. */
+export async function withPreload(file: string, preload: readonly string[]): Promise<Bundle> {
+  const work = await mkdtemp(path.join(tmpdir(), "quorate-bundle-"));
+  try {
+    const tree = path.join(work, "tree");
+    const manifest = await unpack(file, tree);
+    await rm(path.join(tree, manifestFile));
+    return await packIntoCache(tree, { ...manifest, preload: [...preload] }, work);
   } finally {
     await rm(work, { recursive: true, force: true });
   }

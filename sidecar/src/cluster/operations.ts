@@ -24,7 +24,12 @@ import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quora
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
-import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type {
+  BundleOperation,
+  Description,
+  OperationHandlers,
+  RequestOf,
+} from "@quorate/proto/management.ts";
 import { backupHandlers, backupSecret } from "../backup/handlers.ts";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
@@ -340,7 +345,10 @@ const notWithTwin = [
   "beginTopology",
 ] as const;
 
-export function operationHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
+/** The checks and the bundles add their own operations around these. */
+export type CoreHandlers = Omit<OperationHandlers, "provisions" | BundleOperation>;
+
+export function operationHandlers(parts: OperationParts): CoreHandlers {
   const handlers = allHandlers(parts);
   const guarded = notWithTwin.map((name) => [
     name,
@@ -358,7 +366,7 @@ export function operationHandlers(parts: OperationParts): Omit<OperationHandlers
   return { ...handlers, ...Object.fromEntries(guarded) };
 }
 
-function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
+function allHandlers(parts: OperationParts): CoreHandlers {
   const { file, config, node, recordStore, twin } = parts;
   const paths = nodePaths(config.dir);
   const done = () => ({});

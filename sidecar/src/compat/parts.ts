@@ -4,7 +4,6 @@
  * package.json leads the modules' paths to this file.
  */
 import { workflowInOldReasons } from "@quorate/common";
-import type { OperationHandlers } from "@quorate/proto/management.ts";
 import * as follower from "../backup/settings-follower.ts";
 import * as joining from "../cluster/join-routes.ts";
 import * as membership from "../cluster/membership.ts";
@@ -169,7 +168,7 @@ export function joinRoutes(
 export type OperationParts = Omit<Former<operations.OperationParts>, "gatewayWarnings" | "history">;
 export function operationHandlers(
   parts: OperationParts | operations.OperationParts,
-): Omit<OperationHandlers, "provisions"> {
+): operations.CoreHandlers {
   return operations.operationHandlers(
     withPresentNames({ gatewayWarnings: () => [], history: { handlers: {} }, ...(parts as object) }),
   );

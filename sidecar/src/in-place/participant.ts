@@ -8,6 +8,7 @@ import { term } from "@quorate/consensus";
 import { useClientAccess } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan, InPlaceStep, inPlaceOperations } from "@quorate/proto/in-place.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
+import type { NodeBundles } from "../bundles/node-bundles.ts";
 import { refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
@@ -22,6 +23,7 @@ type Parts = {
   readonly config: SidecarConfig;
   readonly owner: PostgresOwner;
   readonly node: SidecarNode;
+  readonly bundles?: Pick<NodeBundles, "nextPrograms">;
   /** Restarts the sidecar, because it is the next sidecar that exchanges the data directories. */
   readonly restart: () => void;
 };
@@ -162,12 +164,13 @@ class Attempt {
   }
 
   async #makeData(): Promise<void> {
-    const { config, node, owner } = this.#parts;
-    const { id, binDir, source, shards } = this.#stored;
+    const { config, node, owner, bundles } = this.#parts;
+    const { id, major, binDir, source, shards } = this.#stored;
     const { signal } = this.#abort;
     this.#need(this.#progress === "stopped", "make its new data");
     await makeWork(config.dir, owner);
-    const workshop = new UpgradeWorkspace(node.config, binDir, owner, signal);
+    const programs = (await bundles?.nextPrograms({ major, binDir })) ?? binDir;
+    const workshop = new UpgradeWorkspace(node.config, programs, owner, signal);
     const next = () => manage(source.address, "inPlaceRead", { id, reader: config.node.id });
     if (this.#isSource) {
       this.#digests = await workshop.upgrade(shards?.identifiers);
@@ -287,12 +290,13 @@ export class Participant implements Part {
     const { config, node, owner } = this.#parts;
     return {
       inPlaceState: async () => ({ isUnderWay: this.hold !== undefined, major: majorOfNode(config.dir) }),
-      inPlaceCheck: ({ binDir, shards = [] }, signal) =>
-        this.#alone(() =>
-          new UpgradeWorkspace(node.config, binDir, owner, signal)
+      inPlaceCheck: ({ major, binDir, shards = [], bundles }, signal) =>
+        this.#alone(async () => {
+          const programs = (await this.#parts.bundles?.nextPrograms({ major, binDir }, bundles)) ?? binDir;
+          return new UpgradeWorkspace(node.config, programs, owner, signal)
             .check(node.status().state === "leader", shards)
-            .finally(() => removeWork(config.dir)),
-        ),
+            .finally(() => removeWork(config.dir));
+        }),
       inPlaceHold: (plan) => this.#alone(() => this.#begin(plan)).then(() => ({})),
       inPlaceStep: async ({ id, step }) => {
         const attempt = this.#named(id);

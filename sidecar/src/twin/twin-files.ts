@@ -29,7 +29,7 @@ export const stateFile = (dir: string): string => nodePaths(dir).twin;
 /** What belongs to one cluster's data. The rest of a node's directory stays. */
 export const movingNames = (dir: string): string[] =>
   readdirSync(dir).filter((name) =>
-    /^(data(\.(new|lost|outdated).*)?|tablespaces(\.\d+)?|state|backup)$/.test(name),
+    /^(data(\.(new|lost|outdated).*)?|tablespaces(\.\d+)?|state|backup|bundles)$/.test(name),
   );
 
 export async function readState(dir: string): Promise<TwinState | undefined> {

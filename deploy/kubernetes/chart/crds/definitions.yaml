@@ -221,6 +221,15 @@ spec:
                       default: {}
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
+                    extensions:
+                      description: Extensions that the image has, like pgvector or pg_cron. A change may restart each node.
+                      maxItems: 50
+                      type: array
+                      items:
+                        type: string
+                        maxLength: 63
+                        pattern: ^[a-z0-9][a-z0-9_-]{0,62}$
+                      x-kubernetes-list-type: set
                   x-kubernetes-validations:
                     - rule: has(self.locale) == has(oldSelf.locale) && (!has(self.locale) || self.locale == oldSelf.locale)
                       message: "the locale is only set at first: import into a new database"

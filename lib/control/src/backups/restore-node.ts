@@ -14,6 +14,7 @@ import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quora
 import { messageOf, run, syncDirectory } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
+import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { ShardCut } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -24,6 +25,7 @@ import { dropFormerSql } from "../access/former-roles.ts";
 import { warn } from "../report.ts";
 import { endPlainAlters } from "../workflows/copied-alters.ts";
 import type { BackupSource } from "./backup-source.ts";
+import { linkCheckedView, makeCheckedView, takeBundles } from "./copied-bundles.ts";
 import { giveNewIdentity, writeFirstPromise } from "./new-identity.ts";
 import { abandonedNote } from "./restore.ts";
 
@@ -112,12 +114,13 @@ export async function restoreFirstNode({
   if (found.isAbandoned === true) {
     warn(abandonedNote(found.plan.timeline));
   }
+  await using view = check ? await makeCheckedView(into) : undefined;
   const endedAt = await restoreData({
     pgbackrest: source.pgbackrest,
     config: config.backup,
     stanza: source.stanza,
     conf: source.paths.conf,
-    binDir: into.postgres.binDir,
+    binDir: view?.binDir ?? into.postgres.binDir,
     osUser: config.postgres.osUser,
     owner,
     source: found,
@@ -155,7 +158,8 @@ export async function restoreFirstNode({
       }
       await prepare?.(client);
       settings = await leaveOriginal(client, into);
-      if (check) {
+      if (view !== undefined) {
+        await linkCheckedView(view, into, settings);
         await checkContents(into.postgres.binDir, client, owner, new AbortController().signal).catch(
           (error: unknown) => Promise.reject(checkFailure(found.plan.backup.label, error)),
         );
@@ -177,7 +181,9 @@ export async function restoreFirstNode({
 /** In a copy that has been replayed. Returns the settings that the original had. */
 export async function leaveOriginal(client: ReplayClient, into: SidecarConfig): Promise<Settings> {
   await leavePublishers(client);
-  return withoutJobs(await becomeOther(client, into), into);
+  const settings = await becomeOther(client, into);
+  await takeBundles(client, into, settings);
+  return withoutJobs(settings, into);
 }
 
 /** data.new gets its own identity, and becomes the node's data. */
@@ -224,7 +230,8 @@ async function leavePublishers(client: ReplayClient): Promise<void> {
 
 /** Jobs may write to other systems, beside those of the original. */
 function withoutJobs(settings: Settings, { postgres }: SidecarConfig): Settings {
-  if (!String({ ...postgres.settings, ...settings }["shared_preload_libraries"]).includes("pg_cron")) {
+  const preloads = String({ ...postgres.settings, ...settings }["shared_preload_libraries"]);
+  if (!preloads.includes("pg_cron") && !bundlesIn(settings).some(({ name }) => name === "pg_cron")) {
     return settings;
   }
   warn('pg_cron starts no jobs until you run "quorate cluster set --unset cron.launch_active_jobs".');

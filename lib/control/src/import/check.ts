@@ -12,6 +12,7 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { clientAddresses } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
+import { commandsToAdd } from "../extensions/sources.ts";
 import { counted, say } from "../report.ts";
 import { parseSources } from "./url.ts";
 
@@ -87,7 +88,12 @@ async function findPrimary(cluster: Deployment, url: string, options: SourceOpti
 
 /** Says what it finds. */
 export async function examine(cluster: Deployment, url: string, options: SourceOptions): Promise<Examined> {
-  const { spec, report } = await findPrimary(cluster, url, options);
+  const { spec, report: found } = await findPrimary(cluster, url, options);
+  const findings = found.findings.map((each) => ({
+    ...each,
+    mend: [...each.mend, ...commandsToAdd(each.extensions ?? [])],
+  }));
+  const report = { ...found, findings };
   if (ignoresExclusions(spec, report)) {
     throw bad(
       "the leader runs an earlier release, which would ignore the --exclude options: finish the upgrade first",

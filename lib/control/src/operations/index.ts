@@ -21,6 +21,7 @@ const families = [
   () => import("./jobs.ts"),
   () => import("./logins.ts"),
   () => import("./queries.ts"),
+  () => import("./extensions.ts"),
 ] as const;
 
 type Family = Awaited<ReturnType<(typeof families)[number]>>["rows"];

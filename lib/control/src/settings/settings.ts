@@ -5,6 +5,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, hostPort, messageOf } from "@quorate/common";
+import { bundlesSetting } from "@quorate/config/internal/bundle-list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
@@ -46,6 +47,13 @@ async function recordOf(session: CohortSession) {
   return all.reduce((newest, each) => (each.version > newest.version ? each : newest));
 }
 
+function inWords({ name, value }: ReplyOf<"showSettings">[number]): string {
+  if (name === bundlesSetting) {
+    return value === null ? "no added extension" : `the extensions ${value}`;
+  }
+  return `${name} = ${value ?? "nothing"}`;
+}
+
 /** Returns the nodes that couldn't be asked. */
 async function rollOut(
   { session, cluster, names }: Rollout,
@@ -58,7 +66,7 @@ async function rollOut(
     .filter(({ postgres, consistent }) => postgres === "running" && consistent);
   const show = (status: NodeStatus) => manage(addressOf(status), "showSettings", { version, names });
   const tell = (node: NodeId, shown: ReplyOf<"showSettings">): void =>
-    say(`${node} shows ${shown.map(({ name, value }) => `${name} = ${value ?? "nothing"}`).join(", ")}`);
+    say(`${node} shows ${shown.map(inWords).join(", ")}`);
   const high = new Map<NodeId, string[]>();
   for (const status of running.sort((a, b) => Number(a.node === leader) - Number(b.node === leader))) {
     let shown = await show(status);
@@ -187,6 +195,11 @@ async function change(
   }
 }
 
+/** For one shard only, and also for the list of bundles. */
+export function changeShardSettings(shard: Deployment, wanted: SettingsChange) {
+  return withSession(shard, (session) => change(session, shard, wanted, {}));
+}
+
 export async function changeSettings(
   cluster: Deployment,
   { value, unset }: SettingsChange,
@@ -196,6 +209,9 @@ export async function changeSettings(
     throw bad("say what to change: --value name=value, or --unset name");
   }
   const lower = { value, unset: unset.map((name) => name.toLowerCase()) };
+  if ([...Object.keys(value), ...lower.unset].includes(bundlesSetting)) {
+    throw bad(`${bundlesSetting} is changed with "quorate extension add", "update" and "remove"`);
+  }
   const shards = await coveredShards(cluster);
   const many = shards.length > 1;
   // Nothing is changed unless all shards can take part.

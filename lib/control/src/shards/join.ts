@@ -6,6 +6,7 @@ import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
+import { shareBundles } from "../extensions/rollout.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { inheritPreference } from "../leader/leadership.ts";
 import { say, warn } from "../report.ts";
@@ -93,6 +94,9 @@ async function found(home: Deployment, wanted: readonly string[]): Promise<void>
   if (joined === undefined) {
     const shards = await openShards(home, names);
     await (mapped.length > 0 ? joinRestored(shards) : Promise.all(shards.map(checkEmpty)));
+    for (const shard of mapped.length > 0 ? [] : shards.slice(1)) {
+      await shareBundles(home, shard);
+    }
     await askLeader(home, "putShards", { to: { names, adding: [] } });
     betweenSteps();
     await untilGatewaysServe(home);
@@ -114,6 +118,7 @@ async function add(home: Deployment, name: string): Promise<void> {
     await change({ names: [...joined.names, name], adding: [...joined.adding, name] });
     betweenSteps();
   }
+  await shareBundles(home, await openShard(home, name));
   await enlist(members, name, !joined.adding.includes(name));
   await change({ ...joined, adding: joined.adding.filter((each) => each !== name) });
   await keepMomentsRestorable(home);

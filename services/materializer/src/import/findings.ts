@@ -285,6 +285,14 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
 const shown = ({ encoding, provider, locale, collate }: Locale): string =>
   `${encoding}, ${provider} ${locale ?? collate}`;
 
+/** The command line knows the catalogue, and adds the command for each of them. */
+function lackingExtensions(extensions: readonly string[]): Maybe {
+  const finding = about(blocks, "extensions", extensions, "This cluster lacks the extensions", [
+    "Add them to the cluster (docs/extensions.md), or leave them out with --exclude-extension.",
+  ]);
+  return finding && { ...finding, extensions: [...extensions] };
+}
+
 function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportSpec): Maybe[] {
   const { target } = ours;
   const missing = (needed: readonly string[], has: readonly string[]) =>
@@ -318,13 +326,7 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportSpec): Mayb
       ),
     old.locale.encoding === "SQL_ASCII" &&
       warns("encoding", "Its encoding is SQL_ASCII. The copy stops at a text that isn't valid UTF-8."),
-    about(
-      blocks,
-      "extensions",
-      missing(old.lists.extensions, ours.extensions),
-      "This cluster lacks the extensions",
-      ["Install them on every node (docs/extensions.md), or leave them out with --exclude-extension."],
-    ),
+    lackingExtensions(missing(old.lists.extensions, ours.extensions)),
     about(
       blocks,
       "locales",

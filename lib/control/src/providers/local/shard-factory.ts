@@ -4,6 +4,7 @@ import { existsSync, rmSync } from "node:fs";
 import { shareLogins } from "../../access/spread-logins.ts";
 import type { Deployment, LocalShard } from "../../deployment/deployment.ts";
 import type { ShardFactory } from "../../deployment/provider.ts";
+import { shareBundles } from "../../extensions/rollout.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { inheritPreference } from "../../leader/leadership.ts";
 import { bringUp } from "../../nodes/bring-up.ts";
@@ -53,6 +54,7 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
   }
   await bringUp(added, (line) => say(`${name} ${line}`));
   betweenSteps();
+  await shareBundles(home, { ...added, provider: cluster.provider });
   await shareLogins(home, [added]);
   await tellGateways(home, name, "1");
   await enlist({ ...members, home: (await leaderOf(home))[1] }, name);

@@ -1,5 +1,6 @@
 /** The checks before a major upgrade, and the start of the new cluster. */
 import { randomBytes } from "node:crypto";
+import { type ListedBundle, withBundles } from "@quorate/config/internal/bundle-list.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type Deployment, findNode, type Shard } from "../../deployment/deployment.ts";
@@ -74,7 +75,7 @@ async function checkShard(
   options: BeginOptions,
 ) {
   const isHome = (plan.shards?.[0]?.name ?? shard.file.cluster) === shard.file.cluster;
-  const { from, databases, programs, findings } = await checkMajor(shard, options);
+  const { from, databases, programs, bundles, findings } = await checkMajor(shard, options);
   const copied = databases.filter((name) => (isHome ? !isOwnDatabase(name) : sharded.includes(name)));
   const [{ size = "", bytes = 0 } = {}] = await askLeader<{ size?: string; bytes?: number }>(shard, sizeSql);
   say(
@@ -89,7 +90,16 @@ async function checkShard(
     const report = await manage(grpcAddress(await leaderNode(shard)), "checkImport", spec, checkTimeoutMs);
     findings.push(...report.findings.map((each) => ({ ...each, text: `${database}: ${each.text}` })));
   }
-  return { shard, plan, programs, bytes, findings };
+  return { shard, plan, programs, bundles, bytes, findings };
+}
+
+/** The new cluster lists only the bundles for its own version. `ofShards` begins with home. Pure. */
+function withNextBundles(plan: TwinPlan, ofShards: readonly (readonly ListedBundle[])[]): TwinPlan {
+  const changed = <Part extends Pick<TwinPlan, "record">>(part: Part, at: number): Part => ({
+    ...part,
+    record: { ...part.record, settings: withBundles(part.record.settings, ofShards[at] ?? []) },
+  });
+  return { ...changed(plan, 0), ...(plan.shards && { shards: plan.shards.map(changed) }) };
 }
 
 /** Everything that can be refused is refused here. It changes nothing. */
@@ -123,7 +133,10 @@ export async function planUpgrade(home: Deployment, options: BeginOptions): Prom
       await manage(grpcAddress(findNode(shard, id)), "beginTwin", { plan: own, binDir, bytes, dryRun: true });
     }
   }
-  return plan;
+  return withNextBundles(
+    plan,
+    checked.map(({ bundles }) => bundles),
+  );
 }
 
 /** The first twin founds the cluster, and takes the others in. */

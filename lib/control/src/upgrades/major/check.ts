@@ -1,12 +1,14 @@
 /** Before an upgrade to another major version: every node must have its programs, and the extensions that are in use. */
 
 import path from "node:path";
+import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
 import type { Finding } from "@quorate/config/internal/import-spec.ts";
 import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { type Deployment, programsOf } from "../../deployment/deployment.ts";
-import { grpcAddress } from "../../deployment/observe.ts";
+import { askLeader as askSidecar, grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
+import { bundlesForMajor, type NextBundles } from "../../extensions/next-major.ts";
 import { say } from "../../report.ts";
 import { securityWarning, securityWarnings } from "../../status/postgres-security.ts";
 import { askHome, askLeader } from "../../workflows/records.ts";
@@ -106,7 +108,40 @@ export async function findPrograms(cluster: Deployment, options: MajorOptions): 
   return new Map(await Promise.all(asked));
 }
 
-/** It only reads. `from`: the version that the leader runs. `databases`: all that take connections. */
+/** Pure. Each node will have these bundles beside its programs. */
+export function withBundleContents(programs: Programs, contents: NextBundles["contents"]): Programs {
+  const modules = contents.flatMap((each) => each.modules);
+  const versions = contents.flatMap((each) =>
+    each.extensions.map(({ name, version }) => [name, version ?? "?"]),
+  );
+  return new Map(
+    [...programs].map(([id, has]) => [
+      id,
+      {
+        ...has,
+        libraries: [...has.libraries, ...modules],
+        extensions: { ...has.extensions, ...Object.fromEntries(versions) },
+      },
+    ]),
+  );
+}
+
+async function nextBundles(cluster: Deployment, { major, binDir }: MajorOptions): Promise<NextBundles> {
+  if (bundlesIn((await askSidecar(cluster, "record", {})).settings).length === 0) {
+    return { bundles: [], contents: [], findings: [] };
+  }
+  const localBinDir = binDir === undefined ? await programsOf(cluster).binDirFor(major) : undefined;
+  return bundlesForMajor(cluster, {
+    major,
+    localBinDir,
+    binDir: binDir ? path.resolve(binDir) : localBinDir,
+  });
+}
+
+/**
+ * It changes nothing that the cluster uses. `from`: the version that the leader runs. `databases`: all that take
+ * connections. `bundles`: those for the new version, whose files the nodes have now.
+ */
 export async function checkMajor(cluster: Deployment, options: MajorOptions) {
   const [{ from = "", databases = [] } = {}] = await askLeader<{ from?: string; databases?: string[] }>(
     cluster,
@@ -119,10 +154,14 @@ export async function checkMajor(cluster: Deployment, options: MajorOptions) {
     needs.push(...(await askHome<Need>(cluster, database, databaseNeedsSql)));
   }
   const versions = [...programs.values()].map(({ version }) => version);
+  const { bundles, contents, findings: ofBundles } = await nextBundles(cluster, options);
   const findings = [
-    ...judgeNeeds(needs, programs, options.major),
+    // What a missing bundle provides would be reported a second time, with the wrong advice.
+    ...(ofBundles.length > 0
+      ? ofBundles
+      : judgeNeeds(needs, withBundleContents(programs, contents), options.major)),
     ...judgeVersions(from, versions),
     ...judgeSecurity(from, versions),
   ];
-  return { from, databases, programs, findings };
+  return { from, databases, programs, bundles, findings };
 }

@@ -12,6 +12,7 @@ import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { listedShards } from "../../deployment/shard-set.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
+import { addToList, keepOnlyMajor } from "../../extensions/next-major.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";
@@ -20,7 +21,7 @@ import { addToResult, say } from "../../report.ts";
 import { compareComputedIndexes } from "../../shards/compare-indexes.ts";
 import { keepMomentsRestorable, makePoint } from "../../shards/points.ts";
 import { checkMajor, heed, type MajorOptions } from "./check.ts";
-import { type Part, reachDecision, workTimeoutMs } from "./in-place-steps.ts";
+import { reachDecision, workTimeoutMs } from "./in-place-steps.ts";
 import { checkAllJoined, labelOf, shardedNames } from "./members.ts";
 
 type InPlaceOptions = MajorOptions & { readonly withoutBackup?: boolean };
@@ -102,7 +103,7 @@ async function check(
     );
   }
   heed(obstacles.map(blocking));
-  const { from, programs, findings: all } = await checkMajor(cluster, options);
+  const { from, programs, bundles, findings: all } = await checkMajor(cluster, options);
   const findings = all.filter(({ text }) => !told.some((each) => each.text === text));
   say(
     `${labelOf(cluster)}${[...programs.keys()].join(", ")}: PostgreSQL ${from} to ${programs.get(leader.node)?.version}, in place`,
@@ -111,11 +112,12 @@ async function check(
   const asked = [...programs].map(async ([id, { binDir }]) => {
     const address = grpcAddress(findNode(cluster, id));
     await manage(address, "restartSidecar", { dryRun: true });
-    return manage(address, "inPlaceCheck", { major: options.major, binDir, shards }, workTimeoutMs);
+    const request = { major: options.major, binDir, shards, bundles: [...bundles] };
+    return manage(address, "inPlaceCheck", request, workTimeoutMs);
   });
   heed((await Promise.all(asked)).flat().map(blocking));
   say("Extensions, settings and free space are in order, and pg_upgrade --check has passed.");
-  return { programs, findings };
+  return { programs, bundles, findings };
 }
 
 async function backUpBefore(cluster: Shard): Promise<string | undefined> {
@@ -163,6 +165,7 @@ async function awaitBackup(cluster: Shard, major: number): Promise<string> {
 async function finishShard(cluster: Deployment, major: number): Promise<string | undefined> {
   const { leader } = await survey(cluster);
   programsOf(cluster).adoptBinDirOf(leader.node);
+  await keepOnlyMajor(cluster, major);
   say(`${labelOf(cluster)}collecting statistics`);
   await withSocketOf(findNode(cluster, leader.node), async (server) => {
     const session = { options: ownSession, applicationName: "quorate upgrade", statementTimeoutMs: 0 };
@@ -221,7 +224,7 @@ export async function upgradeInPlace(home: Deployment, options: InPlaceOptions) 
     return undefined;
   }
   const names = shards.map(({ file }) => file.cluster);
-  const checked: (Omit<Part, "leader"> & { readonly findings: Finding[] })[] = [];
+  const checked: (Awaited<ReturnType<typeof check>> & { readonly shard: Deployment })[] = [];
   for (const shard of shards) {
     const told = checked.flatMap(({ findings }) => findings);
     checked.push({ shard, ...(await check(shard, options, names, told)) });
@@ -232,6 +235,9 @@ export async function upgradeInPlace(home: Deployment, options: InPlaceOptions) 
       "The cluster would stop while the leader upgrades a copy of its data, and the others fetch it. Nothing has been changed.",
     );
     return { from: has, to: major, findings: checked.flatMap(({ findings }) => findings) };
+  }
+  for (const { shard, bundles } of checked) {
+    await addToList(shard, bundles);
   }
   const needsArchive = options.withoutBackup !== true;
   if (needsArchive) {

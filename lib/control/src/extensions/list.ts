@@ -1,0 +1,86 @@
+/** quorate extension list. It needs no leader, because it is also for finding out why a node isn't well. */
+import type { BundleContents } from "@quorate/proto/management.ts";
+import { catalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
+import type { Shard } from "../deployment/deployment.ts";
+import { notRunning } from "../deployment/observe.ts";
+import { listedShards } from "../deployment/shard-set.ts";
+import { note } from "../report.ts";
+import { formatTable } from "../status/cluster-status.ts";
+import { askNodes, type NodeBundles, nodeLabel } from "./rollout.ts";
+
+export type ListedExtension = {
+  readonly name: string;
+  /** Null, like `origin`: no node that answers has the files. */
+  readonly version: string | null;
+  readonly major: number;
+  readonly sha256: string;
+  readonly origin: BundleContents["origin"]["kind"] | null;
+  /** What CREATE EXTENSION can create. */
+  readonly extensions: readonly string[];
+  readonly preload: readonly string[];
+  readonly settings: Readonly<Record<string, string>>;
+  readonly warnings: readonly string[];
+  /** By node: why its Postgres doesn't have the bundle, or may not. */
+  readonly problems: Readonly<Record<string, string>>;
+};
+
+type Answer = { readonly label: string; readonly answer: NodeBundles["answer"] };
+
+/** Pure. */
+export function mergeAnswers(answers: readonly Answer[]): ListedExtension[] {
+  const all = answers.flatMap(({ answer }) => (typeof answer === "string" ? [] : answer.bundles));
+  return [...Map.groupBy(all, ({ sha256 }) => sha256)].map(([sha256, same]) => {
+    const { name = "", major = 0 } = same[0] ?? {};
+    const contents = same.find((each) => each.contents !== undefined)?.contents;
+    const problems = answers.flatMap(({ label, answer }) => {
+      if (typeof answer === "string") {
+        return [[label, answer === "silent" ? "it doesn't answer" : "its release of Quorate is too old"]];
+      }
+      const own = answer.bundles.find((each) => each.sha256 === sha256);
+      const problem = own === undefined ? `its settings don't list this build of ${name}` : own.problem;
+      return problem === undefined ? [] : [[label, problem]];
+    });
+    const { version = null, preload = [], settings = {}, warnings = [] } = contents ?? {};
+    const extensions = contents?.extensions.map((each) => each.name) ?? [];
+    const origin = contents?.origin.kind ?? null;
+    const described = { extensions, preload, settings, warnings };
+    return { name, version, major, sha256, origin, ...described, problems: Object.fromEntries(problems) };
+  });
+}
+
+function linesOf(extensions: readonly ListedExtension[], nodeCount: number): string[] {
+  if (extensions.length === 0) {
+    return ["No extension has been added to this cluster."];
+  }
+  const rows = extensions.map((each) => [
+    each.name,
+    each.version ?? "?",
+    String(each.major),
+    each.origin ?? "?",
+    each.extensions.join(",") || "-",
+    each.preload.join(",") || "-",
+    `${nodeCount - Object.keys(each.problems).length} of ${nodeCount}`,
+  ]);
+  return [
+    ...formatTable([["NAME", "VERSION", "POSTGRES", "FROM", "PROVIDES", "PRELOADS", "NODES"], ...rows]),
+    ...new Set(extensions.flatMap(({ problems }) => Object.entries(problems).map((each) => each.join(": ")))),
+    ...new Set(extensions.flatMap(({ warnings }) => warnings.map((text) => `warning: ${text}`))),
+  ];
+}
+
+export async function listExtensions(cluster: Shard) {
+  const asked = (await listedShards(cluster)).map(async (shard) =>
+    (await askNodes(shard)).map(({ node, answer }) => ({ label: nodeLabel(shard, node.id), answer })),
+  );
+  const answers = (await Promise.all(asked)).flat();
+  if (answers.every(({ answer }) => answer === "silent")) {
+    throw notRunning(cluster);
+  }
+  const extensions = mergeAnswers(answers);
+  const available = catalogue
+    .filter(({ name }) => !extensions.some((each) => each.name === name))
+    .map(({ name, description }) => ({ name, description }));
+  const offer = `"quorate extension add NAME" adds one of: ${available.map(({ name }) => name).join(", ")}`;
+  note([...linesOf(extensions, answers.length), ...(available.length > 0 ? ["", offer] : [])].join("\n"));
+  return { extensions, available };
+}

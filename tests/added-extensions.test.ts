@@ -1,0 +1,111 @@
+/** The short form. `npm test -- --suite added-extensions` has restores, shards, a fleet and major upgrades. */
+import { existsSync, readdirSync, rmSync } from "node:fs";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import t, { type Test } from "tap";
+import { ask } from "./lib/in-place.ts";
+import { answers, tinyAnswerSql, tinyTableSql, writeTiny } from "./lib/tiny-extension.ts";
+
+const bundlesOf = ({ dir }: TestCluster, id: string): string => nodePaths(paths.node(dir, id)).bundles;
+
+/** All that an added extension leaves on the nodes and in the cluster. */
+async function stateOf(test: Test, cluster: TestCluster) {
+  const filesOf = (id: string): string[] =>
+    readdirSync(bundlesOf(cluster, id)).filter((name) => !name.startsWith("postgres"));
+  return {
+    listed: JSON.parse(await done(test, cluster, "extension", "list", "--json")).extensions,
+    rows: await ask(cluster, "select count(distinct sha256)::int from quorate_cluster.bundles", "postgres"),
+    files: cluster.ids.map(filesOf),
+    postmasters: cluster.ids.map((id) => cluster.postmasterPid(id)),
+  };
+}
+
+async function refusals(test: Test, cluster: TestCluster): Promise<void> {
+  const extension = (...args: string[]) => quorate("extension", ...args, "--dir", cluster.dir);
+  const before = await stateOf(test, cluster);
+  const onlyOnN3 = 'if (strstr(DataDir, "/n3/")) elog(ERROR, "this machine lacks something");';
+  for (const [args, message] of [
+    [
+      ["add", writeTiny(test, { name: "picky", onLoad: onlyOnN3 })],
+      /failed on n3: picky 1 .*lacks something/,
+    ],
+    [["add", writeTiny(test, { name: "crashing", onLoad: "abort();" })], /crashes PostgreSQL \(SIGABRT\)/],
+    [
+      ["update", writeTiny(test, { version: 2, updates: false })],
+      /app has tiny 1, .* no script that updates it to 2/,
+    ],
+    [["add", import.meta.filename], /added-extensions.test.ts is not a bundle/],
+    [["add", "no-such-name"], /neither a file, a directory nor a name of the catalogue/],
+    [["remove", "tiny"], /tiny is in use.*The database app has the extension tiny/s],
+  ] as const) {
+    test.match(await extension(...args), { code: 1, stderr: message });
+  }
+  const unset = await quorate(
+    "cluster",
+    "set",
+    "--unset",
+    "quorate_extensions.bundles",
+    "--dir",
+    cluster.dir,
+  );
+  test.match(unset, { code: 1, stderr: /is changed with "quorate extension add"/ });
+  test.same(await stateOf(test, cluster), before, "nothing has changed");
+
+  await ask(cluster, "create role writer bypassrls in role pg_write_all_data, pg_read_all_data");
+  const insert = "set role writer; insert into quorate_cluster.bundles values ('a', 0, 1, 'x')";
+  await test.rejects(ask(cluster, insert, "postgres"), /violates check constraint/);
+}
+
+t.test("an extension reaches every node, whatever happens to them", async (test) => {
+  const cluster = await TestCluster.start(test);
+  const extension = (...args: string[]) => done(test, cluster, "extension", ...args);
+  const allAnswer = async (sql: string, value: number): Promise<void> => {
+    for (const id of cluster.ids) {
+      test.ok(await answers(cluster, id, sql, value), `${id}: ${sql}`);
+    }
+  };
+  test.match(await extension("list"), /No extension has been added/);
+  test.same(
+    cluster.ids.filter((id) => existsSync(bundlesOf(cluster, id))),
+    [],
+    "no files without bundles",
+  );
+
+  test.match(await extension("add", writeTiny(test), "--preload", "tiny"), /The cluster has tiny 1/);
+  await ask(cluster, tinyTableSql);
+  await allAnswer(tinyAnswerSql, 110);
+  test.match(await extension("list"), /tiny +1 +\d+ +source +tiny +tiny +3 of 3/);
+
+  await test.test("what fails changes nothing", (sub) => refusals(sub, cluster));
+
+  const { postmasters } = await stateOf(test, cluster);
+  await extension("add", writeTiny(test, { name: "other" }));
+  await ask(cluster, "create extension other");
+  await allAnswer("select other_state()", -1);
+  test.same((await stateOf(test, cluster)).postmasters, postmasters, "without a preload, no node restarts");
+
+  // The leader also loses its files, so its next start has to fetch them.
+  const killed = await cluster.leader();
+  rmSync(bundlesOf(cluster, killed), { recursive: true });
+  cluster.killPostgres(killed);
+  await allAnswer(tinyAnswerSql, 110);
+  await cluster.waitUntilWhole();
+
+  await done(test, cluster, "node", "add", "--observer");
+  await allAnswer(tinyAnswerSql, 110);
+
+  test.match(await extension("update", writeTiny(test, { version: 2 })), /app: updated tiny from 1 to 2/);
+  await allAnswer(tinyAnswerSql, 220);
+
+  await withClient(cluster.superuser(await cluster.leader()), (client) =>
+    client.query("drop table numbers; drop extension tiny, other"),
+  );
+  await extension("remove", "other");
+  await extension("remove", "tiny");
+  await allAnswer("select count(*)::int from pg_available_extensions where name in ('tiny', 'other')", 0);
+  test.match(await stateOf(test, cluster), { rows: 0 });
+  test.same((await stateOf(test, cluster)).files.flat(), []);
+  test.notMatch(await ask(cluster, "show shared_preload_libraries"), /tiny/);
+});
