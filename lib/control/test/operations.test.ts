@@ -71,7 +71,7 @@ t.test("operations that would get past the register take no tenant", async (t) =
   await t.rejects(perform("cluster suspend", { tenant: "fleet", open }, {}, silent), /stays awake/);
   await t.rejects(perform("node add", { tenant: "fleet", open }, {}, silent), /keeps its nodes/);
   const forTenants =
-    /^(history|doctor|sessions|session .+|locks|tables|indexes|vacuum|queries|tenants|status|logs|support-bundle|events|explain( --table)?|psql|switchover|failover|leader .+|backup (list|now|verify)|(role|secret|job|workflow) .+|import( check)?|database (list|fix-ctype)|policy .+|node (add|remove|replace|stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
+    /^(history|doctor|sessions|session .+|locks|tables|indexes|vacuum|queries|tenants|status|logs|support-bundle|events|explain( --table)?|psql|switchover|failover|leader .+|backup (list|now|verify)|(role|secret|job|workflow|extension) .+|import( check)?|database (list|fix-ctype)|policy .+|node (add|remove|replace|stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
   const forThisMachine = /^(prepare|up|down|certs init|node install-over)$/;
   for (const [name, { requires }] of Object.entries(await allRows())) {
     const isRefused = requires.some(({ capability, refusal }) => capability === "standalone" && refusal);

@@ -58,17 +58,14 @@ async function makeScratchData({ config, programs }: Trial, data: string): Promi
   }
 }
 
-function reasonOf(error: unknown): string {
+function reasonOf(error: unknown, view: string): string {
   const details = error instanceof QuorateError ? error.details : {};
   if (details["timedOutMs"] !== undefined) {
     return `loading it didn't end within ${timeoutMs / 1_000} s`;
   }
   const signal = /\bSIG[A-Z]+\b/.exec(messageOf(error))?.[0];
   // What Postgres has logged before it gave up explains nothing.
-  const said = postgresSaid(messageOf(error).replaceAll(/\bLOG: .*/g, "")).replaceAll(
-    /"?\/\S*\/trial\/postgres\/lib\/([^\s":]+)"?/g,
-    "$1",
-  );
+  const said = postgresSaid(messageOf(error).replaceAll(/\bLOG: .*/g, "")).replaceAll(`${view}/lib/`, "");
   return said || (signal === undefined ? messageOf(error) : `it crashes PostgreSQL (${signal})`);
 }
 
@@ -99,8 +96,9 @@ async function whyNotLoaded(trial: Trial, scratch: string): Promise<string | und
   };
   const values = Object.entries(settings).flatMap(([name, value]) => ["-c", `${name}=${value}`]);
   return call(config, join(bin, "postgres"), ["-C", "shared_memory_size", "-D", data, ...values]).then(
-    ({ stdout }) => (/\d+\s*$/.test(stdout) ? undefined : "it ends PostgreSQL while it is being loaded"),
-    reasonOf,
+    ({ stdout }) =>
+      /\d$/.test(stdout.trimEnd()) ? undefined : "it ends PostgreSQL while it is being loaded",
+    (error: unknown) => reasonOf(error, view),
   );
 }
 

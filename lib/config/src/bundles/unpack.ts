@@ -38,7 +38,7 @@ export async function unpack(file: string, tree: string, shownAs = file): Promis
     .trimEnd()
     .split("\n")
     .map((line) => {
-      const [, size = "0", name = ""] = /^[-d]\S+ \S+ +(\d+) \S+ \S+ +(.*)$/.exec(line) ?? [];
+      const [, size = "0", name = ""] = /^[-d]\S+ \S+ +(\d+) \S+ \S+ +(\S[^\n]*)$/.exec(line) ?? [];
       return { line, name, bytes: Number(size) };
     });
   if (!members.some(({ name }) => name === manifestFile)) {
