@@ -124,7 +124,9 @@ async function main() {
     giveUp(`Node ${process.versions.node} is too old: 20 or newer is needed`);
   }
   if (process.platform !== "linux") {
-    giveUp(`Quorate runs on Linux, not on ${process.platform}`);
+    giveUp(
+      `servers need Linux, and this is ${process.platform}. To manage a cluster from here, see docs/install.md.`,
+    );
   }
   if (task === "test" && !isClone) {
     giveUp("the npm package has no tests: run them in a clone");

@@ -17,14 +17,16 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { keepFormerPaths, keepFormerPathsInClone, protoFile } from "./lib/former-paths.js";
+import { hideSources, showSources } from "./lib/hidden-sources.js";
 import { giveUp, isClone, nodePackage, pinnedNode, root } from "./lib/installation.js";
 
 const help = `Usage: node scripts/pack.js [--from-git | --this-node | --clean]
 
-Writes dist/, the JavaScript that an npm package runs, and the package's copy of quorate.proto. npm pack calls it.
+Writes dist/, the JavaScript that an npm package runs, and the package's copy of quorate.proto, and keeps the sources
+out of the package. In a clone that has its dependencies, dist/ also gets type declarations. npm pack calls it.
   --from-git   only if npm has cloned this repository to install it
   --this-node  don't look for the pinned Node
-  --clean      remove both
+  --clean      undo all that
 `;
 
 function runAgainWith(node) {
@@ -77,12 +79,29 @@ function repairGlobalPlace({ name, dependencies, optionalDependencies }) {
 }
 
 function clean() {
+  showSources(root);
   rmSync(path.join(root, "dist"), { recursive: true, force: true });
   const proto = path.join(root, "proto");
   rmSync(path.join(proto, "quorate.proto"), { force: true });
   if (existsSync(proto) && readdirSync(proto).length === 0) {
     rmSync(proto, { recursive: true });
   }
+}
+
+async function prepareFiles() {
+  keepFormerPaths(root, [protoFile]);
+  (await import("./lib/dist.js")).makeDist(root);
+  if (!isClone) {
+    return;
+  }
+  if (existsSync(path.join(root, "node_modules/typescript"))) {
+    (await import("./lib/npm/declarations.ts")).addDeclarations(root);
+  } else {
+    process.stderr.write(
+      'quorate: this package gets no type declarations, because "npm ci" has not been run\n',
+    );
+  }
+  hideSources(root);
 }
 
 async function main(option) {
@@ -109,8 +128,7 @@ async function main(option) {
   }
   if (option === "--this-node" || Number.parseInt(process.versions.node, 10) >= 24) {
     process.removeAllListeners("warning"); // Node calls the stripping of types experimental
-    keepFormerPaths(root, [protoFile]);
-    return (await import("./lib/dist.js")).makeDist(root);
+    return prepareFiles();
   }
   const node = pinnedNode();
   // One in a directory above a clone is somebody else's.

@@ -2,7 +2,7 @@
 // Plain JavaScript on purpose: it must start under any Node >= 20 and hand over to the Node that package.json pins.
 // That runs a clone's TypeScript as it is, and an npm package's dist/.
 import { spawnSync } from "node:child_process";
-import { accessSync, constants, existsSync, realpathSync, statSync } from "node:fs";
+import { accessSync, constants, existsSync, readFileSync, realpathSync, statSync } from "node:fs";
 import path from "node:path";
 import { pathToFileURL } from "node:url";
 import {
@@ -29,6 +29,8 @@ const [word = ""] = process.argv.slice(2);
 const program = programs.get(word);
 const name = program ?? "cli/src/main.ts";
 const main = path.join(root, isClone ? name : `dist/${name.replace(/\.ts$/, ".js")}`);
+const isClient =
+  !isClone && JSON.parse(readFileSync(path.join(root, "package.json"), "utf8")).name === "quorate-client";
 
 // Its URL may have a password, and everybody can see the arguments of a process.
 if (process.argv.includes("import")) {
@@ -45,13 +47,27 @@ function findNode() {
   if (isClone) {
     giveUp('the npm dependencies are not installed. Run "npm start" (or "npm install") in the clone first.');
   }
-  if (process.platform !== "linux") {
-    giveUp(`Quorate runs on Linux, not on ${process.platform}`);
-  }
   if (Number.parseInt(process.versions.node, 10) < 24) {
-    giveUp(`the package ${nodePackage} is missing. Install Quorate with --include=optional, or use Node 24.`);
+    giveUp(
+      isClient || process.platform !== "linux"
+        ? `this is Node ${process.versions.node}, and the command needs Node 24 or newer. Install that first.`
+        : `the package ${nodePackage} is missing. Install Quorate with --include=optional, or use Node 24.`,
+    );
   }
   return process.execPath;
+}
+
+/** The commands that need Linux say so themselves (lib/common/src/platform.ts). */
+function checkPlatform() {
+  if (!["linux", "darwin"].includes(process.platform)) {
+    giveUp(`Quorate runs on Linux, and its command line also on macOS, but not on ${process.platform}`);
+  }
+  if (program !== undefined && process.platform !== "linux") {
+    giveUp(`the ${word} needs Linux, and this is macOS. Run it on a Linux machine that has Quorate.`);
+  }
+  if (program !== undefined && isClient) {
+    giveUp(`the package quorate-client has no ${word}. Run it on a machine that has the package quorate.`);
+  }
 }
 
 /** npm has installed this from git without running its scripts, so that step is still to do. */
@@ -79,6 +95,9 @@ function compileCache() {
   return directory !== undefined && statSync(directory).uid === process.getuid() ? directory : undefined;
 }
 
+if (!isClone) {
+  checkPlatform();
+}
 const node = findNode();
 if (isClone) {
   repairClone();

@@ -5,8 +5,8 @@ import path from "node:path";
 import { keepFormerPaths } from "./former-paths.js";
 
 const readJson = (file) => JSON.parse(fs.readFileSync(file, "utf8"));
-const asJavaScript = (file) => file.replace(/\.ts$/, ".js");
-const relative = (from, to) => path.relative(path.dirname(from), to).replace(/^(?!\.\.\/)/, "./");
+export const asJavaScript = (file) => file.replace(/\.ts$/, ".js");
+export const relative = (from, to) => path.relative(path.dirname(from), to).replace(/^(?!\.\.\/)/, "./");
 
 /** The page's server strips their types, and browsers ask for them by these names. */
 const forBrowsers = /^services\/web\/src\//;
@@ -53,11 +53,24 @@ function translate(file, text, sources, exported) {
   });
 }
 
+export function readSources(root) {
+  const manifest = readJson(path.join(root, "package.json"));
+  const files = new Set(sourcesOf(root, manifest));
+  const exported = exportsOf(root, manifest, [...files]);
+  // What a clone calls @quorate/consensus is quorate/consensus to a project that has installed us.
+  const published = [...exported]
+    .filter(([name]) => !isInternal(name))
+    .map(([name, file]) => [name.replace("@quorate/", ""), file]);
+  return {
+    files,
+    published: new Map(published),
+    translate: (file, text) => translate(file, text, files, exported),
+  };
+}
+
 /** It appears whole or not at all. */
 export function makeDist(root) {
-  const manifest = readJson(path.join(root, "package.json"));
-  const sources = new Set(sourcesOf(root, manifest));
-  const exported = exportsOf(root, manifest, [...sources]);
+  const { files: sources, published, translate } = readSources(root);
   const dist = path.join(root, "dist");
   const draft = `${dist}.${process.pid}`;
   const write = (file, content, mode = 0o644) => {
@@ -70,24 +83,19 @@ export function makeDist(root) {
       const content = fs.readFileSync(path.join(root, file));
       const mode = fs.statSync(path.join(root, file)).mode & 0o100 ? 0o755 : 0o644;
       if (file.endsWith(".ts")) {
-        write(
-          asJavaScript(file),
-          translate(file, stripTypeScriptTypes(`${content}`), sources, exported),
-          mode,
-        );
+        write(asJavaScript(file), translate(file, stripTypeScriptTypes(`${content}`)), mode);
       }
       if (!file.endsWith(".ts") || forBrowsers.test(file)) {
         write(file, content, mode);
       }
     }
-    // What a clone calls @quorate/consensus is quorate/consensus to a project that has installed us.
-    for (const [name, target] of [...exported].filter(([name]) => !isInternal(name))) {
-      const file = `exports/${name.replace("@quorate/", "")}.js`;
+    for (const [name, target] of published) {
+      const file = `exports/${name}.js`;
       write(file, `export * from "${relative(file, asJavaScript(target))}";\n`);
     }
     // Release 0.2 exported all of dist/, and its running programs start others by their paths in it.
     keepFormerPaths(draft, [...sources].map(asJavaScript));
-    const { version, type, license } = manifest;
+    const { version, type, license } = readJson(path.join(root, "package.json"));
     write("package.json", `${JSON.stringify({ version, type, license })}\n`);
     fs.renameSync(draft, dist);
   } catch (error) {

@@ -7,7 +7,7 @@ import { paths } from "@quorate/control/providers/local/files.ts";
 import { installPackage, packClone } from "@quorate/lab/machines/npm-package.ts";
 import { test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
-import { makePlace, runsCluster } from "../package/lib.ts";
+import { duplicatedSources, makePlace, runsCluster } from "../package/lib.ts";
 
 /** Of the programs: imports that the package doesn't declare, and paths of sources, which it doesn't run. */
 function strayNames(installed: string): string[] {
@@ -49,6 +49,7 @@ test("the tarball, in a project whose npm runs no scripts", async (t) => {
   const fileCount = everything();
 
   t.same(strayNames(installed), []);
+  t.same(duplicatedSources(installed), []);
   const user = path.join(project, "user.mjs");
   fs.writeFileSync(user, 'import { parseRule } from "quorate/consensus"; console.log(parseRule("n1").ok);');
   t.equal((await place.exec("node", user)).stdout, "true\n", "a library, on the machine's Node");

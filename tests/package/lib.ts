@@ -62,6 +62,14 @@ export async function makePlace(t: Test, user?: OsUser): Promise<Place> {
   return { top, cache, cluster, exec, quorate };
 }
 
+/** Sources of an installed package that its dist/ has, too. */
+export function duplicatedSources(installed: string): string[] {
+  return fs.globSync("**/*.{ts,c,h,sql,patch}", {
+    cwd: installed,
+    exclude: ["dist", "node_modules", "docs", "deploy"],
+  });
+}
+
 function addonsInUse(cluster: string): string[] {
   const maps = descendants(livePid(paths.supervisorPid(cluster), cluster) ?? -1).map(({ pid }) => {
     try {

@@ -68,8 +68,8 @@ function resolveLibrary({ path: name, importer }: OnResolveArgs): OnResolveResul
   if (isBuiltin(name) || /^(@quorate\/|#)/.test(name) || bundledLibraries.includes(name)) {
     return undefined;
   }
-  // An installed npm package has its own sources below node_modules/quorate/.
-  const isFromLibrary = /\/node_modules\/(?!quorate\/)(?!.*\/node_modules\/)/.test(importer);
+  // An installed npm package has its own sources below node_modules/quorate/ or node_modules/quorate-client/.
+  const isFromLibrary = /\/node_modules\/(?!quorate(-client)?\/)(?!.*\/node_modules\/)/.test(importer);
   if (unusedLibraries.includes(name)) {
     return { path: name, external: true };
   }

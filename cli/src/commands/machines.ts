@@ -1,4 +1,5 @@
 /** The commands that put nodes on machines, that give people and applications access, and that take it back. */
+import { needServers } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { systemNodeDir } from "@quorate/control/deployment/places.ts";
 import { secretNames } from "@quorate/proto/management.ts";
@@ -21,6 +22,7 @@ async function setUp(
   options: { json?: boolean },
   work: (verbs: typeof import("./machine-options.ts")) => Promise<void>,
 ): Promise<void> {
+  needServers("running a node");
   await runAndPrint(options, () => import("./machine-options.ts").then(work).then(() => undefined));
 }
 

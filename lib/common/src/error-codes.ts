@@ -74,6 +74,11 @@ export const commonErrors = defineErrors({
     means: "Postgres must not run as root, and the unprivileged user that should run it doesn't exist.",
     todo: "Create the user (useradd --system postgres), name another, or start Quorate as an ordinary user.",
   },
+  not_on_this_machine: {
+    means:
+      "The command runs servers or their programs on this machine, which isn't Linux or has only the package quorate-client.",
+    todo: "Run it on a Linux machine that has all of Quorate, such as that of a node (docs/install.md).",
+  },
   timed_out: {
     means: "Quorate waited for something that didn't happen in time.",
     todo: "The message says what it waited for. Read the log of the component that should have done it.",

@@ -32,6 +32,7 @@ export { learnAddresses, peerNames, usePeerAddresses } from "./peer-addresses.ts
 export * from "./peer-texts.ts";
 export * from "./pgbackrest-version.ts";
 export * from "./pid-files.ts";
+export { canRunServers, needLinux, needServers } from "./platform.ts";
 export { freePort, freePortRange, freePorts } from "./ports.ts";
 export * from "./processes.ts";
 export { refreshProgramCopy } from "./program-copy.ts";

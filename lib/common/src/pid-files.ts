@@ -7,6 +7,7 @@ import { spawnSync } from "node:child_process";
 import * as fs from "node:fs";
 import path from "node:path";
 import { commonErrors } from "./error-codes.ts";
+import { needLinux } from "./platform.ts";
 import { commandLine, isAlive, sendSignal, waitForExit } from "./processes.ts";
 import { argumentsOf, isSameFile, programsOf, runsProgramOf } from "./running-programs.ts";
 
@@ -16,6 +17,7 @@ const pidIn = (text: string): number => Number(text.split("\n")[0]);
 
 /** Returns what removes the file at an orderly end. Undefined: another process has it, perhaps in another container. */
 export function takePidFile(file: string): (() => void) | undefined {
+  needLinux(`locking ${file}`);
   const { O_RDWR, O_CREAT, O_NOFOLLOW } = fs.constants;
   const fd = fs.openSync(file, O_RDWR | O_CREAT | O_NOFOLLOW, 0o600); // whoever can read it can lock it
   // Node has no flock(). The lock belongs to the open file, so it stays with us when this program has ended.

@@ -1,7 +1,7 @@
 /** The vocabulary of the whole project: terms, log positions, node names. Everything here is a plain value. */
 
-declare const brand: unique symbol;
-type Branded<Base, Name extends string> = Base & { readonly [brand]: Name };
+/** The property exists only for the compiler. It is no symbol, because declarations of other modules must name it. */
+type Branded<Base, Name extends string> = Base & { readonly __brand: Name };
 
 /** Unsigned 32-bit; a term is a Postgres timeline. 0 means "none yet". */
 export type Term = Branded<number, "Term">;

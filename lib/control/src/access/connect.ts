@@ -3,7 +3,7 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { cacheRoot, libpqHost } from "@quorate/common";
+import { cacheRoot, canRunServers, libpqHost } from "@quorate/common";
 import { findInstalledBuild } from "@quorate/config/builds.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
@@ -94,11 +94,15 @@ async function findPsql({ file }: Shard): Promise<string> {
   const onPath = process.env["PATH"]?.split(":") ?? [];
   const program =
     among(file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin"), ...onPath) ??
-    among(await findInstalledBuild({ cache: cacheRoot(), major: defaultMajor }));
+    (canRunServers()
+      ? among(await findInstalledBuild({ cache: cacheRoot(), major: defaultMajor }))
+      : undefined);
   if (program === undefined) {
     throw cliErrors.error(
       "refused",
-      'this machine has no psql: install it (Debian: postgresql-client), or run "quorate prepare"',
+      canRunServers()
+        ? 'this machine has no psql: install it (Debian: postgresql-client), or run "quorate prepare"'
+        : "there is no psql on the PATH: install it (Debian: postgresql-client; Homebrew: libpq)",
     );
   }
   return program;

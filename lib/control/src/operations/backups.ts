@@ -122,6 +122,7 @@ export const rows = {
       ),
   }),
   "branch --into": row({
+    isOnThisMachine: true,
     scope: "all",
     input: { into: z.string(), moment: text, nodes: count, basePort: count },
     requires: [
@@ -132,6 +133,7 @@ export const rows = {
       endingWithDoubts(async () => (await import("../providers/local/branch.ts")).branch(cluster, input)),
   }),
   "restore --from-backup": row({
+    isOnThisMachine: true,
     scope: "none",
     input: { ...restore, fromBackup: z.string() },
     requires: [byBranch],

@@ -9,12 +9,14 @@ const { flag, text, texts, count, settings } = optional;
 
 export const rows = {
   prepare: row({
+    isOnThisMachine: true,
     scope: "none",
     input: { major: count },
     requires: [],
     run: async (_, { major }) => (await import("../upgrades/prepare.ts")).prepare(major),
   }),
   up: row({
+    isOnThisMachine: true,
     scope: "none",
     input: {
       nodes: count,
@@ -42,12 +44,14 @@ export const rows = {
       }),
   }),
   down: row({
+    isOnThisMachine: true,
     scope: "none",
     input: { purge: flag },
     requires: [],
     run: async ({ dir }, input) => (await import("../providers/local/down.ts")).down(resolveDir(dir), input),
   }),
   "certs init": row({
+    isOnThisMachine: true,
     scope: "none",
     input: { days: count, gatewayNames: texts },
     requires: [],
@@ -55,6 +59,7 @@ export const rows = {
       (await import("../providers/local/certs.ts")).certsInit(resolveDir(dir), input),
   }),
   "node install-over": row({
+    isOnThisMachine: true,
     scope: "none",
     input: { clone: z.string() },
     requires: [],

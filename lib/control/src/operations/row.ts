@@ -1,4 +1,5 @@
 /** A row of a table of operations, and the one way to perform it. */
+import { needServers } from "@quorate/common";
 import { z } from "zod";
 import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import {
@@ -41,6 +42,8 @@ export type Row<Of extends Scope = Scope, Input extends z.ZodObject = z.ZodObjec
   readonly input: Input;
   /** The requirements are checked in this order. */
   readonly requires: readonly Requirement[];
+  /** It runs servers or their programs on this machine, so it is refused on macOS and by the package quorate-client. */
+  readonly isOnThisMachine?: true;
   /** It runs as a job, except in a dry run. `run` must be able to continue what an earlier run has begun (jobs/steps.ts). */
   readonly job?: true | JobRules<z.output<Input>>;
   /** Imports its body, so that a table is cheap to load. A dry run returns its plan. */
@@ -58,6 +61,7 @@ export function row<Of extends Scope, Shape extends z.ZodRawShape, Result extend
   readonly scope: Of;
   readonly input: Shape;
   readonly requires: readonly Requirement[];
+  readonly isOnThisMachine?: true;
   readonly job?: true | JobRules<z.output<z.ZodObject<Shape, z.core.$strict>>>;
   readonly run: Row<Of, z.ZodObject<Shape, z.core.$strict>, Result>["run"];
 }): Row<Of, z.ZodObject<Shape, z.core.$strict>, Result> {
@@ -125,6 +129,9 @@ export function performRow(
 ): Promise<Outcome> {
   return reportingTo(reporter, async () => {
     const input = validate(row, given);
+    if (row.isOnThisMachine) {
+      needServers(`"${name}"`);
+    }
     const isContinued = caller?.kind === "controller";
     if (isContinued && (row.job === undefined || input["dryRun"] === true)) {
       throw bad(`"${name}" is not a job`);

@@ -34,6 +34,7 @@ export const rows = {
     run: async (home, { database }) => (await import("../shards/compare.ts")).compareShards(home, database),
   }),
   "shard add": row({
+    isOnThisMachine: true,
     scope: "all",
     input: { name: text, acceptLimits: flag, dryRun: flag },
     requires: [standalone(), bySpec],
@@ -44,6 +45,7 @@ export const rows = {
     },
   }),
   "shard join": row({
+    isOnThisMachine: true,
     scope: "all",
     input: { names },
     requires: [

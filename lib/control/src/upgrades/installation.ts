@@ -3,7 +3,7 @@
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { buildAddon, findOsUser, messageOf, run } from "@quorate/common";
+import { buildAddon, findOsUser, messageOf, needServers, run } from "@quorate/common";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -20,6 +20,7 @@ export function isRoot(): boolean {
 
 /** Without that user, sidecars would wait for it without end. */
 export function checkPostgresUser(): void {
+  needServers("running a node");
   const setUp = packaged("scripts/bootstrap.js");
   if (isRoot() && findOsUser("postgres") === undefined && setUp !== undefined) {
     spawnSync(process.execPath, [setUp, "system"], { stdio: ["ignore", 2, 2] });
@@ -58,6 +59,7 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
         `this package of Quorate lacks PostgreSQL ${major}: install one that has it (docs/install.md)`,
       );
     }
+    needServers(`this command runs programs of PostgreSQL ${major}, so it`);
     const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
     const { bin } = await ensurePostgres(wanted === undefined ? {} : { major });
     nativeTransport();
@@ -104,6 +106,7 @@ export async function pgbackrestProgram(): Promise<string> {
   if (own !== undefined) {
     return own;
   }
+  needServers("this command runs pgBackRest, so it");
   const { ensurePgbackrest } = await import("../../../../scripts/pgbackrest.ts");
   try {
     return (await ensurePgbackrest()).command;

@@ -2,7 +2,7 @@
 import { existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
-import { removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
+import { needServers, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -61,6 +61,7 @@ export async function restore(original: LocalShard, word: string | undefined, re
 
 /** Returns the directory. */
 export async function checkInto(request: RestoreRequest, plans: readonly ClusterFile[]): Promise<string> {
+  needServers("a restore into a directory");
   const { into } = request;
   if (into === undefined) {
     throw bad(
