@@ -297,9 +297,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "npm",
-    what: "installs from a tarball, from git, globally, and for another user",
+    what: "installs from a tarball, from git, globally, and for another user; the types, and the client on macOS",
     needs: clusters,
-    files: ["tests/long/package.ts", "tests/package/ways.ts"],
+    files: ["tests/long/package.ts", "tests/package/{released,ways}.ts"],
     timeoutMinutes: 60,
   },
   {
@@ -360,7 +360,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "fleet-changes",
     what: "a fleet's backups move; a database is imported, and another gets a new major version",
     needs: bothMajors,
-    files: ["tests/fleet/changes.ts"],
+    files: ["tests/fleet/changes.ts", "tests/fleet/major.ts"],
     timeoutMinutes: 45,
   },
   {

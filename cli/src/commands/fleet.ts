@@ -1,7 +1,7 @@
 /** The commands of a fleet. */
 
 import { codeOf, messageOf } from "@quorate/common";
-import { defaultMajor } from "@quorate/config/majors.ts";
+import { defaultFleetMajor } from "@quorate/config/majors.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
@@ -73,6 +73,11 @@ const withFleetOptions = (command: Command): Command =>
       "where to store backups: s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with backup settings",
     )
     .option("--no-backup", "don't make backups")
+    .option(
+      "--major <version>",
+      `the major version of PostgreSQL for new databases (default in a new fleet: ${defaultFleetMajor})`,
+      parseMajor,
+    )
     .option(
       "--import-from <servers>",
       "allow imports only from these servers: host names, *.DOMAIN or networks",
@@ -170,7 +175,7 @@ function addDatabaseCommands(fleet: Command, exit: (code: number) => void): void
     subcommand(name, summary, ` shop${example}`).argument("<database>", "the name of the database");
   const major = [
     "--major <version>",
-    `the major version of PostgreSQL (default: ${defaultMajor})`,
+    "the major version of PostgreSQL (default: that of the fleet)",
     parseMajor,
   ] as const;
   const template = ["--template <database>", "start as a copy of this database"] as const;

@@ -6,6 +6,11 @@ import { nodePaths } from "./node-paths.ts";
 export const majors: readonly number[] = [17, 18];
 /** Of a new cluster. */
 export const defaultMajor = 18;
+/**
+ * Of a new fleet: the newest whose pinned release has no known security holes. A host's servers share one system user,
+ * so a tenant that can run code in its own server reaches all the others.
+ */
+export const defaultFleetMajor = 17;
 
 export const programsVariable = (major: number): string =>
   major === defaultMajor ? "QUORATE_BIN_DIR" : `QUORATE_BIN_DIR_${major}`;

@@ -1,4 +1,6 @@
+import { defaultFleetMajor } from "@quorate/config/majors.ts";
 import { test } from "tap";
+import { pinnedReleases } from "../../../scripts/lib/postgres/release.ts";
 import { securityWarning, securityWarnings } from "../src/status/postgres-security.ts";
 import { judgeSecurity } from "../src/upgrades/major/check.ts";
 
@@ -10,6 +12,14 @@ test("which releases lack security fixes", async (t) => {
     t.equal(securityWarning(version), undefined, version);
   }
   t.equal(securityWarnings(["18.6", null, "18.7", "18.6"]).length, 1);
+});
+
+test("the warning says what is at risk, and names the pinned release that new fleets take", async (t) => {
+  const safe = pinnedReleases.findLast(({ version }) => securityWarning(version) === undefined);
+  t.equal(defaultFleetMajor, safe?.major);
+  t.match(securityWarning("18.6"), /48 CVEs.* run code as the server's system user/);
+  t.match(securityWarning("18.6"), `--major ${safe?.major}: PostgreSQL ${safe?.version} has the fixes`);
+  t.match(securityWarning("17.11"), /run code .* Move to 17\.12 [^-]*-new-minor\)\.$/);
 });
 
 test("a major upgrade warns, and says if it loses fixes", async (t) => {

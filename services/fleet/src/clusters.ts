@@ -241,12 +241,9 @@ export async function makeCluster(
 ): Promise<Entry> {
   const { recipe } = wanted;
   const { fleet } = register;
+  const major = recipe.major ?? fleet.major;
   for (const [name, value] of Object.entries(recipe.settings)) {
-    await (await import("@quorate/control/providers/machines/init.ts")).checkSetting(
-      name,
-      value,
-      recipe.major,
-    );
+    await (await import("@quorate/control/providers/machines/init.ts")).checkSetting(name, value, major);
   }
   const { away, full } = await unfitHosts(fleet);
   const source = original && (await originOf(fleet, original, recipe.at));
@@ -270,7 +267,11 @@ export async function makeCluster(
     await found(
       fleet,
       entry,
-      { settings: recipe.settings, origin: source?.origin, major: recipe.major },
+      {
+        settings: recipe.settings,
+        origin: source?.origin,
+        major: original === undefined ? major : recipe.major,
+      },
       policy,
     );
     // Not earlier: the first node would be suspended while the others copy it.

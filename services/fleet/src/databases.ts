@@ -25,6 +25,7 @@ import {
 import { dropLines, keptText, warningAtEnd } from "./kept.ts";
 import {
   type Dropped,
+  digestOfEmpty,
   type Entry,
   optionsOf,
   type Recipe,
@@ -120,7 +121,9 @@ export async function create(
       await (await clusters()).removeCluster(register, before);
     }
     const spare = await register.write(async () => {
-      const [first] = fresh ? [] : await register.spares(recipe);
+      const first = (fresh ? [] : await register.spares(recipe)).find(
+        ({ digest = null }) => original !== undefined || digest === digestOfEmpty(fleet, recipe),
+      );
       return first && { ...first, name };
     });
     const make = async (from: Original | undefined): Promise<Entry> =>

@@ -13,6 +13,7 @@ import {
   livePid,
   makeDirectoryDurable,
   messageOf,
+  needLinux,
   newAuthority,
   newKey,
   operatorCredential,
@@ -32,6 +33,7 @@ import {
   registerClusterName,
   slotPorts,
 } from "@quorate/config/host-config.ts";
+import { defaultFleetMajor, defaultMajor, programsVariable } from "@quorate/config/majors.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { checkReachable } from "@quorate/control/providers/local/files.ts";
@@ -77,6 +79,7 @@ export type InitOptions = FleetOption & {
   readonly backup?: string | false;
   readonly names?: string[];
   readonly importFrom?: string;
+  readonly major?: number;
 };
 
 const days = 365;
@@ -129,6 +132,16 @@ const differs = (given: unknown, kept: unknown): boolean => JSON.stringify(given
 export const mayBecome = (known: Backups & Pick<Fleet, "isFounded">, { backup }: Backups): boolean =>
   !differs(backup, known.backup) || (!known.isFounded && backup !== undefined && known.backup !== undefined);
 
+/** Whoever has chosen a PostgreSQL by a variable gets that one. */
+function majorOfNewFleet(): number {
+  const version = process.env["QUORATE_POSTGRES_VERSION"];
+  if (version) {
+    return Number.parseInt(version, 10) || defaultMajor;
+  }
+  const isChosen = (major: number): boolean => Boolean(process.env[programsVariable(major)]);
+  return isChosen(defaultMajor) && !isChosen(defaultFleetMajor) ? defaultMajor : defaultFleetMajor;
+}
+
 async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   const hosts = withHosts(
     [],
@@ -154,6 +167,7 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
     version: 0,
     earlier: {},
     nodes: keeper.length,
+    major: majorOfNewFleet(),
     isFounded: false,
     draining: [],
     former: [],
@@ -225,6 +239,7 @@ async function writeFiles(fleet: Fleet): Promise<void> {
 
 /** Makes the fleet, or adds hosts to it. */
 export async function prepare(options: InitOptions): Promise<Fleet> {
+  needLinux("making or starting a fleet");
   const dir = fleetDir(options);
   const planned = existsSync(fleetFile(dir)) ? undefined : await planFleet(dir, options);
   process.umask(0o022); // Postgres's user must reach the nodes
@@ -251,7 +266,16 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
     const hasChanged = hasNewBackups || hosts.length > known.hosts.length;
     const importFrom =
       options.importFrom === undefined ? known.importFrom : parseImportSources(options.importFrom);
-    const fleet = { ...known, hosts, backup, files, importFrom, ...(hasChanged && nextVersion(known)) };
+    const major = options.major ?? known.major;
+    const fleet = {
+      ...known,
+      hosts,
+      backup,
+      files,
+      importFrom,
+      major,
+      ...(hasChanged && nextVersion(known)),
+    };
     await saveFleet(fleet);
     if (hasNewBackups) {
       say("fleet.json has the new keys or place of the backups: renew your safe copy.");
@@ -270,6 +294,9 @@ export async function init(options: InitOptions) {
   say(`Copy ${hostDir(fleet, "NAME")} to /var/lib/quorate/host on each new machine, and run there:`);
   say("  chown -R postgres: /var/lib/quorate/host && systemctl enable --now quorate-host");
   say("  or, without systemd: quorate fleet run DIRECTORY");
+  if (fleet.major !== undefined && fleet.major !== defaultMajor) {
+    say(`A machine without the Debian package first needs: quorate prepare --major ${fleet.major}`);
+  }
   say(`Then run here: quorate fleet up --dir ${shellWord(fleet.dir)}`);
   if (fleet.isFounded) {
     say("If it replaces a dead host, run this instead: quorate fleet remove DEAD_HOST");
@@ -280,8 +307,8 @@ export async function init(options: InitOptions) {
 /** Never returns. */
 export function runHost(directory: string): void {
   const dir = path.resolve(directory);
-  loadHostConfig(dir);
   checkPostgresUser();
+  loadHostConfig(dir);
   checkReachable(dir);
   process.chdir("/");
   process.removeAllListeners("warning"); // Node calls execve experimental
@@ -295,6 +322,9 @@ async function startLocal(fleet: Fleet): Promise<string[]> {
     // It may be a mount that hangs, so nothing waits for this.
     const script = 'mkdir -p -m 700 -- "$0" && [ "$(id -u)" = 0 ] && chown postgres: -- "$0"';
     spawn("/bin/sh", ["-c", script, path.join(fleet.dir, "backup")], { stdio: "ignore" }).unref();
+    if (fleet.major !== undefined) {
+      await postgresPrograms(fleet.major); // an agent builds only the default
+    }
   }
   for (const { id } of localHosts(fleet)) {
     const paths = hostPaths(hostDir(fleet, id));
@@ -408,12 +438,15 @@ export async function up(options: InitOptions) {
     );
     throw cliErrors.error("node_unreachable", `${reasons.join("; ")}. Then run this command again`);
   } else {
-    await found(fleet, registerClusterOf(fleet), { settings: {} });
+    await found(fleet, registerClusterOf(fleet), { settings: {}, major: fleet.major });
   }
   await withRegister(fleet, (register) => register.createTables());
   if (!fleet.isFounded) {
     // The version stays, so a safe copy from before is still good.
     await changeFleet(fleet, ({ version, earlier }) => ({ isFounded: true, version, earlier }));
+  }
+  if (!fleet.isFounded && fleet.major !== undefined) {
+    say(`Its databases get PostgreSQL ${fleet.major}, unless you choose another version with --major.`);
   }
   say(
     `The fleet is up, with ${counted(fleet.hosts.length - hindrances.length, "host")}. Make a database: quorate fleet create shop`,
@@ -423,6 +456,7 @@ export async function up(options: InitOptions) {
 }
 
 export async function down(options: FleetOption) {
+  needLinux("stopping a local fleet");
   const fleet = openFleet(options);
   if (localHosts(fleet).length === 0) {
     throw bad(

@@ -12,6 +12,7 @@ const plan = {
   slots: count,
   names: texts,
   importFrom: text,
+  major: count,
   backup: z.union([z.string(), z.literal(false)]).exactOptional(),
 };
 const recipe = { nodes: count, idle: count, set: settings };

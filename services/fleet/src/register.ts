@@ -36,6 +36,10 @@ export type Recipe = {
 
 export const optionsOf = ({ policy: _, ...options }: Recipe): Recipe => options;
 
+/** What an empty spare has in place of a digest, so that it becomes stale when the fleet gets another default version. */
+export const digestOfEmpty = ({ major }: Fleet, recipe: Recipe): string | null =>
+  recipe.major === undefined && major !== undefined ? `PostgreSQL ${major}` : null;
+
 export type Entry = Seated & {
   /** A spare cluster has no name yet. */
   readonly name: string | null;

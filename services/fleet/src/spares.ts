@@ -4,7 +4,7 @@ import { say } from "@quorate/control/report.ts";
 import { makeCluster, removeCluster } from "./clusters.ts";
 import { clusterIn } from "./fleet-file.ts";
 import { order } from "./orders.ts";
-import type { Entry, Register, Stock } from "./register.ts";
+import { digestOfEmpty, type Entry, type Register, type Stock } from "./register.ts";
 
 /** Each is chosen and marked in one transaction, because `create` may take it at any time. */
 export async function removeSpares(
@@ -31,7 +31,7 @@ export async function refill(register: Register, { recipe, count }: Stock): Prom
   // Before the copies: a change in between makes them look stale, never fresh.
   const contents =
     original === undefined
-      ? null
+      ? digestOfEmpty(fleet, recipe)
       : await order(fleet, (await leaderNode(clusterIn(fleet, original))).id, "digest", {
           cluster: original.cluster,
         });

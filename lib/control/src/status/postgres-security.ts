@@ -1,19 +1,34 @@
 /** Pure: which releases of PostgreSQL are known to lack security fixes. */
 
-/** For each major: the last minor before the newest security release, and that release's day. */
-const lastUnfixed: readonly { readonly major: number; readonly minor: number; readonly fixedOn: string }[] = [
-  { major: 17, minor: 11, fixedOn: "12 November 2026" },
-  { major: 18, minor: 6, fixedOn: "12 November 2026" },
-];
+/** The newest security release of PostgreSQL. */
+const fixes = {
+  day: "12 November 2026",
+  /** By its release notes and advisories. */
+  risk: "They close 48 CVEs, and some of those let anybody who can create objects in a database run code as the server's system user.",
+  /** For each major, the first minor that has them. */
+  firstMinors: new Map([
+    [17, 12],
+    [18, 7],
+  ]),
+  /** The newest pinned release that has them. */
+  pinned: { major: 17, version: "17.12" },
+};
 
 /** `version`: as Postgres says it, such as "18.6" or "18.6 (Debian 18.6-1)". Undefined: nothing is known against it. */
 export function securityWarning(version: string): string | undefined {
   const [name, major, minor = "0"] = /^(\d+)(?:\.(\d+)|[a-z]+\d*)/.exec(version) ?? [];
-  const known = lastUnfixed.find((each) => each.major === Number(major) && Number(minor) <= each.minor);
+  const firstMinor = fixes.firstMinors.get(Number(major));
+  if (firstMinor === undefined || Number(minor) >= firstMinor) {
+    return undefined;
+  }
+  const { pinned } = fixes;
+  const alternative =
+    Number(major) === pinned.major
+      ? ""
+      : ` If you can't trust all users, make the cluster with --major ${pinned.major}: PostgreSQL ${pinned.version} has the fixes.`;
   return (
-    known &&
-    `PostgreSQL ${name} lacks the security fixes of ${known.fixedOn}. ` +
-      `Move to ${known.major}.${known.minor + 1} or later as soon as you can get it (docs/porting.md#a-new-minor).`
+    `PostgreSQL ${name} lacks the security fixes of ${fixes.day}. ${fixes.risk} ` +
+    `Move to ${major}.${firstMinor} or later as soon as you can get it (docs/porting.md#a-new-minor).${alternative}`
   );
 }
 
