@@ -182,6 +182,24 @@ test("a database of release 0.1", (t) => databaseOfFirstRelease(t, ["1.0", "1.1"
 
 test("the same, if a major upgrade comes before the last update", (t) => databaseOfFirstRelease(t, ["1.1"]));
 
+async function whileOnlyHomeIsUpdated(t: Test, app: pg.Client): Promise<void> {
+  const warnings: string[] = [];
+  app.on("notice", ({ message = "" }) => warnings.push(message));
+  const counters = "select seq_scan + n_tup_ins >= 0 from pg_stat_user_tables where relname = 'projects'";
+  t.equal(await outcome(app, counters), "true", "a monitor gets home's statistics, as before the upgrade");
+  t.match(warnings, { length: 1, 0: /not been updated yet, such as "s2"/ });
+  await app.query("set client_min_messages = error");
+  t.equal(await outcome(app, "select count(*) > 0 from pg_stat_activity"), "true");
+
+  await app.query("begin; insert into projects values (1, 101), (2, 102)");
+  t.equal(
+    await outcome(app, "declare c cursor for select id from projects order by id desc for update; fetch c"),
+    "102",
+    "a cursor can lock rows of both shards",
+  );
+  await app.query("rollback");
+}
+
 test("a shard that release 0.2 has added gives no rows to a client that hasn't asked", async (t) => {
   const { servers, client, updateEach } = await startShards(t, { sqlVersion: "1.0", asksForOneShard: false });
   await (await client()).query(shop);
@@ -203,5 +221,9 @@ test("a shard that release 0.2 has added gives no rows to a client that hasn't a
       return outcome(session, "select count(*) from projects").finally(() => session.end());
     });
     t.same(await Promise.all(found), ["0", "QR012"], version);
+    if (version === "1.1") {
+      await updateEach("alter extension quorate_sharding update to '1.2'", 1);
+      await t.test("while only home is updated", async (t) => whileOnlyHomeIsUpdated(t, await client()));
+    }
   }
 });

@@ -321,6 +321,13 @@ test("queues over shards", async (t) => {
     for (const [name, [declared = "", body = ""]] of Object.entries(functions)) {
       await same(t, [reading(name, declared, body), `begin; select ${name}()`, "close all; rollback"]);
     }
+    await same(t, [
+      reading("leaves", `c cursor for ${some} order by id for update;`, "open c; fetch c into r; s = r.id"),
+      "select leaves()",
+      "begin; select leaves(); commit",
+      `create function locks_first() returns int language sql as '${some} for update; select 1'`,
+      "select locks_first()",
+    ]);
     await same(t, ["begin; select loops(); select count(*) from pg_cursors where name <> ''; rollback"]);
 
     await errorsOf(`begin; declare c cursor for ${next(9)}; delete from jobs where id = 5`);

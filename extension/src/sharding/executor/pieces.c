@@ -85,6 +85,9 @@ PG_FUNCTION_INFO_V1(quorate_sql_stage);
 /* See gateway/src/shards/execution/gather.ts.  It is no Argument, because a shard of an older release must overlook it. */
 #define WHOLE_MARK		"\n/* quorate: may stay whole */"
 
+/* A gateway adds this to a locking query if one of its shards can't number rows for changed_rows.c yet. */
+#define UPGRADE_MARK	"\n/* quorate: not all shards number rows */"
+
 const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};
 
 typedef struct Request
@@ -694,7 +697,8 @@ run_request(Request *request)
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
-						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE);
+						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
+						 strstr(request->text, UPGRADE_MARK) == NULL);
 	if (is_alone && (split->rounds > 1 || may_write || request->keeping != KEEP_NOT))
 	{
 		tell_outcome(request, "transaction");

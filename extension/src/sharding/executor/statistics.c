@@ -18,6 +18,7 @@
  *
  * A shard that doesn't answer is an error.  A partial count would look like a
  * true one, and a used index like an unused one, because tools hide warnings.
+ * Only a shard that an upgrade hasn't reached yet is left out.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on catalogs.
  *
@@ -353,6 +354,21 @@ shard_begin_statistics_question(char kind)
 }
 
 /*
+ * The shard has no quorate.statistics() yet.  Before the upgrade these views described only home, so
+ * a monitor's query must not begin to fail.  A view has dozens of counters, but warns only once.
+ */
+static void
+warn_of_earlier_release(const char *shard)
+{
+	static TimestampTz warned_in = 0;
+
+	if (is_first_in_statement(&warned_in))
+		ereport(WARNING,
+				(errmsg("shards that have not been updated yet, such as \"%s\", are left out of these statistics", shard),
+				 errhint("Finish the upgrade. \"quorate status\" shows which updates are pending.")));
+}
+
+/*
  * Returns the answers of the shards, as gateway/src/shards/questions/statistics.ts has
  * packed them.  If the question is an action, such as a signal, a shard's error keeps its code.
  */
@@ -373,6 +389,11 @@ shard_ask_for_statistics(StringInfo question, bool is_action)
 		if (strlen(code) != 5)
 		{
 			answers = lappend(answers, answer);
+			continue;
+		}
+		if (strcmp(code, "42883") == 0)
+		{
+			warn_of_earlier_release(shard);
 			continue;
 		}
 		if (is_action)

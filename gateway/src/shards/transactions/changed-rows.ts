@@ -16,12 +16,34 @@ async function statesOn(member: ShardSession, first: number, count: number): Pro
   return (await member.ask(`SELECT quorate.changed_rows(${first}, ${count})`, true))[0]?.[0] ?? "";
 }
 
+/** UPGRADE_MARK in extension/src/sharding/executor/pieces.c. */
+const upgradeMark = "\n/* quorate: not all shards number rows */";
+
+/** After a return to release 0.2, a shard still has the function, but not the setting, and can't run the function. */
+const numbersRowsSql =
+  "SELECT pg_catalog.to_regproc('quorate.changed_rows') FROM pg_catalog.current_setting('quorate.ordered_commits', true) s WHERE s IS NOT NULL";
+
+const knownToNumber = new WeakSet<ShardSession>();
+
+async function numbersRows(member: ShardSession): Promise<boolean> {
+  if (!knownToNumber.has(member) && typeof (await member.ask(numbersRowsSql, true))[0]?.[0] === "string") {
+    knownToNumber.add(member);
+  }
+  return knownToNumber.has(member);
+}
+
+/**
+ * Returns what must follow the text of a locking query. Each shard is updated by itself, and their pieces would have
+ * different columns if only some of them numbered their rows.
+ */
+export async function markForLocks(members: readonly ShardSession[]): Promise<string> {
+  return (await allOf(members.map(numbersRows))).includes(false) ? upgradeMark : "";
+}
+
 /** A cursor WITH HOLD reads its remaining rows in the commit, when the other members are prepared and can't answer. */
 export async function noteChangedRows(transaction: Transaction): Promise<void> {
-  const existsSql = "SELECT pg_catalog.to_regproc('quorate.changed_rows')";
   const states = [...transaction.members.keys()].map(async (member): Promise<[ShardName, string]> => {
-    const canAsk = typeof (await member.ask(existsSql, true))[0]?.[0] === "string";
-    return [member.shard, canAsk ? await statesOn(member, 0, allRows) : ""];
+    return [member.shard, (await numbersRows(member)) ? await statesOn(member, 0, allRows) : ""];
   });
   beforeCommit.set(transaction, new Map(await allOf(states)));
 }

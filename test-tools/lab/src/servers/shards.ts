@@ -18,8 +18,8 @@ export type RawShards = {
   readonly addresses: { server: { host: string; port: number }; shards: unknown[] };
   /** The first value of this query on each shard, asked past the gateway as a superuser. */
   onEach(text: string): Promise<unknown[]>;
-  /** Runs this on each shard as a sidecar runs an update of the extensions: past the guards. */
-  updateEach(text: string): Promise<void>;
+  /** Runs this on each shard as a sidecar runs an update of the extensions: past the guards. `count`: only on the first so many. */
+  updateEach(text: string, count?: number): Promise<void>;
 };
 
 export type RawShardsOptions = {
@@ -94,8 +94,8 @@ export async function startRawShards(
   return {
     servers,
     addresses,
-    async updateEach(text) {
-      for (const server of servers) {
+    async updateEach(text, count) {
+      for (const server of servers.slice(0, count)) {
         const admin = await server.connect("", "postgres");
         await admin.query(`create function pg_temp.run_in_database(oid, text) returns text
           language c strict as '$libdir/quorate', 'quorate_sql_run_in_database'`);
