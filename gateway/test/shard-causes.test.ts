@@ -153,7 +153,13 @@ test("no read shows a write without its cause", async (t) => {
   let id = 0;
   for (const [way, statements] of Object.entries(writers)) {
     await t.test(`learned by ${way}`, async (t) => {
+      const isOwn = statements.includes(cause);
+      const hasOnlySessionOrder = isOwn && way !== "the session's distributed commit";
       for (const [name, read] of Object.entries(readers)) {
+        // Such a function could only fail, see "commits of a session don't fail a READ COMMITTED reader".
+        if (hasOnlySessionOrder && name.startsWith("a function")) {
+          continue;
+        }
         id++;
         await causer.query(
           `insert into parents values (${away}, ${id}); insert into names values (${away}, 'old ${id}')`,
@@ -161,7 +167,6 @@ test("no read shows a write without its cause", async (t) => {
         const seen = await read(id, async () => {
           // Home's snapshot and statuses tell only about the transactions that have an id there.
           const takeId = /status|snapshot/.test(way) ? "select pg_current_xact_id();" : "";
-          const isOwn = statements.includes(cause);
           await causer.query(`${takeId} insert into facts values (${away}, ${isOwn ? -1 : id}, 'cause');
             update names set name = '${id}' where k = ${away} and name = 'old ${id}';
             delete from parents where k = ${away} and id = ${id}`);
@@ -174,6 +179,93 @@ test("no read shows a write without its cause", async (t) => {
       }
     });
   }
+
+  const surplus = "count(*) filter (where what = 'effect') - count(*) filter (where what = 'cause')";
+  const overtake = async (): Promise<void> => {
+    await writer.query(`insert into facts values (${home}, -8, 'cause')`);
+    await writer.query(`insert into facts values (${away}, -8, 'neither')`);
+    await writer.query(effect(far, "-8"));
+  };
+
+  await t.test("a read that is overtaken each time goes on in a transaction", async (t) => {
+    let [attempts, overtaken] = [0, Promise.withResolvers<void>()];
+    ShardSession.prototype.request = async function (bytes, options) {
+      const isPiece = bytes.includes("as overtaken") && !bytes.includes("quorate: the rest");
+      await (isPiece && this.shard === "s3" && overtaken.promise);
+      const answer = await request.call(this, bytes, options);
+      if (isPiece && this.shard === "s1") {
+        attempts++;
+        await overtake();
+        overtaken.resolve();
+        overtaken = Promise.withResolvers<void>();
+      }
+      return answer;
+    };
+    t.equal(await firstValue(reader, `select ${surplus} as overtaken from facts where id = -8`), "0");
+    t.equal(attempts, 9, "after eight attempts without one");
+  });
+
+  await t.test("commits of a session don't fail a READ COMMITTED reader", async (t) => {
+    const query = `select ${surplus} as overtaken from facts where id = -8`;
+    await writer.query(`create function volatile_surplus() returns int language plpgsql as $$begin return (${query}); end$$;
+      create function surplus() returns int stable language plpgsql as $$begin return (${query}); end$$;
+      create function late_count(n int) returns int stable language plpgsql
+        as $$begin execute 'select count(*) as overtaken from fa' || 'cts where id = 0' into n; return n; end$$`);
+    // As if the last shard took longer to plan the function's query than a session takes for its commits.
+    ShardSession.prototype.request = async function (bytes, options) {
+      await (this.shard === "s3" && bytes.includes("AS overtaken") && overtake());
+      return request.call(this, bytes, options);
+    };
+    for (const [text, wanted] of [
+      ["select volatile_surplus()", "0"],
+      ["select surplus()", "0"],
+      [`select count(*) from facts where k = ${home} and id = 0 and k = ${home} + surplus()`, "1"],
+      [`select late_count(id) from facts where k = ${away} and id = 0`, "30"],
+      [
+        `select late_count(max(id)) + 0 * volatile_causes(0) from facts where k in (${home}, ${away}) and id = 0`,
+        "30",
+      ],
+    ] as const) {
+      // The gateway can't repeat a statement on a shard where its transaction has already worked.
+      await reader.query(`begin; select from facts where k in (${home}, ${away}) limit 1`);
+      t.equal(await firstValue(reader, text), wanted, text);
+      await reader.query("rollback");
+    }
+  });
+
+  await t.test("a shard of an earlier release refuses the orders", async (t) => {
+    const gateway = await startTestGateway(addresses.server, addresses);
+    t.teardown(() => gateway.close());
+    const app = await gateway.client({ user: "app", database: "app" });
+    const { internal } = Connection.prototype;
+    t.teardown(() => void Object.assign(Connection.prototype, { internal }));
+    let orders = 0;
+    Connection.prototype.internal = function (sql, ...rest) {
+      orders += Number(sql.includes("'after "));
+      internal.call(this, sql.replace("'after ", "'later "), ...rest);
+    };
+    for (let n = 0; n < 20; n++) {
+      await app.query(effect(n % 2 === 0 ? away : far, "-1"));
+    }
+    t.ok(orders >= 2 && orders < 10, "writes go on, and each connection logs only one error", { orders });
+
+    ShardSession.prototype.request = function (bytes, options) {
+      const changed = Buffer.from(bytes.toString("latin1").replace("'check ", "'chuck "), "latin1");
+      return request.call(this, changed, options);
+    };
+    const outcomes: unknown[] = [];
+    for (let attempt = 0; attempt < 2; attempt++) {
+      await app.query(`begin isolation level repeatable read; ${causeCount(0)}`);
+      await writer.query(effect(away, "-1"));
+      outcomes.push(await firstValue(app, `select count(*) from facts where k = ${far} and id = 0`));
+      await app.query("rollback");
+    }
+    t.same(
+      outcomes,
+      ["40001", "1"],
+      "a transaction that can't extend its snapshot works when it is repeated",
+    );
+  });
 
   await t.test("a snapshot is extended unless the new shard shows an effect of what it lacks", async (t) => {
     const extend = async (...meanwhile: [pg.Client, string][]): Promise<string | undefined> => {
@@ -277,6 +369,11 @@ test("no read shows a write without its cause", async (t) => {
     const poller = `select count(*), max(${version}) ${rows} and ${version} >= ${bound}`;
     t.equal(await whileFrozen(0, poller), "1", "doesn't stop the poller of another shard's tenant");
 
+    const stranger = `select count(*) ${rows} and ${version} >= 500`;
+    const refusalOf = (text: string) => app.query(text).catch(({ detail }: pg.DatabaseError) => detail);
+    t.equal(await whileFrozen(0, stranger), "0A000");
+    t.match(await refusalOf(stranger), /does not remember/, "a bound is checked again when home is back");
+
     // The last case, because the shard stays down.
     await app.query(effect(away, "-4"));
     await writer.query(`begin; ${effect(far, "-5")}`);
@@ -291,7 +388,7 @@ test("no read shows a write without its cause", async (t) => {
     );
     await writer.query("commit");
     await app.query(effect(far, "-7"));
-    const ids = `select string_agg(id::text, ' ' order by id) from facts where k = ${far} and id < -4`;
+    const ids = `select string_agg(id::text, ' ' order by id) from facts where k = ${far} and id between -7 and -5`;
     t.equal(await firstValue(app, ids), "-7 -5", "a session's earlier commit there needs no leader");
   });
 });

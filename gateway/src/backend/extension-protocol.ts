@@ -74,6 +74,9 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
     : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(more ?? 0) };
 }
 
+/** The SQLSTATE with which a shard of an earlier release refuses the orders "after" and "check". */
+export const unknownOrder = "22023";
+
 const frequentHeads = [
   ["wrote", `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0Mwrote `],
   ["drew", `SINFO\0VINFO\0C${forGateway}\0R${channels.call}\0Mdrew `],

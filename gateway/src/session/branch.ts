@@ -8,6 +8,7 @@ import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
+import { unknownOrder } from "../backend/extension-protocol.ts";
 import type { Trouble } from "../backend/holder.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Ended, Result, ResultLimits } from "../backend/result.ts";
@@ -53,6 +54,9 @@ const endedAlone: WireError = wireError("ERROR", "57P01", "the server has ended 
 });
 
 const goOnAfter: Resume = (branch) => branch.finishAndGoOn();
+
+/** Connections to shards of an earlier release, which would otherwise log an error for each transaction. */
+const takeNoOrders = new WeakSet<Connection>();
 
 export class Branch implements Waiter {
   readonly session: Session;
@@ -171,9 +175,13 @@ export class Branch implements Waiter {
   /** Sends what must be in front of the next message. */
   #prepared(server: Connection): Connection {
     const order = server.reader ? undefined : this.link.takeOrder?.(server);
-    if (order !== undefined) {
+    if (order !== undefined && !takeNoOrders.has(server)) {
       server.internal(order.sql, ({ error }) => {
-        void (error === undefined && order.done());
+        if (error === undefined) {
+          order.done();
+        } else if (error.code === unknownOrder) {
+          takeNoOrders.add(server);
+        }
         void (server.phase !== "closed" && this.#afterOwnQuery(server));
       });
     }

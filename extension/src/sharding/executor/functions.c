@@ -67,6 +67,14 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 #define QUEUE_BYTES		(64 * 1024)
 #define MAX_TRIES		30
 
+/*
+ * The other shards get a query only when we have our snapshot, and they plan it before they take theirs.  If
+ * that takes longer than a commit, they are late each time.  So after this many attempts, the snapshot is
+ * shared by a query that needs no planning.
+ */
+#define TRIES_WITH_PLANS	2
+#define SHARING_QUERY	"SELECT"
+
 /* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
 #define TEXT_ENTRY		"quorate: its text"
 
@@ -77,6 +85,8 @@ static bool is_planning = false;
 
 static planner_hook_type next_planner = NULL;
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
+
+static void share_snapshot(Snapshot snapshot);
 
 /* A parameter of a request for pieces may have a domain with a function.  The other shards are busy then. */
 static bool
@@ -471,13 +481,13 @@ is_declined(StringInfo error)
 
 /*
  * Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error.
- * It is O if another shard shows what follows a commit that our snapshot lacks.
  * "is_guess": the other shards may not be needed after all.  If the gateway declines that, the result is NULL.
  */
 static char *
 stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess)
 {
-	ParamExternData *stamp = &params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP];
+	ParamExternData *arguments = &params->params[params->numParams - ARGUMENT_COUNT];
+	ParamExternData *stamp = &arguments[ARGUMENT_STAMP];
 	int64		least = 0;
 	uint32		token = GetActiveSnapshot()->speculativeToken;
 
@@ -506,15 +516,23 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		dsm_detach(question.segment);
 		if (kind == 'R')
 			return rest;
-		if (kind == 'O' || (keeping > KEEP_FIRST && kind != 'E'))
+		if (keeping > KEEP_FIRST && kind != 'E')
 			shard_refuse_overtaken();
 		GetActiveSnapshot()->speculativeToken = token;
 		if (kind == 'E')
 			return NULL;
+		/* A gateway of an earlier release may leave no transaction open in which the others keep their snapshots. */
+		if (tries + 1 == TRIES_WITH_PLANS && keeping == KEEP_FIRST && shard_gateway_has_numbers() &&
+			strcmp(TextDatumGetCString(arguments[ARGUMENT_TEXT].value), SHARING_QUERY) != 0)
+		{
+			share_snapshot(GetActiveSnapshot());
+			keeping = shard_keeping_for(GetActiveSnapshot(), &kept_stamp);
+			arguments[ARGUMENT_SETTINGS].value = own_settings(keeping);
+		}
 	}
 	ereport(ERROR,
 			(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
-			 errmsg("could not take one snapshot on all shards: transactions on several shards kept overtaking it"),
+			 errmsg("could not take one snapshot on all shards: newer commits kept overtaking it"),
 			 errhint("Repeat the transaction.")));
 }
 
@@ -617,7 +635,7 @@ static void
 share_snapshot(Snapshot snapshot)
 {
 	PushActiveSnapshot(snapshot);
-	(void) stage_all(parameters_for(&(QueryDesc) {0}, "SELECT", KEEP_FIRST), KEEP_FIRST, 0, true);
+	(void) stage_all(parameters_for(&(QueryDesc) {0}, SHARING_QUERY, KEEP_FIRST), KEEP_FIRST, 0, true);
 	shard_end_staging();
 	PopActiveSnapshot();
 }

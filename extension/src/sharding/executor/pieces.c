@@ -561,8 +561,9 @@ take_snapshot(Request *request)
 				 errhint("Name one key, or use REPEATABLE READ.")));
 	if (stamp->isnull)
 		taken = shard_take_held_snapshot();
+	/* A function keeps no snapshot only while the planner calls it for an estimate, which needs no order of commits. */
 	else if (request->keeping == KEEP_NOT)
-		taken = shard_snapshot_as_of(DatumGetInt64(stamp->value), &request->clock);
+		taken = shard_snapshot_as_of(DatumGetInt64(stamp->value), request->arguments[ARGUMENT_SETTINGS].isnull, &request->clock);
 	else
 		taken = shard_kept_snapshot(request->keeping, request->ask != NULL ? GetActiveSnapshot() : NULL,
 									DatumGetInt64(stamp->value), &request->clock);

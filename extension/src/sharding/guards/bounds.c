@@ -274,10 +274,11 @@ forget_refusals(FunctionCallInfo fcinfo)
 	}
 }
 
+/* The refusal of InvalidTransactionId isn't remembered. */
 pg_noreturn static void
 refuse(FunctionCallInfo fcinfo, TransactionId number, const char *bound, const char *detail)
 {
-	if (!was_refused(fcinfo, number))
+	if (TransactionIdIsValid(number) && !was_refused(fcinfo, number))
 		pg_atomic_write_u64(&shared->refusals[pg_atomic_fetch_add_u64(&shared->nrefusals, 1) % REFUSALS],
 							(uint64) poller_of(fcinfo) << 32 | number);
 	ereport(ERROR,
@@ -415,6 +416,8 @@ check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 	Recollection own = recall(number);
 	Recollection home = {NEVER};
 	bool		has_answered;
+	TransactionId remembered;
+	bool		has_leaders_memory = !RecoveryInProgress();
 	Oid			relation = table_of(fcinfo);
 
 	if (was_refused(fcinfo, id))
@@ -424,13 +427,18 @@ check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 	if (is_lower && !RecoveryInProgress() && is_in_future(number))
 		refuse(fcinfo, id, text, "This shard has not reached that number.");
 	if (RecoveryInProgress() && (needs_evidence || call->questions < MOST_QUESTIONS) && ask_to_recall("leader", number, &own))
+	{
 		own.given_ms = Min(own.given_ms, given_ago_ms(id));
+		has_leaders_memory = true;
+	}
 	has_answered = !own.is_bound && call->questions++ < MOST_QUESTIONS && ask_to_recall("given", number, &home);
+	/* A server that hasn't answered may have the evidence, so the poller's next attempt must be checked anew. */
+	remembered = has_answered && has_leaders_memory ? id : InvalidTransactionId;
 	if (home.given_ms < Min(own.given_ms, own.leads_ms))
-		refuse(fcinfo, id, text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
+		refuse(fcinfo, remembered, text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
 	if (needs_evidence && own.given_ms == NEVER && !home.is_far_ahead &&
 		!(OidIsValid(relation) && has_row_of(id, relation, PG_GETARG_DATUM(4))))
-		refuse(fcinfo, id, text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
+		refuse(fcinfo, remembered, text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
 	if (has_answered || own.is_bound)
 		note(id, true);
 }

@@ -230,7 +230,8 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 	/* A gateway of release 0.1 leaves no transaction open. */
 	if (keeping == KEEP_AGAIN && IsTransactionBlock())
 		refuse_lost();
-	taken = shard_snapshot_as_of(stamp, clock);
+	/* Only the first request can be repeated with a later stamp, see session_order.c. */
+	taken = shard_snapshot_as_of(stamp, keeping == KEEP_FIRST, clock);
 	if (taken == NULL)
 		return NULL;
 	if (caller != NULL)
@@ -240,8 +241,6 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 		else if (shard_shows_more_stamps(taken, caller) || shard_shows_more_causes(taken, caller) ||
 				 shard_shows_more_freers(taken, caller))
 			shard_refuse_overtaken();
-		else
-			shard_tell_lacking_commits(taken, caller);
 		UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
 		taken = RegisterSnapshotOnOwner(caller, TopTransactionResourceOwner);
 	}

@@ -21,6 +21,11 @@
  *	"lacks SERVER XID AGE"		a notice: the snapshot lacks commits from this ID on
  *	"check SERVER XID AGE"		an order for each new shard, after it has its snapshot
  *
+ * That is for REPEATABLE READ and SERIALIZABLE, whose clients expect 40001.  In READ
+ * COMMITTED, a STABLE function that asks for a shard only after its statement has read
+ * (kept.c) disregards this order.  It can't take another snapshot, and with pooled
+ * sessions that write for changing tenants, nearly every such statement would fail.
+ *
  * A new leader starts above the clocks that its predecessor was told.  It doesn't
  * know the IDs, so it fails the check of a transaction that is older than its term.
  *
@@ -54,9 +59,9 @@ own_server(void)
 	return hash_bytes_extended((const unsigned char *) NameStr(this_shard.name), strlen(NameStr(this_shard.name)), GetSystemIdentifier());
 }
 
-/* The extension's SQL is updated only when all shards have a release that knows our orders. */
+/* Each shard updates its SQL by itself, so the gateway must still expect that another one refuses our orders. */
 static bool
-all_know_orders(void)
+is_ordering(void)
 {
 	return shard_gateway_has_numbers() && shard_has_serializable_rules();
 }
@@ -159,10 +164,10 @@ follow_predecessors(void)
 		order->predecessors[i].followed = order->predecessors[i].announced;
 	order->has_announced = false;
 	/* Once a commit with a higher stamp has ended, those readers are late anyway. */
-	clock = order->clock >= stamps->ended ? order->clock : 0;
+	clock = order->clock >= Max(stamps->ended, stamps->ended_following) ? order->clock : 0;
 	LWLockRelease(stamps->lock);
 	if (clock > 0)
-		shard_rely_on_clock(clock);
+		follow_clock(clock);
 }
 
 static void
@@ -186,7 +191,7 @@ watch_transaction(XactEvent event, void *arg)
 		!TransactionIdIsValid(GetTopTransactionIdIfAny()) || !shard_gateway_has_numbers())
 		return;
 	follow_predecessors();
-	if (event == XACT_EVENT_PRE_COMMIT && shard_snapshot != SHARD_SNAPSHOT_LOCAL && all_know_orders())
+	if (event == XACT_EVENT_PRE_COMMIT && shard_snapshot != SHARD_SNAPSHOT_LOCAL && is_ordering())
 	{
 		/* A new leader must first start its clock, which isn't possible after the commit. */
 		(void) shard_ceiling_for(0);
@@ -209,7 +214,7 @@ shard_tell_lacking_commits(Snapshot newer, Snapshot older)
 		if (!is_running_in(newer, older->xip[i]))
 			lowest = Min(lowest, full_xid(older->xip[i]));
 	}
-	if (lowest != PG_UINT64_MAX && all_know_orders())
+	if (lowest != PG_UINT64_MAX && is_ordering())
 		tell_with_answer(psprintf("lacks " UINT64_FORMAT " " UINT64_FORMAT " %ld", own_server(), lowest,
 								  TimestampDifferenceMilliseconds(GetCurrentTransactionStartTimestamp(), GetCurrentTimestamp())));
 }

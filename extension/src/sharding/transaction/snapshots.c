@@ -50,18 +50,18 @@ is_running_in(Snapshot snapshot, TransactionId xid)
 
 /* Could the snapshot show a transaction whose stamp is above this one? */
 static bool
-shows_later(Snapshot snapshot, int64 stamp)
+shows_later(Snapshot snapshot, int64 stamp, bool orders_sessions)
 {
 	bool		shows;
 
 	LWLockAcquire(stamps->lock, LW_SHARED);
-	shows = stamps->ended > stamp;
+	shows = stamps->ended > stamp || (orders_sessions && stamps->ended_following > stamp);
 	for (int i = 0; i < stamps->nflights && !shows; i++)
 	{
 		Flight	   *flight = &stamps->flights[i];
 
 		shows = flight->stamp.database == MyDatabaseId && flight->stamp.high > stamp &&
-			!is_running_in(snapshot, flight->stamp.xid);
+			(orders_sessions || !flight->stamp.only_follows) && !is_running_in(snapshot, flight->stamp.xid);
 	}
 	LWLockRelease(stamps->lock);
 	return shows;
@@ -337,10 +337,11 @@ complete(Snapshot base, int64 stamp, const Stamp *awaited, int count, uint64 sin
 /*
  * A snapshot that is registered with TopTransactionResourceOwner, or NULL if it
  * is too late for this stamp.  It raises the clock, so the caller must know that
- * the stamp comes from a gateway.
+ * the stamp comes from a gateway.  Without "orders_sessions", it may show a
+ * session's commit whose predecessor another shard's snapshot lacks.
  */
 Snapshot
-shard_snapshot_as_of(int64 stamp, int64 *clock)
+shard_snapshot_as_of(int64 stamp, bool orders_sessions, int64 *clock)
 {
 	Stamp	   *awaited;
 	int			count = 0;
@@ -377,7 +378,7 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 
 	/* While it is registered, VACUUM keeps what the awaited ones have deleted. */
 	base = RegisterSnapshot(GetLatestSnapshot());
-	if (!is_behind && !shows_later(base, stamp))
+	if (!is_behind && !shows_later(base, stamp, orders_sessions))
 		result = complete(base, stamp, awaited, count, since);
 	if (result != NULL)
 		result->speculativeToken = TOKEN_SHARED;
@@ -438,7 +439,7 @@ keep_snapshot_as_of(Snapshot snapshot, uint64 readers_before, int64 stamp, int64
 	bool		is_overtaken;
 
 	add_all_parts(snapshot);
-	present = shard_snapshot_as_of(stamp, clock);
+	present = shard_snapshot_as_of(stamp, true, clock);
 	if (present == NULL)
 		return false;
 	/* A branch that is counted after this gets a stamp above ours, because the clock is already raised. */

@@ -105,6 +105,7 @@ static struct
 	bool		decides;
 	int64		bound;
 	int64		relied;			/* the highest clock of the shards that it has read without a branch, or 0 */
+	bool		only_follows;	/* "relied" is only the clock of a session's earlier commit */
 	TransactionId in_flight_xid;		/* its own, or the prepared one that it finishes */
 	Snapshot	held;
 	int64		held_stamp;
@@ -338,12 +339,13 @@ finish_in_flight(TransactionId xid, bool committed)
 	if (flight != NULL)
 	{
 		Stamp		stamp = flight->stamp;
+		int64	   *ended = stamp.only_follows ? &stamps->ended_following : &stamps->ended;
 
 		if (committed)
 		{
 			/* A person has committed it, without a stamp.  At least the readers that were here are late. */
-			stamps->ended = Max(stamps->ended, stamp.high == UNKNOWN_STAMP ? stamps->clock + 1 : stamp.high);
-			stamps->clock = Max(stamps->clock, stamps->ended);
+			*ended = Max(*ended, stamp.high == UNKNOWN_STAMP ? stamps->clock + 1 : stamp.high);
+			stamps->clock = Max(stamps->clock, *ended);
 			stamp.commit_xmax = present_xmax();
 			if (stamp.kind != FLIGHT_PROBED)
 				stamps->recent[stamps->ncommitted++ % RECENT_COMMITS] = stamp;
@@ -435,6 +437,17 @@ shard_rely_on_clock(int64 clock)
 {
 	own.in_use = true;
 	own.relied = Max(own.relied, Min(clock, HIGHEST_STAMP));
+	own.only_follows = false;
+}
+
+/* The same for the clock of a session's earlier commit.  A reader that can't take another stamp disregards that. */
+void
+follow_clock(int64 clock)
+{
+	bool		only_follows = own.relied == 0;
+
+	shard_rely_on_clock(clock);
+	own.only_follows = only_follows;
 }
 
 /*
@@ -461,6 +474,7 @@ register_in_flight(FlightKind kind, bool is_serializable)
 	stamp.low = kind == FLIGHT_PROBED ? own.relied + 1 : stamps->clock;
 	if (kind != FLIGHT_PREPARED)
 		stamp.high = stamp.low;
+	stamp.only_follows = kind == FLIGHT_PROBED && own.only_follows;
 	/* A stamp is above the bounds of all participants, and above the clocks that its probes have relied on. */
 	Assert(kind != FLIGHT_DECIDER || stamp.low > own.bound);
 	Assert(stamp.low > own.relied);
@@ -663,7 +677,7 @@ replace_snapshot_as_of(int64 stamp, int64 *clock)
 		shard_track_reads();
 	first = GetTransactionSnapshot();
 	own.readers_before = count_reading_branches();
-	shared = shard_snapshot_as_of(stamp, clock);
+	shared = shard_snapshot_as_of(stamp, true, clock);
 	if (shared == NULL)
 		return false;
 	shard_overwrite_snapshot(first, shared);
@@ -703,7 +717,7 @@ hold_as_of(int64 stamp, bool for_copy)
 
 	drop_held();
 	if (!IsolationUsesXactSnapshot())
-		own.held = shard_snapshot_as_of(stamp, &clock);
+		own.held = shard_snapshot_as_of(stamp, true, &clock);
 	else if (stamp == 0)
 	{
 		PushCopiedSnapshot(GetTransactionSnapshot());

@@ -73,6 +73,7 @@ typedef struct Stamp
 	Moment		prepared;		/* FLIGHT_PREPARED: it has seen nothing later */
 	uint64		commit_xmax;	/* a snapshot with a higher xmax shows it, and all that have committed before it */
 	bool		is_serializable;	/* FLIGHT_PREPARED: it is, or may be, SERIALIZABLE */
+	bool		only_follows;	/* FLIGHT_PROBED: it has a stamp only because of session_order.c */
 } Stamp;
 
 /* A transaction with a stamp that is prepared, or is committing */
@@ -115,6 +116,7 @@ typedef struct Stamps
 	int64		life;
 	int64		clock;
 	int64		ended;			/* no stamp of a commit that has left "flights" is higher */
+	int64		ended_following;	/* the same for those with "only_follows", which "ended" leaves out */
 	uint64		ncommitted;
 	Stamp		recent[RECENT_COMMITS];	/* a ring of the last distributed ones */
 	uint64		nfreers;
@@ -167,6 +169,7 @@ extern void lock_and_raise(int64 least, int step);
 extern Flight *flight_of(TransactionId xid);
 extern List *prepared_parts(void);
 extern void tell_with_answer(const char *text);
+extern void follow_clock(int64 clock);
 
 /* session_order.c */
 extern bool follows_lacking_commit(const char *text);

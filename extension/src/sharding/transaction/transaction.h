@@ -137,7 +137,7 @@ extern void shard_attach_gates(void);
 /* snapshots.c */
 extern void shard_see_commits(Snapshot snapshot);
 extern void shard_see_commits_in_plan(QueryDesc *query);
-extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
+extern Snapshot shard_snapshot_as_of(int64 stamp, bool orders_sessions, int64 *clock);
 extern int	shard_repeats_for_part(void);
 extern void shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer);
 extern bool shard_shows_more_stamps(Snapshot newer, Snapshot older);

@@ -16,7 +16,7 @@ import { answerBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
 import { missedInStatement, sharingAdvice } from "../transactions/late-snapshots.ts";
-import { allOf, showsLaterCommit } from "../transactions/snapshots.ts";
+import { allOf } from "../transactions/snapshots.ts";
 import type { Member } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
 
@@ -46,10 +46,6 @@ const inWrite = failure({
 
 const beginSql = "BEGIN ISOLATION LEVEL READ COMMITTED";
 const begin = call(beginSql);
-
-/** The first byte of an answer: see `stage_all`. */
-const rowsKind = "R".charCodeAt(0);
-const overtaken = Buffer.from("O");
 
 const onLeader = { "quorate.read": "leader" };
 
@@ -125,19 +121,16 @@ async function answerTo(
   const { kept } = context.shardSessions;
   const newcomers = snapshot === "kept" ? shardSessions.filter(({ status }) => status === txIdle) : [];
   newcomers.forEach((shardSession) => void kept.add(shardSession));
-  const unlessOvertaken = async (answer: Buffer): Promise<Buffer> =>
-    (await showsLaterCommit(answer[0] === rowsKind ? shardSessions : [], [asker])) ? overtaken : answer;
   if (calls === undefined || caller === undefined) {
     const requestFor = (shardSession: ShardSession): Buffer =>
       newcomers.includes(shardSession) ? Buffer.concat([begin, ask]) : ask;
-    return unlessOvertaken(await gatherRows(context, shardSessions, requestFor, shape, failed));
+    return gatherRows(context, shardSessions, requestFor, shape, failed);
   }
   // A signature is for one backend, which only a transaction holds on to.
   const idle = shardSessions.filter(({ status }) => status === txIdle);
   try {
     await allOf(idle.map((shardSession) => shardSession.ask(beginSql)));
-    const gather = () => gatherRows(context, shardSessions, () => ask, shape, failed);
-    return await unlessOvertaken(await calls.gatherAs(caller, gather));
+    return await calls.gatherAs(caller, () => gatherRows(context, shardSessions, () => ask, shape, failed));
   } finally {
     await Promise.all(idle.filter((shardSession) => !kept.has(shardSession)).map(rollBack));
   }

@@ -6,6 +6,7 @@
 
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
+import { unknownOrder } from "../../backend/extension-protocol.ts";
 import { nextStamp } from "../connections/clock.ts";
 import { failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -16,7 +17,7 @@ export const maxTries = 30;
 
 export const tooLate = failure({
   code: "40001",
-  message: "could not take one snapshot on all shards: transactions on several shards kept overtaking it",
+  message: "could not take one snapshot on all shards: newer commits kept overtaking it",
   hint: "Repeat the transaction. To read each shard at its own moment, set quorate.snapshot to local.",
 });
 
@@ -62,14 +63,15 @@ const followsLacking = failure({
  * The newcomers have just got a snapshot, and the keepers have an older one. Returns true if a newcomer may show a
  * session's commit whose predecessor a keeper lacks. See extension/src/sharding/transaction/session_order.c.
  */
-export async function showsLaterCommit(
+async function showsLaterCommit(
   newcomers: readonly ShardSession[],
   keepers: readonly ShardSession[],
 ): Promise<boolean> {
   const lacking = keepers.flatMap((keeper) => keeper.takeLacking() ?? []).join(" ");
   const checks = (lacking === "" ? [] : newcomers).map(async (shardSession) => {
     const { told, error } = await shardSession.request(query(`SET LOCAL quorate.stamp = 'check ${lacking}'`));
-    return error === undefined ? told?.late !== false : Promise.reject(error);
+    // An earlier release doesn't know the order. The client's next attempt needs no check, so it works there too.
+    return error === undefined || error.code === unknownOrder ? told?.late !== false : Promise.reject(error);
   });
   return (await allOf(checks)).includes(true);
 }
