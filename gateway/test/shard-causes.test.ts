@@ -323,6 +323,13 @@ test("no read shows a write without its cause", async (t) => {
       found.push(await ordersFor(text, key));
     }
     t.same(found, [0, 0, 0, 1, 0, 1]);
+
+    const inTurns = async (): Promise<number> =>
+      (await ordersFor(write, far)) + (await ordersFor(write, away));
+    await inTurns();
+    t.equal((await inTurns()) + (await inTurns()), 0, "and only if a reader may have missed them");
+    await reader.query("select count(*) from facts");
+    t.ok((await inTurns()) > 0, "as after a read of all shards");
   });
 
   await t.test("only a writer that has learned something elsewhere asks the other shards", async (t) => {

@@ -26,6 +26,10 @@
  * (kept.c) disregards this order.  It can't take another snapshot, and with pooled
  * sessions that write for changing tenants, nearly every such statement would fail.
  *
+ * XID is 0 in "wrote" while no such transaction is open here.  The clock moves only with
+ * reads and commits on several shards.  So without those, the notice stays the same, and
+ * the gateway has nothing to pass on.
+ *
  * A new leader starts above the clocks that its predecessor was told.  It doesn't
  * know the IDs, so it fails the check of a transaction that is older than its term.
  *
@@ -51,6 +55,9 @@
 
 /* The full ID of the transaction that is committing, if its gateway is to hear of that.  Otherwise 0. */
 static uint64 committing = 0;
+
+/* This transaction is counted in "nextensible". */
+static bool is_extensible = false;
 
 /* The name alone isn't enough, because a new shard may get the name of a removed one, and counts its IDs anew. */
 static uint64
@@ -174,16 +181,37 @@ static void
 tell_commit(void)
 {
 	int64		clock;
+	uint64		xid;
 
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	clock = stamps->clock;
+	xid = stamps->order.nextensible > 0 ? committing : 0;
 	LWLockRelease(stamps->lock);
-	tell_with_answer(psprintf("wrote " INT64_FORMAT " " UINT64_FORMAT " " UINT64_FORMAT, clock, own_server(), committing));
+	tell_with_answer(psprintf("wrote " INT64_FORMAT " " UINT64_FORMAT " " UINT64_FORMAT, clock, own_server(), xid));
+}
+
+static void
+set_extensible(bool is_now)
+{
+	if (is_extensible == is_now)
+		return;
+	LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+	stamps->order.nextensible += is_now ? 1 : -1;
+	LWLockRelease(stamps->lock);
+	is_extensible = is_now;
+}
+
+/* A transaction is counted before it takes its snapshot, so every commit that the snapshot lacks tells its ID. */
+void
+note_extensible_snapshot(void)
+{
+	set_extensible(true);
 }
 
 static void
 watch_transaction(XactEvent event, void *arg)
 {
+	set_extensible(false);
 	if (unlikely(committing != 0) && event == XACT_EVENT_COMMIT)
 		tell_commit();
 	committing = 0;
@@ -214,6 +242,9 @@ shard_tell_lacking_commits(Snapshot newer, Snapshot older)
 		if (!is_running_in(newer, older->xip[i]))
 			lowest = Min(lowest, full_xid(older->xip[i]));
 	}
+	/* If the transaction wasn't counted in time, the commits that it lacks may have told 0. */
+	if (lowest != PG_UINT64_MAX && !is_extensible)
+		lowest = 0;
 	if (lowest != PG_UINT64_MAX && is_ordering())
 		tell_with_answer(psprintf("lacks " UINT64_FORMAT " " UINT64_FORMAT " %ld", own_server(), lowest,
 								  TimestampDifferenceMilliseconds(GetCurrentTransactionStartTimestamp(), GetCurrentTimestamp())));

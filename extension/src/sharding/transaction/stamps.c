@@ -345,7 +345,7 @@ finish_in_flight(TransactionId xid, bool committed)
 		{
 			/* A person has committed it, without a stamp.  At least the readers that were here are late. */
 			*ended = Max(*ended, stamp.high == UNKNOWN_STAMP ? stamps->clock + 1 : stamp.high);
-			stamps->clock = Max(stamps->clock, *ended);
+			stamps->clock = Max(stamps->clock, stamps->ended);
 			stamp.commit_xmax = present_xmax();
 			if (stamp.kind != FLIGHT_PROBED)
 				stamps->recent[stamps->ncommitted++ % RECENT_COMMITS] = stamp;
@@ -467,14 +467,20 @@ register_in_flight(FlightKind kind, bool is_serializable)
 
 	if (kind == FLIGHT_PREPARED)
 		stamp.prepared = present_moment();
-	if (kind == FLIGHT_PROBED)
+	stamp.only_follows = kind == FLIGHT_PROBED && own.only_follows;
+	if (stamp.only_follows)
+	{
+		/* If its stamp raised the clock, the session would have news for its next shard, and so on for ever. */
+		(void) shard_ceiling_for(own.relied + 1);
+		lock_and_raise(own.relied, 0);
+	}
+	else if (kind == FLIGHT_PROBED)
 		lock_and_raise(own.relied + 1, 0);
 	else
 		lock_and_raise(Max(kind == FLIGHT_DECIDER ? own.bound : 0, own.relied), 1);
 	stamp.low = kind == FLIGHT_PROBED ? own.relied + 1 : stamps->clock;
 	if (kind != FLIGHT_PREPARED)
 		stamp.high = stamp.low;
-	stamp.only_follows = kind == FLIGHT_PROBED && own.only_follows;
 	/* A stamp is above the bounds of all participants, and above the clocks that its probes have relied on. */
 	Assert(kind != FLIGHT_DECIDER || stamp.low > own.bound);
 	Assert(stamp.low > own.relied);
@@ -894,7 +900,10 @@ tell_sharing_mode(void)
 			 shard_gateway_map[0] != '\0' && IsTransactionBlock())
 		mode = SHARING_NEVER;
 	if (mode != SHARING_NONE && !FirstSnapshotSet)
+	{
 		own.readers_before = count_reading_branches();
+		note_extensible_snapshot();
+	}
 	abilities = abilities_in(mode);
 	if (mode == own.told && abilities == own.told_abilities)
 		return;

@@ -105,6 +105,7 @@ typedef struct SessionOrder
 {
 	int64		clock;			/* the next commit needs a stamp above it */
 	bool		has_announced;	/* since the last commit */
+	int			nextensible;	/* open transactions that may extend their snapshot to another shard */
 	TimestampTz forgotten_at;	/* when the array was last emptied because it was full */
 	int			count;
 	Predecessor predecessors[PREDECESSORS];
@@ -172,6 +173,7 @@ extern void tell_with_answer(const char *text);
 extern void follow_clock(int64 clock);
 
 /* session_order.c */
+extern void note_extensible_snapshot(void);
 extern bool follows_lacking_commit(const char *text);
 
 /* snapshots.c */

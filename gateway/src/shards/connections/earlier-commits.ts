@@ -19,6 +19,10 @@ export class EarlierCommits {
   }
 
   add(shard: ShardName, told: string): void {
+    // The text changes only if a reader of several shards may have missed the commit.
+    if (this.#last.get(shard)?.told === told) {
+      return;
+    }
     const knowsAll = (this.#known.get(shard) ?? 0) === this.#serial;
     this.#last.set(shard, { told, serial: ++this.#serial });
     if (knowsAll) {
