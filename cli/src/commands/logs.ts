@@ -23,7 +23,7 @@ export function addLogs(program: Command): void {
   )
     .argument(
       "[id]",
-      "a node (n1), an orchestrator (o1) or a gateway (g1) (default: all nodes and orchestrators, merged by time)",
+      "a node (n1), an orchestrator (o1) or a gateway (g1) (default: all of them, merged by time)",
     )
     .addOption(
       new Option(

@@ -11,17 +11,19 @@ import { type Event, reportingTo } from "../src/report.ts";
 import { readComponentLine } from "../src/status/log-lines.ts";
 import { filterOf, type LogOptions, logs } from "../src/status/logs.ts";
 
-t.test("the gateway's log is shown by its id", async (t) => {
+t.test("the gateway's log is shown by its id, and among those of the whole cluster", async (t) => {
   const dir = mkdtempSync(path.join(tmpdir(), "quorate-logs-"));
   t.teardown(() => rmSync(dir, { recursive: true }));
   writeCluster(dir, planCluster({ cluster: "main", binDir: "/bin" }));
   const line = { level: "info", time: new Date(), component: "gateway", msg: "a login failed" };
   writeFileSync(paths.gatewayLog(dir, "g1"), `${JSON.stringify(line)}\n`);
-  const events: Event[] = [];
-  await reportingTo({ event: (event) => void events.push(event) }, () =>
-    logs(deployLocally(openCluster(dir)), "g1", {}),
-  );
-  t.match(events, [{ kind: "log", line: { source: "g1", text: /a login failed/ } }]);
+  for (const id of ["g1", undefined]) {
+    const events: Event[] = [];
+    await reportingTo({ event: (event) => void events.push(event) }, () =>
+      logs(deployLocally(openCluster(dir)), id, {}),
+    );
+    t.match(events, [{ kind: "log", line: { source: "g1", text: /a login failed/ } }]);
+  }
   await t.rejects(logs(deployLocally(openCluster(dir)), "g9", {}), /o3, g1/);
 });
 

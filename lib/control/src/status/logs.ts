@@ -109,6 +109,7 @@ export function sourcesOf(cluster: Deployment, id: string | undefined, options: 
     return [
       ...sourceOf("supervisor", supervisor),
       ...file.orchestrators.flatMap((each) => sourceOf("orchestrator", each.id)),
+      ...file.gateways.flatMap((each) => sourceOf("gateway", each.id)),
       ...file.nodes.flatMap((each) => node(each.id, options.postgres === true)),
     ];
   }

@@ -116,9 +116,7 @@ function nodeParts(shard: Deployment, node: ClusterNode): Part[] {
 
 export function shardParts(shard: Deployment, filter: LogFilter): Part[] {
   const { cluster: dir, nodes, orchestrators, gateways } = shard.file;
-  const logs = [undefined, ...gateways.map(({ id }) => id)].flatMap((id) =>
-    sourcesOf(shard, id, { postgres: true }),
-  );
+  const logs = sourcesOf(shard, undefined, { postgres: true });
   return [
     {
       name: `${dir}/status.json`,
