@@ -181,6 +181,16 @@ test("ids and snapshots beside xmin", async (t) => {
     await direct.query("delete from events where n = 8; delete from places");
   });
 
+  await t.test("a wrong bound is refused once there is a row, with a hint that fits the poll", async (t) => {
+    const poll = (results: string) =>
+      app.query(`select ${results} from places where k = 2 and ${version} >= 500000`);
+    await t.resolves(poll("count(*)"), "without rows, none can be missed");
+    await app.query("insert into places values (2, 0)");
+    await t.rejects(poll("count(*)"), { code: "0A000", hint: /^Let this statement also return/ });
+    await t.rejects(poll(`max(${version})`), { code: "0A000", hint: /^Begin again with the bound 0/ });
+    await app.query("delete from places");
+  });
+
   await t.test("the manual's poller gets each row once or more", async (t) => {
     const poll = `select pg_snapshot_xmin(pg_current_snapshot()) as next_bound, json_agg(e) as changed
       from events e where k = $1 and e.${version} >= $2`;

@@ -60,6 +60,10 @@ const refusals = {
     message: (name) => `${name} is too complex to find its shard`,
     hint: "Split it into several statements.",
   },
+  current_of: {
+    message: (name) => `${name} is not supported in a sharded database`,
+    hint: "Select the primary key in the cursor's query, and name the row by that key.",
+  },
   unsupported: {
     message: (name) => `${name} is not supported in a sharded database`,
     hint: "If it concerns only one shard, connect to that shard.",

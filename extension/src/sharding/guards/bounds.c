@@ -278,6 +278,9 @@ forget_refusals(FunctionCallInfo fcinfo)
 pg_noreturn static void
 refuse(FunctionCallInfo fcinfo, TransactionId number, const char *bound, const char *detail)
 {
+	/* It is false if the statement already returns the next bound. */
+	bool		needs_evidence = PG_GETARG_BOOL(2);
+
 	if (TransactionIdIsValid(number) && !was_refused(fcinfo, number))
 		pg_atomic_write_u64(&shared->refusals[pg_atomic_fetch_add_u64(&shared->nrefusals, 1) % REFUSALS],
 							(uint64) poller_of(fcinfo) << 32 | number);
@@ -285,7 +288,9 @@ refuse(FunctionCallInfo fcinfo, TransactionId number, const char *bound, const c
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
 			 errdetail_internal("Each shard counts its own transactions. %s", detail),
-			 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
+			 needs_evidence ?
+			 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that.") :
+			 errhint("Begin again with the bound 0, and take each later bound only from the result of this poll. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
 			 shard_note_refusal()));
 }
 

@@ -197,7 +197,7 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
         needs.traits.add("varies");
         return true;
       case "CurrentOfExpr":
-        throw new Refused("unsupported", "WHERE CURRENT OF");
+        throw new Refused("current_of", "WHERE CURRENT OF");
       default:
         return field !== "A_Const";
     }
