@@ -25,7 +25,9 @@ await t.test("shards", async (t) => {
     for (const tenant of [1, 2, 3]) {
       await client.query(`select total from orders where tenant = ${tenant}`);
     }
-    await client.query("select pg_sleep(6), total from orders where tenant = 17");
+    for (let each = 0; each < 20; each++) {
+      await client.query("select pg_sleep(0.3), total from orders where tenant = 17");
+    }
     const isHot = ({ check }: { readonly check: string }): boolean => check === "tenants";
     t.match(
       (await until("doctor", {}, ({ findings }) => findings.some(isHot))).findings.find(isHot)?.summary,

@@ -2,13 +2,13 @@
  * The tenants that have taken a worker's servers the most time since its last report. The table has a fixed size, and
  * counting allocates nothing once its places are in use, however many tenants come.
  */
-import type { TenantUsage } from "@quorate/proto/internal/query-usage.ts";
+import { longestTenantValue, type TenantUsage } from "@quorate/proto/internal/query-usage.ts";
 import { type SettingValues, tenantSetting } from "../facts/tenant-settings.ts";
 import { hashOf } from "../facts/words.ts";
 import type { Account } from "./account.ts";
 
 /** Of a key or a setting. Longer ones are still told apart by their hashes. */
-const longestShown = 64;
+const longestShown = longestTenantValue;
 /** A tenant can be in one set of places. It is sure to be found if it has over a quarter of that set's time. */
 const [setBits, ways] = [8, 4];
 

@@ -1,8 +1,15 @@
 /** How reports become the results of `queries` and `tenants`, and when a query counts as slower. */
-import { noUsage, type StatementUsage, trimUsage } from "@quorate/proto/internal/query-usage.ts";
+import {
+  addCosts,
+  noUsage,
+  type StatementUsage,
+  type TenantUsage,
+  trimUsage,
+} from "@quorate/proto/internal/query-usage.ts";
 import t from "tap";
 import { tenantFindings } from "../src/insight/findings.ts";
 import { queriesOf, tenantsOf } from "../src/insight/queries.ts";
+import type { TenantInfo } from "../src/insight/queries-types.ts";
 import { slowdownOf } from "../src/insight/slowdown.ts";
 import type { ClusterUsage, Slice } from "../src/insight/usage.ts";
 
@@ -59,15 +66,59 @@ const cluster: ClusterUsage = {
 
 t.test("doctor names a tenant that has risen, also among clients without a tenant", async (t) => {
   const result = tenantsOf(cluster, {});
-  const summaries = (earlierShare: number): string[] => {
+  const findings = (own: Partial<TenantInfo>) => {
     const tenants = result.tenants.slice(0, 1).flatMap((top) => {
       const client = { ...top, kind: "client" as const, key: null, share: 0.05 };
-      return [{ ...top, totalMs: 9_000, earlierShare }, client, client];
+      return [{ ...top, calls: 20, totalMs: 9_000, earlierShare: 0.1, ...own }, client, client];
     });
-    return tenantFindings({ ...result, tenants }).map(({ summary }) => summary);
+    return tenantFindings({ ...result, tenants });
   };
-  t.same(summaries(0.1), ["The tenant 7 on s1 takes 90 % of all query time, up from 10 %."]);
-  t.same(summaries(0.9), [], "the only tenant has always had most of the time");
+  t.match(findings({}), [
+    {
+      severity: "warning",
+      summary: "The tenant 7 on s1 takes 90 % of all query time, up from 10 %.",
+      cause: /includes waits for locks/,
+    },
+  ]);
+  t.same(findings({ earlierShare: 0.9 }), [], "the only tenant has always had most of the time");
+  const psql = { kind: "client", key: null, shard: null, application: "psql" } as const;
+  t.match(findings(psql), [{ severity: "notice", summary: /^The client psql/ }]);
+  t.same(findings({ ...psql, calls: 1, errors: 1 }), [], "one query that has failed");
+  t.same(findings({ calls: 19 }), [], "a few long queries");
+  t.same(findings({ calls: 100, errors: 90 }), [], "queries that have timed out");
+});
+
+t.test("a shard key and a setting with the same value are one tenant", async (t) => {
+  const tenant = (id: number, key: string, totalMs: number, database = "app"): TenantUsage => ({
+    ...{ id, key, totalMs, database, user: null, application: null },
+    ...(key.includes("=") ? { kind: "setting", shard: null } : { kind: "key", shard: "s2" }),
+    ...{ calls: 100, errors: 0, rows: 0, query: 1, queryLeadMs: 1 },
+  });
+  const resultOf = (...periods: [toAgeMs: number, ...tenants: TenantUsage[]][]) => {
+    const slices = periods.map(([toAgeMs, ...tenants]): Slice => {
+      const total = tenants.reduce(addCosts, noUsage.total);
+      return { fromAgeMs: toAgeMs + 5_000, toAgeMs, usage: { ...noUsage, total, tenants } };
+    });
+    return tenantsOf({ ...cluster, slices }, {});
+  };
+  const [key, setting] = [tenant(1, "2", 4_500), tenant(2, "app.tenant_id=2", 4_500)];
+  const small = [tenant(3, "1", 500), tenant(4, "3", 500)];
+  const result = resultOf([5_000, setting], [0, key, ...small]);
+  t.equal(result.tenants.length, 3);
+  t.has(result.tenants[0], { kind: "key", key: "2", shard: "s2", calls: 200, share: 0.9 });
+  t.match(tenantFindings(result), [{ summary: "The tenant 2 on s2 takes 90 % of all query time." }]);
+  t.equal(resultOf([900_000, setting], [0, key]).tenants[0]?.earlierShare, 1, "also its earlier share");
+  t.equal(resultOf([900_000, key, setting], [0, setting]).tenants[0]?.earlierShare, 1);
+
+  const rows = (one: string, other: string, database?: string): number =>
+    resultOf([0, tenant(1, one, 1), tenant(2, other, 1, database)]).tenants.length;
+  const uuid = "00112233-4455-6677-8899-aabbccddeeff";
+  t.equal(rows(uuid, `app.org=${uuid.toUpperCase()}`), 1);
+  t.equal(rows("acme", "app.org=ACME"), 2, "the case of a text matters");
+  t.equal(rows("2", "app.org=22"), 2);
+  t.equal(rows("2", "app.org=2", "other"), 2, "another database");
+  t.equal(rows("app.team=2", "app.org=2"), 2, "two settings");
+  t.equal(rows("x".repeat(64), `app.org=${"x".repeat(64)}`), 2, "values that may have been cut");
 });
 
 t.test("the recent past is shown, and compared with the time before", async (t) => {

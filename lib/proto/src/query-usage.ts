@@ -204,6 +204,35 @@ const addBrief = (entries: readonly BriefCost[]): BriefCost[] =>
 export const timesOf = ({ statements, brief }: Usage): BriefCost[] =>
   addBrief([...statements.map(briefOf), ...readBrief(brief)]);
 
+/** Gateways cut a key, and the value of a setting, at this length. */
+export const longestTenantValue = 64;
+const uuid = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
+
+/** The database with the key, or with the setting's value. Undefined if that isn't known in full. */
+function tenantNameOf({ kind, database, key }: TenantUsage): string | undefined {
+  const value = kind === "setting" ? key?.slice(key.indexOf("=") + 1) : (key ?? undefined);
+  return value === undefined || value.length >= longestTenantValue
+    ? undefined
+    : `${database}\0${uuid.test(value) ? value.toLowerCase() : value}`;
+}
+
+/** A setting whose value is a shard key names that key's tenant, whose statements on single tables have no key. */
+export function isSameTenant(one: TenantUsage, other: TenantUsage): boolean {
+  const name = one.kind === other.kind ? undefined : tenantNameOf(one);
+  return one.id === other.id || (name !== undefined && name === tenantNameOf(other));
+}
+
+/** Adds the entries of settings to those of the same tenants' keys. */
+function joinTenants(tenants: readonly TenantUsage[]): TenantUsage[] {
+  const keys = tenants.filter(({ kind }) => kind === "key");
+  const idsOfKeys = new Map(keys.map((each) => [tenantNameOf(each), each.id]));
+  idsOfKeys.delete(undefined);
+  const idOf = (each: TenantUsage): number =>
+    each.kind === "key" ? each.id : (idsOfKeys.get(tenantNameOf(each)) ?? each.id);
+  // A sum has the kind and the name of its first entry.
+  return addBy([...keys, ...tenants.filter(({ kind }) => kind !== "key")], idOf, addTenants);
+}
+
 /** The earliest should come first. */
 export function addUsages(usages: readonly Usage[]): Usage {
   return {
@@ -214,10 +243,12 @@ export function addUsages(usages: readonly Usage[]): Usage {
       addStatements,
     ),
     brief: addBrief(usages.flatMap(({ brief }) => readBrief(brief))).flat(),
-    tenants: addBy(
-      usages.flatMap(({ tenants }) => tenants),
-      ({ id }) => id,
-      addTenants,
+    tenants: joinTenants(
+      addBy(
+        usages.flatMap(({ tenants }) => tenants),
+        ({ id }) => id,
+        addTenants,
+      ),
     ),
   };
 }

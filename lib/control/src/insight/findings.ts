@@ -248,10 +248,18 @@ export function queryFindings({ slower }: QueriesResult): Finding[] {
   );
 }
 
+/** A few long statements, or many that have timed out, are a matter of those queries or of a lock, and not of load. */
+const leastCallsOfHotTenant = 20;
+
 /** Among fewer than three, one usually takes most of the time. So does a database's main application, unless that is new. */
 export function tenantFindings({ tenants }: TenantsResult): Finding[] {
   const [top] = tenants;
-  if (top === undefined || top.share < 0.5 || top.totalMs < 5 * second) {
+  if (
+    top === undefined ||
+    top.share < 0.5 ||
+    top.totalMs < 5 * second ||
+    top.calls - top.errors < leastCallsOfHotTenant
+  ) {
     return [];
   }
   const { kind, key, user, application, shard, share, earlierShare, topQuery } = top;
@@ -269,7 +277,7 @@ export function tenantFindings({ tenants }: TenantsResult): Finding[] {
     severity: hasRisen && kind !== "client" ? "warning" : "notice",
     check: "tenants",
     summary: `${name}${shard === null ? "" : ` on ${shard}`} takes ${percent(share)} of all query time${hasRisen ? `, up from ${percent(earlierShare)}` : ""}.`,
-    cause: topQuery && `Its costliest query: ${topQuery.query}`,
+    cause: `That includes waits for locks, so first look for blockers in "quorate history".${topQuery === null ? "" : ` Its costliest query: ${topQuery.query}`}`,
     command: "quorate tenants",
   };
   return hasPeers && (hasRisen || kind !== "client") ? [finding] : [];

@@ -1,8 +1,10 @@
 /** `quorate queries` and `quorate tenants`: what has taken the servers' time lately, over all gateways. */
 import {
+  addCosts,
   addUsages,
   type Cost,
   fingerprintName,
+  isSameTenant,
   noCost,
   othersOf,
   percentileMs,
@@ -157,14 +159,16 @@ export function tenantsOf(cluster: ClusterUsage, input: TenantsInput): TenantsRe
   const { last, limit = defaultLimit, database, hideKeys = false } = input;
   const { periodMs, recent, earlier } = split(cluster, last);
   const before = addUsages(earlier.map((usage) => ({ ...usage, statements: [], brief: [] })));
-  const earlierCosts = new Map(before.tenants.map((each) => [each.id, each]));
   const texts = new Map(recent.statements.map(({ fingerprint, text }) => [fingerprint, text]));
   const tenants = recent.tenants
     .filter((each) => database === undefined || each.database === database)
     .sort((one, other) => other.totalMs - one.totalMs)
     .slice(0, limit)
     .map((tenant): TenantInfo => {
-      const { id, kind, key, shard, user, application, query, calls, totalMs } = tenant;
+      const { kind, key, shard, user, application, query, calls, totalMs } = tenant;
+      const earlierCost = before.tenants
+        .filter((each) => isSameTenant(tenant, each))
+        .reduce(addCosts, noCost);
       const text = texts.get(query);
       return {
         kind,
@@ -175,7 +179,7 @@ export function tenantsOf(cluster: ClusterUsage, input: TenantsInput): TenantsRe
         application,
         ...countsOf(tenant, recent.total),
         meanMs: rounded(totalMs / calls),
-        earlierShare: before.total.calls === 0 ? null : shareOf(earlierCosts.get(id) ?? noCost, before.total),
+        earlierShare: before.total.calls === 0 ? null : shareOf(earlierCost, before.total),
         topQuery: text === undefined ? null : { fingerprint: fingerprintName(query), query: text },
       };
     });
