@@ -144,4 +144,14 @@ test("consumers", async (t) => {
     const own = { ...direct, options: "-c wal_sender_timeout=5s" };
     t.same(await replicate("show wal_sender_timeout", own), { wal_sender_timeout: "5s" });
   });
+
+  await t.test("what the gateway asks for a feed doesn't count as the application's queries", async (t) => {
+    const { statements } = shards.gateway.worker.pools.queries.report();
+    const texts = statements.map(({ text }) => text);
+    t.ok(texts.includes("commit"), "control");
+    t.same(
+      texts.filter((text) => /pg_catalog\.(pg_settings|pg_current_snapshot)/.test(text)),
+      [],
+    );
+  });
 });

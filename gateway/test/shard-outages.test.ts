@@ -28,11 +28,11 @@ for (const role of ["known", "unseen", "changed", "locked", "only_home", "in_dou
   await admin.query(`create role ${role} login password 'secret'`);
 }
 
-async function startGateway(t: Test): Promise<TestGateway> {
+async function startGateway(t: Test, waitMs = 120_000): Promise<TestGateway> {
   const gateway = await startTestGateway(shards.addresses.server, {
     ...shards.addresses,
     authentication: { method: "scram", keepMs: 0 },
-    pool: { waitMs: 120_000 },
+    pool: { waitMs },
     limits: { loginTimeoutMs: 120_000 },
     metrics: { port: 0 },
   });
@@ -216,6 +216,19 @@ t.test("while a shard is down", async (t) => {
   others.set(view);
 
   await poll(() => reads.calls.length >= 2, patience); // the first reading has ended
+  await t.test("the statistics views need home, and the error says how to read those of s2", async (t) => {
+    const impatient = await startGateway(t, 3_000);
+    const client = await poll(() => logIn(impatient, "known").catch(() => undefined), patience);
+    const leaders = impatient.worker.options.leaders as SettableLeaderSource;
+    const sessions = "select count(*) from pg_stat_activity";
+    leaders.set({ ...leaders.view, leader: undefined });
+    await t.rejects(client.query(sessions), { code: "57P03", hint: /try again\..* SET quorate\.shard/ });
+    for (const text of ["set quorate.shard = 's2'", sessions]) {
+      await poll(() => client.query(text).catch(() => false), patience);
+    }
+    await client.end();
+  });
+
   await home.kill9();
   await worksFor(t, gateway, "unseen", 2, "home's machine is lost, and still counts as its leader");
   homes.set({ ...homes.view, leader: undefined });

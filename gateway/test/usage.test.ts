@@ -176,6 +176,21 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
   });
 }
 
+test("the commit of a pipeline counts as one COMMIT, without the gateway's steps", async (t) => {
+  const { shards, take } = await start(t);
+  const ask = await shards.login("sharded");
+  const add = (key: number) => [
+    wire.parse("", "UPDATE t SET n = n + 1 WHERE id = $1"),
+    wire.bind("", "", [String(key)]),
+    wire.execute(""),
+  ];
+  await ask(...add(1), ...add(2), wire.flush(), wire.sync());
+  t.same(Object.fromEntries(take().statements.map(({ text, calls }) => [text, calls])), {
+    "UPDATE t SET n = n + ? WHERE id = ?": 2,
+    COMMIT: 1,
+  });
+});
+
 test("a report that didn't arrive is repeated, and those of workers are added up", async (t) => {
   const { shards, table, take } = await start(t);
   const ask = await shards.login("plain");

@@ -3,6 +3,7 @@
 import { wireError } from "@quorate/wire/errors.ts";
 import { fingerprintName } from "../backend/query.ts";
 import type { Session } from "../session/session.ts";
+import { isGatewaysOwn } from "../stats/meter.ts";
 import type { Cell, Table } from "../stats/table.ts";
 import { show } from "../stats/table.ts";
 import { everySession } from "./clusters.ts";
@@ -28,8 +29,9 @@ export function runningQueries(worker: AdminHost): Map<number, { count: number; 
   const nowMs = worker.pools.nowMs();
   for (const session of everySession(worker)) {
     const now = runningOf(session, nowMs);
-    const client = session.link.whole ?? session;
-    if (now !== undefined && !counted.has(client)) {
+    const { whole, hasWrittenQuery } = session.link;
+    const client = whole ?? session;
+    if (now !== undefined && !counted.has(client) && !isGatewaysOwn(whole?.meter, hasWrittenQuery)) {
       counted.add(client);
       const { count, ms } = running.get(now.fingerprint) ?? { count: 0, ms: 0 };
       running.set(now.fingerprint, { count: count + 1, ms: Math.max(ms, now.ms) });

@@ -18,6 +18,7 @@ import type { Statement } from "../backend/statements.ts";
 import type { Waiter } from "../backend/waiters.ts";
 import { type Effect, pins, probedPins } from "../facts/statement-facts.ts";
 import { sameEndpoint } from "../route/endpoint.ts";
+import { isGatewaysOwn } from "../stats/meter.ts";
 import type { Link } from "../transport/transport.ts";
 import { mustCatchUp, mustCatchUpAgain, needsAnotherTurn, readsCurrent } from "./catch-up.ts";
 import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
@@ -683,7 +684,7 @@ export class Branch implements Waiter {
       const { now } = session.settings;
       const tenant = session.transaction?.tenantOfStatement(now, this.#server?.ledger.takeTenant()) ?? now;
       host.queries.ran(fingerprint, account, ms, result, ended === "failed", tenant);
-    } else {
+    } else if (!isGatewaysOwn(whole.meter, session.link.hasWrittenQuery)) {
       whole.meter.ran(shard as string, fingerprint, ms, result, ended === "failed");
     }
     session.trace?.ran(fingerprint, ms);

@@ -260,7 +260,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
         await runErrands(this.#context);
       }
       if (ends && transactions.current?.explicit === false) {
-        await commit(this.#context);
+        const finish = () => commit(this.#context);
+        await (transactions.current.members.size === 0 ? finish() : this.meter.commits(finish));
       }
     } catch (error) {
       if (!(error instanceof Failure)) {

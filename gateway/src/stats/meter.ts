@@ -10,3 +10,12 @@ export interface Meter {
 }
 
 export type ResultSize = { readonly rows: number; readonly bytes: number };
+
+export const noResult: ResultSize = { rows: 0, bytes: 0 };
+
+/** For a session in which only the gateway's own statements run. */
+export const noMeter: Meter = { running: 0, last: 0, runningSinceMs: 0, ran() {} };
+
+/** A query that the gateway has written outside of any statement of the client. The statistics of queries leave it out. */
+export const isGatewaysOwn = (meter: Meter | undefined, isWritten: boolean | undefined): boolean =>
+  meter === noMeter || (isWritten === true && meter?.running === 0);

@@ -30,6 +30,8 @@ export interface Link {
   readonly shard?: string;
   /** How many answers and notifications that sharded session has got from its other shards. */
   readonly answersElsewhere?: number;
+  /** The present request is a simple query that the gateway has written. It may contain the client's statement. */
+  readonly hasWrittenQuery?: boolean;
   /** What a leader must be told in front of the present request. It is given once for each server. */
   takeOrder?(server: object): LeadingOrder | undefined;
 }

@@ -34,6 +34,8 @@ export interface Taker {
 
 export type Pending = Options & {
   readonly taker?: Taker;
+  /** See `Link.hasWrittenQuery`. */
+  readonly isWrittenQuery?: boolean;
   readonly resolve?: (answer: Answer) => void;
   end?: Buffer;
   error?: Failure;

@@ -1,5 +1,7 @@
 /** What a shard session needs of the sharded session that it belongs to, and tells it. */
+
 import type { ShardName } from "@quorate/sharding";
+import { noMeter } from "../../stats/meter.ts";
 import type { WholeSession } from "../../transport/transport.ts";
 import type { Client } from "./client.ts";
 import type { EarlierCommits } from "./earlier-commits.ts";
@@ -51,6 +53,7 @@ export function detachedFrom(whole: ShardSessionOwner): ShardSessionOwner {
   return {
     client: whole.client,
     home: whole.home,
+    meter: noMeter,
     holds: true,
     rests: false,
     idleSinceMs: whole.idleSinceMs,

@@ -49,6 +49,9 @@ export const isProbe = (question: string): boolean => question.startsWith("probe
  */
 const nothingYet = () => ({ wrote: false, wish: 0, abilities: 0, hasAsked: false, hasNoticed: false });
 
+const withoutHome =
+  "Statistics views and system catalogs need this shard. To read those of another shard, first run SET quorate.shard = 'NAME'.";
+
 const finishesPrepared = (bytes: Buffer): boolean =>
   bytes[0] === fe.query && bytes.toString("latin1", 5, 20) === "COMMIT PREPARED";
 
@@ -116,6 +119,10 @@ export class ShardSession implements Link {
 
   get isBusy(): boolean {
     return this.#pending !== undefined;
+  }
+
+  get hasWrittenQuery(): boolean {
+    return this.#pending?.isWrittenQuery === true;
   }
 
   /** The number of calls that its backend waits for. */
@@ -246,7 +253,8 @@ export class ShardSession implements Link {
       return Promise.resolve({ end: undefined, error });
     }
     const wrapped = this.whole.calls?.wrap(this, bytes, this.#waits.at(-1));
-    const pending = this.#begin(wrapped === undefined ? options : { ...options, isWrapped: true }, () => {
+    const kinds = { isWrapped: wrapped !== undefined, isWrittenQuery: bytes[0] === fe.query };
+    const pending = this.#begin({ ...options, ...kinds }, () => {
       this.session.drained();
       if (wrapped?.deliver !== undefined) {
         return wrapped.deliver();
@@ -370,7 +378,12 @@ export class ShardSession implements Link {
   #failure(message: Buffer): Failure {
     const found = new Failure(message);
     const text = found.code === "57P03" ? found.field("M") : undefined;
-    return text === undefined ? found : found.with({ M: text.replace("the cluster", `shard ${this.shard}`) });
+    if (text === undefined) {
+      return found;
+    }
+    const lacksHome = this.shard === this.whole.home && this.#session?.branch.pool.endpoint === undefined;
+    const hint = lacksHome && { H: `${found.field("H") ?? ""} ${withoutHome}`.trim() };
+    return found.with({ M: text.replace("the cluster", `shard ${this.shard}`), ...hint });
   }
 
   #answer(question: string): Promise<void> {

@@ -7,7 +7,7 @@ import type { Settings } from "../../backend/settings.ts";
 import { TenantKey, type TenantSettings, withValues } from "../../backend/tenants.ts";
 import { fingerprintOf, lookedAt } from "../../facts/fingerprint.ts";
 import { type Assignment, tenantAssignmentsIn, tenantValuesOf } from "../../facts/tenant-settings.ts";
-import type { Meter, ResultSize } from "../../stats/meter.ts";
+import { type Meter, noResult, type ResultSize } from "../../stats/meter.ts";
 
 type Statement = { readonly text: string };
 
@@ -24,6 +24,8 @@ type State =
   | "undecided"
   /** The general path runs a statement. */
   | "general";
+
+export const commitStatement: Statement = { text: "COMMIT" };
 
 const fingerprints = new WeakMap<Statement, number>();
 const assignments = new WeakMap<Statement, readonly Assignment[]>();
@@ -140,6 +142,19 @@ export class StatementMeter implements Meter {
     this.#failed = failed;
     this.#state = "undecided";
     this.settle();
+  }
+
+  /** Counts the commit at the end of a pipeline as one COMMIT, because the client waits for it. */
+  async commits(commit: () => Promise<void>): Promise<void> {
+    let failed = true;
+    this.keepKey();
+    this.begins(commitStatement);
+    try {
+      await commit();
+      failed = false;
+    } finally {
+      this.ends(noResult, failed);
+    }
   }
 
   /** The client has its answer. A statement of the general path that hasn't ended was only bound, and doesn't count. */

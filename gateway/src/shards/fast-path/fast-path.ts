@@ -4,14 +4,17 @@
  * lie. It waits for promises only where a transaction reaches a further shard, or commits on several. The slow path
  * gets all other requests, and finishes those that meet an error.
  */
+
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Reported } from "../../backend/settings.ts";
 import { RequestCopy } from "../../session/request-copy.ts";
+import { noResult } from "../../stats/meter.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { bindComplete, cancelled, type Failure, noData } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
+import { commitStatement } from "../connections/statement-meter.ts";
 import type { Context } from "../execution/context.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import type { FastPlanCache, StatementFastPlan } from "../routing/plan-cache.ts";
@@ -36,8 +39,6 @@ import { RoundTrip, type RoundTripOwner } from "./round-trip.ts";
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
 const commitQuery = query("COMMIT");
-const commitStatement = { text: "COMMIT" };
-const noResult = { rows: 0, bytes: 0 };
 const commitTag = commandComplete("COMMIT");
 
 /** A request that may have to be read again. */
