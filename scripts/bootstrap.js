@@ -3,9 +3,9 @@
 // pinned Node, which runs the TypeScript sources as they are.
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { giveUp, handOver, isClone, repairClone, root } from "./lib/installation.js";
+import { cacheRoot, giveUp, handOver, isClone, repairClone, root } from "./lib/installation.js";
 import { createPostgresUser, failWithLog, installSystemPackages, runLogged, step } from "./lib/system.js";
 
 const modules = path.join(root, "node_modules");
@@ -20,6 +20,7 @@ Tasks:
   test      the same, build PostgreSQL if needed, then run the tests
 
 Environment:
+  QUORATE_RELEASE_ARCHIVE   the path or URL of a release archive, whose programs are used instead of a build
   QUORATE_SOURCE_DIR   a folder with PostgreSQL's source tarball, for use without a network
   QUORATE_POSTGRES_VERSION   a major (17) or a minor (18.6) of PostgreSQL, or "newest" (default: the pinned one)
   QUORATE_CACHE_DIR    directory of built programs (default: /var/cache/quorate for root, otherwise ~/.cache/quorate)
@@ -93,6 +94,19 @@ async function installNpmDependencies() {
   writeFileSync(marker, hash);
 }
 
+/**
+ * With a release archive nothing is compiled, so no compiler is installed. An archive that an earlier command has put into
+ * the cache may be for other sources. Then the build itself asks for the packages.
+ */
+function usesArchive(args) {
+  const archives = path.join(cacheRoot(), "archives");
+  return (
+    args.some((arg) => /^--release-archive(=|$)/.test(arg)) ||
+    Boolean(process.env.QUORATE_RELEASE_ARCHIVE) ||
+    (existsSync(archives) && readdirSync(archives).some((name) => name.startsWith("for-")))
+  );
+}
+
 function start(args) {
   const asMachines = args.some((arg) => /^--(no-gateway|shards)\b/.test(arg)) ? [] : ["--as-machines"];
   const launcher = path.join(root, "cli/bin/quorate.js");
@@ -131,7 +145,8 @@ async function main() {
   if (task === "test" && !isClone) {
     giveUp("the npm package has no tests: run them in a clone");
   }
-  await installSystemPackages({ forTests: task === "test", sudo: task !== "system" });
+  const forBuilding = task === "test" || !usesArchive(args);
+  await installSystemPackages({ forTests: task === "test", forBuilding, sudo: task !== "system" });
   await createPostgresUser();
   if (task !== "system" && isClone) {
     await installNpmDependencies();

@@ -17,6 +17,7 @@ import {
 } from "./lib/postgres/plan.ts";
 import { chosenMajor, type PostgresRelease, pinnedRelease, pinnedReleases } from "./lib/postgres/release.ts";
 import { type Progress, terminalProgress } from "./lib/progress.ts";
+import { archivedPostgres } from "./lib/release/archive-cache.ts";
 import { repoRoot } from "./lib/repo.ts";
 import { installSystemPackages } from "./lib/system.js";
 
@@ -151,6 +152,12 @@ async function main(): Promise<void> {
     prune?: boolean;
   }>();
   const major = options.major === undefined ? chosenMajor() : Number(options.major);
+  // This is how a running node, also one of an earlier release, asks for the programs of the installed release.
+  const isLookUp = process.env[noBuildVariable] === "all" && options.json !== true;
+  const archived = isLookUp ? archivedPostgres(major) : undefined;
+  if (archived !== undefined) {
+    return console.log(archived);
+  }
   const build = await ensurePostgres({ major, variant: options.variant, flavour: options.flavour });
   if (options.prune === true) {
     const locks = path.join(cacheRoot(), "locks");

@@ -6,6 +6,7 @@ import { messageOf, run, sleep } from "@quorate/common";
 import { Command } from "commander";
 import { pinnedReleases } from "./lib/postgres/release.ts";
 import { terminalProgress } from "./lib/progress.ts";
+import { contentsCheck } from "./lib/release/image.ts";
 import { repoRoot } from "./lib/repo.ts";
 
 type Options = {
@@ -38,19 +39,6 @@ async function build({ tag, base, ca }: Options, more: readonly string[]): Promi
     onOutput,
   });
 }
-
-const contentsCheck = `
-  cd /opt/quorate
-  psql --version
-  pgbackrest version
-  quorate --version
-  quorate operator --help >/dev/null
-  quorate pod 2>&1 | grep -q "for pods that the operator makes" || { quorate pod; exit 1; }
-  echo the programs for Kubernetes load
-  node_modules/node/bin/node --input-type=commonjs --eval \
-    'require(require("./gateway/src/transport/native-build.ts").buildNative().file)'
-  echo the native transport loads
-  if quorate-healthcheck >/dev/null; then echo "healthy without a node" >&2; exit 1; fi`;
 
 async function checkContents(tag: string): Promise<void> {
   const sizeMB = Math.round(Number(await inspect(tag, "Size")) / 1e6);

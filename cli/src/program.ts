@@ -34,6 +34,7 @@ import {
   parseResourceManagerId,
   parseSetting,
   positiveInteger,
+  releaseArchiveOption,
   resourceManagerOption,
   waitOption,
 } from "./commands/options.ts";
@@ -86,6 +87,7 @@ function addStartAndStop(program: Command): void {
         parseMajor,
       ),
     )
+    .addOption(releaseArchiveOption())
     .addOption(jsonOption())
     .addHelpText("after", "\nExample:\n  $ quorate prepare")
     .action(actionFor("prepare"));
@@ -157,6 +159,7 @@ function addStartAndStop(program: Command): void {
       ).conflicts("gateway"),
     )
     .option("--detach", "return when the cluster is up, and keep it running in the background")
+    .addOption(releaseArchiveOption())
     .addOption(jsonOption())
     .action(actionFor("up"));
   localCommand(program, "down", "stop a local cluster", "quorate down --purge")

@@ -35,12 +35,11 @@ export function copy(
   return cp(from, to, { recursive: true, verbatimSymlinks: true, filter });
 }
 
-/** The launcher of releases 0.1 and 0.2, and what the launchers import. They belong to no workspace's sources. */
-const launcherFiles = [
-  "orchestrator/cli/bin/quorate.js",
-  "scripts/lib/former-paths.js",
-  "scripts/lib/installation.js",
-];
+/**
+ * What belongs to no workspace's sources: the launcher of releases 0.1 and 0.2, and the scripts' library, which the
+ * launchers and `quorate extension` import.
+ */
+const otherFiles = ["orchestrator/cli/bin/quorate.js", "scripts/lib"];
 
 export async function addSources(root: string, version: string): Promise<void> {
   const { workspaces } = contentsOf(await readJson("package-lock.json"));
@@ -49,7 +48,7 @@ export async function addSources(root: string, version: string): Promise<void> {
     await mkdir(path.join(root, path.dirname(link)), { recursive: true });
     await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
   }
-  for (const file of launcherFiles) {
+  for (const file of otherFiles) {
     await copy(path.join(repoRoot, file), path.join(root, file));
   }
   keepFormerPaths(root, [...rememberedPrograms, protoFile]);

@@ -55,7 +55,7 @@ export function repairClone() {
 }
 
 /** As in lib/common/src/cache-root.ts. */
-function cacheRoot() {
+export function cacheRoot() {
   if (process.env.QUORATE_CACHE_DIR) {
     return path.resolve(process.env.QUORATE_CACHE_DIR);
   }

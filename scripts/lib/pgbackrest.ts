@@ -1,5 +1,7 @@
 /** Pure parts of finding pgBackRest: versions, and the packages of a private root. */
 
+import path from "node:path";
+
 export {
   isVersionAtLeast as isAtLeast,
   oldestPgbackrest as minimumVersion,
@@ -44,7 +46,8 @@ function quoted(text: string): string {
 
 /**
  * Starts the program with its own C library, whatever the system's is. pgBackRest starts itself again for its helper
- * processes by the name it was called with, which therefore is the script's.
+ * processes by the name it was called with, which therefore is the script's. The script finds the other files from its
+ * own place, so that an installation can be moved.
  */
 export function wrapperScript(
   script: string,
@@ -52,11 +55,15 @@ export function wrapperScript(
   directories: readonly string[],
   program: string,
 ) {
+  const near = (file: string) => `"$here"/${quoted(path.relative(path.dirname(script), file))}`;
   return [
     "#!/bin/sh",
     "# From a newer release of the distribution, with the libraries that it was built for.",
-    `exec ${quoted(loader)} --argv0 ${quoted(script)} --library-path ${quoted(directories.join(":"))} \\`,
-    `  ${quoted(program)} "$@"`,
+    "self=$0",
+    `if [ -L "$0" ] || [ "\${0#/}" = "$0" ]; then self=$(readlink -f -- "$0"); fi`,
+    `here=\${self%/*}`,
+    `exec ${near(loader)} --argv0 "$self" --library-path ${directories.map(near).join(":")} \\`,
+    `  ${near(program)} "$@"`,
     "",
   ].join("\n");
 }

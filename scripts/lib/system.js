@@ -76,10 +76,13 @@ function maySudo(why) {
 }
 
 /** Without `sudo`, only root installs: others are told the command. */
-export async function installSystemPackages({ forTests = false, sudo = false }) {
+export async function installSystemPackages({ forTests = false, forBuilding = true, sudo = false }) {
   const lists = JSON.parse(readFileSync(path.join(root, "scripts", "system-packages.json"), "utf8"));
   const ofTests = forTests ? [...lists.tests, ...(isRoot ? lists.testsAsRoot : [])] : [];
-  const needed = missingOf([...lists.system, ...ofTests]);
+  const needed = missingOf([...(forBuilding ? lists.system : lists.withArchive), ...ofTests]);
+  if (needed === undefined && !forBuilding) {
+    return;
+  }
   if (needed === undefined) {
     say("This is not a Debian-like system. Install these yourself: a C compiler, make, bison, flex, perl,");
     say("and the headers of readline, zlib, OpenSSL, ICU, lz4, zstd, OpenLDAP, Kerberos and PAM.");

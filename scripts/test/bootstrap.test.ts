@@ -124,7 +124,7 @@ test("missing system packages: root installs them quietly, and others are told t
   for (const name of ["dpkg-query", "apt-get", "getent"]) {
     chmodSync(path.join(directory, name), 0o755);
   }
-  const as = (uid: number, aptEnds: number) =>
+  const as = (uid: number, aptEnds: number, more: NodeJS.ProcessEnv = {}) =>
     spawnSync(
       process.execPath,
       [
@@ -133,7 +133,12 @@ test("missing system packages: root installs them quietly, and others are told t
         "system",
       ],
       {
-        env: { PATH: `${directory}:/usr/bin`, QUORATE_CACHE_DIR: directory, APT_ENDS: String(aptEnds) },
+        env: {
+          PATH: `${directory}:/usr/bin`,
+          QUORATE_CACHE_DIR: directory,
+          APT_ENDS: String(aptEnds),
+          ...more,
+        },
         encoding: "utf8",
       },
     );
@@ -146,4 +151,6 @@ test("missing system packages: root installs them quietly, and others are told t
     status: 1,
     stderr: /\n {2}sudo sh -c 'apt-get update && apt-get install .* bison flex'\n$/,
   });
+  const withArchive = { QUORATE_RELEASE_ARCHIVE: "quorate.tar.gz" };
+  t.match(as(1000, 0, withArchive), { status: 0, stderr: /^$/ }, "a release archive needs none of them");
 });

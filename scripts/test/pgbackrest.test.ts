@@ -1,4 +1,4 @@
-import { chmodSync, writeFileSync } from "node:fs";
+import { chmodSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
@@ -36,14 +36,20 @@ test("a private root holds the program and its libraries, not what its scripts n
   t.same(packagesFor("pgbackrest", depends), ["libc6", "libgcc-s1", "libssl3t64", "pgbackrest", "zlib1g"]);
 });
 
-test("the wrapper starts the program under its own name with all arguments, wherever it lies", async (t) => {
-  const directory = path.join(t.testdir({ "it's here": {} }), "it's here");
-  const loader = path.join(directory, "loader");
-  writeFileSync(loader, '#!/bin/sh\nprintf "%s|" "$@"\n');
-  chmodSync(loader, 0o755);
-  const script = path.join(directory, "program");
-  writeFileSync(script, wrapperScript(script, loader, ["/a", "/b"], "/p"));
-  chmodSync(script, 0o755);
-  const { stdout } = await run(script, ["archive-push", "two words"]);
-  t.equal(stdout, `--argv0|${script}|--library-path|/a:/b|/p|archive-push|two words|`);
+test("the wrapper starts the program under its own name with all arguments, wherever it is moved", async (t) => {
+  const top = t.testdir({ before: { bin: {}, loader: '#!/bin/sh\nprintf "%s|" "$@"\n' } });
+  const before = (name: string) => path.join(top, "before", name);
+  chmodSync(before("loader"), 0o755);
+  const text = wrapperScript(before("bin/program"), before("loader"), ["a", "b'"].map(before), before("p"));
+  writeFileSync(before("bin/program"), text, { mode: 0o755 });
+  renameSync(before(""), path.join(top, "it's here"));
+  const bin = path.join(top, "it's here/bin");
+  symlinkSync(`${bin}/program`, path.join(top, "link"));
+  for (const name of [`${bin}/program`, path.join(top, "link"), "it's here/bin/program"]) {
+    const { stdout } = await run(name, ["archive-push", "two words"], { cwd: top });
+    t.equal(
+      stdout,
+      `--argv0|${bin}/program|--library-path|${bin}/../a:${bin}/../b'|${bin}/../p|archive-push|two words|`,
+    );
+  }
 });

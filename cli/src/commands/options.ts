@@ -36,6 +36,12 @@ export const resourceManagerOption = (): Option =>
 export const localeOption = (when: string): Option =>
   new Option("--locale <name>", `the locale, such as en_US.UTF-8 or icu:de-DE (${when})`);
 
+export const releaseArchiveOption = (): Option =>
+  new Option(
+    "--release-archive <location>",
+    "the path or URL of a release archive, whose programs are used instead of building PostgreSQL (default: $QUORATE_RELEASE_ARCHIVE)",
+  );
+
 export function parseHostNames(text: string): string[] {
   const names = text.split(",");
   if (!names.every((name) => isIP(name) !== 0 || /^(\*\.)?[a-z\d]([a-z\d.-]*[a-z\d])?$/i.test(name))) {

@@ -4,12 +4,19 @@
  * has renewed its certificate would keep the library's 25 MB for good.
  */
 import { createPrivateKey, generateKeyPairSync, X509Certificate } from "node:crypto";
+import { existsSync } from "node:fs";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { isIP } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "./run.ts";
 import { certificatesIn, parseTrust, validGeneration } from "./trust.ts";
+
+/** A release archive has its own, because a minimal system has none. */
+function opensslProgram(): string {
+  const own = path.resolve(import.meta.dirname, "../../../system/bin/openssl");
+  return existsSync(own) ? own : "openssl";
+}
 
 /** The texts of ca.pem (trust.ts) and ca.key. After a rotation, the bridges follow the key (rotation.ts). */
 export type Authority = { readonly cert: string; readonly key: string };
@@ -90,7 +97,7 @@ export async function certify(subject: Subject, key: string, authority?: Authori
     "ca.pem": authority === undefined ? "" : signerOf(authority),
   };
   const cwd = await mkdtemp(path.join(tmpdir(), "quorate-certificate-"));
-  const openssl = (line: string) => run("openssl", line.split(" "), { cwd, timeoutMs: 60_000 });
+  const openssl = (line: string) => run(opensslProgram(), line.split(" "), { cwd, timeoutMs: 60_000 });
   try {
     for (const [file, text] of Object.entries(files)) {
       await writeFile(path.join(cwd, file), text, { mode: 0o600 });

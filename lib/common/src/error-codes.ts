@@ -15,6 +15,11 @@ export const commonErrors = defineErrors({
     means: "A connection string is neither a postgresql:// URL nor a list like host=… user=….",
     todo: "Write it as psql takes it.",
   },
+  bad_release_archive: {
+    means:
+      "The release archive is missing or damaged, has no checksum, or was made for another processor, system or version of Quorate.",
+    todo: "Do what the message says. To build PostgreSQL instead, leave out --release-archive and unset QUORATE_RELEASE_ARCHIVE.",
+  },
   build_failed: {
     means: "PostgreSQL or an extension could not be built.",
     todo: "The message shows the end of the build log and names its file. Install what is missing.",

@@ -15,16 +15,18 @@ export type CachedBuild = { readonly cache: string; readonly major: number };
 
 /** Undefined: somebody has chosen these programs, or they are a package's. Pure. */
 export function cachedBuild(binDir: string): CachedBuild | undefined {
-  const [, cache, major] =
-    /^(.+)\/postgres\/(\d+)\.\d+-release-[0-9a-f]{12}\/ext-[0-9a-f]{12}\/bin$/.exec(binDir) ?? [];
+  const built = /^(.+)\/postgres\/(\d+)\.\d+-release-[0-9a-f]{12}\/ext-[0-9a-f]{12}\/bin$/;
+  const fromArchive = /^(.+)\/archives\/[0-9a-f]{16}\/postgres-(\d+)\/bin$/;
+  const [, cache, major] = built.exec(binDir) ?? fromArchive.exec(binDir) ?? [];
   return cache === undefined ? undefined : { cache, major: Number(major) };
 }
 
-/** Where this machine may have pgBackRest, the best first: in the package, on the system, or in the cache. */
+/** Where this machine may have pgBackRest, the best first: in the package or archive, on the system, or in the cache. */
 export function pgbackrestCandidates(binDir: string): string[] {
   const cache = cachedBuild(binDir)?.cache ?? process.env["QUORATE_CACHE_DIR"];
   return [
     path.resolve(import.meta.dirname, "../../../pgbackrest/bin"),
+    ...(/\/postgres-\d+\/bin$/.test(binDir) ? [path.resolve(binDir, "../../pgbackrest/bin")] : []),
     ...(process.env["PATH"] ?? "").split(":").filter((each) => path.isAbsolute(each)),
     ...(cache === undefined ? [] : [path.resolve(cache, "pgbackrest/bin")]),
   ].map((directory) => path.join(directory, "pgbackrest"));

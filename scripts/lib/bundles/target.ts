@@ -77,7 +77,9 @@ export async function assertFits(
   let why = whyBundleCannotRun(manifest, host);
   if (why === undefined) {
     const { missing } = await resolveLibraries(binaries);
-    const missingLibraries = manifest.systemLibraries.filter((name) => missing.has(name));
+    // A release archive has copies of the libraries that its server loads.
+    const isBrought = (name: string) => existsSync(path.join(target.directories.lib, "system", name));
+    const missingLibraries = manifest.systemLibraries.filter((name) => missing.has(name) && !isBrought(name));
     why = whyBundleCannotRun(manifest, { ...host, missingLibraries });
   }
   if (why !== undefined) {

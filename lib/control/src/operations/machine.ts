@@ -7,13 +7,22 @@ import { optional, row } from "./row.ts";
 
 const { flag, text, texts, count, settings } = optional;
 
+async function takeProgramsFrom(releaseArchive: string | undefined): Promise<void> {
+  if (releaseArchive !== undefined) {
+    await (await import("../upgrades/installation.ts")).useReleaseArchive(releaseArchive);
+  }
+}
+
 export const rows = {
   prepare: row({
     isOnThisMachine: true,
     scope: "none",
-    input: { major: count },
+    input: { major: count, releaseArchive: text },
     requires: [],
-    run: async (_, { major }) => (await import("../upgrades/prepare.ts")).prepare(major),
+    run: async (_, { major, releaseArchive }) => {
+      await takeProgramsFrom(releaseArchive);
+      return (await import("../upgrades/prepare.ts")).prepare(major);
+    },
   }),
   up: row({
     isOnThisMachine: true,
@@ -33,15 +42,18 @@ export const rows = {
       gateway: flag,
       asMachines: flag,
       detach: flag,
+      releaseArchive: text,
     },
     requires: [],
-    run: async ({ dir }, { set, detach = false, ...input }) =>
-      (await import("../providers/local/up.ts")).up({
+    run: async ({ dir }, { set, detach = false, releaseArchive, ...input }) => {
+      await takeProgramsFrom(releaseArchive);
+      return (await import("../providers/local/up.ts")).up({
         ...input,
         dir: resolveDir(dir),
         detach,
         ...(set && { settings: set }),
-      }),
+      });
+    },
   }),
   down: row({
     isOnThisMachine: true,

@@ -1,9 +1,13 @@
-/** PostgreSQL and pgBackRest: the Debian package has them beside the sources. Otherwise they are built or fetched. */
+/**
+ * PostgreSQL and pgBackRest. The Debian package and an unpacked release archive have them beside the sources. A clone or
+ * an npm package takes them from a release archive if it was given one, and otherwise builds or fetches them.
+ */
 
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { buildAddon, findOsUser, messageOf, needServers, run } from "@quorate/common";
+import { readableProgram } from "@quorate/common/drop-root.ts";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -48,7 +52,61 @@ export function nativeTransport(): boolean {
   return hasAddon;
 }
 
-/** The installed ones, or else a build in the cache. */
+const archiveCache = () => import("../../../../scripts/lib/release/archive-cache.ts");
+let givenArchive: Promise<void> | undefined;
+
+async function installArchive(location: string): Promise<void> {
+  const { manifest, origin } = await (await archiveCache()).installArchive(location);
+  if (!manifest.verified) {
+    warn(`${origin} is marked as unverified: it was made without a complete run of Quorate's tests.`);
+  }
+}
+
+/** For --release-archive, which takes the place of the variable. */
+export async function useReleaseArchive(location: string): Promise<void> {
+  needServers("running a node");
+  if (packaged("postgres") !== undefined) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      "this installation of Quorate already contains its programs: leave out --release-archive",
+    );
+  }
+  givenArchive = installArchive(location);
+  await givenArchive;
+}
+
+/** The cache's archives, after the one that the variable names has been added to them. */
+async function archives() {
+  const location = process.env["QUORATE_RELEASE_ARCHIVE"];
+  if (location) {
+    // A program that keeps running tries again after a failure.
+    givenArchive ??= installArchive(location).catch((error: unknown) => {
+      givenArchive = undefined;
+      throw error;
+    });
+    await givenArchive;
+  }
+  return archiveCache();
+}
+
+/** Root may have unpacked an archive where the user postgres can't read it. Nodes then run from a copy in the cache. */
+function forNodes(file: string): string {
+  const user = isRoot() && packaged("postgres") !== undefined ? findOsUser("postgres") : undefined;
+  return user === undefined ? file : readableProgram(user)(file);
+}
+
+async function cachedPrograms(wanted: number | undefined): Promise<string> {
+  const { chosenMajor } = await import("../../../../scripts/lib/postgres/release.ts");
+  const major = wanted ?? chosenMajor();
+  const archived = (await archives()).archivedPostgres(major);
+  if (archived !== undefined) {
+    return path.join(archived, "bin");
+  }
+  const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
+  return (await ensurePostgres({ major })).bin;
+}
+
+/** The installed ones, or else those in the cache. */
 export async function postgresPrograms(wanted?: number): Promise<string> {
   const major = wanted ?? defaultMajor;
   const binDir = installedPrograms(major);
@@ -60,14 +118,13 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
       );
     }
     needServers(`this command runs programs of PostgreSQL ${major}, so it`);
-    const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
-    const { bin } = await ensurePostgres(wanted === undefined ? {} : { major });
+    const bin = await cachedPrograms(wanted);
     nativeTransport();
     return bin;
   }
   if (existsSync(path.join(binDir, "postgres"))) {
     nativeTransport();
-    return binDir;
+    return forNodes(binDir);
   }
   throw orchestratorErrors.error(
     "bad_option",
@@ -92,21 +149,30 @@ export async function programsForBackup(binDir: string, major: number | undefine
   );
 }
 
-/** A section names the pgBackRest of the release that wrote it, which may be gone. */
+/**
+ * A section names the pgBackRest of the release that wrote it, which may be gone. If it is that of another unpacked
+ * archive, it will be gone as soon as the user tidies up.
+ */
 export async function withInstalledPgbackrest<Section extends { readonly pgbackrest?: string | undefined }>(
   section: Section,
 ): Promise<Section> {
   const { pgbackrest = "" } = section;
-  const isGone = path.isAbsolute(pgbackrest) && !existsSync(pgbackrest);
-  return isGone ? { ...section, pgbackrest: await pgbackrestProgram() } : section;
+  const isOfArchive =
+    packaged("pgbackrest") !== undefined && existsSync(path.resolve(pgbackrest, "../../../release.json"));
+  const isOutdated = path.isAbsolute(pgbackrest) && (isOfArchive || !existsSync(pgbackrest));
+  return isOutdated ? { ...section, pgbackrest: await pgbackrestProgram() } : section;
 }
 
 export async function pgbackrestProgram(): Promise<string> {
   const own = packaged("pgbackrest/bin/pgbackrest");
   if (own !== undefined) {
-    return own;
+    return forNodes(own);
   }
   needServers("this command runs pgBackRest, so it");
+  const archive = (await archives()).cachedArchive();
+  if (archive !== undefined) {
+    return path.join(archive.directory, "pgbackrest/bin/pgbackrest");
+  }
   const { ensurePgbackrest } = await import("../../../../scripts/pgbackrest.ts");
   try {
     return (await ensurePgbackrest()).command;

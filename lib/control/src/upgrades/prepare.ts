@@ -8,6 +8,7 @@ import { say, warn } from "../report.ts";
 import {
   checkPostgresUser,
   nativeTransport,
+  packaged,
   pgbackrestProgram,
   postgresPrograms,
   withInstalledPgbackrest,
@@ -33,11 +34,21 @@ export async function prepare(major: number | undefined) {
 
 type Written = { postgres?: { binDir?: string }; backup?: { pgbackrest?: string } };
 
+/** A release archive may have been moved, or a newer one unpacked beside it. A node runs the one that starts it. */
+async function programsOfThisArchive(binDir: string): Promise<string> {
+  const [, root, major] = /^(.*)\/postgres-(\d+)\/bin$/.exec(binDir) ?? [];
+  const isOfArchive =
+    root !== undefined && (!existsSync(binDir) || existsSync(path.join(root, "release.json")));
+  return isOfArchive && packaged(`postgres-${major}`) !== undefined
+    ? postgresPrograms(Number(major))
+    : binDir;
+}
+
 /** If the new programs can't be had, the node starts with those that it has. */
 async function programsFor(binDir: string): Promise<string> {
   const build = cachedBuild(binDir);
   if (build === undefined) {
-    return binDir;
+    return programsOfThisArchive(binDir);
   }
   try {
     return (await findInstalledBuild(build)) ?? (await postgresPrograms(build.major));

@@ -1,0 +1,124 @@
+/** The directory of a release, with its checksums and its list of contents. It appears whole or not at all. */
+import { createHash } from "node:crypto";
+import { createReadStream, existsSync, readdirSync, rmSync } from "node:fs";
+import { chmod, mkdir, rename, rm, stat, writeFile } from "node:fs/promises";
+import { constants } from "node:os";
+import path from "node:path";
+import { pipeline } from "node:stream/promises";
+import { run } from "@quorate/common";
+import { checksumsName } from "./archive-source.ts";
+import type { Artifact } from "./part.ts";
+
+export const contentsName = "CONTENTS.md";
+
+export type Label = {
+  readonly version: string;
+  readonly commit: string;
+  /** Why the release isn't verified; empty if it is. */
+  readonly objections: readonly string[];
+};
+
+/** The mark is in each file's name, because files get copied without their list of contents. Pure. */
+export const unverifiedName = (name: string): string => name.replace(/\.(tar\.gz|tgz|deb)$/, ".unverified$&");
+
+function contentsText(label: Label, files: readonly (Artifact & { readonly bytes: number })[]): string {
+  const { version, commit, objections } = label;
+  const size = (bytes: number) =>
+    bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${Math.round(bytes / 1e6)} MB`;
+  const included = files.flatMap((each) => each.components ?? []);
+  const warnings = new Set(included.flatMap((each) => each.warnings ?? []).map((text) => `- ${text}`));
+  const components = new Set(
+    included.map(({ name, version, license = "see its files" }) => `| ${name} | ${version} | ${license} |`),
+  );
+  const standing =
+    objections.length === 0
+      ? [`This release was made from commit ${commit}, on which every check has passed.`]
+      : [
+          `**Don't use this release in production.** It was made from commit ${commit} with \`--unverified\`.`,
+          "",
+        ];
+  return [
+    `# Quorate ${version}${objections.length === 0 ? "" : " (unverified)"}`,
+    "",
+    ...standing,
+    ...objections.map((each) => `- ${each}`),
+    "",
+    `Check the files with \`sha256sum --check --ignore-missing ${checksumsName}\`.`,
+    "",
+    "| file | size | what it is |",
+    "|---|--:|---|",
+    ...files.map(
+      ({ file, bytes, description }) => `| ${path.basename(file)} | ${size(bytes)} | ${description} |`,
+    ),
+    ...(warnings.size === 0 ? [] : ["", "## Known faults", "", ...warnings]),
+    ...(components.size === 0
+      ? []
+      : ["", "## Included software", "", "| name | version | licence |", "|---|---|---|", ...components]),
+    "",
+  ].join("\n");
+}
+
+async function sha256Of(file: string): Promise<string> {
+  const hash = createHash("sha256");
+  await pipeline(createReadStream(file), hash);
+  return hash.digest("hex");
+}
+
+async function describe(directory: string, label: Label, artifacts: readonly Artifact[]): Promise<void> {
+  const files = [];
+  for (const artifact of artifacts) {
+    const file = label.objections.length === 0 ? artifact.file : unverifiedName(artifact.file);
+    await rename(artifact.file, file);
+    files.push({ ...artifact, file, bytes: (await stat(file)).size });
+  }
+  await writeFile(path.join(directory, contentsName), contentsText(label, files));
+  const lines = [];
+  for (const name of readdirSync(directory).sort()) {
+    lines.push(`${await sha256Of(path.join(directory, name))}  ${name}\n`);
+  }
+  await writeFile(path.join(directory, checksumsName), lines.join(""));
+  for (const name of readdirSync(directory)) {
+    await chmod(path.join(directory, name), 0o644);
+  }
+}
+
+export function checkIsFree(target: string): void {
+  if (existsSync(target) && readdirSync(target).length > 0) {
+    throw new Error(
+      `${target} is not empty, and a release is never overwritten. Remove it, or choose another --out.`,
+    );
+  }
+}
+
+/** `make` gets an empty directory for the release's files, and one for its own use. */
+export async function writeRelease(
+  target: string,
+  label: Label,
+  make: (out: string, work: string) => Promise<readonly Artifact[]>,
+): Promise<void> {
+  checkIsFree(target);
+  // It is beside the target, because a rename doesn't cross file systems.
+  const draft = path.join(path.dirname(target), `.${path.basename(target)}.unfinished-${process.pid}`);
+  const [out, work] = [path.join(draft, "out"), path.join(draft, "work")];
+  const signals = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
+  const onSignal = (signal: NodeJS.Signals) => {
+    rmSync(draft, { recursive: true, force: true, maxRetries: 10 });
+    process.exit(128 + constants.signals[signal]);
+  };
+  for (const signal of signals) {
+    process.on(signal, onSignal);
+  }
+  try {
+    await mkdir(out, { recursive: true });
+    await mkdir(work);
+    await describe(out, label, await make(out, work));
+    await chmod(out, 0o755);
+    await run("sync", ["--file-system", out], { timeoutMs: 600_000 });
+    await rename(out, target);
+  } finally {
+    await rm(draft, { recursive: true, force: true, maxRetries: 10 });
+    for (const signal of signals) {
+      process.off(signal, onSignal);
+    }
+  }
+}

@@ -1,0 +1,129 @@
+/** The directory with all of Quorate's programs. The Debian package has it as /opt/quorate, and the archive as its top. */
+import { existsSync } from "node:fs";
+import { symlink, writeFile } from "node:fs/promises";
+import path from "node:path";
+import { buildBundles } from "../../build-bundles.ts";
+import { ensurePostgres } from "../../build-postgres.ts";
+import { ensurePgbackrest } from "../../pgbackrest.ts";
+import { shippedBundle } from "../bundles/make.ts";
+import { contentsOf } from "../deb.ts";
+import {
+  addDependencies,
+  addPostgres,
+  addSources,
+  call,
+  copy,
+  postgresDirectory,
+  readJson,
+} from "../deb-files.ts";
+import { pinnedReleases } from "../postgres/release.ts";
+import { makeWrapper } from "../private-root.ts";
+import type { Progress } from "../progress.ts";
+import { repoRoot } from "../repo.ts";
+import { type Component, glibcVersion, type Manifest, manifestName, nativeSourcesHash } from "./manifest.ts";
+
+/** What the maker of a package or a release decides. */
+export type Edition = Pick<Manifest, "version" | "commit" | "verified"> & {
+  /** Compress quickly, at the price of larger files. */
+  readonly fast: boolean;
+  /** Whether the catalogue's small extensions are included. */
+  readonly extensions: boolean;
+};
+
+export type Installation = {
+  readonly manifest: Manifest;
+  /** PostgreSQL's programs and libraries. */
+  readonly binaries: readonly string[];
+  /** Node, and the gateway's addon. */
+  readonly runtime: readonly string[];
+};
+
+const pinnedNode = "node_modules/node/bin/node";
+
+/** The packaged gateway builds it, so it has the name that the gateway will look for. Returns the file. */
+function addNativeTransport(root: string): Promise<string> {
+  const script = `
+    const build = require("./gateway/src/transport/native-build.ts").buildNative(undefined, process.cwd() + "/gateway/native/build");
+    if (build.file === undefined) throw new Error("the native transport was not built: " + build.reason);
+    console.log(build.file);`;
+  return call(root, path.join(root, pinnedNode), "--input-type=commonjs", "--eval", script);
+}
+
+async function addPgbackrest(root: string): Promise<Component> {
+  const { command, version } = await ensurePgbackrest({ privateOnly: true });
+  const own = path.join(root, "pgbackrest/root");
+  const unused = /^usr\/share\/(man|locale|lintian)$|^usr\/share\/doc\/[^/]+\/(?!copyright$)/;
+  await copy(path.resolve(command, "../../root"), own, (file) => !unused.test(file));
+  await makeWrapper(own, path.join(root, "pgbackrest/bin/pgbackrest"), "usr/bin/pgbackrest");
+  return { name: "pgBackRest", version, license: "MIT" };
+}
+
+/** With these, `quorate extension add` needs no compiler. They are built for `prefix`, and go into its copy, `target`. */
+async function addExtensions(prefix: string, target: string, progress: Progress): Promise<Component[]> {
+  const bundles = await buildBundles([], path.dirname(shippedBundle(target, "any")), { prefix, progress });
+  return bundles.map(({ manifest: { name, version, major, warnings } }) => {
+    for (const warning of warnings) {
+      progress(`warning: ${warning}`);
+    }
+    return { name: `${name} (for PostgreSQL ${major})`, version, ...(warnings.length > 0 && { warnings }) };
+  });
+}
+
+async function npmPackages(): Promise<Component[]> {
+  const lock = await readJson("package-lock.json");
+  return contentsOf(lock)
+    .dependencies.filter((each) => existsSync(path.join(repoRoot, each)))
+    .map((directory) => {
+      const { version, license } = lock.packages[directory];
+      return { name: `${directory.split("node_modules/").at(-1)} (npm)`, version, license };
+    });
+}
+
+export const writeManifest = (root: string, manifest: Manifest): Promise<void> =>
+  writeFile(path.join(root, manifestName), `${JSON.stringify(manifest, null, 2)}\n`);
+
+export async function addInstallation(
+  root: string,
+  edition: Edition,
+  progress: Progress,
+): Promise<Installation> {
+  const { version, commit, verified } = edition;
+  progress("collecting the files");
+  await addSources(root, version);
+  await addDependencies(root);
+  await copy(path.join(repoRoot, "LICENSE"), path.join(root, "LICENSE"));
+  // Messages name its pages.
+  await copy(path.join(repoRoot, "docs"), path.join(root, "docs"));
+  const components: Component[] = [
+    { name: "Node", version: process.versions.node, license: "MIT" },
+    await addPgbackrest(root),
+  ];
+  const binaries: string[] = [];
+  const postgres: Record<string, string> = {};
+  // All of them, or a node that runs one would lose its programs with the next package.
+  for (const { major } of pinnedReleases) {
+    const build = await ensurePostgres({ major });
+    const target = path.join(root, postgresDirectory(major));
+    binaries.push(...(await addPostgres(build.prefix, target)));
+    await copy(path.join(build.sourceTree, "COPYRIGHT"), path.join(target, "COPYRIGHT"));
+    postgres[major] = build.version;
+    components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL" });
+    if (edition.extensions) {
+      components.push(...(await addExtensions(build.prefix, target, progress)));
+    }
+  }
+  await symlink("postgres", path.join(root, "postgres-18"));
+  const addon = await addNativeTransport(root);
+  const manifest = {
+    version,
+    commit,
+    verified,
+    architecture: process.arch,
+    glibc: glibcVersion() ?? "",
+    nativeSources: nativeSourcesHash(),
+    postgres,
+    components: [...components, ...(await npmPackages())],
+  };
+  await writeManifest(root, manifest);
+  return { manifest, binaries, runtime: [path.join(root, pinnedNode), addon] };
+}
