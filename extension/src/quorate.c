@@ -215,6 +215,7 @@ _PG_init(void)
 	shard_install_twin();
 	quorate_install_act_as();
 	quorate_install_ddl_notes();
+	shard_install_serving();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

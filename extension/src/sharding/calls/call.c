@@ -478,7 +478,6 @@ shard_install_calls(void)
 {
 	RegisterXactCallback(watch_transaction, NULL);
 	RegisterSubXactCallback(watch_subtransaction, NULL);
-	shard_install_serving();
 	shard_install_last_values();
 	shard_install_choice();
 }

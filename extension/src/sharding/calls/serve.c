@@ -121,6 +121,8 @@ static Request *current = NULL;
 /* Of the calls that are between two requests.  In TopTransactionContext. */
 static List *leftovers = NIL;
 
+static ProcessUtility_hook_type next_ProcessUtility = NULL;
+
 static const PQcommMethods *socket_methods = NULL;
 static StringInfoData answer;
 
@@ -343,6 +345,21 @@ open_portal(Request *request, ParamListInfo params, int nformats, int16 *formats
 	PortalSetResultFormat(request->portal, nformats, formats);
 }
 
+/*
+ * To Quorate a served statement is one at the top level, like any that a gateway sends.
+ * But it runs inside another statement, and pgaudit raises an error if it is told
+ * otherwise.  So it starts as a nested one, and only our own hooks get the other context.
+ */
+static void
+run_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtilityContext context,
+			ParamListInfo params, QueryEnvironment *environment, DestReceiver *receiver, QueryCompletion *completion)
+{
+	if (current != NULL && current->portal != NULL && list_member_ptr(current->portal->stmts, plan))
+		context = PROCESS_UTILITY_TOPLEVEL;
+	(next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility) (plan, text, is_read_only, context, params,
+																		   environment, receiver, completion);
+}
+
 static void
 run_portal(Request *request, CommandDest destination)
 {
@@ -350,7 +367,7 @@ run_portal(Request *request, CommandDest destination)
 	QueryCompletion completion;
 
 	SetRemoteDestReceiverParams(receiver, request->portal);
-	(void) PortalRun(request->portal, FETCH_ALL, true, receiver, receiver, &completion);
+	(void) PortalRun(request->portal, FETCH_ALL, false, receiver, receiver, &completion);
 	receiver->rDestroy(receiver);
 	PortalDrop(request->portal, false);
 	request->portal = NULL;
@@ -946,8 +963,11 @@ watch_transaction(XactEvent event, void *arg)
 	leftovers = NIL;
 }
 
+/* It must come after all our other hooks for utility statements, so that it runs before them. */
 void
 shard_install_serving(void)
 {
+	next_ProcessUtility = ProcessUtility_hook;
+	ProcessUtility_hook = run_utility;
 	RegisterXactCallback(watch_transaction, NULL);
 }
