@@ -76,6 +76,22 @@ const reads: Record<string, readonly Step[]> = {
     "select id, 'own'::regconfig from customers order by 1",
     "select id, q, array[q] from customers, queries order by 1 limit 5",
   ],
+  "nearest neighbours and ranks": [
+    "select id from orders order by point(id, 0) <-> (select point(max(id) + 0.2, 0) from customers) limit 4 offset 1",
+    "select id, 1 - (point(id, 0) <-> (select point(price + 0.2, 0) from parts where code = 'p2')) from orders " +
+      "order by point(id, 0) <-> (select point(price + 0.2, 0) from parts where code = 'p2') limit 3",
+    "select id + limit_of(), point(id, 0) <-> (select point(max(n) + 0.2, 0) from single) d from orders order by d limit 3",
+    "select id from orders order by point(id, 0) <-> (select point(id, 0) from customers) limit 3",
+    "select id from orders order by point(id, 0) <-> (select point(id, 0) from customers where id < 0), id limit 3",
+    "select customer from orders group by 1 order by point(sum(id), 0) <-> (select point(count(*), 0) from parts) limit 3",
+    "select c.id, n.id from customers c, lateral (select id from orders " +
+      "order by point(id, 0) <-> (select point(min(price) + c.id + 0.2, 0) from parts) limit 1) n order by 1",
+    "select id, row_number() over (order by total desc) from orders order by total desc limit 4 offset 3",
+    "select part, rank() over w, dense_rank() over w from orders window w as (order by part) order by part limit 4 offset 22",
+    "select id, rank() over (order by id), percent_rank() over (order by id) from orders order by id limit 3",
+    "select id, lead(id, 20) over (order by id) from orders order by id limit 3",
+    "select id, rank() over (order by id desc) from orders order by id limit 3",
+  ],
   aggregates: [
     "select count(*), sum(id), sum(customer), avg(id), avg(total), min(part), max(tags), avg(took), avg(weight), bool_or(id > 59) from orders",
     "select count(*), sum(id), avg(total), max(id), count(distinct part) from orders where id < 0",
@@ -353,6 +369,13 @@ test("statements over several shards", async (t) => {
     );
     t.same(await stagedRows("select id from orders order by total limit 2"), [6]);
     t.same(await stagedRows("select id + limit_of() from orders order by total limit 2"), [6]);
+    t.same(await stagedRows("select rank() over (order by total) from orders order by total limit 2"), [6]);
+    t.same(
+      await stagedRows(
+        "select id from orders order by point(id, 0) <-> (select point(max(id), 0) from customers) limit 2",
+      ),
+      [3, 1, 6],
+    );
     t.same(
       await stagedRows(
         "select count(*) from customers c where exists (select from orders where customer = c.id)",

@@ -7,6 +7,8 @@
  * every shard gets its rows, and may use them like a reference table.  We share
  *
  *	- a subquery of one value in a condition, so that shards can filter by it,
+ *	- such a subquery in a distance that a query with LIMIT sorts by, so that
+ *	  each shard finds its nearest rows in its index,
  *	- what a write on several shards reads, if each might compute other rows,
  *	- the WITH queries of such a write,
  *	- what a query that locks rows needs of other shards (locks.c).
@@ -21,7 +23,9 @@
  */
 #include "quorate.h"
 
+#include "access/htup_details.h"
 #include "access/relation.h"
+#include "catalog/pg_amop.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "nodes/makefuncs.h"
@@ -31,6 +35,8 @@
 #include "parser/parsetree.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/builtins.h"
+#include "utils/catcache.h"
+#include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 #include "utils/syscache.h"
@@ -259,6 +265,38 @@ share_in_condition(Node *node, Splitter *splitter)
 	return expression_tree_walker(node, share_in_condition, splitter);
 }
 
+/* Whether an index can return its rows in the order of this expression, as for pgvector's and PostGIS's <-> */
+static bool
+is_distance(Expr *expression)
+{
+	CatCList   *uses;
+	bool		found = false;
+
+	if (!IsA(expression, OpExpr))
+		return false;
+	uses = SearchSysCacheList1(AMOPOPID, ObjectIdGetDatum(((OpExpr *) expression)->opno));
+	for (int i = 0; i < uses->n_members; i++)
+		found |= ((Form_pg_amop) GETSTRUCT(&uses->members[i]->tuple))->amoppurpose == AMOP_ORDER;
+	ReleaseSysCacheList(uses);
+	return found;
+}
+
+/*
+ * As in "ORDER BY embedding <-> (SELECT ...) LIMIT 5".  Earlier releases cut such a query
+ * differently, so this waits for version 1.2 of the extension's SQL, which they lack.
+ */
+static void
+share_in_distance(Query *query, Splitter *splitter)
+{
+	TargetEntry *first;
+
+	if (query->limitCount == NULL || query->sortClause == NIL || query->rowMarks != NIL)
+		return;
+	first = get_sortgroupclause_tle(linitial(query->sortClause), query->targetList);
+	if (is_distance(first->expr) && shard_has_substitute(F_TXID_CURRENT))
+		(void) share_in_condition((Node *) first->expr, splitter);
+}
+
 /* Only where there are sharded rows to filter */
 static bool
 share_values(Node *node, Splitter *splitter)
@@ -275,7 +313,10 @@ share_values(Node *node, Splitter *splitter)
 	/* First, as in shard_split_query() */
 	(void) share_values((Node *) query->cteList, splitter);
 	if (query->commandType == CMD_SELECT && range_table_walker(query->rtable, shard_reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE))
+	{
 		(void) share_in_condition((Node *) query->jointree, splitter);
+		share_in_distance(query, splitter);
+	}
 	return query_tree_walker(query, share_values, splitter, QTW_IGNORE_CTE_SUBQUERIES);
 }
 

@@ -629,6 +629,32 @@ use_staged_columns(Node *node, Cutter *cutter)
 	return expression_tree_mutator(node, use_staged_columns, cutter);
 }
 
+static bool
+needs_later_rows(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, WindowFunc))
+	{
+		Oid			function = ((WindowFunc *) node)->winfnoid;
+
+		return function != F_ROW_NUMBER && function != F_RANK_ && function != F_DENSE_RANK_;
+	}
+	return expression_tree_walker(node, needs_later_rows, context);
+}
+
+/* A row's rank in the query's own order depends only on the rows before it, which LIMIT keeps too. */
+static bool
+only_ranks_rows(Query *query)
+{
+	foreach_node(WindowClause, window, query->windowClause)
+	{
+		if (window->partitionClause != NIL || window->orderClause == NIL || !equal(window->orderClause, query->sortClause))
+			return false;
+	}
+	return !needs_later_rows((Node *) query->targetList, NULL);
+}
+
 /* For a query that only its result columns keep from being one piece: what it sorts by, if the piece can cut it. */
 static bool
 can_keep_top(Level *level, List **sorted)
@@ -639,7 +665,7 @@ can_keep_top(Level *level, List **sorted)
 	foreach_node(SortGroupClause, clause, query->sortClause)
 		*sorted = list_append_unique(*sorted, get_sortgroupclause_tle(clause, query->targetList));
 	*sorted = copyObject(*sorted);
-	return query->limitCount != NULL && !query->hasWindowFuncs && !query->hasTargetSRFs &&
+	return query->limitCount != NULL && (!query->hasWindowFuncs || only_ranks_rows(query)) && !query->hasTargetSRFs &&
 		query->distinctClause == NIL && shard_can_compute(level, (Node *) list_make3(*sorted, query->limitCount, query->limitOffset));
 }
 
