@@ -93,6 +93,8 @@ t.test("pins and prepared statements by name", async (t) => {
   t.equal(factsOf("select lastval()").pins, pins.sequence);
   t.equal(factsOf("select setseed(0.5)").pins, pins.seed);
   t.equal(factsOf("load 'x'").pins, pins.load);
+  t.equal(factsOf("select * from hypopg_create_index($1)").pins, pins.hypothetical);
+  t.equal(factsOf("select extensions.hypopg_hide_index(1)").pins, pins.hypothetical);
   for (const sql of [
     "set temp_buffers = 100",
     "set local temp_buffers = 100",

@@ -367,14 +367,16 @@ function setConfigAlone(select: Tree, found: Findings): Effect | undefined {
   return { kind: "set", name: plain, value: text };
 }
 
-function functionName(call: Tree): string | undefined {
+/** The parts of a called function's name, with its schema if it has one. */
+function nameParts(call: Tree): string[] {
   const parts = call["funcname"];
-  if (!Array.isArray(parts)) {
-    return undefined;
-  }
-  const names = parts.map((each) =>
-    String((((each as Tree)["String"] as Tree | undefined)?.["sval"] as string) ?? ""),
-  );
+  return Array.isArray(parts)
+    ? parts.map((each) => String((((each as Tree)["String"] as Tree | undefined)?.["sval"] as string) ?? ""))
+    : [];
+}
+
+function functionName(call: Tree): string | undefined {
+  const names = nameParts(call);
   if (names.length === 1) {
     return names[0];
   }
@@ -435,6 +437,9 @@ function lookAtCall(call: Tree, found: Findings, isSafe: IsSafeFunction): void {
   }
   if (name === "setseed") {
     found.pins |= pins.seed;
+  }
+  if (/^hypopg_(create|hide)_index$/.test(nameParts(call).at(-1) ?? "")) {
+    found.pins |= pins.hypothetical;
   }
   if (name?.startsWith("pg_replication_origin_")) {
     found.pins |= pins.replication;

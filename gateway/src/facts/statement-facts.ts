@@ -21,6 +21,8 @@ export const pins = {
   process: 8192,
   /** temp_buffers was set: once they are used, a process can't have more or less of them. */
   buffers: 16_384,
+  /** hypopg keeps its indexes in the memory of one process, where the next client would get them too. */
+  hypothetical: 32_768,
 } as const;
 
 const pinNames: readonly (readonly [number, string])[] = [
@@ -39,6 +41,7 @@ const pinNames: readonly (readonly [number, string])[] = [
   [pins.session, "session of its own"],
   [pins.process, "pg_backend_pid"],
   [pins.buffers, "temp_buffers"],
+  [pins.hypothetical, "hypothetical index"],
 ];
 
 export function pinReasons(bits: number): string[] {

@@ -11,6 +11,8 @@ export const writeWords = new WordSet(["insert", "update", "delete", "merge"]);
 export const tellingWords = new WordSet([
   "set_config",
   "setseed",
+  "hypopg_create_index",
+  "hypopg_hide_index",
   "currval",
   "pg_backend_pid",
   "pg_cancel_backend",

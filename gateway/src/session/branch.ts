@@ -43,7 +43,8 @@ import { failTransaction, tooLarge } from "./too-large.ts";
 import { findWriter, mayHaveWritten, waitedInVain } from "./writers.ts";
 
 /** What nothing can undo: the connection ends with its client. */
-const forGood = pins.load | pins.opaque | pins.seed | pins.replication | pins.session | pins.buffers;
+const forGood =
+  pins.load | pins.opaque | pins.seed | pins.replication | pins.session | pins.buffers | pins.hypothetical;
 
 /** Once it has had temporary objects, its process keeps as many buffers for them, whatever is set later. */
 export const hasTempBuffers = ({ state }: Connection): boolean => state.settings.values.has("temp_buffers");
@@ -650,7 +651,9 @@ export class Branch implements Waiter {
       case "discard-all":
         this.apply(["reset-all"]);
         this.#forgetStatements();
-        pinning.unpin(~(pins.seed | pins.load | pins.opaque | pins.session | pins.buffers));
+        pinning.unpin(
+          ~(pins.seed | pins.load | pins.opaque | pins.session | pins.buffers | pins.hypothetical),
+        );
         return;
       case "deallocate-all":
         pinning.doubtIfPinned();
