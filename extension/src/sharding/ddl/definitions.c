@@ -795,6 +795,7 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 
 	if (is_forwarded(&u) || is_called(&u))
 		return;
+	shard_check_scheduled_maintenance(node);
 	if (IsA(node, VacuumStmt))
 		u.pstmt = shard_analyze_without_own(pstmt, context == PROCESS_UTILITY_TOPLEVEL);
 	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))

@@ -22,6 +22,7 @@
  *	moved_rows.c	The old value of an updated row, also if it has changed its partition.
  *	new_keys.c		Check links again where rows may have got other keys without a trigger.
  *	direct.c		Keep direct connections from mistaking one shard's rows for the whole table.
+ *	extensions.c	Refuse what other projects' extensions would do on one shard alone.
  *	replication.c	The guards of logical replication, which runs no plans.
  *	own_locks.c		Keep users from holding locks on our tables.
  *	refusals.c		Raise a guard's error again if an EXCEPTION block has caught it.
@@ -247,6 +248,10 @@ extern bool shard_has_old_address(void);
 extern bool shard_has_all_keys(void);
 extern void shard_check_direct_use(Oid relation);
 extern void shard_check_unlink(void);
+
+/* extensions.c */
+extern void shard_check_extension_call(Oid function);
+extern void shard_check_scheduled_maintenance(Node *statement);
 
 /* replication.c */
 extern void shard_install_replication(void);
