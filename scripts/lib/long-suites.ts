@@ -169,8 +169,8 @@ export const longSuites: readonly FileSuite[] = [
     name: "extensions",
     what: "other projects' extensions",
     needs: clusters,
-    files: ["tests/extensions/suite.ts", "gateway/test/shard-partman.ts"],
-    timeoutMinutes: 30,
+    files: ["tests/extensions/suite.ts", "tests/extensions/shards.ts", "gateway/test/shard-partman.ts"],
+    timeoutMinutes: 45,
   },
   {
     name: "added-extensions",

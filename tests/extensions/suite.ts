@@ -1,38 +1,26 @@
-/** npm run extensions: other projects' extensions, all in one cluster of three nodes, over a kill of the leader. */
-import { chmod, rm } from "node:fs/promises";
-import { makePostgresTempDirectory } from "@quorate/common";
-import { withClient } from "@quorate/lab/checkers/contents.ts";
+/** All extensions of the catalogue are added to one running cluster of three nodes, whose leader is killed under load. */
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import t from "tap";
-import { installExtensions } from "./install.ts";
-import { type Server, trials } from "./trials.ts";
+import t, { type Test } from "tap";
+import { catalogue } from "../../scripts/lib/bundles/catalogue.ts";
+import { addCatalogue, admin, asAdmin, buildCatalogue, sqlAt, until } from "./common.ts";
+import { loadSchema, startLoad } from "./load.ts";
+import { changesOf, makeSlot, nearest, type Place, trials } from "./trials.ts";
 
-const all = Object.values(trials);
-const directory = await makePostgresTempDirectory("quorate-extensions-");
-await chmod(directory, 0o755);
-t.teardown(() => rm(directory, { recursive: true, force: true }));
-const { packages, environment } = await installExtensions(
-  all.flatMap((each) => each.packages),
-  directory,
-);
-Object.assign(process.env, environment);
-t.comment(packages.join("\n"));
-
-const settings = {
-  ...Object.fromEntries(all.flatMap((each) => Object.entries(each.settings ?? {}))),
-  shared_preload_libraries: all.flatMap(({ library }) => library ?? []).join(","),
-  max_worker_processes: "24",
-};
-
-const server = (cluster: TestCluster, id: string): Server => ({
-  log: () => cluster.log(id, "postgres"),
-  sql: (text) =>
-    withClient(cluster.superuser(id), async (client) => {
-      const results = [await client.query({ text, rowMode: "array" })].flat();
-      return (results.at(-1)?.rows ?? []).map(([first]) => String(first)).join("\n");
-    }),
-});
+async function placeIn(cluster: TestCluster): Promise<Place> {
+  await cluster.waitUntilWhole(180_000);
+  const leader = await cluster.leader();
+  const url = gatewayUrl(cluster.open) ?? "";
+  return {
+    cluster,
+    url,
+    app: sqlAt(url),
+    admin: sqlAt(asAdmin(url)),
+    followers: cluster.ids.filter((id) => id !== leader).map((id) => sqlAt(cluster.superuser(id))),
+    leadersLog: () => cluster.log(leader, "postgres"),
+  };
+}
 
 /** On a busy machine the killed node may be back before an election, and lead again. */
 async function killLeader(cluster: TestCluster): Promise<void> {
@@ -52,25 +40,70 @@ async function killLeader(cluster: TestCluster): Promise<void> {
   throw new Error(`${first} was killed ten times and leads again`);
 }
 
+async function killUnderLoad(t: Test, cluster: TestCluster): Promise<void> {
+  const place = await placeIn(cluster);
+  await place.app(loadSchema);
+  await makeSlot(t, place, "load");
+  const { acknowledged, stop } = startLoad(place.url);
+  t.teardown(stop);
+  const moreRows = (what: string): Promise<void> => {
+    const wanted = acknowledged.length + 100;
+    return until(t, what, async () => acknowledged.length >= wanted);
+  };
+  await moreRows("clients write");
+  await killLeader(cluster);
+  await moreRows("and go on with the next leader");
+  await stop();
+
+  const missingIn = (found: string): number[] => {
+    const ids = new Set(found.split("\n").map(Number));
+    return acknowledged.filter((id) => !ids.has(id));
+  };
+  const byIndex = {
+    load_v: "select (select n.id from load n order by n.v <-> load.v limit 1) from load",
+    load_g: "select id from load where g && st_makeenvelope(0, 0, 1e9, 2)",
+  };
+  for (const [index, query] of Object.entries(byIndex)) {
+    const settings = "set enable_seqscan = off; set hnsw.ef_search = 200";
+    t.match(await place.app(`${settings}; explain ${query}`), index);
+    t.same(missingIn(await place.app(`${settings}; ${query}`)), [], `${index} has each acknowledged row`);
+  }
+  const changes = await place.admin(changesOf("load", "load"));
+  const decoded = [...changes.matchAll(/"columnvalues":\[(\d+),/g)].map(([, id]) => id).join("\n");
+  t.same(missingIn(decoded), [], "and so has the slot of wal2json");
+}
+
 t.test("extensions", async (t) => {
-  const cluster = await TestCluster.start(t, { asMachines: false, settings, backup: true });
+  t.same(
+    Object.keys(trials),
+    catalogue.map(({ name }) => name),
+    "each extension has a trial",
+  );
+  await buildCatalogue(t);
+  // This is the only setting that isn't the catalogue's. The worker's default is an hour.
+  const settings = { "pg_partman_bgw.interval": "5" };
+  const cluster = await TestCluster.start(t, { asMachines: false, gateway: true, settings, backup: true });
+  await waitForBackups(cluster, "the first backup", ({ last }) => last !== null, 300_000);
+  const superuser = sqlAt(cluster.superuser(await cluster.leader()));
+  await superuser(`create role ${admin.name} superuser login password '${admin.password}'`);
+  await addCatalogue(t, cluster.dir);
+
   const tryAll = async (step: "before" | "after"): Promise<void> => {
     for (const [name, trial] of Object.entries(trials)) {
-      await cluster.waitUntilWhole(180_000);
-      const leader = await cluster.leader();
-      const followers = cluster.ids.filter((id) => id !== leader).map((id) => server(cluster, id));
-      await t.test(`${name}, ${step} the kill`, (t) => trial[step](t, server(cluster, leader), followers));
+      await t.test(`${name}, ${step} the kill`, async (t) => trial[step](t, await placeIn(cluster)));
     }
   };
-  await waitForBackups(cluster, "the first backup", ({ last }) => last !== null, 300_000);
   await tryAll("before");
-  await killLeader(cluster);
+  await t.test("the leader is killed under load", (t) => killUnderLoad(t, cluster));
   await tryAll("after");
 
-  const copy = await restored(t, cluster, ["latest", "--check"], /^pg_cron starts no jobs until .*\n$/);
-  const { sql } = server(copy, await copy.leader());
-  t.equal(await sql("show cron.launch_active_jobs"), "off", "a restore starts no jobs");
-  for (const [table, rows] of Object.entries({ items: 501, parts: 2, places: 901, readings: 49 })) {
-    t.equal(await sql(`select count(*) from ${table}`), String(rows), `a restore has ${table}`);
-  }
+  await t.test("a restore from a backup that is older than the extensions", async (t) => {
+    const copy = await restored(t, cluster, ["latest", "--check"], /^pg_cron starts no jobs until .*\n$/);
+    const sql = sqlAt(copy.superuser(await copy.leader()));
+    t.equal(await sql("show cron.launch_active_jobs"), "off", "it starts no jobs");
+    for (const [table, rows] of Object.entries({ items: 501, parts: 2, places: 901, bloated: 300 })) {
+      t.equal(await sql(`select count(*) from ${table}`), String(rows), `it has ${table}`);
+    }
+    t.equal(await sql(nearest), "0\n250", "and answers the same vector query");
+  });
 });

@@ -5,10 +5,13 @@
 import { existsSync } from "node:fs";
 import { chmod, rm } from "node:fs/promises";
 import path from "node:path";
-import { makePostgresTempDirectory } from "@quorate/common";
+import { makePostgresTempDirectory, run } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { Command, Option } from "commander";
-import { installExtensions } from "../extensions/install.ts";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { unpack } from "../../scripts/lib/bundles/archive.ts";
+import { makeBundle } from "../../scripts/lib/bundles/make.ts";
+import { terminalProgress } from "../../scripts/lib/progress.ts";
 import { judgeClient } from "./client-suite.ts";
 import { judgeExamples } from "./examples.ts";
 import type { Result } from "./exchange.ts";
@@ -72,12 +75,14 @@ const interrupted = new Promise<string>((resolve) => {
 const directory = await makePostgresTempDirectory("quorate-rest-");
 try {
   await chmod(directory, 0o755);
-  // All three schemas use PostGIS.
-  const { environment } = await installExtensions(["postgis-3", "postgis-3-scripts"], directory);
-  process.env["PROJ_DATA"] = environment.PROJ_DATA;
+  // All three schemas use PostGIS. This server has no sidecar, so a copy of the installation gets the files.
+  const { prefix } = await ensurePostgres();
+  const copy = path.join(directory, "postgres");
+  await run("cp", ["-a", prefix, copy], { timeoutMs: 300_000 });
+  await unpack((await makeBundle("postgis", { prefix, progress: terminalProgress("PostGIS") })).file, copy);
   const postgres = await startPostgres(
     { timezone: "UTC", autovacuum: "off", jit: "off", compute_query_id: "on" },
-    environment.QUORATE_BIN_DIR,
+    path.join(copy, "bin"),
   );
   try {
     await postgres.sql("create role trusted login noinherit");

@@ -9,7 +9,7 @@ export const commonErrors = defineErrors({
   bad_bundle_source: {
     means:
       "What was given as an extension is no name of the catalogue, Debian package, source directory or bundle that can be used.",
-    todo: "Correct it as the message says. Nothing was changed.",
+    todo: "Correct it as the message says (docs/extension-catalogue.md). Nothing was changed.",
   },
   bad_connection_string: {
     means: "A connection string is neither a postgresql:// URL nor a list like host=… user=….",

@@ -30,6 +30,10 @@ export type CatalogueEntry = {
   readonly small: boolean;
   readonly preload: readonly string[];
   readonly settings: Readonly<Record<string, string>>;
+  /** The SQL that creates it, if the role "app" should run that instead of a superuser. */
+  readonly createAsApp?: string;
+  /** What doesn't work in a sharded database. An operator who adds it to such a cluster is told. */
+  readonly limitWithShards?: string;
   /** The best first. A later one is used only if no earlier one can be had. */
   readonly releases: readonly CatalogueRelease[];
   /** For a source that has a `configure` script: its options, and the Debian packages that the build needs. */
@@ -121,6 +125,7 @@ export const catalogue: readonly CatalogueEntry[] = [
     preload: ["pg_cron"],
     // Without background workers a job logs in over TCP, for which it has no password.
     settings: { "cron.database_name": "app", "cron.use_background_workers": "on", ...moreWorkers },
+    limitWithShards: "a job of pg_cron fails if it uses a sharded table or changes the schema",
     releases: [
       {
         version: "1.6.8",
@@ -148,6 +153,9 @@ export const catalogue: readonly CatalogueEntry[] = [
     preload: ["pg_partman_bgw"],
     // Upstream advises against a superuser, and new partitions belong to the worker's role.
     settings: { "pg_partman_bgw.dbname": "app", "pg_partman_bgw.role": "app", ...moreWorkers },
+    createAsApp: "CREATE SCHEMA partman; CREATE EXTENSION pg_partman SCHEMA partman",
+    limitWithShards:
+      "pg_partman's background worker can't create partitions, so run partman.run_maintenance() regularly through a gateway",
     releases: [
       {
         version: "5.5.0",
@@ -198,6 +206,7 @@ export const catalogue: readonly CatalogueEntry[] = [
     small: true,
     preload: [],
     settings: {},
+    limitWithShards: "pg_repack is refused",
     releases: [
       {
         version: "1.5.3",

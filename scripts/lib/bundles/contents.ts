@@ -150,6 +150,13 @@ export type Known = Pick<BundleManifest, "major" | "builtFor" | "origin"> & {
 export async function describe(tree: string, known: Known): Promise<BundleManifest> {
   const binaries = await binariesIn(tree);
   const facts = [...binaries.values()];
+  const architectures = new Set(facts.map(({ architecture }) => architecture));
+  if (architectures.has(undefined) || architectures.size > 1) {
+    throw commonErrors.error(
+      "bundle_does_not_fit",
+      `${known.source} has code for another architecture than this machine's, which is ${process.arch}. Use a build for ${process.arch}.`,
+    );
+  }
   const modules = [...binaries].flatMap(([name, { isModule }]) =>
     isModule ? (/^lib\/([^/]+)\.so$/.exec(name)?.[1] ?? []) : [],
   );
@@ -158,13 +165,6 @@ export async function describe(tree: string, known: Known): Promise<BundleManife
   const [main] = names.toSorted((a, b) => a.length - b.length);
   if (main === undefined) {
     throw badSource(`${known.source} has neither an SQL extension nor a module for PostgreSQL.`);
-  }
-  const architectures = new Set(facts.map(({ architecture }) => architecture));
-  if (architectures.has(undefined) || architectures.size > 1) {
-    throw commonErrors.error(
-      "bundle_does_not_fit",
-      `${known.source} has code for another architecture than this machine's, which is ${process.arch}. Use a build for ${process.arch}.`,
-    );
   }
   const similar = findInCatalogue(main);
   const entry = known.entry ?? ((similar?.extensions[0] ?? similar?.name) === main ? similar : undefined);

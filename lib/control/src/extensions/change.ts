@@ -7,6 +7,7 @@ import { messageOf } from "@quorate/common";
 import { forMajor, type ListedBundle, listedBundleSchema } from "@quorate/config/internal/bundle-list.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import { z } from "zod";
+import { findInCatalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
 import { type Deployment, programsOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { coveredShards } from "../deployment/shard-set.ts";
@@ -238,13 +239,20 @@ async function finish(shards: Shards, verb: "add" | "update", bundle: BundleCont
       bundle,
     );
   }
+  const isSharded = shards[0].shard.file.shards !== undefined;
+  const { createAsApp, limitWithShards } = findInCatalogue(name) ?? {};
+  if (isSharded && limitWithShards !== undefined) {
+    warn(`warning: in a sharded database, ${limitWithShards} (docs/extension-catalogue.md).`);
+  }
   const main = extensions.find((each) => name.endsWith(each.name)) ?? extensions[0];
-  if (main !== undefined) {
+  if (createAsApp !== undefined) {
+    say(`To use it, create it as the role app: quorate psql -- -c ${shellWord(createAsApp)}`);
+  } else if (main !== undefined) {
     const sql = `CREATE EXTENSION ${/^[a-z_][a-z\d_]*$/.test(main.name) ? main.name : `"${main.name}"`}`;
     say(
-      shards[0].shard.file.shards === undefined
-        ? `To use it in a database, run: quorate psql --superuser -- -c ${shellWord(sql)}`
-        : `To use it in a sharded database, run ${sql} through a gateway, as a superuser (docs/extensions.md).`,
+      isSharded
+        ? `To use it in a sharded database, run ${sql} through a gateway, as a superuser (docs/extensions.md).`
+        : `To use it in a database, run: quorate psql --superuser -- -c ${shellWord(sql)}`,
     );
   }
 }
