@@ -54,6 +54,33 @@ test("a build starts afresh in the rubble of an interrupted one", async (t) => {
   t.match([...new Set(stages)], { length: 4, 1: /build\.log/ }, "a few steps, and where the rest is");
 });
 
+test("the quick rules optimize only hot code, and compile a file again that a header disturbs", async (t) => {
+  const source = (name: string) => `#include "postgres.h"\nint ${name}(void) { return 1; }\n`;
+  const top = t.testdir({
+    "quick.mk": readFileSync(path.join(repoRoot, "scripts/lib/postgres/quick.mk")),
+    include: { "postgres.h": "", "postgres_fe.h": "", "funcapi.h": "typedef int taken;\n" },
+    backend: {
+      Makefile: "subdir = src/backend/commands\nCFLAGS = -O2\nCPPFLAGS = -I../include\ngenerated-headers:\n",
+      "copy.c": source("copy"),
+      "view.c": source("view"),
+      "async.c": source("taken"),
+      "broken.c": source("broken()"),
+    },
+  });
+  const env = { MAKEFILES: path.join(top, "quick.mk"), MAKEFLAGS: "", LC_ALL: "C" };
+  const make = async (...args: string[]) =>
+    (await run("make", args, { cwd: path.join(top, "backend"), env, timeoutMs: 120_000 })).stdout;
+  await make("quick-headers");
+  t.notMatch(await make("-n", "copy.o"), / -Og /);
+  t.match(await make("-n", "view.o"), / -Og /);
+  t.equal(
+    await make("-s", "copy.o", "view.o", "async.o"),
+    "src/backend/commands/async.c: compiling it in the ordinary way\n",
+  );
+  t.ok(existsSync(path.join(top, "backend/async.o")));
+  await t.rejects(make("-s", "broken.o"), /broken\.c:2:.*error/);
+});
+
 test("a step is quiet, and its failure shows the end of the log", async (t) => {
   const directory = t.testdir();
   const step = { what: "compiling", log: path.join(directory, "log") };

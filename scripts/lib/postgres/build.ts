@@ -6,6 +6,7 @@
  *     install/        its installation, without our extension
  *     ext-<hash>/     a hard-linked copy of it with one state of the extension: what everybody runs
  *     ext-<hash>-assert/   the same, with the extension's assertions switched on
+ *     quick/          the rules of quick.mk, and the precompiled header for the extension
  *     build.log, ext-<hash>.log
  *     complete.json   written last: without it the rest is rubble of an interrupted build
  *
@@ -81,7 +82,7 @@ const removeTree = (directory: string) => rm(directory, { recursive: true, force
 
 /** About as many as a whole build makes. */
 const expectedObjects = 1460;
-const countIntervalMs = 5000;
+const countIntervalMs = 10_000;
 
 /** Tells how far `work` is, by the object files in the tree. */
 async function counting(tree: string, tell: (done: number) => void, work: Promise<void>): Promise<void> {
@@ -95,6 +96,8 @@ async function counting(tree: string, tell: (done: number) => void, work: Promis
   }, countIntervalMs);
   await work.finally(() => clearInterval(timer));
 }
+
+const quickRulesIn = (directory: string): string => path.join(directory, "quick/quick.mk");
 
 export function isComplete(directory: string): boolean {
   return existsSync(path.join(directory, "complete.json"));
@@ -144,16 +147,39 @@ export async function buildPostgres(plan: BuildPlan, directory: string, progress
   const prefix = path.join(directory, "install");
   await command("configuring", "./configure", [`--prefix=${prefix}`, ...plan.configure, "--quiet"]);
   const make = ["--no-print-directory", "-s"];
+  const jobs = `-j${availableParallelism()}`;
+  const rules = quickRulesIn(directory);
+  const quick: string[] = [];
+  progress("compiling", 0);
   if (plan.variant === "release") {
     // Backtraces keep their functions and lines. Describing the variables, too, takes a third of the compiler's time.
     make.push("COPT=-g1");
+    await command("adding rules", "install", [
+      "-D",
+      "-m",
+      "644",
+      path.join(import.meta.dirname, "quick.mk"),
+      rules,
+    ]);
+    quick.push(`MAKEFILES=${rules}`);
+    // Without them the build only takes longer. If the cause matters, the next step reports it.
+    await command("precompiling headers", "env", [
+      ...quick,
+      "make",
+      jobs,
+      ...make,
+      "-C",
+      "src/backend",
+      "quick-headers",
+    ]).catch(() => removeTree(path.dirname(rules)));
   }
-  progress("compiling", 0);
   await counting(
     tree,
     (done) => progress("compiling", done),
-    command("compiling", "make", [`-j${availableParallelism()}`, ...make, "world-bin"]),
+    command("compiling", "env", [...quick, "make", jobs, ...make, "world-bin"]),
   );
+  // The extension needs only "hot-shared".
+  await Promise.all(["hot", "cold", "cold-shared"].map((kind) => removeTree(path.join(rules, "..", kind))));
   progress("installing");
   await command("installing", "make", [...make, "install-world-bin"]);
   // Or a power cut could leave a build that is called complete, and has empty files.
@@ -210,6 +236,10 @@ export async function buildExtension(
   const pgConfig = `PG_CONFIG=${path.join(fresh, "bin/pg_config")}`;
   // PostgreSQL lets an extension with assertions run in a server without them. -O0 makes this second build cheap.
   const options = asserts ? ["COPT=-DUSE_ASSERT_CHECKING -O0"] : [];
+  if (!asserts && existsSync(quickRulesIn(directory))) {
+    // Not by MAKEFILES, because PGXS looks for the sources beside the first makefile.
+    options.push("-f", "Makefile", "-f", quickRulesIn(directory));
+  }
   const jobs = `-j${availableParallelism()}`;
   await stage("compiling the extension", "make", [jobs, "--no-print-directory", pgConfig, ...options]);
   await stage("installing the extension", "make", ["--no-print-directory", pgConfig, "install"]);
