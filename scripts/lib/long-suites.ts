@@ -303,6 +303,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 60,
   },
   {
+    name: "release-archive",
+    what: "an archive without root or a compiler: pgvector, the loss of all machines, a restore, and `npm start`",
+    needs: bothMajors,
+    files: ["tests/long/release-archive.ts"],
+    timeoutMinutes: 40,
+  },
+  {
     name: "providers",
     what: "one scenario in a directory, on machines and in a fleet, with and without shards",
     needs: clusters,

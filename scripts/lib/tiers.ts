@@ -84,6 +84,7 @@ export const releaseOnlySuites: readonly string[] = [
   "logins",
   "npm",
   "orms",
+  "release-archive",
   "suspend-drivers",
   "trial",
   "upgrade-long",
