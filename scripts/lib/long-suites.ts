@@ -175,8 +175,8 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "added-extensions",
     what: "added extensions in restores, new shards, a fleet and major upgrades",
-    needs: bothMajors,
-    files: ["tests/added-extensions/{restores,shards,fleet,majors}.ts"],
+    needs: [...bothMajors, "earlier-release"],
+    files: ["tests/added-extensions/{restores,shards,sources,fleet,majors}.ts"],
     timeoutMinutes: 40,
   },
   {

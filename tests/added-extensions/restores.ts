@@ -24,7 +24,10 @@ await t.test("machines come back, and are all lost", async (test) => {
   await on.powerOff(3);
   const added = await on.run(1, `extension add ${writeTiny(test, { onLoad })} --preload tiny`);
   test.match(added, { code: 0, stderr: /Postgres doesn't run on n3/ });
-  await on.sql(await leader(), tinyTableSql);
+  const first = await leader();
+  for (const sql of tinyTableSql.split(";")) {
+    await on.sql(first, sql);
+  }
 
   writeFileSync(broken, "");
   on.boot(3);

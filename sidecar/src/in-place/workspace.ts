@@ -296,7 +296,8 @@ export class UpgradeWorkspace {
   async #pgUpgrade(old: string, more: readonly string[]): Promise<void> {
     const { upgraded, work } = this.#paths;
     const places = ["-b", this.#config.postgres.binDir, "-d", old, "-D", upgraded, "-s", libpqHost(work)];
-    const args = [...places, "--username=postgres", `--new-port=${port}`, ...more];
+    // Without -B, pg_upgrade would follow the link to itself, and start a server that lacks the added extensions.
+    const args = [...places, "-B", this.#binDir, "--username=postgres", `--new-port=${port}`, ...more];
     const { code, stdout, stderr } = await this.#run(join(this.#binDir, "pg_upgrade"), args, {
       okCodes: [0, 1],
     });

@@ -1,0 +1,71 @@
+/** Sources that need no PostgreSQL on the operator's machine, the offer of an import, and a node of an earlier release. */
+import { chmodSync, cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { run } from "@quorate/common";
+import { unpack } from "@quorate/config/internal/bundle-unpack.ts";
+import { makeView } from "@quorate/config/internal/bundle-view.ts";
+import { defaultMajor } from "@quorate/config/majors.ts";
+import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
+import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { ensureRelease, release02 } from "@quorate/lab/machines/releases.ts";
+import t from "tap";
+import { makeBundle } from "../../scripts/lib/bundles/make.ts";
+import { ask } from "../lib/in-place.ts";
+import { LoopbackMachines } from "../lib/loopback-machines.ts";
+import { writeTiny } from "../lib/tiny-extension.ts";
+
+t.setTimeout(0);
+
+await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
+  const root = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  chmodSync(root, 0o755);
+  t.teardown(() => rmSync(root, { recursive: true, force: true }));
+  const at = (name: string): string => path.join(root, name);
+  const binDir = await postgresPrograms();
+  const made = async (name: string) => (await makeBundle(writeTiny(test, { name }), { prefix: path.dirname(binDir) })).file;
+
+  // An installation that ships a bundle under a name of the catalogue.
+  cpSync(await made("hypopg"), at("shipped/share/quorate/bundles/hypopg.tar.gz"));
+  process.env["QUORATE_BIN_DIR"] = await makeView(at("postgres"), binDir, [at("shipped")]);
+  await unpack(await made("packaged"), at("tree"));
+  cpSync(at("tree/lib"), at(`deb/usr/lib/postgresql/${defaultMajor}/lib`), { recursive: true });
+  cpSync(at("tree/share"), at(`deb/usr/share/postgresql/${defaultMajor}`), { recursive: true });
+  mkdirSync(at("deb/DEBIAN"));
+  const control = `Package: postgresql-${defaultMajor}-packaged\nVersion: 1-1\nArchitecture: all\nMaintainer: Quorate\nDescription: test\n`;
+  writeFileSync(at("deb/DEBIAN/control"), control);
+  await run("dpkg-deb", ["--build", at("deb"), at("packaged.deb")]);
+  const file = await made("filed");
+
+  const on = await LoopbackMachines.start(test, 1, false);
+  const old = await TestCluster.start(test, { nodes: 1, asMachines: false });
+  // From here on, a command that looks for PostgreSQL on its own machine fails.
+  process.env["QUORATE_BIN_DIR"] = at("nothing");
+  test.teardown(() => void delete process.env["QUORATE_BIN_DIR"]);
+
+  await run(process.execPath, [quorateBin, "extension", "add", "hypopg", "--dir", old.dir]);
+  await ask(old, "create extension hypopg");
+  const checked = await on.run(1, `import check ${old.url("n1")} --database other`);
+  test.match(checked.stdout, /blocks .*lacks the extensions: hypopg.*quorate extension add hypopg/s);
+  await old.down();
+
+  for (const [source, name] of [
+    ["hypopg", "hypopg"],
+    [at("packaged.deb"), "packaged"],
+    [file, "filed"],
+  ]) {
+    await on.done(1, `extension add ${source}`);
+    await on.sql(1, `create extension ${name}`);
+    test.same(await on.sql(1, `select ${name}_twice(21)`), [42], name);
+  }
+  test.match(await on.run(1, "extension add postgis --prebuilt"), { code: 1, stderr: /has no prebuilt postgis/ });
+});
+
+await t.test("a node of release 0.2 is named, and nothing changes", async (test) => {
+  const on = await LoopbackMachines.start(test, 1, false, await ensureRelease(release02));
+  on.release = undefined;
+  test.match(await on.run(1, "extension add pgvector"), {
+    code: 1,
+    stderr: /Quorate on n1 can't manage extensions.*cluster upgrade.*Nothing was changed/,
+  });
+});
