@@ -23,7 +23,8 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
   t.teardown(() => rmSync(root, { recursive: true, force: true }));
   const at = (name: string): string => path.join(root, name);
   const binDir = await postgresPrograms();
-  const made = async (name: string) => (await makeBundle(writeTiny(test, { name }), { prefix: path.dirname(binDir) })).file;
+  const made = async (name: string) =>
+    (await makeBundle(writeTiny(test, { name }), { prefix: path.dirname(binDir) })).file;
 
   // An installation that ships a bundle under a name of the catalogue.
   cpSync(await made("hypopg"), at("shipped/share/quorate/bundles/hypopg.tar.gz"));
@@ -58,7 +59,10 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
     await on.sql(1, `create extension ${name}`);
     test.same(await on.sql(1, `select ${name}_twice(21)`), [42], name);
   }
-  test.match(await on.run(1, "extension add postgis --prebuilt"), { code: 1, stderr: /has no prebuilt postgis/ });
+  test.match(await on.run(1, "extension add postgis --prebuilt"), {
+    code: 1,
+    stderr: /has no prebuilt postgis/,
+  });
 });
 
 await t.test("a node of release 0.2 is named, and nothing changes", async (test) => {
