@@ -54,7 +54,7 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
     ["hypopg", "hypopg"],
     [at("packaged.deb"), "packaged"],
     [file, "filed"],
-  ]) {
+  ] as const) {
     await on.done(1, `extension add ${source}`);
     await on.sql(1, `create extension ${name}`);
     test.same(await on.sql(1, `select ${name}_twice(21)`), [42], name);
