@@ -4,15 +4,15 @@
 quick_directory := $(dir $(lastword $(MAKEFILE_LIST)))
 
 # Code in which no query, commit, replication or backup spends time is compiled with -Og, in a third of the time.
+# Temporary tables, TRUNCATE and the rewrite of a table count as queries here.
 # A file that no pattern names, such as a new one in a directory of the server, keeps -O2.
 quick_cold := \
-	$(patsubst %,src/backend/catalog/%.o,dependency heap objectaddress pg_aggregate pg_attrdef pg_cast pg_collation \
-		pg_constraint pg_conversion pg_depend pg_namespace pg_operator pg_parameter_acl pg_proc pg_range pg_shdepend \
-		pg_type toasting) \
+	$(patsubst %,src/backend/catalog/%.o,objectaddress pg_aggregate pg_cast pg_collation pg_conversion pg_operator \
+		pg_parameter_acl pg_proc pg_range) \
 	$(patsubst %,src/backend/commands/%.o,aggregatecmds alter amcmds collationcmds comment conversioncmds dbcommands \
-		dropcmds event_trigger extension foreigncmds functioncmds indexcmds opclasscmds operatorcmds policy proclang \
-		publicationcmds schemacmds seclabel statscmds subscriptioncmds tablecmds tsearchcmds typecmds user view) \
-	$(patsubst %,src/backend/%.o,parser/parse_utilcmd rewrite/rewriteDefine rewrite/rewriteRemove \
+		dropcmds extension foreigncmds functioncmds indexcmds opclasscmds operatorcmds policy proclang \
+		publicationcmds schemacmds seclabel statscmds subscriptioncmds tsearchcmds typecmds user view) \
+	$(patsubst %,src/backend/%.o,rewrite/rewriteDefine rewrite/rewriteRemove \
 		utils/adt/hbafuncs utils/adt/pg_upgrade_support utils/misc/help_config) \
 	$(patsubst %,src/bin/%/%,initdb pg_amcheck pg_archivecleanup pg_config pg_controldata pg_ctl pg_resetwal \
 		pg_rewind pg_upgrade pg_walsummary scripts) \
