@@ -32,6 +32,8 @@ export const hostConfigSchema = z.strictObject({
   keeper: z.array(seatSchema).min(1),
   /** Where its backups are. A restore gives it another place. */
   keeperRepository: labelSchema.default("fleet"),
+  /** The major version of PostgreSQL for new clusters. Fleets of earlier releases have none, and use the hosts' default. */
+  major: z.int().optional(),
   /** As `fleet.domain` of its gateway. */
   domain: z.string().optional(),
   /** The section of sidecar.json, without program and key. Its paths are relative to the host's directory. */

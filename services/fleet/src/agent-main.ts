@@ -14,6 +14,7 @@ import {
   keepLogsBounded,
   killLeftover,
   livePid,
+  messageOf,
   readToEdit,
   run,
   runningRelease,
@@ -35,7 +36,7 @@ import {
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { letPostgresRead, writeJson } from "@quorate/control/providers/local/files.ts";
 import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
-import { linesTo, reportByDefault } from "@quorate/control/report.ts";
+import { linesTo, reportByDefault, warn } from "@quorate/control/report.ts";
 import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import type { z } from "zod";
 import { digestOf } from "./digest.ts";
@@ -60,6 +61,10 @@ let host: Host = {
   binDir: await postgresPrograms(),
   pgbackrest: config.backup && (await pgbackrestProgram()),
 };
+if (config.major !== undefined) {
+  // The host must serve its present nodes even without these programs. An order that needs them names the remedy.
+  await postgresPrograms(config.major).catch((error: unknown) => warn(messageOf(error)));
+}
 leaveRootOn(dir);
 const own = hostNamed(config.hosts, config.id);
 const ports = hostPorts(own);

@@ -24,8 +24,6 @@ const fleetSchema = hostConfigSchema.omit({ id: true, domain: true }).extend({
   secret: z.string(),
   /** Of its own cluster, and of a database by default. */
   nodes: z.int().min(1).default(3),
-  /** The major version of PostgreSQL for new clusters. Fleets of earlier releases have none, and use the hosts' default. */
-  major: z.int().optional(),
   /** Its own cluster has been made. If that is ever empty, it needs a restore, not a second founding. */
   isFounded: z.boolean().default(false),
   /** Hosts that lose their nodes, and get no new ones. */

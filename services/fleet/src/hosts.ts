@@ -182,7 +182,7 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
 }
 
 const configOf = (
-  { version, hosts, keeper, keeperRepository, backup, formerBackups, names }: Fleet,
+  { version, hosts, keeper, keeperRepository, major, backup, formerBackups, names }: Fleet,
   id: FleetHost["id"],
 ): HostConfig => ({
   id,
@@ -194,6 +194,7 @@ const configOf = (
   keeperRepository,
   hosts,
   keeper,
+  major,
   backup,
   formerBackups,
 });
@@ -294,9 +295,6 @@ export async function init(options: InitOptions) {
   say(`Copy ${hostDir(fleet, "NAME")} to /var/lib/quorate/host on each new machine, and run there:`);
   say("  chown -R postgres: /var/lib/quorate/host && systemctl enable --now quorate-host");
   say("  or, without systemd: quorate fleet run DIRECTORY");
-  if (fleet.major !== undefined && fleet.major !== defaultMajor) {
-    say(`A machine without the Debian package first needs: quorate prepare --major ${fleet.major}`);
-  }
   say(`Then run here: quorate fleet up --dir ${shellWord(fleet.dir)}`);
   if (fleet.isFounded) {
     say("If it replaces a dead host, run this instead: quorate fleet remove DEAD_HOST");
@@ -323,7 +321,7 @@ async function startLocal(fleet: Fleet): Promise<string[]> {
     const script = 'mkdir -p -m 700 -- "$0" && [ "$(id -u)" = 0 ] && chown postgres: -- "$0"';
     spawn("/bin/sh", ["-c", script, path.join(fleet.dir, "backup")], { stdio: "ignore" }).unref();
     if (fleet.major !== undefined) {
-      await postgresPrograms(fleet.major); // an agent builds only the default
+      await postgresPrograms(fleet.major); // an agent builds it only when it starts
     }
   }
   for (const { id } of localHosts(fleet)) {
