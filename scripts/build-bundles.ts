@@ -8,16 +8,19 @@ import { catalogue } from "./lib/bundles/catalogue.ts";
 import { type Bundle, type BundleOptions, makeBundle } from "./lib/bundles/make.ts";
 import { terminalProgress } from "./lib/progress.ts";
 
+export const smallExtensions: readonly string[] = catalogue
+  .filter(({ small }) => small)
+  .map(({ name }) => name);
+
 /** Each of `sources` is a name of the catalogue or a path. None means the catalogue's small extensions. */
 export async function buildBundles(
   sources: readonly string[],
   out: string,
   options: BundleOptions,
 ): Promise<Bundle[]> {
-  const small = catalogue.filter((entry) => entry.small).map(({ name }) => name);
   await mkdir(out, { recursive: true });
   const bundles: Bundle[] = [];
-  for (const source of sources.length === 0 ? small : sources) {
+  for (const source of sources.length === 0 ? smallExtensions : sources) {
     const bundle = await makeBundle(source, options);
     const file = path.resolve(out, `${bundle.manifest.name}.tar.gz`);
     await copyFile(bundle.file, file);

@@ -254,6 +254,27 @@ t.test("names", async (t) => {
   await t.rejects(makeBundle(path.join(scratch, "hello"), { prefix: bare }), { code: "no_build_tools" });
 });
 
+t.test("the next release stands in for one that doesn't compile", async (t) => {
+  const folder = await directoryOf("tarballs", { README: "" });
+  const release = async (version: string, files: Files) => {
+    const file = path.join(folder, `${version}.tar.gz`);
+    await directoryOf(`fallback-${version}`, files);
+    await run("tar", ["-czf", file, "-C", scratch, `fallback-${version}`]);
+    return { version, sha256: await sha256Of(file), debian: `f/fallback/fallback_${version}.orig.tar.gz` };
+  };
+  const { "hello.o": _, ...clean } = hello;
+  const releases = [await release("2", { ...clean, "hello.c": "not C" }), await release("1", clean)];
+  const entry = { ...catalogue[0], name: "fallback", aliases: [], extensions: ["hello"], releases };
+  const entries = catalogue as CatalogueEntry[];
+  entries.push(entry as CatalogueEntry);
+  t.teardown(() => void entries.pop());
+  process.env["QUORATE_SOURCE_DIR"] = folder;
+  const said: string[] = [];
+  const { manifest } = await makeBundle("fallback", { prefix, progress: (text) => void said.push(text) });
+  t.equal(manifest.version, "1");
+  t.match(said.join("\n"), "fallback 2 doesn't compile here, so 1 is tried");
+});
+
 t.test("a source must have the pinned checksum", async (t) => {
   const folder = await directoryOf("sources", { "v2.tar.gz": "two", "any name.tgz": "one" });
   const release = async (version: string, file: string) => ({

@@ -6,14 +6,16 @@ import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
 import { machine, tmpdir } from "node:os";
 import path from "node:path";
-import { messageOf, run } from "@quorate/common";
+import { commonErrors, messageOf, run } from "@quorate/common";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { type Test, test } from "tap";
+import type { Bundle } from "../lib/bundles/make.ts";
 import { silent } from "../lib/progress.ts";
 import { launcherOf } from "../lib/release/archive.ts";
 import { archivedPostgres, cachedArchive, installArchive } from "../lib/release/archive-cache.ts";
 import { copyVerified, parseSource } from "../lib/release/archive-source.ts";
 import { writeRelease } from "../lib/release/directory.ts";
+import { addExtensions } from "../lib/release/extensions.ts";
 import { type Manifest, mismatchOf, thisHost } from "../lib/release/manifest.ts";
 import { provenanceOf, stateOf } from "../lib/release/provenance.ts";
 import { repoRoot } from "../lib/repo.ts";
@@ -82,6 +84,9 @@ test("an archive is unpacked once, and later commands and running nodes find it"
   ]);
   t.equal(again.directory, directory);
   t.equal(postgresInUse(), "first");
+  fs.rmSync(`${cache}/locks`, { recursive: true });
+  await installArchive(first, silent);
+  t.notOk(fs.existsSync(`${cache}/locks`), "a user who can't write to the cache can name it again");
   t.notOk(fs.existsSync(`${directory}/node_modules`), "only the compiled programs are kept");
   t.equal(fs.readFileSync(`${cache}/native/batch.node`, "utf8"), "addon");
   t.equal(archivedPostgres(17), undefined, "a major that it lacks is built");
@@ -170,6 +175,11 @@ test("an archive at a URL", async (t) => {
   );
   t.match(refusal, /HTTP status 401/);
   t.notMatch(refusal, /secret/);
+  // The name is reserved, and the refusal comes before any lookup.
+  await t.rejects(
+    installArchive("http://files.invalid/q.tar.gz", silent),
+    /over plain HTTP.*append #sha256=/,
+  );
   t.equal(cachedArchive(), undefined);
 
   await installArchive(`${url}/served/q.tar.gz`, silent);
@@ -251,4 +261,33 @@ test("a release appears whole or not at all, and an unverified one is marked", a
   await writeRelease(`${place}/trial`, { ...label, objections: ["It is stale."] }, make);
   t.same(fs.readdirSync(`${place}/trial`).sort(), ["CONTENTS.md", "SHA256SUMS", "q.unverified.tar.gz"]);
   t.match(fs.readFileSync(`${place}/trial/CONTENTS.md`, "utf8"), /\(unverified\).*- It is stale\./s);
+});
+
+test("a verified release has every small extension, and none with known faults", async (t) => {
+  const namesIn = async (isVerified: boolean, pgvector: "good" | "faulty" | "missing") => {
+    const build = async ([name]: readonly string[]) => {
+      const state = name === "pgvector" ? pgvector : "good";
+      if (state === "missing") {
+        throw commonErrors.error("no_extension_source", "No source was found.");
+      }
+      const warnings: readonly string[] = state === "faulty" ? ["It has a hole."] : [];
+      return [{ manifest: { version: "1", major: 18, warnings } } as Bundle];
+    };
+    const components = await addExtensions(
+      "unused",
+      isVerified,
+      { prefix: "unused", progress: silent },
+      build,
+    );
+    return components.map(({ name }) => name.split(" ")[0]);
+  };
+  const all = await namesIn(true, "good");
+  t.ok(all.includes("pgvector"));
+  await t.rejects(namesIn(true, "faulty"), /It has a hole\. A verified release doesn't ship that version/);
+  await t.rejects(namesIn(true, "missing"), { code: "no_extension_source" });
+  t.same(await namesIn(false, "faulty"), all);
+  t.same(
+    await namesIn(false, "missing"),
+    all.filter((name) => name !== "pgvector"),
+  );
 });

@@ -11,7 +11,7 @@ import { existsSync } from "node:fs";
 import { copyFile, mkdir, mkdtemp, readdir, readFile, rename, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { assert, run } from "@quorate/common";
+import { assert, codeOf, messageOf, run } from "@quorate/common";
 import { type BundleManifest, manifestFile } from "@quorate/config/internal/bundle.ts";
 import { cacheRoot, makeCacheDirectory, withLock } from "../cache.ts";
 import { sha256Of } from "../postgres/source.ts";
@@ -148,13 +148,22 @@ async function fromCatalogue(entry: CatalogueEntry, context: Context): Promise<B
   await assertCanCompile({ name, target, configure });
   await unpackSource(source, context);
   const origin = { kind: "catalogue", sha256: release.sha256 } as const;
-  const bundle = await build(
-    entry,
-    { source: name, entry, version: release.version, warnings, origin },
-    context,
-  );
-  await writeFile(note, bundle.sha256);
-  return bundle;
+  try {
+    const known = { source: name, entry, version: release.version, warnings, origin };
+    const bundle = await build(entry, known, context);
+    await writeFile(note, bundle.sha256);
+    return bundle;
+  } catch (error) {
+    const rest = { ...entry, releases: entry.releases.slice(entry.releases.indexOf(release) + 1) };
+    const [next] = releasesFor(rest, target.major);
+    if (next === undefined || codeOf(error) !== "build_failed") {
+      throw error;
+    }
+    progress(
+      `${messageOf(error)}\n${name} ${release.version} doesn't compile here, so ${next.version} is tried`,
+    );
+    return fromCatalogue(rest, { ...context, work: await mkdtemp(path.join(context.work, "next-")) });
+  }
 }
 
 async function fromSource(source: string, context: Context): Promise<Bundle> {

@@ -146,6 +146,11 @@ async function install(source: ArchiveSource, progress: Progress): Promise<Cache
   }
   const host = thisHost();
   const name = sha256.slice(0, 16);
+  const chosen = cachedArchive();
+  if (chosen?.origin === source.shown && path.basename(chosen.directory) === name) {
+    // Nothing is written, because root may have prepared the cache for a user who can only read it.
+    return chosen;
+  }
   const directory = path.join(makeCacheDirectory("archives"), name);
   const work = async (): Promise<CachedArchive> => {
     if (!existsSync(directory)) {

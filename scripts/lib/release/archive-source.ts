@@ -44,7 +44,23 @@ export function parseSource(text: string): ArchiveSource {
   return { place: url, shown: url.origin + url.pathname, name, ...checksum };
 }
 
-type Opened = { readonly chunks: AsyncIterable<Uint8Array>; readonly bytes: number | undefined };
+type Opened = {
+  readonly chunks: AsyncIterable<Uint8Array>;
+  readonly bytes: number | undefined;
+  /** Where the answer came from, after any redirects. */
+  readonly url?: URL;
+};
+
+/** Refuses a list of checksums that anybody on the network could have replaced, together with the archive. */
+function assertProtected(url: string | URL | undefined): void {
+  if (
+    url instanceof URL &&
+    url.protocol === "http:" &&
+    !/^(localhost|\[::1\]|127(\.\d+){3})$/.test(url.hostname)
+  ) {
+    throw new Error("it would come over plain HTTP, which doesn't protect it from being replaced");
+  }
+}
 
 function openFile(file: string): Opened {
   const stat = statSync(file, { throwIfNoEntry: false });
@@ -87,7 +103,11 @@ async function openUrl(given: URL, silenceMs: number): Promise<Opened> {
       clearTimeout(timer);
     }
   }
-  return { chunks: chunks(), bytes: Number(response.headers.get("content-length")) || undefined };
+  return {
+    chunks: chunks(),
+    bytes: Number(response.headers.get("content-length")) || undefined,
+    url: new URL(response.url),
+  };
 }
 
 const open = async (place: string | URL, silenceMs: number): Promise<Opened> =>
@@ -124,7 +144,9 @@ export async function expectedChecksum(source: ArchiveSource, silenceMs = defaul
   const todo = `Put the release's ${checksumsName} beside the archive, or append #sha256=CHECKSUM to the archive's location.`;
   let text: string;
   try {
-    const { chunks } = await open(list, silenceMs);
+    assertProtected(list);
+    const { chunks, url } = await open(list, silenceMs);
+    assertProtected(url);
     text = await readText(atMost(maxChecksumsBytes, chunks));
   } catch (error) {
     throw new Error(

@@ -2,10 +2,8 @@
 import { existsSync } from "node:fs";
 import { symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
-import { buildBundles } from "../../build-bundles.ts";
 import { ensurePostgres } from "../../build-postgres.ts";
 import { ensurePgbackrest } from "../../pgbackrest.ts";
-import { shippedBundle } from "../bundles/make.ts";
 import { contentsOf } from "../deb.ts";
 import {
   addDependencies,
@@ -20,6 +18,7 @@ import { pinnedReleases } from "../postgres/release.ts";
 import { makeWrapper } from "../private-root.ts";
 import type { Progress } from "../progress.ts";
 import { repoRoot } from "../repo.ts";
+import { addExtensions } from "./extensions.ts";
 import { type Component, glibcVersion, type Manifest, manifestName, nativeSourcesHash } from "./manifest.ts";
 
 /** What the maker of a package or a release decides. */
@@ -56,17 +55,6 @@ async function addPgbackrest(root: string): Promise<Component> {
   await copy(path.resolve(command, "../../root"), own, (file) => !unused.test(file));
   await makeWrapper(own, path.join(root, "pgbackrest/bin/pgbackrest"), "usr/bin/pgbackrest");
   return { name: "pgBackRest", version, license: "MIT" };
-}
-
-/** With these, `quorate extension add` needs no compiler. They are built for `prefix`, and go into its copy, `target`. */
-async function addExtensions(prefix: string, target: string, progress: Progress): Promise<Component[]> {
-  const bundles = await buildBundles([], path.dirname(shippedBundle(target, "any")), { prefix, progress });
-  return bundles.map(({ manifest: { name, version, major, warnings } }) => {
-    for (const warning of warnings) {
-      progress(`warning: ${warning}`);
-    }
-    return { name: `${name} (for PostgreSQL ${major})`, version, ...(warnings.length > 0 && { warnings }) };
-  });
 }
 
 async function npmPackages(): Promise<Component[]> {
@@ -109,7 +97,7 @@ export async function addInstallation(
     postgres[major] = build.version;
     components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL" });
     if (edition.extensions) {
-      components.push(...(await addExtensions(build.prefix, target, progress)));
+      components.push(...(await addExtensions(target, verified, { prefix: build.prefix, progress })));
     }
   }
   await symlink("postgres", path.join(root, "postgres-18"));
