@@ -37,7 +37,7 @@ const freeMegabytes = (): number => {
 shell("ip link set lo up; ip address add 10.77.0.1/32 dev lo");
 shell(`truncate -s ${3 * megabytes + 2_000}M image; mkfs.xfs -q image; mkdir disk; mount -o loop image disk`);
 ends.defer(() => shell("umount --lazy disk"));
-await quorate("fleet init --host h1=10.77.0.1/a --no-backup");
+await quorate("fleet init --host h1=10.77.0.1/a --no-backup --major 18");
 shell("cp -r fleet/hosts/h1 disk/; chown -R postgres: disk/h1");
 const owner = statSync(`${dir}/disk/h1`);
 const service = spawn(process.execPath, [main, "fleet", "run", `${dir}/disk/h1`], {
