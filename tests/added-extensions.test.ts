@@ -1,9 +1,11 @@
 /** The short form. `npm test -- --suite added-extensions` has restores, shards, a fleet and major upgrades. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { existsSync, readdirSync, rmSync } from "node:fs";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { done, quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";
 import { ask } from "./lib/in-place.ts";
 import { answers, tinyAnswerSql, tinyTableSql, writeTiny } from "./lib/tiny-extension.ts";
@@ -58,6 +60,26 @@ async function refusals(test: Test, cluster: TestCluster): Promise<void> {
   await test.rejects(ask(cluster, insert, "postgres"), /violates check constraint/);
 }
 
+/** Presses Ctrl-C as soon as the cluster has the new list. Returns what `status` and `extension list` say then. */
+async function cancelled(test: Test, cluster: TestCluster, ...args: string[]): Promise<string[]> {
+  const child = spawn(process.execPath, [quorateBin, "extension", ...args, "--dir", cluster.dir]);
+  let said = "";
+  const listen = (chunk: Buffer): void => {
+    said += chunk;
+    if (!child.killed && said.includes("the cluster has stored the list of extensions")) {
+      child.kill("SIGINT");
+    }
+  };
+  child.stdout.on("data", listen);
+  child.stderr.on("data", listen);
+  const [code] = await once(child, "close");
+  test.ok(child.killed && code !== 0, said);
+  await cluster.waitUntilWhole();
+  const { stdout } = await quorate("status", "--dir", cluster.dir);
+  test.notMatch(stdout, /extension_bundles|cluster set/, "a node that waits for its turn is fit");
+  return [stdout, await done(test, cluster, "extension", "list")];
+}
+
 t.test("an extension reaches every node, whatever happens to them", async (test) => {
   const cluster = await TestCluster.start(test);
   const extension = (...args: string[]) => done(test, cluster, "extension", ...args);
@@ -73,7 +95,11 @@ t.test("an extension reaches every node, whatever happens to them", async (test)
     "no files without bundles",
   );
 
-  test.match(await extension("add", writeTiny(test), "--preload", "tiny"), /The cluster has tiny 1/);
+  const add = ["add", writeTiny(test), "--preload", "tiny"];
+  for (const text of await cancelled(test, cluster, ...add)) {
+    test.match(text, /Adding the extension tiny is unfinished.*"quorate extension add"/);
+  }
+  test.match(await extension(...add), /The cluster has tiny 1/);
   await ask(cluster, tinyTableSql);
   await allAnswer(tinyAnswerSql, 110);
   test.match(await extension("list"), /tiny +1 +\d+ +source +tiny +tiny +3 of 3/);

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { cp, mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { run } from "@quorate/common";
+import { messageOf, run } from "@quorate/common";
 import { majors } from "@quorate/config/majors.ts";
 import t from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
@@ -15,7 +15,7 @@ import {
   releasesFor,
 } from "../scripts/lib/bundles/catalogue.ts";
 import { filesBelow } from "../scripts/lib/bundles/contents.ts";
-import { makeBundle, shippedBundle } from "../scripts/lib/bundles/make.ts";
+import { makeBundle, shippedBundle, warningsAbout } from "../scripts/lib/bundles/make.ts";
 import { ensureExtensionSource } from "../scripts/lib/bundles/sources.ts";
 import { sha256Of } from "../scripts/lib/postgres/source.ts";
 import { silent } from "../scripts/lib/progress.ts";
@@ -203,6 +203,9 @@ t.test("a package that doesn't fit", async (t) => {
   await refused("other", { "usr/bin/other": "" }, /has no files for a PostgreSQL server/);
   const text = await directoryOf("text", { "a.deb": "<html>" });
   await t.rejects(bundleOf(path.join(text, "a.deb")), /is not a Debian package/);
+  const cut = await debOf("cut", { "usr/bin/long": "x".repeat(100_000) });
+  await writeFile(cut, (await readFile(cut)).subarray(0, 50_000));
+  t.match(await bundleOf(cut).catch(messageOf), /incomplete or damaged\. Download it again\.$/);
 });
 
 t.test("a bundle file", async (t) => {
@@ -223,6 +226,15 @@ t.test("a bundle file", async (t) => {
     /only regular files/,
   );
   await t.rejects(bundleOf(await repacked("tarball", { Makefile: "" })), /unpack it and name the directory/);
+  const cut = path.join(scratch, "cut.tar.gz");
+  await writeFile(cut, (await readFile(built.file)).subarray(0, 500));
+  await t.rejects(bundleOf(cut), /Download or copy it again/);
+});
+
+t.test("the warning about an old version names a way without a compiler", async (t) => {
+  const entry = findInCatalogue("pgvector") as CatalogueEntry;
+  const warnings = entry.releases.flatMap((release) => warningsAbout(entry, release, major));
+  t.match(warnings, [/known faults.*needs a compiler.*on another machine/]);
 });
 
 t.test("names", async (t) => {

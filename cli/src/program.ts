@@ -1,7 +1,9 @@
 /** The commands of `quorate`, their options and their help; what they do is in the table of control/. */
 
+import { codeOf, messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { defaultNodes, defaultZones } from "@quorate/control/deployment/places.ts";
+import { cliErrors } from "@quorate/control/error-codes.ts";
 import {
   defaultBasePort,
   defaultPolicy,
@@ -388,7 +390,14 @@ function addBackups(program: Command): void {
     .option("--dry-run", "show which backup and which WAL would be used, and change nothing")
     .option("--json", "print the result as a JSON object")
     .action(async (word: string | undefined, { set: _, ...options }) => {
-      await run(options.fromBackup === undefined ? "restore" : "restore --from-backup", { ...options, word });
+      const name = options.fromBackup === undefined ? "restore" : "restore --from-backup";
+      await run(name, { ...options, word }).catch((error: unknown) => {
+        const advice =
+          'If the cluster is lost, add --from-backup FILE with the saved output of "quorate secret backup" (docs/backup.md)';
+        throw name === "restore" && codeOf(error) === "no_cluster"
+          ? cliErrors.error("no_cluster", `${messageOf(error)}. ${advice}`)
+          : error;
+      });
     });
   const backup = program
     .command("backup")

@@ -122,3 +122,16 @@ t.test("it starts the other programs, too", (t) => {
   }
   t.end();
 });
+
+t.test("a restore of a lost cluster says which file it needs", async (test) => {
+  const bin = fileURLToPath(new URL("../bin/quorate.js", import.meta.url));
+  const dir = test.testdir();
+  const restore = (...args: string[]): string =>
+    spawnSync(process.execPath, [bin, "restore", "latest", "--dry-run", ...args], { encoding: "utf8" })
+      .stderr;
+  test.match(
+    restore("--dir", dir),
+    /there is no cluster in .*If the cluster is lost, add --from-backup FILE/,
+  );
+  test.match(restore("--from-backup", dir), /is a directory, .* saved output of "quorate secret backup"/);
+});

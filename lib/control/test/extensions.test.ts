@@ -1,6 +1,8 @@
+import { withBundles } from "@quorate/config/internal/bundle-list.ts";
 import t from "tap";
 import { mergeAnswers } from "../src/extensions/list.ts";
 import { commandsToAdd } from "../src/extensions/sources.ts";
+import { unfinishedChanges } from "../src/extensions/unfinished.ts";
 import { obstaclesTo, outdatedIn, type Use, usesBySettings } from "../src/extensions/uses.ts";
 
 const files = (version: string, ...updatesFrom: string[]) => ({
@@ -46,6 +48,21 @@ t.test("the list names every node that may lack a bundle", async (test) => {
     { label: "n5", answer: "earlier release" },
   ]);
   test.same(Object.keys(merged?.problems ?? {}), ["n2", "n3", "n4", "n5"]);
+});
+
+t.test("an unfinished change names the command that finishes it", async (test) => {
+  const list = (name: string, digit = "a") =>
+    withBundles({}, [{ name, major: 18, sha256: digit.repeat(64) }]);
+  for (const [previousSettings, settings, expected] of [
+    [{}, list("pgaudit"), /^Adding .* "quorate extension add pgaudit"\.$/],
+    [{}, list("own"), /^Adding the extension own .* "quorate extension add" and the same arguments\.$/],
+    [list("pgaudit"), list("pgaudit", "b"), /^Updating .* "quorate extension update" and the same source\.$/],
+    [list("own"), {}, /^Removing .* "quorate extension remove own"\.$/],
+    [list("own"), { ...list("own"), work_mem: "8MB" }, /^$/],
+    [null, list("own"), /^$/],
+  ] as const) {
+    test.match(unfinishedChanges({ settings, previousSettings }).join("\n"), expected);
+  }
 });
 
 t.test("an import offers one command for each bundle that its source needs", async (test) => {

@@ -1,5 +1,10 @@
 import t from "tap";
-import { acrossLeaderChanges, endingWithDoubts, mayLackCommits } from "../src/backups/newest-commits.ts";
+import {
+  acrossLeaderChanges,
+  endingWithDoubts,
+  mayLackCommits,
+  onlyFromArchive,
+} from "../src/backups/newest-commits.ts";
 import { endsBefore } from "../src/backups/restore.ts";
 import { linesTo, note, reportingTo } from "../src/report.ts";
 
@@ -38,4 +43,14 @@ t.test("a copy that may lack commits says so last, and in its result", async (t)
   t.match(lines.at(-1), /^THE COPY MAY LACK THE NEWEST COMMITS. No leader/);
   t.same(await copy(false), {});
   t.equal(lines.at(-1), "ready");
+});
+
+t.test("a finished copy from the archive alone warns once", async (t) => {
+  const lines: string[] = [];
+  const log = (line: string): void => void lines.push(line);
+  await reportingTo(linesTo({ log, error: log }), () =>
+    endingWithDoubts(async () => onlyFromArchive({ kind: "latest" }, { isReady: true })),
+  );
+  t.equal(lines.length, 1);
+  t.match(lines[0], /^THE COPY MAY LACK THE NEWEST COMMITS. --from-backup/);
 });

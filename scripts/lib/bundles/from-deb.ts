@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { mkdir, readdir, realpath, rm, symlink } from "node:fs/promises";
 import path from "node:path";
-import { commonErrors, run } from "@quorate/common";
+import { commonErrors, messageOf, run } from "@quorate/common";
 import type { BundleManifest } from "@quorate/config/internal/bundle.ts";
 import { sha256Of } from "../postgres/source.ts";
 import { addFile, badSource, collect, describe } from "./contents.ts";
@@ -116,9 +116,11 @@ export async function fromDeb(
   await mkdir(root);
   for (const deb of debs) {
     await dpkgDeb(["--extract", deb.file, root]).catch((cause: unknown) => {
-      throw commonErrors.error("bad_bundle_source", `${deb.file} can't be unpacked. Download it again.`, {
-        cause,
-      });
+      throw badSource(
+        messageOf(cause).includes("No space left")
+          ? `${deb.file} can't be unpacked, because the disk of ${work} is full. Make room, or set TMPDIR.`
+          : `${deb.file} can't be unpacked, so it is probably incomplete or damaged. Download it again.`,
+      );
     });
   }
   for (const deb of debs) {

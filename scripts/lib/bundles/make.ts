@@ -112,13 +112,13 @@ async function unpackSource({ release, tarball }: Source, { target, work }: Cont
   }
 }
 
-function warningsAbout(entry: CatalogueEntry, release: CatalogueRelease, major: number): string[] {
+export function warningsAbout(entry: CatalogueEntry, release: CatalogueRelease, major: number): string[] {
   const [best = release] = releasesFor(entry, major);
   if (release.warning === undefined) {
     return [];
   }
   const place = best.upstream ?? `Debian's ${path.basename(best.debian)}`;
-  const remedy = ` The source of ${best.version} could not be fetched when this bundle was built. Get ${place}, unpack it, and give its directory to "quorate extension update".`;
+  const remedy = ` The source of ${best.version} could not be fetched when this bundle was built. Get ${place}, unpack it, and give its directory to "quorate extension update", which needs a compiler. Without one, build a bundle from that directory on another machine, and give the command that file (docs/extension-catalogue.md#build-a-bundle-on-another-machine).`;
   return [release.warning + (best === release ? "" : remedy)];
 }
 

@@ -51,3 +51,17 @@ export function planLinks<Bundle extends Linked>(
   }
   return { linked, afterRestart };
 }
+
+type Named = { readonly name: string; readonly major: number };
+
+/**
+ * Whether a node that lacks this bundle only waits for its turn in a rollout, and so is as fit as it was before. That
+ * is so if the extension is new, or if the node runs another build of it. `before` is null outside of a rollout.
+ */
+export function waitsForItsTurn(
+  { name, major }: Named,
+  { before, linked }: { readonly before: readonly Named[] | null; readonly linked: readonly Linked[] },
+): boolean {
+  const isNew = before?.some((each) => each.name === name && each.major === major) === false;
+  return before !== null && (isNew || linked.some((each) => each.name === name));
+}

@@ -26,6 +26,7 @@ import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { waitsForItsTurn } from "./link-plan.ts";
 import { restartInTurn } from "./own-restart.ts";
 import { RunningView } from "./running-view.ts";
 import { BundleSupply } from "./supply.ts";
@@ -183,15 +184,22 @@ export class NodeBundles implements Part {
       return others;
     }
     const name = "extension_bundles";
+    const { previousSettings } = this.#options.recordStore.record;
+    const rollout = { before: previousSettings && bundlesIn(previousSettings), linked: this.#view.linked };
+    const due = this.listed.filter(
+      (each) => this.#found.problems.has(each.name) || !waitsForItsTurn(each, rollout),
+    );
     const lacks = [
-      ...this.listed.flatMap((each) => this.problemOf(each) ?? []),
+      ...due.flatMap((each) => this.problemOf(each) ?? []),
       ...this.#view.regained.map((library) => `${library} is waiting for a restart of Postgres`),
     ];
     const reason = (lacks.length > 0 ? lacks.join("; ") : (this.#rowsProblem ?? "")).replace(/\p{Cc}/gu, " ");
-    const mend =
-      'The node keeps trying, and restarts Postgres by itself. If this lasts, fix the cause, or run "quorate extension update" or "quorate extension remove" (docs/extensions.md).';
     // No database uses a new bundle before its rollout has ended, so the node may serve reads until then.
-    const isRolledOut = this.#options.recordStore.record.previousSettings === null;
+    const isRolledOut = previousSettings === null;
+    const restarts = isRolledOut
+      ? "and restarts Postgres by itself"
+      : "but restarts Postgres only when the unfinished change of extensions or settings continues";
+    const mend = `The node keeps trying, ${restarts}. If this lasts, fix the cause, or run "quorate extension update" or "quorate extension remove" (docs/extensions.md).`;
     const stops = isRolledOut ? (["lead", "read"] as const) : (["lead"] as const);
     return [
       ...others,

@@ -1,6 +1,6 @@
 import t from "tap";
 import { settingsWith, versionsLeadingTo, whyFilesClash } from "../../src/bundles/contents.ts";
-import { type Linked, planLinks } from "../../src/bundles/link-plan.ts";
+import { type Linked, planLinks, waitsForItsTurn } from "../../src/bundles/link-plan.ts";
 
 /** "a1" is the first build of "a". The bundle "p" is preloaded, and "s" has only SQL. */
 function bundle(sha256: string): Linked {
@@ -33,6 +33,14 @@ t.test("a running server takes only the changes that need no restart", async (te
     "the first one",
   );
   test.same(planLinks(["a"], [], undefined).afterRestart, [], "no restart helps while the files are missing");
+});
+
+t.test("a node that only waits for its turn in a rollout is fit", async (test) => {
+  const p = { name: "p", major: 18 };
+  test.ok(waitsForItsTurn(p, { before: [], linked: [] }), "a new extension");
+  test.ok(waitsForItsTurn(p, { before: [p], linked: [bundle("p1")] }), "an update");
+  test.notOk(waitsForItsTurn(p, { before: [p], linked: [] }), "it lacks what databases may use already");
+  test.notOk(waitsForItsTurn(p, { before: null, linked: [bundle("p1")] }), "it has missed the rollout");
 });
 
 t.test("update scripts lead over several steps, and only forwards", async (test) => {

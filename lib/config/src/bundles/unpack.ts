@@ -32,7 +32,7 @@ export async function unpack(file: string, tree: string, shownAs = file): Promis
   const common = ["--gzip", "--file", path.resolve(file), "--force-local"];
   const list = ["--list", "--verbose", "--numeric-owner", "--absolute-names", "--quoting-style=literal"];
   const listing = await run("tar", [...list, ...common], tarOptions).catch(() => {
-    throw notABundle("it is no .tar.gz, or it is damaged");
+    throw notABundle("it is no .tar.gz, or it is incomplete or damaged. Download or copy it again");
   });
   const members = listing.stdout
     .trimEnd()

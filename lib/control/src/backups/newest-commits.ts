@@ -95,12 +95,21 @@ export function mayLackCommits(why: string, isWanted = true): void {
   }
 }
 
-/** --from-backup never asks the original, which may be lost. An earlier target is reached, or refused. */
-export function onlyFromArchive({ kind }: Pick<ReplayTarget, "kind">): void {
-  if (kind === "latest") {
-    mayLackCommits(
-      '--from-backup reads only the archive (if the original still runs, "quorate restore latest" there archives the rest)',
-    );
+/**
+ * --from-backup never asks the original, which may be lost. An earlier target is reached, or refused. If the copy
+ * `isReady`, the warning of endingWithDoubts() follows at once, so that one is enough.
+ */
+export function onlyFromArchive({ kind }: Pick<ReplayTarget, "kind">, { isReady = false } = {}): void {
+  if (kind !== "latest") {
+    return;
+  }
+  const why =
+    '--from-backup reads only the archive (if the original still runs, "quorate restore latest" there archives the rest)';
+  const reasons = isReady ? doubts.getStore() : undefined;
+  if (reasons === undefined) {
+    mayLackCommits(why);
+  } else {
+    reasons.push(why);
   }
 }
 

@@ -4,7 +4,12 @@
  */
 import { hostname } from "node:os";
 import { messageOf } from "@quorate/common";
-import { forMajor, type ListedBundle, listedBundleSchema } from "@quorate/config/internal/bundle-list.ts";
+import {
+  bundlesIn,
+  forMajor,
+  type ListedBundle,
+  listedBundleSchema,
+} from "@quorate/config/internal/bundle-list.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { findInCatalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
@@ -268,7 +273,12 @@ export async function updateExtension(cluster: Deployment, options: SourceOption
 export async function removeExtension(cluster: Deployment, given: string, options: { dryRun?: boolean }) {
   const shards = await surveyAll(cluster);
   const [home] = shards;
-  const all = shards.flatMap(({ listed }) => listed);
+  // After a cancelled removal, only the settings from before it still list the extension.
+  const records = await Promise.all(shards.map(({ shard }) => askLeader(shard, "record", {})));
+  const all = [
+    ...shards.flatMap(({ listed }) => listed),
+    ...records.flatMap(({ previousSettings }) => bundlesIn(previousSettings)),
+  ];
   const contents = new Map(shards.flatMap((each) => [...each.contents]));
   const provides = ({ sha256 }: ListedBundle): boolean =>
     contents.get(sha256)?.extensions.some((each) => each.name === given) === true;

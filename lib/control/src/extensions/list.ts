@@ -1,12 +1,13 @@
 /** quorate extension list. It needs no leader, because it is also for finding out why a node isn't well. */
-import type { BundleContents } from "@quorate/proto/management.ts";
+import { type BundleContents, manage } from "@quorate/proto/management.ts";
 import { catalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
 import type { Shard } from "../deployment/deployment.ts";
-import { notRunning } from "../deployment/observe.ts";
+import { grpcAddress, notRunning } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { note } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { askNodes, type NodeBundles, nodeLabel } from "./rollout.ts";
+import { unfinishedChanges } from "./unfinished.ts";
 
 export type ListedExtension = {
   readonly name: string;
@@ -68,8 +69,18 @@ function linesOf(extensions: readonly ListedExtension[], nodeCount: number): str
   ];
 }
 
+/** Goes by the newest copy of the shard's record. A node that doesn't answer has its own line in the list. */
+async function unfinishedIn({ file }: Shard): Promise<string[]> {
+  const asked = await Promise.allSettled(file.nodes.map((node) => manage(grpcAddress(node), "record", {})));
+  const records = asked.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
+  const [newest] = records.sort((a, b) => b.version - a.version);
+  return newest === undefined ? [] : unfinishedChanges(newest);
+}
+
 export async function listExtensions(cluster: Shard) {
-  const asked = (await listedShards(cluster)).map(async (shard) =>
+  const shards = await listedShards(cluster);
+  const changes = Promise.all(shards.map(unfinishedIn));
+  const asked = shards.map(async (shard) =>
     (await askNodes(shard)).map(({ node, answer }) => ({ label: nodeLabel(shard, node.id), answer })),
   );
   const answers = (await Promise.all(asked)).flat();
@@ -81,6 +92,13 @@ export async function listExtensions(cluster: Shard) {
     .filter(({ name }) => !extensions.some((each) => each.name === name))
     .map(({ name, description }) => ({ name, description }));
   const offer = `"quorate extension add NAME" adds one of: ${available.map(({ name }) => name).join(", ")}`;
-  note([...linesOf(extensions, answers.length), ...(available.length > 0 ? ["", offer] : [])].join("\n"));
-  return { extensions, available };
+  const unfinished = [...new Set((await changes).flat())];
+  note(
+    [
+      ...linesOf(extensions, answers.length),
+      ...unfinished,
+      ...(available.length > 0 ? ["", offer] : []),
+    ].join("\n"),
+  );
+  return { extensions, available, unfinished };
 }

@@ -162,7 +162,8 @@ async function change(
   if (failure !== undefined) {
     throw finalError(`${failure}. ${await takeBack(rollout, from, old)}`);
   }
-  await commitStep(`the settings of ${cluster.file.cluster}`);
+  const subject = isDeepStrictEqual(names, [bundlesSetting]) ? "the list of extensions" : "the settings";
+  await commitStep(`${subject} of ${cluster.file.cluster}`);
   if (files.unsetSettings(unset)) {
     // Nodes that can't start may need just that.
     await Promise.all(
@@ -174,7 +175,7 @@ async function change(
     await whole(session, "the nodes' own settings were changed");
   }
   const { version } = await askLeader(cluster, "putSettings", { from, to });
-  say("the cluster has stored the settings");
+  say(`the cluster has stored ${subject}`);
   betweenSteps();
   const missed = await rollOut(rollout, version, to).catch(async (error: unknown) => {
     // A runner that was stopped takes nothing back. Without a leader, takeBack() says what stays.

@@ -1,9 +1,10 @@
 /** What `quorate secret backup` prints for all shards, and how it leads to their backups when no node is left. */
 
+import { existsSync, statSync } from "node:fs";
 import { listBackups } from "@quorate/backup/internal/archive-histories.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { formats, messageOf } from "@quorate/common";
-import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { ConfigError, parseConfigFile } from "@quorate/config/config-file.ts";
 import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -21,8 +22,18 @@ import { archiveReaches, type ShardBackups } from "./point-list.ts";
 const secretSchema = sharedSchema.extend({ shards: z.record(z.string(), sharedSchema).optional() });
 export type ShardsSecret = z.infer<typeof secretSchema>;
 
+/** Returns the argument of --from-backup. It is tempting to name the repository there. */
+export function secretFile(file: string): string {
+  if (existsSync(file) && statSync(file).isDirectory()) {
+    throw new ConfigError(
+      `${file} is a directory, but --from-backup needs a file with the saved output of "quorate secret backup", which says where the repository is and has its key (docs/backup.md)`,
+    );
+  }
+  return file;
+}
+
 export const readShardsSecret = (file: string): ShardsSecret =>
-  parseConfigFile(file, secretSchema, formats.backupSecrets);
+  parseConfigFile(secretFile(file), secretSchema, formats.backupSecrets);
 
 export const parseShardsSecret = (text: string): ShardsSecret => secretSchema.parse(JSON.parse(text));
 

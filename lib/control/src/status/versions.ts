@@ -1,6 +1,7 @@
 /** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
 
 import type { Description } from "@quorate/proto/management.ts";
+import { unfinishedChanges } from "../extensions/unfinished.ts";
 import { jobStatuses, jobWarnings, presentJobs } from "../jobs/view.ts";
 import { shellWord } from "../report.ts";
 import { clockWarnings, type NodeClock } from "./clocks.ts";
@@ -37,6 +38,7 @@ export function warningsOf(
   const upgradable = described.filter(({ versions }) => versions.installed !== versions.sidecar);
   const jobs = jobStatuses(presentJobs(described));
   const hasJob = jobs.some(({ state }) => state === "running" || state === "interrupted");
+  const unfinished = hasJob ? [] : unfinishedChanges(record);
   return [
     ...clockWarnings(described),
     ...jobWarnings(jobs),
@@ -47,8 +49,10 @@ export function warningsOf(
       size === 2 &&
       'TWO NODES: writes stop if either of them fails. "quorate node add" lets a third machine join.',
     joined && backup === null && 'NO BACKUPS: add them with "quorate backup set".',
+    ...unfinished,
     record.previousSettings !== null &&
       !hasJob &&
+      unfinished.length === 0 &&
       'New settings are being rolled out. If "quorate cluster set" was interrupted, run it again.',
     ...record.nodes.map(
       ({ id, leaving }) =>

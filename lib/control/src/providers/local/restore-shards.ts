@@ -6,6 +6,7 @@ import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import { messageOf, QuorateError, withoutRetryAdvice } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { ShardCut } from "@quorate/config/restore-points.ts";
@@ -153,10 +154,18 @@ export async function restoreShardsFrom(
       '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
     );
   }
-  const restored = await restoreFromSecret(readShardsSecret(file), word, request);
+  const restored = await restoreFromSecret(readShardsSecret(file), word, request).catch((error: unknown) => {
+    // Nothing runs that would try again.
+    const message = withoutRetryAdvice(messageOf(error));
+    if (!(error instanceof QuorateError) || message === messageOf(error)) {
+      throw error;
+    }
+    const advice = `If the repository has moved, change backup.repository in ${file}`;
+    throw new QuorateError(error.code, `${message}. ${advice}`, { details: error.details });
+  });
   if (request.into !== undefined && request.dryRun !== true) {
     say(policyAdvice);
-    onlyFromArchive(targetOf(word, request));
+    onlyFromArchive(targetOf(word, request), { isReady: true });
   }
   return restored;
 }

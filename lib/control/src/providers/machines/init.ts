@@ -59,7 +59,7 @@ import { bad } from "../../error-codes.ts";
 import { say, warn } from "../../report.ts";
 import { type NodeOrigin, originOfNode, restoreOfOthers } from "../../shards/node-origin.ts";
 import { choosePoint } from "../../shards/point-choice.ts";
-import { backupsInSecret, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
+import { backupsInSecret, readShardsSecret, type ShardsSecret, secretFile } from "../../shards/secret.ts";
 import { postgresPrograms } from "../../upgrades/installation.ts";
 import {
   checkMachine,
@@ -93,7 +93,9 @@ const peerTimeoutMs = 3_000;
 const newSecret = (): string => randomBytes(24).toString("base64url");
 
 const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
-  fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema, formats.backupSecrets);
+  fromBackup === undefined
+    ? undefined
+    : parseConfigFile(secretFile(fromBackup), sharedSchema, formats.backupSecrets);
 
 const majorOf = (request: InitRequest): number | undefined =>
   request.shared.major ?? originOf(request)?.major;
