@@ -1,7 +1,8 @@
 /** The short form. `npm test -- --suite added-extensions` has restores, shards, a fleet and major upgrades. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, readdirSync, rmSync } from "node:fs";
+import { existsSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { poll } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
@@ -12,23 +13,63 @@ import { answers, tinyAnswerSql, tinyTableSql, writeTiny } from "./lib/tiny-exte
 
 const bundlesOf = ({ dir }: TestCluster, id: string): string => nodePaths(paths.node(dir, id)).bundles;
 
+const bundlesInRows = (cluster: TestCluster) =>
+  ask(cluster, "select count(distinct sha256)::int from quorate_cluster.bundles", "postgres");
+
 /** All that an added extension leaves on the nodes and in the cluster. */
 async function stateOf(test: Test, cluster: TestCluster) {
   const filesOf = (id: string): string[] =>
     readdirSync(bundlesOf(cluster, id)).filter((name) => !name.startsWith("postgres"));
   return {
     listed: JSON.parse(await done(test, cluster, "extension", "list", "--json")).extensions,
-    rows: await ask(cluster, "select count(distinct sha256)::int from quorate_cluster.bundles", "postgres"),
+    rows: await bundlesInRows(cluster),
     files: cluster.ids.map(filesOf),
     postmasters: cluster.ids.map((id) => cluster.postmasterPid(id)),
   };
+}
+
+/** To one node it looks as if a package had replaced its PostgreSQL. With the file `flag`, "other" fails its trial. */
+async function newerMinor(test: Test, cluster: TestCluster, flag: string): Promise<void> {
+  const leader = await cluster.leader();
+  const directory = bundlesOf(cluster, cluster.ids.find((id) => id !== leader) ?? "");
+  writeFileSync(`${directory}/postgres/bin/copied-from`, "an earlier installation");
+  writeFileSync(flag, "");
+  for (const name of readdirSync(directory).filter((each) => each.endsWith(".tried"))) {
+    rmSync(`${directory}/${name}`);
+  }
+  const status = async () => (await quorate("status", "--dir", cluster.dir)).stdout;
+  const isReported = async () => JSON.stringify(await cluster.picture()).includes("other works now");
+  await poll(isReported, { what: "the failed trial", timeoutMs: 180_000, intervalMs: 1_000 });
+  test.match(await status(), /extension_bundles .*other works now, but .* lacks a function/);
+  test.match(await done(test, cluster, "extension", "list"), /other .* 3 of 3/, "the node stays fit");
+  test.match(await quorate("cluster", "upgrade", "--bin-dir", cluster.bin, "--dir", cluster.dir), {
+    code: 1,
+    stderr: /other 1 can't be used: .*lacks a function/,
+  });
+  rmSync(flag);
+}
+
+/** The command dies when the cluster has the new list, and somebody creates the extension before the job continues. */
+async function resumedRemoval(test: Test, cluster: TestCluster): Promise<void> {
+  const remove = ["extension", "remove", "tiny", "--dir", cluster.dir];
+  const child = spawn(process.execPath, [quorateBin, ...remove]);
+  for (const output of [child.stdout, child.stderr]) {
+    output.on("data", (chunk) => String(chunk).includes("the cluster has stored") && child.kill("SIGKILL"));
+  }
+  await once(child, "close");
+  await ask(cluster, "create extension tiny");
+  test.match(await quorate(...remove), { code: 1, stderr: /tiny has come into use meanwhile, so it stays/ });
+  test.match(await done(test, cluster, "extension", "list"), /tiny .* 4 of 4/);
+  await ask(cluster, "drop extension tiny");
 }
 
 async function refusals(test: Test, cluster: TestCluster): Promise<void> {
   const extension = (...args: string[]) => quorate("extension", ...args, "--dir", cluster.dir);
   const before = await stateOf(test, cluster);
   const onlyOnN3 = 'if (strstr(DataDir, "/n3/")) elog(ERROR, "this machine lacks something");';
+  const ownWal = "{ extern void RegisterCustomRmgr(uint8, const void *); RegisterCustomRmgr(200, NULL); }";
   for (const [args, message] of [
+    [["add", writeTiny(test, { name: "logging", onLoad: ownWal })], /writes WAL records of its own kind/],
     [
       ["add", writeTiny(test, { name: "picky", onLoad: onlyOnN3 })],
       /failed on n3: picky 1 .*lacks something/,
@@ -107,10 +148,21 @@ t.test("an extension reaches every node, whatever happens to them", async (test)
   await test.test("what fails changes nothing", (sub) => refusals(sub, cluster));
 
   const { postmasters } = await stateOf(test, cluster);
-  await extension("add", writeTiny(test, { name: "other" }));
+  const flag = `${cluster.dir}/newer-minor`;
+  const onLoad = `if (fopen("${flag}", "r")) elog(ERROR, "this server lacks a function");`;
+  await extension("add", writeTiny(test, { name: "other", onLoad }));
   await ask(cluster, "create extension other");
   await allAnswer("select other_state()", -1);
   test.same((await stateOf(test, cluster)).postmasters, postmasters, "without a preload, no node restarts");
+
+  await ask(cluster, "drop table quorate_cluster.bundles", "postgres");
+  await test.test("a newer minor version can't load a bundle", (sub) => newerMinor(sub, cluster, flag));
+  const countRows = () => bundlesInRows(cluster).catch(() => 0);
+  await poll(async () => (await countRows()) === 2, {
+    what: "the rows",
+    timeoutMs: 180_000,
+    intervalMs: 500,
+  });
 
   // The leader also loses its files, so its next start has to fetch them.
   const killed = await cluster.leader();
@@ -128,6 +180,7 @@ t.test("an extension reaches every node, whatever happens to them", async (test)
   await withClient(cluster.superuser(await cluster.leader()), (client) =>
     client.query("drop table numbers; drop extension tiny, other"),
   );
+  await test.test("a resumed removal checks again", (sub) => resumedRemoval(sub, cluster));
   await extension("remove", "other");
   await extension("remove", "tiny");
   await allAnswer("select count(*)::int from pg_available_extensions where name in ('tiny', 'other')", 0);

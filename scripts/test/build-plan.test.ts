@@ -1,7 +1,10 @@
-import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { copyFileSync, mkdirSync, realpathSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
 import { describeArchive, parseTargets, sourcesList } from "../lib/apt.ts";
+import { pruneBuilds } from "../lib/postgres/build.ts";
 import {
   configureOptions,
   extensionInputs,
@@ -112,4 +115,17 @@ test("only the pinned upstream version of a source package will do", async (t) =
   const showsrc =
     "Package: postgresql-18\nVersion: 18.6-3\n\nVersion: 1:18.6-1~bpo\nVersion: 18.60-1\nVersion: 18.7-1\n";
   t.same(matchingVersions(showsrc, defaultRelease), ["18.6-3", "1:18.6-1~bpo"]);
+});
+
+test("pruning keeps the build of a server that runs from a view with bundles", async (t) => {
+  const builds = { kept: {}, viewed: { bin: { initdb: "" } }, unused: {} };
+  const root = realpathSync(t.testdir({ builds, view: { bin: {} } }));
+  const at = (name: string): string => path.join(root, name);
+  symlinkSync(at("builds/viewed/bin/initdb"), at("view/bin/initdb"));
+  copyFileSync("/bin/sh", at("view/bin/postgres"));
+  // The shell runs until its input ends.
+  const server = spawn(at("view/bin/postgres"), { argv0: "sh" });
+  await once(server, "spawn");
+  const removed = await pruneBuilds(at("builds/kept"), at("locks")).finally(() => server.stdin.end());
+  t.same(removed, [at("builds/unused")]);
 });

@@ -1,6 +1,8 @@
 import { withBundles } from "@quorate/config/internal/bundle-list.ts";
 import t from "tap";
 import { mergeAnswers } from "../src/extensions/list.ts";
+import { judgeSuccessors } from "../src/extensions/next-major.ts";
+import { rebuildWarnings } from "../src/extensions/rebuilds.ts";
 import { commandsToAdd } from "../src/extensions/sources.ts";
 import { unfinishedChanges } from "../src/extensions/unfinished.ts";
 import { obstaclesTo, outdatedIn, type Use, usesBySettings } from "../src/extensions/uses.ts";
@@ -71,4 +73,28 @@ t.test("an import offers one command for each bundle that its source needs", asy
     "quorate extension add postgis",
     'quorate extension add PATH    # of the .deb or the source directory of "odd\\nname"',
   ]);
+});
+
+t.test("a major upgrade never goes to an older version by itself, and shows known faults", async (test) => {
+  const build = (version: string, ...warnings: string[]) => ({
+    name: "pgvector",
+    major: 18,
+    version,
+    warnings,
+  });
+  test.match(judgeSuccessors([build("0.8.10")], [build("0.8.7")]), [
+    { level: "blocks", text: /has pgvector 0.8.10, but only the older version 0.8.7/ },
+  ]);
+  test.same(judgeSuccessors([build("0.8.7")], [build("0.8.7")]), []);
+  test.match(judgeSuccessors([], [build("0.8.0", "a CVE")]), [{ level: "warns", text: "a CVE" }]);
+});
+
+t.test("the list warns of code that was compiled for an earlier minor version", async (test) => {
+  const origin = { kind: "catalogue" } as const;
+  const build = { name: "pgvector", major: 18, builtFor: "18.6", modules: ["vector"], origin };
+  test.match(rebuildWarnings(build, ["18.10", "18.6"]), [/for PostgreSQL 18.6, .* 18.10.* update pgvector$/]);
+  test.same(rebuildWarnings(build, ["18.6", "18.5", "19.1"]), []);
+  test.same(rebuildWarnings(build, []), []);
+  test.same(rebuildWarnings({ ...build, modules: [] }, ["18.7"]), [], "it has only SQL");
+  test.same(rebuildWarnings({ ...build, builtFor: null }, ["18.7"]), [], "a .deb doesn't tell");
 });

@@ -21,6 +21,7 @@ import {
   readdirSync,
   readFileSync,
   readlinkSync,
+  realpathSync,
 } from "node:fs";
 import { cp, rename, rm, writeFile } from "node:fs/promises";
 import { availableParallelism } from "node:os";
@@ -252,7 +253,12 @@ function directoriesInUse(): Set<string> {
   for (const pid of readdirSync("/proc")) {
     try {
       if (/^\d+$/.test(pid)) {
-        used.add(readlinkSync(`/proc/${pid}/exe`));
+        const program = readlinkSync(`/proc/${pid}/exe`).replace(/ \(deleted\)$/, "");
+        used.add(program);
+        // A node with added extensions runs a copy of postgres, among links to the rest of the build.
+        if (program.endsWith("/bin/postgres")) {
+          used.add(realpathSync(path.join(program, "../initdb")));
+        }
       }
     } catch {
       // it has ended, or belongs to another user, who has another cache

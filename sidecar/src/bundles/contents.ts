@@ -89,16 +89,15 @@ export type Needs = Pick<BundleContents, "preload" | "settings">;
 export function settingsWith(
   given: Settings,
   bundles: readonly Needs[],
-  appDatabase: string,
+  app: { readonly database: string; readonly user: string },
   leftOut: readonly string[] = [],
 ): Settings {
+  // A bundle can't know what the cluster's first database and its owner are called.
+  const appIn = (name: string): string =>
+    /\.(database_name|dbname)$/.test(name) ? app.database : name.endsWith(".role") ? app.user : "app";
   const defaults = bundles
     .flatMap(({ settings }) => Object.entries(settings))
-    // A bundle can't know what the cluster's first database is called.
-    .map(([name, value]) => [
-      name,
-      /\.(database_name|dbname)$/.test(name) && value === "app" ? appDatabase : value,
-    ]);
+    .map(([name, value]) => [name, value === "app" ? appIn(name) : value]);
   const own = libraryNames(given["shared_preload_libraries"]).filter((name) => !leftOut.includes(name));
   const preloads = new Set([...own, ...bundles.flatMap(({ preload }) => preload)]);
   return { ...Object.fromEntries(defaults), ...given, shared_preload_libraries: [...preloads].join() };

@@ -69,9 +69,10 @@ export class NodeBundles implements Part {
   #found: { readonly problems: ReadonlyMap<string, string>; readonly afterRestart: readonly string[] };
   #listed: { readonly of: unknown; readonly all: readonly ListedBundle[] } = { of: undefined, all: [] };
   #major: number | undefined;
-  /** The situations in which the ticker was last woken, and in which the rows were last complete. */
+  /** A sentence about each bundle that works now, but not with the programs of the next start. */
+  #lostByRestart: readonly string[] = [];
+  /** The situation in which the ticker was last woken. */
   #woken = "";
-  #rowsComplete = "";
   #rowsProblem: string | undefined;
   #commandUntilMs = 0;
   #restartDueSinceMs: number | undefined;
@@ -148,15 +149,24 @@ export class NodeBundles implements Part {
       const wanted = forMajor(this.listed, programs.major);
       const prepared = await this.supply.prepare(wanted, programs);
       await rm(join(this.store.directory, "next"), { recursive: true, force: true });
-      await (wanted.length === 0
-        ? this.#view.remove()
+      const { problems } = await (wanted.length === 0
+        ? this.#view.remove().then(() => prepared)
         : this.#view.make(this.#options.node().configWithoutBundles, prepared));
-      this.#note(prepared.problems, []);
+      this.#note(problems, []);
     });
   }
 
-  #note(problems: ReadonlyMap<string, string>, afterRestart: readonly string[]): void {
+  #note(
+    all: ReadonlyMap<string, string>,
+    afterRestart: readonly string[],
+    lost: readonly string[] = [],
+  ): void {
     const { logger, watchers } = this.#options.node();
+    const problems = new Map([...all].filter(([name]) => !lost.includes(name)));
+    this.#lostByRestart = lost.map(
+      (name) =>
+        `${name} works now, but the newly installed PostgreSQL would start without it: ${all.get(name)}`,
+    );
     for (const [name, problem] of problems) {
       if (this.#found.problems.get(name) !== problem) {
         logger.warn({ bundle: name }, problem);
@@ -193,13 +203,14 @@ export class NodeBundles implements Part {
       ...due.flatMap((each) => this.problemOf(each) ?? []),
       ...this.#view.regained.map((library) => `${library} is waiting for a restart of Postgres`),
     ];
-    const reason = (lacks.length > 0 ? lacks.join("; ") : (this.#rowsProblem ?? "")).replace(/\p{Cc}/gu, " ");
+    const risks = [...this.#lostByRestart, ...(this.#rowsProblem === undefined ? [] : [this.#rowsProblem])];
+    const reason = (lacks.length > 0 ? lacks : risks).join("; ").replace(/\p{Cc}/gu, " ");
     // No database uses a new bundle before its rollout has ended, so the node may serve reads until then.
     const isRolledOut = previousSettings === null;
     const restarts = isRolledOut
       ? "and restarts Postgres by itself"
       : "but restarts Postgres only when the unfinished change of extensions or settings continues";
-    const mend = `The node keeps trying, ${restarts}. If this lasts, fix the cause, or run "quorate extension update" or "quorate extension remove" (docs/extensions.md).`;
+    const mend = `The node keeps trying${lacks.length > 0 ? `, ${restarts}` : ""}. If this lasts, fix the cause, or run "quorate extension update" or "quorate extension remove" (docs/extensions.md).`;
     const stops = isRolledOut ? (["lead", "read"] as const) : (["lead"] as const);
     return [
       ...others,
@@ -223,11 +234,12 @@ export class NodeBundles implements Part {
       const { run } = node.supervisor;
       const programs = this.#programs;
       const wanted = forMajor(this.listed, programs.major);
-      const { ready, problems } = await this.supply.prepare(wanted, programs);
+      const prepared = await this.#view.retry(programs.binDir, await this.supply.prepare(wanted, programs));
       if (node.supervisor.phase === "running" && node.supervisor.run === run) {
         const names = wanted.map(({ name }) => name);
-        const { afterRestart } = await this.#view.follow(names, ready);
-        this.#note(problems, [...afterRestart, ...this.#view.regained]);
+        const { afterRestart } = await this.#view.follow(names, prepared.ready);
+        const lost = this.#view.lostByRestart(programs.binDir, prepared);
+        this.#note(prepared.problems, [...afterRestart, ...this.#view.regained], lost);
       }
       await this.tidy();
     });
@@ -309,19 +321,15 @@ export class NodeBundles implements Part {
     });
   }
 
-  /** A new shard and the new cluster of a major upgrade begin with the list, but without the rows. */
+  /** A new shard and the new cluster of a major upgrade begin without the rows, and a superuser may delete them. */
   async completeRows(): Promise<void> {
-    const status = this.#options.node().status();
-    const situation = `${status.term} ${this.listed.map(({ sha256 }) => sha256)}`;
-    if (!leadsWithQuorum(status)) {
-      this.#rowsProblem = undefined;
-    } else if (situation !== this.#rowsComplete) {
+    if (leadsWithQuorum(this.#options.node().status())) {
       await this.keepRows(this.listed).catch((error: unknown) => {
         this.#rowsProblem = `the database lacks a bundle, so backups lack it, too: ${messageOf(error)}`;
         throw error;
       });
-      [this.#rowsComplete, this.#rowsProblem] = [situation, undefined];
     }
+    this.#rowsProblem = undefined;
   }
 
   async #tick(): Promise<number | undefined> {

@@ -1,12 +1,12 @@
 /** The view from which the node's Postgres runs, and the note from which a sidecar that adopts that Postgres knows it. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { rm } from "node:fs/promises";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { writeDurable } from "@quorate/common";
+import { messageOf, writeDurable } from "@quorate/common";
 import { bundleManifestSchema } from "@quorate/config/internal/bundle.ts";
 import type { BundleStore } from "@quorate/config/internal/bundle-store.ts";
-import { linkView, makeView } from "@quorate/config/internal/bundle-view.ts";
+import { isViewOf, linkView, makeView } from "@quorate/config/internal/bundle-view.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { z } from "zod";
 import { libraryNames } from "../checks/machine-probes.ts";
@@ -35,6 +35,8 @@ export class RunningView {
   readonly #file: string;
   /** Undefined: Postgres runs from the installation itself. If the file is lost, a restart makes everything again. */
   #note: Note | undefined;
+  /** Postgres runs from the installation because the view couldn't be made, for example on a full disk. */
+  #unmade: Pick<Note, "leftOut"> | undefined;
 
   constructor(store: BundleStore) {
     this.#store = store;
@@ -47,7 +49,7 @@ export class RunningView {
   }
 
   get exists(): boolean {
-    return this.#note !== undefined;
+    return this.#note !== undefined || this.#unmade !== undefined;
   }
 
   get linked(): readonly LinkedBundle[] {
@@ -64,14 +66,18 @@ export class RunningView {
    * lack those of a bundle that is no longer `wanted`.
    */
   apply(config: SidecarConfig, wanted: readonly string[]): SidecarConfig {
+    const { postgres, app } = config;
+    if (this.#unmade !== undefined) {
+      const settings = settingsWith(postgres.settings, [], app, this.#unmade.leftOut);
+      return { ...config, postgres: { ...postgres, settings } };
+    }
     if (this.#note === undefined) {
       return config;
     }
     const { binDir, linked, leftOut } = this.#note;
-    const { postgres, app } = config;
     const bin = join(this.#store.view, "bin");
     const needs = linked.map((each) => (wanted.includes(each.name) ? each : { ...each, preload: [] }));
-    const settings = settingsWith(postgres.settings, needs, app.database, leftOut);
+    const settings = settingsWith(postgres.settings, needs, app, leftOut);
     // After an upgrade the view belongs to the former programs, until the next start makes it again.
     const isUsable = binDir === postgres.binDir && existsSync(join(bin, "postgres"));
     return { ...config, postgres: { ...postgres, settings, ...(isUsable && { binDir: bin }) } };
@@ -81,23 +87,60 @@ export class RunningView {
   async remove(): Promise<void> {
     await rm(this.#file, { force: true });
     this.#note = undefined;
+    this.#unmade = undefined;
     await rm(this.#store.view, { recursive: true, force: true });
   }
 
-  /** Call this only while no Postgres runs. */
-  async make(
-    { postgres: { binDir, settings } }: SidecarConfig,
-    { ready, problems }: Prepared,
-  ): Promise<void> {
-    const { view } = this.#store;
-    await makeView(view, binDir, this.#treesOf(ready));
-    // Postgres must start, because its database may be the only place that has the missing bundle.
-    const preloads = problems.size === 0 ? [] : libraryNames(settings["shared_preload_libraries"]);
-    const leftOut = preloads.filter((name) => !hasLibrary(view, name));
-    await this.#write({ binDir, linked: [...ready], seen: [...ready], leftOut });
+  /** Returns undefined if it has worked. Otherwise it returns `prepared` with a problem for each bundle. */
+  async #makeFiles(binDir: string, prepared: Prepared): Promise<Prepared | undefined> {
+    try {
+      await makeView(this.#store.view, binDir, this.#treesOf(prepared.ready));
+      return undefined;
+    } catch (error) {
+      await rm(this.#store.view, { recursive: true, force: true });
+      const more = prepared.ready.map(
+        ({ name }) => [name, `${name} can't be installed on this node: ${messageOf(error)}`] as const,
+      );
+      return { ...prepared, ready: [], problems: new Map([...prepared.problems, ...more]) };
+    }
   }
 
-  /** Makes the changes that the running Postgres can take, and restores links that somebody has removed. */
+  /** Call this only while no Postgres runs. Returns what Postgres will start with. */
+  async make({ postgres: { binDir, settings } }: SidecarConfig, prepared: Prepared): Promise<Prepared> {
+    const { view } = this.#store;
+    const { ready, problems } = prepared;
+    const failure = await this.#makeFiles(binDir, prepared);
+    // Postgres must start, because its database may be the only place that has the missing bundle.
+    const lackedBy = (root: string): string[] =>
+      libraryNames(settings["shared_preload_libraries"]).filter((name) => !hasLibrary(root, name));
+    if (failure !== undefined) {
+      await this.remove();
+      this.#unmade = { leftOut: lackedBy(dirname(realpathSync(binDir))) };
+      return failure;
+    }
+    this.#unmade = undefined;
+    const leftOut = problems.size === 0 ? [] : lackedBy(view);
+    const note = noteSchema.parse({ binDir, linked: ready, seen: ready, leftOut });
+    await this.#write(note).catch(async () => {
+      // Only the next sidecar needs the file, and without it that one restarts Postgres.
+      await rm(this.#file, { force: true });
+      this.#note = note;
+    });
+    return prepared;
+  }
+
+  /** If the last start couldn't make the view, no bundle is ready until that works, because a restart wouldn't help. */
+  async retry(binDir: string, prepared: Prepared): Promise<Prepared> {
+    return (this.#unmade && (await this.#makeFiles(binDir, prepared))) ?? prepared;
+  }
+
+  /** The names of the bundles that work in the running Postgres, and have failed only with the programs of its next start. */
+  lostByRestart(binDir: string, { failed }: Prepared): string[] {
+    const names = this.linked.filter(({ sha256 }) => failed.includes(sha256)).map(({ name }) => name);
+    return names.length === 0 || isViewOf(this.#store.view, binDir) ? [] : names;
+  }
+
+  /** Makes the changes that the running Postgres can take, and links files that the installation has gained. */
   async follow(wanted: readonly string[], ready: readonly LinkedBundle[]): Promise<LinkPlan<LinkedBundle>> {
     const note = this.#note;
     const plan = planLinks(wanted, ready, note);
@@ -114,6 +157,8 @@ export class RunningView {
       await this.#write({ ...note, seen });
       linkView(this.#store.view, note.binDir, this.#treesOf(plan.linked));
       await this.#write({ ...note, seen, linked: [...plan.linked] });
+    } else if (isViewOf(this.#store.view, note.binDir)) {
+      linkView(this.#store.view, note.binDir, this.#treesOf(note.linked));
     }
     return plan;
   }

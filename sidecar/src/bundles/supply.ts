@@ -25,6 +25,8 @@ export type Prepared = {
   readonly ready: readonly BundleContents[];
   /** By name: a sentence about each bundle that isn't ready. */
   readonly problems: ReadonlyMap<string, string>;
+  /** The checksums of those among them whose files are there, but which haven't passed their trial. */
+  readonly failed: readonly string[];
 };
 
 /** A start of Postgres waits this long for other nodes. Then it goes on, and the node reads its own database. */
@@ -95,26 +97,31 @@ export class BundleSupply {
     const { config, store } = this.#options;
     const ready: BundleContents[] = [];
     const problems = new Map<string, string>();
+    const failed: string[] = [];
     for (const { name, sha256 } of listed) {
       try {
         const bundle = await this.open(sha256);
         const [tried, print] = [store.triedFileOf(sha256), installationPrint(programs.binDir)];
         if (again || !hasText(tried, print)) {
-          const why = await whyTrialFails({ config: config(), store, programs, bundle, others: ready });
+          const why = await whyTrialFails({ config: config(), store, programs, bundle, others: ready }).catch(
+            (error: unknown) => `${name} can't be tried: ${messageOf(error)}`,
+          );
           if (why !== undefined) {
             problems.set(name, why);
+            failed.push(sha256);
             continue;
           }
           // A trial with other programs says nothing about those that the node runs.
           const isOwn = programs.binDir === config().postgres.binDir;
-          await (isOwn && writeDurable(tried, print));
+          // If the disk is too full for this file, the trial is only repeated.
+          await (isOwn && writeDurable(tried, print).catch(() => undefined));
         }
         ready.push(bundle);
       } catch (error) {
         problems.set(name, `${name} is missing: ${messageOf(error)}`);
       }
     }
-    return { ready, problems };
+    return { ready, problems, failed };
   }
 
   /** Removes all other bundles from this node. */

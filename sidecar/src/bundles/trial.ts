@@ -87,7 +87,7 @@ async function whyNotLoaded(trial: Trial, scratch: string): Promise<string | und
     ...modules,
   ]);
   const settings = {
-    ...settingsWith({}, all, config.app.database),
+    ...settingsWith({}, all, config.app),
     shared_preload_libraries: [...preloads].join(),
     config_file: "/dev/null",
     data_directory: data,

@@ -60,11 +60,18 @@ t.test("a bundle replaces neither what the cluster depends on nor another bundle
 t.test("the operator's settings win over a bundle's defaults, and the preloads add up", async (test) => {
   const cron = {
     preload: ["pg_cron"],
-    settings: { "cron.database_name": "app", max_worker_processes: "24" },
+    settings: {
+      "cron.database_name": "app",
+      "bgw.role": "app",
+      "bgw.label": "app",
+      max_worker_processes: "24",
+    },
   };
   const given = { max_worker_processes: 40, shared_preload_libraries: "auto_explain, pg_cron,gone" };
-  test.same(settingsWith(given, [cron], "shop", ["gone"]), {
+  test.same(settingsWith(given, [cron], { database: "shop", user: "owner" }, ["gone"]), {
     "cron.database_name": "shop",
+    "bgw.role": "owner",
+    "bgw.label": "app",
     max_worker_processes: 40,
     shared_preload_libraries: "auto_explain,pg_cron",
   });

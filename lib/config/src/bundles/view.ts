@@ -4,7 +4,7 @@
  */
 import { createHash } from "node:crypto";
 import * as fs from "node:fs";
-import { copyFile, open, readFile, rename, rm } from "node:fs/promises";
+import { copyFile, open, rename, rm } from "node:fs/promises";
 import path from "node:path";
 import { hasText, writeDurable } from "@quorate/common";
 
@@ -117,9 +117,13 @@ export async function makeView(view: string, binDir: string, unpacked: readonly 
   return bin;
 }
 
+/** Whether the view was made from the server that this installation has now. */
+export function isViewOf(view: string, binDir: string): boolean {
+  const isInstalled = fs.existsSync(path.join(binDir, "postgres"));
+  return isInstalled && hasText(path.join(view, "bin", copiedFile), installationPrint(binDir));
+}
+
 /** Returns the bin directory of the view if that was made from these programs, and otherwise `binDir`. */
 export async function viewedPrograms(view: string, binDir: string): Promise<string> {
-  const bin = path.join(view, "bin");
-  const print = await readFile(path.join(bin, copiedFile), "utf8").catch(() => undefined);
-  return print !== undefined && print === installationPrint(binDir) ? bin : binDir;
+  return isViewOf(view, binDir) ? path.join(view, "bin") : binDir;
 }

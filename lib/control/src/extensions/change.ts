@@ -4,6 +4,7 @@
  */
 import { hostname } from "node:os";
 import { messageOf } from "@quorate/common";
+import { bundleManifestSchema } from "@quorate/config/internal/bundle.ts";
 import {
   bundlesIn,
   forMajor,
@@ -24,7 +25,7 @@ import { checkNoUpgrade } from "../upgrades/major/clusters.ts";
 import { dropOnNodes, nodeLabel, rollOut, type Surveyed, survey, tryOnNodes } from "./rollout.ts";
 import { bringToLeader, cataloguedName, checkSource, type ForPrograms } from "./sources.ts";
 import { updateDatabases } from "./sql-update.ts";
-import { obstaclesTo, usesBySettings, usesIn } from "./uses.ts";
+import { obstaclesTo, type Provided, usesBySettings, usesIn } from "./uses.ts";
 
 export type SourceOptions = {
   readonly source: string;
@@ -86,7 +87,7 @@ async function stage(home: Surveyed, programs: ForPrograms, options: SourceOptio
   return bundle;
 }
 
-async function obstaclesOn(shards: Shards, old: BundleContents, next?: BundleContents): Promise<string[]> {
+async function obstaclesOn(shards: Shards, old: Provided, next?: BundleContents): Promise<string[]> {
   const found = shards.map(async ({ shard }) => {
     const { settings } = await askLeader(shard, "record", {});
     return obstaclesTo(old, next, [...(await usesIn(shard)), ...usesBySettings(settings)]);
@@ -97,31 +98,30 @@ async function obstaclesOn(shards: Shards, old: BundleContents, next?: BundleCon
 const inUse = (what: string, obstacles: readonly string[]): Error =>
   cliErrors.error("refused", [`${what}. Nothing was changed.`, ...obstacles].join("\n  "));
 
-/**
- * If a shard can't use the list, the shards before it get their former lists back. So do all of them if `whyUndone`
- * returns a reason at the end.
- */
-async function rollOutAll(
-  shards: Shards,
-  list: readonly ListedBundle[],
-  whyUndone?: () => Promise<string | undefined>,
-): Promise<void> {
-  const lists = z.record(z.string(), z.array(listedBundleSchema));
-  const former = await decided("the former bundles", lists, () =>
+const formerLists = z.record(z.string(), z.array(listedBundleSchema));
+
+/** Gives these shards the lists that they had before this job, and fails the job. */
+async function putBack(failure: string, changed: readonly Surveyed[]): Promise<never> {
+  await remember("why the bundles go back", failure);
+  const former = recall("the former bundles", formerLists);
+  for (const { shard, listed } of changed) {
+    say(`${shard.file.cluster}: putting the former extensions back`);
+    await rollOut(shard, former?.[shard.file.cluster] ?? listed);
+  }
+  throw finalError(failure);
+}
+
+/** An earlier runner may have died in putBack(). This comes before any refusal, which would leave the shards different. */
+async function finishPuttingBack(shards: Shards): Promise<void> {
+  const failure = recall("why the bundles go back", z.string());
+  await (failure !== undefined && putBack(failure, shards));
+}
+
+/** If a shard can't use the list, the shards before it get their former lists back. */
+async function rollOutAll(shards: Shards, list: readonly ListedBundle[]): Promise<void> {
+  await decided("the former bundles", formerLists, () =>
     Object.fromEntries(shards.map(({ shard, listed }) => [shard.file.cluster, [...listed]])),
   );
-  const putBack = async (failure: string, changed: readonly Surveyed[]): Promise<never> => {
-    await remember("why the bundles go back", failure);
-    for (const { shard, listed } of changed) {
-      say(`${shard.file.cluster}: putting the former extensions back`);
-      await rollOut(shard, former[shard.file.cluster] ?? listed);
-    }
-    throw finalError(failure);
-  };
-  const failure = recall("why the bundles go back", z.string());
-  if (failure !== undefined) {
-    await putBack(failure, shards);
-  }
   for (const [at, { shard }] of shards.entries()) {
     if (shards.length > 1) {
       say(`${shard.file.cluster}:`);
@@ -135,8 +135,6 @@ async function rollOutAll(
     });
     betweenSteps();
   }
-  const reason = await whyUndone?.();
-  await (reason !== undefined && putBack(reason, shards));
 }
 
 function stepsOf({ name, version, preload, settings }: BundleContents, needsRestart: boolean): string[] {
@@ -190,6 +188,7 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
   const bundle = kept ?? (await stage(home, programs, options));
   const { name, version, sha256 } = bundle;
   try {
+    await finishPuttingBack(shards);
     const present = findPresent(name);
     const old = home.contents.get(present?.sha256 ?? "");
     if (verb === "update" && present === undefined) {
@@ -270,8 +269,13 @@ export async function updateExtension(cluster: Deployment, options: SourceOption
   return install(await surveyAll(cluster), "update", options);
 }
 
+const removedSchema = bundleManifestSchema
+  .pick({ name: true, extensions: true, modules: true, preload: true })
+  .extend({ sha256: z.string() });
+
 export async function removeExtension(cluster: Deployment, given: string, options: { dryRun?: boolean }) {
   const shards = await surveyAll(cluster);
+  await finishPuttingBack(shards);
   const [home] = shards;
   // After a cancelled removal, only the settings from before it still list the extension.
   const records = await Promise.all(shards.map(({ shard }) => askLeader(shard, "record", {})));
@@ -292,12 +296,22 @@ export async function removeExtension(cluster: Deployment, given: string, option
       `the cluster has no extension ${JSON.stringify(given)} that could be removed. It has: ${names}`,
     );
   }
-  // No node has the files of a bundle without contents, so removing it breaks nothing more.
-  const old = contents.get(forMajor(all, home.major).find((each) => each.name === name)?.sha256 ?? "");
-  const obstacles = old === undefined ? [] : await obstaclesOn(shards, old);
-  if (obstacles.length > 0) {
-    throw inUse(`${name} is in use`, obstacles);
-  }
+  const { sha256 } = forMajor(all, home.major).find((each) => each.name === name) ?? {};
+  const open = async (sha256: string) =>
+    contents.get(sha256) ??
+    askLeader(home.shard, "openBundle", { sha256, shownAs: given }).catch(() => undefined);
+  // The job remembers the bundle, because the nodes no longer describe it once the new list is stored.
+  const begun = recall("the removed bundle", removedSchema);
+  // If no node has the files of a bundle, removing it breaks nothing more.
+  const old = begun ?? (sha256 === undefined ? undefined : await open(sha256));
+  const checkUnused = async (hasBegun: boolean): Promise<void> => {
+    const obstacles = old === undefined ? [] : await obstaclesOn(shards, old);
+    if (obstacles.length > 0) {
+      const late = [`${old?.name} has come into use meanwhile, so it stays.`, ...obstacles].join("\n  ");
+      throw hasBegun ? await putBack(late, shards) : inUse(`${name} is in use`, obstacles);
+    }
+  };
+  await checkUnused(begun !== undefined);
   if (options.dryRun === true) {
     const restart = old?.preload.length
       ? ["restart each node, the leader last and after it has handed over"]
@@ -305,6 +319,7 @@ export async function removeExtension(cluster: Deployment, given: string, option
     return showSteps([`remove ${name} from the cluster`, ...restart]);
   }
   if (old !== undefined) {
+    await remember("the removed bundle", removedSchema.parse(old));
     // This makes the nodes keep the files for a while, in case they have to come back.
     const request = { sha256: old.sha256, shownAs: old.name };
     await Promise.allSettled(shards.map(({ shard }) => askLeader(shard, "openBundle", request)));
@@ -312,13 +327,8 @@ export async function removeExtension(cluster: Deployment, given: string, option
   await rollOutAll(
     shards,
     home.listed.filter((each) => each.name !== name),
-    async () => {
-      const late = old === undefined ? [] : await obstaclesOn(shards, old);
-      return late.length === 0
-        ? undefined
-        : [`${name} has come into use meanwhile, so it stays.`, ...late].join("\n  ");
-    },
   );
+  await checkUnused(true);
   await (old && dropOnNodes(shards, old.sha256));
   say(`${name ?? given} has been removed.`);
   return undefined;

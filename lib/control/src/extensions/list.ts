@@ -6,6 +6,7 @@ import { grpcAddress, notRunning } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { note } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
+import { rebuildWarnings, runningVersion } from "./rebuilds.ts";
 import { askNodes, type NodeBundles, nodeLabel } from "./rollout.ts";
 import { unfinishedChanges } from "./unfinished.ts";
 
@@ -25,11 +26,16 @@ export type ListedExtension = {
   readonly problems: Readonly<Record<string, string>>;
 };
 
-type Answer = { readonly label: string; readonly answer: NodeBundles["answer"] };
+type Answer = {
+  readonly label: string;
+  readonly answer: NodeBundles["answer"];
+  readonly running?: string | undefined;
+};
 
 /** Pure. */
 export function mergeAnswers(answers: readonly Answer[]): ListedExtension[] {
   const all = answers.flatMap(({ answer }) => (typeof answer === "string" ? [] : answer.bundles));
+  const running = answers.flatMap((each) => each.running ?? []);
   return [...Map.groupBy(all, ({ sha256 }) => sha256)].map(([sha256, same]) => {
     const { name = "", major = 0 } = same[0] ?? {};
     const contents = same.find((each) => each.contents !== undefined)?.contents;
@@ -41,7 +47,9 @@ export function mergeAnswers(answers: readonly Answer[]): ListedExtension[] {
       const problem = own === undefined ? `its settings don't list this build of ${name}` : own.problem;
       return problem === undefined ? [] : [[label, problem]];
     });
-    const { version = null, preload = [], settings = {}, warnings = [] } = contents ?? {};
+    const { version = null, preload = [], settings = {} } = contents ?? {};
+    const warnings =
+      contents === undefined ? [] : [...contents.warnings, ...rebuildWarnings(contents, running)];
     const extensions = contents?.extensions.map((each) => each.name) ?? [];
     const origin = contents?.origin.kind ?? null;
     const described = { extensions, preload, settings, warnings };
@@ -81,7 +89,16 @@ export async function listExtensions(cluster: Shard) {
   const shards = await listedShards(cluster);
   const changes = Promise.all(shards.map(unfinishedIn));
   const asked = shards.map(async (shard) =>
-    (await askNodes(shard)).map(({ node, answer }) => ({ label: nodeLabel(shard, node.id), answer })),
+    Promise.all(
+      (await askNodes(shard)).map(async ({ node, answer }) => {
+        const hasBundles = typeof answer !== "string" && answer.bundles.length > 0;
+        return {
+          label: nodeLabel(shard, node.id),
+          answer,
+          running: hasBundles ? await runningVersion(node) : undefined,
+        };
+      }),
+    ),
   );
   const answers = (await Promise.all(asked)).flat();
   if (answers.every(({ answer }) => answer === "silent")) {

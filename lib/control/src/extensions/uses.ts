@@ -60,10 +60,12 @@ export function usesBySettings(settings: Readonly<Record<string, unknown>>): Use
 
 type Files = Pick<BundleContents, "extensions" | "modules" | "updatesFrom">;
 
+export type Provided = Pick<Files, "extensions" | "modules">;
+
 const moduleOf = (library: string): string => library.replace(/^\$libdir\/(plugins\/)?|\.so$/g, "");
 
 /** Returns a sentence for each use of `old` that would break if `next` took its place, or nothing did. Pure. */
-export function obstaclesTo(old: Files, next: Files | undefined, uses: readonly Use[]): string[] {
+export function obstaclesTo(old: Provided, next: Files | undefined, uses: readonly Use[]): string[] {
   const sentences = uses.flatMap((use) => {
     if (use.kind === "closed") {
       return `The database ${use.database} accepts no connections, so it can't be checked: run ALTER DATABASE … ALLOW_CONNECTIONS true.`;

@@ -156,9 +156,10 @@ export async function checkMajor(cluster: Deployment, options: MajorOptions) {
   const versions = [...programs.values()].map(({ version }) => version);
   const { bundles, contents, findings: ofBundles } = await nextBundles(cluster, options);
   const findings = [
+    ...ofBundles,
     // What a missing bundle provides would be reported a second time, with the wrong advice.
-    ...(ofBundles.length > 0
-      ? ofBundles
+    ...(ofBundles.some(({ level }) => level === "blocks")
+      ? []
       : judgeNeeds(needs, withBundleContents(programs, contents), options.major)),
     ...judgeVersions(from, versions),
     ...judgeSecurity(from, versions),
