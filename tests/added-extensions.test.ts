@@ -40,27 +40,13 @@ async function newerMinor(test: Test, cluster: TestCluster, flag: string): Promi
   const status = async () => (await quorate("status", "--dir", cluster.dir)).stdout;
   const isReported = async () => JSON.stringify(await cluster.picture()).includes("other works now");
   await poll(isReported, { what: "the failed trial", timeoutMs: 180_000, intervalMs: 1_000 });
-  test.match(await status(), /extension_bundles .*other works now, but .* lacks a function/);
+  test.match(await status(), /extension_bundles: other works now, but .* lacks a function/);
   test.match(await done(test, cluster, "extension", "list"), /other .* 3 of 3/, "the node stays fit");
   test.match(await quorate("cluster", "upgrade", "--bin-dir", cluster.bin, "--dir", cluster.dir), {
     code: 1,
     stderr: /other 1 can't be used: .*lacks a function/,
   });
   rmSync(flag);
-}
-
-/** The command dies when the cluster has the new list, and somebody creates the extension before the job continues. */
-async function resumedRemoval(test: Test, cluster: TestCluster): Promise<void> {
-  const remove = ["extension", "remove", "tiny", "--dir", cluster.dir];
-  const child = spawn(process.execPath, [quorateBin, ...remove]);
-  for (const output of [child.stdout, child.stderr]) {
-    output.on("data", (chunk) => String(chunk).includes("the cluster has stored") && child.kill("SIGKILL"));
-  }
-  await once(child, "close");
-  await ask(cluster, "create extension tiny");
-  test.match(await quorate(...remove), { code: 1, stderr: /tiny has come into use meanwhile, so it stays/ });
-  test.match(await done(test, cluster, "extension", "list"), /tiny .* 4 of 4/);
-  await ask(cluster, "drop extension tiny");
 }
 
 async function refusals(test: Test, cluster: TestCluster): Promise<void> {
@@ -180,7 +166,6 @@ t.test("an extension reaches every node, whatever happens to them", async (test)
   await withClient(cluster.superuser(await cluster.leader()), (client) =>
     client.query("drop table numbers; drop extension tiny, other"),
   );
-  await test.test("a resumed removal checks again", (sub) => resumedRemoval(sub, cluster));
   await extension("remove", "other");
   await extension("remove", "tiny");
   await allAnswer("select count(*)::int from pg_available_extensions where name in ('tiny', 'other')", 0);

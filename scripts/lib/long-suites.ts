@@ -176,7 +176,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "added-extensions",
     what: "added extensions in restores, new shards, a fleet and major upgrades",
     needs: [...bothMajors, "earlier-release"],
-    files: ["tests/added-extensions/{restores,shards,sources,fleet,majors}.ts"],
+    files: ["tests/added-extensions/{restores,removal,shards,sources,fleet,majors}.ts"],
     timeoutMinutes: 40,
   },
   {

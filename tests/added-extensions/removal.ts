@@ -1,0 +1,35 @@
+/** A removal whose command dies. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { descendants, sendSignal } from "@quorate/common";
+import { done, quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import t from "tap";
+import { ask } from "../lib/in-place.ts";
+import { answers, writeTiny } from "../lib/tiny-extension.ts";
+
+t.setTimeout(0);
+
+await t.test("a resumed removal puts back an extension that has come into use", async (test) => {
+  const cluster = await TestCluster.start(test, { nodes: 2 });
+  await done(test, cluster, "extension", "add", writeTiny(test), "--preload", "tiny");
+  const remove = ["extension", "remove", "tiny", "--dir", cluster.dir];
+  const child = spawn(process.execPath, [quorateBin, ...remove]);
+  const listen = (chunk: Buffer): void => {
+    if (child.pid !== undefined && String(chunk).includes("the cluster has stored")) {
+      // quorate.js runs the command in a process of its own.
+      for (const { pid } of descendants(child.pid)) {
+        sendSignal(pid, "SIGKILL");
+      }
+      child.kill("SIGKILL");
+    }
+  };
+  child.stdout.on("data", listen);
+  child.stderr.on("data", listen);
+  await once(child, "close");
+  await ask(cluster, "create extension tiny");
+  test.match(await quorate(...remove), { code: 1, stderr: /tiny has come into use meanwhile, so it stays/ });
+  test.match(await done(test, cluster, "extension", "list"), /tiny .* 2 of 2/);
+  for (const id of cluster.ids) {
+    test.ok(await answers(cluster, id, "select tiny_state()", 1), `${id} has it, preloaded`);
+  }
+});
