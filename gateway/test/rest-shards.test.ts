@@ -102,10 +102,12 @@ test("shards answer as one server does", async (t) => {
     };
     t.strictSame(await seen(sharded), { ...(await seen(whole)), status }, request[0]);
   }
-  t.has(
-    await ask(sharded, "POST /tags", { name: "d" }, shown),
-    { body: { code: "0A000" } },
-    "a limit that docs/rest.md names",
+  const { body } = await ask(sharded, "POST /tags", { name: "d" }, shown);
+  const ids = await shards.onEach("select id from tags where name = 'd'");
+  t.same(
+    ids.map((id) => [{ id, name: "d" }]),
+    [body, body],
+    "an insert into a reference table returns the serial value that all copies have",
   );
   t.same(await shards.onEach("select count(*) > 0 from orders"), [true, true]);
 });
