@@ -119,11 +119,12 @@ test("corners of a shard", async (t) => {
       "alter table rates set unlogged",
       "alter table orders set unlogged",
       `${trigger} ${attach}`,
+      `${trigger.replace("begin", "begin perform from orders;")} ${attach}`,
       `${trigger} select quorate.shard_function('touch()', null); ${attach}`,
       "alter table rates add started timestamptz default pg_postmaster_start_time()",
       "alter table rates add started timestamptz default now()",
     ];
-    t.same(await outcomes(s2, definitions.map(forAll)), ["0A000", "ok", "0A000", "ok", "0A000", "ok"]);
+    t.same(await outcomes(s2, definitions.map(forAll)), ["0A000", "ok", "ok", "0A000", "ok", "0A000", "ok"]);
     const cascade = (rule: string) => `create temp table p (id int primary key);
       create temp table c (id int references p on delete cascade); ${rule};
       insert into p values (1); delete from p`;
