@@ -4,8 +4,9 @@ import { createReadStream, createWriteStream, statSync } from "node:fs";
 import path from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { pipeline } from "node:stream/promises";
-import { fileURLToPath } from "node:url";
+import { fileURLToPath, urlToHttpOptions } from "node:url";
 import { messageOf } from "@quorate/common";
+import { isLoopback } from "@quorate/config/config-file.ts";
 
 export const checksumsName = "SHA256SUMS";
 
@@ -53,11 +54,7 @@ type Opened = {
 
 /** Refuses a list of checksums that anybody on the network could have replaced, together with the archive. */
 function assertProtected(url: string | URL | undefined): void {
-  if (
-    url instanceof URL &&
-    url.protocol === "http:" &&
-    !/^(localhost|\[::1\]|127(\.\d+){3})$/.test(url.hostname)
-  ) {
+  if (url instanceof URL && url.protocol === "http:" && !isLoopback(urlToHttpOptions(url).hostname ?? "")) {
     throw new Error("it would come over plain HTTP, which doesn't protect it from being replaced");
   }
 }
