@@ -19,7 +19,7 @@ const cutMs = 1_600;
 const wellMs = 2_400;
 const flaps = 8;
 /** Three are free, the next needs a silence of 1.2 s, then of 2.4 s, then of 4.8 s, which no flap lasts. */
-const mostChanges = 5;
+const maxChanges = 5;
 const flapsOfControl = 40;
 
 function changes(lab: LabCluster): number {
@@ -45,7 +45,7 @@ t.test("a flapping link", why === undefined ? {} : { skip: why }, async (test) =
   await lab.waitUntilWhole();
   const damped = changes(lab) - before;
   test.ok(damped >= 1, "a leader that is cut off for long enough is replaced");
-  test.ok(damped <= mostChanges, `${damped} leader changes in ${flaps} flaps`);
+  test.ok(damped <= maxChanges, `${damped} leader changes in ${flaps} flaps`);
 
   lab.damp(false);
   for (const id of lab.orchestrators) {
@@ -55,11 +55,11 @@ t.test("a flapping link", why === undefined ? {} : { skip: why }, async (test) =
   await lab.waitForOrchestrators();
   const again = changes(lab);
   let needed = 0;
-  while (changes(lab) - again <= mostChanges && needed < flapsOfControl) {
+  while (changes(lab) - again <= maxChanges && needed < flapsOfControl) {
     await flap(lab);
     needed += 1;
   }
-  test.ok(needed < flapsOfControl, `control: without damping more than ${mostChanges} in ${needed} flaps`);
+  test.ok(needed < flapsOfControl, `control: without damping more than ${maxChanges} in ${needed} flaps`);
   await lab.waitUntilWhole();
 });
 

@@ -28,7 +28,7 @@ export type Turn<Cpu> = {
 };
 
 /** Logins of many clients may take this long. */
-const mostLoginSeconds = 60;
+const maxLoginSeconds = 60;
 
 type Span<Cpu> = { readonly fromMs: number; readonly toMs: number; readonly cpu: Cpu };
 
@@ -57,11 +57,11 @@ export async function takeTurns<Cpu>(
           ...args,
           `--client=${clients}`,
           `--jobs=${clients}`,
-          `--time=${seconds + mostLoginSeconds}`,
+          `--time=${seconds + maxLoginSeconds}`,
         ],
         ...["--progress=1", "--log", `--log-prefix=${path.join(logs, "log")}`, url],
       ],
-      { timeout: (seconds + 2 * mostLoginSeconds) * 1_000 },
+      { timeout: (seconds + 2 * maxLoginSeconds) * 1_000 },
     );
     const firstReport = new Promise<void>((resolve) =>
       running.child.stderr?.on("data", (text) => String(text).includes("progress:") && resolve()),

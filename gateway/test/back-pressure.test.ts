@@ -13,7 +13,7 @@ t.teardown(() => postgres.stop());
 const parameters = { user: "postgres", database: "postgres" };
 const megabyte = 1024 * 1024;
 /** The mark at which a sender is stopped, and what was on its way then. */
-const mostHeld = 2 * megabyte;
+const maxHeld = 2 * megabyte;
 
 for (const transport of ["native", "net"]) {
   t.test(`${transport}: a client that doesn't read`, async (t) => {
@@ -29,7 +29,7 @@ for (const transport of ["native", "net"]) {
       timeoutMs: 60_000,
       what: "the client's socket to be full and the server to wait",
     });
-    t.ok((held?.link.queued ?? 0) < mostHeld, `${held?.link.queued} bytes are held`);
+    t.ok((held?.link.queued ?? 0) < maxHeld, `${held?.link.queued} bytes are held`);
 
     const other = await RawClient.login(gateway.port, parameters);
     t.match(readable(await other.query("select 'undisturbed'")).join(), /undisturbed/);
@@ -66,7 +66,7 @@ for (const transport of ["native", "net"]) {
     };
     await poll(stopped, { timeoutMs: 60_000, intervalMs: 300, what: "the client is stopped" });
     t.ok(client.socket.writableLength > 20 * megabyte, "most is still the client's");
-    t.ok(held() < mostHeld, `${held()} bytes are held`);
+    t.ok(held() < maxHeld, `${held()} bytes are held`);
     await locker.query("commit");
     t.match(readable(await client.until(1, 120_000)).join(), /COPY 600/);
     t.equal(await postgres.sql("select count(*), sum(length(line)) from loaded"), "600|39000000");

@@ -10,7 +10,7 @@ const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 
 const statement = "SELECT 42 AS answer";
-const mostCrashes = 5;
+const maxCrashes = 5;
 
 /** A leader goes down when it answers a connection that `crashesOn` names. Then the next one leads. */
 async function cluster(t: Test) {
@@ -18,7 +18,7 @@ async function cluster(t: Test) {
   const rule = { crashesOn: (_sent: string): boolean => false };
   const proxy = await startProxy(postgres.port, {
     cut(_, { sent }) {
-      if (crashes.length >= mostCrashes || !rule.crashesOn(sent)) {
+      if (crashes.length >= maxCrashes || !rule.crashesOn(sent)) {
         return false;
       }
       crashes.push(sent.includes(statement) ? "the client's" : "the gateway's");

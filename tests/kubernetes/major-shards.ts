@@ -9,7 +9,7 @@ await install(lab);
 await addBucket(lab);
 
 /** The cluster is down meanwhile. A gateway holds each request for some seconds before it gives an error. */
-const mostErrors = 20;
+const maxErrors = 20;
 const countSql = "select count(*) from orders";
 
 await t.test("all shards are upgraded under load, and are restored to a moment", async (test) => {
@@ -28,7 +28,7 @@ await t.test("all shards are upgraded under load, and are restored to a moment",
   await shop.when("to have a backup", ({ lastBackup }) => lastBackup !== undefined);
   test.same(await onShards(majorSql), ["17", "17"], "control");
 
-  await shop.underLoad(test, () => shop.change({ postgres: { major: 18 } }), mostErrors);
+  await shop.underLoad(test, () => shop.change({ postgres: { major: 18 } }), maxErrors);
   test.same(await onShards(majorSql), ["18", "18"]);
   const counts = (await onShards(countSql)).map(Number);
   test.ok(!counts.includes(0), `the shards have ${counts.join(" and ")} rows`);

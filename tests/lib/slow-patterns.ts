@@ -63,7 +63,7 @@ function textAfter(tokens: readonly Token[], start: number): string {
 }
 
 /** Beyond so many repetitions a number is as good as none. */
-const mostCounted = 20;
+const maxCounted = 20;
 
 type Way = {
   readonly to: number;
@@ -134,11 +134,11 @@ class Automaton {
       return this.#atom(at);
     };
     let at = from;
-    for (let count = 0; count < Math.min(least, mostCounted); count++) {
+    for (let count = 0; count < Math.min(least, maxCounted); count++) {
       at = again(at);
     }
     const after = this.node();
-    if (most - least > mostCounted) {
+    if (most - least > maxCounted) {
       const loop = this.node();
       this.way(at, loop);
       this.way(again(loop), loop);

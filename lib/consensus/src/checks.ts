@@ -23,7 +23,7 @@ export type Check = {
   readonly stops: readonly Ability[];
   /** In PostgreSQL's own words, where it has any. Empty if it is ok. */
   readonly reason: string;
-  /** A sentence with the command that mends it. Empty if it is ok. */
+  /** A sentence with the command that fixes it. Empty if it is ok. */
   readonly mend: string;
   /** What the cluster may do about the failure by itself. */
   readonly cure?: "restart" | undefined;

@@ -180,13 +180,13 @@ const postgresIsDown: ReadonlySet<string> = new Set(["postgres_down", "no_data"]
 function onRecruitReply(work: Work, node: NodeId, result: CallResult): void {
   if (result.kind !== "recruited") {
     if (result.kind === "refused" && postgresIsDown.has(result.refusal.code)) {
-      hasLeft(work, node, result.refusal);
+      recordLeaving(work, node, result.refusal);
     }
     work.change({ failures: new Map(work.attempt.failures).set(node, describe(result)) });
     work.note(`${node} was not recruited: ${describe(result)}`);
   } else {
     assert(result.report.node === node, "a report names its node");
-    hasLeft(work, node, result.report);
+    recordLeaving(work, node, result.report);
     if (work.attempt.phase.kind !== "recruiting") {
       // Too late to be counted; it has left the older terms, so it needs a leader.
       follow(work, node);
@@ -204,7 +204,11 @@ function onRecruitReply(work: Work, node: NodeId, result: CallResult): void {
   }
 }
 
-function hasLeft(work: Work, node: NodeId, { incarnation = null }: { incarnation?: string | null }): void {
+function recordLeaving(
+  work: Work,
+  node: NodeId,
+  { incarnation = null }: { incarnation?: string | null },
+): void {
   work.change({ left: new Map(work.attempt.left).set(node, incarnation) });
 }
 

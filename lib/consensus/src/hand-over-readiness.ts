@@ -74,8 +74,8 @@ export type ReadinessStep =
 
 /** Replaying so much takes a fraction of a second. */
 export const harmlessWalBytes = 16 * 1024 * 1024;
-const mostCheckpoints = 4;
-const mostNamed = 3;
+const maxCheckpoints = 4;
+const maxNamed = 3;
 
 /** Where transactions of a few seconds always overlap, a handover needs a longer pause. It gets one late. */
 function drainMs(waitedMs: number): number {
@@ -87,7 +87,7 @@ export function megabytes(bytes: bigint | number): string {
 }
 
 export function describeTransactions(transactions: readonly OpenTransaction[]): string {
-  const named = transactions.slice(0, mostNamed).map(({ pid, user, database, application, state, ageMs }) => {
+  const named = transactions.slice(0, maxNamed).map(({ pid, user, database, application, state, ageMs }) => {
     const program = application === "" ? "" : `, application ${application}`;
     return `pid ${pid} (user ${user}, database ${database}${program}, ${state}, open for ${Math.round(ageMs / 1_000)} s)`;
   });
@@ -144,7 +144,7 @@ export function stepReadiness(
   const bytes = facts?.sinceCheckpointBytes ?? 0;
   // Under heavy load each checkpoint leaves WAL for the next. Another one helps only if that gets less.
   const helps = before.last !== "checkpoint" || bytes < (checkpoints.at(-1) ?? Infinity) / 2;
-  const begins = bytes > harmlessWalBytes && helps && checkpoints.length < mostCheckpoints;
+  const begins = bytes > harmlessWalBytes && helps && checkpoints.length < maxCheckpoints;
   if (facts?.checkpointing === true || begins) {
     const reason = `${leader} makes a checkpoint, so that it needn't replay ${megabytes(bytes)} of WAL as a follower`;
     return facts?.checkpointing === true

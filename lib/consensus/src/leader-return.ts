@@ -51,15 +51,15 @@ export type ReturnStep =
 
 type Options = Pick<DetectorOptions, "silentMs" | "lagBytes">;
 
-const mostDoublings = 6;
+const maxDoublings = 6;
 
 /** A node that fails whenever it leads gets the leadership more and more rarely. */
 export const returnPatienceMs = (returnAfterMs: number, attempts: number): number =>
-  returnAfterMs * 2 ** Math.min(attempts, mostDoublings);
+  returnAfterMs * 2 ** Math.min(attempts, maxDoublings);
 
 /** The attempts are forgotten when no node is preferred to the leader, and it has led for so long. */
 export const settledAfterMs = (returnAfterMs: number): number =>
-  returnPatienceMs(returnAfterMs, mostDoublings);
+  returnPatienceMs(returnAfterMs, maxDoublings);
 
 /** The nodes that may lead, and are strictly preferred to this one. The best comes first. */
 export function preferredTo(preference: Preference, ruleset: Ruleset, id: NodeId): NodeId[] {

@@ -21,7 +21,7 @@ export const defaultPlannedChangeOptions: PlannedChangeOptions = {
   mostUnreplayedBytes: harmlessWalBytes,
 };
 
-const mostAttempts = 3;
+const maxAttempts = 3;
 
 export type PlannedChangeRequest = {
   readonly leader: NodeId;
@@ -155,7 +155,7 @@ function onChanged(request: PlannedChangeRequest, attempt: number, outcome: Outc
         [],
       );
     case "failed":
-      if ((outcome.logGrew || outcome.avoidsSource) && attempt < mostAttempts) {
+      if ((outcome.logGrew || outcome.avoidsSource) && attempt < maxAttempts) {
         return change(request, attempt + 1);
       }
       // If the leader was recruited, it is fenced and refuses this. Otherwise it continues.

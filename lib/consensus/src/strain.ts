@@ -48,10 +48,10 @@ function strainOfNeeded(
 }
 
 /** The strain of the nodes that would carry out a leader change. The old leader isn't among them. */
-export function strainMs(observation: Observation, mostMs: number): number {
+export function strainMs(observation: Observation, maxMs: number): number {
   const canChange = (ids: readonly NodeId[]): boolean =>
     changeProblem(observation.rulesets, new Set(ids)) === null;
-  return Math.min(strainOfNeeded(observation, leaderOf(observation), canChange), mostMs);
+  return Math.min(strainOfNeeded(observation, leaderOf(observation), canChange), maxMs);
 }
 
 /** The strain of the leader, and of the followers that it needs. */

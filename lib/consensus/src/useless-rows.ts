@@ -15,14 +15,14 @@ import { type NodeId, noLsn } from "./types.ts";
 /** The load can cause these, and then they move with the leadership. The detector counts how often they have applied. */
 export const recurringRows: ReadonlySet<RowName> = new Set(["leader_takes_no_sessions", "leader_disk_slow"]);
 export const recurrenceWindowMs = 6 * 3_600_000;
-const mostRecurrences = 3;
+const maxRecurrences = 3;
 
 /** A leader that writes so much WAL within the delay is busy, and its flushes are slow because they are large. */
 const busyWalBytes = 128n * 1024n * 1024n;
 
 /** Each earlier leader that had this trouble makes the delay four times as long, so that the leadership doesn't flap. */
 function delayOf(facts: Facts, row: RowName, usualMs: number): { holdMs: number; note: string } {
-  const factor = 4 ** Math.min(facts.recurrences(row), mostRecurrences);
+  const factor = 4 ** Math.min(facts.recurrences(row), maxRecurrences);
   const note = factor === 1 ? "" : `; ${factor} times the usual delay, because earlier leaders had this too`;
   return { holdMs: factor * usualMs, note };
 }

@@ -11,11 +11,11 @@ export const isTooLarge = ({ code, message }: Pick<DatabaseError, "code" | "mess
  * An item of `FROM` with the column `item`: that expression for each row of `from`, in their order. `text`: what an
  * item adds to the answer at least.
  */
-export function boundedItems(item: string, from: string, mostBytes: number, text = "item::text"): string {
+export function boundedItems(item: string, from: string, maxBytes: number, text = "item::text"): string {
   const bytes = `sum(octet_length(${text})) OVER (ROWS UNBOUNDED PRECEDING)`;
   return (
     `(SELECT item FROM (SELECT item, ${bytes} AS bytes FROM (SELECT ${item} AS item FROM ${from} OFFSET 0) items) sized ` +
-    `WHERE CASE WHEN bytes > ${mostBytes} THEN ('${mark}' || bytes::text)::boolean ELSE true END)`
+    `WHERE CASE WHEN bytes > ${maxBytes} THEN ('${mark}' || bytes::text)::boolean ELSE true END)`
   );
 }
 

@@ -14,7 +14,7 @@ export type Link = {
 };
 
 /** A view may show a key's columns many times over. */
-const mostSpellings = 64;
+const maxSpellings = 64;
 
 /** Pairs of a view's column and the column that it shows, each as `relation.number`, from the stored query tree. */
 function* originsOf({ id, tree }: Catalog["views"][number]): Generator<[string, string]> {
@@ -61,7 +61,7 @@ function spellingsIn(tables: Table[], catalog: Catalog): (relation: string, numb
       for (const place of places) {
         lists = lists
           .flatMap((list) => (place.get(table) ?? []).map(({ name }) => [...list, name]))
-          .slice(0, mostSpellings);
+          .slice(0, maxSpellings);
       }
       return lists.map((names) => ({ table, names }));
     });

@@ -167,14 +167,14 @@ export function boundedBody(
   media: Media,
   table: Table,
   called: Routine | undefined,
-  mostBytes: number | undefined,
+  maxBytes: number | undefined,
 ): Body {
-  if (mostBytes === undefined || media.kind === "handler" || called?.returnsSet === false) {
+  if (maxBytes === undefined || media.kind === "handler" || called?.returnsSet === false) {
     return { sql: bodySql(media, table, called) };
   }
   const of = (item: string, sql: string, text?: string): Body => ({
     sql,
-    over: (page) => `${boundedItems(item, page, mostBytes, text)} page`,
+    over: (page) => `${boundedItems(item, page, maxBytes, text)} page`,
   });
   if (!("stripsNulls" in media)) {
     return media.kind === "csv"

@@ -4,7 +4,7 @@ import { Refusal } from "./errors.ts";
 
 /** The protocol has 65,535. A statement over shards needs a few for itself. */
 export const mostParameters = 65_000;
-const mostSubqueries = 1_000;
+const maxSubqueries = 1_000;
 
 export const quote = quoteIdentifier;
 export const qualified = (object: { schema: string; name: string }): string =>
@@ -38,10 +38,10 @@ export class Parameters {
   }
 
   countSubquery(): void {
-    if (++this.#subqueries > mostSubqueries) {
+    if (++this.#subqueries > maxSubqueries) {
       throw new Refusal(
         "PGRST100",
-        `The request needs more than ${mostSubqueries} subqueries`,
+        `The request needs more than ${maxSubqueries} subqueries`,
         null,
         "Embed fewer resources, or use a view.",
       );

@@ -8,7 +8,7 @@ export const materializerErrors = defineErrors({
   },
   import_blocked: {
     means: "Something on the old server or in this cluster would make the import fail.",
-    todo: 'Run "quorate import check". It says how to mend each finding.',
+    todo: 'Run "quorate import check". It says how to fix each finding.',
   },
   materialize_refused: {
     means: "No workflow can keep a table equal to this query, or not now. Nothing was made.",
@@ -35,7 +35,7 @@ export const materializerErrors = defineErrors({
   },
   sides_disagree: {
     means: "A switch was refused, because the other side would lack something. The serving side goes on.",
-    todo: "The message says what differs, and how to mend it.",
+    todo: "The message says what differs, and how to fix it.",
   },
   slot_not_copied: {
     means: "A switch was refused, because a change of the leader would lose the slot for the way back.",

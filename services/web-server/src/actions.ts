@@ -88,7 +88,7 @@ export function outageOf(action: Action, picture: ClusterPicture): string[] {
     .map(({ id }) =>
       verb === "restart"
         ? `Writes stop while ${id} restarts, unless more nodes work by then.`
-        : `Writes need ${id} now. If another node has failed, mend or remove that one first.`,
+        : `Writes need ${id} now. If another node has failed, fix or remove that one first.`,
     );
 }
 

@@ -5,7 +5,7 @@ export type Tone = "good" | "warn" | "bad" | "unsure";
 export type Verdict = { readonly tone: Tone; readonly title: string; readonly text: string };
 
 const troubles = [
-  ["no", "bad", "No writes", "Commits wait or fail until this is mended."],
+  ["no", "bad", "No writes", "Commits wait or fail until this is fixed."],
   [
     "stuck",
     "bad",

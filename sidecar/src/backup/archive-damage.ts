@@ -78,7 +78,7 @@ export class DamagedSegments {
   /** Runs one round of repairs, unless one is under way. It may take long, and never throws. */
   tend(nowMs: number): Promise<void> {
     this.#round ??= this.#tend(nowMs)
-      .catch((error: unknown) => this.#options.logger.warn({ err: error }, "backups: could not mend WAL"))
+      .catch((error: unknown) => this.#options.logger.warn({ err: error }, "backups: could not fix WAL"))
       .finally(() => {
         this.#round = null;
       });

@@ -37,7 +37,7 @@ export async function mustBeArchived(data: string, node: string): Promise<void> 
   if (first !== undefined) {
     throw refuse(
       `${node} couldn't archive its WAL from ${first} on, so a restore of the old version would lack commits. ` +
-        'Mend the repository ("quorate status"), or use --without-backup',
+        'Fix the repository ("quorate status"), or use --without-backup',
     );
   }
 }
@@ -61,7 +61,7 @@ export async function queuesMustBeEmpty(dir: string, node: string, timeoutMs = p
     if (lack !== undefined) {
       throw refuse(
         `${lack}, so its restore of the old version would lack commits. ` +
-          'Mend the repository ("quorate status"), or use --without-backup',
+          'Fix the repository ("quorate status"), or use --without-backup',
       );
     }
   });

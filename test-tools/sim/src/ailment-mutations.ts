@@ -59,8 +59,8 @@ export const ailmentMutations: readonly Mutation[] = [
     "leadership-flaps",
     "a trouble that moves with the leadership changes the leader again and again",
     useless,
-    "const mostRecurrences = 3;",
-    "const mostRecurrences = 0;",
+    "const maxRecurrences = 3;",
+    "const maxRecurrences = 0;",
   ),
   one(
     "set-back-for-ever",

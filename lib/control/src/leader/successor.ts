@@ -13,7 +13,7 @@ export type SuccessorInput = {
   readonly flushed: ReadonlyMap<NodeId, bigint>;
 };
 
-/** The failed check by which this node would be a bad leader, and how to mend it. */
+/** The failed check by which this node would be a bad leader, and how to fix it. */
 export function unfitness({ nodes }: Observation, id: NodeId): string | undefined {
   const check = whyUnable(nodes.get(id)?.view, "lead");
   return check && `${id} fails a check (${describeCheck(check)}). ${check.mend}`.trim();

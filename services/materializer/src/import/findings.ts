@@ -1,4 +1,4 @@
-/** What blocks an import, what one should know about it, and how each is mended. Pure. */
+/** What blocks an import, what one should know about it, and how each is fixed. Pure. */
 
 import { isDeepStrictEqual } from "node:util";
 import type { Finding, ImportSpec } from "@quorate/config/internal/import-spec.ts";

@@ -72,7 +72,7 @@ export async function forceSwitch(it: Import, turn: Turn): Promise<Forced> {
   if (!isLost) {
     const text =
       `the old server isn't lost, and would go on taking writes: ${why}. ` +
-      'Mend that (a new password needs "quorate workflow password"), or stop the old server';
+      'Fix that (a new password needs "quorate workflow password"), or stop the old server';
     return { kind: "refused", text };
   }
   return withSession(it.new.server, turn.signal, async (here): Promise<Forced> => {

@@ -83,7 +83,7 @@ async function sweep(shard: Shard): Promise<void> {
   await askLeader(shard, `drop role ${upgradeRole}`);
 }
 
-/** No gate goes before all shards are mended. Home is first, so that a repetition doesn't mend what is in use. */
+/** No gate goes before all shards are fixed. Home is first, so that a repetition doesn't fix what is in use. */
 export function sweepOld(upgrade: Upgrade): Promise<void> {
   const { old: home, plan } = upgrade;
   const shards = partsOf(upgrade).map(({ old }) => old);
