@@ -287,7 +287,7 @@ test("guards of a shard", async (t) => {
         `alter table orders drop constraint orders_customer_fkey, alter customer type bigint using ${atHome}`,
         "23514",
       ],
-      ["alter table orders alter customer drop not null", "42P16"],
+      ["alter table orders alter customer drop not null", "ok"],
       ["alter table orders drop customer", "42P16"],
       ["alter table orders rename customer to buyer", "ok"],
       ["alter table orders drop constraint quorate_here", "42704"],

@@ -75,9 +75,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "followers",
-    what: "tables that follow a parent are moved back and resharded under writes",
+    what: "tables that follow a parent or have null keys are moved back and resharded under writes",
     needs: servers,
-    files: ["services/materializer/test/followers.test.ts"],
+    files: ["services/materializer/test/followers.test.ts", "services/materializer/test/null-keys.ts"],
     env: { QUORATE_ALL_FOLLOWERS: "1" },
   },
   {

@@ -20,6 +20,10 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_place_schema';
 CREATE FUNCTION quorate.here("table" oid, key anyelement) RETURNS boolean
 LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_here';
 
+-- Whether this transaction has made the table.
+CREATE FUNCTION quorate.is_new(regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_new';
+
 CREATE FUNCTION quorate.is_here(key anyelement) RETURNS boolean
 LANGUAGE C STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_is_here';
 

@@ -237,6 +237,7 @@ CREATE VIEW quorate.map_entries AS
 		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END || quorate.describe_rewriting(r.oid) ||
 		jsonb_strip_nulls(jsonb_build_object(
 			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
+			'keyMayBeNull', (SELECT true FROM pg_attribute a WHERE a.attrelid = r.oid AND a.attnum = r.key AND NOT a.attnotnull),
 			'follows', (SELECT a.attname FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows WHERE t.relation = r.oid),
 			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
 				coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END)) AS entry

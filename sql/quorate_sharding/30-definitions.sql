@@ -16,7 +16,8 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text) RETURNS void
+-- A key becomes NOT NULL unless it is to stay "nullable".
+CREATE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text, nullable boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -27,7 +28,8 @@ BEGIN
 	IF NOT FOUND THEN
 		RAISE wrong_object_type USING MESSAGE = format('%s is not an ordinary or partitioned table that all shards have', target);
 	END IF;
-	IF (r.kind, quorate.placing_column(quorate.place_of(target))::text) IS NOT DISTINCT FROM (new_kind, key_name) THEN
+	IF (r.kind, quorate.placing_column(quorate.place_of(target))::text) IS NOT DISTINCT FROM (new_kind, key_name)
+		AND (nullable OR r.key IS NULL OR quorate.is_never_null(target, r.key)) THEN
 		RETURN;
 	END IF;
 	PERFORM quorate.require_empty(target);
@@ -39,13 +41,13 @@ BEGIN
 	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
 
 	-- A column that follows may be null.
-	IF NOT k.attnotnull AND (SELECT bool_or(b.is_whole) AND NOT bool_or(b.is_key) FROM quorate.parents_by(target, k.attnum) b) IS NOT TRUE THEN
+	IF NOT nullable AND NOT k.attnotnull AND (SELECT bool_or(b.is_whole) AND NOT bool_or(b.is_key) FROM quorate.parents_by(target, k.attnum) b) IS NOT TRUE THEN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	PERFORM quorate.convert_table(target);
 	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
 	PERFORM quorate.update_guards(ARRAY[target::oid]);
-	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name) FROM pg_inherits i WHERE i.inhparent = target;
+	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name, nullable) FROM pg_inherits i WHERE i.inhparent = target;
 END
 $$;
 
@@ -124,7 +126,7 @@ BEGIN
 		END IF;
 	END LOOP;
 
-	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)))
+	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)), true)
 	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
 	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';
 

@@ -57,6 +57,7 @@ LANGUAGE plpgsql
 AS $$
 BEGIN
 	PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.name, g.relation::regclass)) FROM quorate.guards g WHERE g.relation = ANY (scope);
+	PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.name, g.relation::regclass)) FROM quorate.null_guards g WHERE g.relation = ANY (scope);
 END
 $$;
 

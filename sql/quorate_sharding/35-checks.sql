@@ -6,14 +6,14 @@ DECLARE
 BEGIN
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
-		WHERE t.relation = ANY (scope) AND (a.attnotnull AND a.attgenerated = ''
+		WHERE t.relation = ANY (scope) AND (NOT a.attisdropped AND a.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
 			-- A gateway would hash the value before it is rounded.
 			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
 	LOOP
 		RETURN NEXT ROW('42P16', format('the sharded table %s would have no valid key', r.relation),
 			NULL,
-			'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
+			'A key is a column that is not generated. Its type is an integer, uuid, date, a timestamp '
 				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
 	END LOOP;
 
@@ -156,13 +156,6 @@ BEGIN
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
 		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
 	FROM quorate.without_parent(scope) t;
-
-	RETURN QUERY
-	SELECT '42P16', format('%s follows by "%s", which may be null, so it cannot have the foreign key "%s" to or from a sharded table',
-			o.relation, o.column_name, o.foreign_key),
-		'A row without a parent has no key, and may be on any shard.',
-		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
-	FROM quorate.nullable_obstacles(scope) o;
 
 	RETURN QUERY SELECT * FROM quorate.policy_obstacles(scope);
 END

@@ -90,8 +90,7 @@ BEGIN ATOMIC
 		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
 END;
 
--- If this column followed, the other foreign keys between the table and sharded ones.  A row without a parent has no
--- key, so they could not keep it with other rows.
+-- If this column followed, the other foreign keys between the table and sharded ones.
 CREATE FUNCTION quorate.other_links(target oid, number smallint) RETURNS SETOF name
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
@@ -101,17 +100,6 @@ BEGIN ATOMIC
 	UNION
 	SELECT c.conname FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
 	WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, target, 'pg_constraint'::regclass) AND c.confrelid = target;
-END;
-
--- Of these tables and their parents: those that follow by a column that may be null, and have such a foreign key.
-CREATE FUNCTION quorate.nullable_obstacles(scope oid[]) RETURNS TABLE (relation regclass, column_name name, foreign_key name)
-LANGUAGE SQL STABLE
-BEGIN ATOMIC
-	SELECT n.relation, n.attname, l FROM (
-		SELECT t.relation, t.follows, a.attname
-		FROM (SELECT unnest(scope) UNION SELECT c.confrelid FROM pg_constraint c WHERE c.conrelid = ANY (scope)) s (id)
-		JOIN quorate.tables t ON t.relation = s.id JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
-		WHERE NOT a.attisdropped AND NOT quorate.is_never_null(a.attrelid, a.attnum) OFFSET 0) n, quorate.other_links(n.relation, n.follows) l;
 END;
 
 -- A column that refers to a sharded table, but to no key, follows.  Only the map changes.  True: it has.
@@ -154,7 +142,8 @@ END
 $$;
 
 -- For a single table that refers to sharded ones: a column that refers to a key, or else one that has the name of a
--- parent's key, or else one that can follow, at last one that may be null.  Null: there is none.
+-- parent's key, or else one that can follow, at last one that may be null.  Only a new table gets the null key in this
+-- way, because in an older one such a column seldom says whose the row is.  Null: there is none.
 CREATE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
@@ -170,11 +159,12 @@ BEGIN ATOMIC
 			AND lower(k.attname) <> 'id')
 	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT CASE
-			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN CASE WHEN a.attnotnull THEN 1 END
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN CASE WHEN a.attnotnull THEN 1 WHEN quorate.is_new(target) THEN 5 END
 			WHEN a.attnotnull AND (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
 			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
 				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r')
-				THEN CASE WHEN a.attnotnull THEN 3 WHEN NOT EXISTS (SELECT FROM quorate.other_links(target, a.attnum)) THEN 4 END END
+				THEN CASE WHEN a.attnotnull THEN 3 WHEN NOT EXISTS (SELECT FROM quorate.other_links(target, a.attnum)) THEN 4
+					WHEN quorate.is_new(target) THEN 6 END END
 		OFFSET 0) r (rank)
 	WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
 	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
@@ -191,8 +181,8 @@ BEGIN ATOMIC
 END;
 
 -- After each definition.  An empty table that refers to a sharded one is placed beside it.  True: a later statement of
--- the transaction may still mend a foreign key, so those are checked when it ends.
-CREATE FUNCTION quorate.update_followers(scope oid[]) RETURNS boolean
+-- the transaction may still mend a foreign key, so those are checked when it ends.  "may_undo": see quorate.place_new_tables().
+CREATE FUNCTION quorate.update_followers(scope oid[], may_undo boolean) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -208,7 +198,7 @@ BEGIN
 			SELECT s.id, t.kind, t.follows FROM (SELECT DISTINCT unnest(scope)) s (id) LEFT JOIN quorate.tables t ON t.relation = s.id
 			WHERE t.follows IS NOT NULL OR t.kind IS DISTINCT FROM 'reference' AND EXISTS (
 				SELECT FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
-				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND c.confkey[1] IS DISTINCT FROM p.key))
+				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND (c.confkey[1] IS DISTINCT FROM p.key OR NOT quorate.is_never_null(s.id, t.key))))
 			ORDER BY s.id::regclass::text
 		LOOP
 			-- Without its triggers it had no foreign key a moment ago, and its rows may have got parents on other shards.
@@ -218,8 +208,12 @@ BEGIN
 				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
 					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
 			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
-			ELSIF EXISTS (SELECT FROM quorate.nullable_obstacles(ARRAY[r.id]) o WHERE o.relation = r.id)
-				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id) AND quorate.column_to_place_by(r.id) IS NOT NULL THEN
+			ELSIF r.kind = 'sharded' AND quorate.null_key_column(r.id) IS NOT NULL
+				AND (may_undo AND quorate.is_new(r.id) OR EXISTS (SELECT FROM quorate.wrong_null_guards(ARRAY[r.id]) w WHERE w.follows)
+					AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] <> 'follower'))
+				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				AND quorate.is_never_null(r.id, quorate.column_number(r.id, quorate.column_to_place_by(r.id))) THEN
+				PERFORM quorate.deal_again(r.id) WHERE NOT quorate.is_new(r.id) AND NOT quorate.claim_table(r.id);
 				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
 				has_changed := true;
 			ELSIF r.kind = 'sharded' THEN
@@ -230,7 +224,7 @@ BEGIN
 			ELSIF quorate.column_to_place_by(r.id) IS NULL THEN
 				is_unplaced := is_unplaced OR quorate.claim_table(r.id);
 			ELSIF quorate.claim_table(r.id) THEN
-				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id), true);
 				has_changed := true;
 			ELSE
 				-- Now, because the shards that lack its rows would place it.
@@ -240,7 +234,8 @@ BEGIN
 		EXIT WHEN NOT has_changed;
 		PERFORM quorate.update_guards(scope);
 	END LOOP;
-	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope)) OR EXISTS (SELECT FROM quorate.nullable_obstacles(scope));
+	PERFORM quorate.update_null_guards(scope, false);
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
 END
 $$;
 

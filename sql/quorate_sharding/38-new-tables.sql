@@ -5,10 +5,6 @@
  * a shard that finds rows in the way refuses the statement.
  */
 
--- Whether this transaction has made the table.
-CREATE FUNCTION quorate.is_new(regclass) RETURNS boolean
-LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_new';
-
 -- The tenants are a reference table that the keys of tables with ids of their own refer to.  This gives a NOT NULL column
 -- that refers to the tenants, or else has the name and type of such a key.  Null: there is none.
 CREATE FUNCTION quorate.tenant_column(target oid) RETURNS name

@@ -109,7 +109,7 @@ BEGIN
 		PERFORM quorate.update_map(created, pending);
 		-- Only tables that refer to each other in a circle would go on for ever.
 		FOR round IN 1..40 LOOP
-			must_wait := quorate.update_followers(pending) OR must_wait;
+			must_wait := quorate.update_followers(pending, with_foreign_keys AND may_place) OR must_wait;
 			EXIT WHEN NOT may_place;
 			placed := quorate.place_new_tables(created, pending, with_foreign_keys);
 			EXIT WHEN placed = '{}';

@@ -9,7 +9,7 @@ LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
 		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname,
-			'mayBeNull', nullif(NOT quorate.is_never_null(target, a.attnum), false))
+			'mayBeNull', nullif(NOT quorate.is_never_null(target, a.attnum), false), 'hasNullKey', quorate.null_key_column(target) = a.attnum)
 		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
 		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
@@ -165,6 +165,7 @@ BEGIN
 	RETURN ARRAY(
 		SELECT o FROM quorate.key_obstacles() o
 		UNION ALL SELECT o FROM quorate.foreign_key_obstacles() o
+		UNION ALL SELECT o FROM quorate.null_key_obstacles(tables) o
 		UNION ALL SELECT o FROM quorate.hidden_query_obstacles() o);
 END
 $$;
@@ -293,7 +294,6 @@ DECLARE
 	targets regclass[];
 	o quorate.obstacle;
 	obstacles quorate.obstacle[] := '{}';
-	nullable text[] := '{}';
 	before jsonb := '{}';
 	afterwards jsonb := '{}';
 	despite jsonb := '[]';
@@ -343,17 +343,6 @@ BEGIN
 		tables := jsonb_set(tables, '{0,despite}', despite);
 	END IF;
 
-	FOR r IN
-		SELECT a.attrelid::regclass AS relation, a.attname
-		FROM jsonb_array_elements(tables) t
-		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
-		WHERE NOT a.attnotnull OR EXISTS (
-			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
-	LOOP
-		obstacles := obstacles || ROW('42P16', format('the key "%s" of %s may be null', r.attname, r.relation), NULL,
-			format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', r.relation, r.attname))::quorate.obstacle;
-		nullable := nullable || format('the sharded table %s would have no valid key', r.relation);
-	END LOOP;
 	PERFORM quorate.refuse(obstacles || ARRAY(
 		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
@@ -361,7 +350,7 @@ BEGIN
 		UNION ALL SELECT x FROM quorate.replication_obstacles(targets, true) x
 		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
-		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
+		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x
 		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
 	RETURN tables;
 END

@@ -148,6 +148,7 @@ BEGIN
 	END LOOP;
 	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (tables);
 	PERFORM quorate.update_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.update_null_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id), true);
 END
 $$;
 

@@ -64,7 +64,7 @@ LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_
 CREATE FUNCTION quorate.recall_number(number bigint) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_recall_number';
 CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean, needs_evidence boolean, relation oid, key "any") RETURNS anyelement
-LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 
 -- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
 CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text

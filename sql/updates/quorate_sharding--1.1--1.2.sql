@@ -354,7 +354,7 @@ BEGIN
 		PERFORM quorate.update_map(created, pending);
 		-- Only tables that refer to each other in a circle would go on for ever.
 		FOR round IN 1..40 LOOP
-			must_wait := quorate.update_followers(pending) OR must_wait;
+			must_wait := quorate.update_followers(pending, with_foreign_keys AND may_place) OR must_wait;
 			EXIT WHEN NOT may_place;
 			placed := quorate.place_new_tables(created, pending, with_foreign_keys);
 			EXIT WHEN placed = '{}';
@@ -728,7 +728,7 @@ LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_
 CREATE FUNCTION quorate.recall_number(number bigint) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_recall_number';
 CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean, needs_evidence boolean, relation oid, key "any") RETURNS anyelement
-LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 
 -- For cursors that lock rows: see extension/src/sharding/executor/changed_rows.c.
 CREATE FUNCTION quorate.is_unchanged(number text, has_limit boolean) RETURNS boolean
@@ -794,6 +794,7 @@ CREATE OR REPLACE VIEW quorate.map_entries AS
 		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END || quorate.describe_rewriting(r.oid) ||
 		jsonb_strip_nulls(jsonb_build_object(
 			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
+			'keyMayBeNull', (SELECT true FROM pg_attribute a WHERE a.attrelid = r.oid AND a.attnum = r.key AND NOT a.attnotnull),
 			'follows', (SELECT a.attname FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows WHERE t.relation = r.oid),
 			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
 				coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END)) AS entry
@@ -870,13 +871,6 @@ BEGIN
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
 		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
 	FROM quorate.without_parent(scope) t;
-
-	RETURN QUERY
-	SELECT '42P16', format('%s follows by "%s", which may be null, so it cannot have the foreign key "%s" to or from a sharded table',
-			o.relation, o.column_name, o.foreign_key),
-		'A row without a parent has no key, and may be on any shard.',
-		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
-	FROM quorate.nullable_obstacles(scope) o;
 
 	RETURN QUERY SELECT * FROM quorate.policy_obstacles(scope);
 END
@@ -955,6 +949,455 @@ GRANT EXECUTE ON FUNCTION quorate.watch_copied_row TO PUBLIC;
 CREATE FUNCTION quorate.has_read() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_has_read';
 GRANT EXECUTE ON FUNCTION quorate.has_read TO PUBLIC;
+
+-- Null keys
+DROP FUNCTION quorate.nullable_obstacles, quorate.set_kind, quorate.update_followers;
+
+CREATE FUNCTION quorate.shard_table("table" regclass, key text, nullable boolean) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table';
+
+CREATE FUNCTION quorate.here_if_null("table" oid, key anyelement) RETURNS boolean
+LANGUAGE C STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_here_if_null';
+
+CREATE FUNCTION quorate.has_misplaced_nulls("table" oid, "column" smallint) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_has_misplaced_nulls';
+
+CREATE FUNCTION quorate.deal_again("table" oid) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_deal_again';
+
+CREATE FUNCTION quorate.refuse_null_row() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	RAISE check_violation USING MESSAGE = format('new row for relation "%s" violates check constraint "quorate_here"', TG_TABLE_NAME),
+		DETAIL = 'Rows without a key or a parent belong to another shard.', SCHEMA = TG_TABLE_SCHEMA, TABLE = TG_TABLE_NAME, CONSTRAINT = 'quorate_here';
+END
+$$;
+
+CREATE FUNCTION quorate.null_key_column(target oid) RETURNS smallint
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	t quorate.tables := (SELECT x FROM quorate.tables x WHERE x.relation = target);
+	number smallint := (SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = coalesce(t.key, t.follows) AND NOT a.attisdropped);
+BEGIN
+	IF number IS NULL OR quorate.is_never_null(target, number) THEN
+		RETURN NULL;
+	END IF;
+	RETURN CASE WHEN t.key IS NOT NULL OR EXISTS (SELECT FROM quorate.other_links(target, number)) THEN number END;
+END
+$$;
+
+CREATE VIEW quorate.null_guards AS
+	SELECT g.tgrelid AS relation, g.tgname AS name, substring(g.tgqual::text FROM ':varattno ([0-9]+) ')::smallint AS key
+	FROM pg_trigger g WHERE g.tgname = 'Quorate_ConstraintTrigger_null' AND g.tgisinternal;
+
+CREATE FUNCTION quorate.wrong_null_guards(scope oid[]) RETURNS TABLE (relation regclass, wanted smallint, present smallint, follows boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT s.id::regclass, k.wanted, k.present, EXISTS (SELECT FROM quorate.tables t WHERE t.relation = s.id AND t.follows IS NOT NULL)
+	FROM (SELECT DISTINCT unnest(scope)) s (id), LATERAL (
+		SELECT quorate.null_key_column(s.id), (SELECT g.key FROM quorate.null_guards g WHERE g.relation = s.id)
+		FROM pg_class c WHERE c.oid = s.id AND c.relkind = 'r' OFFSET 0) k (wanted, present)
+	WHERE k.wanted IS DISTINCT FROM k.present;
+END;
+
+CREATE FUNCTION quorate.update_null_guards(scope oid[], is_trusted boolean) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN SELECT * FROM quorate.wrong_null_guards(scope) w ORDER BY w.relation::text COLLATE "C" LOOP
+		IF NOT is_trusted AND EXISTS (SELECT FROM quorate.held h WHERE h.relation = r.relation) THEN
+			CONTINUE WHEN r.wanted IS NULL;
+			RAISE object_in_use USING MESSAGE = format('cannot change where the nulls of %s belong while a workflow moves its rows', r.relation),
+				HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+		END IF;
+		PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.name, r.relation)) FROM quorate.null_guards g WHERE g.relation = r.relation;
+		CONTINUE WHEN r.wanted IS NULL;
+		PERFORM quorate.unguarded(format('CREATE TRIGGER "Quorate_ConstraintTrigger_null" AFTER INSERT OR UPDATE ON %s FOR EACH ROW '
+			'WHEN (NOT quorate.here_if_null(NEW.tableoid, NEW.%I)) EXECUTE FUNCTION quorate.refuse_null_row()', r.relation, a.attname))
+		FROM pg_attribute a WHERE a.attrelid = r.relation AND a.attnum = r.wanted;
+		PERFORM quorate.hide_trigger(r.relation, 'Quorate_ConstraintTrigger_null');
+		CONTINUE WHEN is_trusted OR NOT r.follows OR NOT quorate.has_misplaced_nulls(r.relation, r.wanted);
+		IF NOT quorate.deal_again(r.relation) THEN
+			RAISE feature_not_supported USING MESSAGE = format('cannot move the rows of %s that have no parent to one shard', r.relation),
+				DETAIL = 'They must be there once another foreign key links their table to a sharded one.',
+				HINT = 'Add that foreign key in a statement of its own, through a gateway of this release.';
+		END IF;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.null_key_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH moved AS MATERIALIZED (SELECT format('%I.%I', t->>'schema', t->>'name')::regclass AS id FROM jsonb_array_elements(tables) t)
+	SELECT '55000', format('the rows of %s that have no parent would have to move to one shard, but %s does not move', t.relation, t.parent), NULL,
+		format('Drop the other foreign keys between %s and sharded tables, and add them again after the move.', t.relation)
+	FROM quorate.wrong_null_guards(ARRAY(SELECT f.relation::oid FROM quorate.tables f WHERE f.follows IS NOT NULL)) w
+	JOIN quorate.tables t ON t.relation = w.relation
+	WHERE w.wanted IS NOT NULL AND t.parent NOT IN (SELECT m.id FROM moved m);
+END;
+
+CREATE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text, nullable boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r quorate.user_relations;
+	k pg_attribute;
+BEGIN
+	SELECT * INTO r FROM quorate.user_relations u WHERE u.oid = target AND u.relkind IN ('r', 'p');
+	IF NOT FOUND THEN
+		RAISE wrong_object_type USING MESSAGE = format('%s is not an ordinary or partitioned table that all shards have', target);
+	END IF;
+	IF (r.kind, quorate.placing_column(quorate.place_of(target))::text) IS NOT DISTINCT FROM (new_kind, key_name)
+		AND (nullable OR r.key IS NULL OR quorate.is_never_null(target, r.key)) THEN
+		RETURN;
+	END IF;
+	PERFORM quorate.require_empty(target);
+	SELECT * INTO k FROM pg_attribute a WHERE a.attrelid = target AND a.attname = key_name AND a.attnum > 0;
+	IF new_kind = 'sharded' AND NOT FOUND THEN
+		RAISE undefined_column USING MESSAGE = format('%s has no column "%s"', target, key_name);
+	END IF;
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
+
+	-- A column that follows may be null.
+	IF NOT nullable AND NOT k.attnotnull AND (SELECT bool_or(b.is_whole) AND NOT bool_or(b.is_key) FROM quorate.parents_by(target, k.attnum) b) IS NOT TRUE THEN
+		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
+	END IF;
+	PERFORM quorate.convert_table(target);
+	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
+	PERFORM quorate.update_guards(ARRAY[target::oid]);
+	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name, nullable) FROM pg_inherits i WHERE i.inhparent = target;
+END
+$$;
+
+CREATE FUNCTION quorate.update_followers(scope oid[], may_undo boolean) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	has_changed boolean;
+	is_unplaced boolean;
+BEGIN
+	-- Only tables that refer to each other in a circle would go on for ever.
+	FOR round IN 1..40 LOOP
+		has_changed := false;
+		is_unplaced := false;
+		FOR r IN
+			SELECT s.id, t.kind, t.follows FROM (SELECT DISTINCT unnest(scope)) s (id) LEFT JOIN quorate.tables t ON t.relation = s.id
+			WHERE t.follows IS NOT NULL OR t.kind IS DISTINCT FROM 'reference' AND EXISTS (
+				SELECT FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
+				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND (c.confkey[1] IS DISTINCT FROM p.key OR NOT quorate.is_never_null(s.id, t.key))))
+			ORDER BY s.id::regclass::text
+		LOOP
+			-- Without its triggers it had no foreign key a moment ago, and its rows may have got parents on other shards.
+			IF (SELECT NOT bool_or(b.is_valid) FROM quorate.parents_by(r.id, r.follows) b)
+				AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] = 'follower')
+				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
+				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
+					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
+			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
+			ELSIF r.kind = 'sharded' AND quorate.null_key_column(r.id) IS NOT NULL
+				AND (may_undo AND quorate.is_new(r.id) OR EXISTS (SELECT FROM quorate.wrong_null_guards(ARRAY[r.id]) w WHERE w.follows)
+					AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] <> 'follower'))
+				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				AND quorate.is_never_null(r.id, quorate.column_number(r.id, quorate.column_to_place_by(r.id))) THEN
+				PERFORM quorate.deal_again(r.id) WHERE NOT quorate.is_new(r.id) AND NOT quorate.claim_table(r.id);
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
+			ELSIF r.kind = 'sharded' THEN
+				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				OR NOT EXISTS (SELECT FROM quorate.user_relation(r.id) u WHERE u.schema NOT IN (SELECT s.schema FROM quorate.schemas s)) THEN
+				CONTINUE;
+			ELSIF quorate.column_to_place_by(r.id) IS NULL THEN
+				is_unplaced := is_unplaced OR quorate.claim_table(r.id);
+			ELSIF quorate.claim_table(r.id) THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id), true);
+				has_changed := true;
+			ELSE
+				-- Now, because the shards that lack its rows would place it.
+				PERFORM quorate.check_foreign_keys(ARRAY[r.id]);
+			END IF;
+		END LOOP;
+		EXIT WHEN NOT has_changed;
+		PERFORM quorate.update_guards(scope);
+	END LOOP;
+	PERFORM quorate.update_null_guards(scope, false);
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.update_map(created oid[], scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	DELETE FROM quorate.tables t WHERE t.relation = ANY (scope) AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relation);
+	DELETE FROM quorate.functions f WHERE NOT EXISTS (SELECT FROM pg_proc p WHERE p.oid = f.function);
+	DELETE FROM quorate.schemas s WHERE NOT EXISTS (SELECT FROM pg_namespace n WHERE n.oid = s.schema);
+
+	FOR r IN SELECT u.oid, u.schema FROM quorate.user_relations u WHERE u.oid = ANY (created) AND u.relkind IN ('r', 'p') LOOP
+		IF EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = ('pg_class'::regclass, r.oid, 'e')) THEN
+			-- An extension's script has given each shard the same rows.
+			INSERT INTO quorate.tables SELECT r.oid, 'reference' WHERE NOT quorate.claim_table(r.oid) ON CONFLICT DO NOTHING;
+		ELSIF NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.oid)
+			AND NOT EXISTS (SELECT FROM quorate.schemas s WHERE s.schema = r.schema) THEN
+			PERFORM quorate.set_kind(r.oid, 'sharded', a.attname)
+			FROM pg_attribute a WHERE a.attrelid = r.oid AND a.attnum > 0 AND a.attname = (SELECT quorate.shard_by());
+		END IF;
+	END LOOP;
+
+	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)), true)
+	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';
+
+	FOR r IN
+		SELECT DISTINCT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
+		FROM quorate.shard h, unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
+		-- A new child follows a table that was moved.
+		LEFT JOIN LATERAL (
+			SELECT t.place, t.moved_by FROM quorate.tables t
+			WHERE t.moved_by IS NOT NULL
+				AND t.relation = ANY (u.oid || ARRAY(SELECT i.inhparent FROM pg_inherits i WHERE i.inhrelid = u.oid))
+			ORDER BY t.relation <> u.oid LIMIT 1) m ON true
+		WHERE u.kind = 'single' AND u.relkind NOT IN ('S', 'm') AND u.place <> coalesce(m.place, s.place, h.home)
+	LOOP
+		PERFORM quorate.require_empty(r.oid);
+		DELETE FROM quorate.tables t WHERE t.relation = r.oid;
+		INSERT INTO quorate.tables SELECT r.oid, 'single', r.place, NULL, NULL, r.moved_by
+		WHERE r.place <> r.home OR r.moved_by IS NOT NULL;
+	END LOOP;
+
+	PERFORM quorate.update_guards(scope);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.drop_guards(scope oid[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.name, g.relation::regclass)) FROM quorate.guards g WHERE g.relation = ANY (scope);
+	PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.name, g.relation::regclass)) FROM quorate.null_guards g WHERE g.relation = ANY (scope);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
+		WHERE t.relation = ANY (scope) AND (NOT a.attisdropped AND a.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
+			-- A gateway would hash the value before it is rounded.
+			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
+	LOOP
+		RETURN NEXT ROW('42P16', format('the sharded table %s would have no valid key', r.relation),
+			NULL,
+			'A key is a column that is not generated. Its type is an integer, uuid, date, a timestamp '
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
+	END LOOP;
+
+	RETURN QUERY SELECT * FROM quorate.follower_obstacles(scope);
+
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
+		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
+	LOOP
+		RETURN NEXT ROW('0A000', format('the reference table %s cannot be unlogged', r.relation),
+			'A failover would empty the copy of one shard.',
+			'Use ALTER TABLE ... SET LOGGED.')::quorate.obstacle;
+	END LOOP;
+
+	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
+	-- varchar has none of its own, so beside a literal any operator for varchar wins.
+	FOR r IN
+		SELECT o.oid::regoperator AS operator FROM pg_operator o
+		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
+			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
+	LOOP
+		RETURN NEXT ROW('0A000', format('operator %s would change which keys are equal', r.operator),
+			NULL,
+			'Give it another name.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT i.indexrelid::regclass AS index, i.indrelid::regclass AS relation FROM pg_index i
+		WHERE i.indrelid = ANY (scope) AND (i.indisexclusion OR i.indisunique AND (SELECT c.relam <> 403 FROM pg_class c WHERE c.oid = i.indexrelid))
+			AND quorate.lacks_key(i.indexrelid)
+	LOOP
+		RETURN NEXT ROW('42P16', format('%s of the sharded table %s must contain its key', r.index, r.relation),
+			'Other shards are asked only for equal values in a B-tree, not for overlapping ones.',
+			'Leave the table single. Only if rows with different keys may overlap, add the key WITH = to the constraint.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
+		FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+		WHERE i.inhrelid = ANY (scope) AND (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
+	LOOP
+		RETURN NEXT ROW('42P16', format('the rows of %s must be placed like those of %s', r.child, r.parent),
+			NULL,
+			'Declare the parent table. Its partitions follow it.')::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE above (relation, key, parent) AS (
+		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target
+		UNION
+		SELECT p.relation, p.key, p.parent FROM above b JOIN quorate.tables p ON p.relation = b.parent),
+	-- Each table has an "id" of its own.
+	keys (name, type) AS (
+		SELECT k.attname, quorate.key_type(k.atttypid, k.attcollation)
+		FROM above b JOIN pg_attribute k ON k.attrelid = b.relation AND k.attnum = b.key
+		WHERE NOT EXISTS (SELECT FROM pg_constraint u WHERE u.conrelid = b.relation AND u.contype IN ('p', 'u') AND u.conkey = ARRAY[b.key])
+			AND lower(k.attname) <> 'id')
+	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
+		SELECT CASE
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN CASE WHEN a.attnotnull THEN 1 WHEN quorate.is_new(target) THEN 5 END
+			WHEN a.attnotnull AND (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
+			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
+				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r')
+				THEN CASE WHEN a.attnotnull THEN 3 WHEN NOT EXISTS (SELECT FROM quorate.other_links(target, a.attnum)) THEN 4
+					WHEN quorate.is_new(target) THEN 6 END END
+		OFFSET 0) r (rank)
+	WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
+	LIMIT 1;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
+		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname,
+			'mayBeNull', nullif(NOT quorate.is_never_null(target, a.attnum), false), 'hasNullKey', quorate.null_key_column(target) = a.attnum)
+		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
+		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
+		WHERE t.relation = target)))
+	FROM quorate.user_relations u WHERE u.oid = target);
+
+CREATE OR REPLACE FUNCTION quorate.take_side(tables jsonb, side text) RETURNS quorate.obstacle[]
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.set_declarations(tables->0->side->'declarations');
+	RETURN ARRAY(
+		SELECT o FROM quorate.key_obstacles() o
+		UNION ALL SELECT o FROM quorate.foreign_key_obstacles() o
+		UNION ALL SELECT o FROM quorate.null_key_obstacles(tables) o
+		UNION ALL SELECT o FROM quorate.hidden_query_obstacles() o);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.plan_move(wishes jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	tables jsonb := '[]';
+	r record;
+	target regclass;
+	named regclass[] := '{}';
+	targets regclass[];
+	o quorate.obstacle;
+	obstacles quorate.obstacle[] := '{}';
+	before jsonb := '{}';
+	afterwards jsonb := '{}';
+	despite jsonb := '[]';
+BEGIN
+	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite}'::text[] ELSE w.value END AS wish
+		FROM jsonb_each(wishes) w
+	LOOP
+		BEGIN
+			target := quorate.table_named(r.name);
+			SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
+			INTO tables FROM quorate.family_of(target) f;
+			named := named || target;
+		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value THEN
+			GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.hint = PG_EXCEPTION_HINT;
+			obstacles := obstacles || ROW(o.code, o.message, NULL, nullif(o.hint, ''))::quorate.obstacle;
+		END;
+	END LOOP;
+	IF (SELECT count(*) + cardinality(obstacles) = 0 OR count(*) > count(DISTINCT (t->'schema', t->'name')) FROM jsonb_array_elements(tables) t) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
+			HINT = 'Partitions follow their table.';
+	END IF;
+	tables := quorate.plan_followers(tables);
+	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
+	obstacles := obstacles || ARRAY(
+		SELECT ROW('55000', format('%s has this place already', n), NULL, 'Leave it out.')::quorate.obstacle FROM unnest(named) n WHERE n <> ALL (targets));
+
+	FOR r IN
+		SELECT n.*, quorate.function_named(n.name) AS function FROM jsonb_each(wishes) w, LATERAL (
+			SELECT d.key, d.value FROM jsonb_each(w.value->'declare') d
+			UNION ALL SELECT d, NULL FROM jsonb_array_elements_text(w.value->'despite') d) n (name, argument)
+	LOOP
+		IF r.function IS NULL THEN
+			obstacles := obstacles || ROW('42883', format('there is no function %s, or more than one', r.name), NULL,
+				'Name its schema, unless that is "public", and the types of its arguments.')::quorate.obstacle;
+		ELSIF r.argument IS NULL THEN
+			despite := despite || to_jsonb(r.function::text);
+		ELSE
+			afterwards := afterwards || jsonb_build_object(r.function::text, r.argument);
+			before := before || jsonb_build_object(r.function::text, coalesce(
+				(SELECT coalesce(to_jsonb('$' || f.position + 1), 'null') FROM quorate.functions f WHERE f.function = r.function), 'false'));
+		END IF;
+	END LOOP;
+	IF afterwards <> '{}' THEN
+		tables := jsonb_set(jsonb_set(tables, '{0,old,declarations}', before), '{0,new,declarations}', afterwards);
+	END IF;
+	IF despite <> '[]' THEN
+		tables := jsonb_set(tables, '{0,despite}', despite);
+	END IF;
+
+	PERFORM quorate.refuse(obstacles || ARRAY(
+		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
+		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
+		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
+		UNION ALL SELECT x FROM quorate.replication_obstacles(targets, true) x
+		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
+		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
+		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x
+		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
+	RETURN tables;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.replace_guards(id text, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	tables oid[] := ARRAY(
+		SELECT h.relation FROM quorate.held h WHERE h.move = id AND h.places->'old'->'key' IS DISTINCT FROM h.places->'new'->'key');
+BEGIN
+	LOOP
+		PERFORM quorate.convert_table(c.relation) FROM quorate.guard_constraints c WHERE c.relation = ANY (tables) AND NOT c.is_inherited;
+		EXIT WHEN NOT FOUND;
+	END LOOP;
+	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (tables);
+	PERFORM quorate.update_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.update_null_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id), true);
+END
+$$;
+
+REVOKE ALL ON FUNCTION quorate.refuse_null_row, quorate.has_misplaced_nulls, quorate.deal_again, quorate.null_key_column, quorate.wrong_null_guards,
+	quorate.update_null_guards, quorate.null_key_obstacles, quorate.set_kind, quorate.update_followers FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.shard_table(regclass, text, boolean), quorate.here_if_null TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION quorate.new_code_obstacles(afterwards quorate.obstacle[]) RETURNS quorate.obstacle[]
 LANGUAGE plpgsql STABLE

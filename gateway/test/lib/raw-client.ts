@@ -143,16 +143,16 @@ const int16 = (value: number) => Buffer.from([value >>> 8, value & 255]);
 export const wire = {
   parse: (name: string, sql: string, types: readonly number[] = []) =>
     message(fe.parse, `${name}\0${sql}\0`, int16(types.length), ...types.map(int32Bytes)),
-  bind: (portal: string, name: string, values: readonly string[] = []) =>
+  bind: (portal: string, name: string, values: readonly (string | null)[] = []) =>
     message(
       fe.bind,
       `${portal}\0${name}\0`,
       int16(0),
       int16(values.length),
       ...values.map((value) => {
-        const bytes = Buffer.from(value);
+        const bytes = Buffer.from(value ?? "");
         const length = Buffer.alloc(4);
-        length.writeInt32BE(bytes.length);
+        length.writeInt32BE(value === null ? -1 : bytes.length);
         return Buffer.concat([length, bytes]);
       }),
       int16(0),

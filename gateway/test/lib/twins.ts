@@ -6,7 +6,7 @@ import { startShards, type TestShards } from "./shards.ts";
 /** A query, or messages that end with one Sync. */
 export type Step = string | readonly Buffer[];
 
-export const bound = (sql: string, ...values: string[]): Step => [
+export const bound = (sql: string, ...values: (string | null)[]): Step => [
   wire.parse("", sql),
   wire.bind("", "", values),
   wire.describe("P", ""),

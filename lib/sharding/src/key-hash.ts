@@ -10,6 +10,9 @@ export const keyHashFormat = 1;
 /** 0 ≤ hash < 2³². */
 export type KeyHash = number;
 
+/** Of NULL, in every group. */
+export const nullKeyHash: KeyHash = 0;
+
 /** Keys of one type hash alike: `integer` stands for all three sizes, `text` also for `varchar`. A domain has its base's. */
 export const keyTypes = ["integer", "text", "uuid", "date", "timestamp", "timestamptz"] as const;
 export type KeyType = (typeof keyTypes)[number];

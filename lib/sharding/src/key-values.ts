@@ -5,7 +5,7 @@
 import { hashBytes, hashInteger, type KeyHash, type KeyType } from "./key-hash.ts";
 import { integerOfTime } from "./key-times.ts";
 
-/** NULL is no key, so it gives an empty list. Undefined: unknown. */
+/** NULL equals no key, so it gives an empty list. Undefined: unknown. */
 export type Hashes = readonly KeyHash[] | undefined;
 
 export type Parameter = {

@@ -131,11 +131,12 @@ const groupNamed = (fields: Fields, { groups }: Known): Group =>
 /** Version 1.0 of the extension tells none of these. */
 function idsOf(
   fields: Fields,
-): Pick<ShardedTable, "ids" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn"> {
+): Pick<ShardedTable, "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn"> {
   const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
   const { orderedOn, sortedOn } = fields;
   return {
     ...(ids && { ids: new Map(Object.keys(ids).map((column) => [column, textOf(ids, column)])) }),
+    ...(fields["keyMayBeNull"] === true && { keyMayBeNull: true }),
     ...(fields["keepsKey"] === true && { keepsKey: true }),
     ...(fields["statementTriggers"] === true && { statementTriggers: true }),
     ...((orderedOn === "insert" || orderedOn === "update") && { orderedOn }),

@@ -30,12 +30,14 @@ export type TableColumn = {
 };
 
 type Columns = { readonly columns: readonly TableColumn[] };
-/** The key is NOT NULL. If its length cuts spaces off a value, the shard checks where the rest belongs. */
+/** If the key's length cuts spaces off a value, the shard checks where the rest belongs. */
 export type ShardedTable = Columns & {
   readonly kind: "sharded";
   readonly group: Group;
   /** Empty: it has no such column, and `follows`. */
   readonly key: string;
+  /** Rows without a key have `nullKeyHash`. */
+  readonly keyMayBeNull?: true;
   /** This column refers to a row of another sharded table, whose key and shard each row shares. */
   readonly follows?: string;
   /**

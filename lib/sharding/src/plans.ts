@@ -12,7 +12,14 @@ export type KeyInput = { readonly group: Group } & (
       readonly isOfPolicies?: true;
     }
   /** `$1` has the number 1. `list`: it is an array of keys. `cast`: the statement casts it to the key's type. */
-  | { readonly kind: "parameter"; readonly number: number; readonly list: boolean; readonly cast: boolean }
+  | {
+      readonly kind: "parameter";
+      readonly number: number;
+      readonly list: boolean;
+      readonly cast: boolean;
+      /** NULL stands for the null key, instead of matching no row. */
+      readonly nullIsKey?: true;
+    }
 );
 
 /** The columns of COPY FROM whose defaults home computes. */

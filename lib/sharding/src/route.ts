@@ -1,5 +1,5 @@
 /** A plan and its parameters give the shards. */
-import type { KeyHash } from "./key-hash.ts";
+import { type KeyHash, nullKeyHash } from "./key-hash.ts";
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
 import {
@@ -45,6 +45,9 @@ export function hashesOf(key: KeyInput, parameters: readonly Parameter[]): Hashe
     return key.hashes;
   }
   const parameter = parameters[key.number - 1];
+  if (key.nullIsKey && parameter?.bytes === null) {
+    return [nullKeyHash];
+  }
   const base = parameter && key.group.domains?.get(parameter.typeOid);
   return (
     parameter &&
@@ -159,9 +162,8 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
         if (key === "default") {
           return { draw: true } as const;
         }
-        // Every shard refuses a NULL.
         const found = shardsFor([key], parameters);
-        return found && (found[0] ?? shardOf(key.group, 0));
+        return found && (found[0] ?? shardOf(key.group, nullKeyHash));
       });
       const known = shards.filter((shard) => shard !== undefined);
       return known.length === shards.length

@@ -34,10 +34,9 @@ test("a dry run lists all obstacles at once", async (t) => {
   await home.query("select pg_create_logical_replication_slot('alone', 'pgoutput')");
   const byOrg = { key: "org" };
   const found = await dryRun({ docs: byOrg, drafts: byOrg, tags: byOrg, keyless: byOrg });
-  t.equal(found.length, 8);
+  t.equal(found.length, 7);
   t.match(found, [
     /keyless has no column "org"/,
-    /"org" of public.tags may be null/,
     /drafts. It is unlogged/,
     /docs while it is in the publication "feed"/,
     /docs_slug_excl .* must contain its key/,

@@ -46,7 +46,6 @@ test("what can't move is refused, and nothing is made", async (t) => {
     [{}, /at least one table/],
     [{ nobody: { key: "id" } }, /has no table nobody/],
     [{ notes: { key: "id" } }, /has no column "id"/],
-    [{ notes: { key: "note" } }, /may be null.*SET NOT NULL/],
     [{ notes: { to: "s9" } }, /no shard "s9".*s1, s2, s3/],
     [{ notes: { to: "s1" } }, /has this place already/],
     [{ notes: { key: "customer", to: "s2" } }, /is no place/],

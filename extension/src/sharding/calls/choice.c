@@ -52,6 +52,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
@@ -309,6 +310,9 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 		reads_unpinned |= shard_rows_of(table->relid).kind == ROWS_SHARDED && !list_member_oid(notes->coltypes, table->relid);
 	reads_unpinned |= notes->coltypes != NIL && shard_may_have_parted_rows();
 	may_read = shard_may_read_own_rows() && !shard_has_shipped_rows();
+	/* Code for one tenant often wants the rows that belong to none, too. */
+	foreach_oid(table, notes->coltypes)
+		may_read = may_read && !shard_key_may_be_null(table);
 	is_trusted = may_read && !(shard_is_in_helper() && shard_reads_by_promise(query, eflags) &&
 							   !shard_is_of_first_version(shard_watched_function()));
 	found = shard_locate_pins(notes->values_lists, query, !is_trusted);

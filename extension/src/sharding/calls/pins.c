@@ -28,6 +28,7 @@
 #include "commands/trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
@@ -40,13 +41,14 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/planner/planner.h"
 #include "sharding/unique/unique.h"
 
 /* A pin is a list of its expression, and a list of these numbers.  The table of a key is InvalidOid. */
 enum
 {
-	PIN_TABLE, PIN_COLUMN, PIN_TYPE, PIN_IS_ARRAY, PIN_IS_NEW_ROW
+	PIN_TABLE, PIN_COLUMN, PIN_TYPE, PIN_IS_ARRAY, PIN_NEW_ROW_OF
 };
 
 /* The ways in which a condition can pin a table.  The cheapest and narrowest comes first. */
@@ -109,11 +111,11 @@ is_known_at_start(Node *node)
 }
 
 static void
-add_pin(Pins *pins, Node *value, Oid type, Id id, bool is_array, bool is_new_row)
+add_pin(Pins *pins, Node *value, Oid type, Id id, bool is_array, Oid new_row_of)
 {
 	if (!IsA(value, Param) && !IsA(value, Const))
 		value = (Node *) expression_planner(copyObject((Expr *) value));
-	pins->values = lappend(pins->values, list_make2(copyObject(value), list_make5_oid(id.table, id.column, type, is_array, is_new_row)));
+	pins->values = lappend(pins->values, list_make2(copyObject(value), list_make5_oid(id.table, id.column, type, is_array, new_row_of)));
 }
 
 /* Returns the expression of a subquery's column, or NULL if the entry isn't a plain subquery. */
@@ -229,7 +231,7 @@ pin_by(Scope *scope, Condition *condition, Method method)
 				continue;
 		}
 		else if (method == (OidIsValid(id.table) ? BY_ID : is_array ? BY_LIST_OF_KEYS : BY_KEY) && is_known_at_start(value))
-			add_pin(scope->pins, value, types[1 - side], id, is_array, false);
+			add_pin(scope->pins, value, types[1 - side], id, is_array, InvalidOid);
 		else
 			continue;
 		scope->pinned = bms_add_member(scope->pinned, var->varno);
@@ -266,11 +268,11 @@ pin_new_value(Scope *scope, Node *value, Id id)
 
 	if (!is_known_at_start(value) || !is_key_type(type))
 		return false;
-	add_pin(scope->pins, value, type == VARCHAROID ? TEXTOID : type, id, false, true);
+	add_pin(scope->pins, value, type == VARCHAROID ? TEXTOID : type, id, false, rt_fetch(scope->query->resultRelation, scope->query->rtable)->relid);
 	return true;
 }
 
-/* The rewriter has put the defaults into the target list.  A column that is still missing is null, which has no shard. */
+/* The rewriter has put the defaults into the target list.  A column that is still missing is null. */
 static bool
 pin_new_rows(Scope *scope, Oid table)
 {
@@ -284,7 +286,7 @@ pin_new_rows(Scope *scope, Oid table)
 	Id			other;
 
 	if (target == NULL)
-		return true;
+		return pin_new_value(scope, (Node *) makeNullConst(INT4OID, -1, InvalidOid), (Id) {0});
 	if (!places_rows(table, column, &id))
 		return false;
 	if (pin_new_value(scope, (Node *) target->expr, id) ||
@@ -445,6 +447,17 @@ locate_value(Id id, Datum value, Oid type, Snapshot snapshot)
 	return is_id_of_fired_row(id, value, type) || has_row_with(id, value, type, snapshot) ? PINS_HERE : PINS_ID_MISSING;
 }
 
+/* The query has locked the table.  A partitioned one has no guard of its own. */
+static bool
+has_nulls_elsewhere(Oid relation)
+{
+	Relation	table = table_open(relation, NoLock);
+	bool		result = !shard_has_null_key() && (shard_guards_nulls(table) || shard_key_may_be_null(relation));
+
+	table_close(table, NoLock);
+	return result;
+}
+
 /* Most pins are plain variables, which need no executor.  "context" is created when one does. */
 static Datum
 value_of(Node *expression, ParamListInfo params, ExprContext **context, bool *is_null)
@@ -488,7 +501,7 @@ shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids)
 		bool		is_null = true;
 		Datum		value = (Datum) 0;
 
-		if (OidIsValid(id.table) && !looks_up_ids && !list_nth_oid(numbers, PIN_IS_NEW_ROW))
+		if (OidIsValid(id.table) && !looks_up_ids && !OidIsValid(list_nth_oid(numbers, PIN_NEW_ROW_OF)))
 			found = PINS_NOT_LOOKED_UP;
 		else
 			value = value_of(linitial(pin), query->params, &context, &is_null);
@@ -501,6 +514,8 @@ shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids)
 		}
 		else if (!is_null)
 			found = locate_value(id, value, type, query->snapshot);
+		else if (OidIsValid(list_nth_oid(numbers, PIN_NEW_ROW_OF)) && has_nulls_elsewhere(list_nth_oid(numbers, PIN_NEW_ROW_OF)))
+			found = PINS_KEY_ELSEWHERE;
 		result = Max(result, found);
 	}
 	if (context != NULL)

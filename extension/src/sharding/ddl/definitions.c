@@ -904,7 +904,8 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 Datum
 quorate_sql_shard_table(PG_FUNCTION_ARGS)
 {
-	return declare("SELECT quorate.set_kind($1, 'sharded', $2)",
+	return declare(PG_NARGS() > 2 && PG_GETARG_BOOL(2) ?
+				   "SELECT quorate.set_kind($1, 'sharded', $2, true)" : "SELECT quorate.set_kind($1, 'sharded', $2)",
 				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
 }
 

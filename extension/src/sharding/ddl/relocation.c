@@ -59,6 +59,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
@@ -70,7 +71,7 @@ typedef struct Claim
 {
 	Oid			table;
 	Rows		before;
-	bool		has_own_values; /* the copies of this reference table differ */
+	bool		has_own_values; /* it moves even without a new place: see shard_claim_copies() */
 	SubTransactionId made_in;
 } Claim;
 
@@ -262,7 +263,10 @@ shard_claim_rows(Oid relation)
 	return true;
 }
 
-/* Each shard is about to compute values for its own copy of this reference table.  Home's will replace the others. */
+/*
+ * Each shard is about to compute values for its own copy of this reference table.  Home's will replace the others.
+ * The rows of a sharded table are dealt out again instead (guards/null_keys.c).
+ */
 void
 shard_claim_copies(Oid relation)
 {
@@ -425,11 +429,15 @@ static void
 begin_table(Relation table)
 {
 	Claim	   *claim = claim_of(RelationGetRelid(table));
+	bool		changes_shards = claim == NULL || has_new_place(claim) || claim->before.kind == ROWS_SHARDED;
 	ResourceOwner owner = CurrentResourceOwner;
 	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
 
 	CheckTableNotInUse(table, "move the rows of");
-	if (claim == NULL || has_new_place(claim))
+	/* Another shard has found rows without a parent in the wrong place. */
+	if (claim == NULL && shard_guards_nulls(table))
+		claim = add_claim(RelationGetRelid(table));
+	if (changes_shards)
 		check_feeds(table);
 	listen_to_transactions();
 	CurrentResourceOwner = CurTransactionResourceOwner;
@@ -445,7 +453,7 @@ begin_table(Relation table)
 	if (BufFileSeek(moving.file, 0, 0, SEEK_SET) != 0)
 		elog(ERROR, "could not rewind the file with the rows of \"%s\"", RelationGetRelationName(table));
 	empty_table(table);
-	if (claim == NULL || has_new_place(claim))
+	if (changes_shards)
 		shard_check_later(moving.table);
 	claims = list_delete_ptr(claims, claim);
 }
@@ -493,7 +501,7 @@ belongs_here(TupleTableSlot *row, Rows *rows, ParentSearch *search, bool takes_r
 	if (rows->kind != ROWS_SHARDED)
 		return rows->kind == ROWS_REFERENCE || namestrcmp(&rows->place, NameStr(this_shard.name)) == 0;
 	if (row->tts_isnull[column])
-		return takes_rest;
+		return shard_has_null_key();
 	if (rows->follows != InvalidAttrNumber)
 		return takes_rest || has_parent(search, rows, row->tts_values[column]);
 	return shard_key_is_here(row->tts_values[column], TupleDescAttr(row->tts_tupleDescriptor, column)->atttypid);

@@ -19,6 +19,7 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_takes_follower);
@@ -80,7 +81,7 @@ quorate_sql_takes_follower(PG_FUNCTION_ARGS)
 	bool		takes_others;
 
 	shard_require_shard();
-	takes_others = this_shard.low == 0 && this_shard.high > 0;
+	takes_others = shard_has_null_key();
 	if (PG_ARGISNULL(0) || PG_ARGISNULL(1))
 		PG_RETURN_BOOL(takes_others);
 	if (fcinfo->flinfo->fn_extra == NULL)

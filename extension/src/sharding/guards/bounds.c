@@ -231,7 +231,7 @@ poller_of(FunctionCallInfo fcinfo)
 	int16		length;
 	bool		is_by_value;
 
-	if (shard_rows_of(table_of(fcinfo)).kind != ROWS_SHARDED)
+	if (shard_rows_of(table_of(fcinfo)).kind != ROWS_SHARDED || PG_ARGISNULL(4))
 		return hash;
 	get_typlenbyval(get_fn_expr_argtype(fcinfo->flinfo, 4), &length, &is_by_value);
 	return hash_combine(hash, datum_image_hash(PG_GETARG_DATUM(4), is_by_value, length));
@@ -384,7 +384,7 @@ begin_search(Relation table, const char *column, Datum key)
 
 /* Whether a row has the id, or the one before or after it, as its xmin.  In a sharded table, only the key's rows count. */
 static bool
-has_row_of(TransactionId id, Oid relation, Datum key)
+has_row_of(TransactionId id, Oid relation, NullableDatum key)
 {
 	Rows		rows = shard_rows_of(relation);
 	char	   *column = rows.kind == ROWS_SHARDED ? get_attname(relation, rows.key, false) : NULL;
@@ -396,13 +396,14 @@ has_row_of(TransactionId id, Oid relation, Datum key)
 
 		if (!found && table->rd_rel->relkind == RELKIND_RELATION)
 		{
-			SysScanDesc scan = begin_search(table, column, key);
+			SysScanDesc scan = begin_search(table, key.isnull ? NULL : column, key.value);
 			HeapTuple	row;
 
 			while (!found && (row = systable_getnext(scan)) != NULL)
 			{
 				CHECK_FOR_INTERRUPTS();
-				found = (TransactionId) (HeapTupleHeaderGetRawXmin(row->t_data) - id + 1) <= 2;
+				found = (TransactionId) (HeapTupleHeaderGetRawXmin(row->t_data) - id + 1) <= 2 &&
+					(!key.isnull || column == NULL || heap_attisnull(row, get_attnum(each, column), RelationGetDescr(table)));
 			}
 			systable_endscan(scan);
 		}
@@ -442,7 +443,7 @@ check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 	if (home.given_ms < Min(own.given_ms, own.leads_ms))
 		refuse(fcinfo, remembered, text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
 	if (needs_evidence && own.given_ms == NEVER && !home.is_far_ahead &&
-		!(OidIsValid(relation) && has_row_of(id, relation, PG_GETARG_DATUM(4))))
+		!(OidIsValid(relation) && has_row_of(id, relation, fcinfo->args[4])))
 		refuse(fcinfo, remembered, text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
 	if (has_answered || own.is_bound)
 		note(id, true);
@@ -458,6 +459,9 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	int64		number;
 	Oid			function;
 
+	/* Only the key may be null. */
+	if (PG_ARGISNULL(0) || PG_ARGISNULL(1) || PG_ARGISNULL(2) || PG_ARGISNULL(3))
+		PG_RETURN_NULL();
 	if (call == NULL)
 	{
 		bool		is_varlena;

@@ -12,9 +12,8 @@
  *	- A row that gets a parent with another key is shipped (shipping/).
  *	- No row with another key can take the place of a parent.
  *
- * A row with a null in that column has no key, and may be on any shard that has
- * keys.  It is shipped when it gets a parent.  Nothing links it to other rows: see
- * quorate.nullable_obstacles().
+ * A row with a null in that column has the null key (null_keys.c).  But if nothing
+ * links its table to other rows, it may be on any shard that has keys.
  *
  * So no update gives a row another key, which streams rely on.  Keys are compared by
  * their hashes: those alone decide where rows are.  Parents are read past rights
@@ -55,6 +54,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
@@ -182,7 +182,7 @@ hash_from(const KeyPath *path, int step, Datum value, Oid type)
 			value = heap_getattr((HeapTuple) linitial(rows), path->columns[step + 1], RelationGetDescr(parent), &is_null);
 		table_close(parent, NoLock);
 		if (is_null)
-			return NO_PARENT;
+			return rows == NIL ? NO_PARENT : NULL_KEY_HASH;
 	}
 	return shard_hash_of_key(value, type);
 }
@@ -211,7 +211,7 @@ shard_hash_of_row(Relation table, TupleTableSlot *row)
 	}
 	path.columns[path.steps] = rows.key;
 	value = slot_getattr(row, column_of(table, path.columns[0])->attnum, &is_null);
-	return is_null ? NO_PARENT : hash_from(&path, 0, value, column_of(table, path.columns[0])->atttypid);
+	return is_null ? NULL_KEY_HASH : hash_from(&path, 0, value, column_of(table, path.columns[0])->atttypid);
 }
 
 static bool has_led_elsewhere(const KeyPath *path, int step, Datum value, Oid type, int64 hash);
@@ -226,7 +226,7 @@ any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int
 		bool		is_null;
 		Datum		value = heap_getattr(row, path->columns[step], RelationGetDescr(table), &is_null);
 
-		if (!is_null && has_led_elsewhere(path, step, value, type, hash))
+		if (is_null ? hash != NULL_KEY_HASH : has_led_elsewhere(path, step, value, type, hash))
 			return true;
 	}
 	return false;
@@ -451,6 +451,8 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 	if (is_null)
 	{
 		check_place_without_parent(trigger->tg_relation);
+		if (has_changed && shard_has_other_links(trigger->tg_relation))
+			(void) shard_ship_row(trigger->tg_relation, &new_row_of(trigger)->tts_tid);
 		return PointerGetDatum(NULL);
 	}
 	CommandCounterIncrement();
@@ -498,7 +500,7 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_PARENT_KEY]);
 	CommandCounterIncrement();
 	first = slot_getattr(new_row_of(trigger), column_of(table, path.columns[0])->attnum, &is_null);
-	hash = is_null ? NO_PARENT : hash_from(&path, 0, first, column_of(table, path.columns[0])->atttypid);
+	hash = is_null ? NULL_KEY_HASH : hash_from(&path, 0, first, column_of(table, path.columns[0])->atttypid);
 	if (any_has_other_key(&path, 0, table, former, hash))
 	{
 		Oid			types[] = {OIDOID, INT2OID, TEXTOID};

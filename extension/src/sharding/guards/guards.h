@@ -19,6 +19,7 @@
  *	deleted_parents.c	Keep the id of a parent that a replica's session has deleted for its children.
  *	loose_links.c	Keep the planners from relying on a link while its rows may be apart.
  *	followers.c		Keep a row that has no key with the row that it follows.
+ *	null_keys.c		Keep the rows whose key is null on one shard.
  *	moved_rows.c	The old value of an updated row, also if it has changed its partition.
  *	new_keys.c		Check links again where rows may have got other keys without a trigger.
  *	direct.c		Keep direct connections from mistaking one shard's rows for the whole table.

@@ -45,6 +45,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
@@ -77,6 +78,7 @@ typedef struct Fired
 	End		   *end;
 	Oid			types[INDEX_MAX_KEYS + 1];
 	Datum		values[INDEX_MAX_KEYS + 1];
+	char		nulls[INDEX_MAX_KEYS + 1];	/* as SPI takes them */
 } Fired;
 
 typedef struct KnownPlan
@@ -138,24 +140,36 @@ table_sql(End *end)
 											   RelationGetRelationName(end->table)), end->alias);
 }
 
-/* Of the row with the end's alias, which is in the table where that step of the path begins.  Two keys may have different collations. */
+/*
+ * Of the row with the end's alias, which is in the table where that step of the path begins.  Two keys may have different collations.
+ * With "asks_for_null" it says whether the key is null.  Either is null if a parent is missing.
+ */
 static char *
-key_sql(End *end, const KeyPath *path, int step)
+key_sql(End *end, const KeyPath *path, int step, bool asks_for_null)
 {
 	char	   *own = column_sql(end, path->columns[step]);
 	End			parent;
 	Oid			collation;
 	char	   *sql;
 
+	if (step == path->steps && asks_for_null)
+		return psprintf("(%s IS NULL)", own);
 	if (step == path->steps)
 		return psprintf("%s%s", own, OidIsValid(column_of(end, path->columns[step])->attcollation) ? " COLLATE pg_catalog.\"C\"" : "");
 	parent = (End) {table_open(path->parents[step], AccessShareLock), psprintf("%sp", end->alias)};
 	collation = column_of(&parent, path->referenced[step])->attcollation;
-	sql = psprintf("(SELECT %s FROM %s WHERE %s OPERATOR(pg_catalog.=) %s%s%s)", key_sql(&parent, path, step + 1), table_sql(&parent),
+	sql = psprintf("(SELECT %s FROM %s WHERE %s OPERATOR(pg_catalog.=) %s%s%s)", key_sql(&parent, path, step + 1, asks_for_null), table_sql(&parent),
 				   column_sql(&parent, path->referenced[step]), own,
 				   OidIsValid(collation) ? " COLLATE " : "", OidIsValid(collation) ? generate_collation_name(collation) : "");
 	table_close(parent.table, NoLock);
-	return sql;
+	return asks_for_null ? psprintf("(%s IS NULL OR %s)", own, sql) : sql;
+}
+
+static char *
+keys_differ_sql(Link *link, bool asks_for_null)
+{
+	return psprintf("%s OPERATOR(pg_catalog.<>) %s", key_sql(&link->child, &link->child.path, 0, asks_for_null),
+					key_sql(&link->parent, &link->parent.path, 0, asks_for_null));
 }
 
 static bool
@@ -210,7 +224,8 @@ prepare(StringInfo sql, Link *link, Fired *fired)
 static HeapTuple
 first_row(SPIPlanPtr plan, Fired *fired, Snapshot snapshot)
 {
-	if (SPI_execute_snapshot(plan, fired != NULL ? fired->values : NULL, NULL, snapshot, InvalidSnapshot, false, false, 1) != SPI_OK_SELECT)
+	if (SPI_execute_snapshot(plan, fired != NULL ? fired->values : NULL, fired != NULL ? fired->nulls : NULL,
+							 snapshot, InvalidSnapshot, false, false, 1) != SPI_OK_SELECT)
 		elog(ERROR, "could not compare the keys of a foreign key");
 	return SPI_processed > 0 ? SPI_tuptable->vals[0] : NULL;
 }
@@ -254,7 +269,9 @@ find_parent(Link *link, Fired *fired, Oid trigger, bool locks)
 		if (has_follower(link))
 			appendStringInfo(&sql, "SELECT %s", column_sql(&link->parent, link->parent.path.columns[0]));
 		else
-			appendStringInfo(&sql, "SELECT %s OPERATOR(pg_catalog.<>) $%d", key_sql(&link->parent, &link->parent.path, 0), link->count + 1);
+			appendStringInfo(&sql, "SELECT COALESCE(%s OPERATOR(pg_catalog.<>) $%d, NOT %s OR $%d IS NOT NULL)",
+							 key_sql(&link->parent, &link->parent.path, 0, false), link->count + 1,
+							 key_sql(&link->parent, &link->parent.path, 0, true), link->count + 1);
 		appendStringInfo(&sql, " FROM %s WHERE true", table_sql(&link->parent));
 		append_match(&sql, link, fired);
 		appendStringInfoString(&sql, locks ? " FOR KEY SHARE OF p" : "");
@@ -278,9 +295,10 @@ may_have_other_key(Link *link, Fired *fired, HeapTuple row)
 	if (!has_follower(link))
 		return DatumGetBool(value);
 	/* The way from a parent that is gone to its key may be gone, too. */
-	return is_null || fired->end == &link->parent ||
-		shard_hash_by_path(&link->parent.path, value, SPI_gettypeid(SPI_tuptable->tupdesc, 1)) !=
-		shard_hash_by_path(&link->child.path, fired->values[link->count], fired->types[link->count]);
+	return fired->end == &link->parent ||
+		(is_null ? NULL_KEY_HASH : shard_hash_by_path(&link->parent.path, value, SPI_gettypeid(SPI_tuptable->tupdesc, 1))) !=
+		(fired->nulls[link->count] == 'n' ? NULL_KEY_HASH :
+		 shard_hash_by_path(&link->child.path, fired->values[link->count], fired->types[link->count]));
 }
 
 /*
@@ -304,8 +322,8 @@ find_crossing(Link *link, Fired *fired)
 	initStringInfo(&sql);
 	for (int i = 0; i < link->count; i++)
 		appendStringInfo(&sql, "%s%s", i == 0 ? "SELECT " : ", ", column_sql(&link->child, link->child.columns[i]));
-	appendStringInfo(&sql, " FROM %s, %s WHERE %s OPERATOR(pg_catalog.<>) %s", table_sql(&link->child),
-					 table_sql(&link->parent), key_sql(&link->child, &link->child.path, 0), key_sql(&link->parent, &link->parent.path, 0));
+	appendStringInfo(&sql, " FROM %s, %s WHERE COALESCE(%s, %s)", table_sql(&link->child),
+					 table_sql(&link->parent), keys_differ_sql(link, false), keys_differ_sql(link, true));
 	append_match(&sql, link, NULL);
 	if (fired != NULL)
 		append_match(&sql, link, fired);
@@ -395,21 +413,24 @@ shard_link_trigger(FunctionCallInfo fcinfo)
 	return trigger;
 }
 
-/* False: one of its values is null, so it refers to nothing. */
+/* False: a column of the foreign key is null, so it refers to nothing. */
 static bool
 read_fired(Fired *fired, Link *link, TupleTableSlot *row)
 {
 	End		   *end = fired->end;
-	bool		is_null = false;
+	bool		is_null;
 
-	for (int i = 0; !is_null && i <= link->count; i++)
+	for (int i = 0; i <= link->count; i++)
 	{
 		AttrNumber	number = i < link->count ? end->columns[i] : end->path.columns[0];
 
 		fired->types[i] = column_of(end, number)->atttypid;
 		fired->values[i] = slot_getattr(row, number, &is_null);
+		fired->nulls[i] = is_null ? 'n' : ' ';
+		if (is_null && i < link->count)
+			return false;
 	}
-	return !is_null;
+	return true;
 }
 
 /* The row may have changed again since.  So only the tables as they are now can fail it. */

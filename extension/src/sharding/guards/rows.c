@@ -34,8 +34,9 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 
-/* NOT quorate.here(NEW.tableoid, NEW.key).  Other expressions can crash the executor if they aren't planned. */
+/* NOT quorate.here(NEW.tableoid, NEW.key), or its twin for nulls.  Other expressions can crash the executor if they aren't planned. */
 static bool
 is_guards_condition(Node *condition)
 {
@@ -44,7 +45,8 @@ is_guards_condition(Node *condition)
 
 	return call != NULL && IsA(call, FuncExpr) && list_length(call->args) == 2 &&
 		IsA(linitial(call->args), Var) && IsA(lsecond(call->args), Var) &&
-		get_func_namespace(call->funcid) == this_shard.schema && strcmp(get_func_name(call->funcid), "here") == 0;
+		get_func_namespace(call->funcid) == this_shard.schema &&
+		(strcmp(get_func_name(call->funcid), "here") == 0 || strcmp(get_func_name(call->funcid), "here_if_null") == 0);
 }
 
 /* As the executor needs it.  Guards have one text for each position and type of a key.  NIL: it is another trigger. */
@@ -180,7 +182,7 @@ changes_type_of_key(AlterTableStmt *alter)
 
 	foreach_node(AlterTableCmd, command, rows.kind == ROWS_SHARDED ? alter->cmds : NIL)
 	{
-		if (command->subtype == AT_AlterColumnType && get_attnum(table, command->name) == rows.key)
+		if (command->subtype == AT_AlterColumnType && get_attnum(table, command->name) == Max(rows.key, rows.follows))
 			return true;
 	}
 	return false;
@@ -215,7 +217,7 @@ check_rows(Relation table, AttrNumber key)
 		bool		is_null;
 		Datum		value = slot_getattr(row, key, &is_null);
 
-		if (!is_null && !shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), key - 1)->atttypid))
+		if (is_null ? !shard_has_null_key() : !shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), key - 1)->atttypid))
 			ereport(ERROR,
 					(errcode(ERRCODE_CHECK_VIOLATION),
 					 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",

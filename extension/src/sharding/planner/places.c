@@ -14,7 +14,8 @@
  *	  preserved by an outer join: its lone rows would come once from each shard.
  *	- A subquery whose key equals that of an outer row is pinned: all of its
  *	  rows are where that row is, so it may do anything with them.
- *	- Groups and windows must have a key that is never null.
+ *	- Groups and windows must have a key whose nulls are on one shard.  Those of a
+ *	  table's key are, unless an outer join has made them.
  *
  * Whatever no rule covers is SHARE_UNKNOWN, and left to the rest.  That is
  * slower, and never wrong.  The queries are analysed and rewritten, and have no

@@ -43,6 +43,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/planner/planner.h"
 #include "sharding/unique/unique.h"
 
@@ -524,6 +525,7 @@ inserts_in_place(Query *insert)
 	RangeTblEntry *source;
 	bool		is_cut = false;
 	Place		place;
+	Key		   *given;
 	int			relation;
 
 	if (key == NULL || list_length(insert->jointree->fromlist) != 1 || insert->cteList != NIL)
@@ -536,7 +538,9 @@ inserts_in_place(Query *insert)
 	place = shard_place_below_cut(&level, &is_cut);
 	foreach_ptr(Key, each, place.keys)
 		each->relation = relation;
-	return place.share == SHARE_PART && !is_cut && shard_key_in(&outer, place.keys, (Node *) key->expr) != NULL;
+	given = place.share == SHARE_PART && !is_cut ? shard_key_in(&outer, place.keys, (Node *) key->expr) : NULL;
+	/* An outer join gives nulls on any shard. */
+	return given != NULL && !(given->nullable && shard_key_may_be_null(rt_fetch(insert->resultRelation, insert->rtable)->relid));
 }
 
 /* The gatherer computes whole rows, with their defaults.  Gives them as they are staged. */

@@ -49,6 +49,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
@@ -263,9 +264,10 @@ static void
 check_place(Relation table, Rows rows, TupleTableSlot *row)
 {
 	bool		is_null = true;
-	Datum		key = rows.kind == ROWS_SHARDED && rows.key != InvalidAttrNumber ? slot_getattr(row, rows.key, &is_null) : (Datum) 0;
+	Datum		key = rows.kind == ROWS_SHARDED ? slot_getattr(row, Max(rows.key, rows.follows), &is_null) : (Datum) 0;
 
-	if (!is_null && !shard_key_is_here(key, TupleDescAttr(RelationGetDescr(table), rows.key - 1)->atttypid))
+	if (is_null ? shard_nulls_are_elsewhere(table) :
+		rows.key != InvalidAttrNumber && !shard_key_is_here(key, TupleDescAttr(RelationGetDescr(table), rows.key - 1)->atttypid))
 		refuse_other_definition(table);
 }
 

@@ -42,6 +42,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
 
@@ -57,7 +58,8 @@ typedef struct Sorting
 {
 	Relation	table;
 	Rows		placing;
-	bool		is_linked;
+	bool		follows;		/* now, or on the other side of a move */
+	bool		has_other_links;
 	TupleTableSlot *row;
 	TupleTableSlot *old;
 	List	   *groups;
@@ -298,14 +300,14 @@ add_to_group(Sorting *sorting, const char *shard, ChangedRow *row)
 }
 
 static bool
-has_links(Relation table)
+has_follower_trigger(Relation table)
 {
 	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 	{
-		if (shard_is_link_trigger(&table->trigdesc->triggers[i], "child") || shard_is_link_trigger(&table->trigdesc->triggers[i], "follower"))
+		if (shard_is_link_trigger(&table->trigdesc->triggers[i], "follower"))
 			return true;
 	}
-	return shard_referrers_of(table) != NIL;
+	return false;
 }
 
 /* For a row with a new parent.  If that isn't here, the row's trigger will refuse it. */
@@ -321,7 +323,9 @@ gets_other_key(Sorting *sorting, ChangedRow *row)
 	shard_read_key_path(&path, row->follower->tgargs[LINK_CHILD_KEY]);
 	type = TupleDescAttr(RelationGetDescr(sorting->table), path.columns[0] - 1)->atttypid;
 	value = slot_getattr(sorting->row, path.columns[0], &is_null);
-	hash = is_null ? NO_PARENT : shard_hash_by_path(&path, value, type);
+	if (is_null)
+		return sorting->has_other_links;
+	hash = shard_hash_by_path(&path, value, type);
 	if (hash == NO_PARENT)
 		return false;
 	fetch_version(sorting->table, &row->old, sorting->old);
@@ -339,18 +343,18 @@ sort_row(Sorting *sorting, ChangedRow *row)
 	Oid			type = is_null ? InvalidOid : TupleDescAttr(RelationGetDescr(sorting->table), column - 1)->atttypid;
 
 	row->place = sorting->row->tts_tid;
-	if (!is_null && placing->follows == InvalidAttrNumber && !shard_key_is_here(value, type))
+	if (is_null ? shard_nulls_are_elsewhere(sorting->table) : placing->follows == InvalidAttrNumber && !shard_key_is_here(value, type))
 	{
 		/* Otherwise the table's guard refuses it. */
 		if (shard_can_ship())
-			add_to_group(sorting, shard_of_hash(shard_hash_of_key(value, type)), row);
+			add_to_group(sorting, shard_of_hash(is_null ? NULL_KEY_HASH : shard_hash_of_key(value, type)), row);
 	}
 	else if (!is_null && placing->follows != InvalidAttrNumber && shard_hash_of_row(sorting->table, sorting->row) == NO_PARENT)
 	{
 		sorting->unplaced = lappend(sorting->unplaced, row);
 		sorting->parents = lappend(sorting->parents, shard_text_of(value, type));
 	}
-	else if ((row->flags & ROW_OWES_POLICY) != 0 || (row->follower != NULL ? gets_other_key(sorting, row) : sorting->is_linked))
+	else if ((row->flags & ROW_OWES_POLICY) != 0 || (row->follower != NULL ? gets_other_key(sorting, row) : sorting->follows || sorting->has_other_links))
 		add_to_group(sorting, NameStr(this_shard.name), row);
 }
 
@@ -358,7 +362,7 @@ static List *
 sort_rows(ChangedRows *changed)
 {
 	Relation	table = changed->table;
-	Sorting		sorting = {table, shard_rows_of(RelationGetRelid(table)), has_links(table),
+	Sorting		sorting = {table, shard_rows_of(RelationGetRelid(table)), has_follower_trigger(table), shard_has_other_links(table),
 	table_slot_create(table, NULL), table_slot_create(table, NULL)};
 	List	   *shards;
 

@@ -38,6 +38,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/shipping/shipping.h"
 
 /* A table that a query writes.  It is in the list "watches" from its first changed row on. */
@@ -186,8 +187,10 @@ will_leave(Relation table, TupleTableSlot *row)
 	bool		is_null;
 	Datum		value = slot_getattr(row, column, &is_null);
 
-	if (is_null || !shard_can_ship())
+	if (!shard_can_ship())
 		return false;
+	if (is_null)
+		return shard_nulls_are_elsewhere(table);
 	return rows.follows != InvalidAttrNumber ? shard_hash_of_row(table, row) == NO_PARENT :
 		!shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), column - 1)->atttypid);
 }
@@ -310,7 +313,7 @@ shard_check_chosen_key(TriggerData *event, HeapTuple result)
 	column = TupleDescAttr(RelationGetDescr(table), (rows.follows != InvalidAttrNumber ? rows.follows : rows.key) - 1);
 	before = heap_getattr(given, column->attnum, RelationGetDescr(table), &was_null);
 	after = heap_getattr(result, column->attnum, RelationGetDescr(table), &is_null);
-	if (is_null || (!was_null && datum_image_eq(before, after, column->attbyval, column->attlen)) || !is_joined(table))
+	if ((is_null ? was_null : !was_null && datum_image_eq(before, after, column->attbyval, column->attlen)) || !is_joined(table))
 		return;
 	row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsHeapTuple);
 	if (will_leave(table, ExecStoreHeapTuple(result, row, false)))

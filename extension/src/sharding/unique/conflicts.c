@@ -39,6 +39,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
@@ -112,16 +113,20 @@ meets_other_key(Target *target, IndexReader *reader)
 	Presence	presence;
 	bool		is_null;
 
-	if (key <= 0 || !shard_read_index_values(reader, target->row) || (key == rows.key && slot_attisnull(target->row, key)))
+	if (key <= 0 || !shard_read_index_values(reader, target->row) ||
+		(key == rows.key && slot_attisnull(target->row, key) && TupleDescAttr(table->rd_att, key - 1)->attnotnull))
 		return false;
 	while ((presence = shard_find_value(table, &reader->index, reader->values, reader->nulls, target->other, &holder)) == VALUE_OPEN)
 	{
 		ExecClearTuple(target->other);
 		XactLockTableWait(holder, table, NULL, XLTW_None);
 	}
-	/* Two rows without a parent may be on different shards. */
+	/* Unless the table has a guard for them, two rows without a parent may be on different shards. */
 	if (presence == VALUE_TAKEN && rows.follows != InvalidAttrNumber)
-		return slot_attisnull(target->row, key) || shard_hash_of_row(table, target->row) != shard_hash_of_row(table, target->other);
+		return (slot_attisnull(target->row, key) && !shard_guards_nulls(table)) ||
+			shard_hash_of_row(table, target->row) != shard_hash_of_row(table, target->other);
+	if (presence == VALUE_TAKEN && (slot_attisnull(target->row, key) || slot_attisnull(target->other, key)))
+		return slot_attisnull(target->row, key) != slot_attisnull(target->other, key);
 	return presence == VALUE_TAKEN &&
 		!datum_image_eq(slot_getattr(target->row, key, &is_null), slot_getattr(target->other, key, &is_null),
 						TupleDescAttr(table->rd_att, key - 1)->attbyval, TupleDescAttr(table->rd_att, key - 1)->attlen);

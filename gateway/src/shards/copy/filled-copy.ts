@@ -210,10 +210,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
       const count = counts[at] ?? 0;
       const drawn =
         count === 0 ? [] : await draw(reply, filler.valuesSql(column, lengths[at] ?? 0, count), routed);
-      if (drawn.some(([each]) => each === null)) {
-        throw failure({ code: "23502", message: `the default of column "${column.name}" has given NULL` });
-      }
-      fillings.push(drawn.map(([each]) => Buffer.from(each ?? "", "hex")));
+      fillings.push(drawn.map(([each]) => (each === null ? null : Buffer.from(each ?? "", "hex"))));
     }
     const [data, text] = [dataOf(filler, { rows, fillings }), dealer.textFor(filler.text)];
     const shards = (await scout?.shardsOfRows(data, split)) ?? [];

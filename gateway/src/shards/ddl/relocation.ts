@@ -54,7 +54,7 @@ async function order(
   return values;
 }
 
-/** Each shard keeps the rows that belong to it. The last one also takes those without a key or a parent. */
+/** Each shard keeps the rows that belong to it. The last one also takes those whose parent is missing. */
 async function deal(context: Moving, members: readonly ShardSession[], batch: Buffer): Promise<void> {
   let rows = batch;
   for (const member of members) {

@@ -17,7 +17,7 @@ import { type DataError, joined } from "./splitter.ts";
 import { TupleReader } from "./tuples.ts";
 
 /** The values of one column, as `CopyFiller.valuesSql` gives them. */
-export type Filling = readonly Uint8Array[];
+export type Filling = readonly (Uint8Array | null)[];
 
 const encoder = new TextEncoder();
 
@@ -135,13 +135,16 @@ export class CopyFiller {
     const delimiter = Uint8Array.of(this.#format.delimiter);
     const markers = this.#default === undefined ? [this.#null] : [this.#null, this.#default];
     const used = fillings.map(() => 0);
-    const next = (column: number): Uint8Array => {
+    const next = (column: number): Uint8Array | null => {
       const at = used[column] ?? 0;
       used[column] = at + 1;
-      return fillings[column]?.[at] as Uint8Array;
+      return fillings[column]?.[at] ?? null;
     };
     const field = (column: number): Uint8Array | undefined => {
       const value = next(column);
+      if (value === null) {
+        return this.#null;
+      }
       // FORCE_NULL reads a field in quotes as NULL, too. A space keeps the value of all types but text.
       const isPadded =
         this.columns[column]?.type !== "text" && hasBytes(value, [0, value.length], this.#null);
@@ -155,7 +158,9 @@ export class CopyFiller {
     for (const row of rows) {
       if (this.isBinary) {
         const count = (((row[0] ?? 0) << 8) | (row[1] ?? 0)) + columns.length;
-        const own = columns.map((_, column) => next(column)).flatMap((value) => [int32(value.length), value]);
+        const own = columns
+          .map((_, column) => next(column))
+          .flatMap((value) => (value === null ? [int32(-1)] : [int32(value.length), value]));
         parts.push(Uint8Array.of(count >> 8, count), ...own, row.subarray(2));
         continue;
       }

@@ -1,5 +1,5 @@
 /** COPY FROM: each row goes to the shard of its key, unchanged. */
-import { hashBytes, type KeyHash, type KeyType } from "../key-hash.ts";
+import { hashBytes, type KeyHash, type KeyType, nullKeyHash } from "../key-hash.ts";
 import { isTimeType } from "../key-times.ts";
 import { hashOfBinary, hashOfText } from "../key-values.ts";
 import { type Group, type ShardedTable, type ShardName, shardOf, shardsOf } from "../map.ts";
@@ -226,7 +226,7 @@ export class RowSplitter {
     const isBinary = this.format.kind === "binary";
     const key = field && follower && isBinary ? textOfBinary(parentType(follower), field) : field;
     const hash =
-      key === undefined ? 0 : follower ? undefined : hashOf(this.group.type, key, isBinary, isUtf8);
+      key === undefined ? nullKeyHash : follower ? undefined : hashOf(this.group.type, key, isBinary, isUtf8);
     this.#rows++;
     if (hash !== undefined && this.#waiting.length === 0) {
       this.#give(parts, shardOf(this.group, hash), row);

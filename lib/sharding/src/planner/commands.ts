@@ -173,6 +173,17 @@ export function planCopy(
       const wanted = defaulted.filter((column) =>
         column.name === relation.key ? column.default : column.identity,
       );
+      // Each line gets a field for a key or a parent that is left to be null.
+      const mayBeNull = relation.keyMayBeNull ?? relation.follows !== undefined;
+      const placing = defaulted.find((column) => column.name === placingColumn(relation));
+      if (
+        mayBeNull &&
+        placing !== undefined &&
+        placing.default === undefined &&
+        !listed.includes(placing.name)
+      ) {
+        wanted.push({ ...placing, default: "fixed", expression: "NULL" });
+      }
       const plan = filled(wanted);
       const field = [...plan.columns.map((column) => column.name), ...listed].indexOf(
         placingColumn(relation),

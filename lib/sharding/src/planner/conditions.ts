@@ -1,6 +1,6 @@
-/** What must be equal for a condition to be true. Only equalities, AND and OR prove anything. */
+/** What must be equal for a condition to be true. Only equalities, tests for a null key, AND and OR prove anything. */
 import type { A_Expr, Node } from "libpg-query";
-import type { Column, Flow, Source } from "./flows.ts";
+import { type Column, type Flow, nullKey, type Source } from "./flows.ts";
 import { type Scope, type Shape, unknownShape } from "./names.ts";
 import { as, isStar, itemsOf } from "./tree.ts";
 import { builtIn, elementsOf, sourceOf, sourcesOf } from "./values.ts";
@@ -71,6 +71,21 @@ function ofComparison({ kind, name, lexpr, rexpr }: A_Expr, scope: Scope, subque
   }
 }
 
+/** IS NULL, and IS NOT DISTINCT FROM a constant. They limit no column that is also null where its row is missing. */
+function ofNullTest(node: Node | undefined, scope: Scope): Flow[] {
+  const test = as(node, "NullTest");
+  if (test?.nulltesttype === "IS_NULL") {
+    return oneOf(sourceOf(test.arg, scope), [nullKey]);
+  }
+  const { name, lexpr, rexpr } = as(node, "A_Expr") ?? {};
+  const sides = builtIn(name, scope) === "=" ? [sourceOf(lexpr, scope), sourceOf(rexpr, scope)] : [];
+  return sides.flatMap((value, at) =>
+    value === undefined || value.kind === "column"
+      ? []
+      : oneOf(sides[1 - at], [{ ...value, nullIsKey: true }]),
+  );
+}
+
 /** A column is limited if each alternative limits it. Constants are the better limit. */
 function ofAlternatives(alternatives: readonly Flow[][]): Flow[] {
   const isConstant = ({ from }: Flow): boolean => from.every(({ kind }) => kind !== "column");
@@ -91,10 +106,15 @@ function ofAlternatives(alternatives: readonly Flow[][]): Flow[] {
  * If the condition is true, each flow's column has the value of one of its sources. The caller knows which columns the
  * condition may limit.
  */
-export function flowsOf(node: Node | undefined, scope: Scope, subqueries: Subqueries): Flow[] {
+export function flowsOf(
+  node: Node | undefined,
+  scope: Scope,
+  subqueries: Subqueries,
+  nullableKeys: ReadonlySet<Column> = new Set(),
+): Flow[] {
   const logic = as(node, "BoolExpr");
   if (logic !== undefined && logic.boolop !== "NOT_EXPR") {
-    const parts = (logic.args ?? []).map((part) => flowsOf(part, scope, subqueries));
+    const parts = (logic.args ?? []).map((part) => flowsOf(part, scope, subqueries, nullableKeys));
     return logic.boolop === "AND_EXPR" ? parts.flat() : ofAlternatives(parts);
   }
   const link = as(node, "SubLink");
@@ -109,5 +129,7 @@ export function flowsOf(node: Node | undefined, scope: Scope, subqueries: Subque
       : plainParts(link.testexpr).flatMap((part, at) => equal(sourceOf(part, scope), fields[at]?.column));
   }
   const comparison = as(node, "A_Expr");
-  return comparison === undefined ? [] : ofComparison(comparison, scope, subqueries);
+  return comparison === undefined || comparison.kind === "AEXPR_NOT_DISTINCT"
+    ? ofNullTest(node, scope).filter(({ into }) => nullableKeys.has(into))
+    : ofComparison(comparison, scope, subqueries);
 }

@@ -218,7 +218,7 @@ export const inSpan = ({ number }: Column, [from, to]: Span): boolean => number 
 export function readCondition(needs: Needs, condition: Node | undefined, scope: Scope, span: Span): Flow[] {
   const own = needs.flows.next;
   const { subqueries } = readExpressions(needs, condition, scope);
-  const flows = flowsOf(condition, scope, subqueries).filter(
+  const flows = flowsOf(condition, scope, subqueries, needs.flows.nullableKeys).filter(
     ({ into }) => inSpan(into, span) || into.number >= own,
   );
   for (const flow of flows) {

@@ -5,11 +5,16 @@
  * there, on any data. Then the column can be taken to hold only those values, or NULL. A *flow* says that a column is
  * limited to what its sources are limited to. Each flow is sound by itself, so their order doesn't matter.
  */
-import type { KeyType } from "../key-hash.ts";
+import { type KeyType, nullKeyHash } from "../key-hash.ts";
 import { type Hashes, hashesOfArrayText, hashOfText } from "../key-values.ts";
 
 /** `type`: from a cast, or of a number. Without one, it takes the type of what it meets. `list`: an array of values. */
-export type Constant = { readonly type: KeyType | null; readonly list: boolean } & (
+export type Constant = {
+  readonly type: KeyType | null;
+  readonly list: boolean;
+  /** NULL stands for the null key, instead of matching no row. */
+  readonly nullIsKey?: true;
+} & (
   | { readonly kind: "literal"; readonly text: string | null }
   | { readonly kind: "parameter"; readonly number: number }
 );
@@ -31,8 +36,8 @@ export type Flow = { readonly into: Column; readonly from: readonly Source[] };
 
 export const nullConstant: Constant = { kind: "literal", text: null, type: null, list: false };
 
-/** In the place of the key of a new row that follows no parent. It may be on any shard that has keys, and gets the first hash. */
-export const noParent: Constant = { ...nullConstant };
+/** The key of the rows that have none, or that follow no parent. */
+export const nullKey: Constant = { ...nullConstant, nullIsKey: true };
 
 /** In the place of the key to which row-level security confines the statement, see policies.ts. */
 export const policyKey: Constant = { ...nullConstant };
@@ -40,7 +45,7 @@ export const policyKey: Constant = { ...nullConstant };
 export function hashesOfLiteral(constant: Constant & { kind: "literal" }, type: KeyType): Hashes {
   const { text, list } = constant;
   if (text === null) {
-    return constant === noParent ? [0] : [];
+    return constant.nullIsKey ? [nullKeyHash] : [];
   }
   if (list) {
     return hashesOfArrayText(type, text);
@@ -86,6 +91,8 @@ function weightOf(constants: ReadonlySet<Constant>): number {
 export class Flows {
   readonly #flows: Flow[] = [];
   readonly #spend: (steps: number) => void;
+  /** Key columns that are null only if the stored row's key is. An outer join takes out those for which it makes up nulls. */
+  readonly nullableKeys = new Set<Column>();
   #columns = 0;
 
   /** `spend`: throws if the statement takes too long. */

@@ -62,6 +62,7 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
   if (relation.kind === "sharded") {
     column = needs.flows.column(relation.group.type);
     needs.keys.push({ group: relation.group, column, otherwise: { id: "several_shards", name } });
+    void (relation.keyMayBeNull && needs.flows.nullableKeys.add(column));
     needs.applyPolicies(relation, column);
     needs.tables.locked += Number(locked);
   } else if (relation.kind === "single") {
@@ -147,6 +148,10 @@ function readJoin(needs: Needs, join: JoinExpr, place: Place): Item {
     if (inSpan(flow.into, span)) {
       flows.add(flow);
     }
+  }
+  const optional: Span = join.jointype === "JOIN_FULL" ? [first, flows.next] : span;
+  for (const key of join.jointype === "JOIN_INNER" ? [] : flows.nullableKeys) {
+    void (inSpan(key, optional) && flows.nullableKeys.delete(key));
   }
   if (join.alias !== undefined) {
     return aliased(shape, join.alias);

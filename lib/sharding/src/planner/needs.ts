@@ -22,7 +22,13 @@ export type Setting = {
 };
 
 /** The rows with this key must be on the shard, or belong there. `otherwise`: what to say if the key isn't known. */
-export type KeyNeed = { readonly group: Group; readonly column: Column; readonly otherwise: Refusal };
+export type KeyNeed = {
+  readonly group: Group;
+  readonly column: Column;
+  readonly otherwise: Refusal;
+  /** It is the key of new rows, and may be null. */
+  readonly nullIsKey?: true | undefined;
+};
 
 export type Found = { readonly schema: string; readonly relation: Relation };
 
@@ -151,9 +157,9 @@ export class Needs {
   }
 
   /** A key that the statement computes: of a new row, or for a function. Without sources it is unknown. */
-  newKey(group: Group, from: readonly Source[] | undefined, otherwise: Refusal): Column {
+  newKey(group: Group, from: readonly Source[] | undefined, otherwise: Refusal, nullIsKey?: true): Column {
     const column = from === undefined ? this.flows.column(group.type) : this.flows.madeOf(group.type, from);
-    this.keys.push({ group, column, otherwise });
+    this.keys.push({ group, column, otherwise, nullIsKey });
     return column;
   }
 

@@ -17,6 +17,7 @@ export function inputOf(constant: Constant, group: Group): KeyInput {
       number: constant.number,
       list: constant.list,
       cast: constant.type !== null,
+      ...(constant.nullIsKey && { nullIsKey: true }),
     };
   }
   if (constant === policyKey) {
@@ -33,14 +34,20 @@ export function inputOf(constant: Constant, group: Group): KeyInput {
 /** Each key once. Undefined: one of them is unknown. */
 function inputsOf(keys: readonly KeyNeed[], limits: Limits): KeyInput[] | undefined {
   const inputs = new Map<string, KeyInput>();
-  for (const { group, column } of keys) {
+  for (const { group, column, nullIsKey } of keys) {
     const constants = limits.get(column);
     if (constants === undefined) {
       return undefined;
     }
     for (const constant of constants) {
-      const input = inputOf(constant, group);
-      const value = input.kind === "literal" ? input.hashes : `$${input.number} ${input.list} ${input.cast}`;
+      const input = inputOf(
+        nullIsKey && constant !== policyKey ? { ...constant, nullIsKey } : constant,
+        group,
+      );
+      const value =
+        input.kind === "literal"
+          ? input.hashes
+          : `$${input.number} ${input.list} ${input.cast} ${input.nullIsKey}`;
       inputs.set(`${group.name} ${value} ${constant === policyKey}`, input);
     }
   }

@@ -12,7 +12,7 @@ import type {
 import { placingColumn, type Relation, type ShardedTable, type View, type WriteCommand } from "../map.ts";
 import { firesInOrder, runsSql } from "../texts/runs.ts";
 import { readCondition, readExpressions, type Span } from "./expressions.ts";
-import { type Column, noParent, nullConstant, type Source } from "./flows.ts";
+import { type Column, nullConstant, nullKey, type Source } from "./flows.ts";
 import { readFrom, readItem, readRelation } from "./from.ts";
 import { type Item, itemOf, type Scope, type Shape, unknownShape, within } from "./names.ts";
 import { Needs, Refused } from "./needs.ts";
@@ -270,7 +270,7 @@ function columnsOf(target: Target, listed: readonly Node[] | undefined): (string
   );
 }
 
-/** A key without a default is NULL, which every shard refuses. A column that follows may be NULL. */
+/** A key without a default is NULL. */
 function defaultKey(table: ShardedTable): RowKey {
   const { columns, follows } = table;
   const hasDefault = columns.some((each) => each.name === placingColumn(table) && each.default !== undefined);
@@ -283,7 +283,7 @@ function keyFor(table: ShardedTable | undefined, value: Source | undefined): Sou
     return value;
   }
   if (value === nullConstant) {
-    return noParent;
+    return nullKey;
   }
   const owner = value?.kind === "column" ? value.owner : undefined;
   return owner?.id === table.ids?.get(table.follows) ? owner?.key : undefined;
@@ -315,7 +315,7 @@ function readRow(
 
 function newRows(needs: Needs, { sharded, name }: Target, keys: readonly RowKey[]): Column | undefined {
   const from = allKnown(keys.map((key) => (key === "default" ? undefined : key)));
-  return sharded && needs.newKey(sharded.group, from, { id: "key_unknown", name });
+  return sharded && needs.newKey(sharded.group, from, { id: "key_unknown", name }, sharded.keyMayBeNull);
 }
 
 /** Undefined: it is a query. */
@@ -335,7 +335,10 @@ function keyOfQuery(needs: Needs, insert: InsertStmt, target: Target, scope: Sco
     noteDefault(needs, target, name);
   }
   const { sharded } = target;
-  return open ? undefined : keyFor(sharded, fields[given.indexOf(sharded && placingColumn(sharded))]?.column);
+  const column = fields[given.indexOf(sharded && placingColumn(sharded))]?.column;
+  // An outer join gives nulls on any shard. Those rows would be shipped, and so miss the rows that they conflict with.
+  const mayMissConflicts = sharded?.keyMayBeNull && insert.onConflictClause && column?.type !== "constant";
+  return open || mayMissConflicts ? undefined : keyFor(sharded, column);
 }
 
 /** An INSERT that a trigger or rules carry out. */

@@ -1,6 +1,6 @@
 /** The texts for an INSERT whose plan is "computed". Values travel between shards as text, with the name of their type. */
 import type { InsertStmt, Node, RangeVar } from "libpg-query";
-import type { KeyHash } from "../key-hash.ts";
+import { type KeyHash, nullKeyHash } from "../key-hash.ts";
 import { isTimeType } from "../key-times.ts";
 import { hashOfText, type Parameter } from "../key-values.ts";
 import { placingColumn, type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
@@ -282,10 +282,10 @@ export class ComputedInsert {
       if (table.kind !== "sharded") {
         return table.kind === "single" ? table.place : home;
       }
-      // Any shard may take or refuse a NULL, and every shard refuses a row whose parent is missing.
+      // Every shard refuses a row whose parent is missing.
       const value = key?.kind === "computed" ? key.values[row] : undefined;
       if (typeof value !== "string") {
-        return shardOf(table.group, 0);
+        return shardOf(table.group, nullKeyHash);
       }
       const hash =
         table.follows === undefined ? hashOfText(table.group.type, value) : this.parents.get(value);

@@ -1,4 +1,5 @@
 /** The rows of an INSERT, dealt out: for each shard a statement with the parameters that it uses. */
+import { nullKeyHash } from "../key-hash.ts";
 import { hashOfText, type Parameter } from "../key-values.ts";
 import { type ShardName, shardOf } from "../map.ts";
 import { keyIn, type SoleKey, withKey } from "../sole-key.ts";
@@ -90,7 +91,7 @@ export function dealRows(
     const given = shards[row];
     const key = typeof given === "string" ? null : (drawn[used++] ?? null);
     // Every shard refuses a NULL.
-    const hash = key === null ? 0 : (hashOfText(group.type, key) ?? 0);
+    const hash = key === null ? nullKeyHash : (hashOfText(group.type, key) ?? 0);
     sole = withKey(sole, key === null ? undefined : keyIn(group, hash));
     return { parts, key, shard: typeof given === "string" ? given : shardOf(group, hash) };
   });

@@ -1,5 +1,5 @@
 /** What moves inside a sharded database, and what follows from that for each shard (docs/decisions/0021-shadow-tables.md). */
-import { hashSql, type KeyType } from "@quorate/sharding/key-hash.ts";
+import { hashSql, type KeyType, nullKeyHash } from "@quorate/sharding/key-hash.ts";
 import { hashOfText } from "@quorate/sharding/key-values.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
 import { type Span, spansOfShard } from "@quorate/sharding/ranges.ts";
@@ -19,6 +19,8 @@ type Follows = {
   readonly table: string;
   readonly references: string;
   readonly mayBeNull?: true;
+  /** Its rows without a parent have the null key. Otherwise they may be on any shard. */
+  readonly hasNullKey?: true;
 };
 
 export type Place =
@@ -81,6 +83,16 @@ function withinSql(hash: string, spans: readonly Span[]): string {
     : `${hash} <@ '{${spans.map(({ low, high }) => `[${low},${high})`)}}'::pg_catalog.int8multirange`;
 }
 
+const hasNullKey = (share: Share): boolean =>
+  typeof share === "string" ? share === "all" : share.spans.some(({ low }) => low === nullKeyHash);
+
+/** The rows without a parent, and those whose parent fulfils `above`. With IN, the planner could read all parents for each row. */
+function withNullsSql(table: TableName, follows: Follows, above: string): string {
+  const own = `${sqlName(table)}.${pg.escapeIdentifier(follows.column)}`;
+  return `(${own} is null or exists (select from only ${sqlName({ schema: follows.schema, name: follows.table })}
+    where ${pg.escapeIdentifier(follows.references)} operator(pg_catalog.=) ${own} and ${above}))`;
+}
+
 function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): Share {
   const place = table[side];
   if (!table.isLeaf) {
@@ -98,7 +110,10 @@ function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): S
     return {
       ...own,
       key: place.key,
-      sql: withinSql(hashSql(place.type, pg.escapeIdentifier(place.key)), spans),
+      sql: withinSql(
+        `coalesce(${hashSql(place.type, pg.escapeIdentifier(place.key))}, ${nullKeyHash})`,
+        spans,
+      ),
     };
   }
   const { column, schema, table: name, references } = place.follows;
@@ -108,7 +123,10 @@ function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): S
     parent === undefined ? { key: "", sql: "true" } : (shareOf(move, parent, side, shard) as Part);
   const parents = `select ${pg.escapeIdentifier(references)} from only ${sqlName({ schema, name })} where ${above.sql}`;
   const key = JSON.stringify([column, schema, name, references, above.key]);
-  return { ...own, key, sql: `${pg.escapeIdentifier(column)} in (${parents})` };
+  const part = { ...own, key, sql: `${pg.escapeIdentifier(column)} in (${parents})` };
+  return place.follows.hasNullKey && hasNullKey(part)
+    ? { ...part, sql: withNullsSql(table, place.follows, above.sql) }
+    : part;
 }
 
 const conditionOf = (share: Share): string =>
@@ -132,7 +150,16 @@ function filterOf(share: Part): RowFilter {
     }
     return share.spans.some(({ low, high }) => low <= hash && hash < high);
   };
-  return { column: share.key, sql: conditionOf(share), has };
+  return { column: share.key, sql: conditionOf(share), has, takesNull: hasNullKey(share) };
+}
+
+/** See `TablePlan`. Undefined: the value doesn't tell. */
+function ownTest(place: Place, share: Share): TablePlan["isOwn"] {
+  if (typeof share === "string" || !("key" in place || followsOf(place)?.hasNullKey)) {
+    return undefined;
+  }
+  const { has } = filterOf(share);
+  return (value) => (value === null ? hasNullKey(share) : !("key" in place) || has(value));
 }
 
 const mayOverlap = (one: Share, other: Share): boolean =>
@@ -244,6 +271,7 @@ function filterFor(
         column,
         sql: share.sql,
         has: () => true,
+        ...(follows.hasNullKey && { takesNull: hasNullKey(share) }),
         parent: {
           source: { schema: parent.schema, name: parent.name },
           target: shadow,
@@ -256,26 +284,27 @@ function filterFor(
   );
 }
 
+/** Its rows without a parent may be on any shard. */
+const isLoose = (place: Place): boolean =>
+  followsOf(place)?.mayBeNull === true && !followsOf(place)?.hasNullKey;
+
 /**
- * A row without a parent may be on any shard. All such rows of a source go to one target, its heir: to itself, if it keeps
+ * In a loose table, all rows without a parent that a source has go to one target, its heir: to itself, if it keeps
  * any rows. Undefined: the table has none on that side.
  */
 function heirOf(move: PlannedMove, table: MovedTable, from: Side, source: ShardName): ShardName | undefined {
-  return followsOf(table[otherSide(from)])?.mayBeNull
+  return isLoose(table[otherSide(from)])
     ? [source, ...move.shards].find((target) => filterFor(move, table, from, source, target) !== undefined)
     : undefined;
 }
 
-/** With IN, the planner could read all parents for each row. */
 function withNulls(plan: TablePlan, move: PlannedMove, place: Place, to: Side, target: ShardName): TablePlan {
   const { filter, source } = plan;
   const parent = parentIn(move, followsOf(place));
   if (filter?.parent === undefined || parent === undefined) {
     return plan;
   }
-  const own = `${sqlName(source)}.${pg.escapeIdentifier(filter.column)}`;
-  const sql = `(${own} is null or exists (select from only ${sqlName(parent)}
-    where ${pg.escapeIdentifier(filter.parent.column)} operator(pg_catalog.=) ${own} and ${rowsOf(move, parent, to, target)}))`;
+  const sql = withNullsSql(source, followsOf(place) as Follows, rowsOf(move, parent, to, target));
   return { ...plan, filter: { ...filter, sql, takesNull: true } };
 }
 
@@ -290,7 +319,7 @@ export function fillsAnew(move: PlannedMove, from: Side): boolean {
       : heirOf(move, table, from, heir) === shard;
   };
   const losesTrack = (table: MovedTable): boolean =>
-    followsOf(table[to])?.mayBeNull === true &&
+    isLoose(table[to]) &&
     move.shards.some((shard) => shareOf(move, table, to, shard) !== "none" && !comesBack(table, shard));
   return move.tables.some((table) => table[to].filling === "anew" || losesTrack(table));
 }
@@ -317,9 +346,9 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
       return [];
     }
     const place = table[from];
-    const share = shareOf(move, table, from, source);
+    const isOwn = ownTest(place, shareOf(move, table, from, source));
     const own = {
-      ...("key" in place && typeof share !== "string" && { isOwn: filterOf(share).has }),
+      ...(isOwn && { isOwn }),
       source: { schema: table.schema, name: table.name },
       target: shadow,
       ...rows,

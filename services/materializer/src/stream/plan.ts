@@ -41,7 +41,7 @@ export type TablePlan = {
   /** Several sources write the target, and each has its own values in this column. Rows are found by it, too. */
   readonly sourceKey?: string;
   /** Whether a value of that column is this source's. A row that moves to another shard has its new key here for a moment. */
-  readonly isOwn?: (value: string) => boolean;
+  readonly isOwn?: (value: string | null) => boolean;
   /** Without it, the target has the source's rows as they are. */
   readonly derivation?: Derivation;
   readonly conversions?: Conversions;

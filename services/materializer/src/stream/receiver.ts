@@ -31,7 +31,7 @@ export function laneTest(table: Table, relation: Relation, bound: Bound | undefi
   const { sourceKey, isOwn } = table;
   if (sourceKey !== undefined && isOwn !== undefined) {
     const at = identifying(table, relation, sourceKey);
-    tests.push((row) => isOwn(readable(row[at] as string | Buffer)));
+    tests.push((row) => isOwn(row[at] === null ? null : readable(row[at] as string | Buffer)));
   }
   if (bound !== undefined) {
     const at = identifying(table, relation, bound.column);

@@ -235,7 +235,7 @@ export class Writer {
     await this.actAs(target.owner);
     const { rowCount, command } = await this.client.query(statement);
     // Nothing tells the sources of such rows apart.
-    if (filter?.takesNull === true && (rowCount ?? 0) > rows) {
+    if (filter?.takesNull === true && filter.parent !== undefined && (rowCount ?? 0) > rows) {
       throw lost(
         table,
         "has a row without a parent that was deleted on one shard, and made again on another",
