@@ -53,10 +53,14 @@ export type PoolOptions = {
   readonly onOutput?: (text: string) => void;
 };
 
-/** Tests of servers often wait. The timeout is for what hangs: on a busy machine a file of two minutes can take ten. */
+/**
+ * Tests of servers often wait, so several run at once. But a cluster and its load use processor time for as long as they
+ * exist, so a third job on two busy cores only makes the run longer. The timeout is for what hangs: on a busy machine a
+ * file of two minutes can take ten.
+ */
 const defaults: PoolOptions = {
-  jobs: 3,
-  spareJobs: 2,
+  jobs: 2,
+  spareJobs: 3,
   hasRoom: isPartlyIdle,
   timeoutMs: 1_200_000,
   stop: new AbortController().signal,
