@@ -74,6 +74,13 @@ export const longSuites: readonly FileSuite[] = [
     env: { QUORATE_EXTENSION_ASSERTS: "1" },
   },
   {
+    name: "carries",
+    what: "reshards that copy only the rows that move, with faults and with tables that outgrow the pause",
+    needs: servers,
+    files: ["services/materializer/test/carry.test.ts"],
+    env: { QUORATE_ALL_CARRIES: "1" },
+  },
+  {
     name: "followers",
     what: "tables that follow a parent or have null keys are moved back and resharded under writes",
     needs: servers,

@@ -152,6 +152,9 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION quorate.carry_rows("table" regclass, shadow regclass, leaving tid[]) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_carry_rows';
+
 -- This shard's part of a switch.  The shadows have the rows of that side, and get those of the other.
 CREATE FUNCTION quorate.switch_tables(id text, side text) RETURNS void
 LANGUAGE plpgsql
@@ -164,7 +167,15 @@ DECLARE
 	around oid[];
 	-- Writing to the catalogs removes this row.
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
+	-- These keep their files, because this transaction has moved their rows (services/materializer/src/shards/carry.ts).
+	carried oid[] := nullif(current_setting('quorate_stream.carried', true), '');
 BEGIN
+	-- An earlier release would take the few rows of such a shadow for the whole table.  Only home's plan is kept up to date.
+	IF carried IS NULL AND EXISTS (
+		SELECT FROM quorate.moves m, quorate.shard h WHERE m.id = switch_tables.id AND m.plan->'carried' <> '[]' AND h.name = h.home) THEN
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = 'a later release has begun this reshard, so this one cannot switch it: cancel or complete the workflow';
+	END IF;
 	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id),
 		NOT EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->'new' ? 'alter')) o));
 	PERFORM quorate.drop_guards(changed);
@@ -177,7 +188,7 @@ BEGIN
 		SELECT h.relation, h.shadow, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
 		FROM quorate.held h WHERE h.move = id AND h.shadow IS NOT NULL
 	LOOP
-		PERFORM quorate.exchange(r.relation, r.shadow);
+		PERFORM quorate.exchange(r.relation, r.shadow) WHERE r.relation <> ALL (coalesce(carried, '{}'));
 		PERFORM quorate.guard_shadow(r.shadow, r.other);
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;

@@ -90,6 +90,64 @@ CREATE FUNCTION quorate.draws(questions text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_draws';
 
 REVOKE ALL ON FUNCTION quorate.set_ordered FROM PUBLIC;
+
+CREATE FUNCTION quorate.carry_rows("table" regclass, shadow regclass, leaving tid[]) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_carry_rows';
+REVOKE ALL ON FUNCTION quorate.carry_rows FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION quorate.switch_tables(id text, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	-- A reshard changes only ranges.
+	changed oid[] := ARRAY(
+		SELECT h.relation FROM quorate.held h WHERE h.move = id AND (h.places->'old') - 'rows' <> (h.places->'new') - 'rows');
+	around oid[];
+	-- Writing to the catalogs removes this row.
+	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
+	-- These keep their files, because this transaction has moved their rows (services/materializer/src/shards/carry.ts).
+	carried oid[] := nullif(current_setting('quorate_stream.carried', true), '');
+BEGIN
+	-- An earlier release would take the few rows of such a shadow for the whole table.  Only home's plan is kept up to date.
+	IF carried IS NULL AND EXISTS (
+		SELECT FROM quorate.moves m, quorate.shard h WHERE m.id = switch_tables.id AND m.plan->'carried' <> '[]' AND h.name = h.home) THEN
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = 'a later release has begun this reshard, so this one cannot switch it: cancel or complete the workflow';
+	END IF;
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id),
+		NOT EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->'new' ? 'alter')) o));
+	PERFORM quorate.drop_guards(changed);
+	PERFORM quorate.alter_tables(id, side);
+	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
+	-- A database without shards has one place, without a name.
+	PERFORM quorate.set_table_place(h.relation, CASE WHEN quorate.map_version() IS NULL THEN '{"kind": "single", "shard": ""}' ELSE h.places->side END)
+	FROM quorate.held h WHERE h.relation = ANY (changed);
+	FOR r IN
+		SELECT h.relation, h.shadow, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
+		FROM quorate.held h WHERE h.move = id AND h.shadow IS NOT NULL
+	LOOP
+		PERFORM quorate.exchange(r.relation, r.shadow) WHERE r.relation <> ALL (coalesce(carried, '{}'));
+		PERFORM quorate.guard_shadow(r.shadow, r.other);
+	END LOOP;
+	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
+	PERFORM quorate.update_probes(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	UPDATE quorate.shard SET version = version + 1;
+	PERFORM quorate.replace_guards(id, side);
+	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.
+	IF changed <> '{}' THEN
+		around := quorate.tables_around(id);
+		PERFORM quorate.update_links(around, EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->side ? 'alter'));
+		PERFORM quorate.check_links(around);
+	END IF;
+	IF sums IS NOT NULL THEN
+		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
+		PERFORM quorate.describe_relations(quorate.with_referrers(changed) ||
+			quorate.users_of(array_fill('pg_class'::regclass::oid, ARRAY[cardinality(changed)]), changed, true));
+	END IF;
+	PERFORM quorate.announce_shard();
+END
+$$;
 GRANT EXECUTE ON FUNCTION
 	quorate.shared_pg_current_xact_id, quorate.shared_pg_current_xact_id_if_assigned,
 	quorate.shared_txid_current, quorate.shared_txid_current_if_assigned,

@@ -34,6 +34,8 @@
 #include "utils/datum.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+
+#include "workflows/exchange.h"
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
@@ -73,6 +75,17 @@ are_columns_alike(TupleDesc one, TupleDesc other)
 			return false;
 	}
 	return true;
+}
+
+void
+quorate_check_exchangeable(Relation one, Relation other)
+{
+	if (one == other || !is_plain(one) || !is_plain(other) || one->rd_rel->relam != other->rd_rel->relam)
+		refuse(one, other, "They must be two ordinary, logged tables with one access method.");
+	if (!are_columns_alike(RelationGetDescr(one), RelationGetDescr(other)))
+		refuse(one, other, "Their columns differ.");
+	CheckTableNotInUse(one, "exchange");
+	CheckTableNotInUse(other, "exchange");
 }
 
 /* Both are of a variable length, or 0. */
@@ -274,12 +287,7 @@ quorate_sql_exchange(PG_FUNCTION_ARGS)
 	List	   *indexes = RelationGetIndexList(one);
 	List	   *partners;
 
-	if (one == other || !is_plain(one) || !is_plain(other) || one->rd_rel->relam != other->rd_rel->relam)
-		refuse(one, other, "They must be two ordinary, logged tables with one access method.");
-	if (!are_columns_alike(RelationGetDescr(one), RelationGetDescr(other)))
-		refuse(one, other, "Their columns differ.");
-	CheckTableNotInUse(one, "exchange");
-	CheckTableNotInUse(other, "exchange");
+	quorate_check_exchangeable(one, other);
 	partners = partners_of(indexes, one, other);
 
 	/* Autovacuum locks only the TOAST table that it works on. */

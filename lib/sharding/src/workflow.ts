@@ -65,6 +65,8 @@ export type Outcome =
   | { readonly kind: "compared"; readonly equal: boolean }
   /** The targets were emptied, because a stream was lost. */
   | { readonly kind: "emptied" }
+  /** More must be copied, because the switch would take too long. */
+  | { readonly kind: "incomplete" }
   /** The old side answers, so the switch is an ordinary one. */
   | { readonly kind: "needless" }
   | { readonly kind: "refused"; readonly text: string };
@@ -185,7 +187,7 @@ export function nextStep(
     record: { ...record, ...changes },
     step: { kind, serving },
   });
-  if (outcome.kind === "emptied") {
+  if (outcome.kind === "emptied" || outcome.kind === "incomplete") {
     return to("copy", { state: "copying", compared: null });
   }
   const hasArrived =

@@ -14,13 +14,18 @@ export type Turn = {
   readonly doing: (text: string) => void;
 };
 
+export const defaultMaxPauseMs = 2_000;
+
 export type SwitchOptions = Accepting & {
+  readonly mostPauseMs?: number | undefined;
   /** Transactions that are older when the pause begins are cancelled. Without it they only are named. */
   readonly cancelAfterMs?: number | undefined;
 };
 
 /** The serving side takes no writes. */
 export interface Fence {
+  /** Comes right before `decide`, for work that grows with the rows. The limit of the pause can still end it. */
+  carry?(): Promise<void>;
   /** The other side has all changes, and the streams have ended. Checks what else must agree, and makes that side serve. */
   decide(): Promise<void>;
 }
@@ -60,6 +65,10 @@ export interface Mover {
   indexEmpty?(turn: Turn): Promise<void>;
   /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */
   finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
+  /** Whether so many rows are left to the switch that it would take too long. The workflow then goes back to copying. */
+  exceedsPause?(from: Side, options: SwitchOptions, turn: Turn): Promise<boolean>;
+  /** Comes after each copy. True: it has added tables or lanes to `streams`, so that the switch has less to do. */
+  extendCopy?(from: Side, options: SwitchOptions, turn: Turn): Promise<boolean>;
   /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */
   stamp?(turn: Turn): Promise<string | undefined>;
   /** Why a switch would be refused now, although all rows are equal. Each comparison asks. */

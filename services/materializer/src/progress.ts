@@ -23,13 +23,17 @@ export function progressOf(looks: readonly Look[]): Progress {
   }
   const perSecond = (count: "changes" | "copiedBytes"): number =>
     Math.max(0, Math.round(((now[count] - before[count]) * 1000) / Math.max(1, now.atMs - before.atMs)));
+  const copied = { copiedBytes: Math.round(now.copiedBytes), totalBytes: Math.round(now.totalBytes) };
   if (now.lagMs !== undefined) {
-    return { changesPerSecond: perSecond("changes"), lagSeconds: Math.floor(now.lagMs / 1000) };
+    return {
+      ...(now.isCounted === true && copied),
+      changesPerSecond: perSecond("changes"),
+      lagSeconds: Math.floor(now.lagMs / 1000),
+    };
   }
   const bytesPerSecond = perSecond("copiedBytes");
   return {
-    copiedBytes: Math.round(now.copiedBytes),
-    totalBytes: Math.round(now.totalBytes),
+    ...copied,
     ...(bytesPerSecond > 0 && {
       bytesPerSecond,
       secondsLeft: Math.min(1e9, Math.ceil((now.totalBytes - now.copiedBytes) / bytesPerSecond)),

@@ -1,5 +1,5 @@
 /** Carries out the steps of one turn (lib/sharding/src/workflow.ts says which), with the workflow's mover and streams. */
-import { assert, type Logger } from "@quorate/common";
+import { assert, type Logger, sleep } from "@quorate/common";
 import {
   type Outcome,
   otherSide,
@@ -9,9 +9,9 @@ import {
   type WorkflowRecord,
 } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "./error-codes.ts";
-import type { Fence, Mover, SwitchOptions, Turn } from "./mover.ts";
+import { defaultMaxPauseMs, type Fence, type Mover, type SwitchOptions, type Turn } from "./mover.ts";
 import type { CopiedAgain, RecordChanges, StandingOrder } from "./records.ts";
-import { withSession } from "./server.ts";
+import { scoped, withSession } from "./server.ts";
 import type { CopyLimits } from "./stream/copier.ts";
 import { dropSlots } from "./stream/slots.ts";
 import { Streams } from "./stream/streams.ts";
@@ -41,7 +41,10 @@ export type Performed = { readonly outcome: Outcome; readonly found?: RecordChan
 
 const done: Performed = { outcome: { kind: "done" } };
 
-const defaultMaxPauseMs = 2_000;
+const incomplete: Performed = { outcome: { kind: "incomplete" } };
+
+/** Rows that grow must not close the way back unnoticed. */
+const weighEveryMs = 30_000;
 /** Only a server that hangs takes so long. The next turn then finds out which side serves. */
 const maxDecideMs = 10_000;
 /** A server that may be given up gets this long to drop its slots. */
@@ -103,6 +106,10 @@ export class Steps {
       case "copy":
         return this.#copy(step.serving);
       case "index":
+        if (await mover.extendCopy?.(step.serving.side, options, turn)) {
+          this.#streams = undefined;
+          return incomplete;
+        }
         if (mover.followsWhileIndexing === true) {
           this.#opened().follow();
         }
@@ -127,10 +134,11 @@ export class Steps {
         };
       }
       case "follow":
-        await this.#opened().catchUp();
-        await this.#options.untilWork(step.serving);
-        return done;
+        return this.#follow(step.serving);
       case "ready": {
+        if (await this.#exceedsPause(step.serving, options)) {
+          return incomplete;
+        }
         const accept = options.uncompared === true ? (note: string) => this.#accepted.add(note) : undefined;
         await this.#ready(otherSide(step.serving.side), { ...options, accept }, compared);
         // Now already, because this process may die right after the switch's commit.
@@ -205,6 +213,31 @@ export class Steps {
     await (overruns && mover.indexEmpty?.(turn));
     this.#copiedAgain = { at: new Date(), why: lost ?? why, overruns };
     return { outcome: { kind: "emptied" }, found: { lost: null, copied_again: this.#copiedAgain } };
+  }
+
+  async #follow(serving: Serving): Promise<Performed> {
+    const { mover, turn, untilWork } = this.#options;
+    await this.#opened().catchUp();
+    const work = untilWork(serving).then(() => true);
+    const hasWork = (signal: AbortSignal) =>
+      Promise.race([work, sleep(weighEveryMs, signal).then(() => false)]);
+    while (!(await (mover.exceedsPause === undefined ? work : scoped(turn.signal, hasWork)))) {
+      if (await this.#exceedsPause(serving, {})) {
+        return incomplete;
+      }
+    }
+    return done;
+  }
+
+  /** If so, the streams stop following, as a copy needs it. */
+  async #exceedsPause({ side }: Serving, options: SwitchOptions): Promise<boolean> {
+    const { mover, turn, logger } = this.#options;
+    if ((await mover.exceedsPause?.(side, options, turn)) !== true) {
+      return false;
+    }
+    logger.info("too many rows move for the pause of a switch, so the rows that stay are copied, too");
+    await this.#opened().drain();
+    return true;
   }
 
   /** Throws if one more copy would only load the servers. */
@@ -291,6 +324,9 @@ export class Steps {
     this.#switch.pause.waitsFor = "the last changes: try again, maybe with a higher --max-pause";
     await this.#opened().drain();
     await this.#switch.next.takeOver();
+    this.#switch.pause.waitsFor =
+      "the rows that change their shard: try again, maybe with a higher --max-pause";
+    await this.#switch.pause.fence?.carry?.();
   }
 
   /** Returns how long the pause was. */

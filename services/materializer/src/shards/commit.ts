@@ -21,7 +21,7 @@ export async function finish(session: pg.Client, sql: string): Promise<void> {
 const keepEveryMs = 1_000;
 
 /** With many tables, one shard may be done long before another. */
-async function onAll(
+export async function onAll(
   sessions: readonly pg.Client[],
   work: (session: pg.Client) => Promise<unknown>,
 ): Promise<void> {

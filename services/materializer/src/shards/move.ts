@@ -2,7 +2,7 @@
 import { hashSql, type KeyType, nullKeyHash } from "@quorate/sharding/key-hash.ts";
 import { hashOfText } from "@quorate/sharding/key-values.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
-import { type Span, spansOfShard } from "@quorate/sharding/ranges.ts";
+import { movesBetween, type Span, spansOfShard } from "@quorate/sharding/ranges.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Conversion } from "../stream/conversion.ts";
@@ -54,7 +54,15 @@ export type Move = {
 };
 
 /** A move, and the shards that it is made on. The first one is home. */
-export type PlannedMove = Move & { readonly id: string; readonly shards: readonly ShardName[] };
+export type PlannedMove = Move & {
+  readonly id: string;
+  readonly shards: readonly ShardName[];
+  /**
+   * The positions of the tables whose shadows get only the rows that change their shard (carry-choice.ts). The list only
+   * shrinks, and only home's counts. Release 0.2 wrote none.
+   */
+  readonly carried?: readonly number[];
+};
 
 export const isPlain = ({ shards }: PlannedMove): boolean => shards[0] === noShard;
 
@@ -75,6 +83,15 @@ const followsOf = (place: Place): Follows | undefined => ("follows" in place ? p
 
 const parentIn = ({ tables }: Move, follows: Follows | undefined): MovedTable | undefined =>
   follows && tables.find(({ schema, name }) => schema === follows.schema && name === follows.table);
+
+/** The table whose key decides where the rows of this one are. */
+export function rootOf(move: Move, table: MovedTable): MovedTable {
+  const parent = parentIn(move, followsOf(table.old));
+  return parent === undefined ? table : rootOf(move, parent);
+}
+
+export const placingColumn = (place: Place): string | undefined =>
+  "key" in place ? place.key : followsOf(place)?.column;
 
 function withinSql(hash: string, spans: readonly Span[]): string {
   const [first, second] = spans as [Span, Span?];
@@ -186,6 +203,23 @@ export function shadowOf(
   }
   const isSame = rowsOf(move, table, "old", shard) === rowsOf(move, table, "new", shard);
   return isSame ? undefined : { schema: "quorate", name };
+}
+
+export const carriedTables = ({ tables, carried = [] }: PlannedMove): MovedTable[] =>
+  carried.map((at) => tables[at] as MovedTable);
+
+/** Whether the switch leaves the rows that stay on this shard where they are. If none can stay, it exchanges the files. */
+export const keepsFiles = (move: PlannedMove, table: MovedTable, shard: ShardName): boolean =>
+  move.carried?.includes(move.tables.indexOf(table)) === true &&
+  mayOverlap(shareOf(move, table, "old", shard), shareOf(move, table, "new", shard));
+
+/** Which part of the hashes that `source` has on that side belongs to `target` on the other, or to any other shard. */
+export function leavingShare({ ranges }: Move, from: Side, source: ShardName, target?: ShardName): number {
+  const own =
+    spansOfShard(ranges[from], source).reduce((sum, { low, high }) => sum + high - low, 0) / 2 ** 32;
+  return movesBetween(ranges[from], ranges[otherSide(from)])
+    .filter((each) => each.from === source && each.to === (target ?? each.to))
+    .reduce((sum, { share }) => sum + share / own, 0);
 }
 
 export type Lane = { readonly target: ShardName; readonly tables: readonly TablePlan[] };
@@ -335,6 +369,35 @@ function withOrphans(plan: TablePlan): TablePlan {
   return { ...plan, filter: { ...filter, parent: { ...parent, orphansSql } } };
 }
 
+/** For a shard that keeps its files: the condition for the rows that it sends, for each of its targets. */
+export const leavingConditions = (
+  move: PlannedMove,
+  table: MovedTable,
+  from: Side,
+  source: ShardName,
+): string[] =>
+  move.shards
+    .filter((target) => target !== source)
+    .flatMap((target) => filterFor(move, table, from, source, target)?.filter?.sql ?? []);
+
+/**
+ * A stream is known by its position. Shards that send nothing to others get a stream only when a table is no longer
+ * carried, so they come last.
+ */
+export function sourcesInOrder(move: PlannedMove, from: Side): ShardName[] {
+  const rank = (shard: ShardName): number =>
+    Number(move.carried !== undefined && leavingShare(move, from, shard) === 0);
+  return move.shards.toSorted((one, other) => rank(one) - rank(other));
+}
+
+/** See `LanePlan`. Only a reshard knows it. */
+export function laneShare(move: Move, from: Side, source: ShardName, target: ShardName): number | undefined {
+  if (!changesRanges(move)) {
+    return undefined;
+  }
+  return source === target ? 1 - leavingShare(move, from, source) : leavingShare(move, from, source, target);
+}
+
 /** What a shard sends while that side serves. */
 export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[] {
   const to = otherSide(from);
@@ -342,7 +405,8 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
   const planOf = (table: MovedTable, target: ShardName): TablePlan[] => {
     const [shadow, rows] = [shadowOf(move, table, to, target), filterFor(move, table, from, source, target)];
     const { conversions, filling } = table[to];
-    if (shadow === undefined || rows === undefined || filling === "never") {
+    const stays = target === source && keepsFiles(move, table, source);
+    if (shadow === undefined || rows === undefined || filling === "never" || stays) {
       return [];
     }
     const place = table[from];

@@ -13,17 +13,20 @@ import { materializerErrors } from "../error-codes.ts";
 import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.ts";
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
+import { Carrying } from "./carrying.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
 import {
   changesRanges,
   fillsAnew,
   isPlain,
+  laneShare,
   lanesOf,
   ledgerOf,
   type Move,
   noShard,
   type PlannedMove,
   publicationOf,
+  sourcesInOrder,
 } from "./move.ts";
 import { obstaclesOn } from "./pause.ts";
 import { isExtensionNeedless } from "./plain.ts";
@@ -79,6 +82,7 @@ class ShardMover implements Mover {
   readonly #database: string;
   readonly #planner: Planner;
   readonly #needsShards: boolean;
+  readonly #carrying = new Carrying((shard) => this.#server(shard));
 
   constructor(around: Surroundings, database: string, planner: Planner, { needsShards }: Needs) {
     this.#needsShards = needsShards;
@@ -147,7 +151,7 @@ class ShardMover implements Mover {
     }
   }
 
-  async #plan(home: pg.Client): Promise<PlannedMove> {
+  async #plan(home: pg.Client, turn: Turn): Promise<PlannedMove> {
     const [first = noShard, ...rest] = await shardsOf(home);
     const move = { ...(await this.#planner(home)), id: this.#around.id, shards: [first, ...rest] };
     const others = (await home.query<{ plan: Move }>("select plan from quorate.moves")).rows;
@@ -157,7 +161,7 @@ class ShardMover implements Mover {
         `ranges can't change while another workflow moves rows of "${this.#database}". Complete or cancel the other one first.`,
       );
     }
-    return move;
+    return this.#carrying.plan(move, turn);
   }
 
   /** Home comes first: from then on it refuses definitions for all shards. */
@@ -172,7 +176,7 @@ class ShardMover implements Mover {
         );
       }
       return this.#change(home, turn, async () => {
-        const planned = (await this.#storedMove(home)) ?? (await this.#plan(home));
+        const planned = (await this.#storedMove(home)) ?? (await this.#plan(home, turn));
         await makeShadows(home, planned, planned.shards[0] as ShardName, turn.number);
         return planned;
       });
@@ -181,10 +185,14 @@ class ShardMover implements Mover {
       this.#change(session, turn, () => makeShadows(session, move, shard, turn.number)),
     );
     await this.#watchTables(move, turn);
+    await this.#addLargeIndexes(move, turn);
+  }
+
+  async #addLargeIndexes(move: PlannedMove, turn: Turn): Promise<void> {
     const large = (await this.#onEach(move.shards, turn, (session) => largeIndexes(session, move.id))).flat();
     if (large.length > 0) {
       await this.#onEach(move.shards, turn, (session, shard) =>
-        indexShadows({ server: this.#server(shard), session }, move.id, turn, large),
+        indexShadows({ server: this.#server(shard), session }, move, shard, turn, large),
       );
     }
   }
@@ -236,7 +244,7 @@ class ShardMover implements Mover {
   async streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]> {
     const move = await this.#move(turn);
     const ledger = ledgerOf(move.id);
-    return move.shards
+    return sourcesInOrder(move, from)
       .map((source) => ({
         source: this.#server(source),
         publication: publicationOf(move.id, from),
@@ -245,6 +253,7 @@ class ShardMover implements Mover {
           target: this.#server(target),
           ledger,
           tables,
+          share: laneShare(move, from, source, target),
           comparesGenerated: true,
         })),
       }))
@@ -257,17 +266,27 @@ class ShardMover implements Mover {
   }
 
   async indexEmpty(turn: Turn): Promise<void> {
-    const { id, shards } = await this.#move(turn);
-    await this.#onEach(shards, turn, (session, shard) =>
-      indexShadows({ server: this.#server(shard), session }, id, turn),
+    const move = await this.#move(turn);
+    await this.#onEach(move.shards, turn, (session, shard) =>
+      indexShadows({ server: this.#server(shard), session }, move, shard, turn),
     );
   }
 
+  async exceedsPause(from: Side, options: SwitchOptions, turn: Turn): Promise<boolean> {
+    return this.#carrying.exceedsPause(await this.#move(turn), from, options, turn);
+  }
+
+  async extendCopy(from: Side, options: SwitchOptions, turn: Turn): Promise<boolean> {
+    const revised = await this.#carrying.revise(await this.#move(turn), from, options, turn);
+    await (revised && this.#addLargeIndexes(revised, turn));
+    return revised !== undefined;
+  }
+
   async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {
-    const { id, shards } = await this.#move(turn);
-    await this.#onEach(shards, turn, async (session, shard) => {
-      await indexShadows({ server: this.#server(shard), session }, id, turn);
-      await analyzeShadows(session, id);
+    const move = await this.#move(turn);
+    await this.#onEach(move.shards, turn, async (session, shard) => {
+      await indexShadows({ server: this.#server(shard), session }, move, shard, turn);
+      await analyzeShadows(session, move.id);
     });
     await catchUp();
   }
@@ -294,6 +313,7 @@ class ShardMover implements Mover {
         }),
       );
     }
+    await this.#carrying.prepare(move, otherSide(to), options, turn);
     for (let looks = 1; ; looks++) {
       const found = await this.#onEach(shards, turn, async (session, shard) =>
         (await obstaclesOn(session, id, options)).map((what) =>
@@ -320,7 +340,10 @@ class ShardMover implements Mover {
     try {
       const sessions = await Promise.all(move.shards.map((shard) => connect(this.#server(shard), signal)));
       await lockTables(sessions, move, options, turn);
-      return { decide: () => decideSwitch(sessions, move, otherSide(from), turn).finally(end) };
+      return {
+        carry: () => this.#carrying.carry(sessions, options, turn),
+        decide: () => decideSwitch(sessions, move, otherSide(from), turn).finally(end),
+      };
     } catch (error) {
       end();
       throw error;

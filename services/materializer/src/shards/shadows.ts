@@ -10,7 +10,9 @@ import { useOwnSettings } from "../own-settings.ts";
 import { publicationOptions } from "../server.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import {
+  carriedTables,
   checkOf,
+  keepsFiles,
   lanesOf,
   ledgerOf,
   type MovedTable,
@@ -85,8 +87,10 @@ export async function makeShadows(
     return;
   }
   await checkRanges(session, move, shard);
+  // A carried table may have to be copied whole later.
+  const whole = { ...move, carried: [] };
   const sourcesOf = (from: Side) =>
-    new Set(lanesOf(move, from, shard).flatMap(({ tables }) => tables.map(({ source }) => sqlName(source))));
+    new Set(lanesOf(whole, from, shard).flatMap(({ tables }) => tables.map(({ source }) => sqlName(source))));
   const sources = { old: sourcesOf("old"), new: sourcesOf("new") };
   for (const table of move.tables) {
     const name = sqlName(table);
@@ -148,18 +152,20 @@ export async function largeIndexes(session: pg.Client, id: string): Promise<stri
   return rows.map(({ index }) => index);
 }
 
-/** Adds the indexes that the copy doesn't need: those that are named, or all. */
+/** Adds the indexes that the copy doesn't need: those that are named, or all. A table that keeps its files needs none. */
 export async function indexShadows(
   builder: Builder,
-  id: string,
+  move: PlannedMove,
+  shard: ShardName,
   turn: Turn,
   only?: readonly string[],
 ): Promise<void> {
   const { session } = builder;
+  const kept = carriedTables(move).filter((table) => keepsFiles(move, table, shard));
   const indexes = await session.query<{ index: string; shadow: string }>(
     "select i.indexrelid::regclass as index, h.shadow from quorate.held h join pg_index i on i.indrelid = h.relation " +
-      "where h.move = $1 and h.shadow is not null and h.spare is null order by i.indexrelid",
-    [id],
+      "where h.move = $1 and h.shadow is not null and h.spare is null and h.relation <> all ($2::regclass[]) order by i.indexrelid",
+    [move.id, kept.map(sqlName)],
   );
   await useOwnSettings(session);
   for (const { index, shadow } of indexes.rows.filter(({ index }) => only?.includes(index) ?? true)) {

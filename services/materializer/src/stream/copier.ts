@@ -32,6 +32,10 @@ export type CopyLimits = {
 
 export const defaultCopyLimits: CopyLimits = { chunkBytes: 64 << 20, snapshotMs: 120_000, sessions: 2 };
 
+/** What a row takes in a page besides its values. */
+const rowHeaderBytes = 28;
+const maxSurpriseBytes = 256 << 20;
+
 const commitEveryMs = 10;
 /** A throttle can change during the copy. */
 const lookAgainMs = 500;
@@ -108,26 +112,36 @@ export class Copier {
     this.#limits = limits;
   }
 
-  /** Estimates, in bytes of the source's files. Lanes with a filter are taken to share a table evenly. */
-  #progressOf(job: Job): { readonly done: number; readonly total: number } {
-    const { source, filter } = job.table;
-    const copied = job.lane.ledger.copied.get(source.name);
-    const bytes = source.bytes / (filter === undefined ? 1 : this.#stream.lanes.length);
-    const chunks = ((copied?.rows ?? 0) / Math.max(1, rowsOf(job.table))) * source.bytes;
-    const sending = [...this.#sending].reduce(
-      (sum, [{ table }, sent]) => sum + (table === job.table ? sent : 0),
-      0,
+  /** A whole table counts with the size of its files. Rows that a filter has chosen count with what was sent of them. */
+  #progressOf({ lane, table }: Job): { readonly done: number; readonly total: number } {
+    const { source, filter } = table;
+    const copied = lane.ledger.copied.get(source.name);
+    const expected =
+      source.bytes * (filter === undefined ? 1 : (lane.plan.share ?? 1 / this.#stream.lanes.length));
+    if (isComplete(copied)) {
+      return { done: copied?.bytes ?? expected, total: copied?.bytes ?? expected };
+    }
+    const chunks = copied?.bytes ?? ((copied?.rows ?? 0) / Math.max(1, rowsOf(table))) * source.bytes;
+    const done = [...this.#sending].reduce(
+      (sum, [chunk, sent]) => sum + (chunk.table === table ? sent : 0),
+      chunks,
     );
-    return { done: isComplete(copied) ? bytes : Math.min(0.99 * bytes, chunks + sending), total: bytes };
+    return filter === undefined
+      ? { done: Math.min(0.99 * expected, done), total: expected }
+      : { done, total: Math.max(expected, done / 0.99) };
   }
 
   get progress(): { readonly done: number; readonly total: number } {
-    return this.#jobs
-      .map((job) => this.#progressOf(job))
-      .reduce((sum, { done, total }) => ({ done: sum.done + done, total: sum.total + total }), {
-        done: 0,
-        total: 0,
-      });
+    // An earlier turn may have copied everything.
+    const earlier = this.#stream.lanes.flatMap(({ ledger }) => [...ledger.copied.values()]);
+    const parts =
+      this.#jobs.length > 0
+        ? this.#jobs.map((job) => this.#progressOf(job))
+        : earlier.map(({ bytes = 0 }) => ({ done: bytes, total: bytes }));
+    return parts.reduce((sum, { done, total }) => ({ done: sum.done + done, total: sum.total + total }), {
+      done: 0,
+      total: 0,
+    });
   }
 
   /** Every target is in it, also if it lacks nothing. */
@@ -138,7 +152,11 @@ export class Copier {
         const { done, total } = this.#progressOf(job);
         return {
           target: job.lane.plan.target,
-          bytes: total - done,
+          // One key may have far more rows than its share, so as much again as has come is expected.
+          bytes:
+            done === total || job.table.filter === undefined
+              ? total - done
+              : Math.max(total - done, Math.min(done, maxSurpriseBytes)),
           isDerived: job.table.derivation !== undefined,
         };
       }),
@@ -246,8 +264,11 @@ export class Copier {
     });
     await reader.query("rollback to unlocked");
     await chunk.afterPrevious();
+    const before = lane.ledger.copied.get(name);
+    const bytes = (before?.bytes ?? 0) + (this.#sending.get(chunk) ?? 0) + rows * rowHeaderBytes;
     const copied = {
-      rows: (lane.ledger.copied.get(name)?.rows ?? 0) + rows,
+      rows: (before?.rows ?? 0) + rows,
+      ...(table.filter && { bytes }),
       ...end,
     };
     await writer.finish((client) => lane.ledger.commitCopied(client, new Map([[name, copied]])));

@@ -9,9 +9,14 @@ import { sqlName, type TableName } from "./plan.ts";
 
 /**
  * `upTo`: the highest value of the column `by` that is copied. Without it, the table is complete. Release 0.1 wrote no
- * `by`, and meant the key's first column.
+ * `by`, and meant the key's first column. `bytes`: of the rows, if a filter has chosen them. Release 0.2 wrote none.
  */
-export type Copied = { readonly rows: number; readonly upTo?: string; readonly by?: string };
+export type Copied = {
+  readonly rows: number;
+  readonly bytes?: number;
+  readonly upTo?: string;
+  readonly by?: string;
+};
 
 type Claim = { readonly id: string; readonly stream: string; readonly turn: number };
 

@@ -53,6 +53,8 @@ export type LanePlan = {
   /** A table there with `ledgerColumns`, in which positions commit with their rows. */
   readonly ledger: TableName;
   readonly tables: readonly TablePlan[];
+  /** Which part of the source's rows is expected to pass the filters. Without it, the lanes are taken to get equal parts. */
+  readonly share?: number | undefined;
   /** Nothing keeps the columns' types from changing. While they differ the stream waits, or it would cut and round values. */
   readonly needsSameTypes?: boolean;
   /** The target computes stored generated columns again. They are to come out as the source has them. */

@@ -39,6 +39,8 @@ export type StreamsOptions = {
 export type StreamsProgress = {
   readonly copiedBytes: number;
   readonly totalBytes: number;
+  /** The ledgers have the bytes of all tables, so those stay known after the copy. */
+  readonly isCounted?: boolean;
   /** Since the streams began to follow. */
   readonly changes: number;
   /** The age of the oldest change that isn't applied. Undefined while they don't follow. */
@@ -293,7 +295,11 @@ export class Streams {
       }),
     );
     const copies = this.#copiers.map(({ progress }) => progress);
+    const copied = this.#streams.flatMap(({ lanes }) =>
+      lanes.flatMap(({ ledger }) => [...ledger.copied.values()]),
+    );
     return {
+      isCounted: copied.length > 0 && copied.every(({ bytes }) => bytes !== undefined),
       copiedBytes: copies.reduce((sum, { done }) => sum + done, 0),
       totalBytes: copies.reduce((sum, { total }) => sum + total, 0),
       changes: following.reduce((sum, { follower }) => sum + follower.applied, 0),

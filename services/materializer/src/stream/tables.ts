@@ -85,7 +85,7 @@ const isPortableSql = (type: string): string =>
   `${type}.oid < 10000 and ${type}.typtype = 'b' and ${type}.typname !~ '^_?(reg|aclitem|gtsvector|pg_|xml|money)'`;
 
 /** Of the attribute "a", behind all domains. */
-const baseTypeSql = `(
+export const baseTypeSql = `(
   with recursive under (id, depth) as (
     select a.atttypid, 0 union all
     select (select typbasetype from pg_type where oid = id), depth + 1 from under where id <> 0)

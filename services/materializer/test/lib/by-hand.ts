@@ -57,7 +57,9 @@ export function workflowByHand(shards: Shards, kind: string, wish: object, onWri
   const fence = async () => {
     const { turn, side } = await begin();
     await mover.ready(otherSide(side), {}, turn);
-    return mover.fence(side, {}, turn);
+    const fenced = await mover.fence(side, {}, turn);
+    await fenced.carry?.();
+    return fenced;
   };
   return {
     id,
