@@ -17,6 +17,7 @@ const benchmarks = new Map([
   ["large-texts", "large statements, and another client's wait beside them"],
   ["many-tables", "a definition among 20 and among 2,000 sharded tables"],
   ["materializer", "an import, beside pg_dump and a subscription"],
+  ["moves", "the rows that isolating a tenant copies, and its pauses"],
   ["regions", "a standby region 40 ms away: commits, a switch, a promotion"],
   ["rest", "REST, beside a server written for the purpose"],
   ["routing", "what it costs the gateway to route a statement"],

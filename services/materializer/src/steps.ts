@@ -222,7 +222,8 @@ export class Steps {
     const hasWork = (signal: AbortSignal) =>
       Promise.race([work, sleep(weighEveryMs, signal).then(() => false)]);
     while (!(await (mover.exceedsPause === undefined ? work : scoped(turn.signal, hasWork)))) {
-      if (await this.#exceedsPause(serving, {})) {
+      // A shard that no stream needs may be down. The switch asks again.
+      if (await this.#exceedsPause(serving, {}).catch(() => false)) {
         return incomplete;
       }
     }

@@ -8,7 +8,7 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type { OrderKind, Step } from "@quorate/sharding/workflow.ts";
 import tap, { type Test, test } from "tap";
 import { publicationOptions } from "../src/server.ts";
-import { firstValue, startLogicalShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards, withoutCarrying } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const skip = process.env["QUORATE_ALL_CARRIES"] === undefined && "in the suite carries";
@@ -244,11 +244,8 @@ test("rows that are slower than their estimate don't stretch the pause", { skip 
 });
 
 test("a reshard copies everything if a shard's extension is older", { skip }, async (t) => {
-  const rename = (from: string, to: string) =>
-    third.query(`select quorate.unguarded('alter function quorate.${from} rename to ${to}')`);
-  await rename("carry_rows", "absent");
-  t.equal(await start(`isolate_key('app', '${team}', 's3')`), await firstValue(second, countSql));
-  await rename("absent", "carry_rows");
+  const copied = await withoutCarrying(third, () => start(`isolate_key('app', '${team}', 's3')`));
+  t.equal(copied, await firstValue(second, countSql));
   t.equal(
     await firstValue(home, "select plan ? 'carried' from quorate.moves"),
     false,

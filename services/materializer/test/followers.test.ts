@@ -8,7 +8,7 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { copyIn } from "./lib/bank.ts";
-import { firstValue, startLogicalShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards, withoutCarrying } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const skip = process.env["QUORATE_ALL_FOLLOWERS"] === undefined && "in the suite followers";
@@ -382,7 +382,7 @@ test("an order that is made again for a shop of another shard keeps its lines", 
   const make = (shop: number) =>
     `insert into orders values (500, ${shop}); insert into lines values (500, 500); insert into notes values (500)`;
   await app.query(`${make(here)}; insert into orders values (501, ${here})`);
-  const name = await start("balance_shards('app', '{s2}')");
+  const name = await withoutCarrying(home, () => start("balance_shards('app', '{s2}')"));
   const target = await shards.direct("s2");
   const shadow = await firstValue(
     target,

@@ -85,6 +85,10 @@ export async function predictPause(
   };
 }
 
+/** Only the workflow finds out how many rows its switch carries. */
+export const carryingLine =
+  "if only the rows that move are copied, they add up to half of --max-pause to the pause";
+
 export function pauseLines({ tables, ms, locks, mostLocks }: PredictedPause): string[] {
   const time = ms < 1000 ? "less than 1 s" : `about ${(ms / 1000).toFixed(1)} s`;
   const lines = [

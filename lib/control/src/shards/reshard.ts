@@ -28,7 +28,7 @@ import {
 import { watchUntilFollowing } from "../workflows/verbs.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
-import { pauseLines, predictPause } from "./predict-pause.ts";
+import { carryingLine, pauseLines, predictPause } from "./predict-pause.ts";
 
 /** As quorate.start_reshard() makes it. */
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
@@ -115,7 +115,7 @@ async function plan(home: Deployment, database: string, change: Change, isDryRun
     );
   }
   const pause = await predictPause(leader, database);
-  pauseLines(pause).forEach(say);
+  [...pauseLines(pause), carryingLine].forEach(say);
   return { database, adds, ranges, moves, pause };
 }
 

@@ -5,7 +5,7 @@ import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { leaderOf } from "../shards/points.ts";
-import { type PredictedPause, pauseLines, predictPause } from "../shards/predict-pause.ts";
+import { type PredictedPause, carryingLine, pauseLines, predictPause } from "../shards/predict-pause.ts";
 import {
   type Answered,
   allWorkflows,
@@ -223,6 +223,9 @@ export async function order(
     [`${kind} ${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
     const pause = kind === "switch" || kind === "reverse" ? await pauseOf(cluster, before) : undefined;
     (pause === undefined ? [] : pauseLines(pause)).forEach(say);
+    if (pause !== undefined && before.kind === "reshard") {
+      say(carryingLine);
+    }
     return { steps, ...(pause && { pause }) };
   }
   const seen = await carryOut(cluster, name, kind, options);

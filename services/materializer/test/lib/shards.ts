@@ -29,3 +29,11 @@ export async function startLogicalShards(
 export async function firstValue(client: pg.Client, text: string): Promise<unknown> {
   return [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
 }
+
+/** A reshard that `start` begins copies all rows, because this shard's extension seems to be older than 1.2. */
+export async function withoutCarrying<T>(shard: pg.Client, start: () => Promise<T>): Promise<T> {
+  const rename = (from: string, to: string) =>
+    shard.query(`select quorate.unguarded('alter function quorate.${from} rename to ${to}')`);
+  await rename("carry_rows", "absent");
+  return start().finally(() => rename("absent", "carry_rows"));
+}
