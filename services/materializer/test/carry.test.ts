@@ -56,7 +56,8 @@ const [team, neighbour] = (await firstValue(second, "select array_agg(id order b
   number,
   number,
 ];
-const countSql = `select (${tables.map((table) => `(select count(*) from ${table})`).join(" + ")})::int`;
+const countSql = (): string =>
+  `select (${tables.map((table) => `(select count(*) from ${table})`).join(" + ")})::int`;
 const fileOf = (table: string) => firstValue(second, `select pg_relation_filenode('${table}')`);
 const outcomeOf = (sql: string) => app.query(sql).then(() => "ok", codeOf);
 
@@ -139,7 +140,7 @@ test("a tenant gets a shard of its own, and only its rows are copied", async (t)
     await carryOut(t, ["switch"]);
     await t.rejects(second.query("table users"), { code: "40001" }, "an older snapshot is refused");
     await second.query("rollback");
-    t.equal(await firstValue(third, countSql), rowsOfTeam);
+    t.equal(await firstValue(third, countSql()), rowsOfTeam);
     await whileWriting(t, () => carryOut(t, ["compare", "reverse", "switch", "complete"]));
   });
   t.equal(await fileOf("users"), file);
@@ -151,13 +152,13 @@ test("a row that has left holds no unique value and no parent on its old shard",
   await app.query(`update users set email = 'new' where id = ${team}`);
   t.equal(await outcomeOf(takeEmail), "ok");
   await app.query(`insert into tags values (${team}, 'new')`);
-  t.equal(await firstValue(third, countSql), rowsOfTeam + 1);
+  t.equal(await firstValue(third, countSql()), rowsOfTeam + 1);
 });
 
 test("it goes back to a shard that has rows, and into all indexes there", async (t) => {
   t.equal(await start("merge_shards('app', '{s3}', 's2')"), rowsOfTeam + 1);
   await carryOut(t, ["switch", "compare", "complete"]);
-  t.equal(await firstValue(third, countSql), 0);
+  t.equal(await firstValue(third, countSql()), 0);
   t.equal(await outcomeOf(`update users set email = 'new' where id = ${neighbour}`), "23505");
   t.equal(await outcomeOf(`delete from tags where post = ${team} and tag = 'new'`), "ok");
 });
@@ -175,9 +176,9 @@ test("a split copies only the part that leaves, and survives a death with the ro
   };
   await withFeed(t, "splitting", () => whileWriting(t, () => carryOut(t, ["switch", "compare"])));
   t.same(deaths, []);
-  t.equal(await firstValue(third, countSql), copied);
+  t.equal(await firstValue(third, countSql()), copied);
   await carryOut(t, ["reverse", "cancel"]);
-  t.equal(await firstValue(third, countSql), 0);
+  t.equal(await firstValue(third, countSql()), 0);
 });
 
 test("a row that the target has lost stops the switch, and leaves with --uncompared", { skip }, async (t) => {
@@ -245,7 +246,7 @@ test("rows that are slower than their estimate don't stretch the pause", { skip 
 
 test("a reshard copies everything if a shard's extension is older", { skip }, async (t) => {
   const copied = await withoutCarrying(third, () => start(`isolate_key('app', '${team}', 's3')`));
-  t.equal(copied, await firstValue(second, countSql));
+  t.equal(copied, await firstValue(second, countSql()));
   t.equal(
     await firstValue(home, "select plan ? 'carried' from quorate.moves"),
     false,
@@ -272,4 +273,18 @@ test("a balance and a merge keep the rows without a parent", { skip }, async (t)
     }
     await carryOut(t, ["compare", "complete"]);
   }
+});
+
+test("rows with a null key leave and return", { skip }, async (t) => {
+  await app.query(`create table drafts (id int primary key, team int); create index on drafts (team);
+    select quorate.shard_table('drafts', 'team')`);
+  await app.query("insert into drafts select n, nullif(n, n / 4 * 4) from generate_series(0, 39) n");
+  tables.push("drafts");
+  const nullsSql = "select count(*)::int from drafts where team is null";
+  const copied = await start("split_shard('app', 's1', '{s3,s1}')");
+  t.ok(copied < Number(await firstValue(home, countSql())));
+  await carryOut(t, ["switch"]);
+  t.same(await shards.onEach(nullsSql), [0, 0, 10]);
+  await carryOut(t, ["reverse", "cancel"]);
+  t.same(await shards.onEach(nullsSql), [10, 0, 0]);
 });
