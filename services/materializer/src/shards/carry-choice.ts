@@ -19,7 +19,7 @@ export type Weight = {
   readonly scannedBytes: number;
 };
 
-/** These are about twice what bench/ measures with rows in the cache. */
+/** These are estimates for rows in the cache. If they are too low, the limit of the pause ends the switch. */
 const tableMs = 1;
 const rowMs = 0.003;
 const indexEntryMs = 0.003;
