@@ -32,6 +32,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
@@ -158,6 +159,7 @@ _PG_init(void)
 	shard_define_numbers();
 	shard_define_statistics();
 	shard_define_calls();
+	shard_define_far_keys();
 	shard_define_twin();
 	quorate_define_act_as();
 	quorate_define_sql_version();
@@ -212,6 +214,7 @@ _PG_init(void)
 	shard_install_relays();
 	shard_install_changes();
 	shard_install_calls();
+	shard_install_far_keys();
 	shard_install_twin();
 	quorate_install_act_as();
 	quorate_install_ddl_notes();

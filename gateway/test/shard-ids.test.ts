@@ -25,7 +25,9 @@ const rows = `
 const orgs = [1, 2, 3, 4, 5, 6];
 
 test("tables with ids", async (t) => {
-  const { same, errorsOf, client, onEach } = await startTwins(t);
+  const { same, errorsOf, client, onEach } = await startTwins(t, {
+    settings: ["quorate.auto_far_keys = off"],
+  });
   await same(t, [schema]);
   const placing = ["projects", "tasks", "notes"].map((table) => `quorate.shard_table('${table}', 'org')`);
   t.equal(await errorsOf(`select quorate.reference_table('plans'), ${placing}`), "");

@@ -5,7 +5,10 @@ import { test } from "tap";
 import { bound, startTwins } from "./lib/twins.ts";
 
 test("keys change", async (t) => {
-  const { same, errorsOf, client, servers } = await startTwins(t, { asSuperuser: true });
+  const { same, errorsOf, client, servers } = await startTwins(t, {
+    asSuperuser: true,
+    settings: ["quorate.auto_far_keys = off"],
+  });
 
   const fn = (head: string, body: string): string =>
     `create function ${head} language plpgsql as $$ ${body} $$`;

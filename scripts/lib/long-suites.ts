@@ -467,6 +467,12 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "shards-far-keys",
+    what: "foreign keys between tenants through a move, a new shard and a split",
+    needs: clusters,
+    files: ["tests/shards/far-keys.ts"],
+  },
+  {
     name: "shards-lasting",
     what: "snapshots on followers, fix-ctype over shards, and what a new shard must know of a load and of release 0.1",
     needs: clusters,

@@ -22,7 +22,7 @@ BEGIN ATOMIC
 			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))
 			FROM quorate.tables f, quorate.tables t WHERE f.relation = target AND t.relation = (k.c).confrelid)
 		AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = (k.c).conparentid AND p.conrelid = target)
-		AND NOT quorate.has_heirs((k.c).confrelid);
+		AND NOT quorate.has_heirs((k.c).confrelid) AND NOT quorate.is_far(k.c);
 END;
 
 -- Its unique constraints without the key.  Bare indexes come and go CONCURRENTLY, so no trigger depends on them.

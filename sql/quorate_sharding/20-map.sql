@@ -264,6 +264,7 @@ RETURN (
 		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
+		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END
 	FROM quorate.shard s);
 
 -- All that lib/sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.

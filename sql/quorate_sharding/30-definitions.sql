@@ -46,6 +46,8 @@ BEGIN
 	END IF;
 	PERFORM quorate.convert_table(target);
 	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
+	-- Its foreign keys are validated again in the new place, and may be near there.
+	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent);
 	PERFORM quorate.update_guards(ARRAY[target::oid]);
 	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name, nullable) FROM pg_inherits i WHERE i.inhparent = target;
 END

@@ -133,7 +133,7 @@ BEGIN
 	FOR r IN
 		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
 		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
-		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
+		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference' AND NOT quorate.is_far(c)
 			AND (f.place = t.place OR (f.key_type = t.key_type
 				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
 					OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))))) IS NOT TRUE

@@ -86,7 +86,7 @@ BEGIN ATOMIC
 	FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded',
 		LATERAL (SELECT c.confkey[array_position(c.conkey, parents_by.number)]) r (number)
 	WHERE c.conrelid = target AND c.contype = 'f' AND r.number IS NOT NULL AND NOT to_jsonb(c) @> '{"conenforced": false}'
-		AND c.confrelid <> coalesce(pg_partition_root(target)::oid, target)
+		AND c.confrelid <> coalesce(pg_partition_root(target)::oid, target) AND NOT quorate.is_far(c)
 		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
 END;
 
@@ -148,7 +148,7 @@ CREATE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	WITH RECURSIVE above (relation, key, parent) AS (
-		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target
+		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target AND NOT quorate.is_far(c)
 		UNION
 		SELECT p.relation, p.key, p.parent FROM above b JOIN quorate.tables p ON p.relation = b.parent),
 	-- Each table has an "id" of its own.

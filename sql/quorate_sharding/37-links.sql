@@ -36,6 +36,17 @@ BEGIN ATOMIC
 	WHERE t.relation = target AND o.path IS NOT NULL AND NOT EXISTS (SELECT FROM moved m WHERE m.path = o.path);
 END;
 
+-- The condition of a trigger for updates.  As PostgreSQL's own, it leaves no pending event if there is nothing to check.
+-- "with_own_rows": PostgreSQL also checks an unchanged value if this transaction has written the old row.
+CREATE FUNCTION quorate.update_condition(target oid, columns smallint[], is_child boolean, with_own_rows boolean) RETURNS text
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT format('(pg_catalog.record_image_ne(ROW(%s), ROW(%s))%s)%s', a.old, a.new, CASE WHEN with_own_rows THEN ' OR pg_catalog.age(OLD.xmin) <= 0' END,
+		CASE WHEN is_child THEN format(' AND pg_catalog.num_nulls(%s) = 0', a.new) END)
+	FROM (
+		SELECT string_agg(format('OLD.%I', p.attname), ', ' ORDER BY p.attnum), string_agg(format('NEW.%I', p.attname), ', ' ORDER BY p.attnum)
+		FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (columns)) a (old, new));
+
 -- "arguments": all that the trigger depends on.  Names are not among them, so it outlives a renaming.
 CREATE FUNCTION quorate.wanted_link_triggers(target oid)
 RETURNS TABLE (arguments text[], event text, condition text, foreign_key oid, is_deferrable boolean, is_deferred boolean, is_valid boolean)
@@ -52,7 +63,9 @@ BEGIN ATOMIC
 			quorate.is_first_step(c, f.path) AS is_followed, CASE WHEN g.is_child THEN f.key ELSE t.key END AS own_key,
 			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
-		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
+		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE
+			AND NOT quorate.is_far(c) AND NOT EXISTS (
+				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND c.oid = ANY (quorate.foreign_keys_named(m.plan #> '{tables,0,far}')))),
 	-- See extension/src/sharding/guards/moved_rows.c.
 	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
 	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
@@ -78,14 +91,10 @@ BEGIN ATOMIC
 	SELECT ARRAY[w.role, w.child_key, w.parent_key,
 			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
 		w.event,
-		-- As PostgreSQL's own, it leaves no pending event if there is nothing to check.
-		CASE WHEN w.event = 'UPDATE' THEN format('pg_catalog.record_image_ne(ROW(%s), ROW(%s))', a.old, a.new) ||
-			CASE w.role WHEN 'child' THEN format(' AND pg_catalog.num_nulls(%s) = 0', a.new) ELSE '' END END,
+		CASE WHEN w.event = 'UPDATE' THEN quorate.update_condition(target, w.columns, w.role = 'child', w.role = 'child' AND w.is_deferrable) END,
 		w.foreign_key, w.is_deferrable, w.is_deferred, w.is_valid
 	FROM wanted w, LATERAL (
-		SELECT string_agg(format('OLD.%I', p.attname), ', ' ORDER BY p.attnum), string_agg(format('NEW.%I', p.attname), ', ' ORDER BY p.attnum),
-			array_agg(p.atttypid ORDER BY p.attnum)
-		FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (w.columns)) a (old, new, types)
+		SELECT array_agg(p.atttypid ORDER BY p.attnum) FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (w.columns)) a (types)
 	WHERE (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = target);
 END;
 
@@ -106,6 +115,7 @@ DECLARE
 	target regclass;
 	r record;
 BEGIN
+	PERFORM quorate.update_far_triggers(scope);
 	FOR target IN
 		SELECT DISTINCT s FROM unnest(scope) s WHERE EXISTS (SELECT FROM quorate.keys_of(s) UNION ALL SELECT FROM quorate.link_triggers(s)) ORDER BY 1
 	LOOP
@@ -116,11 +126,11 @@ BEGIN
 			SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, g.name FROM quorate.link_triggers(target) g
 			WHERE g.arguments[:4] NOT IN (SELECT w.arguments FROM wanted w)
 		LOOP
-			-- Triggers fire in the order of their names: the key's is the first.  Those of foreign keys follow a follower's, and precede a link's.
+			-- Triggers fire in the order of their names: the key's is the first.  Those of foreign keys follow a child's, and precede a parent's.
 			PERFORM quorate.unguarded(CASE WHEN r.name IS NOT NULL THEN format('DROP TRIGGER %I ON %s', r.name, target) ELSE
 				format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
 					format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.%s(%s, %L)',
-						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key'
+						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key' WHEN 'child' THEN 'Quorate_Link_ConstraintTrigger'
 							WHEN 'follower' THEN 'Quorate_Follower_ConstraintTrigger' ELSE 'quorate_ConstraintTrigger_link' END,
 						r.event, target, 'WHEN (' || r.condition || ')',
 						CASE WHEN r.arguments[1] = 'key' THEN 'keep_key' WHEN r.arguments[1] LIKE 'follow%' THEN 'check_' || r.arguments[1] ELSE 'check_link' END,
@@ -257,7 +267,7 @@ END
 $$;
 
 -- "tables": MovedTable[].  The foreign keys that would become links, and that this shard's rows would break.
-CREATE FUNCTION quorate.crossing_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+CREATE FUNCTION quorate.crossed_keys(tables jsonb) RETURNS TABLE (foreign_key oid, obstacle quorate.obstacle)
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -279,18 +289,27 @@ BEGIN
 		WHERE p.child->>'type' = p.parent->>'type' AND NOT quorate.is_first_step(c, f.path) AND t.path IS NOT NULL
 			AND quorate.is_link(c, CASE WHEN p.child ? 'key' THEN f.path ELSE '0' END::smallint, CASE WHEN p.parent ? 'key' THEN t.path ELSE '0' END::smallint)
 			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
+			AND NOT quorate.is_far(c) AND c.oid <> ALL (quorate.foreign_keys_named(tables #> '{0,far}'))
 		ORDER BY c.conrelid::regclass::text, c.conname
 	LOOP
 		BEGIN
 			PERFORM quorate.check_linked_rows(r.oid, r.child_key, r.parent_key);
 		EXCEPTION WHEN foreign_key_violation THEN
 			GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
-			RETURN NEXT ROW('23503', format('rows of %s refer by foreign key "%s" to rows of %s with another key', r.child, r.conname, r.parent), detail,
+			foreign_key := r.oid;
+			obstacle := ROW('23503', format('rows of %s refer by foreign key "%s" to rows of %s with another key', r.child, r.conname, r.parent), detail,
 				format('Change those whose %s differs from their parent''s %s, or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
+			RETURN NEXT;
 		END;
 	END LOOP;
 END
 $$;
+
+CREATE FUNCTION quorate.crossing_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL
+BEGIN ATOMIC
+	SELECT (x.obstacle).* FROM quorate.crossed_keys(tables) x;
+END;
 
 -- With REPLICA IDENTITY FULL, PostgreSQL would refuse each change of such a table.
 CREATE FUNCTION quorate.identity_obstacles(target regclass, places jsonb) RETURNS SETOF quorate.obstacle

@@ -34,7 +34,7 @@ END;
 CREATE FUNCTION quorate.kinds_above(target oid) RETURNS text[]
 LANGUAGE SQL STABLE
 RETURN ARRAY(
-	SELECT u.kind FROM pg_constraint c, quorate.user_relation(c.confrelid) u WHERE c.conrelid = target AND c.confrelid <> target);
+	SELECT u.kind FROM pg_constraint c, quorate.user_relation(c.confrelid) u WHERE c.conrelid = target AND c.confrelid <> target AND NOT quorate.is_far(c));
 
 -- A single table that nobody has placed, and that has nothing which another place would forbid.
 CREATE FUNCTION quorate.may_be_placed(target oid) RETURNS boolean
@@ -83,6 +83,7 @@ BEGIN
 		SELECT c.conrelid AS child, c.confrelid AS parent, t.kind
 		FROM pg_constraint c JOIN quorate.tables t ON t.relation = c.conrelid, quorate.user_relation(c.confrelid) p
 		WHERE c.conrelid = ANY (scope) AND (t.kind, p.kind) IN (('sharded', 'single'), ('reference', 'single'), ('reference', 'sharded'))
+			AND NOT quorate.is_far(c)
 		ORDER BY c.conrelid::regclass::text COLLATE "C", c.conname
 	LOOP
 		IF may_undo AND quorate.is_placed_early(r.child, r.parent) THEN

@@ -10,6 +10,7 @@ BEGIN ATOMIC
 			FROM pg_attribute a WHERE a.attrelid = c.oid AND c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
 		UNION ALL SELECT (k.conrelid::regclass, k.contypid, k.conname, k.contype, k.conkey)::text
 			FROM pg_constraint k WHERE k.conrelid = c.oid
+		UNION ALL SELECT ('far'::text, k.relation, k.columns)::text FROM quorate.far_keys k WHERE k.relation = c.oid
 		-- The constraint that the table would have in version 1.0.
 		UNION ALL SELECT (c.oid::regclass, 0, 'quorate_here'::text, 'c'::text, ARRAY[-6, a.attnum])::text
 			FROM pg_attribute a

@@ -116,6 +116,7 @@ BEGIN
 			created := '{}';
 			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
 		END LOOP;
+		pending := ARRAY(SELECT DISTINCT unnest(pending || quorate.update_far_keys(pending)));
 		PERFORM quorate.update_views(pending);
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;

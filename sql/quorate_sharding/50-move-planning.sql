@@ -161,6 +161,7 @@ LANGUAGE plpgsql
 AS $$
 BEGIN
 	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.mark_far(quorate.foreign_keys_named(tables #> '{0,far}'));
 	PERFORM quorate.set_declarations(tables->0->side->'declarations');
 	RETURN ARRAY(
 		SELECT o FROM quorate.key_obstacles() o
@@ -282,6 +283,7 @@ END;
 
 -- "wishes": for each table's name, where it is to go.  Any of them may also have "declare", with the argument of each
 -- function that the switch is to declare, and "despite", a list of functions that are not to be checked.
+-- "far" lists foreign keys: see quorate.plan_far_keys().
 -- Gives MovedTable[], with partitions and children, and changes nothing.
 CREATE FUNCTION quorate.plan_move(wishes jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
@@ -298,7 +300,7 @@ DECLARE
 	afterwards jsonb := '{}';
 	despite jsonb := '[]';
 BEGIN
-	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite}'::text[] ELSE w.value END AS wish
+	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite,far}'::text[] ELSE w.value END AS wish
 		FROM jsonb_each(wishes) w
 	LOOP
 		BEGIN
@@ -315,7 +317,7 @@ BEGIN
 		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
 			HINT = 'Partitions follow their table.';
 	END IF;
-	tables := quorate.plan_followers(tables);
+	tables := quorate.plan_far_keys(quorate.plan_followers(tables), jsonb_path_query_array(wishes, '$.*.far[*]'));
 	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
 	obstacles := obstacles || ARRAY(
 		SELECT ROW('55000', format('%s has this place already', n), NULL, 'Leave it out.')::quorate.obstacle FROM unnest(named) n WHERE n <> ALL (targets));
@@ -351,7 +353,7 @@ BEGIN
 		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x
-		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
+		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x WHERE NOT quorate.plans_far_keys()));
 	RETURN tables;
 END
 $$;

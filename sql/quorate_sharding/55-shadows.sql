@@ -197,7 +197,8 @@ BEGIN
 	PERFORM quorate.replace_guards(id, side);
 	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.
 	IF changed <> '{}' THEN
-		around := quorate.tables_around(id);
+		changed := changed || quorate.mark_far(quorate.foreign_keys_named((SELECT m.plan #> '{tables,0,far}' FROM quorate.moves m WHERE m.id = switch_tables.id)));
+		around := quorate.tables_around(id) || quorate.with_parents(changed);
 		PERFORM quorate.update_links(around, EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->side ? 'alter'));
 		PERFORM quorate.check_links(around);
 	END IF;

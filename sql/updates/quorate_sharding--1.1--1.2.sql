@@ -136,7 +136,8 @@ BEGIN
 	PERFORM quorate.replace_guards(id, side);
 	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.
 	IF changed <> '{}' THEN
-		around := quorate.tables_around(id);
+		changed := changed || quorate.mark_far(quorate.foreign_keys_named((SELECT m.plan #> '{tables,0,far}' FROM quorate.moves m WHERE m.id = switch_tables.id)));
+		around := quorate.tables_around(id) || quorate.with_parents(changed);
 		PERFORM quorate.update_links(around, EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->side ? 'alter'));
 		PERFORM quorate.check_links(around);
 	END IF;
@@ -162,6 +163,53 @@ TO PUBLIC;
 
 -- This changes no right, but it makes all sessions plan their prepared statements again, now with the substitutes.
 GRANT USAGE ON SCHEMA quorate TO CURRENT_USER;
+
+/*
+ * Far foreign keys, as the map sees them.  A row may refer by such a key to a row
+ * on any shard.  39-far-keys.sql decides which keys are far.
+ */
+
+-- A key is known by its columns, so it stays far when it is renamed, or when a change of a type creates it anew.  Each
+-- constraint that PostgreSQL derives for a partition has a row.  extension/src/sharding/far/far_keys.c reads it by column numbers.
+CREATE TABLE quorate.far_keys (
+	relation regclass,
+	parent regclass,
+	columns smallint[],
+	PRIMARY KEY (relation, parent, columns));
+
+CREATE FUNCTION quorate.is_far(c pg_constraint) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN EXISTS (SELECT FROM quorate.far_keys k WHERE k.relation = c.conrelid AND k.parent = c.confrelid AND k.columns = c.conkey);
+
+-- The constraint as it was declared, and all that PostgreSQL derives from it for partitions.
+CREATE FUNCTION quorate.constraint_family(member oid) RETURNS SETOF pg_constraint
+LANGUAGE SQL STABLE ROWS 3
+BEGIN ATOMIC
+	WITH RECURSIVE family (id) AS (
+		SELECT member
+		UNION
+		SELECT n.id FROM family f, LATERAL (
+			SELECT c.conparentid FROM pg_constraint c WHERE c.oid = f.id AND c.conparentid <> 0
+			UNION ALL SELECT c.oid FROM pg_constraint c WHERE c.conparentid = f.id OFFSET 0) n (id))
+	SELECT k.c FROM family f, LATERAL (SELECT c FROM pg_constraint c WHERE c.oid = f.id OFFSET 0) k;
+END;
+
+-- "names": a list of {"table", "name"}, as the plan of a move or another shard has it.
+CREATE FUNCTION quorate.foreign_keys_named(names jsonb) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	SELECT f.oid FROM jsonb_array_elements(names) n
+	JOIN pg_constraint c ON c.conrelid = to_regclass(n->>'table') AND c.conname = (n->>'name')::name AND c.contype = 'f',
+		quorate.constraint_family(c.oid) f);
+
+CREATE FUNCTION quorate.update_condition(target oid, columns smallint[], is_child boolean, with_own_rows boolean) RETURNS text
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT format('(pg_catalog.record_image_ne(ROW(%s), ROW(%s))%s)%s', a.old, a.new, CASE WHEN with_own_rows THEN ' OR pg_catalog.age(OLD.xmin) <= 0' END,
+		CASE WHEN is_child THEN format(' AND pg_catalog.num_nulls(%s) = 0', a.new) END)
+	FROM (
+		SELECT string_agg(format('OLD.%I', p.attname), ', ' ORDER BY p.attnum), string_agg(format('NEW.%I', p.attname), ', ' ORDER BY p.attnum)
+		FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (columns)) a (old, new));
 
 -- Gateways learn of the triggers of all sharded tables.
 CREATE FUNCTION quorate.describe_triggers(target oid) RETURNS jsonb
@@ -419,6 +467,7 @@ BEGIN
 			created := '{}';
 			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
 		END LOOP;
+		pending := ARRAY(SELECT DISTINCT unnest(pending || quorate.update_far_keys(pending)));
 		PERFORM quorate.update_views(pending);
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
@@ -906,7 +955,7 @@ BEGIN
 	FOR r IN
 		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
 		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
-		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
+		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference' AND NOT quorate.is_far(c)
 			AND (f.place = t.place OR (f.key_type = t.key_type
 				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
 					OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))))) IS NOT TRUE
@@ -1128,6 +1177,8 @@ BEGIN
 	END IF;
 	PERFORM quorate.convert_table(target);
 	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
+	-- Its foreign keys are validated again in the new place, and may be near there.
+	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent);
 	PERFORM quorate.update_guards(ARRAY[target::oid]);
 	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name, nullable) FROM pg_inherits i WHERE i.inhparent = target;
 END
@@ -1314,7 +1365,7 @@ CREATE OR REPLACE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	WITH RECURSIVE above (relation, key, parent) AS (
-		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target
+		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target AND NOT quorate.is_far(c)
 		UNION
 		SELECT p.relation, p.key, p.parent FROM above b JOIN quorate.tables p ON p.relation = b.parent),
 	-- Each table has an "id" of its own.
@@ -1354,6 +1405,7 @@ LANGUAGE plpgsql
 AS $$
 BEGIN
 	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.mark_far(quorate.foreign_keys_named(tables #> '{0,far}'));
 	PERFORM quorate.set_declarations(tables->0->side->'declarations');
 	RETURN ARRAY(
 		SELECT o FROM quorate.key_obstacles() o
@@ -1378,7 +1430,7 @@ DECLARE
 	afterwards jsonb := '{}';
 	despite jsonb := '[]';
 BEGIN
-	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite}'::text[] ELSE w.value END AS wish
+	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite,far}'::text[] ELSE w.value END AS wish
 		FROM jsonb_each(wishes) w
 	LOOP
 		BEGIN
@@ -1395,7 +1447,7 @@ BEGIN
 		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
 			HINT = 'Partitions follow their table.';
 	END IF;
-	tables := quorate.plan_followers(tables);
+	tables := quorate.plan_far_keys(quorate.plan_followers(tables), jsonb_path_query_array(wishes, '$.*.far[*]'));
 	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
 	obstacles := obstacles || ARRAY(
 		SELECT ROW('55000', format('%s has this place already', n), NULL, 'Leave it out.')::quorate.obstacle FROM unnest(named) n WHERE n <> ALL (targets));
@@ -1431,7 +1483,7 @@ BEGIN
 		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x
-		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
+		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x WHERE NOT quorate.plans_far_keys()));
 	RETURN tables;
 END
 $$;
@@ -1599,6 +1651,474 @@ BEGIN
 					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END));
 END
 $$;
+
+/*
+ * Far foreign keys
+ */
+
+CREATE OR REPLACE FUNCTION quorate.valid_links(target oid) RETURNS SETOF pg_constraint
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT k.c FROM (SELECT c FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'f' AND c.convalidated OFFSET 0) k
+	WHERE (
+			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))
+			FROM quorate.tables f, quorate.tables t WHERE f.relation = target AND t.relation = (k.c).confrelid)
+		AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = (k.c).conparentid AND p.conrelid = target)
+		AND NOT quorate.has_heirs((k.c).confrelid) AND NOT quorate.is_far(k.c);
+END;
+
+CREATE OR REPLACE FUNCTION quorate.describe_database() RETURNS jsonb
+LANGUAGE SQL STABLE SET enable_seqscan = on
+RETURN (
+	SELECT jsonb_build_object(
+		'version', s.version,
+		'schemaVersion', s.schema_version,
+		'home', s.home,
+		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low, name) FROM quorate.shards),
+		'groups', (
+			WITH domains AS MATERIALIZED (
+				SELECT t.oid FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace WHERE t.typtype = 'd')
+			SELECT jsonb_agg(jsonb_build_object('name', g.type, 'type', g.type, 'domains', (
+				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
+					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
+				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
+				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
+			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
+		'routines', quorate.describe_routines(),
+		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
+		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
+		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END
+	FROM quorate.shard s);
+
+CREATE OR REPLACE FUNCTION quorate.parents_by(target oid, number smallint)
+RETURNS TABLE (name name, parent regclass, referenced smallint, is_key boolean, is_whole boolean, is_valid boolean, key_type text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conname, p.relation, r.number, r.number IS NOT DISTINCT FROM p.key, cardinality(c.conkey) = 1, c.convalidated, p.key_type
+	FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded',
+		LATERAL (SELECT c.confkey[array_position(c.conkey, parents_by.number)]) r (number)
+	WHERE c.conrelid = target AND c.contype = 'f' AND r.number IS NOT NULL AND NOT to_jsonb(c) @> '{"conenforced": false}'
+		AND c.confrelid <> coalesce(pg_partition_root(target)::oid, target) AND NOT quorate.is_far(c)
+		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
+END;
+
+CREATE OR REPLACE FUNCTION quorate.wanted_link_triggers(target oid)
+RETURNS TABLE (arguments text[], event text, condition text, foreign_key oid, is_deferrable boolean, is_deferred boolean, is_valid boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	-- Thousands of tables may refer to its key.  Their foreign keys aren't read.
+	WITH own AS MATERIALIZED (
+		SELECT g.tgconstraint, g.tgfoid, g.tgdeferrable, g.tginitdeferred, e.is_child
+		FROM pg_trigger g, LATERAL (SELECT g.tgfoid IN ('"RI_FKey_check_ins"'::regproc, '"RI_FKey_check_upd"'::regproc)) e (is_child)
+		WHERE g.tgrelid = target AND g.tgfoid < 10000 AND (e.is_child OR g.tgconstrindid = ANY (ARRAY(
+			SELECT i.indexrelid FROM pg_index i, quorate.keys_of(target) k WHERE i.indrelid = target AND k.key <> ALL (i.indkey[:i.indnkeyatts - 1]))))),
+	ends AS (
+		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.path AS child_key, t.path AS parent_key, g.is_child,
+			quorate.is_first_step(c, f.path) AS is_followed, CASE WHEN g.is_child THEN f.key ELSE t.key END AS own_key,
+			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
+		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
+		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE
+			AND NOT quorate.is_far(c) AND NOT EXISTS (
+				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND c.oid = ANY (quorate.foreign_keys_named(m.plan #> '{tables,0,far}')))),
+	-- See extension/src/sharding/guards/moved_rows.c.
+	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
+	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
+	wanted (role, event, columns, child_key, parent_key, foreign_key, is_deferrable, is_deferred, is_valid) AS (
+		SELECT CASE WHEN e.is_child THEN 'child' ELSE 'parent' END, m.event, e.columns, e.child_key, e.parent_key,
+			e.oid, e.tgdeferrable, e.tginitdeferred, e.convalidated
+		FROM ends e JOIN (VALUES
+			('"RI_FKey_check_ins"'::regproc, 'INSERT', false), ('"RI_FKey_check_upd"', 'UPDATE', false),
+			('"RI_FKey_noaction_del"', 'DELETE', false), ('"RI_FKey_noaction_upd"', 'UPDATE', false), ('"RI_FKey_noaction_upd"', 'DELETE', true),
+			('"RI_FKey_setdefault_del"', 'DELETE', false), ('"RI_FKey_setdefault_upd"', 'UPDATE', false)) m (function, event, of_partition)
+			ON m.function = e.tgfoid
+		WHERE NOT e.is_followed AND (NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target))
+		UNION
+		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
+		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
+			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
+		FROM ends e, events m WHERE e.is_followed AND (m.event <> 'DELETE' OR e.is_child AND m.of_partition)
+		UNION
+		SELECT 'key', m.event, ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM events m, (
+			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
+			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key)
+		WHERE m.event = 'UPDATE' OR m.of_partition)
+	SELECT ARRAY[w.role, w.child_key, w.parent_key,
+			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
+		w.event,
+		CASE WHEN w.event = 'UPDATE' THEN quorate.update_condition(target, w.columns, w.role = 'child', w.role = 'child' AND w.is_deferrable) END,
+		w.foreign_key, w.is_deferrable, w.is_deferred, w.is_valid
+	FROM wanted w, LATERAL (
+		SELECT array_agg(p.atttypid ORDER BY p.attnum) FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (w.columns)) a (types)
+	WHERE (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = target);
+END;
+
+CREATE OR REPLACE FUNCTION quorate.update_links(scope oid[], is_trusted boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+	target regclass;
+	r record;
+BEGIN
+	PERFORM quorate.update_far_triggers(scope);
+	FOR target IN
+		SELECT DISTINCT s FROM unnest(scope) s WHERE EXISTS (SELECT FROM quorate.keys_of(s) UNION ALL SELECT FROM quorate.link_triggers(s)) ORDER BY 1
+	LOOP
+		FOR r IN
+			WITH wanted AS MATERIALIZED (SELECT * FROM quorate.wanted_link_triggers(target))
+			SELECT w.*, NULL AS name FROM wanted w WHERE w.arguments NOT IN (SELECT g.arguments[:4] FROM quorate.link_triggers(target) g)
+			UNION ALL
+			SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, g.name FROM quorate.link_triggers(target) g
+			WHERE g.arguments[:4] NOT IN (SELECT w.arguments FROM wanted w)
+		LOOP
+			-- Triggers fire in the order of their names: the key's is the first.  Those of foreign keys follow a child's, and precede a parent's.
+			PERFORM quorate.unguarded(CASE WHEN r.name IS NOT NULL THEN format('DROP TRIGGER %I ON %s', r.name, target) ELSE
+				format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
+					format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.%s(%s, %L)',
+						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key' WHEN 'child' THEN 'Quorate_Link_ConstraintTrigger'
+							WHEN 'follower' THEN 'Quorate_Follower_ConstraintTrigger' ELSE 'quorate_ConstraintTrigger_link' END,
+						r.event, target, 'WHEN (' || r.condition || ')',
+						CASE WHEN r.arguments[1] = 'key' THEN 'keep_key' WHEN r.arguments[1] LIKE 'follow%' THEN 'check_' || r.arguments[1] ELSE 'check_link' END,
+						(SELECT string_agg(quote_literal(a), ', ' ORDER BY n) FROM unnest(r.arguments) WITH ORDINALITY u (a, n)),
+						CASE WHEN (r.arguments[1], r.event) <> ('child', 'INSERT') OR (is_trusted AND r.is_valid) THEN 'checked' ELSE 'unchecked' END),
+					r.foreign_key, r.is_deferrable, r.is_deferred) END);
+		END LOOP;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.crossed_keys(tables jsonb) RETURNS TABLE (foreign_key oid, obstacle quorate.obstacle)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	detail text;
+BEGIN
+	FOR r IN
+		WITH moved AS MATERIALIZED (
+			SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid AS id, t->'new' AS place FROM jsonb_array_elements(tables) t)
+		SELECT c.oid, c.conname, c.conrelid::regclass AS child, c.confrelid::regclass AS parent,
+			f.path AS child_key, coalesce('"' || (p.child->>'key') || '"', 'key') AS child_name,
+			t.path AS parent_key, coalesce('"' || (p.parent->>'key') || '"', 'key') AS parent_name
+		FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid,
+			LATERAL (
+				SELECT coalesce(m.place, quorate.place_of(c.conrelid)), coalesce(n.place, quorate.place_of(c.confrelid))
+				WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL OFFSET 0) p (child, parent),
+			LATERAL (SELECT quorate.key_path(c.conrelid, 'new', tables) WHERE p.child ? 'type' OFFSET 0) f (path),
+			LATERAL (SELECT quorate.key_path(c.confrelid, 'new', tables) WHERE p.parent ? 'type' OFFSET 0) t (path)
+		WHERE p.child->>'type' = p.parent->>'type' AND NOT quorate.is_first_step(c, f.path) AND t.path IS NOT NULL
+			AND quorate.is_link(c, CASE WHEN p.child ? 'key' THEN f.path ELSE '0' END::smallint, CASE WHEN p.parent ? 'key' THEN t.path ELSE '0' END::smallint)
+			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
+			AND NOT quorate.is_far(c) AND c.oid <> ALL (quorate.foreign_keys_named(tables #> '{0,far}'))
+		ORDER BY c.conrelid::regclass::text, c.conname
+	LOOP
+		BEGIN
+			PERFORM quorate.check_linked_rows(r.oid, r.child_key, r.parent_key);
+		EXCEPTION WHEN foreign_key_violation THEN
+			GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+			foreign_key := r.oid;
+			obstacle := ROW('23503', format('rows of %s refer by foreign key "%s" to rows of %s with another key', r.child, r.conname, r.parent), detail,
+				format('Change those whose %s differs from their parent''s %s, or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
+			RETURN NEXT;
+		END;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.crossing_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL
+BEGIN ATOMIC
+	SELECT (x.obstacle).* FROM quorate.crossed_keys(tables) x;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.kinds_above(target oid) RETURNS text[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	SELECT u.kind FROM pg_constraint c, quorate.user_relation(c.confrelid) u WHERE c.conrelid = target AND c.confrelid <> target AND NOT quorate.is_far(c));
+
+CREATE OR REPLACE FUNCTION quorate.place_new_tables(created oid[], scope oid[], may_undo boolean) RETURNS oid[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	placed oid[] := '{}';
+	key name;
+	r record;
+BEGIN
+	FOR r IN SELECT id FROM unnest(created) id WHERE quorate.may_be_placed(id) AND 'single' <> ALL (quorate.kinds_above(id)) LOOP
+		key := quorate.tenant_column(r.id);
+		CONTINUE WHEN key IS NULL OR quorate.shard_by() IS NOT NULL;
+		PERFORM quorate.set_kind(r.id, 'sharded', key);
+		placed := placed || r.id;
+	END LOOP;
+
+	FOR r IN
+		SELECT c.conrelid AS child, c.confrelid AS parent, t.kind
+		FROM pg_constraint c JOIN quorate.tables t ON t.relation = c.conrelid, quorate.user_relation(c.confrelid) p
+		WHERE c.conrelid = ANY (scope) AND (t.kind, p.kind) IN (('sharded', 'single'), ('reference', 'single'), ('reference', 'sharded'))
+			AND NOT quorate.is_far(c)
+		ORDER BY c.conrelid::regclass::text COLLATE "C", c.conname
+	LOOP
+		IF may_undo AND quorate.is_placed_early(r.child, r.parent) THEN
+			IF NOT quorate.claim_table(r.child) THEN
+				PERFORM quorate.check_foreign_keys(ARRAY[r.child]);
+			END IF;
+			DELETE FROM quorate.tables t WHERE t.relation = r.child;
+			PERFORM quorate.update_guards(ARRAY[r.child]);
+			RETURN placed || r.child;
+		ELSIF quorate.may_be_placed(r.parent) AND (SELECT count(DISTINCT c.relowner) = 1 FROM pg_class c WHERE c.oid IN (r.child, r.parent)) THEN
+			IF NOT quorate.claim_table(r.parent) THEN
+				PERFORM quorate.check_foreign_keys(ARRAY[r.child]);
+			END IF;
+			key := CASE r.kind WHEN 'sharded' THEN quorate.tenant_column(r.parent) END;
+			PERFORM quorate.set_kind(r.parent, CASE WHEN key IS NULL THEN 'reference' ELSE 'sharded' END, key);
+			placed := placed || r.parent;
+		END IF;
+	END LOOP;
+	RETURN placed;
+END
+$$;
+
+CREATE FUNCTION quorate.far_foreign_key("table" regclass, "constraint" text) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_far_foreign_key';
+
+CREATE FUNCTION quorate.far_step(step text, subject text, "rows" text) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_far_step';
+
+CREATE FUNCTION quorate.check_far() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_far';
+
+CREATE FUNCTION quorate.may_become_far() RETURNS boolean
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_may_become_far';
+
+CREATE FUNCTION quorate.far_foreign_keys() RETURNS TABLE ("table" regclass, name name, parent regclass)
+LANGUAGE SQL STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	SELECT k.relation, c.conname, k.parent FROM quorate.far_keys k
+	JOIN pg_constraint c ON c.conrelid = k.relation AND c.confrelid = k.parent AND c.conkey = k.columns AND c.conparentid = 0
+	ORDER BY k.relation::text, c.conname;
+END;
+
+CREATE FUNCTION quorate.export_far_keys() RETURNS jsonb
+LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp
+RETURN (SELECT coalesce(jsonb_agg(k), '[]') FROM quorate.far_foreign_keys() k);
+
+CREATE FUNCTION quorate.mark_far(keys oid[]) RETURNS oid[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	family pg_constraint[] := ARRAY(SELECT f FROM unnest(keys) k, quorate.constraint_family(k) f);
+BEGIN
+	PERFORM quorate.refuse(ARRAY(
+		SELECT ROW('0A000', format('foreign key "%s" of %s has a PERIOD, so it cannot be far', f.conname, f.conrelid::regclass), NULL,
+			'Add the keys of both tables to it.')::quorate.obstacle
+		FROM unnest(family) f WHERE to_jsonb(f) @> '{"conperiod": true}'));
+	INSERT INTO quorate.far_keys SELECT f.conrelid, f.confrelid, f.conkey FROM unnest(family) f ON CONFLICT DO NOTHING;
+	IF FOUND THEN
+		PERFORM quorate.announce_map();
+	END IF;
+	RETURN ARRAY(SELECT DISTINCT f.conrelid FROM unnest(family) f);
+END
+$$;
+
+CREATE FUNCTION quorate.set_far(target regclass, name text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	own pg_constraint := (SELECT c FROM pg_constraint c WHERE c.conrelid = target AND c.conname = name AND c.contype = 'f' AND c.conparentid = 0);
+	tables oid[];
+BEGIN
+	IF own.oid IS NULL OR quorate.place_of(target) IS NULL THEN
+		RAISE undefined_object USING MESSAGE = format('%s has no foreign key "%s" that all shards have', target, name),
+			HINT = 'For a partition, name the table that has declared the foreign key.';
+	ELSIF quorate.is_far(own) THEN
+		RETURN;
+	ELSIF EXISTS (SELECT FROM quorate.keys_of(target) k WHERE quorate.is_first_step(own, k.path)) THEN
+		RAISE invalid_table_definition USING MESSAGE = format('%s follows its parent by foreign key "%s", so that key cannot be far', target, name),
+			HINT = 'Its rows can already refer to any parent.';
+	END IF;
+	-- Running statements have been planned for rows that are with their parents.
+	EXECUTE format('LOCK %s, %s IN ACCESS EXCLUSIVE MODE', target, own.confrelid::regclass);
+	tables := quorate.mark_far(ARRAY[own.oid]);
+	PERFORM quorate.check_keys(tables);
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.policy_obstacles(ARRAY(SELECT p.polrelid FROM pg_policy p)) o));
+END
+$$;
+
+CREATE FUNCTION quorate.set_far_for_row(target regclass, name text) RETURNS void
+LANGUAGE plpgsql SET lock_timeout = '900ms'
+AS $$
+BEGIN
+	-- The definition that has found the row may have let the table follow by this key.
+	PERFORM quorate.set_far(target, name) FROM pg_constraint c
+	WHERE c.conrelid = target AND c.conname = name AND quorate.is_first_step(c, quorate.key_path(target)) IS NOT TRUE;
+EXCEPTION
+	WHEN lock_not_available OR deadlock_detected THEN
+		RAISE serialization_failure
+		USING MESSAGE = format('foreign key "%s" of %s must become far for this row, but other transactions are using its tables', name, target),
+			HINT = format('Repeat the transaction. Or first run SELECT quorate.far_foreign_key(%L, %L), which waits for them.', target, name);
+	WHEN feature_not_supported OR invalid_table_definition THEN
+		RAISE foreign_key_violation
+		USING MESSAGE = format('insert or update on table "%s" violates foreign key constraint "%s"', (parse_ident(target::text))[2], name),
+			DETAIL = format('The row and its parent have different keys. If that were allowed, this would fail: %s.', SQLERRM),
+			SCHEMA = (parse_ident(target::text))[1], TABLE = (parse_ident(target::text))[2], CONSTRAINT = name;
+END
+$$;
+
+CREATE FUNCTION quorate.update_far_keys(scope oid[]) RETURNS oid[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	keys oid[] := ARRAY(
+		SELECT c.oid FROM pg_constraint c JOIN quorate.tables t ON t.relation = c.confrelid AND t.kind = 'sharded'
+		LEFT JOIN quorate.tables f ON f.relation = c.conrelid
+		-- With this one column the table takes its place from the parent, which only shards without rows may have done.
+		WHERE c.conrelid = ANY (scope) AND c.conparentid = 0 AND c.conkey <> ARRAY[coalesce(f.key, f.follows, 0::smallint)]
+			AND (f.key_type = t.key_type AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
+				-- A row that lacks the parent which it would follow is expected to have another.
+				OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))
+					AND (f.follows IS NULL OR c.confrelid = c.conrelid OR quorate.is_never_null(c.conrelid, f.follows)))) IS NOT TRUE);
+BEGIN
+	-- The previous release lacks the setting and the function, and must not even plan a call of it.
+	IF keys = '{}' OR current_setting('quorate.auto_far_keys', true) IS NULL THEN
+		keys := '{}';
+	ELSIF NOT quorate.may_become_far() THEN
+		keys := '{}';
+	END IF;
+	IF keys = '{}' AND NOT EXISTS (SELECT FROM quorate.far_keys) THEN
+		RETURN '{}';
+	END IF;
+	DELETE FROM quorate.far_keys k WHERE (k.relation = ANY (scope) OR k.parent = ANY (scope))
+		AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = k.relation AND c.confrelid = k.parent AND c.conkey = k.columns);
+	-- Either table may have a new partition, or may have become one.
+	RETURN quorate.mark_far(keys || ARRAY(
+		SELECT DISTINCT coalesce(nullif(c.conparentid, 0), c.oid)
+		FROM quorate.far_keys k JOIN pg_constraint c ON c.conrelid = k.relation AND c.confrelid = k.parent AND c.conkey = k.columns
+		WHERE ARRAY[c.conrelid, c.confrelid] && (scope || ARRAY(SELECT i.inhparent FROM pg_inherits i WHERE i.inhrelid = ANY (scope)))));
+END
+$$;
+
+CREATE FUNCTION quorate.update_far_triggers(scope oid[]) RETURNS void
+LANGUAGE plpgsql SET jit = off
+AS $$
+DECLARE
+	tables oid[] := ARRAY(
+		SELECT unnest(ARRAY[k.relation::oid, k.parent]) FROM quorate.far_keys k WHERE k.relation = ANY (scope) OR k.parent = ANY (scope)
+		UNION SELECT g.tgrelid FROM pg_trigger g WHERE g.tgrelid = ANY (scope) AND g.tgfoid = 'quorate.check_far()'::regprocedure);
+	command text;
+BEGIN
+	IF tables = '{}' THEN
+		RETURN;
+	END IF;
+	FOR command IN
+		WITH wanted AS MATERIALIZED (
+			SELECT g.tgrelid, g.tgconstraint, g.tgdeferrable, g.tginitdeferred, e.*,
+				concat_ws(' ', e.event, e.is_child, g.tgconstraint, g.tgdeferrable, g.tginitdeferred) AS premises,
+				CASE WHEN e.is_child THEN c.conkey ELSE c.confkey END AS columns
+			FROM pg_trigger g JOIN pg_constraint c ON c.oid = g.tgconstraint JOIN pg_class t ON t.oid = g.tgrelid, LATERAL (
+				SELECT g.tgfoid IN ('"RI_FKey_check_ins"'::regproc, '"RI_FKey_check_upd"'::regproc),
+					CASE g.tgtype & 28 WHEN 4 THEN 'INSERT' WHEN 8 THEN 'DELETE' ELSE 'UPDATE' END) e (is_child, event)
+			WHERE g.tgrelid = ANY (tables) AND g.tgfoid < 10000 AND t.relkind = 'r' AND quorate.is_far(c)),
+		present AS MATERIALIZED (
+			SELECT g.tgrelid, g.tgname, split_part(encode(g.tgargs, 'escape'), E'\\000', 4) AS premises FROM pg_trigger g
+			WHERE g.tgrelid = ANY (tables) AND g.tgfoid = 'quorate.check_far()'::regprocedure)
+		SELECT format('DROP TRIGGER %I ON %s', p.tgname, p.tgrelid::regclass) FROM present p WHERE p.premises NOT IN (SELECT w.premises FROM wanted w)
+		UNION ALL
+		SELECT format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
+			format('CREATE TRIGGER "Quorate_Link_ConstraintTrigger" AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.check_far(%L, 0, 0, %L, checked)',
+				w.event, w.tgrelid::regclass,
+				CASE w.event WHEN 'UPDATE' THEN format('WHEN (%s)', quorate.update_condition(w.tgrelid, w.columns, w.is_child, w.is_child)) END,
+				CASE WHEN w.is_child THEN 'far child' ELSE 'far parent' END, w.premises),
+			w.tgconstraint, w.tgdeferrable, w.tginitdeferred)
+		FROM wanted w WHERE w.premises NOT IN (SELECT p.premises FROM present p)
+	LOOP
+		PERFORM quorate.unguarded(command);
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.plans_far_keys() RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (current_setting('quorate.auto_far_keys', true) = 'on' AND current_setting('quorate.calls', true) = 'on') IS TRUE;
+
+CREATE FUNCTION quorate.plan_far_keys(tables jsonb, wished jsonb) RETURNS jsonb
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	keys oid[] := '{}';
+	parts text[];
+BEGIN
+	FOR parts IN SELECT parse_ident(w) FROM jsonb_array_elements_text(wished) w LOOP
+		parts := CASE cardinality(parts) WHEN 2 THEN ARRAY['public'] END || parts;
+		SELECT keys || c.oid INTO keys FROM pg_constraint c JOIN quorate.user_relations u ON u.oid = c.conrelid
+		WHERE ARRAY[u.nspname, u.relname, c.conname]::text[] = parts AND c.contype = 'f';
+		IF NOT FOUND THEN
+			RAISE undefined_object USING MESSAGE = format('there is no foreign key %s', array_to_string(parts, '.')),
+				HINT = 'Name it as TABLE.CONSTRAINT or SCHEMA.TABLE.CONSTRAINT, with double quotes around names that have capitals.';
+		END IF;
+	END LOOP;
+	IF quorate.plans_far_keys() THEN
+		keys := keys || ARRAY(
+			WITH moved AS MATERIALIZED (
+				SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid AS id, t->'new' AS place FROM jsonb_array_elements(tables) t)
+			SELECT c.oid FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid
+			WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL
+				AND coalesce(m.place, quorate.place_of(c.conrelid))->>'kind' = 'reference'
+				AND coalesce(n.place, quorate.place_of(c.confrelid))->>'kind' = 'sharded'
+			UNION SELECT x.foreign_key FROM quorate.crossed_keys(tables) x);
+	END IF;
+	RETURN coalesce(jsonb_set(tables, '{0,far}', (
+		SELECT jsonb_agg(jsonb_build_object('table', c.conrelid::regclass, 'name', c.conname) ORDER BY c.conrelid::regclass::text, c.conname)
+		FROM pg_constraint c WHERE c.oid = ANY (keys) AND NOT quorate.is_far(c))), tables);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.definitions_of(scope oid[]) RETURNS TABLE (relation oid, line text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.oid, l.line FROM pg_class c JOIN quorate.user_schemas n ON n.oid = c.relnamespace, LATERAL (
+		SELECT (nspname, relname, relkind, kind, place, key)::text FROM quorate.user_relations u WHERE u.oid = c.oid
+		UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
+			FROM pg_type t WHERE t.oid = ANY (ARRAY[c.reltype, (SELECT e.typarray FROM pg_type e WHERE e.oid = c.reltype)])
+		UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
+			FROM pg_attribute a WHERE a.attrelid = c.oid AND c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
+		UNION ALL SELECT (k.conrelid::regclass, k.contypid, k.conname, k.contype, k.conkey)::text
+			FROM pg_constraint k WHERE k.conrelid = c.oid
+		UNION ALL SELECT ('far'::text, k.relation, k.columns)::text FROM quorate.far_keys k WHERE k.relation = c.oid
+		-- The constraint that the table would have in version 1.0.
+		UNION ALL SELECT (c.oid::regclass, 0, 'quorate_here'::text, 'c'::text, ARRAY[-6, a.attnum])::text
+			FROM pg_attribute a
+			WHERE a.attrelid = c.oid AND NOT a.attisdropped AND a.attnum = coalesce(
+					(SELECT w.key FROM quorate.wanted_guards w WHERE w.relation = c.oid),
+					(SELECT g.key FROM quorate.copied_guards g WHERE g.relation = c.oid))
+				AND NOT EXISTS (SELECT FROM pg_constraint k WHERE k.conrelid = c.oid AND k.contypid = 0 AND k.conname = 'quorate_here')
+		OFFSET 0) l (line)
+	WHERE c.oid = ANY (scope);
+END;
+
+-- A child's trigger now fires before PostgreSQL's own.  A session that still has the old order only refuses a crossing row.
+UPDATE pg_trigger SET tgname = 'Quorate_Link_ConstraintTrigger_' || oid
+WHERE tgisinternal AND tgfoid = 'quorate.check_link()'::regprocedure AND starts_with(encode(tgargs, 'escape'), 'child');
+SELECT quorate.announce_shard();
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT o.name, coalesce(nullif(a.grantee, 0)::regrole::text, 'PUBLIC') AS grantee FROM (
+			SELECT 'TABLE quorate.far_keys', c.relacl FROM pg_class c WHERE c.oid = 'quorate.far_keys'::regclass
+			UNION ALL
+			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
+			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN (
+				'is_far', 'constraint_family', 'foreign_keys_named', 'update_condition', 'crossed_keys', 'far_foreign_key', 'far_step',
+				'check_far', 'may_become_far', 'far_foreign_keys', 'export_far_keys', 'mark_far', 'set_far', 'set_far_for_row',
+				'update_far_keys', 'update_far_triggers', 'plans_far_keys', 'plan_far_keys')) o (name, rights), aclexplode(o.rights) a
+		WHERE a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s FROM %s', r.name, r.grantee);
+	END LOOP;
+END
+$$;
+GRANT EXECUTE ON FUNCTION quorate.far_foreign_key, quorate.far_foreign_keys, quorate.far_step TO PUBLIC;
 
 -- The planner puts it in the place of some built-in functions.  SQL can't call it.
 CREATE FUNCTION quorate.stand_in(internal, VARIADIC "any") RETURNS bigint

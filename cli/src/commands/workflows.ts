@@ -41,6 +41,7 @@ function addMoves(program: Command): void {
     .addOption(new Option("--key <column>", "shard the tables by this column").conflicts(["to", "reference"]))
     .addOption(new Option("--to <shard>", "put all rows of the tables on this shard").conflicts("reference"))
     .option("--reference", "make them reference tables, with a full copy on every shard")
+    .option("--far <table.constraint...>", "let these foreign keys refer to rows on any shard")
     .option(
       "--declare <function...>",
       "declare these functions when the workflow switches; write FUNCTION=ARGUMENT to name the argument that holds the shard key",

@@ -81,6 +81,7 @@ import { commit } from "./transactions/commit.ts";
 import { type Retry, retryFor } from "./transactions/decisions.ts";
 import { checkTriggers, probePostponed, runErrands } from "./transactions/errands.ts";
 import { causeOf, PlannerRefusal } from "./transactions/failure-causes.ts";
+import { settleFarKeys } from "./transactions/far-keys.ts";
 import type { Transaction } from "./transactions/transaction.ts";
 import { everywhere, guardsFor } from "./transactions/transactions.ts";
 
@@ -148,6 +149,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
       end = await attempt(new Reply(context, work));
       await (transactions.current?.reports.relocating.length && relocate(context));
       await (transactions.current?.reports.postponed.size && probePostponed(context));
+      await (transactions.current?.hasFarWork && settleFarKeys(context));
       break;
     } catch (error) {
       retries = [
@@ -166,6 +168,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
     await commit(context);
   } else if (transactions.current?.hasErrands === true) {
     await runErrands(context);
+    await settleFarKeys(context);
   }
   if (end !== undefined) {
     client.send(end);

@@ -43,6 +43,7 @@ import type { Shards } from "./shards.ts";
 import { commit } from "./transactions/commit.ts";
 import { unlessDeadlocked } from "./transactions/deadlocks.ts";
 import { runErrands } from "./transactions/errands.ts";
+import { settleAfterFastPath } from "./transactions/far-keys.ts";
 import { idleTimeout } from "./transactions/transaction.ts";
 import { Transactions } from "./transactions/transactions.ts";
 
@@ -258,6 +259,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
         : this.#context.feeds.handleReplication(handler, bytes, request));
       if (transactions.current?.hasErrands === true) {
         await runErrands(this.#context);
+      }
+      if (transactions.current?.hasFarWork === true) {
+        await settleAfterFastPath(this.#context, transactions.current);
       }
       if (ends && transactions.current?.explicit === false) {
         const finish = () => commit(this.#context);

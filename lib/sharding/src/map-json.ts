@@ -21,6 +21,8 @@ export type LoadedMap = ShardMap & {
   readonly keyShards: readonly ShardName[];
   /** Some constraints or triggers can be deferred. */
   readonly defers: boolean;
+  /** A write may leave checks or actions of foreign keys to the gateway. */
+  readonly hasFarKeys?: true;
 };
 
 /** It may throw. */
@@ -236,7 +238,8 @@ export function mapFromJson(json: unknown, parse: Parser, before?: LoadedMap): L
   const version = `${wholeOf(fields, "version")}.${wholeOf(fields, "schemaVersion")}`;
   const defers = fields["defers"] === true;
   const keyShards = [...new Set(groups.flatMap(({ ranges }) => ranges.map(({ shard }) => shard)))];
-  const map = { version, home: oneOf(fields, "home", names), shards, keyShards, schemas, defers };
+  const far = fields["hasFarKeys"] === true && ({ hasFarKeys: true } as const);
+  const map = { version, home: oneOf(fields, "home", names), shards, keyShards, schemas, defers, ...far };
   reads.set(map, read);
   return map;
 }

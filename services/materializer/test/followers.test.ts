@@ -12,7 +12,7 @@ import { firstValue, startLogicalShards, withoutCarrying } from "./lib/shards.ts
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const skip = process.env["QUORATE_ALL_FOLLOWERS"] === undefined && "in the suite followers";
-const shards = await startLogicalShards(tap, 2);
+const shards = await startLogicalShards(tap, 2, ["quorate.auto_far_keys = off"]);
 const [app, writer, home] = [await shards.client(), await shards.client(), await shards.direct("s1")];
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, { moverOf: moversOn(shards.shard) });
 

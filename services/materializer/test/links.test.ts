@@ -4,7 +4,7 @@ import tap, { type Test, test } from "tap";
 import { firstValue, startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
-const shards = await startLogicalShards(tap, 2);
+const shards = await startLogicalShards(tap, 2, ["quorate.auto_far_keys = off"]);
 const [app, home] = [await shards.client(), await shards.direct("s1")];
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, { moverOf: moversOn(shards.shard) });
 await app.query(`

@@ -51,6 +51,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/planner/planner.h"
@@ -308,13 +309,16 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 		return NEEDS_NOTHING;
 	foreach_node(RTEPermissionInfo, table, query->plannedstmt->permInfos)
 		reads_unpinned |= shard_rows_of(table->relid).kind == ROWS_SHARDED && !list_member_oid(notes->coltypes, table->relid);
-	reads_unpinned |= notes->coltypes != NIL && shard_may_have_parted_rows();
-	may_read = shard_may_read_own_rows() && !shard_has_shipped_rows();
+	reads_unpinned |= notes->coltypes != NIL && (shard_may_have_parted_rows() || shard_has_crossing());
+	may_read = shard_may_read_own_rows() && !shard_has_shipped_rows() && !shard_has_crossing();
 	/* Code for one tenant often wants the rows that belong to none, too. */
 	foreach_oid(table, notes->coltypes)
 		may_read = may_read && !shard_key_may_be_null(table);
 	is_trusted = may_read && !(shard_is_in_helper() && shard_reads_by_promise(query, eflags) &&
 							   !shard_is_of_first_version(shard_watched_function()));
+	/* A declaration may be older than a far key, by which its code now reaches rows with other keys. */
+	foreach_oid(table, is_trusted ? notes->coltypes : NIL)
+		is_trusted &= !shard_is_in_far_key(table);
 	found = shard_locate_pins(notes->values_lists, query, !is_trusted);
 	if (found == PINS_KEY_ELSEWHERE || (inserts_unpinned && !shard_may_insert_own_rows()))
 		return NEEDS_OTHERS;

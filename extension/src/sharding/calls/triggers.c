@@ -32,6 +32,7 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 
 /* Of quorate.shards */
 enum
@@ -112,6 +113,7 @@ shard_announce_deferred(Relation table)
 {
 	if (may_call_later(table) && IsTransactionBlock() && shard_gateway_has_calls())
 		shard_tell_caller("defers", NULL, 0);
+	shard_announce_deferred_far(table);
 }
 
 bool
@@ -128,6 +130,7 @@ shard_fire_before_commit(void)
 	PG_TRY();
 	{
 		AfterTriggerFireDeferred();
+		shard_queue_parted_rows();
 	}
 	PG_FINALLY();
 	{

@@ -31,6 +31,7 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 
 /* Foreign keys may form a circle. */
@@ -84,7 +85,8 @@ read_step(HeapTuple row, Relation catalog, IdColumn *step)
 	parent = shard_rows_of(form->confrelid);
 	/* PostgreSQL derives one for each partition of the parent. */
 	return form->convalidated && parent.kind == ROWS_SHARDED && step->id.column != parent.key && !shard_has_heirs(form->confrelid) &&
-		!(OidIsValid(form->conparentid) && get_rel_relispartition(form->confrelid)) && !shard_has_disabled_check(form->oid);
+		!(OidIsValid(form->conparentid) && get_rel_relispartition(form->confrelid)) && !shard_has_disabled_check(form->oid) &&
+		!shard_is_far(form->oid);
 }
 
 /* In the order of their names */

@@ -55,6 +55,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
@@ -961,6 +962,16 @@ quorate_sql_retire_index(PG_FUNCTION_ARGS)
 		CommandCounterIncrement();
 	}
 	return declare("SELECT", RelationRelationId, table, NULL);
+}
+
+/* "is_automatic": a row needs it.  Open transactions must notice that the table's ids have changed. */
+Datum
+shard_declare_far(Oid table, Datum name, bool is_automatic)
+{
+	(void) declare(is_automatic ? "SELECT quorate.set_far_for_row($1, $2)" : "SELECT quorate.set_far($1, $2)",
+				   RelationRelationId, table, &(NullableDatum) {name});
+	CacheInvalidateRelcacheByRelid(table);
+	PG_RETURN_VOID();
 }
 
 /* (sequence, ordered) */

@@ -37,6 +37,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 
 typedef struct LateCheck
@@ -268,7 +269,7 @@ shard_run_late_checks(bool is_last)
 			shard_check_new_keys(check->table, list_make1_int(Max(rows.key, rows.follows)));
 		foreach_ptr(FormData_pg_constraint, key, foreign_keys_around(check->table))
 		{
-			if (!is_last && awaits_place(key->conrelid, key->confrelid))
+			if (!is_last && awaits_place(key->conrelid, key->confrelid) && !shard_is_far(key->oid))
 				is_done = false;
 			else if (!list_member_oid(validated, key->oid))
 			{

@@ -38,6 +38,7 @@
 #include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/unique/unique.h"
 
@@ -203,7 +204,7 @@ shard_watch_parents(EState *state, List *tables)
 			Trigger		copy = table->ri_TrigDesc->triggers[i];
 
 			if (RI_FKey_trigger_type(copy.tgfoid) != RI_TRIGGER_PK || copy.tgenabled != TRIGGER_FIRES_ON_ORIGIN ||
-				!lacks_key(table->ri_RelationDesc, copy.tgconstrindid))
+				!lacks_key(table->ri_RelationDesc, copy.tgconstrindid) || shard_is_far(copy.tgconstraint))
 				continue;
 			copy.tgenabled = TRIGGER_FIRES_ALWAYS;
 			/* Otherwise it wouldn't fire for a row that changes its partition. */

@@ -53,6 +53,7 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
@@ -407,6 +408,8 @@ check_foreign_keys(TriggerData *trigger, bool has_parent)
 			return;
 		if (is_update ? !RI_FKey_fk_upd_check_required(check, table, trigger->tg_trigslot, trigger->tg_newslot) :
 			!is_own && !has_parent && shard_may_have_parent_elsewhere(table, check, trigger->tg_trigslot))
+			continue;
+		if (shard_must_await_turn(trigger, check))
 			continue;
 		data.tg_trigger = check;
 		InitFunctionCallInfoData(*call, NULL, 0, InvalidOid, (Node *) &data, NULL);

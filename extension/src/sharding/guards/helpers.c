@@ -36,6 +36,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 
@@ -127,7 +128,7 @@ ids_of(ScanState *scan)
 	}
 	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(scan->ss_currentRelation)))
 	{
-		for (int i = 0; i < key->nkeys && shard_rows_of(key->confrelid).kind == ROWS_SHARDED; i++)
+		for (int i = 0; i < key->nkeys && shard_rows_of(key->confrelid).kind == ROWS_SHARDED && !shard_is_far(key->conoid); i++)
 			ids = bms_add_member(ids, key->conkey[i]);
 	}
 	return bms_del_member(ids, 0);
@@ -329,9 +330,9 @@ refers_to(Survey *survey, Column child, Column parent)
 	if (!OidIsValid(tables[0]) || !OidIsValid(tables[1]))
 		return false;
 	table = table_open(tables[0], AccessShareLock);
-	foreach_node(ForeignKeyCacheInfo, key, RelationGetFKeyList(table))
+	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
 	{
-		for (int i = 0; key->confrelid == tables[1] && i < key->nkeys; i++)
+		for (int i = 0; key->confrelid == tables[1] && i < key->nkeys && !shard_is_far(key->conoid); i++)
 			refers |= key->conkey[i] == child.number && key->confkey[i] == parent.number;
 	}
 	table_close(table, AccessShareLock);

@@ -8,7 +8,8 @@
  * share a shard.  A reshard would part them, and the planners take the keys of
  * joined rows for equal.  So internal triggers demand equal keys.
  *
- * They fire after PostgreSQL's own, and are deferred with them.  That on the
+ * They are deferred with PostgreSQL's own.  That on the child fires before those,
+ * because a crossing row may make the foreign key far instead (far/).  That on the
  * parent is for a row that another one replaces.  An update of a key would not wait
  * for the lock of a child that is being inserted, so its row is shipped (shipping/).
  * sql/quorate_sharding/37-links.sql says which triggers a table has.
@@ -44,6 +45,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
@@ -456,7 +458,12 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 		SPI_connect();
 		parent = find_parent(&link, &fired, trigger->tg_trigger->tgoid, true);
 		if (parent != NULL && may_have_other_key(&link, &fired, parent))
-			refuse_crossing(&link, &fired);
+		{
+			if (is_child && shard_may_cross(trigger))
+				shard_queue_crossing(trigger->tg_trigger->tgconstraint);
+			else
+				refuse_crossing(&link, &fired);
+		}
 		SPI_finish();
 		if (parent == NULL && is_child)
 		{
@@ -465,6 +472,7 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 			memcpy(reference.columns, link.child.columns, sizeof(reference.columns));
 			memcpy(reference.referenced, link.parent.columns, sizeof(reference.referenced));
 			shard_note_orphan(trigger, row, &reference);
+			shard_expect_crossing(trigger);
 		}
 	}
 	close_link(&link);
@@ -538,6 +546,7 @@ shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row)
 		Oid			id = trigger->tgoid;
 		Link		link;
 		Fired		fired = {&link.child};
+		bool		is_deferrable = trigger->tgdeferrable;
 		bool		lacks = false;
 
 		if (trigger->tgconstraint != constraint || !trigger->tgisinternal || trigger->tgnargs != LINK_ARGUMENTS ||
@@ -546,8 +555,13 @@ shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row)
 		open_link(&link, constraint, pstrdup(trigger->tgargs[LINK_CHILD_KEY]), pstrdup(trigger->tgargs[LINK_PARENT_KEY]));
 		if (read_fired(&fired, &link, row))
 		{
+			HeapTuple	parent;
+
 			SPI_connect();
-			lacks = find_parent(&link, &fired, id, false) == NULL;
+			parent = find_parent(&link, &fired, id, false);
+			lacks = parent == NULL;
+			if (is_deferrable && shard_may_become_far() && (lacks || may_have_other_key(&link, &fired, parent)))
+				shard_announce_far_later();
 			SPI_finish();
 		}
 		close_link(&link);
@@ -637,7 +651,10 @@ quorate_sql_check_linked_rows(PG_FUNCTION_ARGS)
 
 	open_link(&link, PG_GETARG_OID(0), text_to_cstring(PG_GETARG_TEXT_PP(1)), text_to_cstring(PG_GETARG_TEXT_PP(2)));
 	SPI_connect();
-	refuse_crossing(&link, NULL);
+	if (!shard_everywhere || !shard_may_become_far())
+		refuse_crossing(&link, NULL);
+	else if (find_crossing(&link, NULL) != NULL)
+		shard_queue_crossing(PG_GETARG_OID(0));
 	SPI_finish();
 	close_link(&link);
 	PG_RETURN_VOID();

@@ -49,6 +49,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 
@@ -102,6 +103,9 @@ tell(Looseness found)
 		return;
 	own.told = found;
 	shard_report(found == LINKS_APART ? "apart" : "loose");
+	/* We may stop looking at rows, and a later one may make its foreign key far. */
+	if (shard_may_become_far())
+		shard_announce_far_later();
 }
 
 /* Outside of a block, the checks have run before the next statement. */

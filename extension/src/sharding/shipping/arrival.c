@@ -48,6 +48,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
@@ -348,6 +349,7 @@ insert_section(StringInfo from, EState *state, List **linked, bool is_from_here)
 		section.policies = add_policies(add_policies(NIL, table, section.policies_of, CMD_INSERT, also_for_select),
 										table, section.policies_of, CMD_UPDATE, also_for_select);
 	insert_rows(&section, from, state, linked, outer);
+	shard_announce_deferred_far(table);
 	ExecCloseIndices(&section.table);
 	SPI_finish();
 	AtEOXact_GUC(true, level);

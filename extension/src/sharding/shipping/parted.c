@@ -30,6 +30,7 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
@@ -66,21 +67,32 @@ shard_may_have_parted_rows(void)
 	return parted != NIL || (without_ids != NULL && strcmp(without_ids, "on") == 0);
 }
 
+/* Returns whether the row is parted.  "queues": the other shards are then asked for its parent, as for any row of a key that is far by now. */
 static bool
-has_parted_row(Relation table, Oid constraint, TupleTableSlot *slot)
+look_at_row(Relation table, Oid constraint, TupleTableSlot *row, bool queues)
+{
+	bool		found = shard_is_parted(table, constraint, row);
+
+	if (queues && (shard_is_far(constraint) || (found && shard_may_become_far())))
+		shard_queue_child(constraint, row);
+	return found;
+}
+
+static bool
+has_parted_row(Relation table, Oid constraint, TupleTableSlot *slot, bool queues)
 {
 	TableScanDesc scan = table_beginscan(table, SnapshotSelf, 0, NULL);
 	bool		found = false;
 
-	while (!found && table_scan_getnextslot(scan, ForwardScanDirection, slot))
-		found = shard_is_parted(table, constraint, slot);
+	while ((queues || !found) && table_scan_getnextslot(scan, ForwardScanDirection, slot))
+		found |= look_at_row(table, constraint, slot, queues);
 	table_endscan(scan);
 	return found;
 }
 
 /* If the table has been rewritten since, all of its rows count.  "rewritten" has the foreign keys for which they have passed. */
 static bool
-is_parted(LinkedRow *row, List **rewritten)
+is_parted(LinkedRow *row, List **rewritten, bool queues)
 {
 	Relation	table = list_member_oid(*rewritten, row->constraint) ? NULL : try_table_open(row->table, AccessShareLock);
 	MemoryContext memory;
@@ -98,8 +110,8 @@ is_parted(LinkedRow *row, List **rewritten)
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parted row", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
 	slot = table_slot_create(table, NULL);
-	found = is_rewritten ? has_parted_row(table, row->constraint, slot) :
-		shard_fetch_latest(table, row->place, slot) && shard_is_parted(table, row->constraint, slot);
+	found = is_rewritten ? has_parted_row(table, row->constraint, slot, queues) :
+		shard_fetch_latest(table, row->place, slot) && look_at_row(table, row->constraint, slot, queues);
 	ExecDropSingleTupleTableSlot(slot);
 	table_close(table, NoLock);
 	MemoryContextSwitchTo(old);
@@ -134,7 +146,8 @@ watch_transaction(XactEvent event, void *arg)
 	PushActiveSnapshot(GetTransactionSnapshot());
 	foreach_ptr(LinkedRow, row, rows)
 	{
-		if (is_parted(row, &rewritten))
+		/* Outside of a block, queuing has the statement repeated in one. */
+		if (is_parted(row, &rewritten, !IsTransactionBlock()))
 			refuse_parted(row);
 	}
 	PopActiveSnapshot();
@@ -159,13 +172,29 @@ shard_remember_parted_rows(List *rows)
 	{
 		MemoryContext old;
 
-		if (!is_parted(row, &rewritten))
+		if (!is_parted(row, &rewritten, false))
 			continue;
 		old = MemoryContextSwitchTo(TopTransactionContext);
 		parted = lappend(parted, shard_copy_linked_row(row));
 		MemoryContextSwitchTo(old);
 	}
 	PopActiveSnapshot();
-	if (list_length(parted) > before)
-		shard_report("apart");
+	if (list_length(parted) == before)
+		return;
+	shard_report("apart");
+	shard_announce_far_later();
+}
+
+/* The commit is about to begin.  The foreign keys of the rows that are still parted become far. */
+void
+shard_queue_parted_rows(void)
+{
+	List	   *rewritten = NIL;
+
+	if (parted == NIL)
+		return;
+	PushActiveSnapshot(GetTransactionSnapshot());
+	foreach_ptr(LinkedRow, row, parted)
+		(void) is_parted(row, &rewritten, true);
+	PopActiveSnapshot();
 }

@@ -29,6 +29,7 @@
 #include "utils/timestamp.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/stamps.h"
@@ -507,22 +508,13 @@ waits_for_commits(void)
 	return shard_is_spread() || (shard_snapshot == SHARD_SNAPSHOT_STRICT && shard_gateway_map[0] != '\0');
 }
 
-/*
- * A transaction becomes visible on one shard after the other.  One that has been
- * on another shard may have seen it there, or have got a lock that it has held.
- * So in READ COMMITTED it waits for all that are in flight, and its statement's
- * snapshot is taken again.  Unlike awaited.c, this also covers the catalogs.
- */
+/* Waits for the parts of distributed transactions that are prepared here at this moment. */
 void
-shard_see_commits(Snapshot snapshot)
+shard_await_prepared_parts(void)
 {
 	Stamp	   *awaited;
 	int			count = 0;
-	Snapshot	newer;
 
-	if (!waits_for_commits() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
-		(snapshot != NULL && has_token(snapshot, TOKEN_SHARED)) || RecoveryInProgress() || IsInParallelMode() || !is_shard())
-		return;
 	lock_and_raise(0, 0);
 	awaited = palloc_array(Stamp, stamps->nflights);
 	for (int i = 0; i < stamps->nflights; i++)
@@ -534,6 +526,23 @@ shard_see_commits(Snapshot snapshot)
 	LWLockRelease(stamps->lock);
 	wait_for_flights(awaited, count, LONGEST_WAIT_MS, "a snapshot over several shards");
 	pfree(awaited);
+}
+
+/*
+ * A transaction becomes visible on one shard after the other.  One that has been
+ * on another shard may have seen it there, or have got a lock that it has held.
+ * So in READ COMMITTED it waits for all that are in flight, and its statement's
+ * snapshot is taken again.  Unlike awaited.c, this also covers the catalogs.
+ */
+void
+shard_see_commits(Snapshot snapshot)
+{
+	Snapshot	newer;
+
+	if (!waits_for_commits() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
+		(snapshot != NULL && has_token(snapshot, TOKEN_SHARED)) || RecoveryInProgress() || IsInParallelMode() || !is_shard())
+		return;
+	shard_await_prepared_parts();
 	newer = GetLatestSnapshot();
 	if (snapshot != NULL && (newer->xmax != snapshot->xmax || newer->xcnt != snapshot->xcnt))
 		shard_overwrite_snapshot(snapshot, newer);

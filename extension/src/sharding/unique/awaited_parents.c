@@ -51,6 +51,7 @@
 #include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/unique/unique.h"
 
@@ -534,7 +535,7 @@ await_grandparents(Relation child, TupleTableSlot *row, Parent *parent, const At
 	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(parent->table)))
 	{
 		Reference	further = {key->confrelid, key->nkeys};
-		bool		has_all = shard_rows_of(key->confrelid).kind == ROWS_SHARDED;
+		bool		has_all = shard_rows_of(key->confrelid).kind == ROWS_SHARDED && !shard_is_far(key->conoid);
 
 		for (int i = 0; has_all && i < key->nkeys; i++)
 		{

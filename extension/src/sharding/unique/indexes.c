@@ -46,6 +46,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
 #include "sharding/unique/unique.h"
 
 typedef struct KnownTable
@@ -178,7 +179,7 @@ has_foreign_key(Relation table, Relation index, Oid *link)
 	{
 		HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(key->conoid));
 		bool		has = row != NULL && ((Form_pg_constraint) GETSTRUCT(row))->convalidated &&
-			shard_rows_of(key->confrelid).kind == ROWS_SHARDED;
+			shard_rows_of(key->confrelid).kind == ROWS_SHARDED && !shard_is_far(key->conoid);
 
 		for (int i = 0; has && i < key->nkeys; i++)
 			has = compares_exactly(index, key->conkey[i]);

@@ -2,6 +2,7 @@
  * A function or trigger hands the gateway a statement that needs other shards. The gateway runs it like a client's, in
  * the same transaction, while the calling backend waits and serves. See docs/decisions/0053-calls.md.
  */
+
 import type { ShardName } from "@quorate/sharding";
 import { query, syncBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
@@ -18,6 +19,7 @@ import { countOf } from "../execution/reply.ts";
 import { allShardsServe } from "../routing/serving.ts";
 import { runCalled } from "../run.ts";
 import { probePostponed, runErrands } from "../transactions/errands.ts";
+import { settleFarKeys } from "../transactions/far-keys.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
 import { guardsFor } from "../transactions/transactions.ts";
@@ -281,12 +283,20 @@ export class Calls implements CallListener {
     await takeSteps(context, transaction, asker, call.steps);
     frame.caller = call.caller;
     const seesAll = call.effect === "defines" && asker.shard === outer.shardSessions.home;
-    const putBack = transaction.reports.setAside();
+    // A function's own statement has queued work for far foreign keys, from this batch on.
+    const farFrom = call.shard === undefined ? undefined : /^far (\d+)$/.exec(call.text)?.[1];
+    const putBack = transaction.reports.setAside(
+      ({ from, number }) => farFrom !== undefined && from === asker.shard && number >= Number(farFrom),
+    );
     try {
-      const run = async () =>
-        call.shard === undefined
-          ? runCalled(context, await workOf(context, call))
-          : runAt(context, call.shard, call.text);
+      const run = async (): Promise<End> => {
+        if (call.shard !== undefined && farFrom === undefined) {
+          return runAt(context, call.shard, call.text);
+        }
+        const end = farFrom === undefined ? await runCalled(context, await workOf(context, call)) : undefined;
+        await settleFarKeys(context);
+        return end;
+      };
       const end = await outer.names.inCall({ ...call, seesAll }, () => outer.lastValues.inCall(run));
       return resultOf(countOf(end) || 0, settings, client.rows);
     } catch (error) {

@@ -222,6 +222,9 @@ export class FastPath implements RoundTripOwner {
     if (transaction === undefined && relaying.size > 0 && relaying.has(fastPlan.subject)) {
       return false; // such statements have needed a transaction block before, which only the general path begins
     }
+    if (transaction !== undefined && parsed.length > 1 && this.context.catalog.map?.hasFarKeys === true) {
+      return false; // each statement must see what the far foreign keys of the previous one have done
+    }
     const joins = transaction?.members.size === 0;
     const { byId } = fastPlan.plan;
     const shard = byId ? likeliestShard(this.context, byId.group, reading.row, reading.shard) : reading.shard;
@@ -392,7 +395,7 @@ export class FastPath implements RoundTripOwner {
       client.send(commitTag);
     }
     this.#takeKept()?.copy.giveBack();
-    const hasErrands = transactions.current?.hasErrands === true;
+    const hasErrands = transactions.current?.hasErrands === true || transactions.current?.hasFarWork === true;
     if (shardSession.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
       client.giveBack();

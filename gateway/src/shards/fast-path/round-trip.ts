@@ -1,6 +1,7 @@
 /**
  * One request of the fast path on a shard session. It gives the client the answers, but for errors and ReadyForQuery.
  */
+
 import { parseCompleteBytes } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
@@ -10,6 +11,7 @@ import type { ShardSession, Taker } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import type { Context } from "../execution/context.ts";
 import type { Prepared } from "../routing/statements.ts";
+import type { Reports } from "../transactions/reports.ts";
 import type { Opening } from "./opening.ts";
 import { noRows } from "./request-matcher.ts";
 
@@ -48,6 +50,7 @@ export class RoundTrip implements Taker {
   #ends = 0;
   #committed = false;
   #heardStatus = false;
+  #hasFarWork = false;
   #sought: Sought | undefined;
   /** The answer so far, while it is unknown whether the row is there. */
   #withheld: Buffer[] | undefined;
@@ -110,7 +113,7 @@ export class RoundTrip implements Taker {
 
   skim(bytes: Buffer, start: number, end: number): number {
     const { shardSession, purpose, opening } = this;
-    const { client, shardSessions, prepared, catalog, missed } = this.#owner.context;
+    const { client, shardSessions, prepared, catalog, missed, transactions } = this.#owner.context;
     let at = opening === undefined ? start : opening.skim(bytes, start, end);
     if (opening?.isOpen === false) {
       return at;
@@ -133,6 +136,13 @@ export class RoundTrip implements Taker {
       } else if (type === be.commandComplete || type === be.portalSuspended) {
         this.#ends++;
         shardSession.completed(bytes, at, next);
+        if (
+          transactions.current?.hasFarWork === true &&
+          this.#awaitsFarKeys(transactions.current.reports, bytes.subarray(at, next))
+        ) {
+          this.#hold(bytes, run, at);
+          run = next;
+        }
       } else if (type === be.parseComplete) {
         const made = this.#parsed[this.#ends];
         this.#parses = this.#ends + 1;
@@ -162,6 +172,15 @@ export class RoundTrip implements Taker {
       this.#hold(bytes, run, at);
     }
     return at;
+  }
+
+  /** A statement ends while a foreign key has work left. Returns whether the client gets `end` only after that. */
+  #awaitsFarKeys(reports: Reports, end: Buffer): boolean {
+    const isLast = this.#ends >= this.#parsed.length && this.#withheld === undefined;
+    reports.hasPassedFarWork ||= this.#hasFarWork && !end.includes("INSERT");
+    reports.heldEnd = isLast ? Buffer.from(end) : undefined;
+    this.#hasFarWork = true;
+    return isLast;
   }
 
   /** The rows of a template are known only now. */

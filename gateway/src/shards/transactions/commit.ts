@@ -25,6 +25,7 @@ import { noteChangedRows } from "./changed-rows.ts";
 import type { TransactionContext } from "./context.ts";
 import { fireBeforeCommit, releaseAllSql } from "./deferred.ts";
 import { checkCopies, probePostponed } from "./errands.ts";
+import { settleFarKeys } from "./far-keys.ts";
 import { markBarrier } from "./feed-barrier.ts";
 import { idSql } from "./home-id.ts";
 import { allOf } from "./snapshots.ts";
@@ -65,6 +66,9 @@ export async function commit(context: TransactionContext): Promise<void> {
     return;
   }
   try {
+    if (transaction.hasFarWork) {
+      await settleFarKeys(context);
+    }
     if (transaction.defers) {
       await fireBeforeCommit(context, transaction);
     }

@@ -16,6 +16,7 @@ export type TransactionContext = {
     readonly map: LoadedMap;
     /** The shard that the client has chosen with SET quorate.shard. */
     readonly aim: ShardName | undefined;
+    changed(transaction: Transaction, what: "defines"): void;
     committed(transaction: Transaction): void;
   };
   /** A commit that has changed definitions reads the map again. */

@@ -2,12 +2,14 @@
  * Deferred triggers that may make calls. They fire before the commit begins, while other shards can still join. See
  * extension/src/sharding/calls/triggers.c.
  */
+
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../../backend/settings.ts";
 import { failure } from "../connections/messages.ts";
 import type { TransactionContext } from "./context.ts";
 import { probePostponed } from "./errands.ts";
+import { settleFarKeys } from "./far-keys.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 import { notEverywhere } from "./transactions.ts";
@@ -59,5 +61,6 @@ export async function fireBeforeCommit(context: TransactionContext, transaction:
         await probePostponed(context);
       }
     });
+    await settleFarKeys(context);
   }
 }

@@ -13,6 +13,9 @@ export type Relay = {
   readonly position: readonly number[] | undefined;
 };
 
+/** A batch that a shard has queued, see far-keys.ts. `duty` is a letter of extension/src/sharding/far/far.h. */
+export type FarWork = { readonly from: ShardName; readonly number: number; readonly duty: string };
+
 /** For the number of a shard's own row, from 1, that among all rows. */
 type RowNumbers = (row: number) => number;
 
@@ -94,6 +97,14 @@ export class Reports {
   readonly loadedLinks: { readonly from: ShardName; readonly json: string }[] = [];
   /** The shards on which the present statement has left rows to move or foreign keys to check, see relocation.ts. */
   readonly relocating: ShardName[] = [];
+  /** What a failed statement has left here does no harm, because the rollback removes it from its shard. */
+  readonly farWork: FarWork[] = [];
+  /** The shards whose deferred checks may queue such work. */
+  readonly farLater = new Set<ShardName>();
+  /** The fast path's CommandComplete, which is due when that work is done. */
+  heldEnd: Buffer | undefined;
+  /** The fast path has sent further statements together with the first crossing row. */
+  hasPassedFarWork = false;
   /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
   #commonTime: string | undefined;
   #errands: Errand[] = [];
@@ -135,6 +146,11 @@ export class Reports {
       this.steps.push([from, insertsFrom], [source, deletedAt]);
     } else if (kind === "link") {
       this.loadedLinks.push({ from, json: rest });
+    } else if (kind === "far") {
+      const [number, duty = ""] = rest.split(" ");
+      void (rest === "later"
+        ? this.farLater.add(from)
+        : this.farWork.push({ from, number: Number(number), duty }));
     } else if (kind === "moves") {
       this.relocating.push(from);
     } else if (kind === "rows") {
@@ -183,6 +199,12 @@ export class Reports {
     return { errands, relays: withHeld(relays.sort(byPosition), holders) };
   }
 
+  takeFarWork(isWanted: (work: FarWork) => boolean): FarWork[] {
+    const all = this.farWork.splice(0);
+    this.farWork.push(...all.filter((work) => !isWanted(work)));
+    return all.filter(isWanted);
+  }
+
   /** The statement that gives the other shards the rows of the one that has led a write. */
   takeWorded(): string | undefined {
     const worded = this.#worded;
@@ -202,8 +224,9 @@ export class Reports {
     return [...this.#onlyOnce].find((name) => (this.#firings.get(name)?.length ?? 0) > 1);
   }
 
-  /** A called statement begins. Returns what puts back the reports of the calling one. */
-  setAside(): () => void {
+  /** A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work. */
+  setAside(isOwn: (work: FarWork) => boolean = () => false): () => void {
+    const farWork = this.takeFarWork((work) => !isOwn(work));
     const own = [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] as const;
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
     const relocating = this.relocating.splice(0);
@@ -214,6 +237,7 @@ export class Reports {
       [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] = own;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
+      this.farWork.unshift(...farWork);
       postponed.forEach((shard) => void this.postponed.add(shard));
     };
   }
@@ -230,6 +254,7 @@ export class Reports {
 
   /** Also if it is tried again. */
   statementBegins(): void {
+    [this.heldEnd, this.hasPassedFarWork] = [undefined, false];
     this.dropErrands();
     this.#commonTime = undefined;
     this.changes.clear();

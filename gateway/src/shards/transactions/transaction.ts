@@ -135,6 +135,10 @@ export class Transaction {
     return this.#reports?.hasErrands === true;
   }
 
+  get hasFarWork(): boolean {
+    return (this.#reports?.farWork.length ?? 0) > 0;
+  }
+
   get explicit(): boolean {
     return this.#explicit;
   }
@@ -242,14 +246,17 @@ export class Transaction {
   }
 
   get defers(): boolean {
-    return this.#deferring !== undefined;
+    return this.#deferring !== undefined || (this.#reports?.farLater.size ?? 0) > 0;
   }
 
   /** Whether the deferred triggers keep the order of their rows if each shard fires all of its own in turn. */
   takeDeferring(): { readonly shards: readonly ShardName[]; readonly arrival: Arrival } {
     const deferring = this.#deferring;
     this.#deferring = undefined;
-    return deferring ?? { shards: [], arrival: "in order" };
+    const { shards, arrival } = deferring ?? { shards: [], arrival: "in order" };
+    const all = new Set([...shards, ...this.reports.farLater]);
+    this.reports.farLater.clear();
+    return { shards: [...all], arrival };
   }
 
   /** For SET CONSTRAINTS, which reaches the members in any order. */

@@ -32,6 +32,7 @@ const planSchema = z.object({
   tables: z.record(z.string(), place),
   declare,
   despite,
+  far: z.array(z.string()).optional(),
   ordered: z.array(z.string()).optional(),
 });
 

@@ -63,6 +63,7 @@ export const rows = {
       reference: set,
       declare: texts,
       despite: texts,
+      far: texts,
       ordered: texts,
     },
     requires: withShards,

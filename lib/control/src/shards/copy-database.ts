@@ -110,7 +110,11 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   await both.added.query("begin");
   await nameDerivedKeys(both);
   await orderKeyTriggers(both);
-  for (const table of ["shards", "tables", "functions", "schemas", "copied_guards"]) {
+  const newer = await column(
+    both.home,
+    "select 'far_keys' where to_regclass('quorate.far_keys') is not null",
+  );
+  for (const table of ["shards", "tables", "functions", "schemas", "copied_guards", ...newer]) {
     await copyRows(both, `quorate.${table}`);
   }
   await copyFirstObjects(both.home, both.added);

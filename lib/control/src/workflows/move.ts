@@ -24,6 +24,8 @@ export type MoveOptions = TableOptions & {
   /** FUNCTION, or FUNCTION=ARGUMENT. */
   readonly declare?: readonly string[];
   readonly despite?: readonly string[];
+  /** Foreign keys, as TABLE.CONSTRAINT. */
+  readonly far?: readonly string[];
   /** Sequences. */
   readonly ordered?: readonly string[];
 };
@@ -42,6 +44,8 @@ type MovedTable = {
   readonly name: string;
   readonly old: Place;
   readonly new: Place;
+  /** Only the first table has them. */
+  readonly far?: readonly { readonly table: string; readonly name: string }[];
 };
 
 function describe({ key, follows, shard, conversions }: Place): string {
@@ -139,6 +143,9 @@ async function start(
   );
   const rows = tables.map((each) => [`${each.schema}.${each.name}`, describe(each.old), describe(each.new)]);
   formatTable([["TABLE", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
+  for (const key of tables[0]?.far ?? []) {
+    say(`the foreign key ${key.name} of ${key.table} becomes far: it may refer to rows on any shard`);
+  }
   const sharded = tables
     .filter((each) => (each.new.key ?? each.new.follows) !== undefined)
     .map((each) => ({ schema: each.schema, name: each.name, key: each.new.key }));
@@ -170,9 +177,11 @@ export async function move(cluster: Shard, tables: readonly string[], options: M
     warn(`warning: ${options.plan} advises against sharding this database`);
   }
   const specs = plan ? Object.entries(plan.tables) : tables.map((each) => specOf(each, options));
+  const far = [...(plan?.far ?? []), ...(options.far ?? [])];
+  const common = { ...functionsOf(options, plan), ...(far.length > 0 && { far }) };
   const places = specs.map(([table, place], at) => [
     table,
-    { ...place, declare: undefined, despite: undefined, ...(at === 0 && functionsOf(options, plan)) },
+    { ...place, declare: undefined, despite: undefined, ...(at === 0 && common) },
   ]);
   const spec = [JSON.stringify(Object.fromEntries(places))];
   return start(

@@ -1,7 +1,8 @@
 /** The functions of the schema `quorate` that concern the shards. */
 import { type Needs, Refused } from "./needs.ts";
 
-const changesMap = /^(shard_table|reference_table|(un)?shard_function|place_schema|order_sequence)$/;
+const changesMap =
+  /^(shard_table|reference_table|(un)?shard_function|place_schema|order_sequence|far_foreign_key)$/;
 
 /** Gateways and sidecars call these, each on the right shard. */
 const internal =

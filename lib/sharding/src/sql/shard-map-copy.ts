@@ -94,6 +94,7 @@ export const saveMapSql = `select jsonb_build_object(
   'blocks', ${rowsSql("select * from quorate.blocks where file = pg_relation_filenode(sequence)")},
   'first_objects', ${exportedSql("export_first_objects", firstObjectsSql)},
   'awaited_parents', ${exportedSql("export_awaited_parents", "'[]'::jsonb")},
+  'far_keys', ${exportedSql("export_far_keys", "'[]'::jsonb")},
   'ceiling', (select ceiling from quorate.clock),
   'since_ms', (select greatest(since_ms, (select max(begun_ms) + 1 from quorate.decisions)) from quorate.decisions_kept),
   'lease', pg_sequence_last_value('quorate.oid_leases'),
@@ -138,6 +139,7 @@ begin
   if to_regproc('quorate.import_first_objects') is not null then
     perform quorate.import_first_objects(saved->'first_objects');
     perform quorate.import_awaited_parents(saved->'awaited_parents');
+    perform quorate.mark_far(quorate.foreign_keys_named(saved->'far_keys'));
     -- A map of version 1.1 doesn't say which declarations are false.
     perform quorate.review_declarations(array(
       select (f->>'function')::regprocedure::oid from jsonb_array_elements(saved->'functions') f where not f ? 'compared_id'));

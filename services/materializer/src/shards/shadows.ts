@@ -59,6 +59,21 @@ async function checkFollowing(session: pg.Client, table: MovedTable, shard: Shar
   }
 }
 
+/** Before version 1.2 of the extension, the switch would leave these foreign keys near on that shard. */
+async function checkKnowsFarKeys(
+  session: pg.Client,
+  { tables }: PlannedMove,
+  shard: ShardName,
+): Promise<void> {
+  const sql = "select where to_regclass('quorate.far_keys') is null";
+  if (tables.some((table) => "far" in table) && (await session.query(sql)).rowCount === 1) {
+    throw materializerErrors.error(
+      "move_refused",
+      `shard ${shard} knows no far foreign keys. Cancel this workflow, and upgrade that shard first.`,
+    );
+  }
+}
+
 /** Version 1.0 of the extension gives a shard only one range. */
 async function checkRanges(session: pg.Client, { ranges }: PlannedMove, shard: ShardName): Promise<void> {
   const hasSeveral = new Set(ranges.new.map((each) => each.shard)).size < ranges.new.length;
@@ -87,6 +102,7 @@ export async function makeShadows(
     return;
   }
   await checkRanges(session, move, shard);
+  await checkKnowsFarKeys(session, move, shard);
   // A carried table may have to be copied whole later.
   const whole = { ...move, carried: [] };
   const sourcesOf = (from: Side) =>

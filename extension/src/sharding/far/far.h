@@ -1,0 +1,105 @@
+/*-------------------------------------------------------------------------
+ *
+ * far.h
+ *	  Foreign keys whose rows may be on different shards.
+ *
+ * PostgreSQL enforces a far key with this shard's rows, as it does any other.  What
+ * that leaves open is queued, and the gateway has it done on the other shards when
+ * the statement ends (gateway/src/shards/transactions/far-keys.ts).
+ *
+ *	far_keys.c	Which foreign keys are far, and what they consist of.
+ *	watch.c		Recognize PostgreSQL's queries for foreign keys, and queue what they leave open.
+ *	children.c	Find out for which row and foreign key PostgreSQL looks for a parent.
+ *	queue.c		Keep that work until the gateway takes it.
+ *	steps.c		Do this shard's part of the work.
+ *
+ * docs/decisions/0065-far-foreign-keys.md has the reasons.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_FAR_H
+#define QUORATE_SHARDING_FAR_H
+
+#include "catalog/pg_constraint.h"
+#include "commands/trigger.h"
+#include "executor/execdesc.h"
+
+/* What is to be done for some values of a foreign key.  The gateway knows these letters. */
+typedef enum Duty
+{
+	DUTY_NEW_CHILD = 'c',		/* these two have the values of children */
+	DUTY_VALIDATE = 'v',
+	DUTY_NO_ACTION = 'n',		/* the others have those of parents that are gone */
+	DUTY_RESTRICT = 'r',
+	DUTY_ON_DELETE = 'd',
+	DUTY_ON_UPDATE = 'u',		/* for CASCADE, the new values come first */
+} Duty;
+
+static inline bool
+is_of_children(Duty duty)
+{
+	return duty == DUTY_NEW_CHILD || duty == DUTY_VALIDATE;
+}
+
+typedef struct ForeignKey
+{
+	Form_pg_constraint form;
+	int			count;
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	AttrNumber	referenced[INDEX_MAX_KEYS];
+	Oid			parent_with_child[INDEX_MAX_KEYS];	/* the operators for equality */
+	Oid			parent_with_parent[INDEX_MAX_KEYS];
+	Oid			child_with_child[INDEX_MAX_KEYS];
+	int			nreset;			/* the columns that ON DELETE SET lists */
+	AttrNumber	reset[INDEX_MAX_KEYS];
+} ForeignKey;
+
+/* far_keys.c */
+extern bool shard_has_far_keys(void);
+extern bool shard_is_far(Oid constraint);
+extern bool shard_is_in_far_key(Oid table);
+extern bool shard_may_become_far(void);
+extern bool shard_has_all_rows(Oid table);
+extern ForeignKey *shard_read_foreign_key(Oid constraint);
+extern List *shard_foreign_keys_of(Oid table);
+extern char *shard_quoted_column(Oid table, AttrNumber column);
+extern char *shard_quoted_table(Oid table);
+extern bool shard_names_columns(const char *text, Oid table, const AttrNumber *columns, int count);
+extern bool shard_takes_new_values(const ForeignKey *key, Duty duty);
+extern char *shard_action_sql(const ForeignKey *key, Duty duty, const char *alias, const char *value_prefix);
+extern void shard_define_far_keys(void);
+
+/* watch.c */
+extern bool shard_may_join_new_rows(void);
+extern void shard_install_far_keys(void);
+
+/* children.c */
+extern bool shard_may_cross(TriggerData *event);
+extern void shard_expect_crossing(TriggerData *event);
+extern bool shard_must_await_turn(TriggerData *event, Trigger *check);
+extern bool shard_expects_lookup(void);
+extern bool shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions);
+extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
+extern void shard_install_far_children(void);
+
+/* queue.c */
+extern void shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
+extern void shard_queue_crossing(Oid constraint);
+extern bool shard_has_crossing(void);
+extern void shard_announce_far_later(void);
+extern void shard_announce_deferred_far(Relation table);
+extern uint64 shard_begin_far_scope(void);
+extern bool shard_has_far_work_since(uint64 first);
+extern void shard_settle_far_since(uint64 first);
+extern char *shard_take_far_batch(uint64 number);
+extern void shard_install_far_queue(void);
+
+/* steps.c */
+extern void shard_end_far_action(QueryDesc *query);
+
+/* In other folders */
+extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/definitions.c */
+extern void shard_queue_parted_rows(void);	/* shipping/parted.c */
+extern void shard_await_prepared_parts(void);	/* transaction/snapshots.c */
+
+#endif							/* QUORATE_SHARDING_FAR_H */

@@ -1,0 +1,338 @@
+/*-------------------------------------------------------------------------
+ *
+ * watch.c
+ *	  Recognize PostgreSQL's queries for foreign keys, and queue what they leave open.
+ *
+ * PostgreSQL's own triggers decide when something is due, so nulls, deferral,
+ * disabled triggers and partitions need nothing new.  For a far key, its queries
+ * are treated like this:
+ *
+ *	a child's lookup	It runs here.  If it misses, it is given a row (children.c).
+ *	an action, RESTRICT	It runs here, and later on the other shards.  An action on a
+ *						reference table runs only later, on one copy after the other.
+ *	NO ACTION			It runs only later, because another shard may have a new parent.
+ *	a validation		The rows without a parent here are checked later.
+ *
+ * Runs in all backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "executor/executor.h"
+#include "miscadmin.h"
+#include "optimizer/clauses.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/far/far.h"
+#include "sharding/guards/guards.h"
+
+/* Takes the rows that a validation finds, in the place of SPI */
+typedef struct Strays
+{
+	DestReceiver receiver;
+	DestReceiver *spi;
+	ForeignKey *key;
+	MemoryContext memory;
+	bool		has_violation;
+} Strays;
+
+/* The write whose triggers are firing */
+typedef struct Finishing
+{
+	QueryDesc  *query;
+	Oid			user;
+} Finishing;
+
+static Finishing finishing;
+
+/* The query for a foreign key that has just started.  Afterwards its flags no longer tell it from other queries. */
+static QueryDesc *started = NULL;
+
+/* The table in which the last of those queries has missed a parent.  Only NO ACTION goes on after that. */
+static Oid	missed_in = InvalidOid;
+
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+static ExecutorRun_hook_type next_ExecutorRun = NULL;
+static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
+
+/* Returns what follows the beginning, or NULL if the text has another one. */
+static const char *
+after(const char *text, const char *beginning)
+{
+	return text != NULL && beginning != NULL && strncmp(text, beginning, strlen(beginning)) == 0 ? text + strlen(beginning) : NULL;
+}
+
+static Oid
+table_of(QueryDesc *query, int position)
+{
+	return list_nth_node(RTEPermissionInfo, query->plannedstmt->permInfos, position)->relid;
+}
+
+/*
+ * A parent has gone
+ */
+
+static bool
+is_query_for(QueryDesc *query, const ForeignKey *key, Duty duty)
+{
+	Form_pg_constraint form = key->form;
+	const char *head = query->operation == CMD_SELECT ? psprintf("SELECT 1 FROM %s x", shard_quoted_table(form->conrelid)) :
+		shard_action_sql(key, duty, "", "$");
+
+	if (duty == DUTY_RESTRICT && form->confdeltype != FKCONSTR_ACTION_RESTRICT && form->confupdtype != FKCONSTR_ACTION_RESTRICT)
+		return false;
+	return query->params->numParams == key->count * (shard_takes_new_values(key, duty) ? 2 : 1) &&
+		shard_names_columns(after(after(query->sourceText, head), " WHERE $"), form->conrelid, key->columns, key->count);
+}
+
+/* Returns whether the query is to run here. */
+static bool
+queue_for_children(QueryDesc *query, const ForeignKey *key, Duty duty)
+{
+	Oid			child = key->form->conrelid;
+	bool		runs_here = duty == DUTY_NO_ACTION ? shard_has_all_rows(child) && shard_has_all_rows(key->form->confrelid) :
+		duty == DUTY_RESTRICT || shard_rows_of(child).kind != ROWS_REFERENCE;
+
+	if (!runs_here || !shard_has_all_rows(child))
+		shard_queue_far(key, duty, finishing.query != NULL ? finishing.user : GetOuterUserId(), query->params);
+	return runs_here;
+}
+
+/* "parent": see missed_in.  Returns whether the query is to run here. */
+static bool
+watch_children(QueryDesc *query, Oid parent)
+{
+	foreach_ptr(ForeignKey, key, shard_foreign_keys_of(table_of(query, 0)))
+	{
+		Duty		duty;
+
+		/* Each shard changes its own copy of a reference table, and so meets its own children. */
+		if (!shard_is_far(key->form->oid) || shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
+			continue;
+		if (query->operation == CMD_SELECT)
+			duty = OidIsValid(parent) ? DUTY_NO_ACTION : DUTY_RESTRICT;
+		else
+			duty = is_query_for(query, key, DUTY_ON_DELETE) ? DUTY_ON_DELETE : DUTY_ON_UPDATE;
+		if (is_query_for(query, key, duty) && (duty != DUTY_NO_ACTION || key->form->confrelid == parent))
+			return queue_for_children(query, key, duty);
+	}
+	return true;
+}
+
+/*
+ * Validation
+ */
+
+/* A row is on its parent's shard if the foreign key has both keys, or if the row follows by it. */
+static bool
+decides_shard(const ForeignKey *key)
+{
+	Rows		child = shard_rows_of(key->form->conrelid);
+	AttrNumber	parent_key = shard_rows_of(key->form->confrelid).key;
+
+	for (int i = 0; child.kind == ROWS_SHARDED && i < key->count; i++)
+	{
+		if (key->columns[i] == Max(child.key, child.follows) && (key->count == 1 || key->referenced[i] == parent_key))
+			return true;
+	}
+	return false;
+}
+
+/* The foreign key of a query that joins a child with its parent, or NULL if this shard's rows decide. */
+static ForeignKey *
+validated_key(QueryDesc *query)
+{
+	Oid			child = table_of(query, 0);
+	Oid			parent = table_of(query, 1);
+
+	foreach_ptr(ForeignKey, key, shard_foreign_keys_of(child))
+	{
+		const char *rest = key->form->confrelid == parent ? after(query->sourceText, "SELECT") : NULL;
+
+		for (int i = 0; i < key->count; i++)
+			rest = after(rest, psprintf("%s fk.%s", i > 0 ? "," : "", shard_quoted_column(child, key->columns[i])));
+		if (shard_names_columns(after(rest, " FROM "), parent, key->referenced, key->count) &&
+			(shard_is_far(key->form->oid) || (shard_may_become_far() && shard_rows_of(parent).kind == ROWS_SHARDED && !decides_shard(key))))
+			return key;
+	}
+	return NULL;
+}
+
+static bool
+take_stray(TupleTableSlot *row, DestReceiver *receiver)
+{
+	Strays	   *strays = (Strays *) receiver;
+	MemoryContext old = MemoryContextSwitchTo(strays->memory);
+	ParamListInfo values = makeParamList(strays->key->count);
+
+	slot_getallattrs(row);
+	for (int i = 0; i < values->numParams; i++)
+	{
+		values->params[i] = (ParamExternData) {row->tts_values[i],.ptype = TupleDescAttr(row->tts_tupleDescriptor, i)->atttypid};
+		strays->has_violation |= row->tts_isnull[i];	/* of MATCH FULL */
+	}
+	if (strays->has_violation)
+		(void) strays->spi->receiveSlot(row, strays->spi);
+	else
+		shard_queue_far(strays->key, DUTY_VALIDATE, GetUserId(), values);
+	MemoryContextSwitchTo(old);
+	MemoryContextReset(strays->memory);
+	return !strays->has_violation;
+}
+
+/* DETACH PARTITION looks for children only here. */
+static void
+check_detached(const ForeignKey *key)
+{
+	if (shard_is_far(key->form->oid) && !shard_has_all_rows(key->form->conrelid) &&
+		shard_rows_of(key->form->confrelid).kind != ROWS_REFERENCE && !shard_is_empty(key->form->confrelid))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot detach \"%s\" while it has rows, because a far foreign key of \"%s\" refers to it",
+						get_rel_name(key->form->confrelid), get_rel_name(key->form->conrelid)),
+				 errhint("Delete its rows first. Or drop the foreign key, and add it again afterwards."),
+				 shard_note_refusal()));
+}
+
+static bool
+is_validation(QueryDesc *query)
+{
+	return after(query->sourceText, "SELECT fk.\"") != NULL && strstr(query->sourceText, "\" fk LEFT OUTER JOIN ") != NULL;
+}
+
+static void
+run_join(RUN_PARAMETERS)
+{
+	Strays		strays = {*query->dest, query->dest, validated_key(query)};
+
+	if (strays.key != NULL && !is_validation(query))
+		check_detached(strays.key);
+	if (strays.key == NULL || !is_validation(query) || shard_has_all_rows(strays.key->form->confrelid))
+	{
+		next_ExecutorRun(RUN_ARGUMENTS);
+		return;
+	}
+	strays.receiver.receiveSlot = take_stray;
+	strays.memory = AllocSetContextCreate(CurrentMemoryContext, "quorate stray row", ALLOCSET_DEFAULT_SIZES);
+	query->dest = &strays.receiver;
+	count = 0;
+	next_ExecutorRun(RUN_ARGUMENTS);
+	query->dest = strays.spi;
+	query->estate->es_processed = strays.has_violation;
+}
+
+/*
+ * Hooks
+ */
+
+static void
+run_for_row(RUN_PARAMETERS)
+{
+	Oid			table = table_of(query, 0);
+	Oid			parent = missed_in;
+	bool		is_of_far = shard_is_in_far_key(table);
+	const char *conditions = is_of_far || shard_expects_lookup() ?
+		after(query->sourceText, psprintf("SELECT 1 FROM %s x WHERE ", shard_quoted_table(table))) : NULL;
+	bool		is_lookup = conditions != NULL && conditions[0] == '"';
+
+	if (is_of_far && !is_lookup && !watch_children(query, parent))
+		direction = NoMovementScanDirection;
+	missed_in = InvalidOid;
+	next_ExecutorRun(RUN_ARGUMENTS);
+	if (is_lookup && shard_excuse_lookup(query, table, conditions))
+	{
+		(void) query->dest->receiveSlot(ExecStoreAllNullTuple(MakeSingleTupleTableSlot(query->tupDesc, &TTSOpsVirtual)), query->dest);
+		query->estate->es_processed = 1;
+	}
+	missed_in = is_lookup && query->estate->es_processed == 0 ? table : InvalidOid;
+}
+
+static void
+start_query(QueryDesc *query, int eflags)
+{
+	next_ExecutorStart(query, eflags);
+	started = shard_is_for_foreign_key(query, eflags) && query->plannedstmt->permInfos != NIL ? query : NULL;
+	if (started == NULL)
+		missed_in = InvalidOid;
+}
+
+static void
+run_query(RUN_PARAMETERS)
+{
+	if (likely(query != started))
+		next_ExecutorRun(RUN_ARGUMENTS);
+	else if (query->params != NULL && (shard_has_far_keys() || shard_expects_lookup()))
+		run_for_row(RUN_ARGUMENTS);
+	else if (query->params == NULL && after(query->sourceText, "SELECT fk.\"") != NULL && is_shard())
+		run_join(RUN_ARGUMENTS);
+	else
+	{
+		/* These sessions copy a shard for "shard add" or a major upgrade.  Its keys are valid, but it may lack their parents. */
+		if (unlikely(IsBinaryUpgrade || shard_as_plain) && is_validation(query))
+			direction = NoMovementScanDirection;
+		next_ExecutorRun(RUN_ARGUMENTS);
+	}
+}
+
+static void
+finish_query(QueryDesc *query)
+{
+	Finishing	outer = finishing;
+	uint64		first;
+
+	if (likely(!shard_known) || (query->estate->es_top_eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0)
+	{
+		next_ExecutorFinish(query);
+		return;
+	}
+	shard_end_far_action(query);
+	first = shard_begin_far_scope();
+	finishing = (Finishing) {query, GetUserId()};
+	PG_TRY();
+	{
+		next_ExecutorFinish(query);
+	}
+	PG_FINALLY();
+	{
+		finishing = outer;
+	}
+	PG_END_TRY();
+	if (shard_has_far_work_since(first) && !shard_is_clients_text(query->sourceText))
+		shard_settle_far_since(first);
+}
+
+/* May the write whose triggers are firing have joined its new rows with those of sharded tables? */
+bool
+shard_may_join_new_rows(void)
+{
+	PlannedStmt *plan = finishing.query != NULL ? finishing.query->plannedstmt : NULL;
+
+	if (plan == NULL || !(plan->hasModifyingCTE ||
+						  (plan->hasReturning && IsA(plan->planTree, ModifyTable) &&
+						   contain_subplans((Node *) ((ModifyTable *) plan->planTree)->returningLists))))
+		return false;
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if ((table->requiredPerms & ~ACL_SELECT) == 0 && shard_rows_of(table->relid).kind == ROWS_SHARDED)
+			return true;
+	}
+	return false;
+}
+
+/* After the other hooks of the sharding code, so that a statement's rows have been shipped when its work is done. */
+void
+shard_install_far_keys(void)
+{
+	next_ExecutorStart = ExecutorStart_hook ? ExecutorStart_hook : standard_ExecutorStart;
+	ExecutorStart_hook = start_query;
+	next_ExecutorRun = ExecutorRun_hook ? ExecutorRun_hook : standard_ExecutorRun;
+	ExecutorRun_hook = run_query;
+	next_ExecutorFinish = ExecutorFinish_hook ? ExecutorFinish_hook : standard_ExecutorFinish;
+	ExecutorFinish_hook = finish_query;
+	shard_install_far_children();
+	shard_install_far_queue();
+}
