@@ -69,3 +69,7 @@ LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 -- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
 CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_unseen_ids';
+
+-- On a leader, for its follower: see extension/src/sharding/transaction/borrowed.c.
+CREATE FUNCTION quorate.lend_snapshot(stamp bigint) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_lend_snapshot';

@@ -42,7 +42,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.top_xid, quorate.export_held_snapshot, quorate.has_feeds, quorate.id_of_branch,
 	quorate.given_xid, quorate.recall_number, quorate.checked_bound, quorate.add_unseen_ids, quorate.is_unchanged, quorate.changed_rows,
 	quorate.counter_over_shards, quorate.rows_over_shards, quorate.blockers_over_shards, quorate.signal_over_shards,
-	quorate.reset_over_shards, quorate.statistics,
+	quorate.reset_over_shards, quorate.statistics, quorate.lend_snapshot,
 	quorate.order_sequence, quorate.is_ordered, quorate.draws,
 	quorate.policy_key, quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots,

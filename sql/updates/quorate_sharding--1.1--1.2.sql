@@ -847,6 +847,10 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_changed_rows';
 CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_unseen_ids';
 
+-- On a leader, for its follower: see extension/src/sharding/transaction/borrowed.c.
+CREATE FUNCTION quorate.lend_snapshot(stamp bigint) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_lend_snapshot';
+
 DO $$
 DECLARE
 	r record;
@@ -857,7 +861,7 @@ BEGIN
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('export_awaited_parents', 'import_awaited_parents', 'index_questions',
 				'export_first_objects', 'import_first_objects', 'given_xid', 'recall_number', 'checked_bound', 'add_unseen_ids',
-				'is_unchanged', 'changed_rows')
+				'lend_snapshot', 'is_unchanged', 'changed_rows')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
 			WHERE c.oid IN ('quorate.awaited_parents'::regclass, 'quorate.first_objects'::regclass)) o (name, rights),
@@ -869,7 +873,7 @@ BEGIN
 END
 $$;
 GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.recall_number, quorate.checked_bound, quorate.add_unseen_ids,
-	quorate.is_unchanged, quorate.changed_rows TO PUBLIC;
+	quorate.lend_snapshot, quorate.is_unchanged, quorate.changed_rows TO PUBLIC;
 
 -- Row-level security routes statements, policies may read rows of their own shard, and views can be written.
 -- For gateways: to which key does row-level security confine this statement?  See docs/shard-protocol.md.

@@ -25,10 +25,10 @@ export function factsOf(
  * `[at, end)` begins with a message.
  */
 export function segmentReads(session: Session, bytes: Buffer, at: number, end: number): boolean {
-  if (session.readOnly) {
-    return true;
+  const { server, link } = session.branch;
+  if (link.route !== undefined || session.readOnly) {
+    return link.route !== "leader";
   }
-  const { server } = session.branch;
   if (server !== undefined && (!server.reader || session.unsynced)) {
     return false;
   }

@@ -32,9 +32,13 @@ export interface Link {
   readonly answersElsewhere?: number;
   /** The present request is a simple query that the gateway has written. It may contain the client's statement. */
   readonly hasWrittenQuery?: boolean;
+  /** Where the present request should go, if its text doesn't tell. */
+  readonly route?: Route | undefined;
   /** What a leader must be told in front of the present request. It is given once for each server. */
   takeOrder?(server: object): LeadingOrder | undefined;
 }
+
+export type Route = "leader" | "follower";
 
 /** A query whose answer nobody waits for. `done` is called if it has succeeded. */
 export type LeadingOrder = { readonly sql: string; readonly done: () => void };

@@ -1,4 +1,4 @@
-/** Followers have no clock, so a read there stays on one shard, or does without a shared snapshot. */
+/** Followers answer reads of several shards, with and without a shared snapshot. */
 
 import { codeOf, poll } from "@quorate/common";
 import { gatewayUrl, openCluster } from "@quorate/control/providers/local/files.ts";
@@ -21,17 +21,18 @@ export async function checkFollowers(t: Test, cluster: ShardedCluster, accounts:
   await poll(async () => (await outcome(readPort, each)) === "ok", { what: "followers", ...patiently });
   const [begin, local] = ["begin isolation level repeatable read read only", "set quorate.snapshot = local"];
   const [eventual, sum] = ["set quorate.read = eventual", "select sum(balance) from accounts"];
-  for (const [wanted, url, ...texts] of [
-    ["ok", readPort, begin, ...each.slice(0, 1)],
-    ["0A000", readPort, begin, ...each],
-    ["0A000", readPort, "copy accounts to stdout"],
-    ["0A000", readPort, sum],
-    ["ok", readPort, local, begin, ...each, "copy accounts to stdout", sum],
-    ["ok", readPort, local, sum],
-    ["ok", cluster.url, eventual, "copy accounts to stdout", sum, "begin", sum],
-    ["0A000", cluster.url, eventual, begin, ...each],
-    ["0A000", cluster.url, eventual, "begin read only", sum],
+  const always = "set quorate.snapshot = always";
+  for (const [url, ...texts] of [
+    [readPort, begin, ...each.slice(0, 1)],
+    [readPort, always, begin, ...each],
+    [readPort, "copy accounts to stdout"],
+    [readPort, sum],
+    [readPort, local, begin, ...each, "copy accounts to stdout", sum],
+    [readPort, local, sum],
+    [cluster.url, eventual, "copy accounts to stdout", sum, "begin", sum],
+    [cluster.url, eventual, always, begin, ...each],
+    [cluster.url, eventual, "begin read only", sum],
   ] as const) {
-    t.equal(await outcome(url, texts), wanted, texts.join("; "));
+    t.equal(await outcome(url, texts), "ok", texts.join("; "));
   }
 }

@@ -686,10 +686,11 @@ run_request(Request *request)
 	bool		may_write = is_alone && calls((Node *) query, &(check_function_callback) {is_volatile_code});
 	bool		has_formats = !request->arguments[ARGUMENT_FORMATS].isnull;
 	bool		may_stay_whole = !has_formats && !in_function && pg_str_endswith(request->text, WHOLE_MARK);
+	bool		may_ask = !in_function && shard_keeps_snapshots() && shard_gathers_in_functions &&
+		calls((Node *) query, &(check_function_callback) {is_stable_code});
 	List	   *plans;
 
-	if (!in_function && shard_keeps_snapshots() && shard_gathers_in_functions && !RecoveryInProgress() &&
-		calls((Node *) query, &(check_function_callback) {is_stable_code}))
+	if (may_ask && !RecoveryInProgress())
 	{
 		request->keeping = KEEP_FIRST;
 		request->is_wide = shard_calls_gathering_function((Node *) query, NULL) &&
@@ -700,7 +701,7 @@ run_request(Request *request)
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
 						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
 						 strstr(request->text, UPGRADE_MARK) == NULL);
-	if (is_alone && (split->rounds > 1 || may_write || request->keeping != KEEP_NOT))
+	if (is_alone && (split->rounds > 1 || may_write || may_ask || request->keeping != KEEP_NOT))
 	{
 		tell_outcome(request, "transaction");
 		return;

@@ -32,6 +32,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -357,6 +358,8 @@ shard_snapshot_as_of(int64 stamp, bool orders_sessions, int64 *clock)
 		return RegisterSnapshotOnOwner(GetTransactionSnapshot(), TopTransactionResourceOwner);
 	if (!is_shard() || stamp < 0 || stamp > HIGHEST_STAMP)
 		elog(ERROR, "cannot take a snapshot as of " INT64_FORMAT " here", stamp);
+	if (can_borrow_snapshot())
+		return borrow_snapshot(stamp, clock, &repeats);
 
 	lock_and_raise(stamp, 0);
 	awaited = palloc_array(Stamp, stamps->nflights);
@@ -439,6 +442,8 @@ keep_snapshot_as_of(Snapshot snapshot, uint64 readers_before, int64 stamp, int64
 	Snapshot	present;
 	bool		is_overtaken;
 
+	if (snapshot->takenDuringRecovery)
+		return keep_on_follower(snapshot, stamp, clock);
 	add_all_parts(snapshot);
 	present = shard_snapshot_as_of(stamp, true, clock);
 	if (present == NULL)
@@ -490,13 +495,14 @@ copy_ids(const TransactionId *ids, int count)
 void
 shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer)
 {
-	int			subxcnt = newer->suboverflowed ? 0 : newer->subxcnt;
+	int			subxcnt = newer->suboverflowed && !newer->takenDuringRecovery ? 0 : newer->subxcnt;
 	TransactionId *xip = copy_ids(newer->xip, newer->xcnt);
 
 	Assert(snapshot->snapshot_type == SNAPSHOT_MVCC && newer->snapshot_type == SNAPSHOT_MVCC);
 	snapshot->subxip = copy_ids(newer->subxip, subxcnt);
 	snapshot->subxcnt = subxcnt;
 	snapshot->suboverflowed = newer->suboverflowed;
+	snapshot->takenDuringRecovery = newer->takenDuringRecovery;
 	snapshot->xip = xip;
 	snapshot->xcnt = newer->xcnt;
 	snapshot->xmax = newer->xmax;

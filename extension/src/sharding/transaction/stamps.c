@@ -75,6 +75,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 #include "workflows/workflows.h"
@@ -844,7 +845,11 @@ run_order(const char *order)
 	}
 	if (strncmp(order, "check ", 6) == 0)
 	{
-		tell_snapshot(follows_lacking_commit(space + 1), shard_read_clock(), 0);
+		/* A follower doesn't know the order of sessions' commits, so it must assume the worst. */
+		if (RecoveryInProgress())
+			tell_snapshot(true, 0, 0);
+		else
+			tell_snapshot(follows_lacking_commit(space + 1), shard_read_clock(), 0);
 		return;
 	}
 	stamp = parse_stamp(space != NULL ? space + 1 : "");
@@ -876,6 +881,8 @@ abilities_in(SharingMode mode)
 {
 	if (mode == SHARING_IF_NEEDED || (mode == SHARING_AT_ONCE && FirstSnapshotSet))
 		return CAN_KEEP_SNAPSHOT;
+	if (mode == SHARING_NEVER && can_borrow_snapshot())
+		return CAN_KEEP_SNAPSHOT;
 	if (mode != SHARING_NEVER || !IsolationIsSerializable() || !shard_has_serializable_rules())
 		return 0;
 	return shard_snapshot == SHARD_SNAPSHOT_LOCAL || (XactReadOnly && XactDeferrable) ?
@@ -885,7 +892,8 @@ abilities_in(SharingMode mode)
 /*
  * Only a server knows a transaction's modes, because they may be defaults of the
  * role.  A gateway waits for BEGIN anyway, so it hears them before the first
- * query.  On a follower a transaction stays on its shard.
+ * query.  On a follower a shared snapshot needs the leaders, so by default a
+ * transaction gets one only when it needs a second shard.
  */
 static void
 tell_sharing_mode(void)
@@ -894,7 +902,8 @@ tell_sharing_mode(void)
 	int			abilities;
 
 	if (XactIsoLevel == XACT_REPEATABLE_READ && shard_snapshot != SHARD_SNAPSHOT_LOCAL &&
-		shard_gateway_map[0] != '\0' && IsTransactionBlock() && !RecoveryInProgress())
+		shard_gateway_map[0] != '\0' && IsTransactionBlock() &&
+		(!RecoveryInProgress() || (shard_snapshot >= SHARD_SNAPSHOT_ALWAYS && can_borrow_snapshot())))
 		mode = XactReadOnly || shard_snapshot >= SHARD_SNAPSHOT_ALWAYS ? SHARING_AT_ONCE : SHARING_IF_NEEDED;
 	else if (IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
 			 shard_gateway_map[0] != '\0' && IsTransactionBlock())

@@ -1,4 +1,5 @@
 /** A request of a shard session, and its answer. */
+import type { Route } from "../../transport/transport.ts";
 import { asFailure, type Failure } from "./messages.ts";
 
 export type Hear = (message: Buffer) => void;
@@ -14,6 +15,7 @@ export type Answer = {
 type Told = { readonly clock: bigint; readonly late: boolean; readonly repeats: number };
 
 export type Options = {
+  readonly route?: Route | undefined;
   readonly hear?: Hear | undefined;
   /** The client can't cancel it. */
   readonly firm?: boolean;

@@ -19,7 +19,7 @@ import {
 } from "../../backend/extension-protocol.ts";
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import type { Session } from "../../session/session.ts";
-import { type LeadingOrder, type Link, queueHighBytes } from "../../transport/transport.ts";
+import { type LeadingOrder, type Link, queueHighBytes, type Route } from "../../transport/transport.ts";
 import { heardClock } from "./clock.ts";
 import { MessageQueue } from "./message-queue.ts";
 import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
@@ -119,6 +119,14 @@ export class ShardSession implements Link {
 
   get isBusy(): boolean {
     return this.#pending !== undefined;
+  }
+
+  get isOnFollower(): boolean {
+    return this.session.branch.server?.reader === true;
+  }
+
+  get route(): Route | undefined {
+    return this.#pending?.route;
   }
 
   get hasWrittenQuery(): boolean {

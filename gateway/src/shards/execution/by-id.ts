@@ -129,7 +129,7 @@ export async function runById(
     }
     return end;
   } catch (error) {
-    // Followers have no snapshot over shards, and older shards have none in SERIALIZABLE.
+    // Older shards have no shared snapshot on followers, and none in SERIALIZABLE.
     // Whether a row is found must not depend on the guess.
     const isRefused =
       error instanceof Failure && error.code === "0A000" && transactions.current === undefined;

@@ -7,6 +7,7 @@ import type { Gathering, ShardName } from "@quorate/sharding";
 import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Node } from "libpg-query";
+import type { Route } from "../../transport/transport.ts";
 import { nextStamp } from "../connections/clock.ts";
 import {
   bind,
@@ -27,6 +28,7 @@ import { as, kindOf, type Planned } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
 import type { End } from "./context.ts";
+import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
@@ -158,14 +160,6 @@ async function finishAlone(
   return commandComplete(`SELECT ${count}`);
 }
 
-/** Only leaders have stamps. */
-function onLeaders({ context: { shardSessions } }: Reply, guards: Guards): Guards {
-  const { values } = shardSessions.settings;
-  return values.has("quorate.read") && values.get("quorate.snapshot") !== "local"
-    ? { ...guards, "quorate.read": "leader" }
-    : guards;
-}
-
 /** The client has got nothing yet, so the statement can give up its locks and begin again. */
 function unlessDeadlock(error: unknown): undefined {
   if (!(error instanceof Failure && error.code === "40P01")) {
@@ -187,13 +181,18 @@ function unlessSerializable(error: unknown): undefined {
 const maxTriesAlone = 8;
 
 /** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
-async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
+async function readAlone(
+  reply: Reply,
+  way: Gathering,
+  routed: Routed,
+  plan: Planned,
+  route: Route,
+): Promise<End> {
   const { context, work } = reply;
   const { parameters = [], results: formats = [] } = routed.values ?? {};
-  const guards = onLeaders(reply, routed.guards);
   const shardSessions: ShardSession[] = [];
   for (const shard of gathererFirst(gathererOf(way, routed), way, routed)) {
-    shardSessions.push(await context.transactions.outside(shard, guards));
+    shardSessions.push(await context.transactions.outside(shard, routed.guards));
   }
   const gatherer = shardSessions[0] as ShardSession;
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
@@ -210,6 +209,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
       shardSessions,
       (shardSession) => (opens && shardSession === gatherer ? Buffer.concat([begin, ask]) : ask),
       false,
+      route,
     );
     try {
       const outcome = await round.outcome().catch(unlessDeadlock);
@@ -422,9 +422,9 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
   const isAlone = isWhole && way.effect === "reads" && context.transactions.current === undefined;
   const end =
     isAlone && plan.outcome !== "transaction"
-      ? await orLostRead(context, way.shards, () => readAlone(reply, way, routed, plan)).catch(
-          unlessSerializable,
-        )
+      ? await orLostRead(context, way.shards, () =>
+          onFollowersFirst(reply, (route) => readAlone(reply, way, routed, plan, route)),
+        ).catch(unlessSerializable)
       : undefined;
   if (end !== undefined) {
     return { kind: "answered", end };

@@ -7,6 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
+import type { Route } from "../../transport/transport.ts";
 import { heardClock } from "../connections/clock.ts";
 import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
@@ -110,6 +111,7 @@ type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "setRowsFr
 export class Round {
   readonly #reply: Listener;
   readonly #streams: readonly Stream[];
+  readonly #route: Route | undefined;
   #isOver = false;
   #error: Failure | undefined;
   #wake: (() => void) | undefined;
@@ -120,7 +122,9 @@ export class Round {
     shardSessions: readonly ShardSession[],
     requestFor: (shardSession: ShardSession) => Buffer,
     inTurn: boolean,
+    route?: Route,
   ) {
+    this.#route = route;
     reply.context.checkCancel();
     this.#reply = reply;
     reply.setRowsFrom?.(shardSessions[0]?.shard);
@@ -141,7 +145,7 @@ export class Round {
     const hear = (message: Buffer): void => this.#hear(stream, message);
     const isFull = (): boolean => stream.bytes > maxHeldBytes;
     void stream.shardSession
-      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull })
+      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull, route: this.#route })
       .then((answer) => {
         stream.answer = answer;
         this.#error ??= answer.error;

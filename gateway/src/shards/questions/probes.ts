@@ -20,6 +20,7 @@ import { runsBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { isVictim } from "../transactions/deadlocks.ts";
 import { type Answerer, untilPassed } from "./answerer.ts";
+import { borrowSnapshot } from "./borrowed-snapshots.ts";
 import { confirmReads } from "./confirmation.ts";
 import { numberAnswerers } from "./numbers.ts";
 import { statisticsFor } from "./statistics.ts";
@@ -182,6 +183,7 @@ async function sizeFor(
 const answerers: ReadonlyMap<string, Answerer> = new Map<string, Answerer>([
   ...numberAnswerers,
   ["size", (context, asker, question) => sizeFor(context, asker, question.toString("hex"))],
+  ["borrow", borrowSnapshot],
   ["confirm", confirmReads],
 ]);
 
@@ -220,11 +222,14 @@ export async function answerProbe(
       failed,
     );
   };
-  // Statistics don't fit into a seat. Their question has a ticket in the place of a name, as a call has.
+  // Statistics and snapshots don't fit into a seat. Their question has a ticket in the place of a name, as a call has.
+  const atLength = (hex: string): string => `call ${name.join(" ")} ${hex}`;
+  const addressed = (text: string): string =>
+    purpose === "borrow" ? atLength(Buffer.from(text).toString("hex")) : `${seat} ${text}`;
   const delivery =
     purpose === "statistics"
-      ? `call ${name.join(" ")} ${await statisticsFor(context, asker, values)}`
-      : `${seat} ${await answer().catch(asVerdict)}`;
+      ? atLength(await statisticsFor(context, asker, values))
+      : addressed(await answer().catch(asVerdict));
   const deliver = async () => context.lineTo(asker).call("answer_probes", delivery);
   const delivered =
     hasFailed ||

@@ -11,7 +11,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { Transaction } from "./transaction.ts";
 
 export const sharingAdvice =
-  "Use the leaders, without quorate.snapshot = local and without DEFERRABLE. " +
+  "Run it without quorate.snapshot = local and without DEFERRABLE. " +
   "During an upgrade, wait until all nodes have the new release.";
 
 /** A member that is in the middle of a statement can't take the order to keep its snapshot. */
@@ -22,7 +22,13 @@ export const missedInStatement = failure({
 });
 
 export function requireLateSharing(shardSessions: readonly ShardSession[]): void {
-  if (!shardSessions.every(({ canShareLate }) => canShareLate)) {
+  // A leader announces no ability if it expects to share at once, but a follower in the same transaction doesn't do that.
+  const hasFollower = shardSessions.some(({ isOnFollower }) => isOnFollower);
+  if (
+    !shardSessions.every(
+      ({ canShareLate, sharing }) => canShareLate || (hasFollower && sharing === "at once"),
+    )
+  ) {
     throw unsupported("a second shard in this REPEATABLE READ or SERIALIZABLE transaction", sharingAdvice);
   }
 }

@@ -255,6 +255,7 @@ export class Transactions {
     if (first !== undefined && copies === undefined && !defines) {
       checkSnapshotOn(transaction, shard);
       transaction.needs([first.shard, shard]);
+      await (transaction.spread?.oneSnapshot && this.#joinFollowers(transaction, first, [shard]));
     }
     const shardSession = await this.#work(transaction, shard, guards, binds);
     const shardSessions = [shardSession, ...(await this.#workToo(transaction, shardSession, more, guards))];
@@ -291,7 +292,20 @@ export class Transactions {
     for (const shard of shards) {
       checkSnapshotOn(transaction, shard);
     }
+    await this.#joinFollowers(transaction, first, shards);
     return allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
+  }
+
+  /** These shards will share a snapshot with `first`. If that is on a follower, they use their followers, too. */
+  async #joinFollowers(
+    transaction: Transaction,
+    first: ShardSession,
+    shards: readonly ShardName[],
+  ): Promise<void> {
+    const fresh = first.isOnFollower
+      ? shards.filter((shard) => transaction.memberAt(shard) === undefined)
+      : [];
+    await allOf(fresh.map((shard) => this.#joinLate(transaction, shard, {}, true)));
   }
 
   /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
@@ -500,7 +514,12 @@ export class Transactions {
   }
 
   /** Nothing follows this BEGIN before its answer: if it failed, a statement behind it would commit by itself. */
-  async #joinLate(transaction: Transaction, shard: ShardName, guards: Guards): Promise<ShardSession> {
+  async #joinLate(
+    transaction: Transaction,
+    shard: ShardName,
+    guards: Guards,
+    follows = false,
+  ): Promise<ShardSession> {
     if (transaction.marks.has("overflows")) {
       throw unsupported("another shard after so many SET commands", "Use fewer of them in one transaction.");
     }
@@ -522,7 +541,11 @@ export class Transactions {
           }
           texts.push(entry.sql);
           // Startup parameters are put back at the end of a request. That must come before the next savepoint.
-          if (entry.kind === "set" && /reset|default/i.test(entry.sql)) {
+          // And only a BEGIN READ ONLY that comes alone is sent to a follower.
+          if (
+            (entry.kind === "set" && /reset|default/i.test(entry.sql)) ||
+            (follows && entry === transaction.log[0])
+          ) {
             await askAll(shardSession, texts.splice(0));
           }
         }

@@ -1,0 +1,242 @@
+/** Followers of several shards answer one read, and show each distributed transaction completely or not at all (S4). */
+import { codeOf, poll } from "@quorate/common";
+import { makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { startRawShards } from "@quorate/lab/servers/shards.ts";
+import type pg from "pg";
+import t from "tap";
+import type { SettableLeaderSource } from "../src/route/leader-source.ts";
+import { startTestGateway } from "./lib/gateway.ts";
+
+const patiently = { timeoutMs: 60_000, intervalMs: 20 };
+const { servers, addresses } = await startRawShards(t, 2, ["autovacuum = off"]);
+
+/** All test servers are copies of one data directory, so a new one can follow any of them. */
+async function followerOf(leader: Server): Promise<Server> {
+  const settings = ["fsync = off", "max_prepared_transactions = 50", "hot_standby_feedback = on"];
+  const cluster = await makeCluster({ nodes: 2, settings });
+  t.teardown(() => cluster.dispose());
+  const follower = cluster.node("n2");
+  await follower.start();
+  await follower.ask({ cmd: "fence", term: 2 });
+  await follower.ask({ cmd: "follow", term: 2, leader: "n1", conninfo: leader.conninfoFor("n2") });
+  return follower;
+}
+
+const followers = await Promise.all(servers.map(followerOf));
+const [home, lagging] = [servers[0] as Server, followers[0] as Server];
+
+async function gatewayWith(waitMs: number, followed = [0, 1]) {
+  const listen = { host: "127.0.0.1", port: 0, readPort: 0 };
+  const gateway = await startTestGateway(addresses.server, { ...addresses, listen, reads: { waitMs } });
+  t.teardown(() => gateway.close());
+  const { worker } = gateway;
+  for (const [at, { shared }] of [worker, ...(worker.shards?.others ?? [])].entries()) {
+    const source = shared.options.leaders as SettableLeaderSource;
+    const place = { node: "n2", term: 0, host: followers[at]?.socketDirectory ?? "", port: 5432 };
+    source.set({
+      ...source.view,
+      followers: followed.includes(at)
+        ? [{ ...place, zone: "", appliedLsn: 0n, lagBytes: 0, seenAtMs: Date.now() }]
+        : [],
+    });
+  }
+  return (level: string, snapshot = "shared") =>
+    gateway.client({
+      user: "app",
+      database: "app",
+      port: level === "port" ? gateway.readPort : gateway.port,
+      options: `-cquorate.snapshot=${snapshot} ${level === "port" ? "" : `-cquorate.read=${level}`}`,
+    });
+}
+
+const client = await gatewayWith(60_000);
+const writer = await client("leader");
+// The key 1 is at home, and 4 isn't.
+await writer.query(
+  "create table accounts (k int, id int, balance int); select quorate.shard_table('accounts', 'k')",
+);
+await writer.query(
+  "insert into accounts select k, id, 0 from unnest('{1,4}'::int[]) k, generate_series(0, 2) id",
+);
+await writer.query(
+  "create function total() returns bigint stable language plpgsql as 'begin return (select sum(balance) from accounts); end'",
+);
+await writer.query("create view with_total as select k, total() from accounts");
+
+async function untilReplayed(): Promise<void> {
+  for (const [at, leader] of servers.entries()) {
+    const lsn = await leader.value("select current_setting('quorate.leader_lsn')");
+    await followers[at]?.untilValue(`select pg_last_wal_replay_lsn() >= '${lsn}'`, "t");
+  }
+}
+await untilReplayed();
+
+const transfer = (by: pg.Client, id = 0) =>
+  by.query(`begin; update accounts set balance = balance - 1 where k = 1 and id = ${id};
+    update accounts set balance = balance + 1 where k = 4 and id = ${id}; commit`);
+
+const sum =
+  "select sum(balance)::int as sum, count(*) filter (where current_setting('in_hot_standby')::bool)::int as followed from accounts";
+const whole = { sum: 0, followed: 6 };
+const begin = "begin isolation level repeatable read read only";
+const byKeys = [`${sum} where k = 1`, `${sum} where k = 4`];
+
+/** Adds up the rows of these statements. */
+async function read(reader: pg.Client, ...texts: string[]): Promise<typeof whole> {
+  const total = { sum: 0, followed: 0 };
+  for (const text of texts) {
+    for (const row of (await reader.query(text)).rows) {
+      total.sum += row.sum;
+      total.followed += row.followed;
+    }
+  }
+  return total;
+}
+
+async function whilePaused<Result>(work: () => Promise<Result>): Promise<Result> {
+  await untilReplayed();
+  await lagging.sql("select pg_wal_replay_pause()");
+  await lagging.untilValue("select pg_get_wal_replay_pause_state()", "paused");
+  return await work().finally(() => lagging.sql("select pg_wal_replay_resume()"));
+}
+
+const ways = [
+  ["eventual", "shared", sum],
+  ["current", "shared", sum],
+  ["session", "shared", sum],
+  ["port", "shared", sum],
+  ["eventual", "shared", "select balance as sum, pg_is_in_recovery()::int as followed from accounts"],
+  ["eventual", "shared", "begin read only", sum, "commit"],
+  ["port", "shared", begin, `${sum} where id = 0`, `${sum} where id > 0`, "commit"],
+  ["eventual", "always", begin, ...byKeys, "commit"],
+] as const;
+
+await t.test("followers answer", async (t) => {
+  for (const [level, snapshot, ...texts] of ways) {
+    const found = await read(await client(level, snapshot), ...texts).catch(String);
+    t.same(found, whole, `${level}, ${snapshot}: ${texts.join("; ")}`);
+  }
+  await t.resolves((await client("port")).query("copy accounts to stdout"));
+  t.same(await read(writer, sum), { sum: 0, followed: 0 }, "but only those who have asked for that");
+  const reader = await client("eventual");
+  t.equal(
+    (await reader.query("table with_total")).rowCount,
+    6,
+    "leaders run a function that reads other shards",
+  );
+  t.equal((await reader.query("table accounts for update")).rowCount, 6, "and lock rows");
+});
+
+await t.test("a follower shares its snapshot with another shard's leader", async (t) => {
+  for (const followed of [0, 1]) {
+    const mixed = await gatewayWith(60_000, [followed]);
+    for (const texts of [[sum], [begin, sum, "commit"], [begin, ...byKeys, "commit"]]) {
+      t.same(await read(await mixed("port"), ...texts), { sum: 0, followed: 3 }, texts.join("; "));
+    }
+  }
+});
+
+await t.test("sums are right during transfers", async (t) => {
+  let isOver = false;
+  const writers = [0, 1, 2].map(async (id) => {
+    for (const own = await client("leader"); !isOver; ) {
+      await transfer(own, id);
+    }
+  });
+  try {
+    for (const [level, snapshot, ...texts] of ways) {
+      const reader = await client(level, snapshot);
+      const sums: number[] = [];
+      let followed = 0;
+      // A read that is late again and again goes to the leaders.
+      const readOnce = async () => {
+        const found = await read(reader, ...texts);
+        sums.push(found.sum);
+        followed += Number(found.followed === 6);
+        return followed >= 12;
+      };
+      await poll(readOnce, { ...patiently, what: "reads on followers", intervalMs: 1 });
+      t.same(new Set(sums), new Set([0]), `${level}: ${texts[0]}`);
+    }
+    const control = await client("eventual", "local");
+    const isWrong = async () => (await read(control, sum)).sum !== 0;
+    await t.resolves(
+      poll(isWrong, { ...patiently, what: "a wrong sum" }),
+      "control: not with local snapshots",
+    );
+  } finally {
+    isOver = true;
+    await Promise.all(writers);
+  }
+});
+
+await t.test("the leader answers for a follower that lags", async (t) => {
+  const impatient = await gatewayWith(50);
+  await whilePaused(async () => {
+    await transfer(writer);
+    for (const level of ["eventual", "port"]) {
+      t.equal((await read(await impatient(level), sum)).sum, 0, level);
+    }
+  });
+});
+
+for (const count of [0, 5, 300]) {
+  await t.test(
+    `a later commit with ${count} subtransactions stays hidden, although it is replayed`,
+    async (t) => {
+      const [direct, reader] = [await home.connect("", "app"), await client("eventual")];
+      const insert = "insert into accounts values (1, 9, 1);";
+      const { reading } = await whilePaused(async () => {
+        await direct.query(`begin; ${insert} ${`savepoint s; ${insert} release s;`.repeat(count)}`);
+        await transfer(writer);
+        const reading = read(reader, begin, sum);
+        const waits = "select pid from pg_stat_activity where wait_event = 'QuorateWaitForLsn'";
+        await lagging.untilValue(`select exists (${waits})`, "t");
+        // The backend has its leader's snapshot, and takes its own only after the commit has been replayed.
+        const pid = Number(await lagging.value(waits));
+        process.kill(pid, "SIGSTOP");
+        try {
+          await direct.query("commit");
+          await lagging.sql("select pg_wal_replay_resume()");
+          await untilReplayed();
+        } finally {
+          process.kill(pid, "SIGCONT");
+        }
+        return { reading };
+      });
+      t.same(await reading, whole);
+      t.same(
+        await read(reader, "set local debug_parallel_query = on", ...byKeys, "commit"),
+        whole,
+        "also later",
+      );
+      t.equal((await read(reader, sum)).sum, count + 1, "the next read shows it");
+      await direct.query("delete from accounts where id = 9");
+    },
+  );
+}
+
+await t.test("a snapshot is extended only if its shard has committed nothing since", async (t) => {
+  await untilReplayed();
+  const reader = await client("port");
+  t.same(await read(reader, begin, ...byKeys, "commit"), whole);
+  const interrupted = async (): Promise<number> => {
+    const first = await read(reader, begin, byKeys[0] as string);
+    await transfer(writer);
+    return first.sum + (await read(reader, byKeys[1] as string).finally(() => reader.query("commit"))).sum;
+  };
+  t.equal(await interrupted().catch(codeOf), "40001");
+  t.equal(await interrupted(), 0, "the next attempt takes it on both shards at once");
+});
+
+await t.test("a transaction in doubt holds the read up, as on a leader", async (t) => {
+  const [direct, reader] = [await home.connect("", "app"), await client("eventual")];
+  await direct.query("begin; insert into accounts values (1, 9, 1); prepare transaction 'quorate:part'");
+  await writer.query("insert into accounts values (4, 9, -1)");
+  await t.rejects(read(reader, "set lock_timeout = 100", sum), { code: "55P03" });
+  await t.rejects(read(reader, "set lock_timeout = 0", "set statement_timeout = 500", sum), {
+    code: "57014",
+  });
+  await direct.query("commit prepared 'quorate:part:by:1'");
+  t.same(await read(await client("eventual"), sum), { sum: 0, followed: 8 });
+});
