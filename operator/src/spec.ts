@@ -302,6 +302,14 @@ export const clusterSpecSchema = z
       .max(31_536_000)
       .default(600)
       .describe("A node whose machine or volume is away for so long is replaced by a new copy."),
+    suspendAfterSeconds: z
+      .int()
+      .min(1)
+      .max(31_536_000)
+      .optional()
+      .describe(
+        "PostgreSQL stops on all nodes after so long without use, until a client connects. The pods stay.",
+      ),
     restore: z
       .object({
         secret: objectName.describe("The other cluster's secret NAME-backup."),

@@ -44,14 +44,19 @@ const fault = fc.tuple(
 t.test(
   "random faults and changes between any two steps do no harm, and end in the cluster of the spec",
   async (t) => {
-    const histories = fc.array(fc.tuple(fc.oneof(change, fault), fc.nat(8)), { maxLength: 25, size: "max" });
+    const histories = fc.array(fc.tuple(fc.oneof(change, fault, fc.constant("sleep" as const)), fc.nat(8)), {
+      maxLength: 25,
+      size: "max",
+    });
     const property = fc.property(histories, (history) => {
       const world = new World();
       const all = () =>
         world.roster.shards.flatMap((shard) => shard.nodes).filter(({ stage }) => stage !== "gone");
       const nodes = () => all().filter(({ observer }) => observer !== true);
       for (const [event, steps] of history) {
-        if (Array.isArray(event)) {
+        if (event === "sleep") {
+          world.isSuspended = world.roster.isOpen;
+        } else if (Array.isArray(event)) {
           world.conditions.set(all()[event[0] % all().length]?.id ?? "", event[1]);
         } else {
           world.change(event);

@@ -107,6 +107,7 @@ export class World {
   /** This operation fails. */
   failing = "nothing";
   jobs: JobStatus[] = [];
+  isSuspended = false;
   /** The Cluster's spec, while a part of it waits or may have to. */
   #given: Record<string, unknown> | undefined;
   #waits: readonly string[] = [];
@@ -245,11 +246,15 @@ export class World {
     const passwords = new Map(
       this.roster.spec.roles.map(({ name, passwordSecret = "" }) => [name, passwordSecret]),
     );
+    for (const [id, node] of this.isSuspended ? nodes : []) {
+      nodes.set(id, node.state === "working" ? { ...node, state: "suspended" } : node);
+    }
+    const sleepers = new Map([...leaders].map(([name, leader]) => [name, { ...leader, id: "" }]));
     return {
       name: "shop",
       roster: this.roster,
       nodes,
-      leaders,
+      ...(this.isSuspended ? { leaders: new Map(), sleepers } : { leaders }),
       passwords,
       hasBackupSecret: this.#hasBackupSecret,
       restPrint: JSON.stringify(this.roster.spec.rest),
@@ -296,7 +301,13 @@ export class World {
   }
 
   #act(action: Action | undefined): void {
-    if (action?.kind === "record") {
+    assert(
+      !this.isSuspended || ["wake", "delete", undefined].includes(action?.kind),
+      "a step needs a leader, but the cluster is suspended",
+    );
+    if (action?.kind === "wake") {
+      this.isSuspended = false;
+    } else if (action?.kind === "record") {
       this.cohorts.get(action.shard)?.recordedIds.push(action.node.id);
     } else if (action?.kind === "prefer") {
       // As it comes back from the record.
@@ -369,6 +380,8 @@ export class World {
         this.failing = [second, ...rest].join(" ");
       } else if (event === "the backups' secret is deleted") {
         this.#hasBackupSecret = false;
+      } else if (event === "the cluster is suspended") {
+        this.isSuspended = true;
       } else if (first === "job") {
         this.jobs = [{ ...restartJob, state: second as JobStatus["state"] }];
       } else if (first === "service") {

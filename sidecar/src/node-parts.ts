@@ -94,6 +94,10 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     recordStore,
     registry,
     logger,
+    suspension: {
+      takePart: (step) => suspender.takePart(step),
+      wake: () => node.sleep.wake("another shard"),
+    },
   });
   await shards.look();
   const hosts = new PeerHosts(config, owner, status, recordStore, shards);
@@ -138,16 +142,18 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
   });
   const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, logger });
   const slots = slotSyncOf(context, core);
-  const questions = new SuspendQueries(postgres, config.replication.user);
+  const questions = new SuspendQueries(postgres, config.replication.user, () => shards.isShard);
   const inspector = new Inspector({ ...context, node, unnoticed: (work) => questions.unnoticed(work) });
-  const suspender = new Suspender({
+  const suspender: Suspender = new Suspender({
     config,
     node,
     recordStore,
     questions,
-    forbidden: () => whyNeverSuspended(isUpgrading(), shards.isShard),
+    forbidden: () => (isUpgrading() ? "a major upgrade is under way" : undefined),
+    shard: () => shards.service,
     runsWorkflow: () => materializer.isRunning,
-    busy: () => list.keepsAwake(),
+    // A job may be working on a shard that is no member yet, and whose use nobody asks about.
+    busy: () => list.keepsAwake().concat((shards.isShard && jobs.busy) || []),
   });
 
   const { history, sampler } = historyOf(context, core, { registry, connections, pooler });
@@ -357,14 +363,4 @@ function backupPart(backup: NodeBackups, node: SidecarNode): Part {
     keepsAwake: () => (backup.isBusy ? "a backup or its check is due or runs" : undefined),
     end: () => backup.end(),
   };
-}
-
-function whyNeverSuspended(isUpgrading: boolean, isShard: boolean): string | undefined {
-  if (isUpgrading) {
-    return "a major upgrade is under way";
-  }
-  if (process.env["QUORATE_POD"] !== undefined) {
-    return "a cluster on Kubernetes can't be suspended, because its operator needs a leader";
-  }
-  return isShard ? "a shard can't be suspended, because other shards may need its decisions" : undefined;
 }

@@ -35,10 +35,10 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),
-    asked: (operator: string, what: string) => {
+    asked: (operator: string, what: string, isTunnel?: boolean) => {
       const observes = observingOperations.has(what);
       if (!observes) {
-        suspender.touched();
+        suspender.touched(isTunnel);
       }
       logger[observes || polledOperations.includes(what) ? "debug" : "info"](
         { operator },

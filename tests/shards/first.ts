@@ -82,7 +82,7 @@ test("a cluster gets its first shard", async (t) => {
 
   t.match(await on.quorate("shard", "add"), {
     code: 1,
-    stderr: /be suspended.*--accept-limits/s,
+    stderr: /earlier release.*--accept-limits/s,
   });
   t.match(JSON.parse(await done(on, "shard", "add", "--dry-run", "--json")), { steps: { length: 4 } });
   t.match(await on.quorate("shard", "add", "east", "--accept-limits"), { code: 1, stderr: /s and a number/ });
@@ -149,7 +149,7 @@ test("a database that is its own only shard is altered online", async (t) => {
   const orders = await Orders.start(t, on.url);
   t.match(await on.quorate("database", "shard", "app"), {
     code: 1,
-    stderr: /be suspended.*--accept-limits/s,
+    stderr: /earlier release.*--accept-limits/s,
   });
   await shardDatabase(t, on, orders, "--accept-limits");
   t.equal(await asSuperuser(on, "show max_prepared_transactions"), "0", "it has needed no restart");

@@ -27,7 +27,14 @@ export class ShardLogins {
     return (others.find(({ name }) => name === shard) ?? home).pools.ofGateway();
   }
 
+  /** No role changes while the cluster is suspended, and the question would wake it. */
   sweep(): void {
+    if (this.#shards.home.shared.options.leaders.view.suspended !== true) {
+      this.#readRoles();
+    }
+  }
+
+  #readRoles(): void {
     const { home, others, outages } = this.#shards;
     const { authentication, upgrade } = home.shared.config;
     const isNeeded = others.length > 0 && authentication.method === "scram" && upgrade === undefined;
@@ -51,7 +58,7 @@ export class ShardLogins {
         done(found, error);
       }
     };
-    this.sweep(); // home's roles are needed from its first answer on
+    this.#readRoles(); // home's roles are needed from its first answer on
     ask(undefined, answer);
     this.#shards.outages.askOthers(
       () => isAnswered,

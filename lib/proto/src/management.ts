@@ -51,7 +51,7 @@ export type ManagementOptions = {
   /** Whether the certificate of this name is that of a present node. */
   readonly isPeer?: (name: string) => boolean;
   /** For the log: an operator has asked for this. */
-  readonly asked: (operator: string, what: string) => void;
+  readonly asked: (operator: string, what: string, isTunnel?: boolean) => void;
 };
 
 type Asked = { readonly operation: string; readonly json: string };
@@ -121,7 +121,7 @@ export function addManagement(server: Server, options: ManagementOptions): void 
       const fail = (error: unknown) =>
         call.emit("error", { code: status.ABORTED, details: messageOf(error) });
       try {
-        options.asked(admit(call, options), "a superuser's session");
+        options.asked(admit(call, options), "a superuser's session", true);
       } catch (error) {
         fail(error);
         return;

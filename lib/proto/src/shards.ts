@@ -10,6 +10,8 @@ const identifier = z.string().regex(/^\d{1,20}$/);
 const bigint = z.string().regex(/^-?\d{1,19}$/);
 const asker = z.object({ shard: name, identifier });
 const doubt = z.object({ name, database: name, ageMs: z.int().min(0), why: z.string() });
+const sleepStep = z.enum(["check", "point", "drain", "hold", "confirm", "stop", "release"]);
+const sleepManner = z.enum(["idle", "asked", "forced"]);
 
 const calls = {
   outcome: [
@@ -33,12 +35,24 @@ const calls = {
     z.object({ node: name, newest: z.string(), gap: z.string(), place: z.string(), missing: z.string() }),
   ],
   listPoint: [z.object({ asker, point: z.string() }), z.object({})],
+  sleep: [
+    z.object({
+      asker,
+      step: sleepStep.or(z.literal("use")),
+      attempt: z.string().max(100),
+      manner: sleepManner,
+    }),
+    z.object({ obstacles: z.array(z.string()), idleMs: z.number() }),
+  ],
+  wake: [z.object({}), z.object({})],
 } as const;
 
 export type ShardCall = keyof typeof calls;
 export type ShardRequest<Call extends ShardCall> = z.output<(typeof calls)[Call][0]>;
 export type ShardReply<Call extends ShardCall> = z.output<(typeof calls)[Call][1]>;
 export type Asker = z.output<typeof asker>;
+export type SleepStep = z.output<typeof sleepStep>;
+export type SleepManner = z.output<typeof sleepManner>;
 export type Doubt = z.output<typeof doubt>;
 
 /** What a handler throws is thrown at the caller as this. */
@@ -83,6 +97,8 @@ export function addShards(server: Server, handlers: ShardHandlers, hasCertificat
     doubts: serve("doubts"),
     backups: serve("backups"),
     listPoint: serve("listPoint"),
+    sleep: serve("sleep"),
+    wake: serve("wake"),
   });
 }
 

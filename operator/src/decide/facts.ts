@@ -32,7 +32,7 @@ export type NodeFacts = {
   readonly pod?: PodFacts | undefined;
   readonly claim?: ClaimFacts | undefined;
   /** By its sidecar. working: it leads, or follows closely. busy: it starts, copies or catches up. */
-  readonly state: "silent" | "broken" | "busy" | "working";
+  readonly state: "silent" | "broken" | "busy" | "working" | "suspended";
   readonly disk?: { readonly totalBytes: number; readonly freeBytes: number } | undefined;
 };
 
@@ -58,6 +58,8 @@ export type Facts = {
   readonly leaders: ReadonlyMap<string, LeaderFacts>;
   /** By shard: a leader that has its quorum, but hasn't described the cluster in time. It isn't among `leaders`. */
   readonly lateLeaders?: ReadonlyMap<string, Pick<LeaderFacts, "id" | "ruleset">>;
+  /** By shard, if it is suspended and can wake: what its next leader will say. Its `id` is empty. */
+  readonly sleepers?: ReadonlyMap<string, LeaderFacts>;
   /** By role: a print of the password that it should have. */
   readonly passwords: ReadonlyMap<string, string>;
   readonly hasBackupSecret: boolean;
@@ -77,6 +79,7 @@ export type Action =
   | { readonly kind: "evict" | "delete"; readonly node: string }
   | { readonly kind: "role"; readonly name: string }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
+  | { readonly kind: "wake" }
   | { readonly kind: "rest" }
   | { readonly kind: "logins" }
   | { readonly kind: "saveBackupAccess" };

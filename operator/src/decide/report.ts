@@ -6,6 +6,7 @@ import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { refusesWrites } from "@quorate/proto/internal/disk-report.ts";
 import { type Facts, factsOf, isWell, lateLeaderText } from "./facts.ts";
 import { spareNodes } from "./pods.ts";
+import { asIfAwake } from "./sleep.ts";
 import { bytesOf, isFilling, quantityOf } from "./volumes.ts";
 
 type Condition = {
@@ -64,7 +65,10 @@ function writesOf({ facts, pictures, writing, gateways }: Seen): ClusterStatus["
       nodes.some(({ id, diskFull, disk }) => id === leader && (diskFull !== null || refusesWrites(disk))),
     )
     .map(({ cluster }) => cluster);
-  const able = joined.filter(({ name }) => writing.includes(name) && !full.includes(name));
+  // A write wakes a suspended shard.
+  const able = joined.filter(
+    ({ name }) => (writing.includes(name) || facts.sleepers?.has(name)) && !full.includes(name),
+  );
   if (!gateways?.status?.readyReplicas) {
     return "no";
   }
@@ -185,7 +189,9 @@ function columnsOf(
   const writes = writesOf(seen);
   return {
     writes,
-    leader: pictures.map(({ leader }) => leader ?? "none").join(),
+    leader: pictures
+      .map(({ leader, cluster }) => leader ?? (facts.sleepers?.has(cluster) ? "suspended" : "none"))
+      .join(),
     nodes: `${writes === "unknown" ? "?" : well.length}/${spec.nodes * (spec.shards ?? 1)}`,
     gateways: `${gateways?.status?.readyReplicas ?? 0}/${gateways?.spec?.replicas ?? spec.gateways.replicas}`,
     ...(lastBackup && { lastBackup }),
@@ -201,11 +207,13 @@ function shortened(warning: string): string {
 }
 
 export function statusOf(
-  { seen, problems, warnings: given = [], work }: Report,
+  { seen: observed, problems, warnings: given = [], work }: Report,
   observedGeneration: number,
   before: ClusterStatus | undefined,
   now: string,
 ): ClusterStatus {
+  const seen = observed && { ...observed, facts: asIfAwake(observed.facts) };
+  const state = seen?.facts.sleepers?.size ? "Suspended until a client connects" : "All is well";
   const columns =
     seen === undefined
       ? ({ writes: "unknown", leader: "", nodes: "", gateways: "" } as const)
@@ -216,7 +224,7 @@ export function statusOf(
   // A warning may stand for months, and must not hide a change that is stuck.
   const firsts = [...new Set([...warnings.slice(0, 1), ...open.slice(0, 1)])];
   const say = (texts: readonly string[]): string =>
-    texts.join(" Also: ") || `All is well${weak && `, but ${weak}`}`;
+    texts.join(" Also: ") || `${state}${weak && `, but ${weak}`}`;
   const message = say(firsts.map((text) => (warnings.includes(text) ? shortened(text) : text)));
   const condition = (type: string, holds: boolean | undefined): Condition => {
     const status = holds === undefined ? "Unknown" : (holds && "True") || "False";

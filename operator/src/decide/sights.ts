@@ -137,6 +137,9 @@ export function nodeState(
   if (own.postgres === "failed" || own.operatorStopped) {
     return "broken";
   }
+  if (own.sleep === "suspended") {
+    return "suspended";
+  }
   const isClose = (leader?.commitLsn ?? 0n) - (own.flushedLsn ?? 0n) < maxLagBytes;
   const follows =
     picture.streaming && picture.counts && picture.ignored === null && own.consistent && isClose;

@@ -22,6 +22,7 @@ import {
 import { beforeDrain, deadPods, rolling } from "./pods.ts";
 import { preferring } from "./preference.ts";
 import { founding, seating } from "./seats.ts";
+import { asIfAwake, idleTime, wakingFor } from "./sleep.ts";
 
 function policyState({ roster }: Facts, { ruleset }: LeaderFacts): "in force" | "possible" | "impossible" {
   const { policy } = roster.spec;
@@ -294,6 +295,7 @@ function* waits(facts: Facts, shard: Shard): Steps {
       silent: shard.stage === "founding" ? "its volume is being prepared" : "it doesn't answer",
       broken: "its Postgres doesn't run",
       busy: "it doesn't follow a leader closely yet",
+      suspended: "it is suspended",
       working: "it works, but isn't ready yet",
     };
     yield wait(`Waiting for ${id}: ${pod?.problem ?? usual[state]}`);
@@ -301,6 +303,16 @@ function* waits(facts: Facts, shard: Shard): Steps {
 }
 
 export function* nextSteps(facts: Facts): Steps {
+  if (!facts.sleepers?.size) {
+    return yield* whileAwake(facts);
+  }
+  for (const shard of facts.roster.shards.filter(runs)) {
+    yield* deadPods(facts, shard);
+  }
+  yield* wakingFor(whileAwake(asIfAwake(facts)));
+}
+
+function* whileAwake(facts: Facts): Steps {
   const { roster, leaders, nodes } = facts;
   const shards = roster.shards.filter(({ stage }) => stage !== "gone");
   for (const shard of shards) {
@@ -332,6 +344,7 @@ export function* nextSteps(facts: Facts): Steps {
     yield* settings(facts, joined);
     yield* removingExtensions(facts, joined);
     yield* afterRolling(facts);
+    yield* idleTime(facts);
   }
   for (const shard of shards) {
     yield* waits(facts, shard);

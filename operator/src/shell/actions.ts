@@ -159,6 +159,8 @@ export async function perform(
           { timeoutMs },
         )
       );
+    case "wake":
+      return database.wake();
     case "rest":
       return applyRest(look, owned, database);
     case "logins":

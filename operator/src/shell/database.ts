@@ -10,10 +10,11 @@ import {
   messageOf,
   operatorCredential,
   parseTrust,
+  poll,
   QuorateError,
   writeDurable,
 } from "@quorate/common";
-import { parseRuleset } from "@quorate/consensus";
+import { changeProblem, nodeId, parseRuleset, type Ruleset } from "@quorate/consensus";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import type { Call, Name, Result } from "@quorate/control/operations/index.ts";
 import { type ClusterPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
@@ -41,6 +42,8 @@ export type ShardObservation = {
   readonly leader: LeaderFacts | undefined;
   /** The leader, while its description is missing or lacks the answer of its Postgres. */
   readonly lateLeader: Pick<LeaderFacts, "id" | "ruleset"> | undefined;
+  /** Present while the shard is suspended, if enough nodes answer for it to wake. */
+  readonly sleeper?: LeaderFacts | undefined;
   /** Each node has answered or failed at least once. */
   readonly isHeard: boolean;
 };
@@ -55,6 +58,7 @@ const dayMs = 86_400_000;
 /** Nine, each with a replacement. */
 const maxNodes = 18;
 const describeMs = 5_000;
+const wakeMs = 60_000;
 
 const gist = (status: NodeStatus | undefined): string =>
   status === undefined
@@ -63,6 +67,7 @@ const gist = (status: NodeStatus | undefined): string =>
         status.postgres,
         status.state,
         status.term,
+        status.sleep,
         status.ruleset?.version,
         status.receiver?.state,
         status.diskFull,
@@ -82,11 +87,39 @@ function leaderFacts(
   if (!parsed.ok || parsed.ruleset.cohort.length > maxNodes || !own?.versions.postgres || isFounding) {
     return undefined;
   }
-  const { nodes, formerIds, settings, previousSettings, leadership } = own.record;
   return {
     id: own.node,
     major: Number.parseInt(own.versions.postgres, 10),
-    ruleset: parsed.ruleset,
+    ...recordedFacts(own, parsed.ruleset),
+  };
+}
+
+function sleeperFacts(
+  statuses: readonly NodeStatus[],
+  descriptions: ReadonlyMap<string, Description>,
+  major: number,
+): LeaderFacts | undefined {
+  const parsed = parseRuleset(statuses.find(({ sleep }) => sleep === "suspended")?.ruleset?.text ?? "");
+  const [newest] = [...descriptions.values()].sort((a, b) => b.record.version - a.record.version);
+  if (!parsed.ok || parsed.ruleset.cohort.length > maxNodes || newest === undefined || !isAsleep(statuses)) {
+    return undefined;
+  }
+  const able = statuses.filter(
+    ({ postgres, operatorStopped }) => !operatorStopped && postgres !== "failed" && postgres !== "absent",
+  );
+  const canWake = changeProblem([parsed.ruleset], new Set(able.map(({ node }) => nodeId(node)))) === null;
+  return canWake ? { id: "", major, ...recordedFacts(newest, parsed.ruleset) } : undefined;
+}
+
+const isAsleep = (statuses: readonly NodeStatus[]): boolean =>
+  statuses.some(({ sleep }) => sleep === "suspended") && !statuses.some(leadsAwake);
+
+const leadsAwake = (status: NodeStatus): boolean => leadsWithQuorum(status) && status.sleep !== "suspended";
+
+function recordedFacts(own: Description, ruleset: Ruleset): Omit<LeaderFacts, "id" | "major"> {
+  const { nodes, formerIds, settings, previousSettings, leadership } = own.record;
+  return {
+    ruleset,
     recordedIds: nodes.map(({ id }) => id),
     formerIds,
     settings,
@@ -203,7 +236,7 @@ export class Database {
     this.#watch(this.#hosts());
     const sights = roster.shards
       .filter(runs)
-      .map(async (shard) => [shard.name, await this.#sight(shard)] as const);
+      .map(async (shard) => [shard.name, await this.#sight(shard, roster.major)] as const);
     const seen = new Map(await Promise.all(sights));
     this.#records = new Map(
       [...seen.values()].flatMap(({ picture, descriptions }) =>
@@ -279,7 +312,7 @@ export class Database {
     return undefined;
   }
 
-  async #sight(shard: Shard): Promise<ShardObservation> {
+  async #sight(shard: Shard, major: number): Promise<ShardObservation> {
     const nodes = shard.nodes.filter(hasPod).map(recorded);
     const asked = nodes
       .filter(({ host }) => this.#status(host) !== undefined)
@@ -298,9 +331,7 @@ export class Database {
       sightings.flatMap(({ id, status }) => (status ? [[id, status]] : [])),
     );
     const picture = pictureOf(shard.name, sightings);
-    const writer = [...statuses.values()].find(
-      (each) => each.node === picture.leader && leadsWithQuorum(each),
-    );
+    const writer = [...statuses.values()].find((each) => each.node === picture.leader && leadsAwake(each));
     const views = nodes.flatMap(({ host }) => this.#watchers.get(host)?.views() ?? []);
     const isHeard = views.every(({ reachable, lastEnd }) => reachable || lastEnd !== undefined);
     return {
@@ -310,11 +341,36 @@ export class Database {
       writer,
       leader: leaderFacts(writer, descriptions),
       lateLeader: lateLeaderOf(writer, descriptions),
+      sleeper: sleeperFacts([...statuses.values()], descriptions, major),
       isHeard,
     };
   }
 
-  #leaderOf(shard: string | undefined = this.#roster?.shards[0]?.name): string {
+  #statuses(shard: string | undefined): NodeStatus[] {
+    return this.#hosts(shard).flatMap((host) => this.#status(host) ?? []);
+  }
+
+  /** Wakes the suspended shards, and waits for their leaders. */
+  async wake(): Promise<void> {
+    await Promise.all((this.#roster?.shards ?? []).map(({ name }) => this.#wake(name)));
+  }
+
+  async #wake(shard: string | undefined): Promise<void> {
+    const isLed = (): boolean => this.#statuses(shard).some(leadsAwake);
+    if (isLed() || this.#statuses(shard).every(({ sleep }) => sleep === undefined)) {
+      return;
+    }
+    const asked = this.#hosts(shard).map(async (host) => {
+      const client = connectSidecar(hostPort(host, ports.grpc), this.#access);
+      await client.control({ action: "wake" }, { deadlineMs: describeMs }).finally(() => client.close());
+    });
+    await Promise.allSettled(asked);
+    await poll(async () => isLed(), { what: `${shard} to wake`, timeoutMs: wakeMs });
+  }
+
+  /** A suspended shard is woken first. */
+  async #leaderOf(shard: string | undefined = this.#roster?.shards[0]?.name): Promise<string> {
+    await this.#wake(shard);
     const host = this.#hosts(shard).find((each) => {
       const status = this.#status(each);
       return status !== undefined && leadsWithQuorum(status);
@@ -325,20 +381,23 @@ export class Database {
     return host;
   }
 
-  /** Home has no leader with a quorum. False before the first look. */
+  /** Home has no leader with a quorum, and isn't merely suspended or waking. False before the first look. */
   get isLeaderless(): boolean {
-    const statuses = this.#hosts(this.#roster?.shards[0]?.name).flatMap((host) => this.#status(host) ?? []);
-    return this.#roster !== undefined && !statuses.some(leadsWithQuorum);
+    const statuses = this.#statuses(this.#roster?.shards[0]?.name);
+    return (
+      this.#roster !== undefined &&
+      !statuses.some((each) => leadsWithQuorum(each) || each.sleep !== undefined)
+    );
   }
 
   /** Default: of home. */
-  askLeader<Name extends Operation>(
+  async askLeader<Name extends Operation>(
     shard: string | undefined,
     name: Name,
     request: RequestOf<Name>,
     timeoutMs?: number,
   ): Promise<ReplyOf<Name>> {
-    return manage(hostPort(this.#leaderOf(shard), ports.grpc), name, request, timeoutMs, this.#access);
+    return manage(hostPort(await this.#leaderOf(shard), ports.grpc), name, request, timeoutMs, this.#access);
   }
 
   /** A pod that restarts next must already have the leader's record on its volume. */
@@ -356,7 +415,7 @@ export class Database {
     { shard, stdin = "", timeoutMs = dayMs }: PerformOptions = {},
   ): Promise<Result<Of>> {
     const which = shard !== undefined && this.#roster?.spec.shards !== undefined && { shard };
-    const target = { at: this.#leaderOf(shard), cert: this.#cert, ...which };
+    const target = { at: await this.#leaderOf(shard), cert: this.#cert, ...which };
     return performInWorker<Of>(
       { ...call, target },
       {

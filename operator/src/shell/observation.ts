@@ -78,6 +78,7 @@ export async function observeCluster(
       lateLeaders: new Map(
         [...sights].flatMap(([name, { lateLeader }]) => (lateLeader ? [[name, lateLeader]] : [])),
       ),
+      sleepers: new Map([...sights].flatMap(([name, { sleeper }]) => (sleeper ? [[name, sleeper]] : []))),
       passwords: prints,
       hasBackupSecret,
       restPrint,

@@ -62,10 +62,15 @@ export async function suspendCluster(session: CohortSession, force: boolean): Pr
     () => leaderIn(session) ?? session.statuses().find(({ sleep }) => sleep === "suspended"),
     timeoutMs,
   );
-  await manage(hostPort(first.host, first.grpcPort), "suspend", { force }, timeoutMs);
+  await manage(hostPort(first.host, first.grpcPort), "suspend", { force }, 2 * timeoutMs);
+  return await untilSuspended(session, first.promisedTerm);
+}
+
+/** After the leader of that term has suspended itself. Returns false if the cluster has been woken again. */
+export async function untilSuspended(session: CohortSession, term: number): Promise<boolean> {
   const outcome = (): boolean | undefined => {
     const nodes = session.statuses().filter(({ operatorStopped }) => !operatorStopped);
-    if (nodes.some(({ promisedTerm }) => promisedTerm > first.promisedTerm)) {
+    if (nodes.some(({ promisedTerm }) => promisedTerm > term)) {
       return false;
     }
     return nodes.every(({ sleep, postgres }) => sleep === "suspended" && postgres === "stopped") || undefined;

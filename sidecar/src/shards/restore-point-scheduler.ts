@@ -86,6 +86,7 @@ const segmentPollMs = 10_000;
 export class RestorePointScheduler {
   readonly #options: RestorePointSchedulerOptions;
   #beganMs = Date.now();
+  #turns: Promise<unknown> = Promise.resolve();
   #hasRead = false;
   /** This time is by `performance.now()`. */
   #intervalEndMs = 0;
@@ -123,8 +124,19 @@ export class RestorePointScheduler {
     };
   }
 
-  /** Returns the pause before the next turn. */
-  async turn(): Promise<number> {
+  /** Returns whether the newest point has all commits of all shards. */
+  async isComplete(): Promise<boolean> {
+    return (await this.#nextPoint(true)) === "needless";
+  }
+
+  /** Returns the pause before the next turn. An urgent one doesn't wait for the end of the interval. */
+  turn(isUrgent = false): Promise<number> {
+    const turn = this.#turns.then(() => this.#turn(isUrgent));
+    this.#turns = turn.catch(() => undefined);
+    return turn;
+  }
+
+  async #turn(isUrgent: boolean): Promise<number> {
     const { home, shards, lister, isAlone, intervalMs, signal } = this.#options;
     const startedMs = Date.now();
     try {
@@ -145,7 +157,7 @@ export class RestorePointScheduler {
         [this.#beganMs, this.#completeUntilMs, this.#problem] = [startedMs, 0, null];
         return idlePollMs;
       }
-      const isIntervalOver = performance.now() >= this.#intervalEndMs;
+      const isIntervalOver = isUrgent || performance.now() >= this.#intervalEndMs;
       const next = await this.#nextPoint(isIntervalOver);
       if (next === "now") {
         this.#intervalEndMs = 0;
@@ -254,7 +266,8 @@ export class RestorePointScheduler {
     using connections = new Connections();
     const look = async (shard: string): Promise<SeenShard> => {
       const { server, backup } = await shards.leaderOf(shard);
-      const { rows } = await (await connections.open(server, "postgres")).query(
+      // A suspension asks while the leaders hold new transactions.
+      const { rows } = await (await connections.open(server, "postgres", "-c quorate.control=on")).query(
         `${snapshotSql}, pg_current_wal_lsn()::text as lsn`,
       );
       return { shard, backup, ...rows[0] };

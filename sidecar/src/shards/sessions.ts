@@ -25,10 +25,13 @@ export const databasesKept = 3;
 export class Sessions {
   readonly #server: LocalServer;
   readonly #name: string;
+  readonly #options: string;
   readonly #pools = new Map<string, pg.Pool>();
   #ended = false;
 
-  constructor(server: LocalServer, name: string) {
+  /** `polls`: its statements stay out of the statistics, or they would look like use, and keep the cluster awake. */
+  constructor(server: LocalServer, name: string, polls = false) {
+    this.#options = polls ? `${options} -c track_activities=off` : options;
     this.#server = server;
     this.#name = name;
   }
@@ -55,7 +58,7 @@ export class Sessions {
       user: "postgres",
       database,
       application_name: this.#name,
-      options,
+      options: this.#options,
       max: connectionsEach,
       connectionTimeoutMillis: waitMs,
       maxLifetimeSeconds: database === "postgres" ? 0 : lifetimeSeconds,

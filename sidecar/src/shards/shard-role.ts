@@ -127,12 +127,18 @@ export class ShardRole implements Part {
       doubts: (...call) => handlers().doubts(...call),
       backups: (...call) => handlers().backups(...call),
       listPoint: (...call) => handlers().listPoint(...call),
+      sleep: (...call) => handlers().sleep(...call),
+      wake: (...call) => handlers().wake(...call),
     };
     addShards(server, forwarding, this.#options.config.tls !== undefined);
   }
 
   noticed(): void {
     this.#service?.noticed();
+  }
+
+  suspend(): void {
+    this.noticed();
   }
 
   recordChanged(): void {

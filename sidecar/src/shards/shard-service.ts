@@ -9,7 +9,12 @@ import { pointSchema } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Topology } from "@quorate/config/topology.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { type ShardHandlers, ShardRefusal, type ShardReply } from "@quorate/proto/shards.ts";
+import {
+  type ShardHandlers,
+  ShardRefusal,
+  type ShardReply,
+  type ShardRequest,
+} from "@quorate/proto/shards.ts";
 import type { Registry } from "prom-client";
 import { localHistory } from "../backup/archive-watch.ts";
 import { leadsWithQuorum } from "../roles.ts";
@@ -24,6 +29,7 @@ import { RestorePointScheduler } from "./restore-point-scheduler.ts";
 import { databasesKept, isHome, Sessions } from "./sessions.ts";
 import { answerBackups, ShardLeaders } from "./shard-leaders.ts";
 import { registerShardMetrics } from "./shard-metrics.ts";
+import { ShardSleep } from "./shard-sleep.ts";
 
 export type ShardServiceOptions = {
   /** This is the path of sidecar.json. `config` is what it said at the start. */
@@ -34,6 +40,10 @@ export type ShardServiceOptions = {
   readonly status: () => NodeStatus;
   readonly backups: () => BackupReport | undefined;
   readonly topology: () => Topology | undefined;
+  readonly suspension?: {
+    readonly takePart: (request: ShardRequest<"sleep">) => Promise<ShardReply<"sleep">>;
+    readonly wake: () => void;
+  };
   readonly registry: Registry;
   readonly logger: Logger;
 };
@@ -67,6 +77,7 @@ const maxPointMs = 60_000;
 const pointRetryMs = 15_000;
 
 export class ShardService {
+  readonly sleep: ShardSleep;
   readonly #options: ShardServiceOptions;
   readonly #others: OtherShards;
   readonly #leaders: ShardLeaders;
@@ -77,6 +88,7 @@ export class ShardService {
   constructor(options: ShardServiceOptions) {
     this.#options = options;
     this.#others = new OtherShards(options.file, options.config);
+    this.sleep = new ShardSleep(options.config.cluster, this.#others);
     this.#leaders = new ShardLeaders(options.config, this.#others, (point) => this.#backups(point));
     this.#resolved = registerShardMetrics(
       options.registry,
@@ -95,8 +107,20 @@ export class ShardService {
     return this.#leadership?.points();
   }
 
+  /** On home, makes a restore point unless the newest one has all commits. Returns what prevents that. */
+  async completePoints(): Promise<string[]> {
+    const problemOf = (error: unknown) => [`no restore point has the last commits: ${messageOf(error)}`];
+    return (await this.points?.turn(true).then(() => [], problemOf)) ?? [];
+  }
+
+  async lacksPoint(): Promise<string[]> {
+    return (await this.points?.isComplete()) === false
+      ? ["a shard has committed since the last restore point"]
+      : [];
+  }
+
   get handlers(): ShardHandlers {
-    const { backups } = this.#options;
+    const { backups, status, suspension } = this.#options;
     const answering = (certified: string | undefined, work: keyof Leadership["sessions"]) => {
       const { identifier, sessions } = this.#leading();
       return { identifier, others: this.#others.all(), certified, sql: sessions[work].sql };
@@ -108,6 +132,23 @@ export class ShardService {
       listPoint: async ({ asker, point }, certified) => {
         checkAsker(asker, answering(certified, "blocks"));
         await this.#leading().lister?.list(pointSchema.parse(JSON.parse(point)));
+        return {};
+      },
+      sleep: async (request, certified) => {
+        checkAsker(request.asker, answering(certified, "blocks"));
+        this.#leadingWithQuorum();
+        return (
+          suspension?.takePart(request) ?? Promise.reject(new ShardRefusal("this node can't be suspended"))
+        );
+      },
+      wake: async () => {
+        if (status().sleep === "suspended") {
+          this.sleep.wasWokenByShard(status());
+          suspension?.wake();
+        }
+        if (status().sleep !== undefined || !leadsWithQuorum(status())) {
+          throw new ShardRefusal("this node is no leader that stays awake", true);
+        }
         return {};
       },
       doubts: async () => {
@@ -151,7 +192,9 @@ export class ShardService {
   }
 
   noticed(): void {
-    const { state, postgres, term, pid, systemIdentifier } = this.#options.status();
+    const status = this.#options.status();
+    const { state, postgres, term, pid, systemIdentifier } = status;
+    void (this.#ended ? this.sleep.end() : this.sleep.noticed(status));
     const leads = state === "leader" && postgres === "running" && systemIdentifier !== null && !this.#ended;
     const situation = leads ? `${term} ${pid}` : undefined;
     if (situation === this.#leadership?.situation) {
@@ -174,7 +217,7 @@ export class ShardService {
     const server = { socketDirectory: paths.run, port: config.ports.postgres };
     const sessions = {
       decisions: new Sessions(server, "quorate resolver"),
-      blocks: new Sessions(server, "quorate sequences"),
+      blocks: new Sessions(server, "quorate sequences", true),
     };
     const self = { shard: config.cluster, identifier };
     const shards = this.#others;

@@ -4,6 +4,7 @@ import { type LocalServer, localQuery, ownSession } from "@quorate/common/intern
 /**
  * Not the sidecar's own sessions, and not the copier of slots, whose user is $1. Nor a gateway's own query that the leader
  * holds: it would stay until the leader gives up, and the gateway asks again. The checks log in over TCP, as a gateway does.
+ * On a shard ($2) the sidecar itself keeps logging in, and gateways keep reading the roles, so neither counts as use.
  */
 const useSql = `with clients as (
   select * from pg_stat_activity
@@ -13,8 +14,9 @@ const useSql = `with clients as (
     and (usename, wait_event) is distinct from ('quorate_gateway', 'QuorateQuiesce'))
 select array(select format('%s has a session in database %s (pid %s, %s)', usename, datname, pid, state)
              from clients limit 5) as sessions,
-  (select 1000 * min(case state when 'idle' then extract(epoch from now() - state_change) else 0 end) from clients) as idle_ms,
-  (select concat(pg_postmaster_start_time(), sum(sessions), ' ', sum(active_time))
+  (select 1000 * min(case state when 'idle' then extract(epoch from now() - state_change) else 0 end)
+   from clients where not ($2::boolean and usename = 'quorate_gateway')) as idle_ms,
+  (select concat(pg_postmaster_start_time(), sum(sessions) filter (where not $2::boolean), ' ', sum(active_time))
    from pg_stat_database where datname <> 'postgres') as counters`;
 
 const wholeServerSql = `select format('the subscription %I would stand still', subname) as what from pg_subscription where subenabled
@@ -37,19 +39,24 @@ const unarchivedSql = `select format('%s is not archived yet', min(replace(name,
       > now() - interval '1 min') waiting
   having count(*) > 0`;
 
+const inDoubtSql = `select format('the transaction %s in database %I is in doubt', gid, database) as what
+  from pg_prepared_xacts where gid like 'quorate:%' limit 5`;
+
 export class SuspendQueries {
   readonly #postgres: LocalServer;
   readonly #replicationUser: string;
+  readonly #isShard: () => boolean;
   /** The counters reveal sessions that came and went between two polls. */
   #counted = { counters: "", sinceMs: 0 };
 
-  constructor(postgres: LocalServer, replicationUser: string) {
+  constructor(postgres: LocalServer, replicationUser: string, isShard = () => false) {
+    this.#isShard = isShard;
     this.#postgres = postgres;
     this.#replicationUser = replicationUser;
   }
 
   async use(): Promise<{ readonly idleMs: number; readonly sessions: string[] }> {
-    const [row = {}] = await this.#ask(useSql, "postgres", [this.#replicationUser]);
+    const [row = {}] = await this.#ask(useSql, "postgres", [this.#replicationUser, String(this.#isShard())]);
     const counters = String(row["counters"]);
     if (counters !== this.#counted.counters) {
       this.#counted = { counters, sinceMs: performance.now() };
@@ -86,6 +93,10 @@ export class SuspendQueries {
 
   async closeSegment(): Promise<void> {
     await this.#ask("select pg_switch_wal()");
+  }
+
+  inDoubt(): Promise<string[]> {
+    return this.#list(inDoubtSql);
   }
 
   unarchived(): Promise<string[]> {

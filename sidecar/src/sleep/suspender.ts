@@ -1,20 +1,23 @@
 /**
- * On the leader, this suspends the cluster, on request or after the idle time. Until the last step it only holds new
- * transactions, and that hold ends by itself. The last step suspends this node, and orchestrators then suspend the
- * others.
+ * On the leader, this suspends the cluster with all its shards, on request or after the idle time. attempt.ts has what
+ * each leader does for that.
  */
-import { messageOf, sleep } from "@quorate/common";
+import { randomUUID } from "node:crypto";
+import { messageOf } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { NodeStatus } from "@quorate/proto";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
+import type { ShardReply, ShardRequest, SleepManner } from "@quorate/proto/shards.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
+import type { ShardService } from "../shards/shard-service.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { Attempt, clientHasCome } from "./attempt.ts";
 import { HistoryLength } from "./history-length.ts";
-import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
+import { idleLimitMs, observersOf } from "./obstacles.ts";
+import { suspendTogether } from "./steps.ts";
 import type { SuspendQueries } from "./suspend-queries.ts";
 
 export type SuspenderOptions = {
@@ -27,38 +30,12 @@ export type SuspenderOptions = {
   /** Returns the work of this node that ends by itself, and that a suspension waits for. */
   readonly busy: () => string[];
   readonly runsWorkflow?: () => boolean;
+  /** Returns undefined unless this cluster is a shard. */
+  readonly shard?: () => ShardService | undefined;
 };
 
-type Manner = "idle" | "asked" | "forced";
-
-/**
- * A suspension waits this long for a backup to end, or for a new leader to check the archive. No client waits
- * meanwhile.
- */
-const readyMs = 30_000;
-const sessionsMs = 2_000;
-const archiveMs = 8_000;
-/** This must be less than the gateway's `pool.waitMs`, so that held clients get no error. */
-const holdMs = 20_000;
 const maxIdleCheckMs = 60_000;
 const askMs = 5_000;
-
-/** Polls until there is no obstacle. Returns those that are left when the time is over. */
-async function untilNone(
-  look: () => Promise<string[]>,
-  forMs: number,
-  signal: AbortSignal,
-): Promise<string[]> {
-  const endMs = performance.now() + forMs;
-  for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, forMs / 20)) {
-    signal.throwIfAborted();
-    const found = await look();
-    if (found.length === 0 || performance.now() >= endMs) {
-      return found;
-    }
-    await sleep(pauseMs, signal);
-  }
-}
 
 export class Suspender implements Part {
   readonly #options: SuspenderOptions;
@@ -66,6 +43,7 @@ export class Suspender implements Part {
   readonly #ended = new AbortController();
   #attempts: Promise<unknown> = Promise.resolve();
   readonly #ticker = new Ticker(maxIdleCheckMs, () => this.#tick());
+  #current: { readonly id: string; readonly attempt: Attempt } | undefined;
   #touchedAtMs = 0;
   #obstacles: readonly string[] = [];
 
@@ -108,9 +86,14 @@ export class Suspender implements Part {
     ];
   }
 
-  /** An operator's request counts as use. */
-  touched(): void {
-    this.#touchedAtMs = performance.now();
+  /**
+   * An operator's request counts as use. But home, which has the idle time, keeps opening tunnels to the other shards for
+   * its restore points. There, only what is done in a tunnel counts.
+   */
+  touched(isTunnel = false): void {
+    if (!isTunnel || this.#shard === undefined || this.#limitMs < Infinity) {
+      this.#touchedAtMs = performance.now();
+    }
   }
 
   /** The ticker runs only on a leader for which an idle time is set. */
@@ -151,10 +134,21 @@ export class Suspender implements Part {
     if (!this.#watches()) {
       return [];
     }
-    const uses = await this.#uses();
-    return uses.every(({ idleMs }) => idleMs >= this.#limitMs)
-      ? this.#inTurn("idle", this.#ended.signal)
-      : this.#obstacles;
+    // The other shards are asked even while this one is in use, because they date their use by these questions.
+    const idle = await Promise.all([this.#idleMs(), this.#shard?.sleep.idleMs(this.#members) ?? Infinity]);
+    return Math.min(...idle) >= this.#limitMs ? this.#inTurn("idle", this.#ended.signal) : this.#obstacles;
+  }
+
+  get #shard(): ShardService | undefined {
+    return this.#options.shard?.();
+  }
+
+  get #members(): readonly string[] | undefined {
+    return this.#options.recordStore.record.shards?.names;
+  }
+
+  async #idleMs(): Promise<number> {
+    return Math.min(...(await this.#uses()).map(({ idleMs }) => idleMs));
   }
 
   async #use(): Promise<ReplyOf<"use">> {
@@ -184,129 +178,55 @@ export class Suspender implements Part {
     return Promise.all([this.#use(), ...this.#others.map(ask)]);
   }
 
-  #inTurn(manner: Manner, caller: AbortSignal): Promise<string[]> {
-    const done = this.#attempts.then(() =>
-      this.#attempt(manner, AbortSignal.any([caller, this.#ended.signal])),
-    );
+  #inTurn(manner: SleepManner, caller: AbortSignal): Promise<string[]> {
+    const done = this.#attempts.then(() => this.#coordinate(manner, caller));
     this.#attempts = done.catch(() => undefined);
     return done;
   }
 
   /** Returns why the cluster stays awake. */
-  async #attempt(manner: Manner, signal: AbortSignal): Promise<string[]> {
-    const { node, questions, forbidden } = this.#options;
-    if (node.sleep.isSuspended) {
+  async #coordinate(manner: SleepManner, caller: AbortSignal): Promise<string[]> {
+    if (this.#options.node.sleep.isSuspended) {
       return [];
     }
-    const status = node.status();
-    const never = forbidden() ?? (leadsWithQuorum(status) ? undefined : `${status.node} doesn't lead`);
-    if (never !== undefined) {
-      return [never];
-    }
-    if (manner !== "forced") {
-      const unready = await untilNone(() => this.#unready(), manner === "idle" ? 0 : readyMs, signal);
-      const obstacles = unready.length > 0 ? unready : await questions.losses(signal);
-      if (obstacles.length > 0) {
-        return obstacles;
-      }
-    }
-    if (node.status().quiesced) {
-      return ["the leader is handing over"];
-    }
-    return await node.sleep.draining(async (wanted) => {
-      const late = AbortSignal.timeout(holdMs);
-      const over = AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]);
-      try {
-        // This comes before Postgres holds transactions. The hold would also stop a gateway's own queries, whose
-        // sessions would then stay.
-        const left = await untilNone(() => this.#sessions(), sessionsMs, over);
-        return left.length > 0 && manner !== "forced" ? left : await this.#drain(status, manner, over);
-      } catch (error) {
-        const why = late.aborted ? "its checks took too long" : messageOf(error);
-        return manner === "idle" && wanted.aborted ? [] : [why];
-      } finally {
-        if (node.sleep.phase === "draining") {
-          await this.#quiesce(status, false, this.#ended.signal);
-        }
-      }
-    });
+    const id = randomUUID();
+    const others = this.#shard?.sleep.parties(this.#members, id, manner) ?? [];
+    const obstacles = await suspendTogether([await this.#begin(id, manner, caller), ...others]);
+    return obstacles.includes(clientHasCome) ? [] : [...new Set(obstacles)];
   }
 
-  async #sessions(): Promise<string[]> {
-    return (await this.#uses()).flatMap((each) => each.sessions);
-  }
-
-  async #unready(): Promise<string[]> {
-    const busy = (await this.#uses()).flatMap((each) => each.busy);
-    const status = this.#options.node.status();
-    const { unknown } = observersOf(status, this.#options.recordStore.record);
-    return [...cohortObstacles(status), ...unknown, ...archiveObstacles(status), ...busy];
-  }
-
-  #quiesce({ term }: NodeStatus, on: boolean, signal: AbortSignal): ReturnType<SidecarNode["submit"]> {
-    return this.#options.node.submit(
-      { kind: "quiesce", term, on, timeoutMs: holdMs },
-      { signal, timeoutMs: sessionsMs },
-    );
-  }
-
-  /** Gateways have closed their idle connections. So a session that stays has something to lose. */
-  async #drain(status: NodeStatus, manner: Manner, signal: AbortSignal): Promise<string[]> {
-    const { node, questions } = this.#options;
-    const checkedAtMs = Date.now();
-    const held = await this.#quiesce(status, true, signal);
-    let endLsn: bigint | undefined;
-    const caughtUp = async (): Promise<string[]> => {
-      await node.supervisor.refresh(askMs);
-      endLsn ??= node.status().flushedLsn ?? 0n;
-      return laggards(node.status(), endLsn);
-    };
-    const sessions = () => this.#sessions();
-    const steps = [
-      async () => (held.kind === "done" ? [] : ["a transaction doesn't end", ...(await sessions())]),
-      () => untilNone(sessions, sessionsMs, signal),
-      () => questions.losses(signal),
-      () => this.#archive(signal),
-      () => untilNone(caughtUp, sessionsMs, signal),
-      () => this.#shedWal(manner),
-      async () => (node.status().quiesced ? [] : ["the leader no longer holds new transactions"]),
-    ];
-    for (const step of steps) {
-      const obstacles = await step().catch((error: unknown) => [messageOf(error)]);
-      signal.throwIfAborted();
-      if (obstacles.length > 0) {
-        if (manner !== "forced") {
-          return obstacles;
-        }
-        node.logger.warn({ obstacles }, "suspending by force");
-      }
-    }
-    const problem = node.sleep.suspend(status.term, checkedAtMs);
-    return problem === null ? [] : [problem];
-  }
-
-  /**
-   * The segment is closed even without an archive, because each wake copies the open segment, and Postgres removes
-   * only closed ones.
-   */
-  async #archive(signal: AbortSignal): Promise<string[]> {
-    const { config, questions } = this.#options;
-    await questions.closeSegment();
-    return config.backup === undefined
-      ? []
-      : await untilNone(() => questions.unarchived(), archiveMs, signal);
-  }
-
-  /**
-   * Drops the WAL that was kept for others, except in a forced suspension, after which a member or the archive may
-   * still need it. A failure only costs disk space.
-   */
-  async #shedWal(manner: Manner): Promise<string[]> {
+  /** An earlier attempt has lost its coordinator, or now learns that it has a rival. */
+  async #begin(id: string, manner: SleepManner, caller?: AbortSignal): Promise<Attempt> {
     const { node } = this.#options;
-    if (manner !== "forced") {
-      const others = this.#others.map((address) => manage(address, "shedWal", {}, sessionsMs));
-      await Promise.allSettled([node.sleep.shedWal(), ...others]);
+    const earlier = this.#current?.attempt;
+    const attempt = new Attempt({
+      ...this.#options,
+      manner,
+      signal: AbortSignal.any([this.#ended.signal, ...(caller === undefined ? [] : [caller])]),
+      uses: () => this.#uses(),
+      others: () => this.#others,
+      shard: this.#shard,
+      phaseChanged: () => this.#shard?.sleep.noticed(node.status()),
+    });
+    this.#current = { id, attempt };
+    await earlier?.take("release");
+    return attempt;
+  }
+
+  /** The leader of another shard coordinates a suspension. */
+  async takePart({ step, attempt: id, manner }: ShardRequest<"sleep">): Promise<ShardReply<"sleep">> {
+    if (step === "use") {
+      return { idleMs: await this.#idleMs(), obstacles: [] };
     }
-    return [];
+    if (step === "check") {
+      await this.#begin(id, manner);
+    }
+    const found =
+      this.#current?.id === id ? await this.#current.attempt.take(step) : ["its leader has changed"];
+    const { cluster } = this.#options.config;
+    return {
+      idleMs: 0,
+      obstacles: found.map((each) => (each === clientHasCome ? each : `${cluster}: ${each}`)),
+    };
   }
 }

@@ -556,6 +556,11 @@ spec:
                   type: integer
                   minimum: 10
                   maximum: 31536000
+                suspendAfterSeconds:
+                  description: PostgreSQL stops on all nodes after so long without use, until a client connects. The pods stay.
+                  type: integer
+                  minimum: 1
+                  maximum: 31536000
                 restore:
                   description: Begin with another cluster's data.
                   type: object

@@ -1,22 +1,35 @@
 /** quorate cluster suspend, quorate cluster resume */
-import { isAsleep, suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
+import { isAsleep, suspendCluster, untilSuspended, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
+import { coveredShards, listedShards } from "../deployment/shard-set.ts";
 import { say } from "../report.ts";
 import { withSession } from "./cohort.ts";
 
 const sidecarsOf = ({ file }: Shard): Record<string, string> =>
   Object.fromEntries(file.nodes.map((node) => [node.id, grpcAddress(node)]));
 
+/** Home must be awake, because its leader knows the members. */
+const otherShards = async (home: Shard): Promise<Shard[]> =>
+  (await coveredShards(home)).filter(({ file }) => file.cluster !== home.file.cluster);
+
+/** Wakes the other shards, and tells their leaders where their observers are. Returns each with its term. */
+async function prepareOthers(home: Shard): Promise<(readonly [Shard, number])[]> {
+  const prepare = (shard: Shard) =>
+    withSession(shard, async (session) => {
+      await manage(await wakeCluster(session), "putSleep", { sidecars: sidecarsOf(shard) });
+      return [shard, Math.max(...session.statuses().map(({ promisedTerm }) => promisedTerm))] as const;
+    });
+  return await Promise.all((await otherShards(home)).map(prepare));
+}
+
 export async function setIdleTime(cluster: Shard, afterSeconds: number) {
-  await withSession(cluster, async (session) =>
-    manage(await wakeCluster(session), "putSleep", {
-      afterSeconds,
-      ordered: false,
-      sidecars: sidecarsOf(cluster),
-    }),
-  );
+  await withSession(cluster, async (session) => {
+    const leader = await wakeCluster(session);
+    await (afterSeconds > 0 && prepareOthers(cluster));
+    await manage(leader, "putSleep", { afterSeconds, ordered: false, sidecars: sidecarsOf(cluster) });
+  });
   say(
     afterSeconds === 0
       ? "The cluster doesn't suspend itself."
@@ -33,12 +46,17 @@ export async function suspend(cluster: Shard, force: boolean) {
         return true;
       }
       const leader = await wakeCluster(session);
+      const others = await prepareOthers(cluster);
       const ordered = (await manage(leader, "record", {})).sleep?.ordered === true;
       await manage(leader, "putSleep", { ordered: true, sidecars: sidecarsOf(cluster) });
-      return await suspendCluster(session, force).catch(async (error: unknown) => {
+      const isHomeSuspended = await suspendCluster(session, force).catch(async (error: unknown) => {
         await manage(leader, "putSleep", { ordered }).catch(() => undefined); // the first error says more
         throw error;
       });
+      const rest = others.map(([shard, term]) =>
+        withSession(shard, (its) => untilSuspended(its, term), "as it is"),
+      );
+      return (await Promise.all(rest)).every(Boolean) && isHomeSuspended;
     },
     "as it is",
   );
@@ -51,7 +69,9 @@ export async function suspend(cluster: Shard, force: boolean) {
   return { suspended };
 }
 
-export async function resume(cluster: Shard) {
+/** Whichever shard is named, all wake. Home has the order to suspend them. */
+export async function resume(named: Shard) {
+  const [cluster = named] = await listedShards(named);
   return withSession(
     cluster,
     async (session) => {
@@ -61,6 +81,9 @@ export async function resume(cluster: Shard) {
       if (ordered === true) {
         await manage(leader, "putSleep", { ordered: false });
       }
+      await Promise.all(
+        (await otherShards(cluster)).map((shard) => withSession(shard, (its) => wakeCluster(its))),
+      );
       say(
         `The cluster is awake.${afterSeconds === 0 ? "" : ` It suspends itself after ${afterSeconds} s without use.`}`,
       );

@@ -10,7 +10,7 @@ import { z } from "zod";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import type { OperatorAction } from "../nodes/node-control.ts";
-import { bySpec, notOnKubernetes, type Requirement, standalone } from "./capabilities.ts";
+import { bySpec, type Requirement, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 
 const { flag, text, texts, count } = optional;
@@ -183,15 +183,13 @@ export const rows = {
     run: async (cluster, input) => (await regions()).promote(cluster, input.region, input),
   }),
   "cluster suspend": row({
-    scope: "shard",
+    scope: "all",
     input: { after: count, force: flag },
     requires: [
       {
         capability: "notRegister",
         refusal: () => bad("the fleet's own cluster stays awake, because all hosts read the map from it"),
       },
-      { capability: "unsharded" },
-      notOnKubernetes,
     ],
     run: async (cluster, { after, force = false }) =>
       after === undefined
@@ -199,7 +197,7 @@ export const rows = {
         : (await sleep()).setIdleTime(cluster, after),
   }),
   "cluster resume": row({
-    scope: "shard",
+    scope: "either",
     input: {},
     requires: [],
     run: async (cluster) => (await sleep()).resume(cluster),

@@ -30,7 +30,7 @@ const refused = (text: string): Error => cliErrors.error("refused", text);
 /** Pure. */
 export function limitsOf(growth: Growth): string {
   const lines = [
-    "can't be suspended, or go back to an earlier release",
+    "can't go back to an earlier release",
     "has rules for the SQL of its sharded databases (docs/shard-sql.md). Only superusers change roles in its other databases",
     "needs this release on each gateway that you run yourself",
     ...(growth === "one"

@@ -4,7 +4,7 @@ import { ago } from "@quorate/backup/backup-report.ts";
 import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
 import { type JobStatus, runningJobLines, type WorkflowStatus, workflowLines } from "../jobs/view.ts";
-import { alarmsOn, isLeaderUnknown } from "../status/advice.ts";
+import { alarmsOn, isLeaderUnknown, isSuspended } from "../status/advice.ts";
 import { type ClusterPicture, formatTable, isWhole, lagOf, withVerdicts } from "../status/cluster-status.ts";
 import { lowDisks } from "../status/disk-advice.ts";
 import { standbyLines } from "../status/standby.ts";
@@ -30,8 +30,10 @@ const answers = ({ picture }: ShardPicture): boolean => picture.nodes.some(({ pr
 function rowOf(shard: ShardPicture, at: number): string[] {
   const { picture, inDoubt } = shard;
   const { cluster, leader, term, nodes, commitLsn, backup } = picture;
-  const working = nodes.filter(({ id, streaming }) => id === leader || streaming);
-  const none = isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
+  const working = nodes.filter(
+    ({ id, streaming, role }) => id === leader || streaming || (leader === null && role === "suspended"),
+  );
+  const none = isSuspended(picture) ? "suspended" : isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const trouble = leader === null ? none : isWhole(picture) ? [] : "nodes are missing";
   return [
     cluster,
@@ -44,7 +46,7 @@ function rowOf(shard: ShardPicture, at: number): string[] {
         .sort((a, b) => (b.lagBytes ?? -1) - (a.lagBytes ?? -1))[0] ?? {},
     ),
     commitLsn ?? "-",
-    String(inDoubt?.length ?? "?"),
+    String(inDoubt?.length ?? (isSuspended(picture) ? "-" : "?")),
     [
       at === 0 ? "home" : [],
       answers(shard) ? trouble : "NO NODE ANSWERS",
@@ -92,15 +94,25 @@ function pointLines(home: ShardPicture | undefined, nowMs: number): string[] {
   ];
 }
 
+function summaryOf(shards: readonly ShardPicture[]): string {
+  const asleep = shards.filter(({ picture }) => isSuspended(picture)).length;
+  const leaderless = shards.filter(({ picture }) => picture.leader === null).length - asleep;
+  if (leaderless > 0) {
+    return `${leaderless} WITHOUT A KNOWN LEADER`;
+  }
+  return asleep === 0
+    ? "each has a leader"
+    : `${asleep === shards.length ? "all" : asleep} suspended until a client connects`;
+}
+
 export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()): string {
   const named = (lines: (shard: ShardPicture) => readonly string[]): string[] => {
     const all = shards.flatMap((shard) => lines(shard).map((line) => `${shard.picture.cluster}: ${line}`));
     return all.length === 0 ? [] : [...all, ""];
   };
-  const led = shards.filter(({ picture }) => picture.leader !== null).length;
   return [
     ...named(({ picture }) => alarmsOn(picture)),
-    `${shards.length} shards: ${led === shards.length ? "each has a leader" : `${shards.length - led} WITHOUT A KNOWN LEADER`}`,
+    `${shards.length} shards: ${summaryOf(shards)}`,
     "",
     ...formatTable([
       ["SHARD", "LEADER", "TERM", "NODES", "LAG", "COMMIT LSN", "IN DOUBT", "NOTE"],

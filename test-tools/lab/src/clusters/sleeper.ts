@@ -39,3 +39,10 @@ export async function askOnce(
   const client = await throughGateway(cluster, port);
   return (await client.query({ text, rowMode: "array" }).finally(() => client.end())).rows[0]?.[0];
 }
+
+/** Its login has no time limit, because it may have to wait for a wake. */
+export async function withPatientClient<T>(url: string, use: (client: pg.Client) => Promise<T>): Promise<T> {
+  const client = new pg.Client(url);
+  await client.on("error", () => undefined).connect();
+  return await use(client).finally(() => client.end());
+}
