@@ -54,7 +54,7 @@ export const rotationFiles: readonly string[] = [
   "services/materializer/test/reshard.ts",
   "services/materializer/test/{alter-plain,dry-run,faults,followers,large,large-values,links,long-copies,own-settings}.test.ts",
   "services/materializer/test/import-{check,definitions,force,hold,hosted,keys,mover,rights,settings}.test.ts",
-  "services/materializer/test/{materialize-shards,shard-mover,shard-mover-corners}.test.ts",
+  "services/materializer/test/{giving-way,materialize-shards,shard-mover,shard-mover-corners}.test.ts",
   // The extension
   "regress/test/{backpressure,bulk-work,conflicts,crashed-locks,deadlocks,fuzz,long-stop,member-slots}.test.ts",
   "regress/test/{postgres-faults,postmaster-killed,read-ahead,recruit-time,replay-lag,resource-manager}.test.ts",

@@ -226,6 +226,7 @@ BEGIN
 		WHERE t.relation = ANY (scope) AND m.plan->'ranges'->'old' <> m.plan->'ranges'->'new' AND t.kind = 'sharded'
 			AND NOT EXISTS (SELECT FROM quorate.held h WHERE h.relation = t.relation)
 	LOOP
+		EXIT WHEN quorate.give_way();
 		RAISE object_in_use USING MESSAGE = format('cannot shard %s while a workflow changes the ranges of the shards', stranger),
 			HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
 	END LOOP;
@@ -273,6 +274,7 @@ DECLARE
 BEGIN
 	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation, h.places) AS now FROM quorate.held h LOOP
 		IF NOT r.premises <@ r.now THEN
+			EXIT WHEN quorate.give_way();
 			RAISE object_in_use
 			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
 				DETAIL = 'A workflow that converts columns also holds the functions, operators and collations that it needs.',

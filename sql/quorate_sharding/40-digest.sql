@@ -56,7 +56,11 @@ LANGUAGE SQL STABLE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off
 RETURN (SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM quorate.definitions() line);
 
+-- See extension/src/workflows/give_way.c.
+CREATE FUNCTION quorate.keep_growth_out() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_growth_out';
+
 -- Anybody may ask, so asking uses up nothing.
 CREATE FUNCTION quorate.lease_oids() RETURNS oid
 LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
+RETURN (SELECT coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid FROM quorate.keep_growth_out());

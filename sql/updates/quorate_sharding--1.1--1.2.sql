@@ -527,6 +527,135 @@ BEGIN
 END
 $$;
 
+/*
+ * Automatic resharding gives way to schema changes: see extension/src/workflows/give_way.c.
+ */
+
+-- The moves that a client's transaction has ended.  The workflow learns from this row which side stays.
+CREATE TABLE quorate.ended_moves (
+	id text PRIMARY KEY,
+	shards text[] NOT NULL,
+	side text NOT NULL,
+	since bigint NOT NULL);
+
+-- Ends the session that begins an automatic move, or adds a shard for one.  Nobody else asks for that lock.
+CREATE FUNCTION quorate.interrupt_growth() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 SET client_min_messages = error
+AS $$
+BEGIN
+	PERFORM pg_terminate_backend(l.pid) FROM pg_locks l JOIN pg_database d ON d.oid = l.database
+	WHERE d.datname = current_database() AND l.locktype = 'relation' AND l.relation = 'quorate.moves'::regclass AND l.mode = 'ExclusiveLock';
+	LOCK quorate.moves IN ROW SHARE MODE;
+END
+$$;
+
+-- A copy or a comparison may keep its locks for minutes.  A reshard is the only workflow that moves rows of its database.
+CREATE FUNCTION quorate.end_workflow_sessions() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = error
+AS $$
+BEGIN
+	PERFORM pg_stat_clear_snapshot();
+	PERFORM pg_terminate_backend(a.pid) FROM pg_stat_activity a
+	WHERE a.datname = current_database() AND a.usesysid = 10 AND a.application_name ^@ 'quorate materializer';
+END
+$$;
+
+-- Ends the automatic move, and returns whether there was one.  The client's lock_timeout is meant for the application's
+-- locks, and those aren't waited for here.  Autovacuum leaves a shadow after deadlock_timeout.
+CREATE FUNCTION quorate.give_way() RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 SET deadlock_timeout = '10ms' SET client_min_messages = warning
+AS $$
+DECLARE
+	move_id text := (SELECT m.id FROM quorate.moves m WHERE m.plan ? 'givesWay');
+BEGIN
+	-- The workflow's own checks of definitions come here, too, but no gateway has sent those.
+	IF move_id IS NULL OR NOT quorate.keep_growth_out() THEN
+		RETURN false;
+	END IF;
+	PERFORM quorate.end_workflow_sessions();
+	PERFORM FROM quorate.shard FOR NO KEY UPDATE;
+	INSERT INTO quorate.ended_moves
+	SELECT m.id, ARRAY(SELECT jsonb_array_elements_text(m.plan->'shards')), m.side, m.since FROM quorate.moves m WHERE m.id = move_id FOR UPDATE
+	ON CONFLICT DO NOTHING;
+	-- The workflow may have begun another turn meanwhile.  Its next one waits for the row that is now locked.
+	PERFORM quorate.end_workflow_sessions();
+
+	-- ALTER TABLE would lock these tables for the rest of the migration.  A writer that sees this late only logs too much.
+	UPDATE pg_index i SET indisreplident = true FROM quorate.held h, pg_class c
+	WHERE h.move = move_id AND i.indrelid = h.relation AND c.oid = i.indexrelid AND h.identity = format('USING INDEX %I', c.relname);
+	UPDATE pg_class c SET relreplident = CASE h.identity WHEN 'DEFAULT' THEN 'd' WHEN 'NOTHING' THEN 'n' ELSE 'i' END::"char"
+	FROM quorate.held h WHERE h.move = move_id AND c.oid = h.relation AND h.identity IS NOT NULL;
+	UPDATE quorate.held h SET identity = NULL WHERE h.move = move_id;
+
+	PERFORM quorate.end_move(move_id);
+	RETURN true;
+END
+$$;
+
+CREATE FUNCTION quorate.keep_growth_out() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_growth_out';
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT o.name, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM (
+			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
+			WHERE p.pronamespace = 'quorate'::regnamespace
+				AND p.proname IN ('interrupt_growth', 'end_workflow_sessions', 'give_way', 'keep_growth_out')
+			UNION ALL
+			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c WHERE c.oid = 'quorate.ended_moves'::regclass) o (name, rights),
+			aclexplode(o.rights) a
+		WHERE a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s FROM %s', r.name, r.grantee);
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.lease_oids() RETURNS oid
+LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURN (SELECT coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid FROM quorate.keep_growth_out());
+
+CREATE OR REPLACE FUNCTION quorate.check_resharded_tables(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	stranger regclass;
+BEGIN
+	FOR stranger IN
+		SELECT t.relation FROM quorate.moves m, quorate.tables t
+		WHERE t.relation = ANY (scope) AND m.plan->'ranges'->'old' <> m.plan->'ranges'->'new' AND t.kind = 'sharded'
+			AND NOT EXISTS (SELECT FROM quorate.held h WHERE h.relation = t.relation)
+	LOOP
+		EXIT WHEN quorate.give_way();
+		RAISE object_in_use USING MESSAGE = format('cannot shard %s while a workflow changes the ranges of the shards', stranger),
+			HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.check_premises() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation, h.places) AS now FROM quorate.held h LOOP
+		IF NOT r.premises <@ r.now THEN
+			EXIT WHEN quorate.give_way();
+			RAISE object_in_use
+			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
+				DETAIL = 'A workflow that converts columns also holds the functions, operators and collations that it needs.',
+				HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+		END IF;
+		UPDATE quorate.held h SET premises = r.now WHERE h.relation = r.relation AND NOT r.now <@ r.premises;
+	END LOOP;
+END
+$$;
+
 -- A move no longer reports the helpers and statement triggers that work on shards.
 CREATE FUNCTION quorate.may_fire_on_each(g pg_trigger) RETURNS boolean
 LANGUAGE SQL STABLE

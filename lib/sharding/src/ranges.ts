@@ -7,8 +7,13 @@ import { hashOfText } from "./key-values.ts";
 import { evenRanges, type KeyRange, type ShardName } from "./map.ts";
 
 export type Reshard =
-  /** Into equal parts, in this order. */
-  | { readonly action: "split"; readonly shard: ShardName; readonly into: readonly ShardName[] }
+  /** The parts have the order of `into`. `at` has the first hash of each part after the first; otherwise they are equal. */
+  | {
+      readonly action: "split";
+      readonly shard: ShardName;
+      readonly into: readonly ShardName[];
+      readonly at?: readonly number[] | undefined;
+    }
   | { readonly action: "merge"; readonly shards: readonly ShardName[]; readonly into: ShardName }
   /** Without `into`: over all shards but those of isolated keys. */
   | { readonly action: "balance"; readonly into?: readonly ShardName[] | undefined }
@@ -29,6 +34,9 @@ export const keyTypesSql = "select distinct key_type from quorate.tables where k
 
 /** A shard then has one range more, as many as quorate.set_ranges() takes. */
 const maxIsolated = 100;
+
+/** A narrower range would be taken for isolated keys, even if all of those were cut out of it. */
+export const minRangeWidth = (maxIsolated + 2) ** 2;
 
 /** `problem` says what to do instead. */
 export type Chosen = { readonly ranges: readonly KeyRange[] } | { readonly problem: string };
@@ -69,6 +77,10 @@ function layersOf(ranges: readonly KeyRange[]): Layers {
   };
 }
 
+/** The range that a split divides. A shard of isolated keys has none. */
+export const wholeSpanOf = (ranges: readonly KeyRange[], name: ShardName): Span | undefined =>
+  spanOf(layersOf(ranges).base, name);
+
 const ownerOf = (ranges: readonly KeyRange[], hash: KeyHash): ShardName =>
   (ranges.findLast(({ low }) => low <= hash) as KeyRange).shard;
 
@@ -84,8 +96,13 @@ function flattened({ base, isolated }: Layers): KeyRange[] {
 const overlap = (one: Span, other: Span): number =>
   Math.max(0, Math.min(one.high, other.high) - Math.max(one.low, other.low));
 
-/** Gives the ranges of `from`, which must be neighbours, to `into` in equal parts. */
-function divide(ranges: readonly KeyRange[], from: readonly ShardName[], into: readonly ShardName[]): Chosen {
+/** Gives the ranges of `from`, which must be neighbours, to `into`. Without `cuts` the parts are equal. */
+function divide(
+  ranges: readonly KeyRange[],
+  from: readonly ShardName[],
+  into: readonly ShardName[],
+  cuts?: readonly number[],
+): Chosen {
   const empty = from.find((name) => spanOf(ranges, name) === undefined);
   if (empty !== undefined) {
     return { problem: `${empty} has no range: see "quorate shard list"` };
@@ -106,7 +123,15 @@ function divide(ranges: readonly KeyRange[], from: readonly ShardName[], into: r
   if (width < into.length * (maxIsolated + 1)) {
     return { problem: `that range has too few hashes for ${into.length} parts: choose fewer` };
   }
-  const parts = into.map((shard, at) => ({ low: low + Math.floor((at * width) / into.length), shard }));
+  const lows = cuts ? [low, ...cuts] : into.map((_, at) => low + Math.floor((at * width) / into.length));
+  const isNarrow = (each: number, at: number): boolean =>
+    (lows[at + 1] ?? low + width) - each < minRangeWidth;
+  if (cuts !== undefined && (lows.length !== into.length || lows.some(isNarrow))) {
+    return {
+      problem: `the split points don't divide the range of ${from.join(", ")} into ${into.length} parts: start the split again`,
+    };
+  }
+  const parts = into.map((shard, at) => ({ low: lows[at] as number, shard }));
   return { ranges: ranges.toSpliced(first, from.length, ...parts) };
 }
 
@@ -226,7 +251,7 @@ function redivide(
       ? { ranges: balance(base, takers) }
       : owners.length === 0
         ? { ranges: base }
-        : divide(base, owners, takers);
+        : divide(base, owners, takers, spec.action === "split" ? spec.at : undefined);
   if ("problem" in chosen) {
     return chosen;
   }

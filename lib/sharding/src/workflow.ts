@@ -10,6 +10,8 @@ export type Serving = {
   readonly since: number;
   /** The other side gets no changes, so there is nothing to compare and no way back. */
   readonly isFinal?: true;
+  /** A schema change has removed the other side, so the workflow only has to clean up. */
+  readonly isOver?: true;
 };
 
 export const otherSide = (side: Side): Side => (side === "old" ? "new" : "old");
@@ -104,6 +106,9 @@ const wantedSide = { switch: "new", complete: "new", reverse: "old", cancel: "ol
 
 /** Only what `settle` has just said may decide which side is kept: the record may be older than a switch. */
 function afterSettle(before: WorkflowRecord, serving: Serving, order: Order | undefined): Next {
+  if (serving.isOver === true) {
+    return ending(before, serving.side);
+  }
   const isFilled = before.state === "following" || before.state === "switched";
   const record = isFilled ? { ...before, state: stateWhile(serving) } : before;
   const step = { kind: "open", serving } as const;
@@ -179,7 +184,7 @@ export function nextStep(
   }
   if (!("serving" in step)) {
     return step.kind === "cleanUp"
-      ? ended(record, step.keep)
+      ? ended(record, step.keep, order)
       : firstStep({ ...record, state: "copying" }, order);
   }
   const { serving } = step;
@@ -238,12 +243,14 @@ export function nextStep(
   }
 }
 
-function ended(record: WorkflowRecord, keep: Side): Next {
+/** If a schema change has ended the workflow, the order that stands may have asked for something else. */
+function ended(record: WorkflowRecord, keep: Side, order: Order | undefined): Next {
+  const done = order === undefined || (order.kind !== "compare" && wantedSide[order.kind] === keep);
   const state = keep === "old" ? "cancelled" : "complete";
   return {
     record: { ...record, state },
     step: { kind: "end" },
-    answer: { done: true, text: `it is ${state}` },
+    answer: { done, text: `it is ${state}` },
   };
 }
 

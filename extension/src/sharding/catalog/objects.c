@@ -31,6 +31,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "workflows/give_way.h"
 #include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
@@ -173,6 +174,7 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 {
 	Oid			relation = PG_GETARG_OID(0);
 
+	shard_make_way_for_table(relation);
 	shard_check_not_held(relation);
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);

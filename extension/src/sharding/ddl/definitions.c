@@ -61,6 +61,7 @@
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
+#include "workflows/give_way.h"
 #include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
@@ -797,6 +798,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	if (is_forwarded(&u) || is_called(&u))
 		return;
 	shard_check_scheduled_maintenance(node);
+	if (!shard_in_own_code && context != PROCESS_UTILITY_SUBCOMMAND)
+		shard_make_way_for(node, text, context == PROCESS_UTILITY_TOPLEVEL);
 	if (IsA(node, VacuumStmt))
 		u.pstmt = shard_analyze_without_own(pstmt, context == PROCESS_UTILITY_TOPLEVEL);
 	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))

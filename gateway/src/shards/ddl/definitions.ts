@@ -13,6 +13,7 @@ import type { Context, End } from "../execution/context.ts";
 import type { Instead, Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
 import { kindOf } from "../routing/statements.ts";
+import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { everywhere } from "../transactions/transactions.ts";
 import { existingIndex, onlyProgress, takeFinishSql } from "./indexes.ts";
 
@@ -22,7 +23,7 @@ import { existingIndex, onlyProgress, takeFinishSql } from "./indexes.ts";
  */
 const leaseSql =
   "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE " +
-  "(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(1903521650, 2)) END";
+  "(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(1903521650, 2)) END, quorate.map_version()";
 
 const unheard = (): void => {};
 
@@ -31,7 +32,14 @@ export async function leaseIds(
   { transactions, shardSessions }: Pick<Context, "shardSessions" | "transactions">,
   guards: Guards,
 ): Promise<Guards> {
-  const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
+  const { touched, marks } = await transactions.ensure();
+  const canRepeat = touched.size === 0 && !marks.has("defines") && !transactions.isInCall;
+  const home = await transactions.enter(shardSessions.home, guards, true);
+  const [[oid, version] = []] = await home.ask(leaseSql);
+  // If home refused the statement for a shard that has just been added, the transaction would lose its earlier work.
+  if (canRepeat && Number.parseInt(version ?? "", 10) > Number.parseInt(guards["quorate.map"] ?? "", 10)) {
+    throw new OtherShardsNow();
+  }
   return { ...guards, "quorate.next_oid": oid ?? "" };
 }
 

@@ -51,6 +51,8 @@ export type MovedTable = TableName & { readonly isLeaf: boolean } & Readonly<Rec
 export type Move = {
   readonly tables: readonly MovedTable[];
   readonly ranges: Readonly<Record<Side, readonly KeyRange[]>>;
+  /** A schema change ends this move, instead of being refused (giving-way.ts). */
+  readonly givesWay?: true;
 };
 
 /** A move, and the shards that it is made on. The first one is home. */

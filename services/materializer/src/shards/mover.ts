@@ -15,6 +15,7 @@ import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { Carrying } from "./carrying.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
+import { type EndedMove, endedMove, gaveWay, gaveWayNote } from "./giving-way.ts";
 import {
   changesRanges,
   fillsAnew,
@@ -83,6 +84,8 @@ class ShardMover implements Mover {
   readonly #planner: Planner;
   readonly #needsShards: boolean;
   readonly #carrying = new Carrying((shard) => this.#server(shard));
+  /** A schema change has ended the move on another shard than home. */
+  #hasEndedElsewhere = false;
 
   constructor(around: Surroundings, database: string, planner: Planner, { needsShards }: Needs) {
     this.#needsShards = needsShards;
@@ -119,6 +122,14 @@ class ShardMover implements Mover {
     return this.#atHome(turn, async (home) =>
       (await hasShadows(home)) ? this.#storedMove(home) : undefined,
     ).catch(unlessNoDatabase);
+  }
+
+  /** A move that has given way still has its slots, and perhaps shadows on some shards. */
+  async #remains(turn: Turn): Promise<PlannedMove | EndedMove | undefined> {
+    return (
+      (await this.#moveIfAny(turn)) ??
+      this.#atHome(turn, (home) => endedMove(home, this.#around.id)).catch(unlessNoDatabase)
+    );
   }
 
   async #move(turn: Turn): Promise<PlannedMove> {
@@ -176,11 +187,17 @@ class ShardMover implements Mover {
         );
       }
       return this.#change(home, turn, async () => {
+        if (await endedMove(home, this.#around.id)) {
+          return undefined;
+        }
         const planned = (await this.#storedMove(home)) ?? (await this.#plan(home, turn));
         await makeShadows(home, planned, planned.shards[0] as ShardName, turn.number);
         return planned;
       });
     });
+    if (move === undefined) {
+      return;
+    }
     await this.#onEach(move.shards.slice(1), turn, (session, shard) =>
       this.#change(session, turn, () => makeShadows(session, move, shard, turn.number)),
     );
@@ -222,10 +239,12 @@ class ShardMover implements Mover {
         "update quorate.moves set turn = $2 where id = $1 and turn <= $2 returning side, since::float8",
         [this.#around.id, turn.number],
       );
-      if (rows[0] === undefined) {
+      const found = rows[0] ?? (await endedMove(home, this.#around.id));
+      if (found === undefined) {
         throw turnOver(turn);
       }
-      return rows[0];
+      const isOver = rows[0] === undefined || this.#hasEndedElsewhere;
+      return { side: found.side, since: found.since, ...(isOver && { isOver }) };
     });
   }
 
@@ -237,6 +256,10 @@ class ShardMover implements Mover {
       this.#onEach(shards.slice(1), turn, async (session) => {
         await endEarlierSwitches(session, id, turn);
         await resolveEarlierSwitches(session, home, id, serving, turn);
+        if (await endedMove(session, id)) {
+          this.#hasEndedElsewhere = true;
+          throw gaveWay();
+        }
       }),
     );
   }
@@ -351,12 +374,13 @@ class ShardMover implements Mover {
   }
 
   async sources(turn: Turn): Promise<readonly Server[]> {
-    return (await this.#moveIfAny(turn))?.shards.map((shard) => this.#server(shard)) ?? [];
+    return (await this.#remains(turn))?.shards.map((shard) => this.#server(shard)) ?? [];
   }
 
   /** The tables have the side that is kept. Home comes last, because it has the list of shards. */
   async cleanUp(_keep: Side, _force: boolean, turn: Turn): Promise<readonly string[]> {
-    const { id = "", shards = [] } = (await this.#moveIfAny(turn)) ?? {};
+    const remains = await this.#remains(turn);
+    const { id = "", shards = [] } = remains ?? {};
     for (const some of [shards.slice(1), shards.slice(0, 1)]) {
       await this.#onEach(some, turn, async (session) => {
         for (const table of await tablesAround(session, id)) {
@@ -368,7 +392,7 @@ class ShardMover implements Mover {
       });
     }
     await (this.#needsShards || this.#removeShadows(turn));
-    return [];
+    return this.#hasEndedElsewhere || (remains !== undefined && "side" in remains) ? [gaveWayNote] : [];
   }
 
   /** A database without shards is then as it was. */

@@ -1,4 +1,5 @@
 /** The workflow "reshard": all sharded tables of a database keep their keys, and the shards get other ranges (docs/resharding.md). */
+import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
 import { chooseRanges, soleShard } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
 import { materializerErrors } from "../error-codes.ts";
@@ -13,8 +14,16 @@ const despite = names.optional();
 
 const specSchema = z.strictObject({
   database: z.string(),
+  /** Automatic growth sets it. */
+  givesWay: z.literal(true).optional(),
   change: z.discriminatedUnion("action", [
-    z.strictObject({ action: z.literal("split"), shard: z.string(), into: names, despite }),
+    z.strictObject({
+      action: z.literal("split"),
+      shard: z.string(),
+      into: names,
+      at: z.array(z.int()).optional(),
+      despite,
+    }),
     z.strictObject({ action: z.literal("merge"), shards: names, into: z.string(), despite }),
     z.strictObject({ action: z.literal("balance"), into: names.optional(), despite }),
     z.strictObject({
@@ -28,8 +37,9 @@ const specSchema = z.strictObject({
 });
 
 export function reshardMover(spec: unknown, surroundings: Surroundings): Mover {
-  const { database, change } = specSchema.parse(spec);
+  const { database, change, givesWay } = specSchema.parse(spec);
   return shardMover(surroundings, database, async (home) => {
+    await (givesWay && home.query(giveWaySql));
     const before = await rangesOf(home);
     const chosen = chooseRanges(before, await shardsOf(home), change, await keyTypesOf(home));
     if ("problem" in chosen) {
@@ -45,6 +55,6 @@ export function reshardMover(spec: unknown, surroundings: Surroundings): Mover {
     const tables = (await tablesOf(home))
       .filter(({ place }) => place.kind === "sharded")
       .map(({ place, ...table }) => ({ ...table, old: place, new: place }));
-    return { tables, ranges: { old: before, new: chosen.ranges } };
+    return { tables, ranges: { old: before, new: chosen.ranges }, ...(givesWay && { givesWay }) };
   });
 }

@@ -1,4 +1,5 @@
 /** One shard's part of a move: the shadows of its tables, a ledger and publications. */
+import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
@@ -94,6 +95,7 @@ export async function makeShadows(
   turn: number,
 ): Promise<void> {
   const { id } = move;
+  await (move.givesWay && session.query(giveWaySql));
   const { rowCount } = await session.query(
     "insert into quorate.moves (id, plan, turn) values ($1, $2, $3) on conflict do nothing",
     [id, JSON.stringify(move), turn],

@@ -11,6 +11,7 @@ import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
 import { clockOf, commitOverShards, finish } from "./commit.ts";
+import { checkNoneEnded } from "./giving-way.ts";
 import { changesRanges, isPlain, type PlannedMove, shadowOf, sides } from "./move.ts";
 import { pauseGateways } from "./pause.ts";
 import { lockPlainTables } from "./plain.ts";
@@ -127,6 +128,7 @@ export async function decideSwitch(
     await home.query("commit");
     return;
   }
+  await checkNoneEnded(sessions, move);
   await shareAwaitedParents(sessions);
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
   // Each definition has been checked against the places that a reshard keeps.

@@ -1,0 +1,127 @@
+/** A schema change ends an automatic reshard, where any other reshard refuses it. */
+import { codeOf } from "@quorate/common";
+import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
+import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+import tap, { type Test, test } from "tap";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
+import { moversOn, Workbench } from "./lib/workbench.ts";
+
+const shards = await startLogicalShards(tap, 2);
+const [app, other] = [await shards.client(), await shards.client()];
+const bench = await Workbench.open(tap, shards.servers[0] as RawServer, { moverOf: moversOn(shards.shard) });
+const outcomeOf = (sql: string) => app.query(sql).then(() => "ok", codeOf);
+const moves = () => shards.onEach("select count(*)::int from quorate.moves");
+const patiently = { mostPauseMs: 9_000 };
+
+await app.query(`create type mood as enum ('sad'); create table versions (version int);
+  create table orders (tenant int, id int, mood mood, primary key (tenant, id)); create index by_id on orders (id);
+  create table notes (id int primary key, tenant int); create table empty (tenant int);
+  select quorate.shard_table('orders', 'tenant'), quorate.shard_table('notes', 'tenant'), quorate.shard_table('empty', 'tenant')`);
+await app.query("insert into orders select n, n from generate_series(1, 100) n");
+
+const merge = { action: "merge", shards: ["s1", "s2"], into: "s1" };
+const split = { action: "split", shard: "s1", into: ["s1", "s2"], at: [2 ** 30] };
+
+async function start(change: object, givesWay = true): Promise<void> {
+  await bench.start("grow", "reshard", { database: "app", change, ...(givesWay && { givesWay }) });
+  await bench.untilFollowing("grow");
+}
+
+async function checkEnd(t: Test, state: string): Promise<void> {
+  const seen = await bench.until("grow", "to end", (each) => /^(complete|cancelled)$/.test(each["state"]));
+  t.match(seen, { state, notes: [/A schema change/] });
+  const leftSql = `select ((select count(*) from pg_replication_slots where slot_type = 'logical') + (select count(*) from pg_publication)
+    + (select count(*) from pg_class where relname ~ '^(shadow|ledger)_' or relreplident = 'f')
+    + (select count(*) from orders where not quorate.is_here(tenant)))::int`;
+  t.same(await shards.onEach(leftSql), [0, 0], "nothing is left behind");
+  t.equal(await firstValue(app, "select count(*)::int from orders"), 100);
+}
+
+const conflicts = [
+  "alter table orders add note text",
+  "create index on orders (mood)",
+  "create table lines (tenant int, id int, foreign key (tenant, id) references orders)",
+  "set local quorate.shard_by = tenant; create table fresh (tenant int)",
+  "select quorate.reference_table('empty')",
+  "alter type mood rename value 'sad' to 'blue'",
+  "drop type mood cascade",
+  "truncate empty",
+  "drop table empty",
+  "do $$ begin alter table orders rename id to number; end $$",
+];
+
+test("control: a manual reshard refuses schema changes", async (t) => {
+  await start(merge, false);
+  for (const sql of conflicts) {
+    // The cascade reaches a shadow table first.
+    t.equal(await outcomeOf(sql), sql.endsWith("cascade") ? "42501" : "55006", sql);
+  }
+  await bench.order("grow", "switch", patiently);
+  await bench.order("grow", "complete");
+});
+
+test("an automatic one outlasts unrelated changes, and those that roll back", async (t) => {
+  await start(split);
+  await app.query(`create table if not exists orders (tenant int); create index if not exists by_id on orders (id);
+    create table unrelated (id int primary key); alter table unrelated add name text; truncate unrelated;
+    create view recent as select * from versions; grant select on orders to public; comment on table orders is 'all'`);
+  for (const sql of conflicts) {
+    t.equal(await outcomeOf(`begin; ${sql}`), "ok", sql);
+    await app.query("rollback");
+  }
+  t.same(await moves(), [1, 1]);
+});
+
+test("a migration that has done other work cancels it, and locks only its own tables", async (t) => {
+  await other.query("begin; select from notes");
+  await app.query("begin; insert into versions values (1); update orders set mood = 'sad'");
+  await app.query("alter table orders add note text");
+  await app.query("commit");
+  await other.query("commit");
+  await checkEnd(t, "cancelled");
+});
+
+test("so do statements that run outside of transactions", async (t) => {
+  for (const sql of [
+    "drop index concurrently by_id",
+    "create index concurrently on orders (note)",
+    "vacuum full orders",
+  ]) {
+    await start(split);
+    t.equal(await outcomeOf(sql), "ok", sql);
+    await checkEnd(t, "cancelled");
+  }
+});
+
+test("a statement that reaches only another shard than home cancels it, too", async (t) => {
+  await start(split);
+  const direct = await shards.direct("s2");
+  await direct.query("set quorate.everywhere = on");
+  await direct.query("vacuum full orders");
+  await checkEnd(t, "cancelled");
+});
+
+test("after the switch a migration completes it, even while the runner is away", async (t) => {
+  await start(split);
+  await bench.order("grow", "switch", patiently);
+  bench.kill();
+  await app.query("alter table orders drop note");
+  bench.restart();
+  await checkEnd(t, "complete");
+  t.same(await shards.onEach("select low::float8 from quorate.shard"), [0, 2 ** 30]);
+});
+
+test("a migration ends the session that adds a shard, instead of waiting for it", async (t) => {
+  const adding = (await shards.direct("s1")).on("error", () => undefined);
+  await adding.query(`begin; ${giveWaySql}; select quorate.add_shard('s3', '3')`);
+  t.equal(await outcomeOf("set local lock_timeout = '5s'; alter table orders add late int"), "ok");
+  await t.rejects(adding.query("commit"));
+});
+
+test("a migration keeps its earlier work if the shards change before its first definition", async (t) => {
+  await app.query("begin; insert into versions values (2)");
+  await shards.onEach("select quorate.raise_alike_version(), quorate.announce_map()");
+  t.equal(await outcomeOf("alter table orders add later int"), "ok");
+  await app.query("commit");
+  t.equal(await firstValue(app, "select max(version) from versions"), 2);
+});
