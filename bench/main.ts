@@ -12,6 +12,7 @@ const benchmarks = new Map([
   ["fleet", "one gateway with many tenants, beside PgBouncer"],
   ["fleet-orchestrator", "one orchestrator with many clusters"],
   ["gateway", "the gateway's memory and unusual loads, beside PgBouncer"],
+  ["growth", "unattended growth from one shard to four, under load, kills and migrations"],
   ["idle", "what an idle node costs"],
   ["insight", "memory, disk and the commands of diagnosis with 10,000 tables"],
   ["large-texts", "large statements, and another client's wait beside them"],

@@ -50,6 +50,8 @@ export const rosterSchema = z.object({
   zones: z.array(z.string()),
   major: z.int(),
   lastShard: z.int(),
+  /** The number of shards that automatic growth has asked for, for as long as the spec has fewer. */
+  grownTo: z.int().optional(),
   shards: z.array(shardSchema),
   /** Gateways run only from when a commit gets all the copies that were asked for. */
   isOpen: z.boolean(),
@@ -65,6 +67,8 @@ export type RosterNode = z.infer<typeof nodeSchema>;
 
 export const hasPod = ({ stage }: RosterNode): boolean => stage === "member" || stage === "leaving";
 export const runs = ({ stage }: Shard): boolean => stage === "founded" || stage === "joined";
+
+export const shardCountOf = ({ spec, grownTo = 0 }: Roster): number => Math.max(spec.shards ?? 1, grownTo);
 
 /** Its home began as a cluster without shards. */
 export const hasGrown = ({ spec, shards: [home] }: Roster): boolean =>

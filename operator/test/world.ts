@@ -108,6 +108,7 @@ export class World {
   failing = "nothing";
   jobs: JobStatus[] = [];
   isSuspended = false;
+  wantedShards: number | undefined;
   /** The Cluster's spec, while a part of it waits or may have to. */
   #given: Record<string, unknown> | undefined;
   #waits: readonly string[] = [];
@@ -221,6 +222,7 @@ export class World {
       formerIds: [],
       isSettingUnfinished: cohort.isSettingUnfinished === true,
       jobs: this.jobs,
+      wantedShards: this.wantedShards,
     };
   }
 
@@ -382,6 +384,8 @@ export class World {
         this.#hasBackupSecret = false;
       } else if (event === "the cluster is suspended") {
         this.isSuspended = true;
+      } else if (first === "growth") {
+        this.wantedShards = Number(rest[0]) || undefined;
       } else if (first === "job") {
         this.jobs = [{ ...restartJob, state: second as JobStatus["state"] }];
       } else if (first === "service") {

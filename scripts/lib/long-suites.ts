@@ -479,6 +479,13 @@ export const longSuites: readonly FileSuite[] = [
     files: ["tests/shards/lasting-rules.ts"],
   },
   {
+    name: "shards-growth",
+    what: "a database that grows by itself from one shard to four, under load, leader kills and migrations",
+    needs: clusters,
+    files: ["tests/long/automatic-growth.ts", "tests/long/growth-on-machines.ts"],
+    timeoutMinutes: 30,
+  },
+  {
     name: "shards-unattended",
     what: "restore points of shards under failures, and a restore when all is lost",
     needs: clusters,

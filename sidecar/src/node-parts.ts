@@ -38,6 +38,7 @@ import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
 import { RemovalWatch } from "./recovery/removal-watch.ts";
 import { copiesSlots } from "./settings.ts";
+import { GrowthService } from "./shards/growth-service.ts";
 import { ShardRole } from "./shards/shard-role.ts";
 import { SidecarNode } from "./sidecar-node.ts";
 import { SuspendQueries } from "./sleep/suspend-queries.ts";
@@ -120,6 +121,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
   const secrets = new NodeSecrets({ config, paths, owner, node, recordStore });
   const backupSettings = new SettingsFollower({ file, config, recordStore, backup, status, restart });
   const jobs = new JobService({ config, recordStore, status, isHeld: isUpgrading, registry, logger });
+  const growth = new GrowthService({ config, recordStore, status, registry, logger });
   const membership: Membership = new Membership({
     config,
     paths,
@@ -180,6 +182,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     materializer,
     extensions,
     jobs,
+    growth,
     pooler,
     backup && backupPart(backup, node),
   );
@@ -189,7 +192,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     return list.end("abandon");
   });
   const served = { shards, twin, pooler, secrets, backupSettings, jobs, membership, history, inspector };
-  return { ...core, ...served, materializer, extensions, slots, suspender, connections, registry, list };
+  const workers = { growth, materializer, extensions };
+  return { ...core, ...served, ...workers, slots, suspender, connections, registry, list };
 }
 
 /** Loads the node, the cluster's record, and the parts that contribute to the node's status. */

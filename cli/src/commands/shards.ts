@@ -1,6 +1,7 @@
 /** The commands that change which shards there are, and their ranges. */
 
-import { type Command, InvalidArgumentError } from "commander";
+import { type Command, InvalidArgumentError, Option } from "commander";
+import { addGrowth } from "./growth.ts";
 import {
   commandGroup,
   jsonOption,
@@ -38,7 +39,7 @@ function addResharding(program: Command): void {
     program,
     "reshard",
     "change which keys each shard holds, while the shards stay in use",
-    "quorate reshard balance --dry-run",
+    "quorate reshard split s2 --into s2,s5 --by size --dry-run",
   );
   const change = (name: string, summary: string, example: string): Command =>
     withSkipCheck(allShardsCommand(reshard, name, summary, `quorate reshard ${name} ${example}`))
@@ -48,12 +49,23 @@ function addResharding(program: Command): void {
       .option("--no-wait", "return as soon as the workflow has started, instead of showing its progress")
       .addOption(jsonOption());
 
-  change("split", "split a shard's key range into equal parts", "s2 --into s2,s5")
+  addGrowth(reshard);
+  change(
+    "split",
+    "split a shard's key range into parts of equal width, size or load",
+    "s2 --into s2,s5 --by size",
+  )
     .argument("<shard>", "the name of the shard")
     .requiredOption(
       "--into <shards>",
       "one shard for each part, separated by commas; shards that don't exist are added",
       names,
+    )
+    .addOption(
+      new Option(
+        "--by <measure>",
+        "what the parts get equal shares of: the range of hashes, or the measured size or load (default: range)",
+      ).choices(["range", "size", "load"]),
     )
     .action(actionFor("reshard split", "from"));
   change("merge", "merge adjacent key ranges, or isolated keys, onto one shard", "s2,s5 --into s2")

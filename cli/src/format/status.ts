@@ -1,5 +1,6 @@
 /** The readable output of quorate status. */
 import { isDown } from "@quorate/control/deployment/observe.ts";
+import { growthLines } from "@quorate/control/internal/growth-view.ts";
 import { runningJobLines, workflowLines } from "@quorate/control/jobs/view.ts";
 import type { Result } from "@quorate/control/operations/index.ts";
 import { shellWord } from "@quorate/control/report.ts";
@@ -24,6 +25,7 @@ export async function formatStatus(status: Status, { dir }: Found): Promise<stri
             inDoubt: picture.inDoubt,
             jobs: picture.jobs,
             workflows: picture.workflows,
+            growth: picture.growth,
             warnings: picture.warnings,
             restorePoint,
           })),
@@ -39,6 +41,7 @@ export async function formatStatus(status: Status, { dir }: Found): Promise<stri
     ...versionLines(described),
     ...runningJobLines(status.jobs),
     ...workflowLines(status.workflows),
+    ...growthLines(status.growth),
     ...status.warnings,
   ]
     .join("\n")

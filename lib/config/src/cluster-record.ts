@@ -5,6 +5,7 @@
 
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
+import { recordedGrowthSchema } from "./growth.ts";
 import { jobSchema } from "./jobs.ts";
 import { leadershipSchema, replayDelaysSchema } from "./leadership.ts";
 import { loginSettingsSchema } from "./logins-config.ts";
@@ -120,6 +121,8 @@ export const clusterRecordSchema = z.looseObject({
   shards: joinedShardsSchema.optional(),
   /** Absent: the cluster is no shard, or was made as one by files. */
   topology: topologySchema.optional(),
+  /** Only at home. Settings that can't be read must not cost the rest of the record. */
+  growth: recordedGrowthSchema.optional().catch(undefined),
   restore: pendingRestoreSchema.optional(),
   sleep: sleepSettingsSchema.optional(),
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */

@@ -12,6 +12,7 @@ import {
   sleepSettingsSchema,
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
+import { growthReportSchema } from "@quorate/config/internal/growth.ts";
 import { importReportSchema, importSpecSchema } from "@quorate/config/internal/import-spec.ts";
 import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
 import { joinSpecSchema, welcomeSchema } from "@quorate/config/joining.ts";
@@ -84,6 +85,10 @@ const description = z.object({
   jobs: jobsViewSchema.optional().catch(undefined),
   /** On the leader: the workflows that are under way. Their problems may quote rows, so only `workflow show` tells them. */
   workflows: z.array(z.object({ name: z.string(), state: z.string(), hasProblem: z.boolean() })).optional(),
+  /** On the leader of home, unless automatic growth is off. */
+  growth: growthReportSchema.optional().catch(undefined),
+  /** Its release has automatic growth and splits by weight. */
+  knowsGrowth: z.boolean().optional(),
   /** What its `shardsFile` lists, or else its record, if that has several. */
   shards: shardListSchema.optional(),
   /** Its release can become a shard while it runs. */
@@ -376,6 +381,7 @@ export type Description = ReplyOf<"describe">;
 export const observingOperations: ReadonlySet<string> = new Set<Operation>([
   "gateways",
   "askGateway",
+  "reportGrowth",
   "usage",
   "activity",
   "relations",

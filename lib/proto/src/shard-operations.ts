@@ -1,6 +1,12 @@
 /** The operations that change which shards there are. All are for a leader. They are rows of operations.ts. */
 import { clusterRecordSchema, joinedShardsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema } from "@quorate/config/config-file.ts";
+import {
+  growthMemorySchema,
+  growthReportSchema,
+  growthSettingsSchema,
+  recordedGrowthSchema,
+} from "@quorate/config/internal/growth.ts";
 import { isNumbered, topologySchema } from "@quorate/config/topology.ts";
 import { z } from "zod";
 
@@ -21,6 +27,13 @@ export const shardOperations = {
   ],
   /** At home: a shard that is no member leaves the topology. */
   dropShard: [z.object({ name: labelSchema }), nothing],
+  /** At home: the settings of automatic growth. */
+  putGrowth: [recordedGrowthSchema.pick({ settings: true, runBy: true }), nothing],
+  /** At home: a decision of the growth controller. It is refused if `settings` are no longer those of the record. */
+  reportGrowth: [
+    z.object({ settings: growthSettingsSchema, memory: growthMemorySchema, report: growthReportSchema }),
+    nothing,
+  ],
   /** At home, if the members are still `from`. */
   putShards: [z.object({ from: joinedShardsSchema.optional(), to: joinedShardsSchema }), nothing],
 } as const;

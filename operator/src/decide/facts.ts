@@ -47,6 +47,8 @@ export type LeaderFacts = {
   readonly settings: Settings;
   readonly preference: RecordedPreference;
   readonly isSettingUnfinished: boolean;
+  /** At home, while automatic growth waits for a shard: how many it wants in all. */
+  readonly wantedShards?: number | undefined;
   readonly jobs: readonly JobStatus[];
 };
 

@@ -1,9 +1,11 @@
 /** What `kubectl get clusters` shows. */
+
 import type { V1Deployment, V2HorizontalPodAutoscaler } from "@kubernetes/client-node";
 import { jobWarnings } from "@quorate/control/jobs/view.ts";
 import { alarmsOn, isLeaderUnknown, localHint } from "@quorate/control/status/advice.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { refusesWrites } from "@quorate/proto/internal/disk-report.ts";
+import { shardCountOf } from "../roster.ts";
 import { type Facts, factsOf, isWell, lateLeaderText } from "./facts.ts";
 import { spareNodes } from "./pods.ts";
 import { asIfAwake } from "./sleep.ts";
@@ -192,7 +194,7 @@ function columnsOf(
     leader: pictures
       .map(({ leader, cluster }) => leader ?? (facts.sleepers?.has(cluster) ? "suspended" : "none"))
       .join(),
-    nodes: `${writes === "unknown" ? "?" : well.length}/${spec.nodes * (spec.shards ?? 1)}`,
+    nodes: `${writes === "unknown" ? "?" : well.length}/${spec.nodes * shardCountOf(facts.roster)}`,
     gateways: `${gateways?.status?.readyReplicas ?? 0}/${gateways?.spec?.replicas ?? spec.gateways.replicas}`,
     ...(lastBackup && { lastBackup }),
   };

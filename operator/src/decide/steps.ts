@@ -2,9 +2,20 @@
  * All that could be done next, the most urgent first. The operator takes one step, and looks again. It passes over a
  * step that has just failed, so a wrong setting never holds up a repair. So each step must be safe by itself.
  */
+
 import { isDeepStrictEqual } from "node:util";
+import { maxShards } from "@quorate/config/topology.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { backupPrint, hasGrown, runs, type Shard, withDone, withoutDone, withShard } from "../roster.ts";
+import {
+  backupPrint,
+  hasGrown,
+  runs,
+  type Shard,
+  shardCountOf,
+  withDone,
+  withoutDone,
+  withShard,
+} from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
 import { addingExtensions, removingExtensions } from "./extensions.ts";
 import {
@@ -112,11 +123,31 @@ function* beforeHomeRestarts(facts: Facts): Steps {
   }
 }
 
+/** The roster keeps the number, so that the new shards stay when growth is switched off or home has no leader. */
+function* automaticGrowth({ roster, leaders }: Facts, shards: readonly Shard[]): Steps {
+  const { spec, grownTo } = roster;
+  const wanted = leaders.get(shards[0]?.name ?? "")?.wantedShards;
+  const next = shardCountOf(roster) + 1;
+  if (spec.shards !== undefined && wanted === next && next <= maxShards) {
+    yield {
+      reason: "Growing",
+      text: `Automatic growth asks for ${wanted} shards`,
+      note: (before) => ({ ...before, grownTo: wanted }),
+    };
+  } else if (grownTo !== undefined && grownTo <= (spec.shards ?? 1)) {
+    yield {
+      reason: "Growing",
+      text: "The spec now counts the shards that automatic growth has added",
+      note: ({ grownTo: _, ...rest }) => rest,
+    };
+  }
+}
+
 function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
   const { spec, lastShard } = facts.roster;
   const last = shards.at(-1);
   const fresh = shards.filter(({ stage }) => stage !== "joined");
-  if (last === undefined || shards.length < (spec.shards ?? 1)) {
+  if (last === undefined || shards.length < shardCountOf(facts.roster)) {
     const home = spec.shards === undefined ? facts.name : lastShard === 0 ? spec.restore?.home : undefined;
     const restored = home === undefined ? restoredNumbers(spec).find((each) => each > lastShard) : undefined;
     const number = restored ?? lastShard + 1;
@@ -127,7 +158,7 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
       text: `Making ${name}`,
       note: (roster) => ({ ...roster, lastShard: number, shards: [...roster.shards, shard] }),
     };
-  } else if (shards.length > (spec.shards ?? 1)) {
+  } else if (shards.length > shardCountOf(facts.roster)) {
     const gone = { stage: "gone" } as const;
     yield {
       reason: "RemovingShard",
@@ -318,6 +349,7 @@ function* whileAwake(facts: Facts): Steps {
   for (const shard of shards) {
     yield* ofShard(facts, shard);
   }
+  yield* automaticGrowth(facts, shards);
   yield* shardCount(facts, shards);
   const joined = shards.filter(({ stage }) => stage === "joined");
   const areLed = joined.length > 0 && joined.every(({ name }) => leaders.has(name));

@@ -125,6 +125,7 @@ function recordedFacts(own: Description, ruleset: Ruleset): Omit<LeaderFacts, "i
     settings,
     preference: leadership ?? {},
     isSettingUnfinished: previousSettings !== null,
+    wantedShards: own.record.growth?.memory.wantedShards,
     jobs: jobStatuses(presentJobs([own])),
   };
 }

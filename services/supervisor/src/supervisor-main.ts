@@ -27,6 +27,7 @@ import { commandLine, livePid } from "@quorate/control/providers/local/processes
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { connectSidecar } from "@quorate/proto";
+import { watchGrowth } from "./growth-watch.ts";
 import { watchJobs } from "./job-watch.ts";
 
 reportByDefault(linesTo(console));
@@ -331,7 +332,7 @@ async function main(): Promise<void> {
     (error) => log.warn({ err: error }, "a log can't be rotated"),
   );
   await supervisor.start();
-  await watchJobs(values.dir, log, ending.signal);
+  await Promise.all([watchJobs(values.dir, log, ending.signal), watchGrowth(values.dir, log, ending.signal)]);
 }
 
 main().catch((error: unknown) => {

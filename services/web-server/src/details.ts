@@ -5,6 +5,7 @@ import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sq
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
 import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
+import { growthOf } from "@quorate/control/internal/growth-view.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
@@ -113,6 +114,7 @@ export async function detailsOf(cluster: Shard, picture: ClusterPicture): Promis
       decisions: decisions.map(({ kind, row, reason }) => ({ kind, row, reason })),
     })),
     workflows,
+    growth: growthOf(described),
     jobs: jobStatuses(presentJobs(described)).map(jobOfCluster),
   };
 }

@@ -99,6 +99,8 @@ export type ShardDetails = {
   }[];
   /** Only the first shard has them. Null: its leader doesn't say. */
   readonly workflows: readonly WorkflowView[] | null;
+  /** What automatic growth plans, and why. Only the first shard has it, and only unless that is off. */
+  readonly growth?: { readonly state: string; readonly text: string } | undefined;
   /** Without their lines. */
   readonly jobs?: readonly Job[];
 };

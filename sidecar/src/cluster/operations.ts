@@ -45,6 +45,7 @@ import type { Materializer } from "../materializer/materializer.ts";
 import { socketWarnings } from "../pooler/local-socket.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
+import type { GrowthService } from "../shards/growth-service.ts";
 import type { ShardRole } from "../shards/shard-role.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Suspender } from "../sleep/suspender.ts";
@@ -74,6 +75,7 @@ export type OperationParts = {
   readonly inPlace: Participant;
   readonly inspector: Inspector;
   readonly jobs: JobService;
+  readonly growth: GrowthService;
   readonly history: Pick<NodeHistory, "handlers">;
   readonly secrets: NodeSecrets;
   readonly backupSettings: SettingsFollower;
@@ -112,6 +114,7 @@ function describer({
   twin,
   extensions,
   jobs,
+  growth,
   materializer,
   shards,
   gatewayWarnings,
@@ -194,6 +197,8 @@ function describer({
       record: recordStore.record,
       jobs: jobs.describe(),
       workflows,
+      growth: growth.report,
+      knowsGrowth: true,
       followsTopology: true,
       gatewayServesShards: pooler?.servesShards,
     };
@@ -379,6 +384,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
     tryLogins: tryLoginService,
     ...parts.inspector.handlers,
     ...parts.jobs.handlers,
+    ...parts.growth.handlers,
     ...parts.history.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),

@@ -384,6 +384,16 @@ groups:
           action: Run "quorate job list". Repeat the command, or run "quorate job cancel".
           runbook: docs/runbooks.md#quoratejobstopped
 
+      - alert: QuorateGrowthNeedsAttention
+        expr: max by (cluster) (quorate_growth_state{state="attention"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Automatic growth of {{ $labels.cluster }} can't take its next step without you."
+          action: Run "quorate reshard auto". It says what is planned, why, and what is missing.
+          runbook: docs/runbooks.md#quorategrowthneedsattention
+
       - alert: QuorateRestorePointOld
         expr: max by (cluster) (quorate_restore_point_age_seconds) > 300
         for: 2m

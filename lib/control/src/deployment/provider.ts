@@ -29,6 +29,8 @@ export interface Provider {
   logOf(shard: Shard, part: NodeLog | ProcessLog, id: string): LogLocation | undefined;
   /** Present if the command itself creates and stops shards. Otherwise their machines join with tokens. */
   shardFactory?(home: Deployment): Promise<ShardFactory>;
+  /** True if the provider adds a shard by itself when the record says that automatic growth wants one. */
+  readonly suppliesShards?: true;
   /** The directory for the requests of unfinished jobs. Without one, the shard's leader continues them. */
   jobsDir?(shard: Shard): string;
   /** Present if the orchestrators serve many clusters, so that the shard doesn't list them. */

@@ -1,4 +1,5 @@
 /** Operations that change which shards there are, and their ranges. */
+import { growthSettingsSchema } from "@quorate/config/internal/growth.ts";
 import { z } from "zod";
 import { bad } from "../error-codes.ts";
 import { done } from "../report.ts";
@@ -86,9 +87,16 @@ export const rows = {
       return done();
     },
   }),
+  "reshard auto": row({
+    scope: "all",
+    input: { ...growthSettingsSchema.partial().shape, acceptLimits: flag },
+    requires: [standalone(), { capability: "shardable", instead: "with shards" }],
+    run: async (home, { acceptLimits = false, ...changes }) =>
+      (await import("../growth/configure.ts")).configureGrowth(home, changes, { acceptLimits }),
+  }),
   "reshard split": row({
     scope: "all",
-    input: { ...start, from: name, into: names },
+    input: { ...start, from: name, into: names, by: z.enum(["range", "size", "load"]).exactOptional() },
     requires,
     run: async (home, { from, into, ...input }) =>
       (await ranges()).reshard(home, { action: "split", shard: from, into }, input),

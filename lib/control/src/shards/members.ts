@@ -5,6 +5,7 @@
 
 import { codeOf, poll, sleep } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
 import { evenRanges, referenceLockSql } from "@quorate/sharding/map.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
@@ -21,6 +22,8 @@ export type Members = {
   readonly leaderOf: (shard: string) => Promise<LocalServer>;
   readonly binDir: string;
   readonly say: (line: string) => void;
+  /** Automatic growth has asked for a shard. A schema change then makes `enlist` fail, instead of waiting for it. */
+  readonly givesWay?: boolean;
 };
 
 /** Home's open transaction in a sharded database. No definition changes there meanwhile. */
@@ -41,7 +44,9 @@ async function withHeld(
       const all: Held[] = [];
       for (const database of await databasesOf(members.home)) {
         const home = await sessions.open(members.home, database);
-        await home.query("begin; select from quorate.shard for no key update");
+        await home.query(
+          `begin; ${members.givesWay ? giveWaySql : ""}; select from quorate.shard for no key update`,
+        );
         all.push({ database, home, shards: await column(home, "select name from quorate.shards") });
       }
       return await work(all, sessions);
@@ -187,6 +192,10 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
       await checkSame(home, added, database);
       betweenSteps();
       const others = await onOthers(members, sessions, held, addSql);
+      // An index that is being built concurrently may have passed home, and would miss the new shard.
+      for (const other of members.givesWay ? others : []) {
+        await other.query([giveWaySql, ...(await column(other, lockTablesSql))].join(";"));
+      }
       await joinFeeds(home, added);
       // A restore keeps a shard that is in use. With this empty branch it has home's commit only with the whole copy.
       await (isInUse && added.query("begin"));

@@ -29,6 +29,7 @@ import { watchUntilFollowing } from "../workflows/verbs.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
 import { carryingLine, pauseLines, predictPause } from "./predict-pause.ts";
+import { splitPoints } from "./split-points.ts";
 
 /** As quorate.start_reshard() makes it. */
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
@@ -38,7 +39,8 @@ async function isUnderWay(home: Shard, name: string, spec: string): Promise<bool
   if (!(await allWorkflows(home)).some((each) => each.name === name && !hasEnded(each))) {
     return false;
   }
-  const sql = "select from quorate.workflow_records where name = $1 and wish = $2";
+  // Another measurement would give slightly different split points.
+  const sql = "select from quorate.workflow_records where name = $1 and wish #- '{change,at}' = $2";
   if ((await askLeader(home, sql, name, spec)).length === 0) {
     throw cliErrors.error("refused", `the workflow ${name} is under way: complete or cancel it first`);
   }
@@ -122,16 +124,19 @@ async function plan(home: Deployment, database: string, change: Change, isDryRun
 export async function reshard(
   home: Deployment,
   wanted: Reshard,
-  options: StartOptions & Pick<Change, "despite">,
+  options: StartOptions & Pick<Change, "despite"> & { readonly by?: "range" | "size" | "load" },
 ) {
-  const change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
-  const { database = home.file.app.database, dryRun = false } = options;
+  let change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
+  const { database = home.file.app.database, dryRun = false, by = "range" } = options;
   const name = workflowName(database);
   const begun = await isUnderWay(home, name, JSON.stringify({ database, change }));
   if (begun && dryRun) {
     throw cliErrors.error("refused", `${name} does that already: see "quorate workflow show ${name}"`);
   }
   if (!begun) {
+    if (change.action === "split" && by !== "range") {
+      change = { ...change, at: await splitPoints(home, database, change, by) };
+    }
     const planned = await plan(home, database, change, dryRun);
     if (dryRun) {
       say("Nothing has been changed.");

@@ -5,6 +5,7 @@ import { ShardsClient } from "@quorate/proto/shards.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { describeAll, grpcAddress, takePatientPicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
+import { growthOf } from "../growth/view.ts";
 import { jobStatuses, presentJobs, workflowsOf } from "../jobs/view.ts";
 import { reporter } from "../report.ts";
 import { warningsOf } from "../status/versions.ts";
@@ -23,6 +24,7 @@ async function lookAt(shard: Shard): Promise<ShardPicture> {
     inDoubt: await doubtsOf(shard, picture.leader),
     jobs,
     workflows: workflowsOf(described),
+    growth: growthOf(described),
     warnings,
     restorePoint,
   };

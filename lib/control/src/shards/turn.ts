@@ -2,6 +2,7 @@
 
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import { type Deployment, processesOf, type Shard } from "../deployment/deployment.ts";
+import { askLeader } from "../deployment/observe.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
@@ -49,9 +50,10 @@ export async function takeTurn<Of extends Deployment>(
     );
   }
   const leaderOfShard = async (name: string) => (await leaderOf(await openShard(cluster, name)))[1];
+  const givesWay = (await askLeader(cluster, "record", {})).growth?.memory.wantedShards !== undefined;
   return [
     await openShard(cluster, cluster.file.cluster),
-    { home, leaderOf: leaderOfShard, binDir: cluster.file.binDir, say },
+    { home, leaderOf: leaderOfShard, binDir: cluster.file.binDir, say, givesWay },
   ];
 }
 

@@ -1,8 +1,10 @@
 /** Pure: all shards on one page, for people and for --json. */
 
 import { ago } from "@quorate/backup/backup-report.ts";
+import type { GrowthReport } from "@quorate/config/internal/growth.ts";
 import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
+import { growthLines } from "../growth/view.ts";
 import { type JobStatus, runningJobLines, type WorkflowStatus, workflowLines } from "../jobs/view.ts";
 import { alarmsOn, isLeaderUnknown, isSuspended } from "../status/advice.ts";
 import { type ClusterPicture, formatTable, isWhole, lagOf, withVerdicts } from "../status/cluster-status.ts";
@@ -17,6 +19,7 @@ export type ShardPicture = {
   readonly warnings: readonly string[];
   readonly jobs?: readonly JobStatus[] | undefined;
   readonly workflows?: readonly WorkflowStatus[] | undefined;
+  readonly growth?: GrowthReport | undefined;
   /** Only the leader of home knows it. */
   readonly restorePoint?: PointState | undefined;
 };
@@ -122,6 +125,7 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
     ...named(({ picture }) => standbyLines(picture).slice(1)),
     ...named(({ picture }) => [...lowDisks(picture), ...warningLines(picture)]),
     ...pointLines(shards[0], nowMs),
+    ...growthLines(shards[0]?.growth).flatMap((line) => [line, ""]),
     ...doubtLines(shards),
     ...named(({ jobs = [], workflows = [], warnings }) => [
       ...runningJobLines(jobs),

@@ -2,6 +2,7 @@
 
 import type { Deployment } from "../deployment/deployment.ts";
 import { describeAll, takePatientPicture } from "../deployment/observe.ts";
+import { growthOf } from "../growth/view.ts";
 import { jobStatuses, presentJobs, workflowsOf } from "../jobs/view.ts";
 import { withVerdicts } from "./cluster-status.ts";
 import { lastFailedChange } from "./failed-change.ts";
@@ -19,6 +20,7 @@ export async function status(cluster: Deployment) {
     versions,
     jobs: jobStatuses(presentJobs(described)),
     workflows: workflowsOf(described),
+    growth: growthOf(described),
     warnings,
   };
 }

@@ -2,6 +2,7 @@
 
 import type { Description } from "@quorate/proto/management.ts";
 import { unfinishedChanges } from "../extensions/unfinished.ts";
+import { growthOf, growthWarnings } from "../growth/view.ts";
 import { jobStatuses, jobWarnings, presentJobs } from "../jobs/view.ts";
 import { shellWord } from "../report.ts";
 import { clockWarnings, type NodeClock } from "./clocks.ts";
@@ -42,6 +43,7 @@ export function warningsOf(
   return [
     ...clockWarnings(described),
     ...jobWarnings(jobs),
+    ...growthWarnings(growthOf(described)),
     joined &&
       size === 1 &&
       'ONE COPY: only one node counts, so there is no failover. "quorate node add" lets a machine join.',

@@ -9,7 +9,7 @@ import { type Asked, useAnswer, type ViewProps } from "./answers.ts";
 import { Attention } from "./attention.ts";
 import { LastHour } from "./history.ts";
 import { type Live, paused, useLive } from "./live.ts";
-import { backups, orchestrators, warningsOf, workflows } from "./panels.ts";
+import { backups, growth, orchestrators, warningsOf, workflows } from "./panels.ts";
 import { button, counted, el, link, panel, prose, sentence, time } from "./parts.ts";
 import { SignalDialog, type SignalWish } from "./signal-dialog.ts";
 import { Timeline } from "./timeline.ts";
@@ -139,6 +139,7 @@ function overviewOf(live: Live, overview: Overview, { doctor, ask, ...props }: O
       h(Timeline, { stories, hasShards: overview.shards.length > 1 }),
       el(
         ".stack",
+        growth(details),
         workflows(details),
         backups(overview),
         orchestrators(details),

@@ -36,6 +36,17 @@ export function workflows([home]: readonly ShardDetails[]) {
   );
 }
 
+export function growth([home]: readonly ShardDetails[]) {
+  const report = home?.growth;
+  return (
+    report &&
+    panel(
+      "Automatic growth",
+      el(report.state === "attention" ? "p.note.warn" : "p", prose(`Now: ${report.text}`)),
+    )
+  );
+}
+
 function backupOf({ backup, policy }: ShardView, now: string) {
   if (backup === null) {
     return el("p.muted", policy === null ? "Not known until a node answers." : "No backups are made.");

@@ -60,6 +60,7 @@ export const machinesProvider: Provider = {
 export const kubernetesProvider: Provider = {
   ...machinesProvider,
   kind: "kubernetes",
+  suppliesShards: true,
   changeNodes: async (shard, work) => work((await supplies()).podSupply(shard)),
   checkPreferenceChange() {
     throw bad("on Kubernetes the operator keeps the preference: change spec.leader");
