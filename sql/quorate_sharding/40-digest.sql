@@ -62,5 +62,13 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_growth_out';
 
 -- Anybody may ask, so asking uses up nothing.
 CREATE FUNCTION quorate.lease_oids() RETURNS oid
-LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-RETURN (SELECT coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid FROM quorate.keep_growth_out());
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	-- After a return to an earlier release, the library lacks this function.
+	IF current_setting('quorate.sql_version', true) NOT IN ('1.0', '1.1') THEN
+		PERFORM quorate.keep_growth_out();
+	END IF;
+	RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
+END
+$$;

@@ -39,8 +39,11 @@ AS $$
 DECLARE
 	move_id text := (SELECT m.id FROM quorate.moves m WHERE m.plan ? 'givesWay');
 BEGIN
+	IF move_id IS NULL THEN
+		RETURN false;
+	END IF;
 	-- The workflow's own checks of definitions come here, too, but no gateway has sent those.
-	IF move_id IS NULL OR NOT quorate.keep_growth_out() THEN
+	IF NOT quorate.keep_growth_out() THEN
 		RETURN false;
 	END IF;
 	PERFORM quorate.end_workflow_sessions();

@@ -568,8 +568,11 @@ AS $$
 DECLARE
 	move_id text := (SELECT m.id FROM quorate.moves m WHERE m.plan ? 'givesWay');
 BEGIN
+	IF move_id IS NULL THEN
+		RETURN false;
+	END IF;
 	-- The workflow's own checks of definitions come here, too, but no gateway has sent those.
-	IF move_id IS NULL OR NOT quorate.keep_growth_out() THEN
+	IF NOT quorate.keep_growth_out() THEN
 		RETURN false;
 	END IF;
 	PERFORM quorate.end_workflow_sessions();
@@ -616,8 +619,16 @@ END
 $$;
 
 CREATE OR REPLACE FUNCTION quorate.lease_oids() RETURNS oid
-LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-RETURN (SELECT coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid FROM quorate.keep_growth_out());
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	-- After a return to an earlier release, the library lacks this function.
+	IF current_setting('quorate.sql_version', true) NOT IN ('1.0', '1.1') THEN
+		PERFORM quorate.keep_growth_out();
+	END IF;
+	RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
+END
+$$;
 
 CREATE OR REPLACE FUNCTION quorate.check_resharded_tables(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
