@@ -373,20 +373,20 @@ tests:
 
   - interval: 30s
     input_series:
-      - { series: 'quorate_growth_state{cluster="well",instance="well",state="working"}', values: 1x60 }
-      - { series: 'quorate_growth_state{cluster="well",instance="well",state="attention"}', values: 1 1 0x58 }
-      - { series: 'quorate_growth_state{cluster="ill",instance="ill",state="attention"}', values: 1x60 }
+      - { series: 'quorate_jobs_stopped{cluster="well",instance="well"}', values: 1 1 0x58 }
+      - { series: 'quorate_jobs_stopped{cluster="ill",instance="ill"}', values: 1x60 }
     promql_expr_test:
-      - expr: count by (cluster) (ALERTS{alertname="QuorateGrowthNeedsAttention",alertstate="firing"})
+      - expr: count by (cluster) (ALERTS{alertname="QuorateJobStopped",alertstate="firing"})
         eval_time: 10m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
 
   - interval: 30s
     input_series:
-      - { series: 'quorate_jobs_stopped{cluster="well",instance="well"}', values: 1 1 0x58 }
-      - { series: 'quorate_jobs_stopped{cluster="ill",instance="ill"}', values: 1x60 }
+      - { series: 'quorate_growth_state{cluster="well",instance="well",state="working"}', values: 1x60 }
+      - { series: 'quorate_growth_state{cluster="well",instance="well",state="attention"}', values: 1 1 0x58 }
+      - { series: 'quorate_growth_state{cluster="ill",instance="ill",state="attention"}', values: 1x60 }
     promql_expr_test:
-      - expr: count by (cluster) (ALERTS{alertname="QuorateJobStopped",alertstate="firing"})
+      - expr: count by (cluster) (ALERTS{alertname="QuorateGrowthNeedsAttention",alertstate="firing"})
         eval_time: 10m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
 

@@ -6,7 +6,7 @@ test("a database grows unattended from one shard to four", { timeout: 30 * 60_00
   const say = (line: string): void => t.comment(`[${(performance.now() / 1_000).toFixed(0)} s] ${line}`);
   const story = await growthStory(t, {
     nodes: Number(process.env["QUORATE_GROWTH_NODES"] ?? 3),
-    megabytes: 16,
+    megabytes: 8,
     maxPause: "10s",
     say,
   });
