@@ -5,7 +5,7 @@
 
 import { hashOfText } from "@quorate/sharding/internal/key-values.ts";
 import type { Weighted, Weights } from "@quorate/sharding/internal/weights.ts";
-import { type KeyType, keyTypes } from "@quorate/sharding/key-hash.ts";
+import { type KeyType, keyTypes, nullKeyHash } from "@quorate/sharding/key-hash.ts";
 import { keyTypesSql } from "@quorate/sharding/ranges.ts";
 import type pg from "pg";
 import { column } from "./sessions.ts";
@@ -72,9 +72,10 @@ export async function weighSize(client: pg.Client): Promise<Weights> {
     const { rows } = await client.query<Sampled>(sampleSql(table), [100 * share]);
     total += scale * (rows[0]?.total ?? 0);
     for (const { key: text, bytes, times } of rows) {
-      const hash = text === null ? undefined : hashOfText(type, text);
-      if (text !== null && hash !== undefined) {
-        keys.push({ hash, weight: scale * bytes * times, ...(times === 1 && { key: { text, type } }) });
+      const hash = text === null ? nullKeyHash : hashOfText(type, text);
+      if (table.key !== null && hash !== undefined) {
+        const isNamed = times === 1 && text !== null;
+        keys.push({ hash, weight: scale * bytes * times, ...(isNamed && { key: { text, type } }) });
       }
     }
   }
