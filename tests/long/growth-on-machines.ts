@@ -52,7 +52,7 @@ test("it advises, asks for a shard, and gives that to a dominating tenant", {
   home.killPostgres("n1");
   home.killSidecar("n1");
   await untilReport(/needs a spare shard/); // a new controller says so, because no report is stored
-  await run("shard add");
+  await run("shard add --accept-limits");
   await untilReport(/no shard exceeds a limit/);
   const tenantsSql = 'select "Tenant", count(*)::int from docs group by 1';
   t.same(await rowsAt(url, "set quorate.shard = s2", tenantsSql), [{ Tenant: "o'hara", count: 3_000 }]);
