@@ -14,7 +14,11 @@ export function addExtensions(program: Command): void {
   const withSource = (verb: "add" | "update", summary: string): Command =>
     clusterCommand(group, verb, summary, `quorate extension ${verb} pgvector`)
       .argument("<source>", "a name from the catalogue, a .deb file, a source directory or a bundle file")
-      .option("--major <number>", "prepare it for an upgrade to this major version of PostgreSQL", parseMajor)
+      .option(
+        "--major <number>",
+        "prepare the extension for an upgrade to this major version of PostgreSQL",
+        parseMajor,
+      )
       .option("--bin-dir <directory>", "with --major: that version's bin directory on the nodes", (text) =>
         path.resolve(text),
       )
@@ -23,8 +27,8 @@ export function addExtensions(program: Command): void {
         "add these libraries of the extension to shared_preload_libraries, separated by commas",
         (text) => text.split(","),
       )
-      .option("--prebuilt", "take it only from the nodes' installation, and never compile it")
-      .option("--dry-run", "try it on every node, show the steps, and change nothing")
+      .option("--prebuilt", "take the extension only from the nodes' installation, and never compile it")
+      .option("--dry-run", "test the extension on every node, show the steps, and change nothing")
       .addOption(jsonOption())
       .action(async (given: string, options: Options<"extension add">) => {
         // The process that continues an interrupted job has another working directory.
@@ -33,7 +37,7 @@ export function addExtensions(program: Command): void {
       });
   withSource(
     "add",
-    "store an extension in the cluster, try it on every node, and restart nodes if it needs that",
+    "store an extension in the cluster, test it on every node, and restart nodes if it needs that",
   );
   clusterCommand(
     group,

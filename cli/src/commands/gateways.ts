@@ -57,7 +57,7 @@ export function addRest(program: Command): void {
   subcommand("token", "print a JWT for a role", " member --claim sub=ada")
     .argument("<role>", "the name of the role")
     .option("--claim <name=value>", "an additional claim (repeatable)", pairs)
-    .option("--minutes <count>", "how long it is valid (default: 60)", positiveInteger)
+    .option("--minutes <count>", "how long the token is valid (default: 60)", positiveInteger)
     .addOption(jsonOption())
     .action(actionFor("rest token", "role"));
 }

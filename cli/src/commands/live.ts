@@ -50,7 +50,7 @@ function addEndAll(session: Command, exit: Exit): void {
     )
     .option(
       "--idle-for <duration>",
-      "end only sessions that have been idle for so long, also in a transaction",
+      "end only sessions that have been idle for at least this long, including those that are idle in a transaction",
     )
     .option("--yes", "confirm the command")
     .action(async ({ state, ...options }) => {
@@ -132,7 +132,10 @@ function addRelations(program: Command): void {
   )
     .addOption(databaseOption())
     .addOption(sortOption(indexOrders))
-    .option("--unused", "show only those that no node has scanned and no constraint needs, and invalid ones")
+    .option(
+      "--unused",
+      "show only invalid indexes, and those that no node has scanned and no constraint needs",
+    )
     .addOption(limitOption())
     .action(async (options) => {
       await run("indexes", withLimit(options), async (result) =>

@@ -56,7 +56,11 @@ export function addLogins(program: Command): void {
     .argument("<role>", "the role, which is created if it doesn't exist")
     .argument("<method>", "ldap, oauth, token or certificate")
     .action(actionFor("login allow", "name", "method"));
-  subcommand("revoke", "revoke a role's company login, end its sessions, and stop it from logging in", " ada")
+  subcommand(
+    "revoke",
+    "revoke a role's login by LDAP, OAuth or certificate, end its sessions, and stop it from logging in",
+    " ada",
+  )
     .argument("<role>", "the name of the role")
     .action(actionFor("login revoke", "name"));
   subcommand("rules", "replace your custom lines in pg_hba.conf or pg_ident.conf", " --hba lines.conf")

@@ -127,8 +127,8 @@ export function addMachines(node: Command): void {
     ),
   )
     .argument("<id>", "the name of the node")
-    .option("--listen <address>", "as for node join")
-    .option("--names <names>", "as for node join")
+    .option("--listen <address>", "the address to listen on (default: all addresses)")
+    .option("--names <names>", "additional host names for the node's certificate")
     .addOption(new Option("--no-start", "write the node's files, but don't start it").conflicts("systemd"))
     .action((id: string, options) => setUp(options, ({ rebuild }) => rebuild(id, options)));
   machineCommand(
@@ -165,7 +165,11 @@ export function addAccess(program: Command, certs: Command): void {
   )
     .argument("<name>", "the person that it is for, whose name appears in the nodes' logs")
     .option("--out <file>", "the file to write, or - for standard output (default: <name>.pem)")
-    .addOption(new Option("--days <count>", "how long it is valid (default: 365)").argParser(positiveInteger))
+    .addOption(
+      new Option("--days <count>", "how long the certificate is valid (default: 365)").argParser(
+        positiveInteger,
+      ),
+    )
     .addOption(jsonOption())
     .action(async (name: string, options) => {
       await runAndPrint(options, async (terminal) => {

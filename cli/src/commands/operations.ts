@@ -63,7 +63,9 @@ function addCertificates(program: Command): void {
     "quorate certs init",
   );
   const days = (): Option =>
-    new Option("--days <count>", "how long they are valid (default: 365)").argParser(positiveInteger);
+    new Option("--days <count>", "how long the certificates are valid (default: 365)").argParser(
+      positiveInteger,
+    );
   const names = (): Option =>
     new Option(
       "--gateway-names <names>",

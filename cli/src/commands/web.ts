@@ -28,7 +28,7 @@ export function addWeb(program: Command): void {
         .choices(["look", "operate"])
         .default("look"),
     )
-    .option("--hours <count>", "how long it is valid", positiveInteger, 24)
+    .option("--hours <count>", "how long the login is valid", positiveInteger, 24)
     .addOption(jsonOption())
     .action(actionFor("web login", "name"));
   clusterCommand(

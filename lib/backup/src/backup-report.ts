@@ -274,7 +274,7 @@ export function formatBackupPicture(picture: BackupPicture, nowMs: number): stri
     lines.push(
       `archive: ${archive.lastArchived ?? "nothing from this leader yet"}` +
         (archive.lastArchivedAt === null ? "" : `, ${ago(archive.lastArchivedAt, nowMs)}`) +
-        `, ${archive.waitingSegments} segments (${formatBytes(archive.waitingBytes)}) wait` +
+        `, ${archive.waitingSegments} ${archive.waitingSegments === 1 ? "segment" : "segments"} (${formatBytes(archive.waitingBytes)}) waiting` +
         (archive.gap === null ? "" : `; GAP at ${archive.gap}`),
     );
   }

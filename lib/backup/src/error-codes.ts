@@ -4,11 +4,11 @@ import { defineErrors } from "@quorate/common";
 export const backupErrors = defineErrors({
   archive_conflict: {
     means:
-      "Two recoveries that didn't know of each other have written into one archive, so it doesn't tell which of them is the cluster.",
+      "The cluster was recovered twice independently, and both resulting clusters have written into the same WAL archive. A restore can't tell which of them to follow.",
     todo: 'Stop the cluster that you give up, and move the backups of the other one with "quorate backup set PLACE". A restore from the old place needs --timeline.',
   },
   archive_failed: {
-    means: "WAL could not be archived. Quorate tries again, but doesn't know the reason.",
+    means: "WAL could not be archived. Quorate doesn't recognize the error, and keeps trying.",
     todo: "Read pgBackRest's message. The log of the leader's Postgres has the complete text.",
   },
   archive_gap: {
@@ -16,18 +16,19 @@ export const backupErrors = defineErrors({
     todo: "Find out why archiving failed. A new backup is made automatically as soon as the repository works.",
   },
   archive_lagging: {
-    means: "WAL waits to be archived. Beyond backup.archive.limitBytes it is dropped.",
+    means:
+      "Archiving has fallen behind. If more WAL than backup.archive.limitBytes is waiting, some is dropped, which leaves a gap in point-in-time recovery.",
     todo: '"quorate status" shows the failure. Fix it, and archiving continues by itself.',
   },
   backup_check_failed: {
     means:
-      "A node can't check the backups or the archive, so what it says of them may be old. Backups are still made.",
+      "A node can't check the backups or the archive, so its report on them may be out of date. Backups are still made.",
     todo: "Read the message, and the sidecar's log. Quorate keeps trying.",
   },
   backup_damaged: {
     means:
-      "A backup found pages with wrong checksums on a node. It doesn't count, and no sound backup is removed for it.",
-    todo: 'The message names node and table. Check that disk. The node gets new data by itself, if the others suffice; "Bad pages" in docs/repairs.md says when it needs you.',
+      "A backup found pages with wrong checksums on a node. That backup doesn't count towards retention, so no good backup expires because of it.",
+    todo: 'The message names the node and the table. Check that disk. The node is rebuilt automatically if the other nodes form a quorum without it. "Bad pages" in docs/repairs.md says when you have to act.',
   },
   backup_failed: {
     means: "pgBackRest failed, and Quorate doesn't know the reason.",
@@ -51,7 +52,7 @@ export const backupErrors = defineErrors({
   },
   no_restore_point: {
     means: "A common restore point of all shards could not be made, or none could be found.",
-    todo: '"quorate status" shows the newest point, and what is in the way of the next one.',
+    todo: '"quorate status" shows the newest point, and what prevents the next one.',
   },
   expiry_failed: {
     means: "A backup was made, but old ones could not be removed. The repository grows.",
@@ -71,8 +72,8 @@ export const backupErrors = defineErrors({
     todo: "Read the message, which comes from Postgres. Usually the target is beyond the end of the archive.",
   },
   repository_forbidden: {
-    means: "The storage knows the key or identity, but denies it a right.",
-    todo: "Let it list the bucket, and read, write and delete below the repository's path.",
+    means: "The storage accepts the access key or identity, but denies it a permission.",
+    todo: "Allow that key or identity to list the bucket, and to read, write and delete below the repository's path.",
   },
   repository_full: {
     means: "The disk or storage of the backup repository is full.",
@@ -96,7 +97,7 @@ export const backupErrors = defineErrors({
   },
   wrong_region: {
     means: "The bucket is in another region than the repository's settings say.",
-    todo: "The message names it. Add ?region=… to the place.",
+    todo: "The message names the right region. Add ?region=… to the URL of the repository.",
   },
   wrong_repository_key: {
     means: "The repository was made with another encryption key, or the access key is refused.",

@@ -164,7 +164,7 @@ test("what all nodes say together", async (t) => {
   });
   const lines = picture === null ? [] : formatBackupPicture(picture, at("2026-11-15T02:00:30"));
   t.match(lines.join("\n"), /backup: full L, 59 min ago, 29.6 MB .*n2: diff backup 40 %/);
-  t.match(lines.join("\n"), /archive: 000000020000000000000006, 30 s ago, 1 segments \(16.0 MB\) wait/);
+  t.match(lines.join("\n"), /archive: 000000020000000000000006, 30 s ago, 1 segment \(16.0 MB\) waiting/);
   t.match(lines.join("\n"), /ALARM backup_failed \(n2, since 2026-11-15 02:00:00\): m; t/);
   t.match(lines.join("\n"), "commit: LSN 0/6000100, all commits until 2026-11-15 01:59:00 UTC (90 s ago)");
   t.same(readReport(JSON.stringify(testReport())), testReport());

@@ -8,7 +8,7 @@ export const commonErrors = defineErrors({
   },
   bad_bundle_source: {
     means:
-      "What was given as an extension is no name of the catalogue, Debian package, source directory or bundle that can be used.",
+      "The source of the extension is neither a name from the catalogue nor a usable Debian package, source directory or bundle.",
     todo: "Correct it as the message says (docs/extension-catalogue.md). Nothing was changed.",
   },
   bad_connection_string: {
@@ -68,7 +68,8 @@ export const commonErrors = defineErrors({
     todo: "Put the tarball that the message names into a folder, and set QUORATE_SOURCE_DIR to that folder.",
   },
   no_rights: {
-    means: "Root could not give a directory or the programs to the user that runs the node.",
+    means:
+      "Quorate was started as root, and could not make a directory or its programs accessible to the user that runs the node.",
     todo: "Give the node a directory of its own, and install Quorate completely.",
   },
   no_room: {

@@ -4,7 +4,7 @@ import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 
 export const cliErrors = defineErrors({
   bootstrap_failed: {
-    means: "A new cluster did not get its first leader or its complete ruleset.",
+    means: "A new cluster did not get its first leader or not all of its nodes became voting members.",
     todo: 'Read the named node\'s log with "quorate logs ID", then run "quorate up" again: it continues where it stopped.',
   },
   cluster_differs: {
@@ -104,7 +104,7 @@ export const cliErrors = defineErrors({
     todo: "Use one of the names that the message lists.",
   },
   web_busy: {
-    means: "The web page's server is at a limit, or it already carries out an action. Nothing was changed.",
+    means: "The web page's server is at a limit, or is already running another action. Nothing was changed.",
     todo: "Try again soon.",
   },
   web_forbidden: {
@@ -127,7 +127,7 @@ export const cliErrors = defineErrors({
   },
   wrong_shard: {
     means:
-      "The command needs one shard and got none, or it is for all shards and got one. Nothing was changed.",
+      "The command needs --shard and was run without it, or it applies to all shards and was run with it. Nothing was changed.",
     todo: "Add or remove --shard, as the message says.",
   },
 });

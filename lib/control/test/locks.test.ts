@@ -109,3 +109,15 @@ t.test("an id never names a later process, nor a later transaction of one that m
   t.not(idOf({ started: "3" }), idOf({}));
   t.not(idOf({ since: "3" }, silent), idOf({}, silent));
 });
+
+t.test("a client isn't idle in its transaction for longer than that has lasted", async (t) => {
+  const snapshot = snapshotOf([server(null, [backend(1)])], [["a", null, 1]]);
+  const askedLater = snapshot.gateways.map((gateway) => ({
+    ...gateway,
+    rows: gateway.rows.map((row) => ({ ...row, state: "idle in transaction", state_ms: 5_900 })),
+  }));
+  t.has(joinSessions({ ...snapshot, gateways: askedLater })[0]?.session, {
+    stateMs: 5_900,
+    transactionMs: 5_900,
+  });
+});

@@ -32,7 +32,7 @@ export const protoErrors = defineErrors({
     todo: "Nothing.",
   },
   rpc_protocol: {
-    means: "One side sent a message that the contract doesn't allow.",
+    means: "One side sent a message that the sidecar's gRPC interface doesn't allow.",
     todo: "Check that the coordinator and the sidecar have compatible versions.",
   },
   rpc_internal: {

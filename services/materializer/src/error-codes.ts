@@ -11,48 +11,52 @@ export const materializerErrors = defineErrors({
     todo: 'Run "quorate import check". It says how to fix each finding.',
   },
   materialize_refused: {
-    means: "No workflow can keep a table equal to this query, or not now. Nothing was made.",
+    means: "This query can't be materialized, or something prevents that at the moment. Nothing was created.",
     todo: "Do what the message says. docs/materialize.md lists the queries that work.",
   },
   move_refused: {
-    means: "These tables can't get that place, or not now. Nothing was moved.",
+    means:
+      "These tables can't be moved as you have asked, or something prevents that at the moment. Nothing was moved.",
     todo: "Do what the message says, and start the workflow again.",
   },
   old_server_away: {
     means:
-      "An import can't close the old server, or remove its slots and triggers, because it doesn't answer.",
+      "An import can't stop writes on the old server, or remove its slots and triggers there, because that server doesn't answer.",
     todo: "The workflow tries again. If the server is gone for good, add --force.",
   },
   pause_too_long: {
     means:
-      "A switch would have held the application for too long, and was undone. The same side serves as before.",
+      "A switch would have paused the application for too long, and was undone. The application uses the same copy of the data as before.",
     todo: "Try again. --cancel-after ends old transactions, and --max-pause allows a longer pause.",
   },
   rows_differ: {
     means:
-      "A change didn't fit the rows of its target. Somebody else has written there, or the source has lost commits.",
+      "A replicated change doesn't match the rows in the target. Somebody else has written there, or the source has lost commits.",
     todo: 'Nothing was applied wrongly. See "quorate workflow show"; cancel the workflow, and start it again.',
   },
   sides_disagree: {
-    means: "A switch was refused, because the other side would lack something. The serving side goes on.",
+    means:
+      "A switch was refused, because the source and the target differ. The application uses the same copy of the data as before.",
     todo: "The message says what differs, and how to fix it.",
   },
   slot_not_copied: {
-    means: "A switch was refused, because a change of the leader would lose the slot for the way back.",
+    means:
+      "A switch was refused, because a change of the leader would lose the replication slot that is needed to reverse the switch.",
     todo: "Read the followers' logs with \"quorate logs\". Stop the node that can't copy slots, and try again.",
   },
   stream_lost: {
     means:
-      "The source no longer has the changes that a stream needs: its slot is gone, invalid, or ahead of the target.",
+      "The source no longer has the changes that a workflow needs, because its replication slot is gone, invalid, or ahead of the target.",
     todo: "The workflow copies again where that is safe. Otherwise complete or cancel it. Raise max_slot_wal_keep_size at the source.",
   },
   slot_overrun: {
-    means: "Three copies in a row have lost their slot.",
+    means:
+      "Three attempts in a row to copy the data have failed, because their replication slot kept too much WAL and was invalidated.",
     todo: "Raise max_slot_wal_keep_size at the source.",
   },
   tables_differ: {
-    means: "A table has other columns, or another key, than its copy. The stream waits.",
-    todo: "Make the same change to the copy, and the stream continues. Or cancel the workflow.",
+    means: "A table has other columns, or another key, than its copy. Replication to the copy is paused.",
+    todo: "Make the same change to the copy, and replication continues. Or cancel the workflow.",
   },
   turn_over: {
     means: "Another process has taken over this workflow, usually after a change of the leader.",

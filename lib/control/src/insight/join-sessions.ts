@@ -86,6 +86,9 @@ const withoutPort = (peer: string): string =>
 function ofClient(gateway: Gateway, row: GatewayRow, processes: readonly Process[]): Unblocked {
   const state = row["state"] === "waiting" ? "waiting for pool" : (row["state"] as SessionState);
   const open = processes.map(({ backend }) => backend).filter(({ transactionMs }) => transactionMs !== null);
+  const stateMs = Number(row["state_ms"]);
+  // The gateway is asked after the servers, so its times can be longer than theirs.
+  const idleMs = state === "idle in transaction" ? stateMs : 0;
   // On several shards: the statement that runs, or else the latest one.
   const [latest] = open.toSorted(
     (a, b) => Number(b.state === "active") - Number(a.state === "active") || a.stateMs - b.stateMs,
@@ -99,9 +102,9 @@ function ofClient(gateway: Gateway, row: GatewayRow, processes: readonly Process
     database: String(row["database"]),
     application: String(row["application_name"]),
     state,
-    stateMs: Number(row["state_ms"]),
+    stateMs,
     transactionMs:
-      open.length === 0 ? null : Math.max(...open.map(({ transactionMs }) => transactionMs ?? 0)),
+      open.length === 0 ? null : Math.max(idleMs, ...open.map(({ transactionMs }) => transactionMs ?? 0)),
     connectedMs: Number(row["connected_ms"]),
     query: (row["query"] as string | null) ?? (latest?.query || null),
     backends: processes.map(backendOf),

@@ -22,10 +22,12 @@ function paragraphs(lines: readonly string[]): { summary: string; cause: string 
   const headingOf = (line = ""): string | undefined => /^[A-Z]{2,}\b[^:]*/.exec(line)?.[0];
   for (const line of lines) {
     const heading = headingOf(line);
-    if (line === "" || (heading !== undefined && heading !== headingOf(groups.at(-1)?.[0]))) {
+    const isRepeated = heading !== undefined && heading === headingOf(groups.at(-1)?.[0]);
+    if (line === "" || (heading !== undefined && !isRepeated)) {
       groups.push([]);
     }
-    groups.at(-1)?.push(...(line === "" ? [] : [line.trim()]));
+    const text = isRepeated ? line.replace(`${heading}:`, "Also,") : line;
+    groups.at(-1)?.push(...(line === "" ? [] : [text.trim()]));
   }
   return groups.flatMap(([summary, ...rest]) =>
     summary === undefined ? [] : [{ summary, cause: rest.join(" ") || null }],
@@ -78,13 +80,13 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
           why,
         ),
       ),
-    ...away.map(({ id, role, problem, lastExit }) =>
+    ...away.map(({ id, role, problem, lastExit, operatorStopped }) =>
       finding(
         "warning",
         "node",
         `${id} doesn't follow the leader. Its role is ${role}.`,
-        problem ?? lastExit,
-        problem === null ? `quorate logs ${id}` : "quorate status",
+        problem ?? (operatorStopped ? "It was stopped by an operator, perhaps for maintenance." : lastExit),
+        problem === null ? `quorate ${operatorStopped ? "node start" : "logs"} ${id}` : "quorate status",
       ),
     ),
     ...(backup?.alarms ?? []).map(({ node, message, todo }) =>

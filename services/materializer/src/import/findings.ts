@@ -258,7 +258,7 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
       warns,
       "materialized_views",
       lists.materializedViews,
-      "Materialized views are computed anew, so they may be fresher than there",
+      "Materialized views are computed again, so they may be fresher than on the old server",
     ),
     about(
       warns,

@@ -1,0 +1,33 @@
+/** How `doctor` reports the problems that `status` knows. */
+import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
+import type { NodeStatus } from "@quorate/proto";
+import t from "tap";
+import { statusFindings } from "../src/insight/status-findings.ts";
+import { pictureOf } from "../src/status/cluster-status.ts";
+
+function findingsOf(...statuses: NodeStatus[]) {
+  const picture = pictureOf(
+    "main",
+    statuses.map((status) => ({ id: status.node, zone: "a", host: "127.0.0.1", port: 5501, status })),
+  );
+  const seen = { ...picture, alarms: [], warnings: [] };
+  return statusFindings(seen as unknown as Parameters<typeof statusFindings>[0]);
+}
+
+t.test("for a node that an operator has stopped, the next step is to start it", async (t) => {
+  const about = (operatorStopped: boolean) =>
+    findingsOf(leaderStatus("n1"), statusOf("n2", { postgres: "stopped", operatorStopped })).filter(
+      ({ check }) => check === "node",
+    );
+  t.match(about(true), [{ cause: /stopped by an operator/, command: "quorate node start n2" }]);
+  t.match(about(false), [{ command: "quorate logs n2" }], "control");
+});
+
+t.test("a problem of several nodes has its heading once, and names them all", async (t) => {
+  const delays = { processorMs: 900, diskMs: 0 };
+  const busy = findingsOf(leaderStatus("n1", { delays }), followerStatus("n2", "n1", { delays })).filter(
+    ({ summary }) => summary.startsWith("HOST TOO BUSY"),
+  );
+  t.equal(busy.length, 1);
+  t.match(busy[0], { summary: /n1 waited/, cause: /^Also, in the last minute, n2 waited/ });
+});
