@@ -134,14 +134,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     busy: () => jobs.busy,
     loggerOf,
   });
-  const materializer = new Materializer({
-    file,
-    postgres,
-    status,
-    peers: () => recordStore.peers,
-    wrote,
-    logger,
-  });
+  const peers = () => recordStore.peers;
+  const materializer = new Materializer({ file, postgres, status, peers, wrote, logger });
   const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, logger });
   const slots = slotSyncOf(context, core);
   const questions = new SuspendQueries(postgres, config.replication.user, () => shards.isShard);
