@@ -417,9 +417,10 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "trial",
-    what: "a real application through import, plan, move and its next release",
+    what: "three real applications through a move, their upgrade, a failover and a split; needs Go and pip",
     needs: clusters,
-    files: ["tests/orms/trial.ts"],
+    requires: ["go"],
+    files: ["tests/applications/trial.ts"],
     timeoutMinutes: 40,
   },
   {
