@@ -40,6 +40,8 @@ export type Application = {
   };
   /** After the upgrade, these tables must have rows on every shard. */
   readonly spreadTables: readonly string[];
+  /** The messages of errors that it provokes on purpose, but only if its own threads happen to meet. */
+  readonly races?: RegExp;
   install(version: string, dir: string): Promise<unknown>;
   driverAt(site: Site): Driver;
 };

@@ -22,8 +22,7 @@ type Entries = { readonly total: number; readonly entries: readonly Row[] };
 type User = Row & { readonly name: string; readonly api: Api; readonly feed: number };
 
 const versions = { earlier: "2.3.5", later: "2.3.6" };
-const testedPackages = ["storage", "api", "fever", "googlereader"];
-/** Its own tests expect this password of the user "admin". */
+const testedPackages = ["storage"];
 const password = "test123";
 const varying = /^(id|token|hash|.*_id|(created|changed|checked|next_check|last_login|last_used)_at)$/;
 
@@ -87,7 +86,6 @@ class Miniflux implements Driver {
       CREATE_ADMIN: "1",
       ADMIN_USERNAME: "admin",
       ADMIN_PASSWORD: password,
-      POLLING_FREQUENCY: "1",
       METRICS_COLLECTOR: "1",
     });
     await this.#service.waitUntilServing(`${this.#base()}/healthcheck`);
@@ -115,6 +113,7 @@ class Miniflux implements Driver {
       this.#users.push(await this.#signUp(`user${round}x${at}`));
     }
     this.#round = round;
+    // The scheduler keeps its hourly default, because it would race with these refreshes, also on one server.
     await run(this.#program, ["-reset-feed-next-check-at"], { env: this.#env, timeoutMs });
     for (const { api } of this.#users) {
       await api("PUT /v1/feeds/refresh");

@@ -93,7 +93,12 @@ export class Pair {
   compareFailures(t: Test, allowed: readonly string[]): void {
     const [ours, control] = [this.ours.witness.take(), this.#control.witness.take()];
     const known = new Set(control.failures.map(kindOf));
-    const own = ours.failures.filter((each) => !known.has(kindOf(each)) && !allowed.includes(each.code));
+    const own = ours.failures.filter(
+      (each) =>
+        !known.has(kindOf(each)) &&
+        !allowed.includes(each.code) &&
+        !this.application.races?.test(each.message),
+    );
     const title = `${ours.statements} statements; failed: ${countByCode(ours.failures)}; on one server: ${countByCode(control.failures)}`;
     t.same([...new Map(own.map((each) => [kindOf(each) + each.sql.slice(0, 60), each])).values()], [], title);
   }

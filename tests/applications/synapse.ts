@@ -192,6 +192,8 @@ export const synapse: Application = {
   migrations: { count: "select count(*) from applied_schema_deltas", atLeast: 10 },
   plan: { options: ["--tenant-table", "rooms"], tenants: "rooms", tables: { events: { key: "room_id" } } },
   spreadTables: ["events"],
+  // A violated constraint tells it that a lock is taken.
+  races: /violates .* constraint "worker_read_write_locks/,
   install: (version, dir) =>
     pipInstall(dir, `matrix-synapse==${version}`, "psycopg2-binary", "prometheus-client<0.24"),
   driverAt: (site) => new Synapse(site),
