@@ -277,7 +277,7 @@ test("a balance and a merge keep the rows without a parent", { skip }, async (t)
 
 test("rows with a null key leave and return", { skip }, async (t) => {
   await app.query(`create table drafts (id int primary key, team int); create index on drafts (team);
-    select quorate.shard_table('drafts', 'team')`);
+    select quorate.shard_table('drafts', 'team'); alter table drafts alter team drop not null`);
   await app.query("insert into drafts select n, nullif(n, n / 4 * 4) from generate_series(0, 39) n");
   tables.push("drafts");
   const nullsSql = "select count(*)::int from drafts where team is null";
