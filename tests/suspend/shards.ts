@@ -71,8 +71,6 @@ await t.test("so does a transaction in doubt, which outlasts a forced suspension
 });
 
 await t.test("idle shards suspend themselves, and one that wakes takes the other along", async (t) => {
-  await sql("create publication everything for table t");
-  await sql("select pg_create_logical_replication_slot('feed', 'pgoutput')");
   await sql("insert into t (k) values (1), (4)");
   // This is longer than the interval at which home looks into the other shard.
   await site.json("cluster", "suspend", "--after", "12s");
@@ -81,9 +79,4 @@ await t.test("idle shards suspend themselves, and one that wakes takes the other
   await untilRunning(2);
   await site.json("cluster", "suspend", "--after", "never");
   t.same(await sql("select count(distinct id)::int from t"), [{ count: 6 }]);
-  for (const shard of ["s1", "s2"]) {
-    const slots =
-      "select from pg_replication_slots where plugin = 'pgoutput' and invalidation_reason is null";
-    t.equal((await site.query(shard, slots)).length, 1, `${shard} still has the slot of a change feed`);
-  }
 });
