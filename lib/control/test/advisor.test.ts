@@ -45,21 +45,28 @@ test("it proposes places, and lists all obstacles", async (t) => {
   const found = await plan();
   const byShop = { key: "shop_id" };
   t.same(found.tables, {
-    ...{ shops: { reference: true }, users: byShop, orders: byShop, events: byShop, carts: byShop },
+    ...{
+      shops: { reference: true },
+      users: byShop,
+      orders: byShop,
+      events: byShop,
+      carts: byShop,
+      drafts: byShop,
+    },
     [`"Odd Place"."Line's"`]: { key: "Order" },
   });
   t.match(found, { verdict: "mend first", declare: { "touch()": null }, tenant: { table: "shops" } });
   t.same(found.obstacles.map(({ level, topic }) => `${level} ${topic}`).sort(), [
-    "blocks crossing_rows",
     "blocks policy",
     "blocks unmovable",
-    "costs equal_keys",
-    "costs equal_keys",
+    "costs crossing_rows",
     "costs nullable_key",
     "costs probed_index",
     "costs reference_table",
+    "note equal_keys",
   ]);
-  t.match(found.obstacles[0]?.text, /^2 of 302 rows .* "Line's_seller_fkey"$/);
+  t.match(found.obstacles[2]?.text, /"Line's_seller_fkey" .* will be far, because 2 of 302 rows/);
+  t.same(found.far, [`"Odd Place"."Line's"."Line's_seller_fkey"`]);
   t.ok(Math.abs(Number(found.largestTenant) - 0.1) < 0.01);
   t.match(printed, /No prediction .* lacks the view pg_stat_statements/);
   t.same(parsePlan(JSON.stringify(found), "plan.json").tables, found.tables);
@@ -96,18 +103,26 @@ test("it says which policies route statements", async (t) => {
 test("locked and forbidden tables cost only their own samples", async (t) => {
   await admin.query("begin; lock users");
   const locked = await plan().finally(() => admin.query("rollback"));
-  t.match(locked.obstacles.at(-1), { topic: "unsampled", text: /they are locked/ });
+  t.match(locked.obstacles.at(-2), { topic: "unsampled", text: /they are locked/ });
   const forbidden = await plan({}, "reader:secret");
-  t.match(forbidden.obstacles.at(-1), { topic: "unsampled", text: /may not read/ });
+  t.match(forbidden.obstacles.at(-2), { topic: "unsampled", text: /may not read/ });
   t.match(forbidden.calls, { problem: /pg_read_all_stats/ });
   t.same([locked.tables, forbidden.tables], [(await plan({ sample: 50 })).tables, locked.tables]);
+});
+
+test("a table whose tenant is nearly always null stays single", async (t) => {
+  await admin.query("insert into drafts select from generate_series(1, 50); analyze drafts");
+  t.match(
+    (await plan()).details.find(({ table }) => table === "drafts"),
+    { place: "single: its shop_id is null in nearly all rows" },
+  );
 });
 
 test("the tenants can be named, and bad input is refused", async (t) => {
   t.match((await plan({ tenantTable: "Public.Users" })).tenant, { table: "users" });
   t.match((await plan({ key: "shop_id" })).tenant, { table: "shops" });
   await t.rejects(plan({ tenantTable: "nobody" }), /there is no table nobody/);
-  await t.rejects(plan({ key: "email" }), /no table has a NOT NULL column "email"/);
+  await t.rejects(plan({ key: "mail" }), /no table has a column "mail"/);
   await t.rejects(plan({}, "reader:wrong"), /can't connect to .* password authentication failed/);
   await admin.query("insert into orders (shop_id) select 1 from generate_series(1, 9000)");
   t.match(await plan(), { verdict: "don't shard", reasons: [/^one tenant has \d+% of the rows/] });

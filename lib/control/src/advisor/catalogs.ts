@@ -43,7 +43,12 @@ const keyType = `(
   from under order by depth desc limit 1)`;
 
 const columns = `array(
-  select json_build_object('name', a.attname, 'type', ${keyType}, 'isNullable', not a.attnotnull, 'default', case
+  select json_build_object('name', a.attname, 'type', ${keyType}, 'isNullable', not a.attnotnull,
+    'nullShare', case when not a.attnotnull then (
+      select max(s.null_frac) from pg_class o join pg_namespace p on p.oid = o.relnamespace, lateral (
+        select null_frac from pg_stats where (schemaname, tablename, attname) = (p.nspname, o.relname, a.attname) offset 0) s
+      where o.oid = a.attrelid) end,
+    'default', case
     when a.attgenerated <> '' then 'generated'
     when a.attidentity <> '' then 'drawn'
     when d.adbin is null then null

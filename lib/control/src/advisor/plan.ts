@@ -61,7 +61,7 @@ function namedTenant(catalog: Catalog, { tenantTable, key }: PlanOptions): Tenan
   }
   const tenant = key === undefined ? undefined : tenantsBy(catalog, key);
   if (key !== undefined && tenant === undefined) {
-    throw bad(`no table has a NOT NULL column "${key}" of a type that can be a key`);
+    throw bad(`no table has a column "${key}" of a type that can be a key`);
   }
   return tenant;
 }

@@ -1,5 +1,6 @@
 /** The advisor's answer: a plan for `quorate move`, and whether to shard at all. */
 import type { Parser } from "../map-json.ts";
+import { quotedName } from "../texts/tokens.ts";
 import { type Counted, judge, type Prediction, predict } from "./calls.ts";
 import { percent, shareOf, sizeText, someOf, sumOf, type TableFacts, type TableSpec } from "./facts.ts";
 import type { Obstacle } from "./obstacle.ts";
@@ -12,8 +13,8 @@ import {
   type Placement,
   type Tenant,
 } from "./placement.ts";
-import { policiesOf } from "./policies.ts";
-import { type Answer, largestTenantOf } from "./samples.ts";
+import { functionsForKeys, policiesOf } from "./policies.ts";
+import { type Answer, crossingsOf, sqlName, largestTenantOf } from "./samples.ts";
 import { type SequenceAdvice, sequencesOf } from "./sequences.ts";
 
 export type Detail = {
@@ -34,6 +35,8 @@ export type Advice = {
   /** For each function its argument, as for `quorate move --declare`. */
   readonly declare: Readonly<Record<string, string | null>>;
   readonly despite: readonly string[];
+  /** Foreign keys, as for `quorate move --far`. */
+  readonly far: readonly string[];
   /** The sequences whose ids are to rise over all tenants, as for `quorate move --ordered`. */
   readonly ordered: readonly string[];
   readonly sequences: readonly SequenceAdvice[];
@@ -112,7 +115,9 @@ function reasonsAgainst(
     }
   }
   if (largestTenant !== null && largestTenant > 0.5) {
-    reasons.push(`one tenant has ${percent(largestTenant)} of the rows, and a tenant can't span shards`);
+    reasons.push(
+      `one tenant has ${percent(largestTenant)} of the rows, and a tenant can't span shards (rows without a tenant count as one)`,
+    );
   }
   const wide =
     "shares" in calls && calls.calls >= least.calls ? calls.shares.allShards + calls.shares.refused : 0;
@@ -123,10 +128,11 @@ function reasonsAgainst(
 
 const withoutTenant: Advice = {
   verdict: "don't shard",
-  reasons: ["no table has a NOT NULL column that names a tenant, customer or account"],
+  reasons: ["no table has a column that names a tenant, customer or account"],
   tables: {},
   declare: {},
   despite: [],
+  far: [],
   ordered: [],
   sequences: [],
   tenant: null,
@@ -140,12 +146,16 @@ const withoutTenant: Advice = {
 
 export function adviceOf(
   catalog: Catalog,
-  { candidates, placement, answers, statements }: Findings,
+  { candidates, placement: unsampled, answers, statements }: Findings,
   parse: Parser,
 ): Advice {
-  if (placement === undefined) {
+  if (unsampled === undefined) {
     return withoutTenant;
   }
+  const placement = {
+    ...unsampled,
+    far: new Set([...unsampled.far, ...crossingsOf(answers).map(({ key }) => key)]),
+  };
   const { places, tenant, tenantTables } = placement;
   const { seconds } = catalog.facts;
   const tables = catalog.facts.tables.toSorted((one, other) => other.bytes - one.bytes);
@@ -173,7 +183,11 @@ export function adviceOf(
     reasons,
     tables: Object.fromEntries(specs),
     declare: Object.fromEntries(sameEverywhere.map((name) => [name, null])),
-    despite: [],
+    despite: functionsForKeys(policies),
+    far: [...placement.far].map(
+      ({ table, partition, name }) =>
+        `${partition === null ? table : sqlName(partition)}.${quotedName(name)}`,
+    ),
     ordered: [
       ...new Set(sequences.filter(({ neededBy }) => neededBy !== null).map(({ sequence }) => sequence)),
     ],

@@ -88,6 +88,7 @@ function placeJson(catalog: Catalog, placement: Placement, table: TableFacts): o
     kind: "sharded",
     group: placement.tenant.type,
     ids,
+    keyMayBeNull: place.kind === "keyed" && place.mayBeNull,
     keepsKey: Object.keys(ids).length > 0,
   };
   return { ...sharded, [place.kind === "keyed" ? "key" : "follows"]: place.key };

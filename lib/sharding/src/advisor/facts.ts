@@ -8,6 +8,8 @@ export type ColumnFacts = {
   /** Null: it can't be a key. */
   readonly type: KeyType | null;
   readonly isNullable: boolean;
+  /** The share of rows in which it is null, if the table has been analyzed. */
+  readonly nullShare?: number | null;
   /** "drawn": from a sequence, or a random uuid. */
   readonly default: "drawn" | "volatile" | "fixed" | "generated" | null;
   /** The sequence that it is drawn from, as SQL writes its name. */

@@ -9,7 +9,6 @@ export type Obstacle = {
     | "unsampled"
     | "foreign_key"
     | "equal_keys"
-    | "held_back"
     | "nullable_key"
     | "polymorphic"
     | "exclusion"

@@ -4,6 +4,7 @@ import { type Code, ofCode } from "./code-obstacles.ts";
 import {
   columnOf,
   percent,
+  type ForeignKeyFacts,
   rateText,
   shareOf,
   sizeText,
@@ -15,7 +16,7 @@ import {
 import { blocks, costs, type Found, note, type Obstacle, type Setting } from "./obstacle.ts";
 import { type Catalog, isSharded, type Placement, tenantColumns } from "./placement.ts";
 import { obstaclesOfPolicies, type Policies } from "./policies.ts";
-import { type Answer, mayCross } from "./samples.ts";
+import { type Answer, crossingsOf, mayCross } from "./samples.ts";
 import { obstaclesOfSequences, type SequenceAdvice } from "./sequences.ts";
 
 /** A reference table with a greater share of all writes takes away much of what shards would add. */
@@ -33,18 +34,6 @@ const hindrances = {
 } as const;
 
 function* ofSamples(answers: readonly Answer[]): Found {
-  for (const answer of answers) {
-    const key = answer.kind === "crossing" ? answer.key : undefined;
-    const [{ seen, crossing } = {}] = "rows" in answer ? answer.rows : [];
-    if (key !== undefined && Number(crossing) > 0) {
-      yield blocks(
-        "crossing_rows",
-        key.table,
-        `${crossing} of ${seen} rows that were read of ${key.table} refer to another tenant's row of ${key.parent}, by "${key.name}"`,
-        "Correct these rows, or drop that foreign key.",
-      );
-    }
-  }
   const failed = answers.flatMap((answer) => ("problem" in answer ? [answer] : []));
   for (const [problem, all] of Map.groupBy(failed, (each) => each.problem)) {
     const tables = new Set(all.map((each) => (each.kind === "crossing" ? each.key.table : each.table.name)));
@@ -57,43 +46,45 @@ function* ofSamples(answers: readonly Answer[]): Found {
   }
 }
 
-function* ofForeignKeys({ catalog, placement }: Setting): Found {
-  for (const { name, table, columns, parent } of placement.blocking) {
-    yield blocks(
-      "foreign_key",
+function* ofForeignKeys({ catalog, placement }: Setting, answers: readonly Answer[]): Found {
+  const crossings = new Map(crossingsOf(answers).map((each) => [each.key, each]));
+  for (const key of placement.far) {
+    const { name, table, parent } = key;
+    const sample = crossings.get(key);
+    const why = sample
+      ? `${sample.crossing} of ${sample.seen} rows that were read refer to another tenant's row of ${parent}`
+      : isSharded(placement.places.get(table))
+        ? `it may name any tenant's row of ${parent}`
+        : `${parent} is sharded and ${table} isn't`;
+    yield costs(
+      sample ? "crossing_rows" : "foreign_key",
       table,
-      `${table} can't be sharded, but its foreign key "${name}" refers to the sharded table ${parent}`,
-      `Give ${table} a NOT NULL ${placement.tenant.column}, or make ${columns.join(" and ")} NOT NULL and validate the foreign key. Or drop it.`,
+      `the foreign key "${name}" of ${table} will be far, because ${why}`,
+      "A row whose parent is on another shard commits on both. Deleting a parent asks all shards, and so do joins along this foreign key.",
     );
   }
-  for (const [table, key] of placement.heldBack) {
-    yield costs(
-      "held_back",
-      table,
-      `${table} belongs to tenants, but is not sharded: "${key.name}" of ${key.table}, which can't be sharded, refers to ${key.parent}`,
-      "To shard it, drop that foreign key, and plan again.",
-    );
-  }
-  for (const { name, table, parent } of catalog.facts.foreignKeys.filter((key) => mayCross(placement, key))) {
-    yield costs(
+  const near = catalog.facts.foreignKeys.filter((key) => mayCross(placement, key));
+  if (near.length > 0) {
+    yield note(
       "equal_keys",
-      table,
-      `"${name}" will demand that a row of ${table} and its row of ${parent} belong to one tenant`,
-      "A row that refers to another tenant's row gets 23503. If the application shares rows between tenants in this way, drop that foreign key.",
+      null,
+      `these foreign keys become far, and so slower, once a row refers to another tenant's row: ${someOf(near.map(({ name }) => `"${name}"`))}`,
+      'The first such row locks both tables until its transaction ends. If the application shares rows between tenants by one of them, add it to "far" in the plan. Such a row is refused if a policy or an exclusion constraint relies on its foreign key.',
     );
   }
 }
 
+/** The valid foreign keys that keep a table's rows on the shards of their parents. */
+const nearKeysOf = ({ catalog, placement }: Setting, table: TableFacts): ForeignKeyFacts[] =>
+  catalog
+    .keysOf(table.name)
+    .filter((key) => key.isValid && isSharded(placement.places.get(key.parent)) && !placement.far.has(key));
+
 /** Equal values imply one tenant, or can't arise: a whole foreign key to a sharded table, or a drawn column. */
-function isLocal({ catalog, placement }: Setting, table: TableFacts, index: UniqueFacts): boolean {
-  const hasParent = catalog.keysOf(table.name).some(({ columns, parent, isValid }) => {
+function isLocal(setting: Setting, table: TableFacts, index: UniqueFacts): boolean {
+  const hasParent = nearKeysOf(setting, table).some(({ columns }) => {
     const cannotBeNull = columns.every((name) => columnOf(table, name)?.isNullable === false);
-    return (
-      isValid &&
-      (cannotBeNull || !index.nullsAreEqual) &&
-      isSharded(placement.places.get(parent)) &&
-      columns.every((name) => index.columns.includes(name))
-    );
+    return (cannotBeNull || !index.nullsAreEqual) && columns.every((name) => index.columns.includes(name));
   });
   const isDrawn = (name: string, at: number): boolean => {
     const column = columnOf(table, name);
@@ -103,16 +94,10 @@ function isLocal({ catalog, placement }: Setting, table: TableFacts, index: Uniq
 }
 
 /** Rows with one parent are on one shard, as in quorate.lacks_key(). */
-const comparesParent = ({ catalog, placement }: Setting, table: TableFacts, index: UniqueFacts): boolean =>
-  catalog
-    .keysOf(table.name)
-    .some(
-      ({ columns: [column = "", second], parent, isValid }) =>
-        isValid &&
-        second === undefined &&
-        isSharded(placement.places.get(parent)) &&
-        index.columns.includes(column),
-    );
+const comparesParent = (setting: Setting, table: TableFacts, index: UniqueFacts): boolean =>
+  nearKeysOf(setting, table).some(
+    ({ columns: [column = "", second] }) => second === undefined && index.columns.includes(column),
+  );
 
 function* ofTable(setting: Setting, table: TableFacts): Found {
   const { catalog, placement } = setting;
@@ -128,6 +113,14 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
       name,
       `${name} follows by ${place.key}, which may be null: a row that gets its parent later may have to move to another shard`,
       "Each such move takes a few round trips, and commits on two shards. No row moves if the application gives the parent in the INSERT.",
+    );
+  }
+  if (place?.kind === "keyed" && place.mayBeNull) {
+    yield costs(
+      "nullable_key",
+      name,
+      `the key ${place.key} of ${name} may be null: all such rows are on one shard, with the rows that follow them`,
+      "More shards add no capacity for those rows. A row that gets or loses its tenant may move to another shard, and then commits on both.",
     );
   }
   if (isSharded(place)) {
@@ -171,22 +164,19 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
   }
   const [column] = tenantColumns(catalog, placement.tenant, table);
   const optional = placement.optional.get(name);
-  if (typeof optional === "string") {
-    const mend = `To shard it, fill that column, and run ALTER TABLE ${name} ALTER "${optional}" SET NOT NULL.`;
-    yield costs("nullable_key", name, `${name} is not sharded, because its ${optional} may be null`, mend);
-  } else if (optional !== undefined && "why" in optional) {
+  if (optional !== undefined && "why" in optional) {
     const text = `${name} belongs to tenants, but is not sharded, because ${optional.why}`;
     yield costs("unfit_key", name, text, optional.mend);
   } else if (optional !== undefined) {
     const text = `${name} belongs to tenants, but is not sharded, because its parent ${optional.parent} isn't`;
-    yield costs("nullable_key", name, text, "It can be sharded together with that table.");
+    yield costs("unfit_key", name, text, "It can be sharded together with that table.");
   }
   const stem = table.columns
     .flatMap((each) => /^(.+?)(_type|Type)$/.exec(each.name)?.[1] ?? [])
     .find((each) => columnOf(table, `${each}_id`) ?? columnOf(table, `${each}Id`));
   if (place?.kind === "single" && column === undefined && stem !== undefined) {
     const text = `${name} stays single: no foreign key says which table has its "${stem}"`;
-    yield note("polymorphic", name, text, `To shard it, give it a NOT NULL ${placement.tenant.column}.`);
+    yield note("polymorphic", name, text, `To shard it, give it a column ${placement.tenant.column}.`);
   }
 }
 
@@ -312,7 +302,7 @@ export function obstaclesOf(
   const tables = catalog.facts.tables.toSorted((one, other) => other.bytes - one.bytes);
   const all = [
     ...ofSamples(answers),
-    ...ofForeignKeys(setting),
+    ...ofForeignKeys(setting, answers),
     ...tables.flatMap((table) => [...ofTable(setting, table)]),
     ...ofStatements(statements),
     ...ofRefusals(setting, statements),

@@ -1,11 +1,11 @@
 /**
- * Who the tenants are, and where each table goes for them. A *tenant table* has a NOT NULL column that names a tenant, or
- * a chain of NOT NULL foreign keys to such a table. Those are sharded, their other parents become reference tables, and
- * the rest stays single.
+ * Who the tenants are, and where each table goes for them. A *tenant table* has a column that names a tenant, or a chain of
+ * foreign keys to such a table. Those are sharded, their other parents become reference tables, and the rest stays single.
  */
 import type { KeyType } from "../key-hash.ts";
 import { isWrittenByRequests } from "./busy.ts";
 import { columnOf, type Facts, type ForeignKeyFacts, shareOf, sumOf, type TableFacts } from "./facts.ts";
+import { type PolicyReads, policyReadsOf } from "./policy-reads.ts";
 
 export type Tenant = {
   /** Null: no table lists the tenants. */
@@ -16,7 +16,7 @@ export type Tenant = {
 };
 
 export type Sharded =
-  | { readonly kind: "keyed"; readonly key: string }
+  | { readonly kind: "keyed"; readonly key: string; readonly mayBeNull?: true }
   | {
       readonly kind: "follower";
       readonly key: string;
@@ -29,8 +29,8 @@ export type Place = Sharded | { readonly kind: "reference" | "single"; readonly 
 /** Why a table that belongs to tenants has no column that could place it, and what to do about that. */
 export type Unfit = { readonly why: string; readonly mend: string };
 
-/** The column that may be null, the foreign key to a table that can't be sharded, or another reason. */
-type Unsharded = string | ForeignKeyFacts | Unfit;
+/** The foreign key to a table that can't be sharded, or another reason. */
+type Unsharded = ForeignKeyFacts | Unfit;
 
 export type Placement = {
   readonly tenant: Tenant;
@@ -39,17 +39,17 @@ export type Placement = {
   readonly tenantTables: ReadonlySet<string>;
   /** Those that can't be sharded because no column gives each row's tenant, with the reason. */
   readonly optional: ReadonlyMap<string, Unsharded>;
-  /** Tenant tables that aren't sharded, each with the foreign key that prevents it. */
-  readonly heldBack: ReadonlyMap<string, ForeignKeyFacts>;
-  /** From tables that can't be sharded, to tables that are too important to hold back. */
-  readonly blocking: readonly ForeignKeyFacts[];
+  /** The foreign keys to sharded tables whose rows needn't be on the shard of their parents. */
+  readonly far: ReadonlySet<ForeignKeyFacts>;
 };
 
 export const isSharded = (place: Place | undefined): place is Sharded =>
   place?.kind === "keyed" || place?.kind === "follower";
 
-/** Tables of up to this weight are held back for the sake of a foreign key, and the table of tenants is copied. */
+/** A table of tenants of up to this weight is copied. */
 const smallWeight = 0.1;
+/** A list that has rows for all tenants is copied while it has less than this share of the bytes and of the writes. */
+const listShare = 0.01;
 /** So that tables count where there are next to no rows. */
 const minBytes = 1 << 20;
 const minWrites = 100;
@@ -59,6 +59,7 @@ const maxCandidates = 50;
 export class Catalog {
   readonly facts: Facts;
   readonly tables: ReadonlyMap<string, TableFacts>;
+  readonly policyReads: readonly PolicyReads[];
   readonly #own: ReadonlyMap<string, readonly ForeignKeyFacts[]>;
   readonly #incoming: ReadonlyMap<string, readonly ForeignKeyFacts[]>;
   readonly #weights: ReadonlyMap<string, number>;
@@ -69,6 +70,7 @@ export class Catalog {
     const weightOf = (table: TableFacts): number =>
       (shareOf(table.bytes + minBytes, bytes) + shareOf(table.writes + minWrites, writes)) / 2;
     this.facts = facts;
+    this.policyReads = policyReadsOf(facts);
     this.tables = new Map(facts.tables.map((table) => [table.name, table]));
     this.#own = Map.groupBy(facts.foreignKeys, ({ table }) => table);
     this.#incoming = Map.groupBy(facts.foreignKeys, ({ parent }) => parent);
@@ -87,11 +89,13 @@ export class Catalog {
     return sumOf(tables, (name) => this.#weights.get(name) ?? 0);
   }
 
+  mayBeNull(table: string, name: string): boolean {
+    return columnOf(this.tables.get(table), name)?.isNullable === true;
+  }
+
   canBeKey(table: string, name: string | undefined): name is string {
     const column = columnOf(this.tables.get(table), name);
-    return (
-      column !== undefined && column.type !== null && !column.isNullable && column.default !== "generated"
-    );
+    return column !== undefined && column.type !== null && column.default !== "generated";
   }
 }
 
@@ -202,125 +206,147 @@ function presentKey(catalog: Catalog, table: string): string | undefined {
   return parents.length === 0 || parents.some(isKey) ? column : undefined;
 }
 
-/** Level by level, so that each follower has the shortest chain. It prefers its present parent, and then one with which it is deleted. */
-function shardedTables(catalog: Catalog, tenant: Tenant, without: ReadonlySet<string>): Map<string, Sharded> {
-  const sharded = new Map<string, Sharded>();
-  for (const table of catalog.facts.tables.filter(({ name }) => !without.has(name))) {
-    const key = tenantColumns(catalog, tenant, table).find((name) => catalog.canBeKey(table.name, name));
-    if (key !== undefined) {
-      sharded.set(table.name, { kind: "keyed", key });
-    }
-  }
+type Placed = readonly [table: string, place: Sharded];
+
+const placed = (catalog: Catalog, table: string, place: Sharded): Placed => [
+  table,
+  catalog.mayBeNull(table, place.key) ? { ...place, mayBeNull: true } : place,
+];
+
+/** The places that these tables offer to their children. A child prefers its present parent, and then one with which it is deleted. */
+function placesBelow(catalog: Catalog, parents: Iterable<Placed>): Placed[] {
   const liking = ({ table, columns, cascades }: ForeignKeyFacts): number =>
     2 * Number(String(columns) === presentColumn(catalog, table)) + Number(cascades);
-  for (let level = [...sharded.keys()]; level.length > 0; ) {
-    const keys = level.flatMap((name) => catalog.keysTo(name));
-    level = [];
-    for (const by of keys.sort((one, other) => liking(other) - liking(one))) {
-      const parent = sharded.get(by.parent);
-      const key = parent?.kind === "keyed" ? by.columns[by.references.indexOf(parent.key)] : undefined;
-      const place: Sharded | false = catalog.canBeKey(by.table, key)
-        ? { kind: "keyed", key }
-        : catalog.canBeKey(by.table, by.columns[0]) &&
-          canFollow(catalog, by) && { kind: "follower", key: by.columns[0] as string, by };
-      if (place && !sharded.has(by.table) && !without.has(by.table)) {
-        sharded.set(by.table, place);
-        level.push(by.table);
+  return [...parents]
+    .flatMap(([name, parent]) => catalog.keysTo(name).map((by) => ({ by, parent })))
+    .sort((one, other) => liking(other.by) - liking(one.by))
+    .flatMap(({ by, parent }) => {
+      const key = parent.kind === "keyed" ? by.columns[by.references.indexOf(parent.key)] : undefined;
+      if (catalog.canBeKey(by.table, key)) {
+        return [placed(catalog, by.table, { kind: "keyed", key })];
       }
+      return canFollow(catalog, by)
+        ? [placed(catalog, by.table, { kind: "follower", key: by.columns[0] as string, by })]
+        : [];
+    });
+}
+
+/** A small table such as "roles", whose rows without a tenant are for all tenants. Each shard does better with a copy. */
+function isList(catalog: Catalog, sharded: ReadonlyMap<string, Sharded>, name: string): boolean {
+  const own = catalog.tables.get(name) as TableFacts;
+  return (
+    catalog.keysTo(name).some(({ table }) => sharded.has(table)) &&
+    own.bytes + minBytes < listShare * sumOf(catalog.facts.tables, ({ bytes }) => bytes) &&
+    own.writes <= listShare * sumOf(catalog.facts.tables, ({ writes }) => writes)
+  );
+}
+
+/** Nearly all rows would be on one shard anyway. */
+const isMostlyNull = (table: TableFacts | undefined, column: string): boolean =>
+  (columnOf(table, column)?.nullShare ?? 0) > 0.9;
+
+/** The tables that each row of this one has a parent in, also through others. */
+function certainParents(catalog: Catalog, table: string): string[] {
+  const all = new Set([table]);
+  // A Set's iterator also meets what is added meanwhile.
+  for (const name of all) {
+    for (const key of catalog.keysOf(name)) {
+      void (
+        canFollow(catalog, key) &&
+        !catalog.mayBeNull(name, key.columns[0] as string) &&
+        all.add(key.parent)
+      );
     }
+  }
+  return [...all].slice(1);
+}
+
+/**
+ * Level by level, so that each follower has the shortest chain. A column that may be null counts only when no other is
+ * left, because all its nulls are on one shard. `without`: a table that is left out.
+ */
+function shardedTables(catalog: Catalog, tenant: Tenant, without: string | null): Map<string, Sharded> {
+  const sharded = new Map<string, Sharded>();
+  let offers = catalog.facts.tables.flatMap((table) =>
+    tenantColumns(catalog, tenant, table)
+      .filter((key) => catalog.canBeKey(table.name, key))
+      .map((key) => placed(catalog, table.name, { kind: "keyed", key })),
+  );
+  const namesOwner = ([name, { kind, key }]: Placed): boolean =>
+    key === presentColumn(catalog, name) ||
+    !(
+      isPointer(key) ||
+      isMostlyNull(catalog.tables.get(name), key) ||
+      isShared(catalog, tenant, name) ||
+      (kind === "keyed" && isList(catalog, sharded, name))
+    );
+  const nextLevel = (): Placed[] => {
+    offers = offers.filter(([name]) => name !== without && !sharded.has(name));
+    const certain = offers.filter(
+      ([name, { key, mayBeNull }]) => !mayBeNull || key === presentKey(catalog, name),
+    );
+    const optional = certain.length > 0 ? [] : offers.filter(namesOwner);
+    const names = new Set(optional.map(([name]) => name));
+    const topmost = optional.filter(
+      ([name]) => !certainParents(catalog, name).some((each) => names.has(each)),
+    );
+    const keyed = topmost.filter(([, { kind }]) => kind === "keyed");
+    const best = [certain, keyed, topmost].find(({ length }) => length > 0) ?? optional;
+    return [...Map.groupBy(best, ([name]) => name).values()].map(([first]) => first as Placed);
+  };
+  for (let level = nextLevel(); level.length > 0; level = nextLevel()) {
+    for (const [name, place] of level) {
+      sharded.set(name, place);
+    }
+    offers.push(...placesBelow(catalog, level));
   }
   return sharded;
 }
 
-type Choice = Pick<Placement, "heldBack" | "blocking"> & { readonly sharded: ReadonlyMap<string, Sharded> };
+type Choice = Pick<Placement, "far"> & { readonly sharded: ReadonlyMap<string, Sharded> };
 
-const leadingIn = (catalog: Catalog, sharded: ReadonlyMap<string, Sharded>): ForeignKeyFacts[] =>
-  catalog.facts.foreignKeys.filter(({ table, parent }) => !sharded.has(table) && sharded.has(parent));
-
-/** A table may follow by a column that may be null, if no other foreign key links it to sharded tables. */
-function withNullable(
-  catalog: Catalog,
-  sharded: ReadonlyMap<string, Sharded>,
-  left: readonly string[],
-): Map<string, Sharded> {
-  const all = new Map(sharded);
-  for (const [table, [by, other]] of Map.groupBy(leadingIn(catalog, sharded), (each) => each.table)) {
-    const parent = by && sharded.get(by.parent);
-    const isAlone = other === undefined && catalog.keysTo(table).length === 0 && !left.includes(table);
-    if (
-      by &&
-      isAlone &&
-      canFollow(catalog, by) &&
-      !(parent?.kind === "keyed" && String(by.references) === parent.key)
-    ) {
-      all.set(table, { kind: "follower", key: by.columns[0] as string, by, mayBeNull: true });
-    }
-  }
-  return all;
-}
-
-/**
- * No other table may refer to a sharded one. So its parent is held back, with all that this entails, if that is little and
- * not sharded yet. That asks less of the application than to follow by a column that may be null.
- */
-function choose(catalog: Catalog, tenant: Tenant, left: readonly string[]): Choice {
-  let heldBack = new Map<string, ForeignKeyFacts>();
-  const shardedWithout = (held: ReadonlyMap<string, unknown>) =>
-    shardedTables(catalog, tenant, new Set([...left, ...held.keys()]));
-  let sharded = shardedWithout(heldBack);
-  const whole = catalog.weightOf(sharded.keys());
-  for (const [parent, [first]] of Map.groupBy(leadingIn(catalog, sharded), (each) => each.parent)) {
-    const known = new Set(leadingIn(catalog, sharded));
-    const held = new Map(heldBack);
-    let rest = sharded;
-    for (let keys = sharded.has(parent) && first ? [first] : []; keys.length > 0; ) {
-      for (const each of keys) {
-        held.set(each.parent, held.get(each.parent) ?? each);
-      }
-      const before = rest;
-      rest = shardedWithout(held);
-      for (const name of [...before.keys()].filter((each) => !rest.has(each) && !held.has(each))) {
-        held.set(name, first as ForeignKeyFacts);
-      }
-      keys = leadingIn(catalog, rest).filter((each) => !known.has(each));
-    }
-    if (
-      catalog.weightOf(rest.keys()) >= (1 - smallWeight) * whole &&
-      presentColumn(catalog, parent) === undefined
-    ) {
-      [heldBack, sharded] = [held, rest];
-    }
-  }
-  sharded = withNullable(catalog, sharded, left);
-  return { sharded, heldBack, blocking: leadingIn(catalog, sharded) };
+/** A foreign key is far if its table isn't sharded, or if it doesn't have the keys of both tables at one position, or neither. */
+function choose(catalog: Catalog, tenant: Tenant, without: string | null): Choice {
+  const sharded = shardedTables(catalog, tenant, without);
+  const keyIn = (table: string, columns: readonly string[]): number | undefined => {
+    const place = sharded.get(table);
+    return place && (place.kind === "keyed" ? columns.indexOf(place.key) : -1);
+  };
+  const far = catalog.facts.foreignKeys.filter(
+    ({ table, columns, parent, references }) =>
+      sharded.has(parent) && keyIn(table, columns) !== keyIn(parent, references),
+  );
+  return { sharded, far: new Set(far) };
 }
 
 /**
  * The table of tenants is copied, so that tables of all kinds may refer to it. It is sharded if it is large, if requests
- * write it, or if more tables can then be sharded.
+ * write it, if its policies read sharded tables, if fewer foreign keys are far then, or if more tables can be sharded.
  */
 function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
-  const withTenants = choose(catalog, tenant, []);
-  if (tenant.table === null) {
+  const withTenants = choose(catalog, tenant, null);
+  const own = catalog.tables.get(tenant.table ?? "");
+  if (own === undefined) {
     return withTenants;
   }
-  const copied = choose(catalog, tenant, [tenant.table]);
-  if (withTenants.heldBack.has(tenant.table)) {
+  const copied = choose(catalog, tenant, own.name);
+  const isBusy = isWrittenByRequests(catalog.facts, own);
+  const needsMembers = catalog.policyReads.some(
+    ({ policy, tables }) => policy.table === own.name && tables.some((name) => copied.sharded.has(name)),
+  );
+  if (isBusy || needsMembers || presentColumn(catalog, own.name) !== undefined) {
+    return withTenants;
+  }
+  if (own.place !== null && "reference" in own.place) {
     return copied;
   }
-  const own = catalog.tables.get(tenant.table) as TableFacts;
-  const isBusy = isWrittenByRequests(catalog.facts, own);
   const isLarge =
-    isBusy ||
-    (catalog.weightOf([own.name]) > smallWeight &&
-      (own.bytes > 16 * minBytes || own.writes > 1_000 * minWrites));
-  const gain = ({ sharded }: Choice): number =>
-    catalog.weightOf([...sharded.keys()].filter((name) => isLarge || name !== own.name));
-  const fewer = copied.blocking.length - withTenants.blocking.length;
-  if (fewer === 0 && own.place !== null && ("key" in own.place || ("reference" in own.place && !isBusy))) {
-    return "key" in own.place ? withTenants : copied;
-  }
-  return fewer > 0 || (fewer === 0 && gain(withTenants) > gain(copied) + 1e-9) ? withTenants : copied;
+    catalog.weightOf([own.name]) > smallWeight &&
+    (own.bytes > 16 * minBytes || own.writes > 1_000 * minWrites);
+  const fewer = copied.far.size - withTenants.far.size;
+  return isLarge || fewer > 0 || (fewer === 0 && withTenants.sharded.size > copied.sharded.size + 1)
+    ? withTenants
+    : copied;
 }
 
 /** A user who is a member of several tenants belongs to none of them, even if a column remembers the last one. */
@@ -333,8 +359,9 @@ function isShared(catalog: Catalog, tenant: Tenant, table: string): boolean {
   });
 }
 
-/** Such a column is a preference, and doesn't say whose the row is. */
-const isPointer = (column: string): boolean => /^(last|current|default|active|selected)/.test(plain(column));
+/** Such a column is a preference or names an editor, and doesn't say whose the row is. */
+const isPointer = (column: string): boolean =>
+  /^(last|current|default|active|selected|(updated|modified|deleted)by)/.test(plain(column));
 
 /** Undefined: neither a foreign key nor a column says that the table belongs to tenants. */
 function unfitnessOf(
@@ -345,13 +372,26 @@ function unfitnessOf(
 ): Unfit | undefined {
   const keys = catalog.keysOf(table.name);
   const key = keys.find(({ parent, columns }) => certain.has(parent) && !columns.some(isPointer));
+  const own = tenantColumns(catalog, tenant, table).filter((name) => catalog.canBeKey(table.name, name));
+  const empty = [...own, ...(key?.columns ?? [])].find(
+    (name) => !isPointer(name) && isMostlyNull(table, name),
+  );
+  if (empty !== undefined) {
+    return {
+      why: `its ${empty} is null in nearly all rows`,
+      mend: 'Those rows would be on one shard. To shard it anyway, add it to "tables" in the plan.',
+    };
+  }
+  if (own.length > 0) {
+    return undefined;
+  }
   if (key?.isValid === false) {
     return {
       why: `its foreign key "${key.name}" isn't validated`,
       mend: `Run ALTER TABLE ${table.name} VALIDATE CONSTRAINT "${key.name}", and plan again.`,
     };
   }
-  const mend = `To shard it, give it a NOT NULL ${tenant.column} that isn't generated, and has the same type as in the other tables.`;
+  const mend = `To shard it, give it a column ${tenant.column} that isn't generated, and has the same type as in the other tables.`;
   if (key !== undefined) {
     return { why: `its rows can't follow those of ${key.parent} by "${key.name}"`, mend };
   }
@@ -363,7 +403,7 @@ function unfitnessOf(
   return isNamed ? { why: `its ${tenant.column} can't be a shard key`, mend } : undefined;
 }
 
-/** The tables that belong to tenants only by a column that may be null or can't place a row, and their children. `certain`: the others. */
+/** The tables that belong to tenants only by a column that can't place a row, and their children. `certain`: the others. */
 function optionalTables(
   catalog: Catalog,
   tenant: Tenant,
@@ -374,13 +414,7 @@ function optionalTables(
     ({ name }) => !certain.has(name) && !isShared(catalog, tenant, name),
   );
   for (const table of others) {
-    const parents = catalog
-      .keysOf(table.name)
-      .flatMap(({ parent, columns }) => (certain.has(parent) ? columns : []));
-    const column = [...tenantColumns(catalog, tenant, table), ...parents].find(
-      (name) => columnOf(table, name)?.isNullable && !isPointer(name),
-    );
-    const reason = column ?? unfitnessOf(catalog, tenant, certain, table);
+    const reason = unfitnessOf(catalog, tenant, certain, table);
     if (reason !== undefined) {
       optional.set(table.name, reason);
     }
@@ -401,7 +435,7 @@ function optionalTables(
 }
 
 export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
-  const { sharded, heldBack, blocking } = chooseWithTenants(catalog, tenant);
+  const { sharded, far } = chooseWithTenants(catalog, tenant);
   const places = new Map<string, Place>(sharded);
   // A Map's iterator also meets what is added meanwhile.
   for (const [name] of places) {
@@ -409,27 +443,28 @@ export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
       const why = parent === tenant.table ? "it lists the tenants" : `${name} refers to it`;
       places.set(parent, { kind: "reference", why });
     }
+    const read = catalog.policyReads.flatMap(({ policy, tables }) => (policy.table === name ? tables : []));
+    for (const table of read.filter((each) => !places.has(each))) {
+      places.set(table, { kind: "reference", why: `a policy of ${name} reads it` });
+    }
   }
   if (tenant.table !== null && !places.has(tenant.table) && catalog.keysOf(tenant.table).length === 0) {
     places.set(tenant.table, { kind: "reference", why: "it lists the tenants" });
   }
-  const certain = new Set(shardedTables(catalog, tenant, new Set()).keys());
+  const certain = new Set(shardedTables(catalog, tenant, null).keys());
   const optional = optionalTables(catalog, tenant, certain);
   for (const { name } of catalog.facts.tables.filter((table) => !places.has(table.name))) {
     const reason = optional.get(name);
-    const why = heldBack.has(name)
-      ? `${heldBack.get(name)?.table} can't be sharded`
-      : reason === undefined
+    const why =
+      reason === undefined
         ? "it belongs to no tenant"
-        : typeof reason === "string"
-          ? `${reason} may be null`
-          : "why" in reason
-            ? reason.why
-            : `${reason.parent} isn't sharded`;
+        : "why" in reason
+          ? reason.why
+          : `${reason.parent} isn't sharded`;
     places.set(name, { kind: "single", why });
   }
   const tenantTables = new Set([...certain, ...optional.keys(), ...sharded.keys()]);
-  return { tenant, places, tenantTables, optional, heldBack, blocking };
+  return { tenant, places, tenantTables, optional, far };
 }
 
 /**
@@ -454,7 +489,8 @@ function isOutranked(catalog: Catalog, one: Tenant, other: Tenant): boolean {
 export type Candidate = Tenant & { readonly tables: number; readonly weight: number };
 
 /**
- * The best comes first: the one that most tables are sharded by already. Otherwise rows that name their tenant themselves count fully, and followers half. A table that has few rows
+ * The best comes first: the one that most tables are sharded by already. Otherwise rows that name their tenant themselves count fully, and followers half.
+ * A column that may be null halves that again. A table that has few rows
  * and belongs to no tenant, like a list of countries, reaches much and spreads nothing.
  */
 export function candidatesOf(catalog: Catalog): Candidate[] {
@@ -479,12 +515,16 @@ export function candidatesOf(catalog: Catalog): Candidate[] {
   return [...Map.groupBy(best, ({ table, column }) => table ?? ` ${column}`).values()]
     .map(([first]) => {
       const tenant = first as Tenant;
-      const sharded = [...shardedTables(catalog, tenant, new Set())];
+      const sharded = [...shardedTables(catalog, tenant, null)];
       const own = catalog.tables.get(tenant.table ?? "");
-      const isList = own !== undefined && own.rows > 0 && own.rows < 8;
+      const isShort = own !== undefined && own.rows > 0 && own.rows < 8;
       const score = sumOf(
         sharded.filter(([name]) => name !== tenant.table),
-        ([name, { kind }]) => catalog.weightOf([name]) * (kind === "keyed" ? 1 : 0.5) * (isList ? 0.5 : 1),
+        ([name, { kind, mayBeNull }]) =>
+          catalog.weightOf([name]) *
+          (kind === "keyed" ? 1 : 0.5) *
+          (mayBeNull ? 0.5 : 1) *
+          (isShort ? 0.5 : 1),
       );
       const weight = catalog.weightOf(sharded.map(([name]) => name));
       const inUse = sharded.filter(

@@ -2,13 +2,14 @@
  * What row-level security policies mean after a move: whether each shard can evaluate them, and whether they send statements
  * to one shard. The shards decide both in the end (extension/src/sharding/guards/policies.c), so this is a prediction.
  */
-import type { Node, RangeVar } from "libpg-query";
+import type { FuncCall, Node, RangeVar } from "libpg-query";
 import type { Parser } from "../map-json.ts";
 import { planStatement } from "../planner/plan.ts";
 import { as, namesOf, walk } from "../planner/tree.ts";
+import { tokensOf } from "../texts/tokens.ts";
 import { mapAfter } from "./calls.ts";
 import { type PolicyFacts, someOf, type TableFacts } from "./facts.ts";
-import { costs, type Found, note, type Setting } from "./obstacle.ts";
+import { blocks, costs, type Found, note, type Setting } from "./obstacle.ts";
 import { isSharded } from "./placement.ts";
 
 export type Policies = {
@@ -16,6 +17,15 @@ export type Policies = {
   readonly local: readonly PolicyFacts[];
   /** The sharded tables whose policies confine a reader to one tenant. */
   readonly pinned: ReadonlySet<string>;
+  readonly calls: readonly PolicyCall[];
+};
+
+/** A policy calls this function, which reads these sharded tables. `isForKey`: it gets the row's key, and compares theirs. */
+type PolicyCall = {
+  readonly policy: PolicyFacts;
+  readonly function: string;
+  readonly tables: readonly string[];
+  readonly isForKey: boolean;
 };
 
 function conditionOf(text: string | null, parse: Parser): Node | undefined {
@@ -66,11 +76,43 @@ function comparesKey(leaf: Node, key: string): boolean {
   return isEquality && ((isKey(lexpr) && isOfSession(rexpr)) || (isKey(rexpr) && isOfSession(lexpr)));
 }
 
+function callsOf({ catalog, placement: { places } }: Setting, parse: Parser): PolicyCall[] {
+  const isKeyOf = (table: string, name: string | undefined): boolean => {
+    const place = places.get(table);
+    return place?.kind === "keyed" && place.key === name;
+  };
+  return catalog.policyReads.flatMap(({ policy, functions }) => {
+    const all = [policy.using, policy.check].flatMap((text) =>
+      partsIn<FuncCall>(conditionOf(text, parse), "FuncCall"),
+    );
+    return functions.flatMap(({ own, tables: read }) => {
+      const calls = all.filter(({ funcname }) => namesOf(funcname).at(-1) === own.relname);
+      const tables = read.filter((name) => isSharded(places.get(name)));
+      const source = own.source ?? "";
+      const words = tokensOf(source).map(({ kind, value, start, end }) =>
+        kind === "name" ? source.slice(start + 1, end - 1) : value,
+      );
+      const isForKey =
+        calls.every(({ args = [] }) =>
+          args.some((each) => isKeyOf(policy.table, namesOf(as(each, "ColumnRef")?.fields).at(-1))),
+        ) && tables.every((table) => words.some((word, at) => isKeyOf(table, word) && words[at + 1] === "="));
+      return calls.length > 0 && tables.length > 0 ? [{ policy, function: own.name, tables, isForKey }] : [];
+    });
+  });
+}
+
+/** The functions that `move` would refuse, although each policy calls them only for the key of its own row. */
+export const functionsForKeys = ({ calls }: Policies): string[] =>
+  [...Map.groupBy(calls, (each) => each.function)]
+    .filter(([, own]) => own.every(({ isForKey }) => isForKey))
+    .map(([name]) => name);
+
 export function policiesOf({ catalog, placement }: Setting, parse: Parser): Policies {
+  const calls = callsOf({ catalog, placement }, parse);
   const all = (catalog.facts.policies ?? []).filter(({ table }) => isSharded(placement.places.get(table)));
   const pinned = new Set<string>();
   if (all.length === 0) {
-    return { local: [], pinned };
+    return { local: [], pinned, calls };
   }
   const setting = { map: mapAfter(catalog, placement, parse, pinned), searchPath: ["public"] };
   /** Each shard can evaluate a condition by itself if it could run a DELETE with it. */
@@ -117,10 +159,27 @@ export function policiesOf({ catalog, placement }: Setting, parse: Parser): Poli
       }
     }
   }
-  return { local, pinned };
+  return { local, pinned, calls };
 }
 
-export function* obstaclesOfPolicies({ catalog, placement }: Setting, { pinned }: Policies): Found {
+export function* obstaclesOfPolicies({ catalog, placement }: Setting, policies: Policies): Found {
+  const { pinned, calls } = policies;
+  for (const { policy, function: name, tables } of calls.filter(({ isForKey }) => !isForKey)) {
+    yield blocks(
+      "policy",
+      policy.table,
+      `the policy "${policy.name}" of ${policy.table} calls ${name}, which may need ${someOf(tables)} on other shards`,
+      "Give the function the key of the policy's row, and let it read only rows with that key. Or make those tables reference tables.",
+    );
+  }
+  for (const name of functionsForKeys(policies)) {
+    yield note(
+      "policy",
+      null,
+      `policies call ${name} with the key of their row, so the plan lists it under "despite"`,
+      "Check that it reads only rows with that key. Otherwise statements over several shards may get QR012.",
+    );
+  }
   const secured = (catalog.facts.policies ?? []).filter(
     ({ table, isEnabled }) => isEnabled && isSharded(placement.places.get(table)),
   );

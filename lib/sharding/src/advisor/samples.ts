@@ -18,7 +18,8 @@ export const sampleName = "quorate_sample";
 const tablesForTenants = 3;
 const minRowsForTenants = 100;
 
-const sqlName = ({ schema, relname }: RelationName): string => `${quotedName(schema)}.${quotedName(relname)}`;
+export const sqlName = ({ schema, relname }: RelationName): string =>
+  `${quotedName(schema)}.${quotedName(relname)}`;
 const equal = (one: string, other: string): string => `${one} OPERATOR(pg_catalog.=) ${other}`;
 
 /** The key of the row with this alias, up the chain of its parents. */
@@ -45,10 +46,10 @@ function sampleOf(table: TableFacts, name: RelationName, columns: readonly strin
   return `(SELECT ${list} FROM ${sqlName(name)}${part} LIMIT ${2 * most}) ${sampleName}`;
 }
 
-/** Foreign keys between sharded tables that don't make the keys equal by themselves. */
-export function mayCross({ places }: Placement, key: ForeignKeyFacts): boolean {
+/** Foreign keys between sharded tables that don't make the keys equal by themselves, and aren't far. */
+export function mayCross({ places, far }: Placement, key: ForeignKeyFacts): boolean {
   const [own, parent] = [places.get(key.table), places.get(key.parent)];
-  if (!isSharded(own) || !isSharded(parent) || (own.kind === "follower" && own.by === key)) {
+  if (far.has(key) || !isSharded(own) || !isSharded(parent) || (own.kind === "follower" && own.by === key)) {
     return false;
   }
   const at = key.columns.indexOf(own.key);
@@ -75,9 +76,12 @@ export function questionsOf(catalog: Catalog, placement: Placement, most: number
         const joined = key.columns.map((name, at) =>
           equal(`p.${quotedName(key.references[at] ?? "")}`, `${sampleName}.${quotedName(name)}`),
         );
-        const theirs = `(SELECT ${keySql(catalog, placement, key.parent, "p")}
+        const [own, theirs] = [
+          keySql(catalog, placement, table.name, sampleName),
+          keySql(catalog, placement, key.parent, "p"),
+        ];
+        const differs = `(SELECT ${own} IS DISTINCT FROM ${theirs}
           FROM ${sqlName(catalog.tables.get(key.parent) as TableFacts)} p WHERE ${joined.join(" AND ")} LIMIT 1)`;
-        const differs = `NOT ${equal(keySql(catalog, placement, table.name, sampleName), theirs)}`;
         const sample = sampleOf(table, key.partition ?? table, [keyOf(table.name), ...key.columns], most);
         const sql = `SELECT count(*) AS seen, count(*) FILTER (WHERE ${differs}) AS crossing FROM ${sample}`;
         return { kind: "crossing", key, sql };
@@ -85,6 +89,24 @@ export function questionsOf(catalog: Catalog, placement: Placement, most: number
   );
   return [...tenants, ...crossings];
 }
+
+/** The foreign keys by which a row that was read refers to another tenant's row. */
+export const crossingsOf = (
+  answers: readonly Answer[],
+): { key: ForeignKeyFacts; seen: number; crossing: number }[] =>
+  answers
+    .flatMap((each) =>
+      each.kind === "crossing" && "rows" in each
+        ? [
+            {
+              key: each.key,
+              seen: Number(each.rows[0]?.["seen"]),
+              crossing: Number(each.rows[0]?.["crossing"]),
+            },
+          ]
+        : [],
+    )
+    .filter(({ crossing }) => crossing > 0);
 
 /** Its share of the bytes of the largest sharded tables. Null: there are too few rows to say. */
 export function largestTenantOf(answers: readonly Answer[]): number | null {
