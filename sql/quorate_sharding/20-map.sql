@@ -113,10 +113,15 @@ CREATE VIEW quorate.user_schemas AS
 	SELECT oid, nspname FROM pg_namespace
 	WHERE nspname !~ '^(pg_|quorate_import_[0-9a-f]{12}$)' AND nspname NOT IN ('information_schema', 'quorate');
 
+-- Each definition invalidates the plans that name quorate.shard.  This isn't inlined, so its callers keep theirs.
+CREATE FUNCTION quorate.home_name() RETURNS name
+LANGUAGE SQL STABLE
+RETURN (SELECT home FROM quorate.shard);
+
 CREATE VIEW quorate.user_relations AS
 	SELECT c.oid, n.oid AS schema, n.nspname, c.relname, c.relkind,
 		CASE WHEN c.relkind = 'v' THEN 'view' ELSE coalesce(t.kind, 'single') END AS kind,
-		CASE WHEN c.relkind <> 'v' AND t.kind IS NULL THEN (SELECT home FROM quorate.shard) ELSE t.place END AS place,
+		CASE WHEN c.relkind <> 'v' AND t.kind IS NULL THEN (SELECT quorate.home_name()) ELSE t.place END AS place,
 		t.key, k.attname AS key_name, t.key_type
 	FROM pg_class c
 	JOIN quorate.user_schemas n ON n.oid = c.relnamespace
@@ -244,7 +249,7 @@ CREATE VIEW quorate.map_entries AS
 	FROM quorate.user_relations r;
 
 -- The map without its relations.
-CREATE FUNCTION quorate.describe_database() RETURNS jsonb
+CREATE FUNCTION quorate.describe_layout() RETURNS jsonb
 LANGUAGE SQL STABLE SET enable_seqscan = on
 RETURN (
 	SELECT jsonb_build_object(
@@ -261,11 +266,23 @@ RETURN (
 				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
 				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
-		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END
 	FROM quorate.shard s);
+
+CREATE FUNCTION quorate.describe_database() RETURNS jsonb
+LANGUAGE SQL STABLE SET enable_seqscan = on
+RETURN quorate.describe_layout() || jsonb_build_object('routines', quorate.describe_routines());
+
+-- It covers all that describe_routines() depends on, and is much cheaper.  After a restart, varies() may be another release's.
+CREATE FUNCTION quorate.routines_hash() RETURNS text
+LANGUAGE SQL STABLE SET enable_seqscan = on
+RETURN encode(sha256(textsend(concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
+	(SELECT bit_xor(hashnameextended(proname, hashoidextended(oid, pronamespace::bigint * 256 + provolatile::integer))) FROM pg_proc),
+	(SELECT bit_xor(hashnameextended(nspname, oid::bigint)) FROM pg_namespace),
+	(SELECT bit_xor(hashtextextended((p.oid, p.proargnames, f.position, f.key_type)::text, 0))
+		FROM quorate.functions f JOIN pg_proc p ON p.oid = f.function)))), 'hex');
 
 -- All that lib/sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.
 CREATE FUNCTION quorate.describe_map() RETURNS jsonb

@@ -178,15 +178,23 @@ $$;
 
 -- The map for a gateway that has the one with this sum of versions, or 0.  Instead of "relations" it has "changes", and the XOR
 -- of all relations' hashes, by which the gateway sees that it has missed none.  It may also be the plain map.
-CREATE FUNCTION quorate.map_since(since bigint) RETURNS jsonb
+-- It lacks "routines" if the gateway has them: "known_routines" is the "routinesHash" of an earlier answer.
+CREATE FUNCTION quorate.map_changes(since bigint, known_routines text) RETURNS jsonb
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET jit = off SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
 AS $$
+DECLARE
+	routines text := quorate.routines_hash();
 BEGIN
 	RETURN coalesce((
-		SELECT quorate.describe_database() || jsonb_build_object('hash', s.entry_hash, 'changes', (
+		SELECT CASE routines WHEN known_routines THEN quorate.describe_layout() ELSE quorate.describe_database() END
+			|| jsonb_build_object('routinesHash', routines, 'hash', s.entry_hash, 'changes', (
 			SELECT coalesce(jsonb_agg(jsonb_build_object('id', d.relation::bigint, 'hash', d.entry_hash, 'relation', d.entry)), '[]')
 			FROM quorate.described d WHERE d.written_in > since AND d.written_in <= (SELECT quorate.change_number())))
 		FROM quorate.described_sums s), quorate.map());
 END
 $$;
+
+CREATE FUNCTION quorate.map_since(since bigint) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN quorate.map_changes(since, NULL);

@@ -46,7 +46,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.order_sequence, quorate.is_ordered, quorate.draws,
 	quorate.policy_key, quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots,
-	quorate.quick_digest, quorate.map_since, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes,
+	quorate.quick_digest, quorate.map_since, quorate.map_changes, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.confirm, quorate.has_read, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

@@ -1811,7 +1811,7 @@ BEGIN ATOMIC
 		AND NOT quorate.has_heirs((k.c).confrelid) AND NOT quorate.is_far(k.c);
 END;
 
-CREATE OR REPLACE FUNCTION quorate.describe_database() RETURNS jsonb
+CREATE FUNCTION quorate.describe_layout() RETURNS jsonb
 LANGUAGE SQL STABLE SET enable_seqscan = on
 RETURN (
 	SELECT jsonb_build_object(
@@ -1828,11 +1828,63 @@ RETURN (
 				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
 				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
-		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END
 	FROM quorate.shard s);
+
+CREATE OR REPLACE FUNCTION quorate.describe_database() RETURNS jsonb
+LANGUAGE SQL STABLE SET enable_seqscan = on
+RETURN quorate.describe_layout() || jsonb_build_object('routines', quorate.describe_routines());
+
+-- It covers all that describe_routines() depends on, and is much cheaper.  After a restart, varies() may be another release's.
+CREATE FUNCTION quorate.routines_hash() RETURNS text
+LANGUAGE SQL STABLE SET enable_seqscan = on
+RETURN encode(sha256(textsend(concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
+	(SELECT bit_xor(hashnameextended(proname, hashoidextended(oid, pronamespace::bigint * 256 + provolatile::integer))) FROM pg_proc),
+	(SELECT bit_xor(hashnameextended(nspname, oid::bigint)) FROM pg_namespace),
+	(SELECT bit_xor(hashtextextended((p.oid, p.proargnames, f.position, f.key_type)::text, 0))
+		FROM quorate.functions f JOIN pg_proc p ON p.oid = f.function)))), 'hex');
+
+-- It lacks "routines" if the gateway has them: "known_routines" is the "routinesHash" of an earlier answer.
+CREATE FUNCTION quorate.map_changes(since bigint, known_routines text) RETURNS jsonb
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET jit = off SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
+AS $$
+DECLARE
+	routines text := quorate.routines_hash();
+BEGIN
+	RETURN coalesce((
+		SELECT CASE routines WHEN known_routines THEN quorate.describe_layout() ELSE quorate.describe_database() END
+			|| jsonb_build_object('routinesHash', routines, 'hash', s.entry_hash, 'changes', (
+			SELECT coalesce(jsonb_agg(jsonb_build_object('id', d.relation::bigint, 'hash', d.entry_hash, 'relation', d.entry)), '[]')
+			FROM quorate.described d WHERE d.written_in > since AND d.written_in <= (SELECT quorate.change_number())))
+		FROM quorate.described_sums s), quorate.map());
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.map_since(since bigint) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN quorate.map_changes(since, NULL);
+REVOKE ALL ON FUNCTION quorate.describe_layout, quorate.routines_hash, quorate.map_changes FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.map_changes TO PUBLIC;
+
+-- Each definition invalidates the plans that name quorate.shard.  This isn't inlined, so its callers keep theirs.
+CREATE FUNCTION quorate.home_name() RETURNS name
+LANGUAGE SQL STABLE
+RETURN (SELECT home FROM quorate.shard);
+REVOKE ALL ON FUNCTION quorate.home_name FROM PUBLIC;
+
+CREATE OR REPLACE VIEW quorate.user_relations AS
+	SELECT c.oid, n.oid AS schema, n.nspname, c.relname, c.relkind,
+		CASE WHEN c.relkind = 'v' THEN 'view' ELSE coalesce(t.kind, 'single') END AS kind,
+		CASE WHEN c.relkind <> 'v' AND t.kind IS NULL THEN (SELECT quorate.home_name()) ELSE t.place END AS place,
+		t.key, k.attname AS key_name, t.key_type
+	FROM pg_class c
+	JOIN quorate.user_schemas n ON n.oid = c.relnamespace
+	LEFT JOIN quorate.tables t ON t.relation = c.oid
+	LEFT JOIN pg_attribute k ON k.attrelid = c.oid AND k.attnum = t.key AND NOT k.attisdropped
+	WHERE c.relkind IN ('r', 'p', 'f', 'm', 'v', 'S');
 
 CREATE OR REPLACE FUNCTION quorate.parents_by(target oid, number smallint)
 RETURNS TABLE (name name, parent regclass, referenced smallint, is_key boolean, is_whole boolean, is_valid boolean, key_type text)

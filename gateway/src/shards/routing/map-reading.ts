@@ -11,12 +11,20 @@ type Ask = (sql: string) => Promise<string | null | undefined>;
 type Change = { readonly id: number; readonly hash: number; readonly relation: object | null };
 
 /** `relations` is absent if home has sent the plain map. */
-type Source = { readonly json: object; readonly relations?: ReadonlyMap<number, Change>; text?: string };
+type Source = {
+  readonly json: object;
+  readonly relations?: ReadonlyMap<number, Change>;
+  /** Only if home has `quorate.map_changes()`, which leaves out the routines while they have this hash. */
+  readonly known?: { readonly routinesHash: string; readonly routines: unknown };
+  text?: string;
+};
+
+type Answer = { hash?: number; changes?: readonly Change[]; routines?: unknown; routinesHash?: string };
 
 const sources = new WeakMap<LoadedMap, Source>();
 
 /** All roles share the map, and the one that reads it may have any client_encoding. */
-async function askJson(ask: Ask, call: string): Promise<{ hash?: number; changes?: readonly Change[] }> {
+async function askJson(ask: Ask, call: string): Promise<Answer> {
   const answer = await ask(
     `SELECT pg_catalog.encode(pg_catalog.convert_to(quorate.${call}::pg_catalog.text, 'UTF8'), 'base64')`,
   );
@@ -31,12 +39,15 @@ function load(source: Source, before?: LoadedMap): LoadedMap {
 
 /** `before`: any map of this database. */
 export async function askMap(ask: Ask, before: LoadedMap | undefined): Promise<LoadedMap> {
-  const had = before && sources.get(before)?.relations;
+  const { relations: had, known } = (before && sources.get(before)) ?? {};
   if (had === undefined && (await ask(`SELECT ${knowsChangesSql}`)) !== "t") {
     return load({ json: await askJson(ask, "map()") });
   }
   const [version = 0, schemaVersion = 0] = (had && before?.version.split(".").map(Number)) ?? [];
-  const { changes, hash, ...json } = await askJson(ask, `map_since(${version + schemaVersion})`);
+  const since = version + schemaVersion;
+  const call = known ? `map_changes(${since}, '${known.routinesHash}')` : `map_since(${since})`;
+  const { changes, hash, routinesHash, routines = known?.routines, ...rest } = await askJson(ask, call);
+  const json = { ...rest, routines };
   if (changes === undefined) {
     return load({ json });
   }
@@ -53,7 +64,12 @@ export async function askMap(ask: Ask, before: LoadedMap | undefined): Promise<L
   if (all.reduce((sum, each) => sum ^ each.hash, 0) !== hash) {
     return had === undefined ? load({ json: await askJson(ask, "map()") }) : askMap(ask, undefined);
   }
-  return load({ json: { ...json, relations: all.map(({ relation }) => relation) }, relations }, before);
+  // A first reading may be from another shard, whose extension may be newer than home's.
+  const kept = had !== undefined && routinesHash !== undefined && { known: { routinesHash, routines } };
+  return load(
+    { json: { ...json, relations: all.map(({ relation }) => relation) }, relations, ...kept },
+    before,
+  );
 }
 
 /** For another thread, which reads it with `mapOfText`. */
