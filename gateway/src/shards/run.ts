@@ -136,7 +136,8 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
   transactions.noteStatement({ text: work.statement.text, mayCommit: mayCommit(work.statement.node) });
   context.lastValues.statementBegins();
   const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
-  let retries = isKnownToRelay ? inTransaction : noRetries;
+  // The fast path hands over a statement that has needed a transaction.
+  let retries = isKnownToRelay || client.isRepeating ? inTransaction : noRetries;
   let end: End;
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];

@@ -22,10 +22,6 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
       /customers/.test(command?.sql ?? "") &&
       /orders|seats/.test(command?.sql ?? ""),
   ],
-  [
-    /^a function's cursor in a transaction on several shards/,
-    ({ command }) => /^(FETCH|MOVE|CLOSE cur)/.test(command?.sql ?? ""),
-  ],
 ];
 
 /** It takes the place of a statement that has got 40001, and its error names the transaction's isolation level. */

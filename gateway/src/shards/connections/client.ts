@@ -267,6 +267,11 @@ export class Client {
     return this.#prelude?.between(mark, this.#sent) !== undefined;
   }
 
+  /** Whether its statement is being repeated after a notice, which works only once. */
+  get isRepeating(): boolean {
+    return this.#repeated !== undefined;
+  }
+
   /** Like `takeBack`. If it `canRepeat`, the messages that it has already got are left out of the next answer. */
   repeatFrom(mark: number): boolean {
     const sent = this.hasSentSince(mark) ? this.#prelude?.between(mark, this.#sent) : undefined;

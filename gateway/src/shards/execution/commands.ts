@@ -12,6 +12,7 @@ import type { Entry, Transaction } from "../transactions/transaction.ts";
 import { guardsFor, repeatCall } from "../transactions/transactions.ts";
 import { type Context, type End, portalOf } from "./context.ts";
 import { aimSetting, cursorName } from "./descriptions.ts";
+import { holderOfCursor } from "./function-cursors.ts";
 import { runPrepare } from "./prepared.ts";
 import type { Reply } from "./reply.ts";
 
@@ -391,10 +392,10 @@ function deallocate({ prepared }: Pick<Context, "prepared">, name: string | unde
   return commandComplete("DEALLOCATE");
 }
 
-/** FETCH, MOVE and CLOSE. A cursor that a function has opened is looked for where the last statement ran. */
+/** FETCH, MOVE and CLOSE. */
 async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
   const { context } = reply;
-  const { shardSessions, portals, transactions } = context;
+  const { portals, transactions } = context;
   if (name === undefined) {
     const transaction = transactions.current;
     let end: End;
@@ -409,18 +410,14 @@ async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
     return end;
   }
   const cursor = portalOf(context, cursorName(name));
-  if (cursor === undefined && (transactions.current?.workers.length ?? 0) > 1) {
-    throw unsupported(
-      "a function's cursor in a transaction on several shards",
-      "Open the cursor with DECLARE.",
-    );
-  }
   const bound = cursor?.kind === "bound" ? cursor : undefined;
   const fetch = as(reply.work.statement.node, "FetchStmt");
   if (bound?.spread !== undefined && fetch !== undefined) {
     return bound.spread.fetch(reply, fetch, (shard) => enter(context, shard));
   }
-  const open = bound?.spread?.shardSessions ?? [bound?.shardSession ?? shardSessions.last];
+  const open = bound?.spread?.shardSessions ?? [
+    bound?.shardSession ?? (await holderOfCursor(context, name)) ?? context.shardSessions.last,
+  ];
   const end = await runOnEach(
     reply,
     open.map(({ shard }) => shard),

@@ -25,6 +25,7 @@ import {
   type Planned,
 } from "../routing/statements.ts";
 import { type Context, portalOf } from "./context.ts";
+import { holderOfCursor } from "./function-cursors.ts";
 
 const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
 const maxDescriptions = 16;
@@ -100,7 +101,11 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
     return { types, rows: noData };
   }
   const cursor = fetch && portalOf(context, cursorName(fetch.portalname));
-  const shard = cursor?.kind === "bound" ? cursor.shardSession.shard : transactions.atHand;
+  const holder =
+    cursor?.kind === "bound"
+      ? cursor.shardSession
+      : fetch && (await holderOfCursor(context, fetch.portalname ?? ""));
+  const shard = holder?.shard ?? transactions.atHand;
   return askDescription(await transactions.visit(shard), text, types);
 }
 
