@@ -454,6 +454,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: day,
   },
   {
+    name: "shards-regression",
+    what: "PostgreSQL's regression tests with sharded tables, compared with one server",
+    needs: servers,
+    files: ["tests/shards/regression.ts"],
+    timeoutMinutes: 90,
+  },
+  {
     name: "shards-unique",
     what: "races for unique values, and checked histories of concurrent clients, under kills and a reshard",
     needs: clusters,

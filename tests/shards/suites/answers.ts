@@ -6,7 +6,7 @@ import type { Answer } from "../lib/bare-session.ts";
 type Row = readonly (string | null)[];
 
 /** `heads`: the tags, and the descriptions of rows. */
-type Result = { readonly heads: string[]; readonly columns: string[]; readonly rows: Row[] };
+export type Result = { readonly heads: string[]; readonly columns: string[]; readonly rows: Row[] };
 
 function fieldsOf(message: string): Row {
   const body = Buffer.from(message.slice(2), "latin1");
@@ -32,10 +32,10 @@ export function resultOf({ results }: Answer): Result {
 
 export const nameOf = (column: string): string => column.replace(/:\d+:\w+$/, "");
 
-const sorted = (rows: readonly Row[]): string[] => rows.map((row) => JSON.stringify(row)).sort();
+export const sorted = (rows: readonly Row[]): string[] => rows.map((row) => JSON.stringify(row)).sort();
 
 /** Of the statement's own ORDER BY: the positions of its first items, as far as the rows show them. */
-function sortedColumns(sql: string, columns: readonly string[]): number[] {
+export function sortedColumns(sql: string, columns: readonly string[]): number[] {
   const shape = (node: Node | undefined): string =>
     JSON.stringify(node, (key, value) => (key === "location" ? 0 : value));
   let statement: Node | undefined;
@@ -60,7 +60,7 @@ function sortedColumns(sql: string, columns: readonly string[]): number[] {
   return positions.includes(-1) ? positions.slice(0, positions.indexOf(-1)) : positions;
 }
 
-function haveSameOrder(sql: string, one: Result, other: Result): boolean {
+export function haveSameOrder(sql: string, one: Result, other: Result): boolean {
   const positions = /order\s+by/i.test(sql) ? sortedColumns(sql, other.columns) : [];
   const keys = ({ rows }: Result) => rows.map((row) => positions.map((at) => row[at]));
   return isDeepStrictEqual(keys(one), keys(other));

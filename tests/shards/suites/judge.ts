@@ -4,7 +4,7 @@ import { parseArgs } from "node:util";
 import { loadModule } from "libpg-query";
 import { withPlainServer, withServers } from "../reads/servers.ts";
 import { arbitraryConfigurations, queryGenerator } from "./citus.ts";
-import { regress, regressSharded } from "./regress.ts";
+import { regress } from "./regress.ts";
 import { sqllogictest } from "./sqllogictest.ts";
 import type { Suite } from "./suite.ts";
 import { type Judged, outcomes, Trio } from "./trio.ts";
@@ -14,7 +14,6 @@ const suites: Readonly<Record<string, Suite>> = {
   "citus-generator": queryGenerator,
   sqllogictest,
   regress,
-  "regress-sharded": regressSharded,
 };
 
 const usage = `Usage: npm test -- --suite judge-reads --suite NAME [options] [files…]

@@ -1,19 +1,31 @@
 /** PostgreSQL's regression suite, statement by statement. It does what psql would with variables and `\if`. */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
+import type { Answer } from "../lib/bare-session.ts";
 import { nameOf, resultOf } from "./answers.ts";
 import { type Part, partsOf, withVariables } from "./psql-script.ts";
 import { type Given, type Suite, scheduled } from "./suite.ts";
-import type { Trio } from "./trio.ts";
 
 type Statement = Extract<Part, { kind: "sql" }>;
 
-const read = ({ regress }: Given, file: string): string => readFileSync(path.join(regress, file), "utf8");
+export type Both<Item> = { readonly sharded: Item; readonly plain: Item };
 
-const settings =
+/** Gets the statements of a script. Their two texts differ if `\gset` has read different values, such as OIDs. */
+export interface Runner {
+  judge(line: number, sql: Both<string>, data?: Buffer): Promise<Both<Answer>>;
+  leaveOut(line: number, sql: string, why: string): void;
+  /** The next statement gets new sessions. */
+  close(): void | Promise<void>;
+}
+
+type Source = Pick<Given, "regress">;
+
+const read = ({ regress }: Source, file: string): string => readFileSync(path.join(regress, file), "utf8");
+
+export const settings =
   "-c TimeZone=America/Los_Angeles -c DateStyle=Postgres,MDY -c IntervalStyle=postgres_verbose";
 
-/** The three servers would share files and ports. The others go past the gateway: they change one server. */
+/** The servers would share files and ports. The others go past the gateway: they change one server. */
 const outside =
   /\bcopy\b[\s\S]*\bto\s+'|\blo_export|\bpg_toast_\d|\bsubscription\b|^alter system|^(create|drop|alter) database|^(update|delete from|insert into) (pg_catalog\.)?pg_/i;
 
@@ -25,13 +37,14 @@ function withData({ sql, data }: Statement): [string, Buffer | undefined] {
     : [sql, data === undefined ? undefined : Buffer.from(data)];
 }
 
-/** `after`: is told of each statement that has succeeded. */
-async function runScript(
-  trio: Trio,
-  text: string,
-  given: Given,
-  after?: (sql: string) => Promise<void>,
-): Promise<void> {
+function setVariables(variables: Map<string, string>, prefix: string, answer: Answer): void {
+  const { columns, rows } = resultOf(answer);
+  for (const [at, column] of columns.entries()) {
+    variables.set(`${prefix}${nameOf(column)}`, rows[0]?.[at] ?? "");
+  }
+}
+
+export async function runScript(runner: Runner, text: string, given: Source): Promise<void> {
   const environment: Readonly<Record<string, string>> = {
     PG_ABS_SRCDIR: given.regress,
     PG_ABS_BUILDDIR: "/nonexistent",
@@ -39,6 +52,7 @@ async function runScript(
     PG_DLSUFFIX: ".so",
   };
   const variables = new Map<string, string>();
+  const onShards = new Map<string, string>();
   const branches: boolean[] = [];
   const wordOf = (word: string): string =>
     word.startsWith("'") ? word.slice(1, -1).replaceAll("''", "'") : withVariables(word, variables);
@@ -57,28 +71,32 @@ async function runScript(
     } else if (part.kind === "sql") {
       const [sql, data] = withData({ ...part, sql: withVariables(part.sql, variables) });
       if (outside.test(sql)) {
-        trio.leaveOut(part.line, sql, "it needs files or ids of one server, or changes it");
+        runner.leaveOut(part.line, sql, "it needs files or ids of one server, or changes it");
         continue;
       }
-      const answer = await trio.judge(part.line, sql, data);
-      const { columns = [], rows = [] } = part.into === undefined ? {} : resultOf(answer);
-      for (const [at, column] of columns.entries()) {
-        variables.set(`${part.into}${nameOf(column)}`, rows[0]?.[at] ?? "");
+      const [sharded] = withData({ ...part, sql: withVariables(part.sql, onShards) });
+      const answers = await runner.judge(part.line, { sharded, plain: sql }, data);
+      if (part.into !== undefined) {
+        setVariables(variables, part.into, answers.plain);
+        setVariables(onShards, part.into, answers.sharded.error ? answers.plain : answers.sharded);
       }
-      await (answer.error === undefined && after?.(sql));
     } else if (name === "set" || name === "getenv") {
-      variables.set(first, name === "set" ? rest.map(wordOf).join("") : (environment[rest[0] ?? ""] ?? ""));
+      const value = name === "set" ? rest.map(wordOf).join("") : (environment[rest[0] ?? ""] ?? "");
+      variables.set(first, value);
+      onShards.set(first, value);
     } else if (name === "c" || name === "connect") {
-      trio.close();
+      await runner.close();
     } else if (name === "quit" || name === "q") {
       return;
     } else {
-      trio.leaveOut(part.line, `\\${name}`, "it is a command of psql");
+      runner.leaveOut(part.line, `\\${name}`, "it is a command of psql");
     }
   }
 }
 
-const scriptOf = (given: Given, file: string): string => read(given, `sql/${file}.sql`);
+export const scheduleOf = (given: Source): string[] => scheduled(read(given, "parallel_schedule"));
+
+export const scriptOf = (given: Source, file: string): string => read(given, `sql/${file}.sql`);
 
 export const regress: Suite = {
   title: "PostgreSQL's regression suite, with single tables",
@@ -86,53 +104,14 @@ export const regress: Suite = {
   needsSuperuser: true,
   settings,
   files: (given, wanted) =>
-    scheduled(read(given, "parallel_schedule")).filter(
-      (file) => wanted.length === 0 || file === "test_setup" || wanted.includes(file),
-    ),
-  run: (trio, file, given) => runScript(trio, scriptOf(given, file), given),
-};
-
-const ofQueries =
-  `select select_distinct select_distinct_on select_implicit select_having subselect union case join
-  aggregates groupingsets window with limit tsrf rangefuncs rowtypes portals predicate`.split(/\s+/);
-
-/** Without the suite's indexes, some joins take minutes. */
-const indexes = ["tenk1", "tenk2", "onek"].flatMap((table) =>
-  ["unique1", "unique2", "hundred", "thousand, tenthous"].map(
-    (columns) => `CREATE INDEX ON ${table} (${columns})`,
-  ),
-);
-
-/**
- * Each new table is sharded by its first suitable column, if the shards allow that. One that gets NULLs becomes a
- * reference table. Temporary tables, views and sequences become lasting ones, in a schema for each file.
- */
-export const regressSharded: Suite = {
-  title: "PostgreSQL's regression suite, its files of queries with sharded tables",
-  isSpread: true,
-  needsSuperuser: true,
-  files: (_, wanted) => ["test_setup", ...(wanted.length === 0 ? ofQueries : wanted)],
-  async run(trio, file, given) {
-    const text = scriptOf(given, file).replaceAll(
-      /\b(create (?:or replace )?)temp(?:orary)? (view|sequence|table(?=\s+\w+\s*\([^;]*;)(?![^;]*\b(?:on commit|as\s+(?:select|values))\b))/gi,
-      "$1$2",
-    );
-    if (file !== "test_setup") {
-      await trio.prepare(`CREATE SCHEMA of_${file}; SET search_path = of_${file}, public`);
-    }
-    await runScript(trio, text, given, async (sql) => {
-      const table = /^create table (\w+)\s*\(/i.exec(sql)?.[1];
-      const has = (pattern: string) => new RegExp(pattern, "i").test(text);
-      if (table !== undefined && !/\binherits\b/i.test(sql) && !has(`inherits\\s*\\([^)]*\\b${table}\\b`)) {
-        const key = has(`(into|copy) ${table}\\b[^;]*(\\bnull\\b|default values)`)
-          ? undefined
-          : await trio.keyOf(table);
-        const why = await trio.place([[table, key]]);
-        why && trio.leaveOut(0, `the place of ${table}`, "the table stays single");
-      }
-    });
-    if (file === "test_setup") {
-      await trio.prepare(`${indexes.join("; ")}; ANALYZE tenk1, tenk2, onek`);
-    }
+    scheduleOf(given).filter((file) => wanted.length === 0 || file === "test_setup" || wanted.includes(file)),
+  run(trio, file, given) {
+    const runner: Runner = {
+      judge: (line, sql, data) =>
+        trio.judge(line, sql.plain, data).then((plain) => ({ plain, sharded: plain })),
+      leaveOut: (line, sql, why) => trio.leaveOut(line, sql, why),
+      close: () => trio.close(),
+    };
+    return runScript(runner, scriptOf(given, file), given);
   },
 };

@@ -48,7 +48,7 @@ export type Placement = readonly [table: string, key?: string | undefined];
 /** The last two: a function's row for another shard, and a statement that the gateway can't follow. */
 const refusal = /^(0A000|QR01\d|42P16|53400|23514 .*"quorate_here"|54001 .*to find its shard)/;
 
-const run = (session: BareSession, sql: string, data?: Buffer): Promise<Answer> =>
+export const run = (session: BareSession, sql: string, data?: Buffer): Promise<Answer> =>
   session.run({
     style: "simple",
     binary: false,

@@ -1,0 +1,78 @@
+/**
+ * PostgreSQL's regression tests on two shards and on one server, statement by statement. It fails on a difference that
+ * has no class. docs/evidence/regression.md has the method, and the variables that choose files or stored answers.
+ */
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import path from "node:path";
+import { loadModule } from "libpg-query";
+import t from "tap";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { batchesOf, runBatch } from "./regression/batches.ts";
+import { classOf, entryOf } from "./regression/classes.ts";
+import type { Recording } from "./regression/recorder.ts";
+import { shown } from "./suites/answers.ts";
+import { scheduleOf } from "./suites/regress.ts";
+
+t.setTimeout(0);
+await loadModule();
+
+const regress = path.join((await ensurePostgres()).sourceTree, "src/test/regress");
+const schedule = scheduleOf({ regress });
+const wanted = process.env["QUORATE_REGRESSION_FILES"]?.split(/[ ,]+/) ?? schedule;
+const stored = process.env["QUORATE_REGRESSION_STORED"];
+const directory = stored ?? path.join(import.meta.dirname, "../../build/regression");
+const pathOf = (file: string): string => path.join(directory, `${file}.json`);
+
+const totals = new Map<string, number>();
+const add = (what: string, count = 1): void => void totals.set(what, (totals.get(what) ?? 0) + count);
+
+function judge({ file, differences, counts, places, broken }: Recording): void {
+  const faults = broken === undefined ? [] : [broken];
+  for (const difference of differences) {
+    const { line, sql, sharded, plain } = difference;
+    const found = classOf(file, difference);
+    add(found?.join(": ") ?? "unexplained");
+    if (found === undefined) {
+      const answers = `shards: ${shown(sharded, plain)}\nplain:  ${shown(plain, sharded)}`;
+      faults.push(`line ${line} (${entryOf(difference)}): ${sql}\n${answers}`);
+    }
+  }
+  for (const [what, count] of Object.entries(counts)) {
+    add(what, count);
+  }
+  for (const place of places) {
+    const isRefused = /^(0A000|42P16|23502|23503|42501|42809|55006) /.test(place);
+    add(`tables: ${isRefused ? `refused with ${place.slice(0, 5)}` : place}`);
+    faults.push(
+      ...(!isRefused && /^[0-9A-Z]{5} /.test(place) ? [`sharding a table has failed: ${place}`] : []),
+    );
+  }
+  t.same(faults, [], file);
+}
+
+async function runBatches(left: string[][]): Promise<void> {
+  for (let batch = left.shift(); batch !== undefined; batch = left.shift()) {
+    await runBatch(regress, batch, (recording) => {
+      writeFileSync(pathOf(recording.file), JSON.stringify(recording));
+      judge(recording);
+    });
+  }
+}
+
+t.same(
+  wanted.filter((file) => !schedule.includes(file)),
+  [],
+  "the schedule has all wanted files",
+);
+if (stored === undefined) {
+  mkdirSync(directory, { recursive: true });
+  const left = batchesOf(schedule).map((batch) => batch.filter((file) => wanted.includes(file)));
+  await Promise.all([runBatches(left), runBatches(left)]);
+} else {
+  for (const file of wanted) {
+    judge(JSON.parse(readFileSync(pathOf(file), "utf8")));
+  }
+}
+for (const [what, count] of [...totals].sort()) {
+  t.comment(`${count} ${what}`);
+}
