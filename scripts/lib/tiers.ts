@@ -48,7 +48,7 @@ export const rotationFiles: readonly string[] = [
   "tests/shards/{add,bank,commands,import,materialize,members,resolver,snapshots,workflows}.ts",
   "gateway/test/shard-{fast-path,loads,map-copy,operations,sessions,settings,sizes,tenants}.ts",
   "gateway/test/{filled,key-types,large-statements,only-shard,rest-shards}.test.ts",
-  "gateway/test/shard-{costs,effects,far-keys,ids,migrations,one-server,regression-finds,waits,writers}.test.ts",
+  "gateway/test/shard-{costs,effects,far-corners,far-keys,ids,migrations,one-server,regression-finds,waits,writers}.test.ts",
   "gateway/test/{function-attacks,gathering-functions,same-calls}.test.ts",
   // Workflows
   "services/materializer/test/reshard.ts",
