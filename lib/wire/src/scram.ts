@@ -3,8 +3,17 @@
  * the server's stored verifier, and the ClientKey that the proof reveals logs in to the server, which has the same
  * verifier. The ClientKey is as good as a password for this one verifier; it stays in memory only.
  */
-import { createHmac, createSecretKey, hash, pbkdf2Sync, randomBytes, timingSafeEqual } from "node:crypto";
+import {
+  createHmac,
+  createSecretKey,
+  hash,
+  pbkdf2,
+  pbkdf2Sync,
+  randomBytes,
+  timingSafeEqual,
+} from "node:crypto";
 import { createRequire } from "node:module";
+import { promisify } from "node:util";
 
 export type Verifier = {
   readonly iterations: number;
@@ -48,6 +57,7 @@ export function readVerifier(text: string): Verifier | undefined {
 }
 
 const iterationsOfOurs = 4096;
+const maxIterations = 1_000_000;
 
 /** What a role's password is stored as, so that no statement (and so no log) ever holds the password. */
 export function scramVerifier(
@@ -55,10 +65,25 @@ export function scramVerifier(
   salt: Buffer = randomBytes(16),
   iterations = iterationsOfOurs,
 ): string {
+  checkPassword(password);
+  return verifierText(derive(password, salt, iterations).verifier);
+}
+
+/** The same in another thread, because a client has chosen the iterations, and other clients must not wait for them. */
+export async function scramVerifierAsync(password: string, wantedIterations: number): Promise<string> {
+  checkPassword(password);
+  const [salt, iterations] = [randomBytes(16), Math.min(wantedIterations, maxIterations)];
+  const salted = await promisify(pbkdf2)(prepared(password), salt, iterations, 32, "sha256");
+  return verifierText(keysOf(salted, salt, iterations).verifier);
+}
+
+function checkPassword(password: string): void {
   if (!/^\P{Cc}+$/u.test(password)) {
     throw new RangeError("a password must not be empty, or have control characters");
   }
-  const { storedKey, serverKey } = derive(password, salt, iterations).verifier;
+}
+
+function verifierText({ iterations, salt, storedKey, serverKey }: Verifier): string {
   const [saltText, stored, server] = [salt, storedKey, serverKey].map((bytes) => bytes.toString("base64"));
   return `SCRAM-SHA-256$${iterations}:${saltText}$${stored}:${server}`;
 }
@@ -179,7 +204,11 @@ function prepared(password: string): string {
 }
 
 function derive(password: string, salt: Buffer, iterations: number): ScramKeys {
-  const salted = pbkdf2Sync(prepared(password), salt, Math.min(iterations, 1_000_000), 32, "sha256");
+  const salted = pbkdf2Sync(prepared(password), salt, Math.min(iterations, maxIterations), 32, "sha256");
+  return keysOf(salted, salt, iterations);
+}
+
+function keysOf(salted: Buffer, salt: Buffer, iterations: number): ScramKeys {
   const clientKey = hmac(salted, "Client Key");
   return {
     clientKey,

@@ -4,7 +4,7 @@
  */
 
 import { passwordOf, type ShardName, withVerifier } from "@quorate/sharding";
-import { scramVerifier } from "@quorate/wire/scram.ts";
+import { scramVerifierAsync } from "@quorate/wire/scram.ts";
 import { Failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -43,6 +43,17 @@ export async function leaseIds(
   return { ...guards, "quorate.next_oid": oid ?? "" };
 }
 
+/** With a salt for each shard, the keys of a login at home wouldn't fit the others. */
+async function withHashedPassword({ context, work }: Reply, guards: Guards): Promise<Instead | undefined> {
+  const password = passwordOf(work.statement);
+  if (password === undefined) {
+    return undefined;
+  }
+  const home = await context.transactions.enter(context.shardSessions.home, guards, true);
+  const [[iterations] = []] = await home.ask("SHOW scram_iterations");
+  return { text: withVerifier(work.statement, await scramVerifierAsync(password, Number(iterations))) };
+}
+
 /**
  * A definition. Home comes first: its locks put such statements in order. Only home answers the client. `atHome`: what
  * home gets. It is called when the definition has its turn.
@@ -64,10 +75,7 @@ export async function runEverywhere(
   const usual = { ...routed.guards, ...everywhere };
   const guards = defines ? await leaseIds(reply.context, usual) : usual;
   await existingIndex(reply); // in a transaction it can only refuse
-  // With a salt for each shard, the keys of a login at home wouldn't fit the others.
-  const password = passwordOf(statement);
-  const instead =
-    password === undefined ? undefined : { text: withVerifier(statement, scramVerifier(password)) };
+  const instead = await withHashedPassword(reply, guards);
   const first = (await atHome?.()) ?? instead;
   let end: End;
   for (const shard of shards) {
