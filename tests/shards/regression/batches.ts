@@ -59,7 +59,7 @@ export async function runBatch(
   const runSome = async (databases: Databases): Promise<void> => {
     const stage = { databases, placer: new Placer(), regress };
     const needed = new Set(["test_setup", ...left.flatMap((file) => needs[file] ?? [])]);
-    for (const file of needed.difference(new Set(left))) {
+    for (const file of [...needed].filter((each) => !left.includes(each))) {
       await record(stage, file);
     }
     if (!left.includes("test_setup") && !left.includes("create_index")) {

@@ -106,8 +106,7 @@ const ofResults: readonly Rule[] = [
     "server",
     "pg_locks also has the locks of other shards, and on the tables of quorate",
     ({ sql, found, wanted }) =>
-      /\bfrom \w+_locks\b/i.test(sql) &&
-      new Set(sorted(found.rows)).isSupersetOf(new Set(sorted(wanted.rows))),
+      /\bfrom \w+_locks\b/i.test(sql) && sorted(wanted.rows).every((row) => sorted(found.rows).includes(row)),
   ],
   [
     "documented",

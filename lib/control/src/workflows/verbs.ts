@@ -5,7 +5,7 @@ import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { leaderOf } from "../shards/points.ts";
-import { type PredictedPause, carryingLine, pauseLines, predictPause } from "../shards/predict-pause.ts";
+import { carryingLine, type PredictedPause, pauseLines, predictPause } from "../shards/predict-pause.ts";
 import {
   type Answered,
   allWorkflows,

@@ -14,7 +14,7 @@ import {
   type Tenant,
 } from "./placement.ts";
 import { functionsForKeys, policiesOf } from "./policies.ts";
-import { type Answer, crossingsOf, sqlName, largestTenantOf } from "./samples.ts";
+import { type Answer, crossingsOf, largestTenantOf, sqlName } from "./samples.ts";
 import { type SequenceAdvice, sequencesOf } from "./sequences.ts";
 
 export type Detail = {

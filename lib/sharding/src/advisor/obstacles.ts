@@ -3,8 +3,8 @@ import type { Judged } from "./calls.ts";
 import { type Code, ofCode } from "./code-obstacles.ts";
 import {
   columnOf,
-  percent,
   type ForeignKeyFacts,
+  percent,
   rateText,
   shareOf,
   sizeText,
