@@ -1,9 +1,9 @@
-/** Far foreign keys with other roles, many rows, and triggers of reference tables. Compared with one server. */
+/** Far foreign keys with other roles, many rows, triggers of reference tables, and rivals. Compared with one server. */
 import { test } from "tap";
 import { startTwins } from "./lib/twins.ts";
 
 test("corners of far foreign keys", async (t) => {
-  const { same, errorsOf, servers } = await startTwins(t);
+  const { same, errorsOf, servers, client } = await startTwins(t);
   await Promise.all(servers.map((server) => server.sql("create role guest; grant guest to app")));
   await same(t, [
     "create table projects (id int primary key, org int not null); create table users (id int primary key)",
@@ -51,4 +51,18 @@ test("corners of far foreign keys", async (t) => {
       "select count(*), sum(project) from seats",
     ]),
   );
+
+  await t.test("two first crossing rows at once", async (t) => {
+    await same(t, ["create table shares (org int not null, project int references projects)"]);
+    const rivals = [await client(), await client()];
+    t.teardown(() => Promise.all(rivals.map((each) => each.end())));
+    const insert = (each: (typeof rivals)[number]) => each.query("insert into shares values (2, 1)");
+    for (const [at, outcome] of (await Promise.allSettled(rivals.map(insert))).entries()) {
+      if (outcome.status === "rejected") {
+        t.match(outcome.reason, { code: "40001" });
+        await Promise.all(rivals.slice(at, at + 1).map(insert));
+      }
+    }
+    t.equal((await rivals[0]?.query("select from shares join projects on id = project"))?.rowCount, 2);
+  });
 });

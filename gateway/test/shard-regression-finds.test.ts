@@ -86,3 +86,27 @@ t.test("the map leaves out the routines only while they are unchanged", async (t
   }
   t.notOk(await sendsRoutines("create table shelves (id int)"));
 });
+
+t.test("the size of a table that the transaction has created or renamed covers all shards", async (t) => {
+  await twins.same(t, ["begin; create table crates (shop int not null, label text)"]);
+  t.equal(await twins.errorsOf("select quorate.shard_table('crates', 'shop')"), "");
+  await twins.same(t, [
+    "insert into crates select n, repeat('x', 1000) from generate_series(1, 300) n",
+    "select pg_relation_size('crates') > 300000",
+    "commit",
+    "begin; alter table crates rename to boxes",
+    "select pg_relation_size('boxes') > 300000",
+    "rollback",
+  ]);
+});
+
+t.test("a password is hashed with the session's scram_iterations", async (t) => {
+  await Promise.all(twins.servers.map((server) => server.sql("alter role app createrole")));
+  t.equal(await twins.errorsOf("set scram_iterations = 5000"), "");
+  t.equal(await twins.errorsOf("create role clerk password 'secret'"), "");
+  const [first, ...others] = await Promise.all(
+    twins.servers.map((server) => server.sql("select rolpassword from pg_authid where rolname = 'clerk'")),
+  );
+  t.match(JSON.stringify(first), /SCRAM-SHA-256\$5000:/);
+  t.same(others, [first, first], "all shards have the same verifier");
+});

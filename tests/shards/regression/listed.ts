@@ -122,11 +122,6 @@ export const listed: readonly Listed[] = [
   },
   {
     kind: "open",
-    reason: "the size of a table that the open transaction has created is that at home",
-    statements: { mvcc: "4d77e 83f8f" },
-  },
-  {
-    kind: "open",
     reason: "CREATE TABLE AS EXECUTE WITH NO DATA has another command tag",
     statements: { select_into: "cff43", prepare: "59b7f" },
   },
@@ -137,7 +132,7 @@ export const listed: readonly Listed[] = [
   },
   {
     kind: "open",
-    reason: "a password ignores password_encryption and scram_iterations",
+    reason: "a password ignores password_encryption",
     statements: { password: "8925e 5b39b 31690 00b05 23602 b1c92" },
   },
   {

@@ -359,7 +359,7 @@ may_be_elsewhere(Relation table, ForeignKeyCacheInfo *key, Oid index_id, TupleTa
 			return true;
 	}
 	(void) shard_add_to_batch(batch, reader, &row->tts_tid);
-	return shard_probe(batch, PROBE_STRAY) >= 0;
+	return shard_probe(batch, PROBE_STRAY) >= 0 || batch->is_unknown;
 }
 
 /* A new row without its parent is on any shard, and its other parents may be on another. */

@@ -592,6 +592,7 @@ probe(Batch *batch, Purpose purpose)
 			}
 			if (after(answer, "later") != NULL && purpose < PROBE_NOW)
 				return POSTPONED;
+			batch->is_unknown = strcmp(answer, "later unknown") == 0;
 			if (after(answer, "later") != NULL && (purpose == PROBE_UNWRITTEN || purpose == PROBE_STRAY))
 				return ALL_FREE;
 			if ((rest = after(answer, "free")) == NULL)

@@ -95,6 +95,7 @@ typedef struct Batch
 	StringInfoData values;
 	bool		is_taken_later; /* after a probe that found a value: the transaction's snapshot lacks that row */
 	bool		is_awaited;		/* the same: no row has the value, but rows refer to it */
+	bool		is_unknown;		/* after PROBE_STRAY: a shard couldn't look without waiting */
 	int			taken_by_write; /* the same: the position of the row that has the value, if the present statement */
 	int64		taken_by_row;	/* has inserted it with DO NOTHING.  Otherwise the row is 0. */
 } Batch;

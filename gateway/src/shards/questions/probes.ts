@@ -134,7 +134,8 @@ async function verdictFor(
   const verdict = verdictOfProbe(purpose === "built" ? undefined : span, answers);
   asker.consults(shards.filter((_, at) => purpose === "stray" || answers[at]?.finding === verdict));
   if (purpose === "stray" && verdict.kind !== "taken") {
-    return "later";
+    // Another transaction's uncommitted row counts as absent. But if the members are busy, it may be one of theirs.
+    return verdict.kind === "free" || (verdict.kind === "open" && !isBusy) ? "later" : "later unknown";
   }
   if (verdict.kind === "stale") {
     await Promise.race([context.catalog.refresh(context.pool).catch(() => {}), failed]);
@@ -157,7 +158,8 @@ async function verdictFor(
 
 /**
  * See extension/src/sharding/executor/sizes.c. A member is asked only if the relation is locked there, perhaps by this
- * transaction. A shard with version 1.0 of the extension can't answer.
+ * transaction, or if the transaction has changed the schema, because only its members know a new name. A shard with
+ * version 1.0 of the extension can't answer.
  */
 async function sizeFor(
   context: Pick<Context, "transactions" | "names" | "pool" | "probeLine">,
@@ -166,7 +168,8 @@ async function sizeFor(
 ): Promise<string> {
   const sizeAt = async (shard: ShardName): Promise<string> => {
     const size = await callAt(context, shard, undefined, "sizes", question);
-    const member = size === "locked" ? memberAt(context, shard) : undefined;
+    const hasDefined = context.transactions.current?.marks.has("defines") === true;
+    const member = size === "locked" || hasDefined ? memberAt(context, shard) : undefined;
     return member === undefined || member.isBusy ? size : callAt(context, shard, member, "sizes", question);
   };
   const others = inOrder(context.names.map).filter((shard) => shard !== asker.shard);

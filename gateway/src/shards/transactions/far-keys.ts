@@ -7,7 +7,7 @@ import { referenceLockSql } from "@quorate/sharding/map.ts";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { failure } from "../connections/messages.ts";
+import { Failure, failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { TransactionContext } from "./context.ts";
@@ -174,8 +174,14 @@ export async function settleFarKeys(context: Context): Promise<void> {
       const batch = await take(context, work);
       if (batch !== undefined) {
         checkNotReused(seen, batch);
-        await (isAction(batch) ? act(context, transaction, batch) : check(context, batch));
-        await (batch.crosses && convert(context, transaction, batch));
+        try {
+          await (isAction(batch) ? act(context, transaction, batch) : check(context, batch));
+          await (batch.crosses && convert(context, transaction, batch));
+        } catch (error) {
+          // Another first crossing row may have locked the tables. The application's order of locks is not at fault.
+          const hasLostTurn = batch.crosses && error instanceof Failure && error.code === "40P01";
+          throw hasLostTurn ? lostTurn.with({ C: "40001" }) : error;
+        }
       }
     }
     await probePostponed(context);
