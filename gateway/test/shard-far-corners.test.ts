@@ -3,7 +3,7 @@ import { test } from "tap";
 import { startTwins } from "./lib/twins.ts";
 
 test("corners of far foreign keys", async (t) => {
-  const { same, errorsOf, servers, client } = await startTwins(t);
+  const { same, errorsOf, onEach, servers, client } = await startTwins(t);
   await Promise.all(servers.map((server) => server.sql("create role guest; grant guest to app")));
   await same(t, [
     "create table projects (id int primary key, org int not null); create table users (id int primary key)",
@@ -43,6 +43,44 @@ test("corners of far foreign keys", async (t) => {
       "select * from log order by 1",
     ]),
   );
+
+  await t.test("a key stays far if quorate.shard_table() doesn't validate it again", async (t) => {
+    await same(t, [
+      `create table pins (org int not null, project int references projects);
+       create table likes (org int not null, fan int not null, project int)`,
+      "alter table likes add foreign key (project) references projects on delete cascade not valid",
+      "insert into pins select 1, generate_series(20, 29)",
+      "insert into likes select 1, 1, generate_series(30, 39)",
+      "alter table pins alter org drop not null",
+    ]);
+    t.equal(
+      await errorsOf("select quorate.shard_table('pins', 'org'), quorate.shard_table('likes', 'fan')"),
+      "",
+    );
+    await same(t, [
+      "select count(*) from pins join projects on id = project",
+      "delete from projects where id between 30 and 39",
+      "select count(*) from likes",
+    ]);
+  });
+
+  await t.test("the key of a parent that comes at the last moment is compared", async (t) => {
+    const [neighbour] = await onEach("select min(k) from generate_series(2, 99) k where quorate.is_here(k)");
+    const areFar = () =>
+      onEach("select exists (select from quorate.far_keys where relation = 'tasks'::regclass)");
+    const crossing = `insert into tasks values (${neighbour}, -2)`;
+    // By its name the trigger fires between our check and PostgreSQL's, where another session's parent may commit.
+    await same(t, [
+      `create table tasks (org int not null, project int references projects);
+       create function late() returns trigger language plpgsql as 'begin insert into projects values (new.project, 1); return null; end';
+       create trigger "R" after insert on tasks for each row execute function late()`,
+      "insert into tasks values (1, -1)",
+    ]);
+    t.match(await errorsOf(`set local quorate.auto_far_keys = off; ${crossing}`), /23503/);
+    t.same(await areFar(), [false, false, false]);
+    await same(t, [crossing]);
+    t.same(await areFar(), [true, true, true]);
+  });
 
   await t.test("more rows than one batch holds", (t) =>
     same(t, [

@@ -24,6 +24,8 @@ test("a map is carried by names", async (t) => {
     "create table people (key int not null, id int primary key, email text unique); select quorate.shard_table('people', 'key')",
     "create table visits (key int not null, person int references people); select quorate.shard_table('visits', 'key')",
     "create table pets (id int primary key, person int not null references people)",
+    "create table polls (key int, person int constraint k references people); select quorate.shard_table('polls', 'key', true)",
+    "select quorate.far_foreign_key('polls', 'k')",
     "create schema away; select quorate.place_schema('away', 's2'); create table away.notes (n int)",
     "create function twice(n int) returns int language sql return 2 * n; select quorate.shard_function('twice(int)', 'n')",
     "insert into people select n, n, n from generate_series(1, 9) n",
@@ -55,6 +57,8 @@ test("a map is carried by names", async (t) => {
   for (const key of [1, 2, 3, 4]) {
     await t.rejects(client.query(`insert into people values (${key}, 99, '9')`), { code: "23505" });
   }
+  await client.query("insert into polls select key, 1 from people; update polls set key = null");
+  t.equal((await client.query("select from polls where key is null")).rowCount, 9);
   await client.query("alter table people add note text");
 
   await t.test("a home that doesn't serve gives out no ids", async (t) => {

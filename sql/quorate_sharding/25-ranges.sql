@@ -85,6 +85,7 @@ BEGIN
 	INSERT INTO quorate.clock VALUES (0, 0);
 	PERFORM quorate.update_views();
 	PERFORM quorate.update_guards();
+	PERFORM quorate.update_null_guards(quorate.all_relations(), true);
 	PERFORM quorate.update_links(quorate.all_relations(), true);
 	PERFORM quorate.update_probes();
 	PERFORM quorate.announce_shard();

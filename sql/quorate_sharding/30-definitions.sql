@@ -46,8 +46,9 @@ BEGIN
 	END IF;
 	PERFORM quorate.convert_table(target);
 	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
-	-- Its foreign keys are validated again in the new place, and may be near there.
-	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent);
+	-- Its valid foreign keys are validated again in a new place, and may be near there.
+	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent) AND r.key_name IS DISTINCT FROM coalesce(key_name, '')
+		AND NOT EXISTS (SELECT FROM pg_constraint c WHERE (c.conrelid, c.confrelid, c.conkey) = (f.relation, f.parent, f.columns) AND NOT c.convalidated);
 	PERFORM quorate.update_guards(ARRAY[target::oid]);
 	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name, nullable) FROM pg_inherits i WHERE i.inhparent = target;
 END

@@ -1202,7 +1202,7 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_has_read';
 GRANT EXECUTE ON FUNCTION quorate.has_read TO PUBLIC;
 
 -- Null keys
-DROP FUNCTION quorate.nullable_obstacles, quorate.set_kind, quorate.update_followers;
+DROP FUNCTION quorate.set_kind, quorate.update_followers;
 
 CREATE FUNCTION quorate.shard_table("table" regclass, key text, nullable boolean) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table';
@@ -1321,8 +1321,9 @@ BEGIN
 	END IF;
 	PERFORM quorate.convert_table(target);
 	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
-	-- Its foreign keys are validated again in the new place, and may be near there.
-	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent);
+	-- Its valid foreign keys are validated again in a new place, and may be near there.
+	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent) AND r.key_name IS DISTINCT FROM coalesce(key_name, '')
+		AND NOT EXISTS (SELECT FROM pg_constraint c WHERE (c.conrelid, c.confrelid, c.conkey) = (f.relation, f.parent, f.columns) AND NOT c.convalidated);
 	PERFORM quorate.update_guards(ARRAY[target::oid]);
 	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name, nullable) FROM pg_inherits i WHERE i.inhparent = target;
 END
@@ -1646,6 +1647,22 @@ BEGIN
 	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (tables);
 	PERFORM quorate.update_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	PERFORM quorate.update_null_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id), true);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.become_added_shard(own name, model quorate.shard) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	INSERT INTO quorate.shard VALUES (own, model.home, 0, 0, model.version, model.schema_version, model.next_type_id);
+	INSERT INTO quorate.decisions_kept VALUES (0);
+	INSERT INTO quorate.clock VALUES (0, 0);
+	PERFORM quorate.update_views();
+	PERFORM quorate.update_guards();
+	PERFORM quorate.update_null_guards(quorate.all_relations(), true);
+	PERFORM quorate.update_links(quorate.all_relations(), true);
+	PERFORM quorate.update_probes();
+	PERFORM quorate.announce_shard();
 END
 $$;
 

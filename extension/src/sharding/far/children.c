@@ -9,6 +9,9 @@
  * an equal lookup for another foreign key takes it, the expected one fails instead,
  * so a mix-up can't let a row pass.
  *
+ * The trigger of a near key also leaves a note if it has seen no parent.  The lookup may
+ * find one that has come since, and its key has yet to be compared.
+ *
  * Runs in all backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -40,6 +43,7 @@ typedef struct Expected
 	ItemPointerData place;
 	Oid			user;
 	ParamListInfo values;
+	bool		may_miss;		/* another shard may have the parent */
 } Expected;
 
 /* In TopTransactionContext */
@@ -91,14 +95,14 @@ is_check_due(TriggerData *event, Trigger *check)
 }
 
 static void
-expect_lookup(TriggerData *event)
+expect_lookup(TriggerData *event, bool may_miss)
 {
 	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate expected lookup", ALLOCSET_SMALL_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	ForeignKey *key = shard_read_foreign_key(event->tg_trigger->tgconstraint);
 	Expected   *lookup = palloc_object(Expected);
 
-	*lookup = (Expected) {memory, GetCurrentSubTransactionId(), key, new_row_of(event)->tts_tid, GetUserId(), values_of(key, new_row_of(event))};
+	*lookup = (Expected) {memory, GetCurrentSubTransactionId(), key, new_row_of(event)->tts_tid, GetUserId(), values_of(key, new_row_of(event)), may_miss};
 	MemoryContextSwitchTo(TopTransactionContext);
 	if (lookup->values != NULL)
 		expected = lappend(expected, lookup);
@@ -119,7 +123,7 @@ quorate_sql_check_far(PG_FUNCTION_ARGS)
 
 	if (strcmp(event->tg_trigger->tgargs[LINK_ROLE], "far child") == 0 && is_shard() && is_check_due(event, &check) &&
 		!shard_has_all_rows(check.tgconstrrelid))
-		expect_lookup(event);
+		expect_lookup(event, true);
 	return PointerGetDatum(NULL);
 }
 
@@ -146,18 +150,18 @@ void
 shard_expect_crossing(TriggerData *event)
 {
 	Trigger		check;
+	bool		may_miss;
 
-	if (!shard_may_become_far() || !is_check_due(event, &check) || shard_has_all_rows(check.tgconstrrelid) ||
-		strcmp(event->tg_trigger->tgname, "RI_") > 0)
+	if (!is_check_due(event, &check) || strcmp(event->tg_trigger->tgname, "RI_") > 0)
 		return;
 	/* In the row's own table, the statement may have yet to insert the parent on a later shard. */
-	if (shard_has_crossing() || shard_is_far(check.tgconstraint) ||
-		(check.tgconstrrelid == shard_declared_key(check.tgconstraint)->conrelid && IsTransactionBlock() && !shard_may_join_new_rows()) ||
-		shard_may_have_parent_elsewhere(event->tg_relation, &check, new_row_of(event)))
-	{
+	may_miss = shard_may_become_far() && !shard_has_all_rows(check.tgconstrrelid) &&
+		(shard_has_crossing() || shard_is_far(check.tgconstraint) ||
+		 (check.tgconstrrelid == shard_declared_key(check.tgconstraint)->conrelid && IsTransactionBlock() && !shard_may_join_new_rows()) ||
+		 shard_may_have_parent_elsewhere(event->tg_relation, &check, new_row_of(event)));
+	if (may_miss)
 		check_not_joined(check.tgconstraint);
-		expect_lookup(event);
-	}
+	expect_lookup(event, may_miss);
 }
 
 /* For guards/followers.c, which fires PostgreSQL's checks early.  This one would fail without our trigger before it. */
@@ -203,6 +207,28 @@ is_still_due(Expected *lookup)
 	return exists;
 }
 
+/* PostgreSQL has found a parent that the trigger of a near key has not seen. */
+static void
+check_late_parent(Expected *lookup)
+{
+	Form_pg_constraint form = lookup->key->form;
+	Relation	table = table_open(form->conrelid, NoLock);
+	TupleTableSlot *row = table_slot_create(table, NULL);
+
+	if (table_tuple_fetch_row_version(table, &lookup->place, SnapshotSelf, row) && shard_is_parted(table, form->oid, row))
+	{
+		if (!shard_may_become_far())
+			ereport(ERROR,
+					(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
+					 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", RelationGetRelationName(table), NameStr(form->conname)),
+					 errhint("In a sharded database, a row and the row that it refers to must have equal keys."),
+					 errtableconstraint(table, NameStr(form->conname))));
+		shard_queue_crossing(form->oid);
+	}
+	ExecDropSingleTupleTableSlot(row);
+	table_close(table, NoLock);
+}
+
 /* PostgreSQL has looked for a parent.  Returns true if it has found none, and the other shards will be asked. */
 bool
 shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions)
@@ -215,9 +241,11 @@ shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions)
 		if (!is_lookup_for(lookup, query->params, parent, conditions))
 			continue;
 		expected = list_delete_nth_cell(expected, i);
-		is_excused = query->estate->es_processed == 0 && is_still_due(lookup);
+		is_excused = query->estate->es_processed == 0 && lookup->may_miss && is_still_due(lookup);
 		if (is_excused)
 			shard_queue_far(lookup->key, DUTY_NEW_CHILD, lookup->user, lookup->values);
+		else if (query->estate->es_processed > 0 && !shard_is_far(lookup->key->form->oid))
+			check_late_parent(lookup);
 		MemoryContextDelete(lookup->memory);
 		return is_excused;
 	}
