@@ -136,6 +136,23 @@ await t.test("a follower shares its snapshot with another shard's leader", async
   }
 });
 
+await t.test("a STABLE function on a leader reads a follower with its statement's snapshot", async (t) => {
+  await writer.query(`create function recount(bigint) returns bigint stable language plpgsql as
+    'begin perform from barrier; return (select count(*) from accounts); end'; create table barrier ()`);
+  await untilReplayed();
+  const [direct, reader] = [await home.connect("", "app"), await (await gatewayWith(60_000, [1]))("port")];
+  await direct.query("begin; lock barrier");
+  const reading = reader.query("select count(*)::int, recount(count(*))::int from accounts");
+  await Promise.race([
+    reading,
+    home.untilValue("select exists (select from pg_locks where not granted)", "t"),
+  ]);
+  await (await (servers[1] as Server).connect("", "app")).query("insert into accounts values (4, 9, 0)");
+  await direct.query("commit");
+  t.same((await reading).rows, [{ count: 6, recount: 6 }]);
+  await writer.query("delete from accounts where id = 9");
+});
+
 await t.test("sums are right during transfers", async (t) => {
   let isOver = false;
   const writers = [0, 1, 2].map(async (id) => {

@@ -75,6 +75,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_pieces);
@@ -690,7 +691,8 @@ run_request(Request *request)
 		calls((Node *) query, &(check_function_callback) {is_stable_code});
 	List	   *plans;
 
-	if (may_ask && !RecoveryInProgress())
+	/* A follower's functions can't ask, but those on another shard's leader may ask it. */
+	if (may_ask && (!RecoveryInProgress() || can_borrow_snapshot()))
 	{
 		request->keeping = KEEP_FIRST;
 		request->is_wide = shard_calls_gathering_function((Node *) query, NULL) &&
