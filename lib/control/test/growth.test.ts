@@ -56,6 +56,8 @@ class World {
         state: words[0],
         compared,
         hasProblem: "problem" in fields,
+        isWaiting: "waiting" in fields,
+        isReversed: "reversed" in fields,
         order,
       };
       Object.assign(this.#facts, { workflow });
@@ -76,7 +78,7 @@ class World {
         keys: weights.map((weight, at) => ({
           hash: Math.floor(low + ((at + 0.5) * (high - low)) / weights.length),
           weight: (total * weight) / weights.reduce((one, other) => one + other),
-          key: { text: String(at + 1), type: "integer" },
+          ...(!("nulls" in fields && at === 0) && { key: { text: String(at + 1), type: "integer" } }),
         })),
       });
       return {

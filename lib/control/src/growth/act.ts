@@ -8,6 +8,7 @@ import { reporter } from "../report.ts";
 import { makePointWithin } from "../shards/points.ts";
 import { askHome, askLeader, beginWorkflow } from "../workflows/records.ts";
 import { type Action, workflowName } from "./decide/facts.ts";
+import { isReversedSql } from "./observe.ts";
 
 const pointTimeoutMs = 120_000;
 
@@ -58,7 +59,8 @@ export async function act(
       const options = JSON.stringify(action.kind === "switch" ? { mostPauseMs: settings.maxPauseMs } : {});
       // A person may have given an order in the meantime.
       const sql = `select quorate.order_workflow(name, $2, $3) from quorate.workflow_records
-        where name = $1 and answer_number = order_number and order_kind is distinct from 'reverse' and state in ('following', 'switched')`;
+        where name = $1 and answer_number = order_number and order_kind is distinct from 'reverse' and state in ('following', 'switched')
+          and not ${isReversedSql}`;
       await askLeader(home, sql, workflowName, action.kind, options);
       return;
     }

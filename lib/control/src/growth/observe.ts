@@ -24,8 +24,13 @@ import {
 const watchMs = 3_000;
 const bounded = "-c statement_timeout=60s -c track_activities=off";
 
+/** The last order doesn't tell, because a comparison may have followed. The record has a switch's pause before its side. */
+export const isReversedSql =
+  "(serving = 'old' and pause_ms is not null and (order_kind <> 'switch' or answer_number = order_number))";
+
 /** An order stands for five minutes. A restored cluster has its original's record, which doesn't run there. */
-const workflowSql = `select id, summary, state, compared, problem is not null as "hasProblem",
+const workflowSql = `select id, summary, state, compared, problem is not null as "hasProblem", ${isReversedSql} as "isReversed",
+    (progress->>'doing' ~ '^waiting[ :]|, which waits ' or state in ('completing', 'cancelling')) is true as "isWaiting",
     case when order_number > 0 then json_build_object('kind', order_kind, 'isAnswered', answer_number = order_number,
       'atMs', 1000 * extract(epoch from order_until - interval '5 minutes')) end as "order"
   from quorate.workflow_records where name = $1 and identifier = (pg_control_system()).system_identifier`;

@@ -34,6 +34,10 @@ export type WorkflowFacts = {
   readonly state: WorkflowState;
   readonly compared: "equal" | "different" | null;
   readonly hasProblem: boolean;
+  /** It waits for others, for example for an open transaction, and that has no time limit. */
+  readonly isWaiting: boolean;
+  /** The old side serves again after a switch. */
+  readonly isReversed: boolean;
   /** The last order that anybody has given. */
   readonly order: { readonly kind: string; readonly atMs: number; readonly isAnswered: boolean } | null;
 };

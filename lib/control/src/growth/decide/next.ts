@@ -44,7 +44,7 @@ function continueWorkflow(workflow: WorkflowFacts, facts: Facts, settings: Growt
   const { summary, state, compared, order } = workflow;
   const show = `"quorate workflow show ${workflowName}"`;
   const is = `${summary}. The workflow is ${state}`;
-  if (settings.mode !== "on" || order?.kind === "reverse") {
+  if (settings.mode !== "on" || order?.kind === "reverse" || workflow.isReversed) {
     const why = settings.mode === "on" ? "somebody has reversed it" : "the mode is no longer on";
     return attention(`${is}, but ${why}. Finish or cancel it yourself: see ${show}`);
   }
@@ -56,6 +56,9 @@ function continueWorkflow(workflow: WorkflowFacts, facts: Facts, settings: Growt
   }
   if (order?.isAnswered === false && order.kind !== "compare") {
     return due(`${is}, and has been asked to ${order.kind}`);
+  }
+  if (workflow.isWaiting) {
+    return due(`${is}, and is waiting: see ${show}`);
   }
   if ((state !== "following" && state !== "switched") || compared === null || order?.isAnswered === false) {
     return { state: "working", text: is };

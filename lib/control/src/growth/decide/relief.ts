@@ -1,7 +1,7 @@
 /** How far a shard exceeds its limits, which of its keys should leave, and where they can go. It is pure. */
 import { formatBytes } from "@quorate/common";
 import type { GrowthSettings } from "@quorate/config/internal/growth.ts";
-import { cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/internal/weights.ts";
+import { byHash, cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/internal/weights.ts";
 import { percent, type Reshard, spanOf, wholeSpanOf } from "@quorate/sharding/ranges.ts";
 import type { Measure, Part, ShardFacts } from "./facts.ts";
 
@@ -48,7 +48,9 @@ function reliefIn(part: Part, { shard: { name }, by }: Use): Relief | string {
   }
   const heaviest = heaviestKey(keys);
   const span = wholeSpanOf(part.ranges, name);
-  if (heaviest !== undefined && heaviest.share > soleShare) {
+  // The null key has no text, so it is never `heaviest`.
+  const soleWeight = soleShare * sumOf(keys);
+  if (byHash(keys).some(({ weight }) => weight > soleWeight)) {
     return "nearly all of that belongs to one key, which can't be split. Give the shard larger machines, and raise the limit";
   }
   if (heaviest !== undefined && (heaviest.share > dominantShare || span === undefined)) {
