@@ -64,6 +64,7 @@ BEGIN
 		RAISE invalid_table_definition USING MESSAGE = format('%s follows its parent by foreign key "%s", so that key cannot be far', target, name),
 			HINT = 'Its rows can already refer to any parent.';
 	END IF;
+	PERFORM quorate.interrupt_reading(target), quorate.interrupt_reading(own.confrelid);
 	-- Running statements have been planned for rows that are with their parents.
 	EXECUTE format('LOCK %s, %s IN ACCESS EXCLUSIVE MODE', target, own.confrelid::regclass);
 	tables := quorate.mark_far(ARRAY[own.oid]);

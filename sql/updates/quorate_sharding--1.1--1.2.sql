@@ -560,6 +560,21 @@ BEGIN
 END
 $$;
 
+-- Before a client locks a table against readers.  The automatic move stays, and its workflow repeats what it was reading.
+CREATE FUNCTION quorate.interrupt_reading(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = error
+AS $$
+BEGIN
+	IF EXISTS (SELECT FROM quorate.moves m WHERE m.plan ? 'givesWay') THEN
+		PERFORM pg_stat_clear_snapshot();
+		PERFORM pg_terminate_backend(a.pid, 2000) FROM pg_stat_activity a
+		WHERE a.datname = current_database() AND a.usesysid = 10 AND a.application_name ~ '^quorate materializer(?!.* switch )' AND a.pid IN (
+			SELECT l.pid FROM pg_locks l JOIN quorate.held h ON h.relation = l.relation
+			WHERE h.relation = target OR target IN (SELECT pg_partition_ancestors(h.relation)));
+	END IF;
+END
+$$;
+
 -- Ends the automatic move, and returns whether there was one.  The client's lock_timeout is meant for the application's
 -- locks, and those aren't waited for here.  Autovacuum leaves a shadow after deadlock_timeout.
 CREATE FUNCTION quorate.give_way() RETURNS boolean
@@ -607,7 +622,7 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace
-				AND p.proname IN ('interrupt_growth', 'end_workflow_sessions', 'give_way', 'keep_growth_out')
+				AND p.proname IN ('interrupt_growth', 'interrupt_reading', 'end_workflow_sessions', 'give_way', 'keep_growth_out')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c WHERE c.oid = 'quorate.ended_moves'::regclass) o (name, rights),
 			aclexplode(o.rights) a
@@ -2148,6 +2163,7 @@ BEGIN
 		RAISE invalid_table_definition USING MESSAGE = format('%s follows its parent by foreign key "%s", so that key cannot be far', target, name),
 			HINT = 'Its rows can already refer to any parent.';
 	END IF;
+	PERFORM quorate.interrupt_reading(target), quorate.interrupt_reading(own.confrelid);
 	-- Running statements have been planned for rows that are with their parents.
 	EXECUTE format('LOCK %s, %s IN ACCESS EXCLUSIVE MODE', target, own.confrelid::regclass);
 	tables := quorate.mark_far(ARRAY[own.oid]);

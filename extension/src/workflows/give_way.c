@@ -20,10 +20,14 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "catalog/namespace.h"
+#include "catalog/pg_type.h"
 #include "commands/defrem.h"
+#include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "tcop/pquery.h"
+#include "utils/acl.h"
 #include "utils/lsyscache.h"
 #include "utils/snapmgr.h"
 
@@ -91,6 +95,19 @@ index_exists(IndexStmt *index)
 	return index->if_not_exists && OidIsValid(get_relname_relid(index->idxname, schema));
 }
 
+static bool
+drops_nothing(DropStmt *drop)
+{
+	if (drop->removeType != OBJECT_TABLE && drop->removeType != OBJECT_INDEX && drop->removeType != OBJECT_VIEW)
+		return false;
+	foreach_node(List, name, drop->objects)
+	{
+		if (OidIsValid(RangeVarGetRelid(makeRangeVarFromNameList(name), NoLock, true)))
+			return false;
+	}
+	return true;
+}
+
 /*
  * In doubt it does, because a needless cancellation only costs time.  The
  * exceptions are what applications run often, for example at each start.  The
@@ -114,6 +131,8 @@ may_disturb_move(Node *node)
 			return alters_held((AlterTableStmt *) node);
 		case T_IndexStmt:
 			return is_held(((IndexStmt *) node)->relation) && !index_exists((IndexStmt *) node);
+		case T_DropStmt:
+			return !drops_nothing((DropStmt *) node);
 		case T_TruncateStmt:
 			return ((TruncateStmt *) node)->behavior == DROP_CASCADE || any_is_held(((TruncateStmt *) node)->relations);
 		case T_CreateSchemaStmt:
@@ -200,10 +219,30 @@ commit_before_concurrent_drop(bool is_top_level)
 	MemoryContextSwitchTo(memory);
 }
 
+/* The whole application would queue behind a LOCK that waits for a comparison. */
+static void
+make_way_for_lock(LockStmt *lock)
+{
+	/* LOCK must not fix the transaction's snapshot, as our query would. */
+	if (lock->mode != AccessExclusiveLock || (IsolationUsesXactSnapshot() && !FirstSnapshotSet) || RecoveryInProgress() ||
+		!is_shard() || !OidIsValid(get_relname_relid("ended_moves", this_shard.schema)) || !shard_holds_tables())
+		return;
+	foreach_node(RangeVar, name, lock->relations)
+	{
+		Oid			table = RangeVarGetRelid(name, NoLock, true);
+
+		if (OidIsValid(table) && shard_is_held(table) &&
+			pg_class_aclcheck(table, GetUserId(), ACL_MAINTAIN | ACL_UPDATE | ACL_DELETE | ACL_TRUNCATE) == ACLCHECK_OK)
+			shard_run_own("SELECT quorate.interrupt_reading($1)", 1, (Oid[]) {REGCLASSOID}, (Datum[]) {ObjectIdGetDatum(table)}, NULL);
+	}
+}
+
 /* Before a client's utility statement takes any lock */
 void
 shard_make_way_for(Node *statement, const char *text, bool is_top_level)
 {
+	if (IsA(statement, LockStmt))
+		make_way_for_lock((LockStmt *) statement);
 	if (!shard_everywhere ||
 		!(replaces_files(statement) || (shard_changes_definitions(statement) && !shard_is_about_temporary(statement, text))) ||
 		!keep_growth_out() || !shard_holds_tables() || !may_disturb_move(statement))

@@ -46,6 +46,7 @@ const conflicts = [
   "alter type mood rename value 'sad' to 'blue'",
   "drop type mood cascade",
   "truncate empty",
+  "select quorate.shard_table('versions', 'version')",
   "drop table empty",
   "do $$ begin alter table orders rename id to number; end $$",
 ];
@@ -63,7 +64,7 @@ test("control: a manual reshard refuses schema changes", async (t) => {
 test("an automatic one outlasts unrelated changes, and those that roll back", async (t) => {
   await start(split);
   await app.query(`create table if not exists orders (tenant int); create index if not exists by_id on orders (id);
-    create table unrelated (id int primary key); alter table unrelated add name text; truncate unrelated;
+    create table unrelated (id int primary key); alter table unrelated add name text; truncate unrelated; drop table if exists absent;
     create view recent as select * from versions; grant select on orders to public; comment on table orders is 'all'`);
   for (const sql of conflicts) {
     t.equal(await outcomeOf(`begin; ${sql}`), "ok", sql);
@@ -109,6 +110,40 @@ test("after the switch a migration completes it, even while the runner is away",
   bench.restart();
   await checkEnd(t, "complete");
   t.same(await shards.onEach("select low::float8 from quorate.shard"), [0, 2 ** 30]);
+});
+
+test("a transaction whose snapshot is older than the reshard can't add a table that it would miss", async (t) => {
+  // After a workflow no descriptions are stored, whose removal would be a conflict by itself.
+  await start(merge);
+  await bench.order("grow", "cancel");
+  await app.query("set quorate.snapshot = always");
+  await app.query("begin isolation level repeatable read; select from orders");
+  await start(merge);
+  const outcome = await outcomeOf("set local quorate.shard_by = tenant; create table missed (tenant int)");
+  await app.query("commit");
+  await app.query("reset quorate.snapshot");
+  t.equal(outcome, "40001");
+  await bench.order("grow", "cancel");
+});
+
+test("a lock, and the first row that needs a far foreign key, don't wait for a long comparison", async (t) => {
+  await app.query(`create table replies (tenant int not null, note int);
+    select quorate.shard_table('replies', 'tenant'); alter table replies add foreign key (note) references notes`);
+  await app.query("insert into notes select n, n from generate_series(1, 20) n");
+  await start(merge);
+  for (const sql of ["lock notes nowait", "insert into replies select 4, generate_series(1, 20)"]) {
+    const comparing = (await shards.direct("s2")).on("error", () => undefined);
+    await comparing.query("set application_name = 'quorate materializer'; begin; select from notes");
+    t.equal(await outcomeOf(`begin; ${sql}`), "ok", sql);
+    await app.query("commit");
+    await comparing.end();
+  }
+  await bench.until("grow", "to recover", ({ problem }) => problem === null);
+  await bench.order("grow", "switch", patiently);
+  await bench.order("grow", "reverse", patiently);
+  t.equal(await firstValue(app, "select count(*)::int from replies join notes on id = note"), 20);
+  t.equal(await outcomeOf("delete from notes where id = 1"), "23503");
+  await bench.order("grow", "cancel");
 });
 
 test("a migration ends the session that adds a shard, instead of waiting for it", async (t) => {

@@ -103,6 +103,8 @@ export async function makeShadows(
   if (rowCount === 0) {
     return;
   }
+  // Each definition updates this row. So one with an older snapshot fails, whose checks wouldn't see the move.
+  await session.query("update quorate.shard set version = version");
   await checkRanges(session, move, shard);
   await checkKnowsFarKeys(session, move, shard);
   // A carried table may have to be copied whole later.
