@@ -66,9 +66,11 @@ test("what can't move is refused, and nothing is made", async (t) => {
   await t.rejects(byHand(together, "postgres").start(), /has no shards/);
   t.same([await byHand(together, "postgres").end(), await byHand(together, "nowhere").end()], [[], []]);
   t.same(await shards.onEach(leftSql), nothing);
-  t.match(
-    await app.query("select quorate.shard_table('notes', 'customer')").catch((error) => error.hint),
-    /quorate move/,
+  const home = await shards.direct("s1");
+  await t.rejects(
+    home.query("set local quorate.everywhere = on; select quorate.shard_table('notes', 'customer')"),
+    { code: "0A000", hint: /quorate move/ },
+    "without a gateway, a definition can't move rows",
   );
 });
 
