@@ -77,7 +77,7 @@ const pairs: readonly Pair[] = [
   ],
   [
     `begin; ${add(1)}; ${add(2)}; fetch c`,
-    "0A000",
+    "34000",
     `begin; ${add(1)}; declare c cursor for select from t where id = 2; fetch c`,
   ],
   [long(4 * 1024 * 1024), "54000", long(1024 * 1024)],

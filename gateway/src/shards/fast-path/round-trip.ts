@@ -50,7 +50,6 @@ export class RoundTrip implements Taker {
   #ends = 0;
   #committed = false;
   #heardStatus = false;
-  #hasFarWork = false;
   #sought: Sought | undefined;
   /** The answer so far, while it is unknown whether the row is there. */
   #withheld: Buffer[] | undefined;
@@ -177,9 +176,7 @@ export class RoundTrip implements Taker {
   /** A statement ends while a foreign key has work left. Returns whether the client gets `end` only after that. */
   #awaitsFarKeys(reports: Reports, end: Buffer): boolean {
     const isLast = this.#ends >= this.#parsed.length && this.#withheld === undefined;
-    reports.hasPassedFarWork ||= this.#hasFarWork && !end.includes("INSERT");
-    reports.heldEnd = isLast ? Buffer.from(end) : undefined;
-    this.#hasFarWork = true;
+    reports.noteUnsettled(end, isLast);
     return isLast;
   }
 

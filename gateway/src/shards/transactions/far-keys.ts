@@ -144,9 +144,14 @@ function checkNotReused(seen: Map<string, ShardName>, { subject, rows, from }: B
   }
 }
 
-async function convert(context: Context, transaction: Transaction, batch: Batch): Promise<void> {
+async function convert(
+  context: Context,
+  transaction: Transaction,
+  batch: Batch,
+  hasPassed: boolean,
+): Promise<void> {
   const { transactions, names } = context;
-  if (transaction.reports.hasPassedFarWork && batch.rows !== "") {
+  if (hasPassed && batch.rows !== "") {
     throw passed;
   }
   const home = await transactions.enter(names.map.home, guardsFor(names.map.version), true);
@@ -160,7 +165,7 @@ async function convert(context: Context, transaction: Transaction, batch: Batch)
 }
 
 /** Does all that the shards have queued. Checks come last, because an action or a relay may still bring or remove their rows. */
-export async function settleFarKeys(context: Context): Promise<void> {
+export async function settleFarKeys(context: Context, hasPassed = false): Promise<void> {
   const transaction = context.transactions.current;
   const seen = new Map<string, ShardName>();
   const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
@@ -176,7 +181,7 @@ export async function settleFarKeys(context: Context): Promise<void> {
         checkNotReused(seen, batch);
         try {
           await (isAction(batch) ? act(context, transaction, batch) : check(context, batch));
-          await (batch.crosses && convert(context, transaction, batch));
+          await (batch.crosses && convert(context, transaction, batch, hasPassed));
         } catch (error) {
           // Another first crossing row may have locked the tables. The application's order of locks is not at fault.
           const hasLostTurn = batch.crosses && error instanceof Failure && error.code === "40P01";
@@ -191,9 +196,7 @@ export async function settleFarKeys(context: Context): Promise<void> {
 
 /** The client hears that its statement is complete only if the foreign keys hold. */
 export async function settleAfterFastPath(context: Context, { reports }: Transaction): Promise<void> {
-  const { heldEnd } = reports;
-  reports.heldEnd = undefined;
-  await settleFarKeys(context);
-  reports.hasPassedFarWork = false;
+  const { heldEnd, hasPassed } = reports.takeUnsettled() ?? {};
+  await settleFarKeys(context, hasPassed);
   void (heldEnd && context.client.send(heldEnd));
 }

@@ -16,6 +16,14 @@ export type Relay = {
 /** A batch that a shard has queued, see far-keys.ts. `duty` is a letter of extension/src/sharding/far/far.h. */
 export type FarWork = { readonly from: ShardName; readonly number: number; readonly duty: string };
 
+/** A request of the fast path whose statements have ended while such work was left. */
+type Unsettled = {
+  /** The last CommandComplete, which is due when that work is done. */
+  readonly heldEnd: Buffer | undefined;
+  /** A statement that may read has run after the first crossing row. */
+  readonly hasPassed: boolean;
+};
+
 /** For the number of a shard's own row, from 1, that among all rows. */
 type RowNumbers = (row: number) => number;
 
@@ -101,10 +109,7 @@ export class Reports {
   readonly farWork: FarWork[] = [];
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
-  /** The fast path's CommandComplete, which is due when that work is done. */
-  heldEnd: Buffer | undefined;
-  /** The fast path has sent further statements together with the first crossing row. */
-  hasPassedFarWork = false;
+  #unsettled: Unsettled | undefined;
   /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
   #commonTime: string | undefined;
   #errands: Errand[] = [];
@@ -199,6 +204,21 @@ export class Reports {
     return { errands, relays: withHeld(relays.sort(byPosition), holders) };
   }
 
+  /** The fast path calls this for each statement that ends while far work is left. */
+  noteUnsettled(end: Buffer, isHeld: boolean): void {
+    const earlier = this.#unsettled;
+    this.#unsettled = {
+      heldEnd: isHeld ? Buffer.from(end) : undefined,
+      hasPassed: earlier !== undefined && (earlier.hasPassed || !end.includes("INSERT")),
+    };
+  }
+
+  takeUnsettled(): Unsettled | undefined {
+    const unsettled = this.#unsettled;
+    this.#unsettled = undefined;
+    return unsettled;
+  }
+
   takeFarWork(isWanted: (work: FarWork) => boolean): FarWork[] {
     const all = this.farWork.splice(0);
     this.farWork.push(...all.filter((work) => !isWanted(work)));
@@ -254,7 +274,7 @@ export class Reports {
 
   /** Also if it is tried again. */
   statementBegins(): void {
-    [this.heldEnd, this.hasPassedFarWork] = [undefined, false];
+    this.#unsettled = undefined;
     this.dropErrands();
     this.#commonTime = undefined;
     this.changes.clear();
