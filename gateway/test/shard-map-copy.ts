@@ -24,7 +24,7 @@ test("a map is carried by names", async (t) => {
     "create table people (key int not null, id int primary key, email text unique); select quorate.shard_table('people', 'key')",
     "create table visits (key int not null, person int references people); select quorate.shard_table('visits', 'key')",
     "create table pets (id int primary key, person int not null references people)",
-    "create table polls (key int, person int constraint k references people); select quorate.shard_table('polls', 'key', true)",
+    "create table polls (key int, person int constraint k references people); select quorate.shard_table_nullable('polls', 'key')",
     "select quorate.far_foreign_key('polls', 'k')",
     "create schema away; select quorate.place_schema('away', 's2'); create table away.notes (n int)",
     "create function twice(n int) returns int language sql return 2 * n; select quorate.shard_function('twice(int)', 'n')",

@@ -29,10 +29,10 @@ test("null keys", async (t) => {
   ]);
   await place(
     "reference_table('orgs')",
-    "shard_table('polls', 'org', nullable => true)",
+    "shard_table_nullable('polls', 'org')",
     "shard_table('votes', 'poll')",
     "shard_table('tags', 'org')",
-    "shard_table('words', 'org', true)",
+    "shard_table_nullable('words', 'org')",
   );
   t.match(await errorsOf("insert into tags values (1)"), /23502/, "otherwise the key becomes NOT NULL");
   const state = [

@@ -315,7 +315,7 @@ test("guards of a shard", async (t) => {
     await expect(t, s2, cases, forAll(""));
 
     const half =
-      "create table a (k int primary key); create table b (k int references a); select quorate.shard_table('a', 'k')";
+      "create table a (k int primary key); create table b (k int references a); select quorate.reference_table('b'), quorate.shard_table('a', 'k')";
     await t.rejects(s2.run(forAll(half)), { code: "42P16" }, "a foreign key is checked at the commit");
     await s2.run("set quorate.everywhere = on");
     await t.rejects(s2.run("create unique index concurrently on orders (id)"), { code: "0A000" });

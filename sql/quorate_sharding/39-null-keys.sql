@@ -4,8 +4,8 @@
  * extension/src/sharding/guards/null_keys.c and docs/decisions/0066-null-keys.md.
  */
 
-CREATE FUNCTION quorate.shard_table("table" regclass, key text, nullable boolean) RETURNS void
-LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table';
+CREATE FUNCTION quorate.shard_table_nullable("table" regclass, key text) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table_nullable';
 
 CREATE FUNCTION quorate.here_if_null("table" oid, key anyelement) RETURNS boolean
 LANGUAGE C STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_here_if_null';

@@ -22,7 +22,7 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION
-	quorate.shard_table(regclass, text), quorate.shard_table(regclass, text, boolean), quorate.here_if_null,
+	quorate.shard_table, quorate.shard_table_nullable, quorate.here_if_null,
 	quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,

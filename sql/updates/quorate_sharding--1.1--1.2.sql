@@ -1219,8 +1219,8 @@ GRANT EXECUTE ON FUNCTION quorate.has_read TO PUBLIC;
 -- Null keys
 DROP FUNCTION quorate.set_kind, quorate.update_followers;
 
-CREATE FUNCTION quorate.shard_table("table" regclass, key text, nullable boolean) RETURNS void
-LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table';
+CREATE FUNCTION quorate.shard_table_nullable("table" regclass, key text) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table_nullable';
 
 CREATE FUNCTION quorate.here_if_null("table" oid, key anyelement) RETURNS boolean
 LANGUAGE C STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_here_if_null';
@@ -1683,7 +1683,7 @@ $$;
 
 REVOKE ALL ON FUNCTION quorate.refuse_null_row, quorate.has_misplaced_nulls, quorate.deal_again, quorate.null_key_column, quorate.wrong_null_guards,
 	quorate.update_null_guards, quorate.null_key_obstacles, quorate.set_kind, quorate.update_followers FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION quorate.shard_table(regclass, text, boolean), quorate.here_if_null TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.shard_table_nullable, quorate.here_if_null TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION quorate.new_code_obstacles(afterwards quorate.obstacle[]) RETURNS quorate.obstacle[]
 LANGUAGE plpgsql STABLE

@@ -26,8 +26,7 @@ export class Placer {
 
   async #shard(sessions: Sessions, tables: readonly Table[]): Promise<boolean> {
     const calls = tables.map(
-      ({ name, key }) =>
-        `quorate.shard_table(${pg.escapeLiteral(name)}, ${pg.escapeLiteral(key)}, nullable => true)`,
+      ({ name, key }) => `quorate.shard_table_nullable(${pg.escapeLiteral(name)}, ${pg.escapeLiteral(key)})`,
     );
     const { error } = await sessions.attempt("sharded", `SELECT ${calls.join()}`);
     for (const { id } of tables) {

@@ -65,6 +65,7 @@
 #include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
+PG_FUNCTION_INFO_V1(quorate_sql_shard_table_nullable);
 PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
 PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
@@ -908,8 +909,14 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 Datum
 quorate_sql_shard_table(PG_FUNCTION_ARGS)
 {
-	return declare(PG_NARGS() > 2 && PG_GETARG_BOOL(2) ?
-				   "SELECT quorate.set_kind($1, 'sharded', $2, true)" : "SELECT quorate.set_kind($1, 'sharded', $2)",
+	return declare("SELECT quorate.set_kind($1, 'sharded', $2)",
+				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+Datum
+quorate_sql_shard_table_nullable(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_kind($1, 'sharded', $2, true)",
 				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
 }
 

@@ -2,7 +2,7 @@
 import { type Needs, Refused } from "./needs.ts";
 
 const changesMap =
-  /^(shard_table|reference_table|(un)?shard_function|place_schema|order_sequence|far_foreign_key)$/;
+  /^(shard_table(_nullable)?|reference_table|(un)?shard_function|place_schema|order_sequence|far_foreign_key)$/;
 
 /** Gateways and sidecars call these, each on the right shard. */
 const internal =
