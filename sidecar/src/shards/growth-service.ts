@@ -10,15 +10,15 @@ import {
   emptyGrowthMemory,
   type GrowthReport,
   growthSettingsSchema,
-  growthStates,
   type RecordedGrowth,
 } from "@quorate/config/internal/growth.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
-import { Gauge, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
+import { registerGrowthMetrics } from "./growth-metrics.ts";
 
 type GrowthServiceOptions = {
   readonly config: SidecarConfig;
@@ -50,17 +50,7 @@ export class GrowthService implements Part {
     // The process ends when its channel does, so it also ends if the sidecar is killed.
     const spec = { name: "the growth controller", args: [], heard: () => undefined };
     this.#controller = new ChildRunner(spec, { log: options.logger, isOnDemand: true });
-    const gauge: Gauge = new Gauge({
-      name: "quorate_growth_state",
-      help: "On the leader of home: 1 for the present state of automatic growth. All are 0 while it is off",
-      labelNames: ["state"],
-      registers: [options.registry],
-      collect: () => {
-        for (const state of growthStates) {
-          gauge.set({ state }, Number(this.report?.state === state));
-        }
-      },
-    });
+    registerGrowthMetrics(options.registry, () => this.report);
   }
 
   get report(): GrowthReport | undefined {
