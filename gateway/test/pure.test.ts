@@ -79,7 +79,7 @@ t.test("a login by an older answer of the server doesn't bring back an old passw
 
 t.test("a look ahead ends at a message without a length", async (t) => {
   const bytes = Buffer.concat([wire.describe("S", ""), Buffer.from([fe.describe, 255, 255, 255, 255])]);
-  const session = { readOnly: false, branch: { server: undefined } } as unknown as Session;
+  const session = { readOnly: false, branch: { server: undefined, link: {} } } as unknown as Session;
   t.equal(segmentReads(session, bytes, 0, bytes.length), false);
   t.equal(isExecuted(bytes, 0, bytes.length), true);
   t.equal(isExecuted(wire.sync(), 0, 5), false);

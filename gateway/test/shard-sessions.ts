@@ -50,11 +50,12 @@ test("sessions of a sharded database", async (t) => {
       "explain analyze update t set n = 1",
       "set client_encoding = 'LATIN1'; select 'é'",
       "set standard_conforming_strings = off; select 'a\\'",
-      `begin; ${add(1)}; ${add(2)}; fetch "<unnamed portal 1>"`,
     ]) {
       t.equal(await codeOf(a, text), "0A000", text);
       await a.query("rollback");
     }
+    t.equal(await codeOf(a, `begin; ${add(1)}; ${add(2)}; fetch "<unnamed portal 1>"`), "34000");
+    await a.query("rollback");
     await t.rejects(client({ options: "-c quorate.nested=allow" }), { code: "0A000" });
     t.same(await counts(), [0, 0]);
     t.equal(

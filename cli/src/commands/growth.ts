@@ -62,12 +62,12 @@ export function addGrowth(reshard: Command): void {
       "accept the limits of a cluster with several shards without asking for confirmation",
     )
     .addOption(jsonOption())
-    .action(async (mode, { maxSize, maxLoad, window, for: forSeconds, maxPause: maxPauseMs, ...options }) => {
+    .action(async (mode, { maxSize, maxLoad, window, ...options }) => {
       const limits = {
-        maxSizeBytes: unlessOff(maxSize),
+        maxSize: unlessOff(maxSize),
         maxLoad: unlessOff(maxLoad),
         window: unlessOff(window),
       };
-      await run("reshard auto", { ...options, ...limits, mode, forSeconds, maxPauseMs });
+      await run("reshard auto", { ...options, ...limits, mode });
     });
 }

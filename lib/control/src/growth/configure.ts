@@ -58,8 +58,9 @@ async function store(home: Deployment, settings: GrowthSettings, consent: Consen
 /** Settings that aren't named stay as they are. */
 export async function configureGrowth(home: Deployment, changes: Changes, consent: Consent) {
   const before = (await askLeader(home, "record", {})).growth?.settings ?? defaultGrowthSettings;
-  const settings = { ...before, ...changes } as GrowthSettings;
-  if (Object.keys(changes).length > 0) {
+  const named = Object.entries(changes).filter(([, value]) => value !== undefined);
+  const settings: GrowthSettings = { ...before, ...Object.fromEntries(named) };
+  if (named.length > 0) {
     await store(home, settings, before.mode === "on" ? { acceptLimits: true } : consent);
   }
   const report = growthOf(await describeAll(home));

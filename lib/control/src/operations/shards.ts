@@ -15,6 +15,8 @@ const start = { database: text, despite: texts, dryRun: flag, throttle: text, wa
 const grow = () => import("../shards/grow.ts");
 const ranges = () => import("../shards/reshard.ts");
 
+const { maxSizeBytes, forSeconds, maxPauseMs, ...growthSettings } = growthSettingsSchema.partial().shape;
+
 export const rows = {
   "shard list": row({
     scope: "all",
@@ -89,10 +91,18 @@ export const rows = {
   }),
   "reshard auto": row({
     scope: "all",
-    input: { ...growthSettingsSchema.partial().shape, acceptLimits: flag },
+    input: {
+      ...growthSettings,
+      maxSize: maxSizeBytes,
+      for: forSeconds,
+      maxPause: maxPauseMs,
+      acceptLimits: flag,
+    },
     requires: [standalone(), { capability: "shardable", instead: "with shards" }],
-    run: async (home, { acceptLimits = false, ...changes }) =>
-      (await import("../growth/configure.ts")).configureGrowth(home, changes, { acceptLimits }),
+    run: async (home, { acceptLimits = false, maxSize, for: seconds, maxPause, ...others }) => {
+      const changes = { ...others, maxSizeBytes: maxSize, forSeconds: seconds, maxPauseMs: maxPause };
+      return (await import("../growth/configure.ts")).configureGrowth(home, changes, { acceptLimits });
+    },
   }),
   "reshard split": row({
     scope: "all",
