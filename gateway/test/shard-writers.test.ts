@@ -22,7 +22,7 @@ await a.query(`
   create table users (id serial primary key, email text unique, n int default 0, token uuid);
   create table teams (id int primary key, boss int references users on delete cascade, size int);
   create table shops (id int primary key, owner int references users, name text);
-  create table audit (id serial primary key, what text, doc jsonb, who text default current_user);
+  create table audit (id serial primary key, what text, doc jsonb, who text default current_user, tx bigint default txid_current());
   select quorate.reference_table('users'), quorate.reference_table('teams'), quorate.shard_table('shops', 'id');
   insert into users (email) values ('a'), ('b'), ('c'); insert into teams values (1, 1, 0);
   insert into shops values (1, 1, 'one'), (2, 2, 'two')`);

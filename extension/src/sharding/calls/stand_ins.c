@@ -236,7 +236,7 @@ draw_at_home(FmgrInfo *call, Oid sequence)
 		bool		had_unseen_draws = shard_has_unseen_draws;
 
 		check_right(F_NEXTVAL);
-		InvokeFunctionExecuteHook(F_NEXTVAL);
+		shard_check_original(call, F_NEXTVAL);
 		shard_has_unseen_draws = had_unseen_draws;
 		call->fn_extra = call;
 	}
@@ -275,7 +275,7 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 	if (is_about_advisory_locks(original) && lock_at_home(original, fcinfo, &result))
 		PG_RETURN_BOOL(result);
 
-	InvokeFunctionExecuteHook(original);
+	shard_check_original(fcinfo->flinfo, original);
 	return count == 0 ? OidFunctionCall0(original) :
 		count == 1 ? OidFunctionCall1(original, PG_GETARG_DATUM(FIRST_ARGUMENT)) :
 		OidFunctionCall2(original, PG_GETARG_DATUM(FIRST_ARGUMENT), PG_GETARG_DATUM(FIRST_ARGUMENT + 1));

@@ -310,7 +310,7 @@ begin_call(FmgrInfo *function)
 	if (right != ACLCHECK_OK)
 		aclcheck_error(right, OBJECT_FUNCTION, call->substitute->name);
 	is_checking_original = true;
-	InvokeFunctionExecuteHook(original);
+	shard_check_original(function, original);
 	fmgr_info_cxt(original, &call->original, function->fn_mcxt);
 	return call;
 }

@@ -28,6 +28,7 @@
 #include "access/parallel.h"
 #include "access/xact.h"
 #include "access/xlog.h"
+#include "catalog/objectaccess.h"
 #include "commands/async.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
@@ -87,6 +88,9 @@ static int64 owed = 0;
 static SubTransactionId owed_in = InvalidSubTransactionId;
 
 static bool is_starting = false;
+
+/* Identifies the executor's memory of such an insert. */
+static const char relay_mark[] = "quorate relay";
 
 /* An older gateway neither sorts relays nor asks for held parcels, so our own rows take effect at once. */
 static bool gateway_sorts = false;
@@ -451,6 +455,28 @@ shard_is_starting_relay(void)
 }
 
 /*
+ * A function that stands in for another has it checked only at its first call.
+ * If that call is part of an insert into a single table, the check must be the
+ * one that the insert's start would have made.
+ */
+void
+shard_check_original(FmgrInfo *call, Oid original)
+{
+	bool		was_starting = is_starting;
+
+	is_starting |= call->fn_mcxt->ident == relay_mark;
+	PG_TRY();
+	{
+		InvokeFunctionExecuteHook(original);
+	}
+	PG_FINALLY();
+	{
+		is_starting = was_starting;
+	}
+	PG_END_TRY();
+}
+
+/*
  * Does the statement give a value for this column?  Defaults are left to the
  * table's own shard, because its sequences are there.
  */
@@ -574,6 +600,7 @@ start_query(QueryDesc *query, int eflags)
 		is_starting = false;
 	}
 	PG_END_TRY();
+	MemoryContextSetIdentifier(query->estate->es_query_cxt, relay_mark);
 	if (way_of_insert(query) != way)
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_OTHER_MAP),

@@ -133,6 +133,7 @@ extern void shard_install_relays(void);
 extern void shard_notify(const char *channel, const char *payload);
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
 extern bool shard_is_starting_relay(void);
+extern void shard_check_original(FmgrInfo *call, Oid original);
 extern void shard_relay_last(Name place, const char *parcel);
 extern bool shard_has_relays(void);
 extern void shard_send_relays(void);
