@@ -45,7 +45,7 @@ const incomplete: Performed = { outcome: { kind: "incomplete" } };
 
 /** Rows that grow must not close the way back unnoticed. */
 const weighEveryMs = 30_000;
-/** Only a server that hangs takes so long. The next turn then finds out which side serves. */
+/** For a server that hangs, unless --max-pause allows more. The next turn then finds out which side serves. */
 const maxDecideMs = 10_000;
 /** A server that may be given up gets this long to drop its slots. */
 const maxForcedMs = 20_000;
@@ -335,9 +335,10 @@ export class Steps {
     const pause = this.#switch?.pause;
     assert(pause?.fence !== undefined, "the serving side is fenced");
     clearTimeout(pause.limit);
-    pause.limit = this.#limit(maxDecideMs + maxDecideMsForTable * this.#opened().tableCount);
+    const allowedMs = Math.max(maxDecideMs, this.#switch?.options.mostPauseMs ?? 0);
+    pause.limit = this.#limit(allowedMs + maxDecideMsForTable * this.#opened().tableCount);
     pause.waitsFor =
-      'its last commit, which has a limit of its own that --max-pause doesn\'t change. The commit may still have succeeded: "quorate workflow list" shows which side serves';
+      'its last commit. That commit may still have succeeded: "quorate workflow list" shows which side serves. If it hasn\'t, try again with a --max-pause above that time';
     await pause.fence.decide();
     clearTimeout(pause.limit);
     return Math.ceil(performance.now() - pause.sinceMs);
