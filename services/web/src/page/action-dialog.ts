@@ -6,7 +6,7 @@ import { ApiError, type Client } from "../client.ts";
 import type { Live } from "./live.ts";
 import { button, el, prose, sentence, time } from "./parts.ts";
 
-export type Wish = { readonly verb: Action["verb"]; readonly shard: ShardView };
+export type ActionRequest = { readonly verb: Action["verb"]; readonly shard: ShardView };
 
 export const titles = {
   switchover: "Switch over",
@@ -23,7 +23,7 @@ type Stage =
   | { readonly is: "previewed"; readonly action: Action; readonly preview: Preview }
   | { readonly is: "begun"; readonly job: Job };
 
-function fields({ verb, shard }: Wish, policies: Session["policies"]) {
+function fields({ verb, shard }: ActionRequest, policies: Session["policies"]) {
   if (verb === "add") {
     const [zone] =
       [...Map.groupBy(shard.nodes, (node) => node.zone)].sort(([, a], [, b]) => a.length - b.length)[0] ?? [];
@@ -128,12 +128,12 @@ function Progress({ begun, live }: { begun: Job; live: Live }) {
 
 type Props = {
   readonly client: Client;
-  readonly wish: Wish;
+  readonly request: ActionRequest;
   readonly live: Live;
   readonly close: () => void;
 };
 
-export function ActionDialog({ client, wish, live, close }: Props) {
+export function ActionDialog({ client, request, live, close }: Props) {
   const dialog = useRef<HTMLDialogElement>(null);
   const outcome = useRef<HTMLDivElement>(null);
   const [stage, setStage] = useState<Stage>({ is: "choosing" });
@@ -159,7 +159,7 @@ export function ActionDialog({ client, wish, live, close }: Props) {
   const onSubmit = (event: Event): void => {
     event.preventDefault();
     const chosen = [...new FormData(event.target as HTMLFormElement)].filter(([, value]) => value !== "");
-    const action = { verb: wish.verb, shard: wish.shard.name, ...Object.fromEntries(chosen) } as Action;
+    const action = { verb: request.verb, shard: request.shard.name, ...Object.fromEntries(chosen) } as Action;
     wait(
       "Planning. Nothing is changed yet.",
       client.preview(action).then((preview) => ({ is: "previewed", action, preview })),
@@ -179,8 +179,8 @@ export function ActionDialog({ client, wish, live, close }: Props) {
     h(
       "form",
       { onSubmit, onInput: () => setStage({ is: "choosing" }) },
-      h("h2", { id: "action" }, `${titles[wish.verb]} · ${wish.shard.name}`),
-      h("fieldset", { class: "item", disabled: isFixed }, fields(wish, live.session?.policies ?? [])),
+      h("h2", { id: "action" }, `${titles[request.verb]} · ${request.shard.name}`),
+      h("fieldset", { class: "item", disabled: isFixed }, fields(request, live.session?.policies ?? [])),
       h(
         "div",
         { class: "item", ref: outcome, tabIndex: -1, "aria-live": "polite" },

@@ -6,7 +6,7 @@ import { ApiError, type Client } from "../client.ts";
 import { type Answer, freshMs, type Question } from "../insight.ts";
 import { useIsWatched } from "./live.ts";
 import { el, sentence, time, visible } from "./parts.ts";
-import type { SignalWish } from "./signal-dialog.ts";
+import type { SignalRequest } from "./signal-dialog.ts";
 
 /** What every view gets. */
 export type ViewProps = {
@@ -14,7 +14,7 @@ export type ViewProps = {
   /** When this changes, the answers are asked for again at once. */
   readonly epoch: string;
   /** Absent if this login may only look. */
-  readonly signal: ((wish: SignalWish) => void) | undefined;
+  readonly signal: ((request: SignalRequest) => void) | undefined;
 };
 
 export type Asked<Of extends Question> = {

@@ -4,14 +4,14 @@ import { useCallback, useEffect, useMemo, useState } from "preact/hooks";
 import type { Overview } from "../api.ts";
 import { Client, tokenIn } from "../client.ts";
 import { type Verdict, verdictOf } from "../verdict.ts";
-import { ActionDialog, jobView, type Wish } from "./action-dialog.ts";
+import { ActionDialog, type ActionRequest, jobView } from "./action-dialog.ts";
 import { type Asked, useAnswer, type ViewProps } from "./answers.ts";
 import { Attention } from "./attention.ts";
 import { LastHour } from "./history.ts";
 import { type Live, paused, useLive } from "./live.ts";
 import { backups, growth, orchestrators, warningsOf, workflows } from "./panels.ts";
 import { button, counted, el, link, panel, prose, sentence, time } from "./parts.ts";
-import { SignalDialog, type SignalWish } from "./signal-dialog.ts";
+import { SignalDialog, type SignalRequest } from "./signal-dialog.ts";
 import { Timeline } from "./timeline.ts";
 import { topology } from "./topology.ts";
 import { navigation, useView } from "./views.ts";
@@ -115,7 +115,10 @@ function alarms({ shards }: Overview) {
   return lines.length > 0 && el(".more", lines, isStuck && el("p", link("locks", "See who blocks whom")));
 }
 
-type OverviewProps = ViewProps & { readonly doctor: Asked<"doctor">; readonly ask: (wish: Wish) => void };
+type OverviewProps = ViewProps & {
+  readonly doctor: Asked<"doctor">;
+  readonly ask: (request: ActionRequest) => void;
+};
 
 function overviewOf(live: Live, overview: Overview, { doctor, ask, ...props }: OverviewProps) {
   const { session, details = [], stories, jobs = [], lost } = live;
@@ -158,8 +161,8 @@ function overviewOf(live: Live, overview: Overview, { doctor, ask, ...props }: O
 function Cluster({ token, logOut }: { token: string; logOut: (why: string) => void }) {
   const client = useMemo(() => new Client("", token), [token]);
   const live = useLive(client, logOut);
-  const [wish, setWish] = useState<Wish>();
-  const [signalWish, setSignalWish] = useState<SignalWish>();
+  const [request, setRequest] = useState<ActionRequest>();
+  const [signalRequest, setSignalRequest] = useState<SignalRequest>();
   const [signals, setSignals] = useState(0);
   const view = useView();
   const { session, overview, lost } = live;
@@ -167,7 +170,7 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
   const props: ViewProps = {
     client,
     epoch: `${signals} ${ofNodes.title}`,
-    signal: session?.role === "operate" && lost === undefined ? setSignalWish : undefined,
+    signal: session?.role === "operate" && lost === undefined ? setSignalRequest : undefined,
   };
   const doctor = useAnswer(props, "doctor", overview === undefined ? null : {});
   const isTakingWrites = lost === undefined && overview?.shards.every(({ writes }) => writes === "yes");
@@ -180,7 +183,7 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
     };
   }, [title]);
   const closeSignal = (): void => {
-    setSignalWish(undefined);
+    setSignalRequest(undefined);
     setSignals(signals + 1);
   };
   return el(
@@ -206,11 +209,11 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
         el(
           lost === undefined ? ".stack" : ".stack.stale",
           view === undefined
-            ? overviewOf(live, overview, { ...props, doctor, ask: setWish })
+            ? overviewOf(live, overview, { ...props, doctor, ask: setRequest })
             : h(view.component, { key: view.name, ...props }),
         ),
-      signalWish && h(SignalDialog, { client, wish: signalWish, close: closeSignal }),
-      wish && h(ActionDialog, { client, wish, live, close: () => setWish(undefined) }),
+      signalRequest && h(SignalDialog, { client, request: signalRequest, close: closeSignal }),
+      request && h(ActionDialog, { client, request, live, close: () => setRequest(undefined) }),
     ),
   );
 }

@@ -7,7 +7,7 @@ import type { Signal } from "../insight.ts";
 import { button, el, sentence, span } from "./parts.ts";
 import { below, statement } from "./table.ts";
 
-export type SignalWish = { readonly signal: Signal; readonly session: Session };
+export type SignalRequest = { readonly signal: Signal; readonly session: Session };
 
 const texts = {
   cancel: {
@@ -66,7 +66,7 @@ export const sessionView = (session: Session) =>
   );
 
 /** An idle session has no query to cancel, and neither a prepared transaction nor the replay of WAL has a client. */
-export function signalButtons(session: Session, ask: ((wish: SignalWish) => void) | undefined) {
+export function signalButtons(session: Session, ask: ((request: SignalRequest) => void) | undefined) {
   if (ask === undefined || session.database === null || session.kind === "prepared") {
     return null;
   }
@@ -79,10 +79,10 @@ export function signalButtons(session: Session, ask: ((wish: SignalWish) => void
   );
 }
 
-type Props = { readonly client: Client; readonly wish: SignalWish; readonly close: () => void };
+type Props = { readonly client: Client; readonly request: SignalRequest; readonly close: () => void };
 type Stage = { readonly is: "asking" | "waiting" | "done" } | { readonly is: "failed"; readonly why: string };
 
-export function SignalDialog({ client, wish: { signal, session }, close }: Props) {
+export function SignalDialog({ client, request: { signal, session }, close }: Props) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [stage, setStage] = useState<Stage>({ is: "asking" });
   useLayoutEffect(() => dialog.current?.showModal(), []);

@@ -1,14 +1,14 @@
 /** Shards are rows, and zones are columns: a lost zone is a red column. */
 import { h } from "preact";
 import type { Action, NodeView, Overview, ShardDetails, ShardView } from "../api.ts";
-import { titles, type Wish } from "./action-dialog.ts";
+import { type ActionRequest, titles } from "./action-dialog.ts";
 import { button, bytes, counted, el, span } from "./parts.ts";
 
 type Props = {
   readonly overview: Overview;
   readonly details: readonly ShardDetails[];
   readonly verbs: readonly Action["verb"][];
-  readonly ask: (wish: Wish) => void;
+  readonly ask: (request: ActionRequest) => void;
 };
 
 function stateOf(node: NodeView, shard: ShardView, details: ShardDetails | undefined, at: string): string {
