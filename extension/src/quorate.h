@@ -16,6 +16,8 @@
  *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *	sharding/guards/		Refuse what one shard would answer wrongly.
  *	sharding/shipping/		Move a row to the shard of its new key, with the rows that follow it.
+ *	sharding/calls/			Let stored code run a statement on other shards, through the gateway.
+ *	sharding/far/			Foreign keys whose rows may be on different shards.
  *	sharding/unique/		Unique indexes without the key hold over all shards.
  *	sharding/transaction/	Transactions and snapshots that span shards.
  *	sharding/ddl/			Keep the definitions of all shards the same.
