@@ -32,6 +32,35 @@ test("corners of far foreign keys", async (t) => {
     ),
   );
 
+  await t.test("an owner who can't read the parent validates crossing rows", async (t) => {
+    await same(t, [
+      `grant create on schema public to guest; grant references on projects to guest;
+       create table visits (org int not null, project int, referrer int)`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('visits', 'org')"), "");
+    await same(
+      t,
+      [
+        "insert into visits select 1, n, n from generate_series(40, 49) n union all values (1, 0, 50), (1, 50, 0)",
+        "alter table visits owner to guest",
+        "set role guest",
+        "alter table visits add foreign key (project) references projects",
+        "delete from visits where project = 0",
+        "alter table visits add foreign key (project) references projects, add foreign key (referrer) references projects",
+        "alter table visits add foreign key (project) references projects on delete cascade",
+        "alter table visits add constraint referrer foreign key (referrer) references projects not valid",
+        "alter table visits validate constraint referrer",
+        "delete from visits where referrer = 0",
+        "alter table visits validate constraint referrer",
+        "reset role",
+        "delete from projects where id between 40 and 45",
+        "select count(*) from visits join projects on id = referrer",
+        "drop table visits",
+      ],
+      3,
+    );
+  });
+
   await t.test("an action fires the AFTER trigger of a reference table once", (t) =>
     same(t, [
       `alter table users add project int references projects on delete set null;

@@ -19,13 +19,21 @@
  */
 #include "quorate.h"
 
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/pg_inherits.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "optimizer/clauses.h"
+#include "storage/lmgr.h"
+#include "utils/fmgrprotos.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
@@ -142,6 +150,13 @@ decides_shard(const ForeignKey *key)
 	return false;
 }
 
+static bool
+may_have_strays(const ForeignKey *key)
+{
+	return shard_is_far(key->form->oid) ||
+		(shard_may_become_far() && shard_rows_of(key->form->confrelid).kind == ROWS_SHARDED && !decides_shard(key));
+}
+
 /* The foreign key of a query that joins a child with its parent, or NULL if this shard's rows decide. */
 static ForeignKey *
 validated_key(QueryDesc *query)
@@ -155,8 +170,7 @@ validated_key(QueryDesc *query)
 
 		for (int i = 0; i < key->count; i++)
 			rest = after(rest, psprintf("%s fk.%s", i > 0 ? "," : "", shard_quoted_column(child, key->columns[i])));
-		if (shard_names_columns(after(rest, " FROM "), parent, key->referenced, key->count) &&
-			(shard_is_far(key->form->oid) || (shard_may_become_far() && shard_rows_of(parent).kind == ROWS_SHARDED && !decides_shard(key))))
+		if (shard_names_columns(after(rest, " FROM "), parent, key->referenced, key->count) && may_have_strays(key))
 			return key;
 	}
 	return NULL;
@@ -226,6 +240,76 @@ run_join(RUN_PARAMETERS)
 }
 
 /*
+ * For a role that can't read the whole parent, PostgreSQL validates with a lookup for each
+ * row instead of the join.  No other lookup runs outside of a trigger.
+ */
+static bool
+is_validating_rows(void)
+{
+	return DatumGetInt32(DirectFunctionCall1(pg_trigger_depth, 0)) == 0 && is_shard();
+}
+
+/* The tables and partitions that refer to this one, and that the running command has locked */
+static List *
+locked_children(Oid relation)
+{
+	Relation	parent = table_open(relation, NoLock);
+	List	   *referring = NIL;
+	List	   *locked = NIL;
+
+	for (int i = 0; parent->trigdesc != NULL && i < parent->trigdesc->numtriggers; i++)
+	{
+		if (RI_FKey_trigger_type(parent->trigdesc->triggers[i].tgfoid) == RI_TRIGGER_PK)
+			referring = list_append_unique_oid(referring, parent->trigdesc->triggers[i].tgconstrrelid);
+	}
+	table_close(parent, NoLock);
+	foreach_oid(table, referring)
+	{
+		foreach_oid(member, find_all_inheritors(table, NoLock, NULL))
+			locked = CheckRelationOidLockedByMe(member, AccessShareLock, true) ? lappend_oid(locked, member) : locked;
+	}
+	return locked;
+}
+
+/* A validation keeps its table open.  It has written the constraint's row, unless it is one of ddl/late_checks.c. */
+static bool
+may_be_under_validation(const ForeignKey *key)
+{
+	Relation	child = table_open(key->form->conrelid, NoLock);
+	bool		is_in_use = child->rd_refcnt > 1;
+	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(key->form->oid));
+
+	table_close(child, NoLock);
+	return is_in_use && key->form->convalidated &&
+		(shard_has_late_checks() || TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetXmin(row->t_data)));
+}
+
+/*
+ * Such a lookup has missed, and doesn't tell its foreign key.  So the values are queued for each key
+ * that it may serve, because a check passes if no child has them.  Returns false if the miss is a violation.
+ */
+static bool
+queue_stray_lookup(QueryDesc *query, Oid parent, const char *conditions)
+{
+	bool		is_queued = false;
+
+	foreach_oid(child, shard_has_all_rows(parent) ? NIL : locked_children(parent))
+	{
+		foreach_ptr(ForeignKey, key, shard_foreign_keys_of(child))
+		{
+			if (key->form->confrelid != parent || key->count != query->params->numParams ||
+				!shard_names_columns(conditions, parent, key->referenced, key->count) || !may_be_under_validation(key))
+				continue;
+			if (!may_have_strays(key))
+				return false;
+			shard_queue_far(key, DUTY_VALIDATE, GetOuterUserId(), query->params);
+			is_queued = true;
+		}
+	}
+	return is_queued;
+}
+
+/*
  * Hooks
  */
 
@@ -235,7 +319,7 @@ run_for_row(RUN_PARAMETERS)
 	Oid			table = table_of(query, 0);
 	Oid			parent = missed_in;
 	bool		is_of_far = shard_is_in_far_key(table);
-	const char *conditions = is_of_far || shard_expects_lookup() ?
+	const char *conditions = is_of_far || shard_expects_lookup() || is_validating_rows() ?
 		after(query->sourceText, psprintf("SELECT 1 FROM %s x WHERE ", shard_quoted_table(table))) : NULL;
 	bool		is_lookup = conditions != NULL && conditions[0] == '"';
 
@@ -243,7 +327,8 @@ run_for_row(RUN_PARAMETERS)
 		direction = NoMovementScanDirection;
 	missed_in = InvalidOid;
 	next_ExecutorRun(RUN_ARGUMENTS);
-	if (is_lookup && shard_excuse_lookup(query, table, conditions))
+	if (is_lookup && (shard_excuse_lookup(query, table, conditions) ||
+					  (query->estate->es_processed == 0 && is_validating_rows() && queue_stray_lookup(query, table, conditions))))
 	{
 		(void) query->dest->receiveSlot(ExecStoreAllNullTuple(MakeSingleTupleTableSlot(query->tupDesc, &TTSOpsVirtual)), query->dest);
 		query->estate->es_processed = 1;
@@ -265,7 +350,7 @@ run_query(RUN_PARAMETERS)
 {
 	if (likely(query != started))
 		next_ExecutorRun(RUN_ARGUMENTS);
-	else if (query->params != NULL && (shard_has_far_keys() || shard_expects_lookup()))
+	else if (query->params != NULL && (shard_has_far_keys() || shard_expects_lookup() || is_validating_rows()))
 		run_for_row(RUN_ARGUMENTS);
 	else if (query->params == NULL && after(query->sourceText, "SELECT fk.\"") != NULL && is_shard())
 		run_join(RUN_ARGUMENTS);
