@@ -68,6 +68,7 @@ test("it proposes places, and lists all obstacles", async (t) => {
   t.match(found.obstacles[2]?.text, /"Line's_seller_fkey" .* will be far, because 2 of 302 rows/);
   t.same(found.far, [`"Odd Place"."Line's"."Line's_seller_fkey"`]);
   t.ok(Math.abs(Number(found.largestTenant) - 0.1) < 0.01);
+  t.match(printed, /No update of shops has been counted/);
   t.match(printed, /No prediction .* lacks the view pg_stat_statements/);
   t.same(parsePlan(JSON.stringify(found), "plan.json").tables, found.tables);
 });
@@ -85,6 +86,19 @@ test("it predicts from pg_stat_statements, without its own statements", async (t
   t.match(printed, /will rise only within each tenant: .*orders_id_seq/);
   await admin.query("select * from orders where id > 7 order by id");
   t.same((await plan()).ordered, ["orders_id_seq"], "a poller over all tenants needs ordered ids");
+});
+
+test("deferred checks of foreign keys and Quorate's own work aren't the application's calls", async (t) => {
+  await admin.query(`alter table orders alter constraint orders_buyer_fkey initially deferred;
+    select pg_stat_statements_reset()`);
+  await admin.query("insert into orders (shop_id, buyer) select shop_id, id from users where shop_id = 1");
+  await admin.query("alter table orders alter constraint orders_buyer_fkey not deferrable");
+  t.match((await plan()).calls, { calls: 1 });
+
+  // This setting makes the server look like a node.
+  await admin.query("alter role postgres set quorate.read_proof = lease");
+  const { calls } = await plan().finally(() => admin.query("alter role postgres reset all"));
+  t.match(calls, { problem: /counted no statement/ });
 });
 
 test("it says which policies route statements", async (t) => {

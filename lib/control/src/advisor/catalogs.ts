@@ -217,7 +217,10 @@ export async function readFacts(reader: Reader): Promise<Facts> {
   };
 }
 
-/** The most frequent ones that clients have sent to this database. */
+/**
+ * The most frequent ones that clients have sent to this database. That leaves out the deferred checks of foreign keys,
+ * which PostgreSQL counts as top-level statements. On a node it also leaves out the role postgres, which runs workflows.
+ */
 export async function readStatements(reader: Reader): Promise<Counted[] | { problem: string }> {
   const [extension] = await reader.ask<{ schema: string }>(
     "select extnamespace::regnamespace::text as schema from pg_extension where extname = 'pg_stat_statements'",
@@ -231,6 +234,8 @@ export async function readStatements(reader: Reader): Promise<Counted[] | { prob
   const sql = `select left(query, ${longestStatement}) as text, sum(calls)::float8 as calls from ${extension.schema}.pg_stat_statements s
     where dbid = (select oid from pg_database where datname = current_database()) and query is not null
       and coalesce((to_jsonb(s)->>'toplevel')::bool, true)
+      and query not like 'SELECT % x WHERE % OPERATOR(% FOR KEY SHARE OF x'
+      and (pg_get_userbyid(userid) <> 'postgres' or current_setting('quorate.read_proof', true) is null)
     group by 1 order by 2 desc limit ${maxStatements}`;
   return reader.ask<Counted>(sql).then(
     (rows) =>

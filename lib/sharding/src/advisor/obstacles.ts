@@ -155,11 +155,15 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
             "Each write runs and commits on all shards, so it gets slower, and more shards add no capacity for it.",
           ]
         : ["", "Each write needs all shards."];
+    const doubt =
+      name === placement.tenant.table && table.writes === table.inserts
+        ? ` No update of ${name} has been counted. If this database was just imported or restored, plan on the server where the application has run.`
+        : "";
     yield costs(
       "reference_table",
       name,
       `every shard has all ${sizeText(table.bytes)} of ${name}, because ${place.why}; rows written: ${rateText(table.writes, catalog.facts)}${ofAll}`,
-      `${cost} It can stay single if no sharded or reference table has a foreign key to it.`,
+      `${cost} It can stay single if no sharded or reference table has a foreign key to it.${doubt}`,
     );
   }
   const [column] = tenantColumns(catalog, placement.tenant, table);
