@@ -421,7 +421,8 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     requires: ["go"],
     files: ["tests/applications/trial.ts"],
-    timeoutMinutes: 40,
+    env: { QUORATE_CLI_TIMEOUT_MS: "900000" },
+    timeoutMinutes: 90,
   },
   {
     name: "shards-first",

@@ -95,7 +95,7 @@ export class Service {
       }
       return isDone();
     };
-    await poll(probe, { what, timeoutMs: 300_000, intervalMs: 500, seen });
+    await poll(probe, { what, timeoutMs, intervalMs: 1_000, seen });
   }
 
   waitForNoRows(what: string, sql: string): Promise<void> {

@@ -1,4 +1,5 @@
 /** Bugsink is an error tracker in Django. Its tenants are projects, and its worker, snappea, digests and deletes events. */
+import { appendFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import {
@@ -17,8 +18,9 @@ const testedModules = ["events", "issues", "projects", "releases", "tags", "team
 function driverAt(site: Site): Driver {
   let env: Record<string, string> = {};
   let worker: Service | undefined;
+  const onOutput = (text: string) => appendFileSync(path.join(site.dir, "log"), text);
   const python = (args: string[], okCodes = [0]) =>
-    run("python3", args, { cwd: site.dir, env, timeoutMs, okCodes });
+    run("python3", args, { cwd: site.dir, env, idleTimeoutMs: timeoutMs, okCodes, onOutput });
   const manage = (...args: string[]) => ["-m", "django", ...args];
   return {
     async start(release) {
@@ -70,7 +72,11 @@ export const bugsink: Application = {
   plan: {
     options: [],
     tenants: "projects_project",
-    tables: { events_event: { key: "project_id" }, issues_issue: { key: "project_id" } },
+    tables: {
+      projects_project: { key: "id" },
+      events_event: { key: "project_id" },
+      issues_issue: { key: "project_id" },
+    },
   },
   spreadTables: ["events_event", "events_issueeventcountsperhour"],
   install: (version, dir) => pipInstall(dir, `bugsink==${version}`, "psycopg[binary]"),

@@ -42,7 +42,7 @@ def send(project, kind):
 
 
 def wait_for_worker():
-    deadline = time.monotonic() + 300
+    deadline = time.monotonic() + 900
     while glob.glob("*.pending"):
         assert time.monotonic() < deadline, "the worker hasn't finished its tasks"
         time.sleep(0.1)

@@ -13,7 +13,7 @@ export type Server = Target & { readonly login: string };
 
 async function sideOf(application: Application, dir: string, server: Server): Promise<Side> {
   await mkdir(dir, { recursive: true });
-  const witness = new Witness(server);
+  const witness = new Witness(server, path.join(dir, "errors.jsonl"));
   const url = `postgresql://${server.login}@127.0.0.1:${await witness.listen()}/${application.name}?sslmode=disable`;
   return { driver: application.driverAt({ dir, url }), witness, url };
 }

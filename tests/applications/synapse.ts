@@ -2,6 +2,7 @@
  * Synapse is a Matrix chat server in Twisted with hand-written SQL, which runs in REPEATABLE READ. Its tenants are rooms.
  * In the background it keeps statistics and a directory of users, purges rooms, and finishes its migrations.
  */
+import assert from "node:assert";
 import { createHmac } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
@@ -21,7 +22,7 @@ import {
 type Room = { readonly id: string; readonly name: string };
 type Sync = {
   readonly next_batch: string;
-  readonly rooms?: { readonly join?: Record<string, { timeline: unknown }> };
+  readonly rooms?: { readonly join?: Record<string, { timeline: unknown; unread_notifications: unknown }> };
 };
 
 const secret = "only-for-this-trial";
@@ -132,9 +133,19 @@ class Synapse implements Driver {
       tell(`members of ${name}`, await guest(`GET ${room}/joined_members`));
       tell(`threads of ${name}`, await guest(`GET /_matrix/client/v1/rooms/${id}/threads`));
     }
+    // A task sums up unread messages every 30 s. If it has run just before a receipt, the count is too high until its next run.
+    await this.#service?.waitForNoRows(
+      "the counts of unread messages",
+      `select from receipts_linearized where stream_id > (select stream_id from event_push_summary_last_receipt_stream_id)
+       union all
+       select from event_push_actions where stream_ordering > (select stream_ordering from event_push_summary_stream_ordering)`,
+    );
     const news = (await guest<Sync>(`GET ${client}/sync?since=${next_batch}`)).rooms?.join;
     for (const { id, name } of rooms) {
       tell(`news of ${name}`, news?.[id]?.timeline);
+      const unread = news?.[id]?.unread_notifications;
+      assert(unread !== undefined, `the sync has the unread messages of ${name}`);
+      tell(`unread messages of ${name}`, unread);
     }
     const search = { search_categories: { room_events: { search_term: "pears", order_by: "recent" } } };
     tell("a search in all rooms", await owner(`POST ${client}/search`, search));

@@ -6,13 +6,15 @@
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { messageOf, sendSignal } from "@quorate/common";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t, { type Test } from "tap";
+import { timeoutMs } from "./application.ts";
 import { bugsink } from "./bugsink.ts";
 import { miniflux } from "./miniflux.ts";
 import { Pair } from "./pair.ts";
+import { Steps } from "./steps.ts";
 import { synapse } from "./synapse.ts";
 
 const chosen = process.env["QUORATE_TRIAL_APPLICATIONS"]?.split(",");
@@ -29,7 +31,9 @@ t.teardown(() => process.env["QUORATE_KEEP"] ?? rm(dir, { recursive: true }));
 const [old, plain] = [await startPostgres(), await startPostgres()];
 t.teardown(() => Promise.all([old.stop(), plain.stop()]));
 const cluster = await ShardedCluster.prepare(t, { shards: 1, nodes, most: 3 });
-const quorate = (words: string, ...more: string[]) => cluster.run(...words.split(" "), ...more);
+const steps = new Steps(dir);
+const quorate = (words: string, ...more: string[]) =>
+  steps.take(`quorate ${words}`, () => cluster.run(...words.split(" "), ...more));
 await quorate(`up --as-machines --detach --no-backup --nodes ${nodes} --base-port ${cluster.basePort}`);
 const url = new URL(cluster.shard("s1").gatewayUrls[0] ?? "");
 const gateway = {
@@ -76,8 +80,15 @@ async function finishWorkflow(name: string): Promise<void> {
   await quorate(`workflow complete ${name}`);
 }
 
-const planOf = async ({ application }: Pair, options: readonly string[] = []) =>
-  JSON.parse(await quorate(`shard plan --json --database ${application.name}`, ...options));
+let lastSharding: Promise<unknown> = Promise.resolve();
+
+/** The cluster refuses a second such command while one is running. */
+function shardDatabase(name: string): Promise<unknown> {
+  lastSharding = Promise.allSettled([lastSharding]).then(() => quorate(`database shard ${name}`));
+  return lastSharding;
+}
+
+const planOf = async (...args: string[]) => JSON.parse(await cluster.run("shard", "plan", "--json", ...args));
 
 /** Keys may be random, so a third shard with a quarter of the range isn't sure to get any. */
 async function checkSpread(t: Test, { application }: Pair): Promise<void> {
@@ -93,39 +104,75 @@ async function checkSpread(t: Test, { application }: Pair): Promise<void> {
   }
 }
 
+const start = (pair: Pair, version: string) =>
+  steps.take(`${pair.application.name} ${version} starts`, async () => {
+    await pair.stop();
+    await pair.start(version);
+  });
+
+const round: Act = (t, pair) => steps.take(t.name, () => pair.compareRound(t));
+
+/**
+ * Returns before the failover, so that the applications' requests meet it. The leader's sidecar is frozen until then,
+ * because otherwise it might restart its PostgreSQL in time to lead again.
+ */
+async function killLeader(name: string): Promise<{ outcome: Promise<string> }> {
+  const shard = cluster.shard(name);
+  const leader = await shard.leader();
+  if (nodes < 3) {
+    shard.killPostgres(leader);
+    return { outcome: Promise.resolve(`${name} has too few nodes for a failover`) };
+  }
+  const sidecar = shard.sidecarPid(leader);
+  sendSignal(sidecar, "SIGSTOP");
+  shard.killPostgres(leader);
+  const outcome = shard
+    .waitForLeader((id) => id !== leader, timeoutMs)
+    .then((next) => `${name} has failed over from ${leader} to ${next}`)
+    .finally(() => sendSignal(sidecar, "SIGCONT"));
+  return { outcome };
+}
+
 const begin: Act = async (t, pair) => {
-  await pair.start(pair.application.versions.earlier);
-  await pair.compareRound(t);
+  await start(pair, pair.application.versions.earlier);
+  await round(t, pair);
 };
 
 const move: Act = async (t, pair) => {
-  const { name, plan: wanted } = pair.application;
-  const plan = await planOf(pair, wanted.options);
+  const { name, isImported, plan: wanted } = pair.application;
+  const source = `postgresql://postgres@127.0.0.1:${old.port}/${name}`;
+  // Only the server on which the application has run has counted its writes.
+  const plan = await planOf(...(isImported ? [source] : ["--database", name]), ...wanted.options);
+  if (isImported) {
+    await quorate(`import ${source}`);
+    await finishWorkflow(`import-${name}`);
+    pair.ours.witness.target = gateway;
+  }
+  await shardDatabase(name);
   t.match(plan, { verdict: "shard", tenant: { table: wanted.tenants }, tables: wanted.tables }, "the plan");
   const file = path.join(dir, `${name}.json`);
   await writeFile(file, JSON.stringify(plan));
   await quorate(`move --name move-${name} --plan`, file);
-  await pair.compareRound(t).finally(() => finishWorkflow(`move-${name}`));
-  await pair.compareRound(t);
+  await round(t, pair).finally(() => finishWorkflow(`move-${name}`));
+  await round(t, pair);
 };
 
 const upgrade: Act = async (t, pair) => {
-  const { versions, migrations, plan } = pair.application;
+  const { name, versions, migrations, plan } = pair.application;
   const before = await pair.countMigrations();
-  await pair.stop();
-  await pair.start(versions.later);
+  await start(pair, versions.later);
   const count = (await pair.countMigrations()) - before;
   t.ok(count >= migrations.atLeast, `${count} migrations have run`);
-  await pair.compareRound(t);
+  await round(t, pair);
   await checkSpread(t, pair);
-  t.match((await planOf(pair)).tenant, { table: plan.tenants }, "the tenants stay");
+  t.match((await planOf("--database", name)).tenant, { table: plan.tenants }, "the tenants stay");
 };
 
 const split: Act = async (t, pair) => {
   const { name } = pair.application;
   await quorate(`reshard split s2 --into s2,s3 --database ${name}`);
   await finishWorkflow(`reshard-${name}`);
-  await pair.compareRound(t);
+  await round(t, pair);
   await checkSpread(t, pair);
   await quorate(`shard compare --database ${name}`);
   await pair.stop();
@@ -136,23 +183,16 @@ await t.test("real applications on shards", async (t) => {
   await stage(t, "before shards", begin);
 
   await quorate("shard add --accept-limits");
-  for (const { application, ours } of pairs) {
-    if (application.isImported) {
-      await quorate(`import postgresql://postgres@127.0.0.1:${old.port}/${application.name}`);
-      await finishWorkflow(`import-${application.name}`);
-      ours.witness.target = gateway;
-    }
-    await quorate(`database shard ${application.name}`);
-  }
   // With fewer than three nodes, the restarts of "shard add" can't go unnoticed.
   await stage(t, "during and after the move", move, nodes < 3 ? leaderLost : [sessionEnded]);
   await stage(t, "its later release", upgrade);
 
-  for (const shard of cluster.names.map((name) => cluster.shard(name))) {
-    shard.killPostgres(await shard.leader());
+  const kills = await Promise.all(cluster.names.map(killLeader));
+  await stage(t, "after both leaders were killed", round, leaderLost);
+  for (const { outcome } of kills) {
+    t.pass(await outcome);
   }
-  await stage(t, "after both leaders were killed", (t, pair) => pair.compareRound(t), leaderLost);
-  await cluster.waitUntilWhole();
+  await steps.take("the killed nodes return", () => cluster.waitUntilWhole(timeoutMs));
 
   await quorate("shard add");
   await stage(t, "after a split", split);
@@ -160,5 +200,8 @@ await t.test("real applications on shards", async (t) => {
   for (const pair of [...pairs].filter(({ ours }) => ours.driver.runOwnTests === undefined)) {
     pairs.delete(pair);
   }
-  await stage(t, "its own tests, on three shards", (t, pair) => pair.compareOwnTests(t));
+  await stage(t, "its own tests, on three shards", (t, pair) =>
+    steps.take(t.name, () => pair.compareOwnTests(t)),
+  );
+  t.same(steps.held, [], "no step has needed a repair");
 });

@@ -3,6 +3,7 @@
  * that the application retries or ignores, such as those of background work.
  */
 import { once } from "node:events";
+import { appendFileSync } from "node:fs";
 import net from "node:net";
 import tls from "node:tls";
 import { int32Bytes, saslMechanisms } from "@quorate/wire/build.ts";
@@ -54,13 +55,16 @@ function relay(
 export class Witness {
   /** Where new connections go. */
   target: Target;
+  readonly #log: string;
   #tally: Tally = { statements: 0, failures: [] };
   readonly #server = net.createServer({ noDelay: true }, (client) => {
     client.on("error", () => client.destroy());
     this.#serve(client).catch(() => client.destroy());
   });
 
-  constructor(target: Target) {
+  /** `log` is a file that gets each error at once. */
+  constructor(target: Target, log: string) {
+    this.#log = log;
     this.target = target;
   }
 
@@ -90,11 +94,16 @@ export class Witness {
     relay(server, client, 1, (message) => {
       if (message[0] === be.error) {
         const fields = readErrorFields(message, 0, message.length);
-        this.#tally.failures.push({
+        const failure = {
           code: fields.get("C") ?? "",
           message: fields.get("M") ?? "",
           sql: sql.replace(/\s+/g, " ").slice(0, 2_000),
-        });
+        };
+        this.#tally.failures.push(failure);
+        appendFileSync(
+          this.#log,
+          `${JSON.stringify({ at: new Date(), ...failure, detail: fields.get("D") })}\n`,
+        );
       }
       // The application's side has no TLS, so it can't use channel binding.
       const offersLogins = message[0] === be.authentication && message.readInt32BE(5) === saslRequest;
