@@ -1,5 +1,5 @@
 /** What a workflow does when slots, rows or definitions aren't what its streams expect. */
-import { createLoggerTo, poll } from "@quorate/common";
+import { createLoggerTo, poll, sleep } from "@quorate/common";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { connect } from "../src/server.ts";
@@ -17,10 +17,14 @@ let count = 0;
 type Options = Omit<WorkbenchOptions, "moverOf"> & {
   readonly schema?: string;
   readonly hold?: () => Promise<void>;
+  readonly commit?: () => Promise<void>;
 };
 
 /** One table on its way from one database into another. */
-async function moving(t: Test, { schema = table, hold = async () => undefined, ...options }: Options = {}) {
+async function moving(
+  t: Test,
+  { schema = table, hold = async () => undefined, commit, ...options }: Options = {},
+) {
   const name = `w${++count}`;
   const [source, target] = (await Promise.all(
     ["old", "new"].map(async (side) => {
@@ -32,7 +36,7 @@ async function moving(t: Test, { schema = table, hold = async () => undefined, .
   )) as [pg.Client, pg.Client];
   await source.query(rows);
   const sides = { old: [ownServer(leader, `${name}_old`)], new: [ownServer(leader, `${name}_new`)] };
-  const mover = tablesMover({ sides, tables: ["t"], hold, open: () => undefined });
+  const mover = tablesMover({ sides, tables: ["t"], hold, commit, open: () => undefined });
   const bench = await Workbench.open(t, leader, { ...options, moverOf: () => mover });
   t.after(async () => {
     await bench.order(name, (await bench.show(name))["serving"] === "old" ? "cancel" : "complete");
@@ -266,6 +270,13 @@ test("a pause that gets too long is undone", async (t) => {
   await bench.client.query("call quorate.switch_workflow($1, most_pause => '1 min')", [name]);
   t.match(await bench.show(name), { serving: "new", state: "switched", pause_ms: Number });
   await t.rejects(bench.client.query("call quorate.cancel_workflow($1)", [name]), /reverse it first/);
+});
+
+test("a long --max-pause also covers a slow last commit", async (t) => {
+  const { name, bench } = await moving(t, { commit: () => sleep(11_000) });
+  await bench.untilFollowing(name);
+  await bench.order(name, "switch", { mostPauseMs: 60_000 });
+  t.match(await bench.show(name), { serving: "new", state: "switched" });
 });
 
 test("an earlier turn can't write a ledger, under no name", async (t) => {

@@ -9,6 +9,8 @@ export type TablesMoverOptions = {
   readonly tables: readonly string[];
   /** Holds the writers, and returns when none is left. */
   readonly hold: () => Promise<void>;
+  /** Stands for the work of a switch's last commit. */
+  readonly commit?: (() => Promise<void>) | undefined;
   readonly open: (serving: Side) => void;
 };
 
@@ -20,7 +22,7 @@ const filterFor = (place: number, places: number): RowFilter => ({
   has: (value) => placeOf(Number(value), places) === place,
 });
 
-export function tablesMover({ sides, tables, hold, open }: TablesMoverOptions): Mover {
+export function tablesMover({ sides, tables, hold, commit, open }: TablesMoverOptions): Mover {
   const all = [...sides.old, ...sides.new];
   const names = tables.map((name) => ({ schema: "public", name }));
   const setUp = `create table if not exists public.ledger (${ledgerColumns}); drop publication if exists moving;
@@ -64,6 +66,7 @@ export function tablesMover({ sides, tables, hold, open }: TablesMoverOptions): 
       await hold();
       return {
         async decide() {
+          await commit?.();
           serving =
             number === highestTurn ? { side: from === "old" ? "new" : "old", since: number } : serving;
         },
