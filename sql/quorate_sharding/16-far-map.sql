@@ -17,16 +17,23 @@ RETURN EXISTS (SELECT FROM quorate.far_keys k WHERE k.relation = c.conrelid AND 
 
 -- The constraint as it was declared, and all that PostgreSQL derives from it for partitions.
 CREATE FUNCTION quorate.constraint_family(member oid) RETURNS SETOF pg_constraint
-LANGUAGE SQL STABLE ROWS 3
-BEGIN ATOMIC
-	WITH RECURSIVE family (id) AS (
-		SELECT member
-		UNION
-		SELECT n.id FROM family f, LATERAL (
-			SELECT c.conparentid FROM pg_constraint c WHERE c.oid = f.id AND c.conparentid <> 0
-			UNION ALL SELECT c.oid FROM pg_constraint c WHERE c.conparentid = f.id OFFSET 0) n (id))
-	SELECT k.c FROM family f, LATERAL (SELECT c FROM pg_constraint c WHERE c.oid = f.id OFFSET 0) k;
-END;
+LANGUAGE plpgsql STABLE ROWS 3 SET jit = off SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
+AS $$
+DECLARE
+	above oid := member;
+	level oid[];
+BEGIN
+	-- A recursive query takes many times as long, because the planner expects all constraints in each family.
+	WHILE above <> 0 LOOP
+		level := ARRAY[above];
+		SELECT c.conparentid INTO above FROM pg_constraint c WHERE c.oid = level[1];
+	END LOOP;
+	WHILE level <> '{}' LOOP
+		RETURN QUERY SELECT * FROM pg_constraint c WHERE c.oid = ANY (level);
+		level := ARRAY(SELECT c.oid FROM pg_constraint c WHERE c.conparentid = ANY (level));
+	END LOOP;
+END
+$$;
 
 -- "names": a list of {"table", "name"}, as the plan of a move or another shard has it.
 CREATE FUNCTION quorate.foreign_keys_named(names jsonb) RETURNS oid[]
@@ -35,3 +42,15 @@ RETURN ARRAY(
 	SELECT f.oid FROM jsonb_array_elements(names) n
 	JOIN pg_constraint c ON c.conrelid = to_regclass(n->>'table') AND c.conname = (n->>'name')::name AND c.contype = 'f',
 		quorate.constraint_family(c.oid) f);
+
+-- Whether that list has this foreign key.  It is asked for each key of each table during the pause of a switch, so it
+-- looks up only this key's family.
+CREATE FUNCTION quorate.is_named_in(foreign_key oid, names jsonb) RETURNS boolean
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+	RETURN EXISTS (
+		SELECT FROM quorate.constraint_family(foreign_key) f, jsonb_array_elements(names) n
+		WHERE CASE WHEN (n->>'name')::name = f.conname THEN to_regclass(n->>'table') = f.conrelid END);
+END
+$$;

@@ -53,14 +53,29 @@ AS $$
 DECLARE
 	path text := '';
 	place jsonb;
+	listed quorate.tables;
 BEGIN
 	-- MAX_KEY_STEPS in extension/src/sharding/guards/guards.h
 	FOR step IN 0..16 LOOP
-		place := coalesce(
-			(SELECT t->side FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, jsonb_array_elements(tables) t
-				WHERE c.oid = target AND (t->>'schema', t->>'name') = (n.nspname::text, c.relname::text)),
-			(SELECT h.places->side FROM quorate.held h WHERE h.relation = target),
-			quorate.place_of(target));
+		place := NULL;
+		IF tables <> '[]' THEN
+			SELECT t->side INTO place FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, jsonb_array_elements(tables) t
+			WHERE c.oid = target AND (t->>'schema', t->>'name') = (n.nspname::text, c.relname::text);
+		END IF;
+		IF place IS NULL AND side IS NOT NULL THEN
+			SELECT h.places->side INTO place FROM quorate.held h WHERE h.relation = target;
+		END IF;
+		-- The map already has the numbers, and quorate.place_of() would take most of the pause of a switch.
+		IF place IS NULL THEN
+			SELECT t.* INTO listed FROM quorate.tables t
+			JOIN pg_attribute a ON a.attrelid = target AND a.attnum = coalesce(t.key, t.follows) AND NOT a.attisdropped WHERE t.relation = target;
+			IF listed.follows IS NULL THEN
+				RETURN path || listed.key;
+			END IF;
+			target := listed.parent;
+			path := path || listed.follows || ' ' || target || ' ' || listed.referenced || ' ';
+			CONTINUE;
+		END IF;
 		path := path || quorate.column_number(target, quorate.placing_column(place));
 		IF path IS NULL OR place ? 'key' THEN
 			RETURN path;

@@ -65,7 +65,7 @@ BEGIN ATOMIC
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE
 			AND NOT quorate.is_far(c) AND NOT EXISTS (
-				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND c.oid = ANY (quorate.foreign_keys_named(m.plan #> '{tables,0,far}')))),
+				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND quorate.is_named_in(c.oid, m.plan #> '{tables,0,far}'))),
 	-- See extension/src/sharding/guards/moved_rows.c.
 	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
 	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
@@ -289,7 +289,7 @@ BEGIN
 		WHERE p.child->>'type' = p.parent->>'type' AND NOT quorate.is_first_step(c, f.path) AND t.path IS NOT NULL
 			AND quorate.is_link(c, CASE WHEN p.child ? 'key' THEN f.path ELSE '0' END::smallint, CASE WHEN p.parent ? 'key' THEN t.path ELSE '0' END::smallint)
 			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
-			AND NOT quorate.is_far(c) AND c.oid <> ALL (quorate.foreign_keys_named(tables #> '{0,far}'))
+			AND NOT quorate.is_far(c) AND quorate.is_named_in(c.oid, tables #> '{0,far}') IS NOT TRUE
 		ORDER BY c.conrelid::regclass::text, c.conname
 	LOOP
 		BEGIN

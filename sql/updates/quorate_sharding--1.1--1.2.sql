@@ -183,16 +183,23 @@ RETURN EXISTS (SELECT FROM quorate.far_keys k WHERE k.relation = c.conrelid AND 
 
 -- The constraint as it was declared, and all that PostgreSQL derives from it for partitions.
 CREATE FUNCTION quorate.constraint_family(member oid) RETURNS SETOF pg_constraint
-LANGUAGE SQL STABLE ROWS 3
-BEGIN ATOMIC
-	WITH RECURSIVE family (id) AS (
-		SELECT member
-		UNION
-		SELECT n.id FROM family f, LATERAL (
-			SELECT c.conparentid FROM pg_constraint c WHERE c.oid = f.id AND c.conparentid <> 0
-			UNION ALL SELECT c.oid FROM pg_constraint c WHERE c.conparentid = f.id OFFSET 0) n (id))
-	SELECT k.c FROM family f, LATERAL (SELECT c FROM pg_constraint c WHERE c.oid = f.id OFFSET 0) k;
-END;
+LANGUAGE plpgsql STABLE ROWS 3 SET jit = off SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
+AS $$
+DECLARE
+	above oid := member;
+	level oid[];
+BEGIN
+	-- A recursive query takes many times as long, because the planner expects all constraints in each family.
+	WHILE above <> 0 LOOP
+		level := ARRAY[above];
+		SELECT c.conparentid INTO above FROM pg_constraint c WHERE c.oid = level[1];
+	END LOOP;
+	WHILE level <> '{}' LOOP
+		RETURN QUERY SELECT * FROM pg_constraint c WHERE c.oid = ANY (level);
+		level := ARRAY(SELECT c.oid FROM pg_constraint c WHERE c.conparentid = ANY (level));
+	END LOOP;
+END
+$$;
 
 -- "names": a list of {"table", "name"}, as the plan of a move or another shard has it.
 CREATE FUNCTION quorate.foreign_keys_named(names jsonb) RETURNS oid[]
@@ -201,6 +208,58 @@ RETURN ARRAY(
 	SELECT f.oid FROM jsonb_array_elements(names) n
 	JOIN pg_constraint c ON c.conrelid = to_regclass(n->>'table') AND c.conname = (n->>'name')::name AND c.contype = 'f',
 		quorate.constraint_family(c.oid) f);
+
+-- Whether that list has this foreign key.  It is asked for each key of each table during the pause of a switch, so it
+-- looks up only this key's family.
+CREATE FUNCTION quorate.is_named_in(foreign_key oid, names jsonb) RETURNS boolean
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+	RETURN EXISTS (
+		SELECT FROM quorate.constraint_family(foreign_key) f, jsonb_array_elements(names) n
+		WHERE CASE WHEN (n->>'name')::name = f.conname THEN to_regclass(n->>'table') = f.conrelid END);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.key_path(target oid, side text DEFAULT NULL, tables jsonb DEFAULT '[]') RETURNS text
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	path text := '';
+	place jsonb;
+	listed quorate.tables;
+BEGIN
+	-- MAX_KEY_STEPS in extension/src/sharding/guards/guards.h
+	FOR step IN 0..16 LOOP
+		place := NULL;
+		IF tables <> '[]' THEN
+			SELECT t->side INTO place FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, jsonb_array_elements(tables) t
+			WHERE c.oid = target AND (t->>'schema', t->>'name') = (n.nspname::text, c.relname::text);
+		END IF;
+		IF place IS NULL AND side IS NOT NULL THEN
+			SELECT h.places->side INTO place FROM quorate.held h WHERE h.relation = target;
+		END IF;
+		-- The map already has the numbers, and quorate.place_of() would take most of the pause of a switch.
+		IF place IS NULL THEN
+			SELECT t.* INTO listed FROM quorate.tables t
+			JOIN pg_attribute a ON a.attrelid = target AND a.attnum = coalesce(t.key, t.follows) AND NOT a.attisdropped WHERE t.relation = target;
+			IF listed.follows IS NULL THEN
+				RETURN path || listed.key;
+			END IF;
+			target := listed.parent;
+			path := path || listed.follows || ' ' || target || ' ' || listed.referenced || ' ';
+			CONTINUE;
+		END IF;
+		path := path || quorate.column_number(target, quorate.placing_column(place));
+		IF path IS NULL OR place ? 'key' THEN
+			RETURN path;
+		END IF;
+		target := quorate.parent_in(place);
+		path := path || ' ' || target || ' ' || quorate.column_number(target, (place #>> '{follows,references}')::name) || ' ';
+	END LOOP;
+	RETURN NULL;
+END
+$$;
 
 CREATE FUNCTION quorate.update_condition(target oid, columns smallint[], is_child boolean, with_own_rows boolean) RETURNS text
 LANGUAGE SQL STABLE
@@ -1947,7 +2006,7 @@ BEGIN ATOMIC
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE
 			AND NOT quorate.is_far(c) AND NOT EXISTS (
-				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND c.oid = ANY (quorate.foreign_keys_named(m.plan #> '{tables,0,far}')))),
+				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND quorate.is_named_in(c.oid, m.plan #> '{tables,0,far}'))),
 	-- See extension/src/sharding/guards/moved_rows.c.
 	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
 	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
@@ -2036,7 +2095,7 @@ BEGIN
 		WHERE p.child->>'type' = p.parent->>'type' AND NOT quorate.is_first_step(c, f.path) AND t.path IS NOT NULL
 			AND quorate.is_link(c, CASE WHEN p.child ? 'key' THEN f.path ELSE '0' END::smallint, CASE WHEN p.parent ? 'key' THEN t.path ELSE '0' END::smallint)
 			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
-			AND NOT quorate.is_far(c) AND c.oid <> ALL (quorate.foreign_keys_named(tables #> '{0,far}'))
+			AND NOT quorate.is_far(c) AND quorate.is_named_in(c.oid, tables #> '{0,far}') IS NOT TRUE
 		ORDER BY c.conrelid::regclass::text, c.conname
 	LOOP
 		BEGIN
@@ -2338,7 +2397,7 @@ BEGIN
 			UNION ALL
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN (
-				'is_far', 'constraint_family', 'foreign_keys_named', 'update_condition', 'crossed_keys', 'far_foreign_key', 'far_step',
+				'is_far', 'constraint_family', 'foreign_keys_named', 'is_named_in', 'update_condition', 'crossed_keys', 'far_foreign_key', 'far_step',
 				'check_far', 'may_become_far', 'far_foreign_keys', 'export_far_keys', 'mark_far', 'set_far', 'set_far_for_row',
 				'update_far_keys', 'update_far_triggers', 'plans_far_keys', 'plan_far_keys')) o (name, rights), aclexplode(o.rights) a
 		WHERE a.grantee <> a.grantor

@@ -15,15 +15,44 @@ export type PredictedPause = {
 
 const fixedMs = 100;
 const usualMsForTable = 2;
-/** With fewer tables the pause is short on any machine. */
+/** With fewer tables, exchanging them is quick on any machine. */
 const minTablesForTrial = 100;
 const tablesInTrial = 10;
 /** A switch also locks the tables, exchanges their statistics, and commits. */
 const wholeToTrial = 2;
+/** Finding the triggers that tables need is about this part of what a switch does when their places change. */
+const triggersToPlacing = 1 / 5;
+const tablesInPlacingTrial = 100;
+
+const sampleOf = (tables: readonly string[], size: number): string[] =>
+  tables.filter((_, at) => at % Math.ceil(tables.length / size) === 0);
+
+/** Unlike a reshard, a move describes and checks its tables anew. That takes longer the more foreign keys they have. */
+async function placingMs(home: pg.Client, move: string): Promise<number> {
+  const { rows } = await home.query<{ id: string }>(
+    `select relation::oid::text as id from quorate.held
+     where move = $1 and (places->'old') - 'rows' <> (places->'new') - 'rows'`,
+    [move],
+  );
+  const sample = sampleOf(
+    rows.map(({ id }) => id),
+    tablesInPlacingTrial,
+  );
+  if (sample.length === 0) {
+    return 0;
+  }
+  await home.query("set jit = off");
+  const [ms] = await column(
+    home,
+    `select 1000 * extract(epoch from clock_timestamp() - statement_timestamp()), count(w.*)
+     from unnest('{${sample.join()}}'::oid[]) t, quorate.wanted_link_triggers(t) w`,
+  );
+  return (Number(ms) * rows.length) / sample.length / triggersToPlacing;
+}
 
 /** Does to empty copies of some tables what a switch does to all, and takes that back. */
 async function tryExchanges(home: pg.Client, tables: readonly string[]): Promise<number> {
-  const sample = tables.filter((_, at) => at % Math.ceil(tables.length / tablesInTrial) === 0);
+  const sample = sampleOf(tables, tablesInTrial);
   const copy = (side: string): string =>
     `quorate.add_shadow(t::regclass, format('shadow_trial_%s_%s_${side}', pg_backend_pid(), t)::name, true)::oid as ${side}`;
   await home.query("begin");
@@ -79,7 +108,9 @@ export async function predictPause(
         );
   return {
     tables: tables.length,
-    ms: Math.round(fixedMs + msForTable * tables.length),
+    ms: Math.round(
+      fixedMs + msForTable * tables.length + (move === undefined ? 0 : await placingMs(home, move)),
+    ),
     locks: rows.reduce((sum, { locks }) => sum + locks, 0),
     mostLocks: Number(mostLocks),
   };
