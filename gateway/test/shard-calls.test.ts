@@ -571,6 +571,43 @@ await t.test("a trigger of a reference table has its effects once", async (t) =>
   t.equal(new Set(copies).size, 1, "the copies are equal");
 });
 
+await t.test("the deletion of a tenant cascades to rows whose triggers make calls", async (t) => {
+  await same(t, [
+    `create table clubs (id int primary key, size int); create table farewells (club int, remaining bigint);
+     create table players (club int not null, name text); create table fans (club int not null, idol text)`,
+  ]);
+  const places =
+    "reference_table('clubs'), quorate.shard_table('players', 'club'), quorate.shard_table('fans', 'club')";
+  t.equal(await errorsOf(`select quorate.${places}`), "");
+  const deletions = [1, 2, 3, 4, 5, 6, 7, 8].map((id) => `delete from clubs where id = ${id} returning id`);
+  const contents = ["clubs", "players", "fans", "farewells"].map((table) => `table ${table} order by 1, 2`);
+  await same(t, [
+    `alter table players add foreign key (club) references clubs on delete cascade;
+     create function retire() returns trigger language plpgsql as $$ begin
+       delete from fans where idol = old.name;
+       update clubs set size = size - 1 where id in (old.club, 20);
+       return old; end $$;
+     create trigger retire before delete on players for each row execute function retire();
+     create function farewell() returns trigger language plpgsql as $$ begin
+       insert into farewells select old.id, count(*) from players; return null; end $$;
+     create trigger farewell after delete on clubs for each row execute function farewell()`,
+    "insert into clubs select n, 1 from generate_series(1, 20) n",
+    "insert into players select n, 'p' || n from generate_series(1, 19) n",
+    "insert into fans select n, 'p' || n % 20 from generate_series(1, 60) n",
+    "begin",
+    ...deletions,
+    ...contents,
+    "rollback",
+    ...deletions,
+    bound("delete from clubs where id = $1 returning id", "9"),
+    "do 'begin for n in 10..14 loop delete from clubs where id = n; end loop; end'",
+    "delete from clubs where id = 20",
+    ...contents,
+  ]);
+  t.match(await errorsOf("delete from clubs"), /QR012/, "only one shard can be the last");
+  await same(t, contents);
+});
+
 await t.test("a trigger inserts rows whose keys it computes", async (t) => {
   await sharded(t, "letters", "readers int[]");
   await same(t, [

@@ -106,6 +106,24 @@ extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
 extern void shard_define_hidden_tables(void);
 
 /* triggers.c */
+
+/* When this shard runs a write of a reference table.  The order "turn" has these numbers. */
+typedef enum TurnKind
+{
+	TURN_USUAL,					/* the map says which shard is the last */
+	TURN_EARLY,
+	TURN_LAST,
+} TurnKind;
+
+typedef struct Turn
+{
+	TurnKind	kind;
+	SubTransactionId given_in;
+} Turn;
+
+extern Turn shard_turn;
+
+extern void shard_take_turn(TurnKind kind);
 extern bool shard_fires_once(const Trigger *trigger);
 extern bool shard_is_last(void);
 extern void shard_announce_deferred(Relation table);

@@ -921,6 +921,7 @@ shard_serve(StringInfo envelope, Waiting *waiting)
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	Request    *request = open_envelope(envelope);
 	Interrupted outer = interrupt_statement(request);
+	bool		had_refusal = shard_has_refusal();
 
 	request->waiting = waiting;
 	if (waiting != NULL)
@@ -940,6 +941,9 @@ shard_serve(StringInfo envelope, Waiting *waiting)
 		if (waiting == NULL || waiting->savepoints == NIL)
 			PG_RE_THROW();
 		contain_error(request);
+		/* The gateway has this error, and either finds another way or fails the client's statement. */
+		if (!had_refusal)
+			shard_forget_refusal();
 	}
 	PG_END_TRY();
 	if (waiting == NULL)

@@ -12,6 +12,10 @@
  * their effects once.  So an undeclared one fires only on the shard that the gateway
  * asks last, when all copies have been written.
  *
+ * Such a write may also cascade to a tenant's rows, whose triggers can't make calls
+ * while the copies differ.  If one of them is refused, the gateway repeats the
+ * statement with that shard as the last one, and tells each shard its turn.
+ *
  * Runs in all backends of a shard.  Locks: AccessShareLock on quorate.shards.
  *
  *-------------------------------------------------------------------------
@@ -39,6 +43,8 @@ enum
 {
 	SHARDS_NAME = 1, SHARDS_IDENTIFIER, SHARDS_LOW
 };
+
+Turn		shard_turn = {TURN_USUAL};
 
 static bool fires_before_commit = false;
 
@@ -83,6 +89,34 @@ shard_is_last(void)
 	UnregisterSnapshot(snapshot);
 	table_close(table, AccessShareLock);
 	return namestrcmp(&last, NameStr(this_shard.name)) == 0;
+}
+
+static void
+end_turn(XactEvent event, void *arg)
+{
+	shard_turn.kind = TURN_USUAL;
+}
+
+static void
+undo_turn(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	if (event == SUBXACT_EVENT_ABORT_SUB && shard_turn.given_in >= ending)
+		shard_turn.kind = TURN_USUAL;
+}
+
+/* The order "turn".  The gateway takes it back after the statement, so deferred triggers fire on the usual shard. */
+void
+shard_take_turn(TurnKind kind)
+{
+	static bool listens = false;
+
+	if (!listens)
+	{
+		RegisterXactCallback(end_turn, NULL);
+		RegisterSubXactCallback(undo_turn, NULL);
+	}
+	listens = true;
+	shard_turn = (Turn) {kind, GetCurrentSubTransactionId()};
 }
 
 /*

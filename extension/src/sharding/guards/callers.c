@@ -132,8 +132,10 @@ run_trigger(PG_FUNCTION_ARGS)
 {
 	FiredTrigger outer = {fired_on, in_sharded_trigger, fired_event};
 	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
-	bool		fires_once = event != NULL && shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_REFERENCE &&
-		shard_fires_once(event->tg_trigger);
+	RowsKind	kind = event != NULL ? shard_rows_of(RelationGetRelid(event->tg_relation)).kind : ROWS_NONE;
+	Turn		turn = shard_turn;
+	bool		fires_once = kind == ROWS_REFERENCE && shard_fires_once(event->tg_trigger);
+	bool		is_after_others = fires_once || (turn.kind == TURN_LAST && (kind == ROWS_SHARDED || kind == ROWS_SINGLE));
 	bool		was_everywhere = shard_everywhere;
 	volatile Oid outer_firing = InvalidOid;
 	Datum		result = (Datum) 0;
@@ -141,10 +143,14 @@ run_trigger(PG_FUNCTION_ARGS)
 	fcinfo->flinfo->fn_addr = trigger_code;
 	if (event != NULL && shard_ship_before_trigger(event))
 		return PointerGetDatum(NULL);
-	if (fires_once && !shard_is_last())
+	if (fires_once && (turn.kind == TURN_USUAL ? !shard_is_last() : turn.kind == TURN_EARLY))
 		return PointerGetDatum(NULL);
-	/* No other shard runs such a trigger, so it is like one of a single table (calls/triggers.c). */
-	shard_everywhere &= !fires_once;
+	/* No other shard runs such a trigger, and they have all ended the statement, so it may make calls (calls/triggers.c). */
+	if (is_after_others)
+	{
+		shard_everywhere = false;
+		shard_turn.kind = TURN_USUAL;
+	}
 	if (event != NULL)
 	{
 		fired_event = event;
@@ -167,8 +173,11 @@ run_trigger(PG_FUNCTION_ARGS)
 		if (event != NULL)
 			shard_leave_trigger(outer_firing);
 		(void) shard_swap_trigger(outer);
-		if (fires_once)
+		if (is_after_others)
+		{
 			shard_everywhere = was_everywhere;
+			shard_turn = turn;
+		}
 	}
 	PG_END_TRY();
 	return result;

@@ -268,6 +268,7 @@ extern void shard_install_own_locks(void);
 extern void shard_install_refusals(void);
 extern int	shard_note_refusal(void);
 extern bool shard_has_refusal(void);
+extern void shard_forget_refusal(void);
 extern void shard_note_misplaced_row(void);
 extern void shard_forget_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);

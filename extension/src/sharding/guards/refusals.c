@@ -49,8 +49,8 @@ own_memory(void)
 	return memory;
 }
 
-static void
-forget(void)
+void
+shard_forget_refusal(void)
 {
 	if (refusal != NULL)
 		MemoryContextReset(memory);
@@ -67,7 +67,7 @@ static void
 note_rollback(void)
 {
 	if (error_context_stack == NULL && ActivePortal == NULL)
-		forget();
+		shard_forget_refusal();
 	else
 		is_caught = refusal != NULL;
 }
@@ -97,7 +97,7 @@ make_room(void)
 {
 	if (is_caught)
 		return false;
-	forget();
+	shard_forget_refusal();
 	return true;
 }
 
@@ -188,7 +188,7 @@ shard_raise_caught_refusal(void)
 				 refusal->datatype_name != NULL ? err_generic_string(PG_DIAG_DATATYPE_NAME, refusal->datatype_name) : 0,
 				 refusal->hint != NULL ? errhint("%s", refusal->hint) : 0,
 				 is_deferred ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
-	forget();
+	shard_forget_refusal();
 }
 
 static void

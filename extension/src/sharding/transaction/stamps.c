@@ -31,7 +31,7 @@
  *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
- * Others are those of session_order.c, session/relays.c, changes.c and ddl/blocks.c.
+ * Others are those of session_order.c, session/relays.c, changes.c, calls/triggers.c and ddl/blocks.c.
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
  * a value that the stamp doesn't exceed.  The answers are messages as in
@@ -864,6 +864,8 @@ run_order(const char *order)
 		shard_confirm_relays(stamp);
 	else if (strncmp(order, "lead ", 5) == 0)
 		shard_lead_next_write();
+	else if (strncmp(order, "turn ", 5) == 0 && stamp <= TURN_LAST)
+		shard_take_turn((TurnKind) stamp);
 	else if (strncmp(order, "block ", 6) == 0)
 		shard_lead_next_block();
 	else if (strncmp(order, "decide ", 7) == 0)

@@ -14,6 +14,7 @@ import { knowsPoliciesSql, librarySql } from "../connections/extension-versions.
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
+import { allShardsServe } from "../routing/serving.ts";
 import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
@@ -125,9 +126,18 @@ function mayBeRace(error: unknown, { scope }: Routed): boolean {
 type Attempt = {
   readonly request: Buffer;
   readonly lead: Lead | undefined;
+  /** The shard that comes after all others, because the statement cascades to rows there whose triggers make calls. */
+  readonly last: ShardName | undefined;
   readonly isShared: boolean;
   readonly hear: Hear;
 };
+
+/** "again": the shards have not done the same, or the shard `last` must come after the others. */
+type Outcome =
+  | { readonly kind: "done"; readonly end: End }
+  | { readonly kind: "again"; readonly last?: ShardName };
+
+const again: Outcome = { kind: "again" };
 
 /** Returns the request that runs the statement over those rows. A shard of an earlier release would misplan that. */
 async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering: Gathering): Promise<Buffer> {
@@ -138,59 +148,78 @@ async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering:
   return reply.request(false, { text: await stageFor(reply, gathering, lead.from, reply.work.text, routed) });
 }
 
-/** Undefined: the shards have not done the same. */
+/** See TurnKind in extension/src/sharding/calls/calls.h. */
+const turns = { usual: 0, early: 1, last: 2 };
+
+const turnSql = (turn: keyof typeof turns): string => `SET LOCAL quorate.stamp = 'turn ${turns[turn]}'`;
+
+/** Stored code was refused something that a call could do. */
+const mayNeedCalls = (error: unknown): boolean =>
+  error instanceof Failure && /^(QR011|QR012|0A000)$/.test(error.code) && error.field("W") !== undefined;
+
 async function runOnAll(
   reply: Reply,
   routed: Routed,
-  { request, lead, isShared, hear }: Attempt,
-): Promise<{ readonly end: End } | undefined> {
-  const { transactions } = reply.context;
+  { request, lead, last, isShared, hear }: Attempt,
+): Promise<Outcome> {
+  const { transactions, askShard } = reply.context;
+  const { map } = routed.scope;
   const { reports } = await transactions.ensure();
   const guards = { ...routed.guards, ...everywhere };
-  const from = lead?.from ?? routed.scope.map.home;
+  const order = inOrder(map).toSorted((one, other) => Number(one === last) - Number(other === last));
+  const from = lead?.from ?? (order[0] as ShardName);
   const staged = lead?.gathering && (await stageForLead(reply, routed, lead, lead.gathering));
-  const first = await transactions.enter(from, guards);
-  await (lead && first.ask("SET LOCAL quorate.stamp = 'lead 0'"));
+  let running = from;
+  const runOn = async (shard: ShardName, bytes: Buffer, listener: Hear): Promise<End> => {
+    running = shard;
+    const member = await transactions.enter(shard, guards);
+    await (last !== undefined && member.ask(turnSql(shard === last ? "last" : "early")));
+    await (shard === lead?.from && member.ask("SET LOCAL quorate.stamp = 'lead 0'"));
+    const end = await reply.run(member, bytes, listener);
+    await (last !== undefined && member.ask(turnSql("usual")));
+    return end;
+  };
   // Triggers that fire only once do so on the last shard, and expect that all copies have been written by then.
-  const last = inOrder(routed.scope.map).at(-1);
-  const arrival = from === last && routed.scope.map.shards.length > 1 ? "at once" : "in order";
+  const arrival = from === order.at(-1) && order.length > 1 ? "at once" : "in order";
   const heard = hearCopies(hear);
-  const end = await transactions.withRows(arrival, () => reply.run(first, staged ?? request, heard.first));
-  const worded = reports.takeWorded();
-  if (lead !== undefined && worded === undefined) {
-    throw lead.refusal;
-  }
-  const others = worded === undefined ? request : query(worded);
-  for (const shard of inOrder(routed.scope.map).filter((each) => each !== from)) {
-    let own: End;
-    try {
-      own = await reply.run(
-        await transactions.enter(shard, guards),
-        others,
-        shard === last ? heard.last : unheard,
-      );
-    } catch (error) {
-      if (isShared && mayBeRace(error, routed)) {
-        return undefined;
+  try {
+    const end = await transactions.withRows(arrival, () => runOn(from, staged ?? request, heard.first));
+    const worded = reports.takeWorded();
+    if (lead !== undefined && worded === undefined) {
+      throw lead.refusal;
+    }
+    const others = worded === undefined ? request : query(worded);
+    for (const shard of order.filter((each) => each !== from)) {
+      const own = await runOn(shard, others, shard === order.at(-1) ? heard.last : unheard);
+      if (
+        isShared &&
+        (tagOf(own) !== tagOf(end) || reports.changes.get(shard) !== reports.changes.get(from))
+      ) {
+        return again;
       }
-      throw error;
+      if (tagOf(own) !== tagOf(end)) {
+        throw countsDiffer(end, own, shard);
+      }
     }
-    if (isShared && (tagOf(own) !== tagOf(end) || reports.changes.get(shard) !== reports.changes.get(from))) {
-      return undefined;
+    return { kind: "done", end };
+  } catch (error) {
+    if (isShared && running !== from && mayBeRace(error, routed)) {
+      return again;
     }
-    if (tagOf(own) !== tagOf(end)) {
-      throw countsDiffer(end, own, shard);
+    const mayBeLast = isShared && last === undefined && running !== lead?.from;
+    if (mayBeLast && mayNeedCalls(error) && (await allShardsServe(map, askShard))) {
+      return { kind: "again", last: running };
     }
+    throw error;
   }
-  return { end };
 }
 
 async function runBesideOthers(
   reply: Reply,
   routed: Routed,
   { shardSessions }: Locked,
-  { request, lead }: Pick<Attempt, "request" | "lead">,
-): Promise<{ readonly end: End } | undefined> {
+  attempt: Pick<Attempt, "request" | "lead" | "last">,
+): Promise<Outcome> {
   const held: Buffer[] = [];
   let bytes = 0;
   const hear: Hear = (message) => {
@@ -198,19 +227,19 @@ async function runBesideOthers(
     void (bytes <= maxHeldBytes && held.push(message));
   };
   const pass = () => held.forEach((message) => void reply.hear(message));
-  const done = await runOnAll(reply, routed, { request, lead, isShared: true, hear }).catch(
+  const outcome = await runOnAll(reply, routed, { ...attempt, isShared: true, hear }).catch(
     (error: unknown) => {
       pass();
       throw error;
     },
   );
-  if (done === undefined || bytes > maxHeldBytes) {
+  if (outcome.kind === "again" || bytes > maxHeldBytes) {
     await undo(reply, shardSessions);
-    return undefined;
+    return outcome.kind === "again" ? outcome : again;
   }
   await tellAll(shardSessions, releaseSql);
   pass();
-  return done;
+  return outcome;
 }
 
 /** `request`: in the place of the client's own. */
@@ -226,16 +255,29 @@ export async function writeReferences(
   // If another shard came first, two writers of a row could each hold one copy of it.
   const beginsAway = lead !== undefined && lead.from !== routed.scope.map.home;
   const max = beginsAway ? 0 : maxTries[marks.has("copies") ? "later" : "first"];
+  let last: ShardName | undefined;
   for (let tries = 0; ; tries++) {
     const locked = await lock(reply, routed, tries < max ? "shared" : "alone");
     if (lead !== undefined && !locked.tellChanges) {
       throw lead.refusal;
     }
-    const done = await (locked.mode === "shared"
-      ? runBesideOthers(reply, routed, locked, { request, lead })
-      : runOnAll(reply, routed, { request, lead, isShared: false, hear: (message) => reply.hear(message) }));
-    if (done !== undefined) {
-      return done.end;
+    const outcome = await (locked.mode === "shared"
+      ? runBesideOthers(reply, routed, locked, { request, lead, last })
+      : runOnAll(reply, routed, {
+          request,
+          lead,
+          last,
+          isShared: false,
+          hear: (message) => reply.hear(message),
+        }));
+    if (outcome.kind === "done") {
+      return outcome.end;
+    }
+    last ??= outcome.last;
+    if (outcome.last === routed.scope.map.home) {
+      // Rivals no longer queue at home, so they are locked out. Without the mark, later attempts still get a savepoint.
+      await lock(reply, routed, "alone");
+      marks.delete("only writer");
     }
     await sleep(2 ** (tries + 1));
   }
