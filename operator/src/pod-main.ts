@@ -1,6 +1,6 @@
 /** `quorate pod`: writes a node's files from what the operator has given its pod, and becomes the node. */
 
-import { chmodSync, existsSync, readdirSync, readFileSync } from "node:fs";
+import { chmodSync, existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
 import {
@@ -158,7 +158,7 @@ async function makeNode(machine: Machine, welcome: Welcome, plan: PodPlan): Prom
   // Only what an earlier attempt has left may be removed.
   const attempt = path.join(mounts.data, "founding");
   if (existsSync(attempt)) {
-    await removeDurable(dir);
+    rmSync(dir, { recursive: true, force: true });
   }
   checkEmpty(dir);
   await writeDurable(attempt, "");

@@ -1,7 +1,7 @@
 /** Backups are added to a running cluster, and move to another bucket, on a real Kubernetes. It needs root. */
 import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";
 import t from "tap";
-import { addBucket, install, Shop, small } from "./shop.ts";
+import { addBucket, install, Shop, small, until } from "./shop.ts";
 
 const lab = await startKubernetes();
 t.teardown(() => lab.stop());
@@ -51,4 +51,13 @@ await t.test("both places restore, and a wrong one restarts nothing", async (tes
     "it got WAL until the new one had a backup",
   );
   await Promise.all([shop.remove(), fromFormer.remove()]);
+});
+
+await t.test("a first node that finds another cluster's backups says so at each attempt", async (test) => {
+  const shop = new Shop(lab, "late");
+  await shop.apply("Cluster", { ...small, backup: { url: "s3://backups/late", secret: "bucket" } });
+  const restarts = () => shop.field("pod late-n1-found", ".status.containerStatuses[0].restartCount");
+  await until("a third attempt", async () => Number(await restarts()) >= 2);
+  await test.resolves(shop.says(/choose another place/));
+  await shop.remove();
 });
