@@ -24,7 +24,7 @@ export const quickFiles: readonly string[] = [
   "gateway/test/shard-decisions.test.ts",
   "gateway/test/{copy,failover,handed-on,login,pipelined,rest,shards,tracing}.test.ts",
   "!(gateway|regress|sidecar)/test/*.test.ts",
-  "lib/!(backup)/test/*.test.ts",
+  "lib/!(backup)/test/!(weigh).test.ts",
   "services/!(materializer)/test/*.test.ts",
   "test-tools/*/test/*.test.ts",
   "lib/backup/test/!(archive-replay).test.ts",
@@ -50,6 +50,7 @@ export const rotationFiles: readonly string[] = [
   "gateway/test/{filled,key-types,large-statements,only-shard,rest-shards}.test.ts",
   "gateway/test/shard-{costs,effects,far-corners,far-keys,ids,migrations,one-server,regression-finds,waits,writers}.test.ts",
   "gateway/test/{function-attacks,gathering-functions,same-calls}.test.ts",
+  "lib/control/test/weigh.test.ts",
   // Workflows
   "services/materializer/test/reshard.ts",
   "services/materializer/test/{alter-plain,dry-run,faults,followers,large,large-values,links,long-copies,own-settings}.test.ts",

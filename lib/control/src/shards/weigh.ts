@@ -22,8 +22,8 @@ const rowOverheadBytes = 28;
 
 type Table = {
   readonly name: string;
-  /** Null if the table follows a parent. */
-  readonly key: string | null;
+  /** Its key, or the column by which it follows a parent. */
+  readonly placing: string;
   readonly type: KeyType;
   readonly rowSize: string;
   readonly pages: number;
@@ -35,21 +35,45 @@ type Table = {
 /** pg_column_size() of a column fetches no TOAST value. A virtual column would run its owner's code. */
 const tablesSql = `select relation::text as name, key_type as type, bytes, "allBytes", pg_table_size(relation)::float8 as "tableBytes",
     (pg_relation_size(relation) / current_setting('block_size')::int)::float8 as pages,
-    (select quote_ident(attname) from pg_attribute where (attrelid, attnum) = (relation, key)) as key,
+    (select quote_ident(attname) from pg_attribute where (attrelid, attnum) = (relation, coalesce(key, follows))) as "placing",
     (select string_agg(format('coalesce(pg_column_size(%I), 0)', attname), ' + ') from pg_attribute
       where attrelid = relation and attnum > 0 and not attisdropped and attgenerated <> 'v') as "rowSize"
   from (select t.*, size::float8 as bytes, (sum(size) over ())::float8 as "allBytes"
     from quorate.tables t, pg_total_relation_size(relation) size
     where kind = 'sharded' and pg_relation_size(relation) > 0 order by size desc limit ${maxTables}) largest`;
 
-const sampleSql = ({ name, key, rowSize }: Table): string => `
+/** `placing` is the parent's. `isPlain`: both columns have types of PostgreSQL, so comparing them runs no code of a user. */
+type Parent = Pick<Table, "name" | "placing"> & { readonly referenced: string; readonly isPlain: boolean };
+
+/** From a table's parent up to the table that has the key. */
+const parentsSql = `with recursive path as (
+    select t.*, 0 as depth from quorate.tables t where relation = $1::regclass
+    union all select t.*, depth + 1 from path join quorate.tables t on t.relation = path.parent)
+  select p.relation::text as name, quote_ident(k.attname) as "placing", quote_ident(r.attname) as referenced,
+    (select bool_and(coalesce(nullif(typbasetype, 0), oid) < 16384) from pg_type where oid in (r.atttypid, f.atttypid)) as "isPlain"
+  from path c join quorate.tables p on p.relation = c.parent
+    join pg_attribute f on (f.attrelid, f.attnum) = (c.relation, c.follows)
+    join pg_attribute r on (r.attrelid, r.attnum) = (c.parent, c.referenced)
+    join pg_attribute k on (k.attrelid, k.attnum) = (c.parent, coalesce(p.key, p.follows))
+  order by depth`;
+
+/** Only the values that the sample returns are looked up. A row without a parent has the null key. */
+const keySql = (parents: readonly Parent[]): string =>
+  parents.reduce(
+    (value, { name, placing, referenced }) =>
+      `(select p.${placing} from ${name} p where p.${referenced} = ${value} limit 1)`,
+    "ranked.key",
+  );
+
+/** Without `parents` it finds no keys. */
+const sampleSql = ({ name, placing, rowSize }: Table, parents: readonly Parent[] | undefined): string => `
   with keys as (
-    select ${key ?? "null"}::text as key, sum(${rowOverheadBytes}::bigint + ${rowSize})::float8 as bytes
+    select ${parents === undefined ? "null::text" : placing} as key, sum(${rowOverheadBytes}::bigint + ${rowSize})::float8 as bytes
     from only ${name} tablesample system ($1) group by 1),
   ranked as (
     select *, row_number() over (order by bytes desc, random()) as rank, sum(bytes) over () as total,
       count(*) over () / ${lightKeys} + 1 as step from keys)
-  select key, bytes, total, (case when rank <= ${heavyKeys} then 1 else step end)::int as times
+  select ${keySql(parents ?? [])}::text as key, bytes, total, (case when rank <= ${heavyKeys} then 1 else step end)::int as times
   from ranked where rank <= ${heavyKeys} or rank % step = 0`;
 
 type Sampled = {
@@ -69,12 +93,15 @@ export async function weighSize(client: pg.Client): Promise<Weights> {
     const { type, bytes, pages, tableBytes, allBytes } = table;
     const share = Math.min(1, Math.max(minPagesEach, (maxPages * bytes) / sampledBytes) / pages);
     const scale = ((bytes / tableBytes) * (allBytes / sampledBytes)) / share;
-    const { rows } = await client.query<Sampled>(sampleSql(table), [100 * share]);
+    const { rows: path } = await client.query<Parent>(parentsSql, [table.name]);
+    const parents = path.every(({ isPlain }) => isPlain) ? path : undefined;
+    const { rows } = await client.query<Sampled>(sampleSql(table, parents), [100 * share]);
     total += scale * (rows[0]?.total ?? 0);
     for (const { key: text, bytes, times } of rows) {
       const hash = text === null ? nullKeyHash : hashOfText(type, text);
-      if (table.key !== null && hash !== undefined) {
-        const isNamed = times === 1 && text !== null;
+      if (parents !== undefined && hash !== undefined) {
+        // A heavy key may consist of many light parents.
+        const isNamed = (times === 1 || parents.length > 0) && text !== null;
         keys.push({ hash, weight: scale * bytes * times, ...(isNamed && { key: { text, type } }) });
       }
     }
