@@ -74,6 +74,29 @@ export function leaderAmong(shard: string, nodes: readonly LocalServer[]): Promi
   });
 }
 
+/** A step opens many sessions within this time. */
+const rememberLeaderMs = 3_000;
+
+/** Returns the servers of other shards. They share their recent searches, because each takes a login on every node. */
+export function shardServers(
+  nodesOf: (shard: string) => Promise<readonly LocalServer[]>,
+): (shard: string, database: string) => Server {
+  const found = new Map<string, { readonly leader: LocalServer; readonly atMs: number }>();
+  const leaderOf = async (shard: string): Promise<LocalServer> => {
+    const known = found.get(shard);
+    if (known !== undefined && performance.now() - known.atMs < rememberLeaderMs) {
+      return known.leader;
+    }
+    const leader = await leaderAmong(shard, await nodesOf(shard));
+    found.set(shard, { leader, atMs: performance.now() });
+    return leader;
+  };
+  return (shard, database) => ({
+    ...leaderServer(shard, database, () => leaderOf(shard)),
+    unreached: () => void found.delete(shard),
+  });
+}
+
 /** The old cluster of a major upgrade, over the network. `nodes`: the superuser's way to each, and its sidecar's address. `shard`: empty without shards. */
 export function formerLeader(
   name: string,

@@ -9,7 +9,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ExitNotice } from "@quorate/proto/internal/workflow-records.ts";
 import { checkImport } from "./import/check.ts";
-import { leaderAmong, leaderServer } from "./leaders.ts";
+import { leaderServer, shardServers } from "./leaders.ts";
 import { moverOf } from "./movers.ts";
 import type { Server } from "./server.ts";
 import { shardNodes } from "./shard-nodes.ts";
@@ -44,10 +44,9 @@ if (owner !== undefined) {
 const here = { socketDirectory: nodePaths(config.dir).run, port: config.ports.postgres };
 const own = (database: string): Server => leaderServer(config.cluster, database, async () => here);
 
+const otherShard = shardServers(nodesOf);
 const shard = (name: string, database: string): Server =>
-  name === config.cluster
-    ? own(database)
-    : leaderServer(name, database, async () => leaderAmong(name, await nodesOf(name)));
+  name === config.cluster ? own(database) : otherShard(name, database);
 
 // For "quorate import check": the spec on the input, the report on the output, and nothing else.
 if (values["check-import"] === true) {

@@ -1,6 +1,6 @@
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
-import { formerLeader, leaderAmong, leaderServer } from "../src/leaders.ts";
+import { formerLeader, leaderAmong, leaderServer, shardServers } from "../src/leaders.ts";
 import { withSession } from "../src/server.ts";
 
 test("the way to another shard's leader", async (t) => {
@@ -25,24 +25,31 @@ test("the way to another shard's leader", async (t) => {
   await t.rejects(found(), /s2 has no leader/, "one that believes that it leads, but may have been replaced");
 });
 
-test("the old cluster of an upgrade is reached at the first attempt after its leader has changed", async (t) => {
+test("a remembered leader that has changed is found at the first attempt", async (t) => {
   const cluster = await makeCluster({ nodes: 2 });
   t.teardown(() => cluster.dispose());
   const nodes = [cluster.node("n1"), cluster.node("n2")];
   await Promise.all(nodes.map((node) => node.start()));
   await cluster.lead("n1", 2, "2(n1,n2)", ["n2"]);
   await cluster.node("n1").sql("create extension quorate");
-  const server = formerLeader(
+  const shard = shardServers(async () =>
+    nodes.map(({ socketDirectory }) => ({ socketDirectory, port: 5432 })),
+  );
+  const former = formerLeader(
     "the old cluster",
     nodes.map(({ socketDirectory: host }) => ({ config: { host, user: "postgres" }, sidecar: "" })),
   );
   const reached = () =>
-    withSession(server, AbortSignal.timeout(60_000), async (client) => {
-      return (await client.query("select node_id from quorate.status()")).rows[0].node_id;
-    });
+    Promise.all(
+      [former, shard("s2", "postgres")].map((server) =>
+        withSession(server, AbortSignal.timeout(60_000), async (client) => {
+          return (await client.query("select node_id from quorate.status()")).rows[0].node_id;
+        }),
+      ),
+    );
 
-  t.equal(await reached(), "n1");
+  t.same(await reached(), ["n1", "n1"]);
   await cluster.node("n1").stop();
   await cluster.lead("n2", 3, "1(n2)");
-  t.equal(await reached(), "n2");
+  t.same(await reached(), ["n2", "n2"]);
 });

@@ -27,6 +27,11 @@ t.test("a copy stops before the node would refuse the application's writes", asy
   await t.rejects(checkRoom([strict]), { code: "no_room", message: /must stay free/ });
 });
 
+t.test("the disks are asked less often while they have much room", async (t) => {
+  t.equal(await checkRoom([{ ...table, bytes: gb }]), 5_000);
+  t.equal(await checkRoom([table]), 500);
+});
+
 t.test("a copy stops when a disk fills", async (t) => {
   const turn = new AbortController();
   t.teardown(() => turn.abort());

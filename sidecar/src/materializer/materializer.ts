@@ -20,6 +20,7 @@ import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
 import { type NodeStatus, useClientAccess } from "@quorate/proto";
+import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
 import {
   crashPrefix,
   type DiskAnswer,
@@ -31,7 +32,6 @@ import {
   unfinishedWorkflowsSql,
 } from "@quorate/proto/internal/workflow-records.ts";
 import type { Description } from "@quorate/proto/management.ts";
-import { manage } from "@quorate/proto/management.ts";
 import { checkOtherNodes } from "../checks/provisions.ts";
 import type { Part } from "../part.ts";
 
@@ -190,7 +190,7 @@ export class Materializer implements Part {
    */
   async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
     const ask = (address: string) =>
-      manage(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
+      manageOften(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
     if (sidecars !== undefined && cluster !== "") {
       useClientAccess({ ...loadSidecarConfig(this.#options.file), cluster }, sidecars);
     }
@@ -200,7 +200,7 @@ export class Materializer implements Part {
 
   async #disksOf(cluster: string): Promise<NodeDisk[]> {
     const ask = (address: string): Promise<NodeDisk[]> =>
-      manage(address, "describe", {}, askTimeoutMs).then(
+      manageOften(address, "describe", {}, askTimeoutMs).then(
         ({ node, disk }) => (disk === undefined ? [] : [{ node, ...disk }]),
         () => [],
       );

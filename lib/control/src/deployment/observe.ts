@@ -2,6 +2,7 @@
 
 import { type Condition, conditionOf, fullDirectory, hostPort, messageOf } from "@quorate/common";
 import { type NodeStatus, RpcError } from "@quorate/proto";
+import { askStatus } from "@quorate/proto/internal/kept-clients.ts";
 import {
   type Description,
   manage,
@@ -15,7 +16,6 @@ import { accepts } from "../providers/local/gateway-ports.ts";
 import { isLeaderUnknown } from "../status/advice.ts";
 import { minAheadMs, type NodeClock } from "../status/clocks.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
-import { askStatus } from "./client-cache.ts";
 import type { Sidecars } from "./cohort-session.ts";
 import { type ClusterNode, findNode, isLocal, type Shard } from "./deployment.ts";
 

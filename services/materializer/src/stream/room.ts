@@ -6,7 +6,9 @@ import { type Server, scoped } from "../server.ts";
 export type Uncopied = { readonly target: Server; readonly bytes: number; readonly isDerived: boolean };
 
 const lookMs = 500;
-/** What a copy may write between two looks, with its WAL. */
+/** A look asks every node of the targets, so it is rarer while all have much room. */
+const maxLookMs = 5_000;
+/** What a copy may write within `lookMs`, with its WAL. */
 const maxBurstBytes = 512 * 2 ** 20;
 
 /** The source's files may have much dead space, so only half of them is certain. Pure. */
@@ -16,10 +18,13 @@ export function neededBytes(uncopied: readonly Uncopied[]): number {
   return Math.max(Math.min(2 * plain, maxBurstBytes), plain / 2);
 }
 
-/** Throws `no_room`. */
-export async function checkRoom(uncopied: readonly Uncopied[]): Promise<void> {
+/** Throws `no_room`. Returns how long the next look can wait. */
+export async function checkRoom(uncopied: readonly Uncopied[]): Promise<number> {
+  let nextMs = maxLookMs;
   const checks = [...Map.groupBy(uncopied, ({ target }) => target.name).values()].map(async (own) => {
-    for (const { node, ...disk } of (await own[0]?.target.disks?.()) ?? []) {
+    const disks = (await own[0]?.target.disks?.()) ?? [];
+    nextMs = disks.length === 0 ? lookMs : nextMs;
+    for (const { node, ...disk } of disks) {
       const todo = "Free some space, or enlarge the disk: the workflow then continues. Or cancel it";
       const copy = {
         what: "the workflow's copy",
@@ -31,9 +36,14 @@ export async function checkRoom(uncopied: readonly Uncopied[]): Promise<void> {
       if (lack !== null) {
         throw commonErrors.error("no_room", lack);
       }
+      const later = { ...disk, freeBytes: disk.freeBytes - (maxBurstBytes * maxLookMs) / lookMs };
+      if (judgeRoom({ ...copy, bytes: neededBytes(own) }, later) !== null) {
+        nextMs = lookMs;
+      }
     }
   });
   await Promise.all(checks);
+  return nextMs;
 }
 
 /** Rejects when room runs out. The caller's turn then ends, and with it the sessions of `work`. */
@@ -43,9 +53,9 @@ export async function whileRoom<T>(
   work: () => Promise<T>,
 ): Promise<T> {
   const watch = async (signal: AbortSignal): Promise<never> => {
-    for (;;) {
-      await sleep(lookMs, signal);
-      await checkRoom(uncopied());
+    for (let nextMs = lookMs; ; ) {
+      await sleep(nextMs, signal);
+      nextMs = await checkRoom(uncopied());
     }
   };
   return scoped(signal, (signal) => Promise.race([work(), watch(signal)]));

@@ -3,7 +3,7 @@ import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { statusOf } from "@quorate/lab/samples/statuses.ts";
 import { type SidecarHandlers, startSidecarServer } from "@quorate/proto";
 import t from "tap";
-import { askStatus } from "../src/deployment/client-cache.ts";
+import { askStatus } from "../src/kept-clients.ts";
 
 t.test("questions share a connection for as long as it works", async (t) => {
   const handlers = { getStatus: async () => statusOf("n1") } as Partial<SidecarHandlers> as SidecarHandlers;
