@@ -212,17 +212,13 @@ END
 $$;
 
 -- Removes all that a move has made on this shard.  Its tables keep the side that serves.
-CREATE FUNCTION quorate.end_move(id text) RETURNS void
+CREATE FUNCTION quorate.drop_move_objects(id text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 DECLARE
 	r quorate.held;
 	around oid[] := quorate.tables_around(id);
 BEGIN
-	DELETE FROM quorate.moves m WHERE m.id = end_move.id;
-	IF NOT FOUND THEN
-		RETURN;
-	END IF;
 	PERFORM quorate.unguarded(format('DROP PUBLICATION quorate_%1$s_old, quorate_%1$s_new', id));
 	PERFORM quorate.drop_hidden(('quorate.ledger_' || id)::regclass);
 	-- What is null is left out.
@@ -231,5 +227,16 @@ BEGIN
 		PERFORM quorate.unguarded('ALTER TABLE ' || r.relation || ' REPLICA IDENTITY ' || r.identity);
 	END LOOP;
 	PERFORM quorate.update_links(around);
+END
+$$;
+
+CREATE FUNCTION quorate.end_move(id text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	DELETE FROM quorate.moves m WHERE m.id = end_move.id;
+	IF FOUND THEN
+		PERFORM quorate.drop_move_objects(id);
+	END IF;
 END
 $$;

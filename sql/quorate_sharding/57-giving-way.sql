@@ -46,6 +46,45 @@ BEGIN
 END
 $$;
 
+-- Runs a statement with the newest snapshot, whatever the transaction's isolation level.  Returns whether it found a row.
+CREATE FUNCTION quorate.run_on_newest(statement text) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_run_on_newest';
+
+-- Like quorate.entered(), but only the transactions that may write and are above READ COMMITTED.
+CREATE FUNCTION quorate.entered_with_snapshot(OUT pid integer, OUT begun timestamptz) RETURNS SETOF record
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_entered_with_snapshot';
+
+-- Such a transaction may be a migration, whose definitions would get 40001 if automatic growth changed our tables now.
+CREATE FUNCTION quorate.check_no_snapshot_older(age interval) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	holder integer := (SELECT min(e.pid) FROM quorate.entered_with_snapshot() e WHERE e.begun < clock_timestamp() - age);
+BEGIN
+	IF holder IS NOT NULL THEN
+		RAISE lock_not_available
+		USING MESSAGE = format('automatic growth waits for the REPEATABLE READ or SERIALIZABLE transaction of process %s', holder);
+	END IF;
+END
+$$;
+
+-- After the switch, giving way deletes the old copy of the rows.  services/materializer/src/shards/giving-way.ts sets these fields.
+CREATE FUNCTION quorate.check_old_side_needless() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	IF quorate.run_on_newest('SELECT FROM quorate.moves WHERE (plan->>''sidesDiffer'')::boolean') THEN
+		RAISE object_in_use USING MESSAGE = 'cannot end the automatic reshard, because its last comparison found differences',
+			DETAIL = 'This statement would delete the old side, which may have rows that the new side lacks.',
+			HINT = 'See "quorate workflow show automatic-growth". Reverse that workflow with --uncompared, or complete it with --force.';
+	ELSIF quorate.run_on_newest('SELECT FROM quorate.moves WHERE (plan->>''lacksRestorePoint'')::boolean') THEN
+		RAISE object_in_use USING MESSAGE = 'cannot end the automatic reshard, because somebody has switched it by hand',
+			DETAIL = 'This statement would delete the old side, and the backups may not have the new side yet.',
+			HINT = 'Wait until automatic growth has completed the workflow, or run "quorate workflow complete automatic-growth".';
+	END IF;
+END
+$$;
+
 -- Ends the automatic move, and returns whether there was one.  The client's lock_timeout is meant for the application's
 -- locks, and those aren't waited for here.  Autovacuum leaves a shadow after deadlock_timeout.
 CREATE FUNCTION quorate.give_way() RETURNS boolean
@@ -61,12 +100,21 @@ BEGIN
 	IF NOT quorate.keep_growth_out() THEN
 		RETURN false;
 	END IF;
+	PERFORM quorate.check_old_side_needless();
 	PERFORM quorate.end_workflow_sessions();
 	PERFORM FROM quorate.shard FOR NO KEY UPDATE;
-	INSERT INTO quorate.ended_moves
-	SELECT m.id, ARRAY(SELECT jsonb_array_elements_text(m.plan->'shards')), m.side, m.since FROM quorate.moves m WHERE m.id = move_id FOR UPDATE
-	ON CONFLICT DO NOTHING;
-	-- The workflow may have begun another turn meanwhile.  Its next one waits for the row that is now locked.
+	LOCK quorate.moves IN SHARE ROW EXCLUSIVE MODE;
+	PERFORM quorate.check_old_side_needless();
+	-- Each turn of the workflow updates this row, so an older snapshot couldn't delete it.  Such a snapshot still shows it afterwards.
+	IF NOT quorate.run_on_newest(format($sql$
+		WITH ended AS (DELETE FROM quorate.moves WHERE id = %L RETURNING *),
+		noted AS (
+			INSERT INTO quorate.ended_moves SELECT id, ARRAY(SELECT jsonb_array_elements_text(plan->'shards')), side, since FROM ended
+			ON CONFLICT DO NOTHING)
+		SELECT FROM ended$sql$, move_id)) THEN
+		RETURN true;
+	END IF;
+	-- The workflow may have begun another turn meanwhile.  Its next one waits for our lock.
 	PERFORM quorate.end_workflow_sessions();
 
 	-- ALTER TABLE would lock these tables for the rest of the migration.  A writer that sees this late only logs too much.
@@ -76,7 +124,7 @@ BEGIN
 	FROM quorate.held h WHERE h.move = move_id AND c.oid = h.relation AND h.identity IS NOT NULL;
 	UPDATE quorate.held h SET identity = NULL WHERE h.move = move_id;
 
-	PERFORM quorate.end_move(move_id);
+	PERFORM quorate.drop_move_objects(move_id);
 	RETURN true;
 END
 $$;

@@ -24,10 +24,12 @@
 #include "catalog/namespace.h"
 #include "catalog/pg_type.h"
 #include "commands/defrem.h"
+#include "executor/spi.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/snapmgr.h"
 
@@ -36,8 +38,10 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "workflows/give_way.h"
+#include "workflows/rights.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_keep_growth_out);
+PG_FUNCTION_INFO_V1(quorate_sql_run_on_newest);
 
 static bool
 is_held(RangeVar *name)
@@ -95,19 +99,6 @@ index_exists(IndexStmt *index)
 	return index->if_not_exists && OidIsValid(get_relname_relid(index->idxname, schema));
 }
 
-static bool
-drops_nothing(DropStmt *drop)
-{
-	if (drop->removeType != OBJECT_TABLE && drop->removeType != OBJECT_INDEX && drop->removeType != OBJECT_VIEW)
-		return false;
-	foreach_node(List, name, drop->objects)
-	{
-		if (OidIsValid(RangeVarGetRelid(makeRangeVarFromNameList(name), NoLock, true)))
-			return false;
-	}
-	return true;
-}
-
 /*
  * In doubt it does, because a needless cancellation only costs time.  The
  * exceptions are what applications run often, for example at each start.  The
@@ -131,8 +122,6 @@ may_disturb_move(Node *node)
 			return alters_held((AlterTableStmt *) node);
 		case T_IndexStmt:
 			return is_held(((IndexStmt *) node)->relation) && !index_exists((IndexStmt *) node);
-		case T_DropStmt:
-			return !drops_nothing((DropStmt *) node);
 		case T_TruncateStmt:
 			return ((TruncateStmt *) node)->behavior == DROP_CASCADE || any_is_held(((TruncateStmt *) node)->relations);
 		case T_CreateSchemaStmt:
@@ -196,6 +185,23 @@ quorate_sql_keep_growth_out(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(keep_growth_out());
 }
 
+/* (statement).  Like the check of a foreign key, it sees what has committed after the transaction's snapshot. */
+Datum
+quorate_sql_run_on_newest(PG_FUNCTION_ARGS)
+{
+	char	   *sql = text_to_cstring(PG_GETARG_TEXT_PP(0));
+	SPIPlanPtr	plan;
+	bool		found;
+
+	SPI_connect();
+	plan = SPI_prepare(sql, 0, NULL);
+	if (SPI_execute_snapshot(plan, NULL, NULL, GetLatestSnapshot(), InvalidSnapshot, false, true, 0) < 0)
+		elog(ERROR, "could not run \"%s\"", sql);
+	found = SPI_processed > 0;
+	SPI_finish();
+	PG_RETURN_BOOL(found);
+}
+
 static void
 end_automatic_move(void)
 {
@@ -245,7 +251,7 @@ shard_make_way_for(Node *statement, const char *text, bool is_top_level)
 		make_way_for_lock((LockStmt *) statement);
 	if (!shard_everywhere ||
 		!(replaces_files(statement) || (shard_changes_definitions(statement) && !shard_is_about_temporary(statement, text))) ||
-		!keep_growth_out() || !shard_holds_tables() || !may_disturb_move(statement))
+		!keep_growth_out() || !shard_holds_tables() || !may_disturb_move(statement) || !shard_may_have_rights(statement))
 		return;
 	end_automatic_move();
 	if (IsA(statement, DropStmt) && ((DropStmt *) statement)->concurrent && !shard_holds_tables())

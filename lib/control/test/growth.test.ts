@@ -49,7 +49,15 @@ class World {
     } else if (first === "workflow") {
       const { id = "1", compared = null, asked, answered } = fields;
       const kind = asked ?? answered;
-      const order = kind === undefined ? null : { kind, atMs: nowMs, isAnswered: asked === undefined };
+      const order =
+        kind === undefined
+          ? null
+          : {
+              kind,
+              atMs: nowMs,
+              isAnswered: asked === undefined,
+              isDone: asked === undefined && !("failed" in fields),
+            };
       const workflow = {
         id,
         summary: "(summary)",
@@ -102,12 +110,13 @@ class World {
     for (const each of line.split("; ")) {
       this.change(each);
     }
-    const { report, memory, action } = line.includes("unreachable")
+    const { report, memory, action, mayRest } = line.includes("unreachable")
       ? withoutFacts("s1 has no leader", this.#memory, this.#facts.nowMs)
       : nextGrowth({ ...this.#facts, shards: this.#shardFacts() }, this.#settings, this.#memory);
     this.#memory = memory;
     return [
       `${report.state}: ${report.text}`,
+      ...(mayRest === (report.state === "idle") ? [] : [mayRest ? "  may be suspended" : "  stays awake"]),
       ...(memory.wantedShards ? [`  wants ${memory.wantedShards} shards`] : []),
       ...(action ? [`  does: ${action.kind === "start" ? JSON.stringify(action.change) : action.kind}`] : []),
     ];

@@ -2,6 +2,7 @@
 import type { Logger } from "@quorate/common";
 import type { Outcome, Serving, Side } from "@quorate/sharding/workflow.ts";
 import type { Server } from "./server.ts";
+import type { Difference } from "./stream/compare.ts";
 import type { StreamPlan } from "./stream/plan.ts";
 import type { Accepting } from "./uncompared.ts";
 
@@ -10,8 +11,8 @@ export type Turn = {
   readonly number: number;
   /** Ends its sessions. */
   readonly signal: AbortSignal;
-  /** What takes time now, for `quorate workflow show`. */
-  readonly doing: (text: string) => void;
+  /** What takes time now, for `quorate workflow show`. "waiting": it depends on others, such as an open transaction. */
+  readonly doing: (text: string, kind?: "waiting") => void;
 };
 
 export const defaultMaxPauseMs = 2_000;
@@ -20,6 +21,8 @@ export type SwitchOptions = Accepting & {
   readonly mostPauseMs?: number | undefined;
   /** Transactions that are older when the pause begins are cancelled. Without it they only are named. */
   readonly cancelAfterMs?: number | undefined;
+  /** Automatic growth has made one after the copy, so the backups have the new side. */
+  readonly hasRestorePoint?: boolean | undefined;
 };
 
 /** The serving side takes no writes. */
@@ -71,6 +74,12 @@ export interface Mover {
   extendCopy?(from: Side, options: SwitchOptions, turn: Turn): Promise<boolean>;
   /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */
   stamp?(turn: Turn): Promise<string | undefined>;
+  /** Gets the differences that the streams have found, before the record does. Returns them with those that no stream can see. */
+  finishComparison?(
+    serving: Serving,
+    found: readonly Difference[],
+    turn: Turn,
+  ): Promise<readonly Difference[]>;
   /** Why a switch would be refused now, although all rows are equal. Each comparison asks. */
   obstacle?(from: Side, turn: Turn): Promise<string | undefined>;
   /** This is called when somebody has put a new password into the workflow's spec. */

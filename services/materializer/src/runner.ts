@@ -58,7 +58,7 @@ class OneTurn {
   #record: WorkflowRecord;
   #order: StandingOrder | undefined;
   #answered = 0;
-  #doing: string | undefined;
+  #doing: { readonly doing: string; readonly isWaiting?: true } | undefined;
   #hasWork: (() => void) | undefined;
   /** It has got somewhere, so the last problem is over. */
   isWell = false;
@@ -98,8 +98,8 @@ class OneTurn {
   async #steps(): Promise<boolean> {
     const { id, logger, limits = defaultCopyLimits, beforeStep } = this.#options;
     this.#order = await this.#wanted();
-    const doing = (text: string): void => {
-      this.#doing = text;
+    const doing = (text: string, kind?: "waiting"): void => {
+      this.#doing = { doing: text, ...(kind === "waiting" && { isWaiting: true }) };
     };
     const fail = (error: unknown): void => this.#over.abort(error);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing };
@@ -243,7 +243,7 @@ class OneTurn {
         counted === undefined
           ? []
           : [...looks.slice(-rateOverLooks), { ...counted, atMs: performance.now() }];
-      const progress = { doing: this.#doing, ...progressOf(looks) };
+      const progress = { ...this.#doing, ...progressOf(looks) };
       this.#signal.throwIfAborted();
       const news = JSON.stringify([this.#record.state, progress]);
       if (news !== told) {

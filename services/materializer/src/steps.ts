@@ -117,8 +117,10 @@ export class Steps {
         return done;
       case "compare": {
         this.#comparedStamp = await mover.stamp?.(turn);
+        const { differences, ...counts } = await this.#opened().compare();
         const comparison = {
-          ...(await this.#opened().compare()),
+          ...counts,
+          differences: (await mover.finishComparison?.(step.serving, differences, turn)) ?? differences,
           stamp: this.#comparedStamp,
           obstacle:
             (await mover.obstacle?.(step.serving.side, turn)) ??
@@ -285,7 +287,7 @@ export class Steps {
     const next = await this.#open({ side: to, since: turn.number });
     await next.prepareTakeOver();
     this.#switch = { next, options };
-    turn.doing("waiting for the streams to catch up");
+    turn.doing("waiting for the streams to catch up", "waiting");
     for (let tries = 1; ; tries++) {
       const sinceMs = performance.now();
       await streams.catchUp();

@@ -2,7 +2,7 @@
  * A reshard copies only the rows that change their shard, if its switch can move them within the pause. The cases build on
  * each other. QUORATE_ALL_CARRIES adds the faults, and the tables that outgrow the pause.
  */
-import { codeOf, messageOf, sleep } from "@quorate/common";
+import { codeOf, messageOf, poll, sleep } from "@quorate/common";
 import { FeedConsumer } from "@quorate/lab/load/feed-consumer.ts";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type { OrderKind, Step } from "@quorate/sharding/workflow.ts";
@@ -205,6 +205,34 @@ test("a row that the target has lost stops the switch, and leaves with --uncompa
     /a later release has begun/,
   );
   await carryOut(t, ["cancel"]);
+});
+
+test("so does a lost row that no other row leads to, or the next comparison finds it", {
+  skip,
+}, async (t) => {
+  const loseLate = async () =>
+    third.query(
+      `delete from ${await firstValue(third, "select shadow from quorate.held where relation = 'late'::regclass")}`,
+    );
+  await start(`isolate_key('app', '${team}', 's3')`);
+  await loseLate();
+  await t.rejects(bench.order(name, "switch", { mostPauseMs: 9_000 }), /but 0 would arrive/);
+  await carryOut(t, ["cancel"]);
+
+  await app.query(`delete from late where team = ${team}`);
+  await start(`isolate_key('app', '${team}', 's3')`);
+  beforeStep = async ({ kind }) => {
+    if (kind === "fence") {
+      beforeStep = async () => {};
+      await app.query(`insert into events values (${team}, 500)`);
+      await poll(async () => (await loseLate()).rowCount === 1, { what: "the row", timeoutMs: 60_000 });
+    }
+  };
+  await bench.order(name, "switch", { mostPauseMs: 9_000 });
+  await t.rejects(bench.order(name, "compare"), /differ/);
+  t.match((await bench.show(name))["comparison"].differences, [{ table: "public.late", target: "s2" }]);
+  await carryOut(t, ["reverse", "cancel"], { uncompared: true });
+  t.equal(await firstValue(app, `select id from late where team = ${team}`), 500);
 });
 
 test("a table that outgrows the pause is copied whole, also for the way back", { skip }, async (t) => {

@@ -11,7 +11,7 @@ const [app, other] = [await shards.client(), await shards.client()];
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, { moverOf: moversOn(shards.shard) });
 const outcomeOf = (sql: string) => app.query(sql).then(() => "ok", codeOf);
 const moves = () => shards.onEach("select count(*)::int from quorate.moves");
-const patiently = { mostPauseMs: 9_000 };
+const patiently = { mostPauseMs: 9_000, hasRestorePoint: true };
 
 await app.query(`create type mood as enum ('sad'); create table versions (version int);
   create table orders (tenant int, id int, mood mood, primary key (tenant, id)); create index by_id on orders (id);
@@ -73,6 +73,27 @@ test("an automatic one outlasts unrelated changes, and those that roll back", as
   t.same(await moves(), [1, 1]);
 });
 
+test("a statement without the rights doesn't even interrupt it", async (t) => {
+  await Promise.all(
+    shards.servers.map((each) => each.sql("set quorate.everywhere = on; grant pg_read_all_data to app")),
+  );
+  const copying = (await shards.direct("s1")).on("error", () => undefined);
+  await copying.query("set application_name = 'quorate materializer'");
+  await app.query("set role pg_read_all_data");
+  for (const sql of [
+    ...conflicts,
+    "reindex index by_id",
+    "alter type mood rename to m",
+    "create policy p on orders",
+  ]) {
+    t.equal(await outcomeOf(sql), "42501", sql);
+  }
+  t.equal(await outcomeOf("vacuum full orders"), "ok", "PostgreSQL only warns");
+  await app.query("reset role");
+  await t.resolves(copying.query("select"));
+  t.same(await moves(), [1, 1]);
+});
+
 test("a migration that has done other work cancels it, and locks only its own tables", async (t) => {
   await other.query("begin; select from notes");
   await app.query("begin; insert into versions values (1); update orders set mood = 'sad'");
@@ -102,6 +123,48 @@ test("a statement that reaches only another shard than home cancels it, too", as
   await checkEnd(t, "cancelled");
 });
 
+test("a migration deletes no old side that differs, or before the backups have the new one", async (t) => {
+  const migrate = () =>
+    app.query("begin; alter table orders add lost int").finally(() => app.query("rollback"));
+  await start(split);
+  await bench.order("grow", "switch", { ...patiently, hasRestorePoint: false });
+  await t.rejects(migrate(), { code: "55006", message: /switched it by hand/ });
+  await bench.order("grow", "reverse", patiently);
+  await bench.order("grow", "switch", patiently);
+  const home = await shards.direct("s1");
+  const shadow = await firstValue(
+    home,
+    "select shadow from quorate.held where relation = 'orders'::regclass",
+  );
+  await home.query(`insert into ${shadow} (tenant, id) select tenant, -1 from ${shadow} limit 1`);
+  await t.rejects(bench.order("grow", "compare"), /differ/);
+  await t.rejects(migrate(), { code: "55006", message: /found differences/ });
+  t.equal(await outcomeOf("vacuum full orders"), "55006");
+  t.same(await moves(), [1, 1]);
+  await home.query(`delete from ${shadow} where id = -1`);
+  await bench.order("grow", "compare");
+  await t.resolves(migrate());
+  await bench.until("grow", "to recover", ({ problem }) => problem === null);
+  await bench.order("grow", "reverse", patiently);
+  await bench.order("grow", "cancel");
+});
+
+test("a migration above READ COMMITTED wins, too", async (t) => {
+  await app.query("begin isolation level repeatable read; select from orders");
+  await bench.start("grow", "reshard", { database: "app", change: split, givesWay: true });
+  await bench.until("grow", "to wait", ({ doing, compared }) => /^waiting/.test(doing) || compared !== null);
+  t.equal(await outcomeOf("alter table orders add early int"), "ok", "the reshard hasn't begun");
+  await app.query("commit");
+  await bench.untilFollowing("grow");
+
+  await app.query("begin isolation level serializable; select from orders");
+  bench.restart();
+  await bench.order("grow", "compare");
+  t.equal(await outcomeOf("alter table orders drop early"), "ok", "the workflow has had another turn");
+  await app.query("commit");
+  await checkEnd(t, "cancelled");
+});
+
 test("after the switch a migration completes it, even while the runner is away", async (t) => {
   await start(split);
   await bench.order("grow", "switch", patiently);
@@ -112,13 +175,13 @@ test("after the switch a migration completes it, even while the runner is away",
   t.same(await shards.onEach("select low::float8 from quorate.shard"), [0, 2 ** 30]);
 });
 
-test("a transaction whose snapshot is older than the reshard can't add a table that it would miss", async (t) => {
+test("a transaction whose snapshot is older than a manual reshard can't add a table that it would miss", async (t) => {
   // After a workflow no descriptions are stored, whose removal would be a conflict by itself.
   await start(merge);
   await bench.order("grow", "cancel");
   await app.query("set quorate.snapshot = always");
   await app.query("begin isolation level repeatable read; select from orders");
-  await start(merge);
+  await start(merge, false);
   const outcome = await outcomeOf("set local quorate.shard_by = tenant; create table missed (tenant int)");
   await app.query("commit");
   await app.query("reset quorate.snapshot");

@@ -50,11 +50,13 @@
 PG_FUNCTION_INFO_V1(quorate_sql_close_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_open_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_entered);
+PG_FUNCTION_INFO_V1(quorate_sql_entered_with_snapshot);
 
 /* Each backend has one of these, and is the only one that writes it. */
 typedef struct GateSlot
 {
 	pg_atomic_uint32 entered;	/* its local transaction id */
+	pg_atomic_uint32 keeps_snapshot;	/* it may write, and is above READ COMMITTED */
 	pg_atomic_uint64 begun;
 	pg_atomic_uint32 closes;	/* a database, or InvalidOid */
 	pg_atomic_uint64 admits;	/* transactions that began up to this time */
@@ -88,6 +90,7 @@ shard_attach_gates(void)
 	for (int i = 0; i < MaxBackends; i++)
 	{
 		pg_atomic_init_u32(&gates->slots[i].entered, InvalidLocalTransactionId);
+		pg_atomic_init_u32(&gates->slots[i].keeps_snapshot, false);
 		pg_atomic_init_u64(&gates->slots[i].begun, 0);
 		pg_atomic_init_u32(&gates->slots[i].closes, InvalidOid);
 		pg_atomic_init_u64(&gates->slots[i].admits, 0);
@@ -118,6 +121,7 @@ shard_enter(void)
 	Assert(MyProcNumber >= 0 && MyProcNumber < MaxBackends);
 	if (entered == MyProc->vxid.lxid)
 		return;
+	pg_atomic_write_u32(&slot->keeps_snapshot, IsolationUsesXactSnapshot() && !XactReadOnly);
 	pg_atomic_write_u64(&slot->begun, begun);
 	pg_atomic_write_membarrier_u32(&slot->entered, MyProc->vxid.lxid);
 
@@ -206,8 +210,8 @@ quorate_sql_open_gate(PG_FUNCTION_ARGS)
 }
 
 /* The open transactions of this database that have entered: (pid, begun) */
-Datum
-quorate_sql_entered(PG_FUNCTION_ARGS)
+static Datum
+list_entered(FunctionCallInfo fcinfo, bool only_with_snapshot)
 {
 	ReturnSetInfo *set = (ReturnSetInfo *) fcinfo->resultinfo;
 
@@ -219,8 +223,21 @@ quorate_sql_entered(PG_FUNCTION_ARGS)
 		Datum		values[2] = {Int32GetDatum(process->pid), TimestampTzGetDatum(pg_atomic_read_u64(&gates->slots[i].begun))};
 		bool		nulls[2] = {false, false};
 
-		if (lxid != InvalidLocalTransactionId && process->vxid.lxid == lxid && process->databaseId == MyDatabaseId)
+		if (lxid != InvalidLocalTransactionId && process->vxid.lxid == lxid && process->databaseId == MyDatabaseId &&
+			(!only_with_snapshot || pg_atomic_read_u32(&gates->slots[i].keeps_snapshot)))
 			tuplestore_putvalues(set->setResult, set->setDesc, values, nulls);
 	}
 	return (Datum) 0;
+}
+
+Datum
+quorate_sql_entered(PG_FUNCTION_ARGS)
+{
+	return list_entered(fcinfo, false);
+}
+
+Datum
+quorate_sql_entered_with_snapshot(PG_FUNCTION_ARGS)
+{
+	return list_entered(fcinfo, true);
 }

@@ -1,6 +1,7 @@
 /** Carries out an action of automatic growth. Each one may be interrupted, because the next decision sees what is done. */
 import { randomUUID } from "node:crypto";
 import type { GrowthSettings } from "@quorate/config/internal/growth.ts";
+import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { Target } from "../deployment/target.ts";
 import { perform } from "../operations/index.ts";
@@ -18,6 +19,14 @@ const forgetCopiedSql =
 
 const checkMovable = (home: Deployment, database: string) =>
   askHome(home, database, "select quorate.check_reshard(null, '{}')");
+
+/** It does nothing if a person has given an order in the meantime. */
+async function order(home: Deployment, kind: OrderKind, options: object = {}): Promise<void> {
+  const sql = `select quorate.order_workflow(name, $2, $3) from quorate.workflow_records
+    where name = $1 and answer_number = order_number and order_kind is distinct from 'reverse' and state in ('following', 'switched')
+      and not ${isReversedSql}`;
+  await askLeader(home, sql, workflowName, kind, JSON.stringify(options));
+}
 
 export async function act(
   home: Deployment,
@@ -52,18 +61,14 @@ export async function act(
       return;
     }
     case "switch":
-    case "complete": {
-      // A restore point proves that the backups have the copied rows. The switch needs one, too, because from then on
-      // a migration may complete the workflow.
+      // A restore point proves that the backups have the copied rows. From the switch on, a migration may delete the old ones.
       await makePointWithin(home, pointTimeoutMs);
-      const options = JSON.stringify(action.kind === "switch" ? { mostPauseMs: settings.maxPauseMs } : {});
-      // A person may have given an order in the meantime.
-      const sql = `select quorate.order_workflow(name, $2, $3) from quorate.workflow_records
-        where name = $1 and answer_number = order_number and order_kind is distinct from 'reverse' and state in ('following', 'switched')
-          and not ${isReversedSql}`;
-      await askLeader(home, sql, workflowName, action.kind, options);
-      return;
-    }
+      return order(home, "switch", { mostPauseMs: settings.maxPauseMs, hasRestorePoint: true });
+    case "compare":
+      return order(home, "compare");
+    case "complete":
+      await makePointWithin(home, pointTimeoutMs);
+      return order(home, "complete");
     default:
       return action satisfies never;
   }

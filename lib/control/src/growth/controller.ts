@@ -2,8 +2,9 @@
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, type Logger, messageOf } from "@quorate/common";
 import type { GrowthReport, RecordedGrowth } from "@quorate/config/internal/growth.ts";
-import type { Deployment } from "../deployment/deployment.ts";
-import { askLeader, needsWake, takePicture } from "../deployment/observe.ts";
+import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
+import { type Deployment, findNode } from "../deployment/deployment.ts";
+import { askLeader, grpcAddress, leaderNode, needsWake, takePicture } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { findWhole, type Target } from "../deployment/target.ts";
 import { act } from "./act.ts";
@@ -19,9 +20,13 @@ type Round = {
   readonly endedAtMs: number;
   readonly settings: RecordedGrowth["settings"];
   readonly report: GrowthReport;
+  readonly mayRest: boolean;
   /** Why its action has failed. */
   readonly failure: string | undefined;
 };
+
+const withFailure = (report: GrowthReport, failure: string | undefined): GrowthReport =>
+  failure === undefined ? report : { ...report, text: `${report.text} The last attempt failed: ${failure}` };
 
 async function idleMsOf(home: Deployment): Promise<number> {
   const uses = await Promise.all((await listedShards(home)).map((shard) => askLeader(shard, "use", {})));
@@ -44,8 +49,9 @@ export class GrowthController {
   /** Runs a round if one is due, and returns how long to wait before the next call. It wakes no cluster. */
   async poll(): Promise<number> {
     const home = await findWhole(this.#target);
+    const { leader } = await takePicture(home);
     const record =
-      (await takePicture(home)).leader === null ? undefined : await askLeader(home, "record", {});
+      leader === null ? undefined : await manageOften(grpcAddress(findNode(home, leader)), "record", {});
     const growth = record?.growth;
     if (growth?.runBy !== this.#runBy || growth.settings.mode === "off") {
       return quickIntervalMs;
@@ -56,8 +62,8 @@ export class GrowthController {
       const maySuspend = (record?.sleep?.afterSeconds ?? 0) > 0;
       // Measuring counts as use, so it would keep an unused cluster from being suspended.
       const sinceLastMs = performance.now() - (last?.endedAtMs ?? 0);
-      if (maySuspend && last?.report.state === "idle" && (await idleMsOf(home)) >= sinceLastMs) {
-        await askLeader(home, "reportGrowth", { ...growth, report: last.report });
+      if (maySuspend && last?.mayRest && (await idleMsOf(home)) >= sinceLastMs) {
+        await askLeader(home, "reportGrowth", { ...growth, report: withFailure(last.report, last.failure) });
         this.#nextAtMs = performance.now() + maxIntervalMs;
       } else {
         const round = await this.#round(home, growth);
@@ -77,15 +83,17 @@ export class GrowthController {
 
   async #round(home: Deployment, growth: RecordedGrowth): Promise<Omit<Round, "endedAtMs">> {
     const { settings } = growth;
-    const { report, memory, action } = await observe(home, settings).then(
+    const { report, memory, action, mayRest } = await observe(home, settings).then(
       (facts) => nextGrowth(facts, settings, growth.memory),
       (error: unknown) => withoutFacts(this.#failed(error), growth.memory, Date.now()),
     );
     // The leader refuses this if the settings have changed, and then nothing is done.
-    const tell = (failure: string | undefined) => {
-      const text = failure === undefined ? report.text : `${report.text} The last attempt failed: ${failure}`;
-      return askLeader(home, "reportGrowth", { settings, memory, report: { ...report, text } });
-    };
+    const tell = async (failure: string | undefined) =>
+      manageOften(grpcAddress(await leaderNode(home)), "reportGrowth", {
+        settings,
+        memory,
+        report: withFailure(report, failure),
+      });
     await tell(action && this.#last?.failure);
     if (action !== undefined || report.state !== this.#last?.report.state) {
       this.#log[report.state === "attention" ? "error" : "info"]({ action: action?.kind }, report.text);
@@ -101,6 +109,6 @@ export class GrowthController {
     if (failure !== undefined) {
       await tell(failure);
     }
-    return { settings, report, failure };
+    return { settings, report, failure, mayRest: mayRest && (action === undefined || failure !== undefined) };
   }
 }

@@ -1,7 +1,7 @@
 /** Gathers the facts for a decision of automatic growth, from the sidecars and from each shard's leader. */
 import type { GrowthSettings } from "@quorate/config/internal/growth.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
-import { manage } from "@quorate/proto/management.ts";
+import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
 import { canGiveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../deployment/observe.ts";
@@ -13,6 +13,7 @@ import { column, Sessions } from "../shards/sessions.ts";
 import { weighLoad, weighSize } from "../shards/weigh.ts";
 import { isWhole } from "../status/cluster-status.ts";
 import {
+  awaitsOrder,
   type Facts,
   isUnderWay,
   type Part,
@@ -30,9 +31,9 @@ export const isReversedSql =
 
 /** An order stands for five minutes. A restored cluster has its original's record, which doesn't run there. */
 const workflowSql = `select id, summary, state, compared, problem is not null as "hasProblem", ${isReversedSql} as "isReversed",
-    (progress->>'doing' ~ '^waiting[ :]|, which waits ' or state in ('completing', 'cancelling')) is true as "isWaiting",
+    (progress ? 'isWaiting' or state in ('completing', 'cancelling')) as "isWaiting",
     case when order_number > 0 then json_build_object('kind', order_kind, 'isAnswered', answer_number = order_number,
-      'atMs', 1000 * extract(epoch from order_until - interval '5 minutes')) end as "order"
+      'isDone', answer_number = order_number and answer_done, 'atMs', 1000 * extract(epoch from order_until - interval '5 minutes')) end as "order"
   from quorate.workflow_records where name = $1 and identifier = (pg_control_system()).system_identifier`;
 
 const reservedSql = `select from quorate.shard s where name = home
@@ -54,7 +55,7 @@ async function observeShard(
 ): Promise<Seen> {
   const { cluster: name, nodes } = shard.file;
   const asked = nodes.map((node) =>
-    manage(grpcAddress(node), "describe", {}, describeTimeoutMs).catch(() => []),
+    manageOften(grpcAddress(node), "describe", {}, describeTimeoutMs).catch(() => []),
   );
   const [picture, described] = [await takePicture(shard), (await Promise.all(asked)).flat()];
   const voters = picture.nodes.filter(({ id }) =>
@@ -83,12 +84,25 @@ async function observeShard(
     disk ? Math.max(0, disk.freeBytes - (disk.minFreeBytes ?? 0)) : [],
   );
   hindrances.push(free.length < voters.length && `a node of ${name} doesn't report its free disk space`);
-  const backups = picture.backup === null ? "off" : picture.backup.count > 0 ? "some" : "none yet";
+  const none = picture.backup?.unread ? "unread" : "none yet";
+  const backups = picture.backup === null ? "off" : picture.backup.count > 0 ? "some" : none;
   return { name, parts, freeBytes: Math.min(...free), backups, isReserved, hindrances };
 }
 
 export async function observe(home: Deployment, settings: GrowthSettings): Promise<Facts> {
   const workflow = await automaticWorkflow(home);
+  const { shardFactory, suppliesShards } = home.provider;
+  const supplier = shardFactory !== undefined ? "controller" : suppliesShards ? "operator" : "person";
+  if (workflow !== undefined && isUnderWay(workflow) && !awaitsOrder(workflow)) {
+    return {
+      nowMs: Date.now(),
+      shards: [],
+      hasUnfinishedShard: false,
+      supplier,
+      workflow,
+      hindrance: undefined,
+    };
+  }
   const layouts = isUnderWay(workflow) ? [] : await layoutsAt((await leaderOf(home))[1]);
   const { names = [home.file.cluster], adding = [] } = (await joinedShards(home)) ?? {};
   const members = names.filter(
@@ -104,12 +118,11 @@ export async function observe(home: Deployment, settings: GrowthSettings): Promi
     ]),
     ...shards.flatMap((shard) => shard.hindrances),
   ];
-  const { shardFactory, suppliesShards } = home.provider;
   return {
     nowMs: Date.now(),
     shards,
     hasUnfinishedShard: members.length < namesOf(home).length,
-    supplier: shardFactory !== undefined ? "controller" : suppliesShards ? "operator" : "person",
+    supplier,
     workflow,
     hindrance: hindrances.find((each) => typeof each === "string"),
   };

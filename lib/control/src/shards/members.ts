@@ -5,7 +5,7 @@
 
 import { codeOf, poll, sleep } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { giveWaySql, spareSnapshotsSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import { evenRanges, referenceLockSql } from "@quorate/sharding/map.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
@@ -36,7 +36,7 @@ const leaveWaitMs = 60_000;
 /** `work` waits for no lock for long, because clients wait behind it. */
 async function withHeld(
   members: Members,
-  work: (all: Held[], sessions: Sessions) => Promise<void>,
+  work: (all: Held[], sessions: Sessions, tries: number) => Promise<void>,
 ): Promise<void> {
   for (let tries = 1; ; tries++) {
     try {
@@ -45,11 +45,11 @@ async function withHeld(
       for (const database of await databasesOf(members.home)) {
         const home = await sessions.open(members.home, database);
         await home.query(
-          `begin; ${members.givesWay ? giveWaySql : ""}; select from quorate.shard for no key update`,
+          `begin; ${members.givesWay ? `${giveWaySql}; ${spareSnapshotsSql(tries)}` : ""}; select from quorate.shard for no key update`,
         );
         all.push({ database, home, shards: await column(home, "select name from quorate.shards") });
       }
-      return await work(all, sessions);
+      return await work(all, sessions, tries);
     } catch (error) {
       if (codeOf(error) === "55000" || codeOf(error) === "55006") {
         const { message, hint = "" } = error as pg.DatabaseError;
@@ -59,9 +59,10 @@ async function withHeld(
         throw error;
       }
       if (tries === maxTries) {
+        const more = members.givesWay ? " or is above READ COMMITTED" : "";
         throw cliErrors.error(
           "refused",
-          "a transaction that changes definitions or reference tables, a VACUUM or a CREATE INDEX takes too long: run the command again when it has ended",
+          `a transaction that changes definitions or reference tables${more}, a VACUUM or a CREATE INDEX takes too long: run the command again when it has ended`,
         );
       }
       await sleep(pauseMs);
@@ -151,7 +152,7 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
   const way = { binDir: members.binDir, from: members.home, to: await members.leaderOf(shard) };
   await untilResolved(members, shard);
   await untilEarlierWritersEnd(members);
-  await withHeld(members, async (all, sessions) => {
+  await withHeld(members, async (all, sessions, tries) => {
     const lacking = all.filter(({ shards }) => !shards.includes(shard));
     // Before the first database is sharded, a new shard still needs the roles and the databases.
     if (lacking.length === 0 && (isInUse || all.length > 0)) {
@@ -195,6 +196,9 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
       // An index that is being built concurrently may have passed home, and would miss the new shard.
       for (const other of members.givesWay ? others : []) {
         await other.query([giveWaySql, ...(await column(other, lockTablesSql))].join(";"));
+      }
+      for (const each of members.givesWay ? [home, ...others] : []) {
+        await each.query(spareSnapshotsSql(tries));
       }
       await joinFeeds(home, added);
       // A restore keeps a shard that is in use. With this empty branch it has home's commit only with the whole copy.

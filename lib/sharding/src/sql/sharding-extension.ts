@@ -69,3 +69,11 @@ export const canGiveWaySql = "select where to_regclass('quorate.ended_moves') is
  * (extension/src/workflows/give_way.c). It fails if one is under way.
  */
 export const giveWaySql = "lock quorate.moves in exclusive mode nowait";
+
+/**
+ * Fails with 55P03 while a transaction is open whose definitions would get 40001 after our commit. Some applications
+ * always have one, so each further try ignores more of the young ones. Tries are 500 ms apart, so one that
+ * has stopped a try also stops the next.
+ */
+export const spareSnapshotsSql = (tries: number): string =>
+  `select quorate.check_no_snapshot_older('${100 * (tries - 1)} ms')`;

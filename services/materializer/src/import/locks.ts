@@ -101,7 +101,7 @@ export async function outwait(
     if (performance.now() > deadlineMs) {
       throw heldUp("the switch", holders);
     }
-    turn.doing(`waiting for ${named(holders)}`);
+    turn.doing(`waiting for ${named(holders)}`, "waiting");
     await cancelOld(session, holders, options);
     await sleep(100, turn.signal);
     holders = (await holdersNow()).filter(({ transaction }) => first.has(transaction));
@@ -143,7 +143,7 @@ export async function changePolitely(
     if (performance.now() > deadlineMs) {
       throw heldUp(`a change of ${table}`, holders);
     }
-    turn.doing(`waiting for a lock on ${table}: ${named(holders)}`);
+    turn.doing(`waiting for a lock on ${table}: ${named(holders)}`, "waiting");
     await cancelOld(session, holders, options);
     await sleep(4 * lockWaitMs, turn.signal);
   }

@@ -2,14 +2,24 @@
  * The part of a switch that moves single rows between tables and their shadows (extension/src/workflows/carry.c). No index
  * finds rows by their hash. But the targets' shadows have the rows that leave, so their values lead to them.
  */
-import type { Side } from "@quorate/sharding/workflow.ts";
+import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import { type Computing, readComputing } from "../own-settings.ts";
+import type { Difference } from "../stream/compare.ts";
 import { sqlName } from "../stream/plan.ts";
 import { askEach, type Locator, type Part, partsOf } from "./carry-facts.ts";
 import { onAll } from "./commit.ts";
-import { keepsFiles, leavingConditions, type MovedTable, type PlannedMove } from "./move.ts";
+import {
+  isLoose,
+  keepsFiles,
+  leavingConditions,
+  leavingShare,
+  type MovedTable,
+  type PlannedMove,
+  placingColumn,
+  rowsOf,
+} from "./move.ts";
 
 /** Of some rows of a table. `values`: those of its locator, as the text of an array. */
 type Values = {
@@ -35,10 +45,12 @@ function valuesSql({ locator }: Part, rows: string): string {
 }
 
 function hasValueSql({ column, type }: Locator, found: readonly Values[]): string {
-  const conditions = found.flatMap(({ values, hasNull }) => [
-    ...(values ? [`${quoted(column)}::${type} = any (${literal(values)}::${type}[])`] : []),
-    ...(hasNull ? [`${quoted(column)} is null`] : []),
-  ]);
+  // In one array, the index looks for a repeated value only once.
+  const arrays = [...new Set(found.flatMap(({ values }) => (values ? `${literal(values)}::${type}[]` : [])))];
+  const conditions = [
+    ...(arrays.length > 0 ? [`${quoted(column)}::${type} = any (${arrays.join(" || ")})`] : []),
+    ...(found.some(({ hasNull }) => hasNull) ? [`${quoted(column)} is null`] : []),
+  ];
   return conditions.join(" or ") || "false";
 }
 
@@ -48,15 +60,18 @@ export class Carrier {
   readonly #from: Side;
   readonly #parts: readonly Part[];
   readonly #computing: readonly Computing[];
-  /** Only if the sides may differ: the values of the leaving rows, from a scan of their tables. */
-  #scanned: readonly Values[] | undefined;
+  readonly #mayDiffer: boolean;
+  /** The values of the leaving rows, from a scan of their tables. They also lead to the rows that a target has lost. */
+  #scanned: readonly Values[] = [];
 
   private constructor(
     move: PlannedMove,
     from: Side,
     parts: readonly Part[],
     computing: readonly Computing[],
+    mayDiffer: boolean,
   ) {
+    this.#mayDiffer = mayDiffer;
     this.#move = move;
     this.#from = from;
     // One shard may have an index that another lacks, and all must mean the same column.
@@ -73,15 +88,11 @@ export class Carrier {
     { mayDiffer }: { readonly mayDiffer: boolean },
   ): Promise<Carrier> {
     const computing = await Promise.all(sessions.map(readComputing));
-    const carrier = new Carrier(move, from, await partsOf(sessions, move), computing);
-    if (mayDiffer) {
-      // A row that a target lacks must leave all the same.
-      carrier.#scanned = await askEach<Values>(
-        carrier.#parts.filter(({ table, shard, locator }) => locator && keepsFiles(move, table, shard)),
-        (part) =>
-          valuesSql(part, carrier.#leavingSql(part, quoted((part.locator as Locator).column), "true")),
-      );
-    }
+    const carrier = new Carrier(move, from, await partsOf(sessions, move), computing, mayDiffer);
+    carrier.#scanned = await askEach<Values>(
+      carrier.#parts.filter(({ table, shard, locator }) => locator && keepsFiles(move, table, shard)),
+      (part) => valuesSql(part, carrier.#leavingSql(part, quoted((part.locator as Locator).column), "true")),
+    );
     await carrier.#find(sessions);
     return carrier;
   }
@@ -101,7 +112,7 @@ export class Carrier {
       session: sessions[move.shards.indexOf(part.shard)] as pg.Client,
     }));
     const arriving = await askEach<Values>(parts, (part) => valuesSql(part, `only ${part.shadow}`));
-    const known = Map.groupBy([...arriving, ...(this.#scanned ?? [])], ({ table }) => table);
+    const known = Map.groupBy([...arriving, ...this.#scanned], ({ table }) => table);
     const leaving = await askEach<Leaving>(parts, (part) => {
       const { table, shard, locator } = part;
       if (!keepsFiles(move, table, shard)) {
@@ -121,7 +132,7 @@ export class Carrier {
     const arrivals = Map.groupBy(arriving, ({ table }) => table);
     for (const [table, departures] of Map.groupBy(leaving, ({ table }) => table)) {
       const [leave, arrive] = [countOf(departures), countOf(arrivals.get(table))];
-      if (leave !== arrive && this.#scanned === undefined) {
+      if (leave !== arrive && !this.#mayDiffer) {
         throw materializerErrors.error(
           "tables_differ",
           `${leave} rows of ${sqlName(table)} would leave their shards, but ${arrive} would arrive. Nothing has changed, and the sides are compared again now`,
@@ -141,4 +152,34 @@ export class Carrier {
         select set_config('quorate_stream.carried', array[${names}]::regclass[]::oid[]::text, true)`);
     });
   }
+}
+
+/**
+ * After a switch: the tables that still have rows of other shards. A switch misses a row that was written after its scan,
+ * if the target has lost it. No stream compares the rows that stay.
+ */
+export async function findLeftBehind(
+  sessions: readonly pg.Client[],
+  move: PlannedMove,
+  serving: Side,
+): Promise<Difference[]> {
+  const givers = (await partsOf(sessions, move)).filter(
+    ({ table, shard }) => keepsFiles(move, table, shard) && leavingShare(move, otherSide(serving), shard) > 0,
+  );
+  const counted = await askEach<{ stored: number; own: number }>(givers, ({ table, shard }) => {
+    const place = table[serving];
+    const isPlaced = isLoose(place) ? `${quoted(placingColumn(place) as string)} is not null` : "true";
+    const countSql = (where: string): string =>
+      `(select count(*)::float8 from only ${sqlName(table)} where ${where})`;
+    return `select ${countSql(isPlaced)} as stored, ${countSql(rowsOf(move, table, serving, shard))} as own`;
+  });
+  return counted
+    .filter(({ stored, own }) => stored !== own)
+    .map(({ table, shard, stored, own }) => ({
+      table: `${table.schema}.${table.name}`,
+      target: shard,
+      sourceRows: own,
+      targetRows: stored,
+      examples: [{ key: "rows that the switch should have moved to another shard", is: "extra" }],
+    }));
 }

@@ -4,7 +4,8 @@ import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { defaultMaxPauseMs, type SwitchOptions, type Turn } from "../mover.ts";
 import { connect, type Server, scoped } from "../server.ts";
-import { Carrier } from "./carry.ts";
+import type { Difference } from "../stream/compare.ts";
+import { Carrier, findLeftBehind } from "./carry.ts";
 import { allowedMs, carryingMs, chooseCarried, plannedMs } from "./carry-choice.ts";
 import { canCarry, estimateWeights, measureWeights } from "./carry-facts.ts";
 import { carriedTables, changesRanges, keepsFiles, type PlannedMove, shadowOf } from "./move.ts";
@@ -87,6 +88,12 @@ export class Carrying {
       }
       return { ...move, carried };
     });
+  }
+
+  async leftBehind(move: PlannedMove, serving: Side, turn: Turn): Promise<Difference[]> {
+    return carriedTables(move).length === 0
+      ? []
+      : this.#onAll(move, turn, (sessions) => findLeftBehind(sessions, move, serving));
   }
 
   /** Before the pause. */

@@ -8,7 +8,6 @@ import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Serving } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
-import type { PlannedMove } from "./move.ts";
 
 /** Only home knows the side that serves. */
 export type EndedMove = Serving & { readonly id: string; readonly shards: readonly ShardName[] };
@@ -24,11 +23,13 @@ export async function endedMove(session: pg.Client, id: string): Promise<EndedMo
     : (await session.query<EndedMove>(sql, [id])).rows[0];
 }
 
-/** A switch calls this while it has its locks. A shard without the move would get its new range, but not the rows. */
-export async function checkNoneEnded(sessions: readonly pg.Client[], move: PlannedMove): Promise<void> {
-  const sql = "select from quorate.moves where id = $1 for share";
-  const found = await Promise.all(move.givesWay ? sessions.map((each) => each.query(sql, [move.id])) : []);
-  if (found.some(({ rowCount }) => rowCount === 0)) {
+/** While one of these is true, a schema change is refused, because it would delete the old side. */
+type OldSideNeeds = { readonly sidesDiffer: boolean; readonly lacksRestorePoint?: boolean };
+
+/** Throws if this shard no longer has the move. In a switch it would then get its new range, but not the rows. */
+export async function noteOldSideNeeds(session: pg.Client, id: string, needs: OldSideNeeds): Promise<void> {
+  const sql = "update quorate.moves set plan = plan || $2 where id = $1";
+  if ((await session.query(sql, [id, needs])).rowCount === 0) {
     throw gaveWay();
   }
 }

@@ -152,7 +152,7 @@ const conditionOf = (share: Share): string =>
   typeof share === "string" ? String(share === "all") : share.sql;
 
 /** The condition for the rows that a shard has of a table, in SQL. */
-const rowsOf = (move: Move, table: MovedTable, side: Side, shard: ShardName): string =>
+export const rowsOf = (move: Move, table: MovedTable, side: Side, shard: ShardName): string =>
   conditionOf(shareOf(move, table, side, shard));
 
 /** As much of that as a constraint can check. */
@@ -321,7 +321,7 @@ function filterFor(
 }
 
 /** Its rows without a parent may be on any shard. */
-const isLoose = (place: Place): boolean =>
+export const isLoose = (place: Place): boolean =>
   followsOf(place)?.mayBeNull === true && !followsOf(place)?.hasNullKey;
 
 /**

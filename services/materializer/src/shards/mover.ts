@@ -5,6 +5,7 @@ import {
   addShadowsSql,
   hasShadowsSql,
   removeShadowsSql,
+  spareSnapshotsSql,
 } from "@quorate/sharding/internal/sharding-extension.ts";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
@@ -12,10 +13,11 @@ import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.ts";
 import { connect, type Server, withSession } from "../server.ts";
+import type { Difference } from "../stream/compare.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { Carrying } from "./carrying.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
-import { type EndedMove, endedMove, gaveWay, gaveWayNote } from "./giving-way.ts";
+import { type EndedMove, endedMove, gaveWay, gaveWayNote, noteOldSideNeeds } from "./giving-way.ts";
 import {
   changesRanges,
   fillsAnew,
@@ -45,7 +47,7 @@ import { decideSwitch, endEarlierSwitches, lockTables, resolveEarlierSwitches, t
 /** Runs at home, in a transaction in which no definition can change. */
 export type Planner = (home: pg.Client) => Promise<Move>;
 
-type Needs = { readonly needsShards: boolean };
+type Needs = { readonly needsShards: boolean; readonly givesWay?: boolean };
 
 const hasShadows = async (session: pg.Client): Promise<boolean> =>
   (await session.query(hasShadowsSql)).rowCount === 1;
@@ -83,11 +85,18 @@ class ShardMover implements Mover {
   readonly #database: string;
   readonly #planner: Planner;
   readonly #needsShards: boolean;
+  readonly #givesWay: boolean;
   readonly #carrying = new Carrying((shard) => this.#server(shard));
   /** A schema change has ended the move on another shard than home. */
   #hasEndedElsewhere = false;
 
-  constructor(around: Surroundings, database: string, planner: Planner, { needsShards }: Needs) {
+  constructor(
+    around: Surroundings,
+    database: string,
+    planner: Planner,
+    { needsShards, givesWay = false }: Needs,
+  ) {
+    this.#givesWay = givesWay;
     this.#needsShards = needsShards;
     this.#around = around;
     this.#database = database;
@@ -148,7 +157,10 @@ class ShardMover implements Mover {
     for (let tries = 1; ; tries++) {
       try {
         await session.query(beginSql);
+        // The first check spares clients the locks of a try that would fail.
+        await (this.#givesWay && session.query(spareSnapshotsSql(tries)));
         const result = await work();
+        await (this.#givesWay && session.query(spareSnapshotsSql(tries)));
         await session.query("commit");
         return result;
       } catch (error) {
@@ -156,7 +168,10 @@ class ShardMover implements Mover {
           throw asRefusal(error);
         }
         await session.query("rollback");
-        turn.doing("waiting for the locks of its tables");
+        turn.doing(
+          `waiting for the locks of its tables${this.#givesWay ? ", or for a transaction above READ COMMITTED" : ""}`,
+          "waiting",
+        );
         await sleep(betweenLockTriesMs, turn.signal);
       }
     }
@@ -314,6 +329,24 @@ class ShardMover implements Mover {
     await catchUp();
   }
 
+  async finishComparison(
+    { side, since }: Serving,
+    found: readonly Difference[],
+    turn: Turn,
+  ): Promise<readonly Difference[]> {
+    if (since === 0) {
+      return found;
+    }
+    const move = await this.#move(turn);
+    const all = [...found, ...(await this.#carrying.leftBehind(move, side, turn))];
+    if (move.givesWay && side === "new") {
+      await this.#onEach(move.shards, turn, (session) =>
+        noteOldSideNeeds(session, move.id, { sidesDiffer: all.length > 0 }),
+      );
+    }
+    return all;
+  }
+
   /** Nothing holds what a conversion's functions call, or a text search configuration. */
   async stamp(turn: Turn): Promise<string | undefined> {
     const { tables } = await this.#move(turn);
@@ -350,7 +383,7 @@ class ShardMover implements Mover {
       if (looks === maxLooksForObstacles) {
         throw materializerErrors.error("held_up", `the pause would be long: ${obstacles}`);
       }
-      turn.doing(`waiting: ${obstacles}`);
+      turn.doing(`waiting: ${obstacles}`, "waiting");
       await sleep(betweenLooksMs, turn.signal);
     }
   }
@@ -365,7 +398,7 @@ class ShardMover implements Mover {
       await lockTables(sessions, move, options, turn);
       return {
         carry: () => this.#carrying.carry(sessions, options, turn),
-        decide: () => decideSwitch(sessions, move, otherSide(from), turn).finally(end),
+        decide: () => decideSwitch(sessions, move, otherSide(from), options, turn).finally(end),
       };
     } catch (error) {
       end();

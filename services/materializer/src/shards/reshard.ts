@@ -5,7 +5,7 @@ import { z } from "zod";
 import { materializerErrors } from "../error-codes.ts";
 import type { Mover, Surroundings } from "../mover.ts";
 import { keyTypesOf, rangesOf, shardsOf, tablesOf } from "./catalog.ts";
-import { shardMover } from "./mover.ts";
+import { type Planner, shardMover } from "./mover.ts";
 
 const names = z.array(z.string());
 
@@ -38,7 +38,7 @@ const specSchema = z.strictObject({
 
 export function reshardMover(spec: unknown, surroundings: Surroundings): Mover {
   const { database, change, givesWay } = specSchema.parse(spec);
-  return shardMover(surroundings, database, async (home) => {
+  const planner: Planner = async (home) => {
     await (givesWay && home.query(giveWaySql));
     const before = await rangesOf(home);
     const chosen = chooseRanges(before, await shardsOf(home), change, await keyTypesOf(home));
@@ -56,5 +56,6 @@ export function reshardMover(spec: unknown, surroundings: Surroundings): Mover {
       .filter(({ place }) => place.kind === "sharded")
       .map(({ place, ...table }) => ({ ...table, old: place, new: place }));
     return { tables, ranges: { old: before, new: chosen.ranges }, ...(givesWay && { givesWay }) };
-  });
+  };
+  return shardMover(surroundings, database, planner, { needsShards: true, givesWay: givesWay === true });
 }

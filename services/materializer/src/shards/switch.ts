@@ -11,7 +11,7 @@ import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
 import { clockOf, commitOverShards, finish } from "./commit.ts";
-import { checkNoneEnded } from "./giving-way.ts";
+import { noteOldSideNeeds } from "./giving-way.ts";
 import { changesRanges, isPlain, type PlannedMove, shadowOf, sides } from "./move.ts";
 import { pauseGateways } from "./pause.ts";
 import { lockPlainTables } from "./plain.ts";
@@ -111,6 +111,7 @@ export async function decideSwitch(
   sessions: readonly pg.Client[],
   move: PlannedMove,
   to: Side,
+  { hasRestorePoint }: SwitchOptions,
   turn: Turn,
 ): Promise<void> {
   const home = sessions[0] as pg.Client;
@@ -128,7 +129,10 @@ export async function decideSwitch(
     await home.query("commit");
     return;
   }
-  await checkNoneEnded(sessions, move);
+  if (move.givesWay) {
+    const needs = { sidesDiffer: false, lacksRestorePoint: to === "new" && hasRestorePoint !== true };
+    await Promise.all(sessions.map((session) => noteOldSideNeeds(session, move.id, needs)));
+  }
   await shareAwaitedParents(sessions);
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
   // Each definition has been checked against the places that a reshard keeps.

@@ -7,6 +7,7 @@
 import { sleep } from "@quorate/common";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import type pg from "pg";
+import type { Turn } from "../mover.ts";
 import { scoped } from "../server.ts";
 import { Brake } from "./brake.ts";
 import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
@@ -164,18 +165,17 @@ export class Copier {
   }
 
   /** `addKeys` comes before any change is applied to copied rows. */
-  async run(
-    signal: AbortSignal,
-    doing: (text: string) => void,
-    addKeys: () => Promise<unknown>,
-  ): Promise<void> {
+  async run(signal: AbortSignal, doing: Turn["doing"], addKeys: () => Promise<unknown>): Promise<void> {
     for (;;) {
       await (this.#stream.lanes.some(({ ledger }) => ledger.copied.size > 0) && addKeys());
       if (isCopied(this.#stream)) {
         return;
       }
       await scoped(signal, async (signal) => {
-        doing(`taking a snapshot of ${this.#stream.plan.source.name}, which waits for its open transactions`);
+        doing(
+          `taking a snapshot of ${this.#stream.plan.source.name}, which waits for its open transactions`,
+          "waiting",
+        );
         const { readers } = await followToSnapshot(this.#stream, this.#limits.sessions, signal);
         const goesOn = await this.#beginRound(signal);
         this.#jobs = [...(await tablesOf(this.#stream))]

@@ -134,7 +134,7 @@ export class Streams {
   async #createSlot({ source, name, plan }: Stream): Promise<void> {
     const { signal, doing } = this.#options.turn;
     if (typeof (await slotStart(source, name)) === "string") {
-      doing(`making a slot on ${plan.source.name}, which waits for its open transactions`);
+      doing(`making a slot on ${plan.source.name}, which waits for its open transactions`, "waiting");
       await dropSlot(source, name, signal);
       await createSlot(source, name);
       await spreadSlot(plan.source, source, name, { maxMs: firstSpreadMs, signal });
@@ -144,7 +144,7 @@ export class Streams {
   /** Without this slot there would be no way back. */
   async #spreadSlot({ source, name, plan }: Stream): Promise<void> {
     const { signal, doing } = this.#options.turn;
-    doing(`waiting for the followers of ${plan.source.name} to copy a slot`);
+    doing(`waiting for the followers of ${plan.source.name} to copy a slot`, "waiting");
     if (!(await spreadSlot(plan.source, source, name, { maxMs: maxSpreadMs, signal }))) {
       throw materializerErrors.error(
         "slot_not_copied",
@@ -243,7 +243,7 @@ export class Streams {
   compare(): Promise<Comparison> {
     const { signal, doing } = this.#options.turn;
     return scoped(signal, async (signal) => {
-      doing("taking snapshots to compare, which waits for open transactions");
+      doing("taking snapshots to compare, which waits for open transactions", "waiting");
       await this.drain();
       const pairings = await takePairings(this.#streams, signal);
       this.follow();

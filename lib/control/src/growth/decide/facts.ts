@@ -23,7 +23,8 @@ export type ShardFacts = {
   readonly parts: readonly Part[];
   /** What its fullest node may still use. */
   readonly freeBytes: number;
-  readonly backups: "off" | "none yet" | "some";
+  /** "unread": no node has read the repository since it started. */
+  readonly backups: "off" | "unread" | "none yet" | "some";
   /** It is home, or somebody has placed schemas or tables there. Such a shard is never taken as a spare. */
   readonly isReserved: boolean;
 };
@@ -39,12 +40,17 @@ export type WorkflowFacts = {
   /** The old side serves again after a switch. */
   readonly isReversed: boolean;
   /** The last order that anybody has given. */
-  readonly order: { readonly kind: string; readonly atMs: number; readonly isAnswered: boolean } | null;
+  readonly order: {
+    readonly kind: string;
+    readonly atMs: number;
+    readonly isAnswered: boolean;
+    readonly isDone: boolean;
+  } | null;
 };
 
 export type Facts = {
   readonly nowMs: number;
-  /** Those that have been added completely. */
+  /** Those that have been added completely. None is asked while a workflow runs and awaits no order. */
   readonly shards: readonly ShardFacts[];
   readonly hasUnfinishedShard: boolean;
   /** Who adds a shard. */
@@ -61,14 +67,19 @@ export type Action =
   /** `database` is to be checked first, so that no shard is added in vain. Without one, the last shard is to be finished. */
   | { readonly kind: "add shard"; readonly database?: string }
   | ({ readonly kind: "start" } & Step)
-  | { readonly kind: "switch" | "complete" };
+  | { readonly kind: "switch" | "compare" | "complete" };
 
 /** The memory is stored before the action is carried out. */
 export type Decision = {
   readonly report: GrowthReport;
   readonly memory: GrowthMemory;
   readonly action?: Action | undefined;
+  /** Nothing is expected to happen until somebody acts or uses the database, so the cluster may be suspended. */
+  readonly mayRest: boolean;
 };
 
 export const isUnderWay = (workflow: WorkflowFacts | undefined): boolean =>
   workflow !== undefined && workflow.state !== "complete" && workflow.state !== "cancelled";
+
+export const awaitsOrder = ({ state, compared, order }: WorkflowFacts): boolean =>
+  (state === "following" || state === "switched") && compared !== null && order?.isAnswered !== false;

@@ -3,6 +3,7 @@ import { formatDuration } from "@quorate/common";
 import type { GrowthMemory, GrowthReport, GrowthSettings } from "@quorate/config/internal/growth.ts";
 import {
   type Action,
+  awaitsOrder,
   type Decision,
   type Facts,
   isUnderWay,
@@ -23,6 +24,7 @@ type Plan = GrowthReport & {
   /** The next step should happen now. If that stays so for long, a person must look. */
   readonly isDue?: boolean;
   readonly wantedShards?: number;
+  readonly mayRest?: boolean;
 };
 
 const attention = (text: string): Plan => ({ state: "attention", text });
@@ -60,11 +62,16 @@ function continueWorkflow(workflow: WorkflowFacts, facts: Facts, settings: Growt
   if (workflow.isWaiting) {
     return due(`${is}, and is waiting: see ${show}`);
   }
-  if ((state !== "following" && state !== "switched") || compared === null || order?.isAnswered === false) {
+  if (!awaitsOrder(workflow)) {
     return { state: "working", text: is };
   }
+  // The first comparison may be hours old, and the old side is about to be deleted.
+  if (state === "switched" && !(order?.kind === "compare" && order.isDone)) {
+    return due(`${is}, and is compared once more`, { kind: "compare" });
+  }
   const bare = facts.shards.find(({ backups }) => backups !== "some");
-  const hindrance = facts.hindrance ?? (bare && `${bare.name} has no backup yet`);
+  const lack = bare?.backups === "unread" ? "has yet to read its list of backups" : "has no backup yet";
+  const hindrance = facts.hindrance ?? (bare && `${bare.name} ${lack}`);
   if (hindrance !== undefined) {
     return due(`${is}, and waits because ${hindrance}`);
   }
@@ -157,8 +164,8 @@ function planStep(all: readonly Use[], facts: Facts, settings: GrowthSettings, m
   const chosen = plans.find(({ isDue }) => isDue) ?? plans[0];
   const fullest = all[0] === undefined ? "" : `, and ${all[0].text}`;
   return chosen === undefined
-    ? { state: "idle", text: `no shard exceeds a limit${fullest}` }
-    : { ...chosen, ...blocked };
+    ? { state: "idle", text: `no shard exceeds a limit${fullest}`, mayRest: true }
+    : { ...chosen, ...blocked, mayRest: plans.every(({ state }) => state === "attention") };
 }
 
 /** After a workflow, each shard must exceed its limit anew. That is also the pause after a migration. */
@@ -179,14 +186,14 @@ function remember(all: readonly Use[], { workflow, nowMs }: Facts, before: Growt
 }
 
 function conclude(
-  { state, text, action, isDue, wantedShards }: Plan,
+  { state, text, action, isDue, wantedShards, mayRest }: Plan,
   memory: GrowthMemory,
   nowMs: number,
 ): Decision {
   const dueSinceMs = isDue === true ? (memory.dueSinceMs ?? nowMs) : undefined;
+  const isOverdue = nowMs - (dueSinceMs ?? nowMs) >= maxDueMs;
   const alarms = [
-    nowMs - (dueSinceMs ?? nowMs) >= maxDueMs &&
-      `There has been no progress for over ${formatDuration(maxDueMs)}`,
+    isOverdue && `There has been no progress for over ${formatDuration(maxDueMs)}`,
     memory.cancellations >= maxCancellations &&
       `Schema changes or commands have cancelled the last ${memory.cancellations} attempts. Pause migrations until one has finished`,
   ].filter((each) => each !== false);
@@ -194,13 +201,14 @@ function conclude(
     report: { state: alarms.length > 0 ? "attention" : state, text: `${[text, ...alarms].join(". ")}.` },
     memory: { ...memory, dueSinceMs, wantedShards },
     action,
+    mayRest: mayRest === true || isOverdue,
   };
 }
 
 export function nextGrowth(facts: Facts, settings: GrowthSettings, before: GrowthMemory): Decision {
   const { workflow, nowMs } = facts;
   if (workflow !== undefined && isUnderWay(workflow)) {
-    return conclude(continueWorkflow(workflow, facts, settings), before, nowMs);
+    return { ...conclude(continueWorkflow(workflow, facts, settings), before, nowMs), mayRest: false };
   }
   const all = facts.shards
     .map((shard) => useOf(shard, settings))
@@ -212,9 +220,6 @@ export function nextGrowth(facts: Facts, settings: GrowthSettings, before: Growt
 /** The decision when the facts couldn't be read. */
 export function withoutFacts(why: string, memory: GrowthMemory, nowMs: number): Decision {
   const { wantedShards } = memory;
-  return conclude(
-    { ...due(`the shards can't be measured: ${why}`), ...(wantedShards && { wantedShards }) },
-    memory,
-    nowMs,
-  );
+  const plan = { ...due(`the shards can't be measured: ${why}`), ...(wantedShards && { wantedShards }) };
+  return { ...conclude(plan, memory, nowMs), mayRest: false };
 }
