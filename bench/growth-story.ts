@@ -31,7 +31,12 @@ type Workflow = { id: string; state: string; pause_ms: number | null; problem: s
 class Observer {
   readonly workflows = new Map<string, Workflow & Period>();
   /** The rows written into each shadow table, by each run of a leader's Postgres. */
-  readonly #copied = new Map<string, number>();
+  readonly #copied = new Map<
+    string,
+    { readonly rows: number; readonly move: string; readonly isSource: boolean }
+  >();
+  /** The moves that have copied the rows that stay, too. */
+  readonly #wholeCopies = new Set<string>();
   readonly #sessions = new Map<string, pg.Client>();
   readonly #home: TestCluster;
   readonly #say: StoryOptions["say"];
@@ -41,8 +46,14 @@ class Observer {
     this.#say = say;
   }
 
-  get copiedRows(): number {
-    return [...this.#copied.values()].reduce((sum, rows) => sum + rows, 0);
+  /** The shadow of a carried table's source gets rows only from the switch on, for the way back. */
+  get written(): { readonly copiedRows: number; readonly wayBackRows: number } {
+    const all = [...this.#copied.values()];
+    const sum = (some: typeof all): number => some.reduce((total, { rows }) => total + rows, 0);
+    return {
+      copiedRows: sum(all),
+      wayBackRows: sum(all.filter(({ move, isSource }) => isSource && !this.#wholeCopies.has(move))),
+    };
   }
 
   get shards(): TestCluster[] {
@@ -77,8 +88,11 @@ class Observer {
 
   async watch(signal: AbortSignal): Promise<void> {
     const recordsSql = "select id, state, pause_ms, problem from quorate.workflow_records";
-    const shadowsSql = `select concat(pg_postmaster_start_time(), oid) as shadow, pg_stat_get_tuples_inserted(oid)::int as rows
-      from pg_class where relname ^@ 'shadow_' and relkind = 'r'`;
+    // Home's plan says what is carried, also if home has no shadow.
+    const shadowsSql = `select concat(pg_postmaster_start_time(), shadow::oid) as shadow, move,
+        coalesce(pg_stat_get_tuples_inserted(shadow), 0)::int as rows, places #>> '{old,rows}' <> 'false' as "isSource",
+        coalesce(plan->'carried', '[]') = '[]' as "isWhole"
+      from quorate.held join quorate.moves on id = move`;
     while (!signal.aborted) {
       for (const now of (await this.ask(this.#home, "postgres", recordsSql)) as Workflow[]) {
         const before = this.workflows.get(now.id);
@@ -91,8 +105,15 @@ class Observer {
         }
       }
       for (const shard of this.count(/ing$|switched/) > 0 ? this.shards : []) {
-        for (const { shadow, rows } of await this.ask(shard, "app", shadowsSql)) {
-          this.#copied.set(shadow, Math.max(rows, this.#copied.get(shadow) ?? 0));
+        for (const { shadow, rows, move, isSource, isWhole } of await this.ask(shard, "app", shadowsSql)) {
+          this.#copied.set(shadow, {
+            rows: Math.max(rows, this.#copied.get(shadow)?.rows ?? 0),
+            move,
+            isSource,
+          });
+          if (isWhole) {
+            this.#wholeCopies.add(move);
+          }
         }
       }
       await sleep(patience.intervalMs);
@@ -172,10 +193,14 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
   // The data grows in stages, so that the sizes at which shards are split don't depend on the machine's speed.
   const growTo = (limits: number) => load.growTo((limits * megabytes * 2 ** 20) / rowBytes);
 
+  const calmPeriod = async (): Promise<Period> => {
+    const [fromMs, rowsBefore] = [performance.now(), load.rows];
+    await until("requests without a split", () => load.rows >= rowsBefore + 600);
+    return { fromMs, toMs: performance.now() };
+  };
+
   await growTo(0.7);
-  const [fromMs, rowsBefore] = [performance.now(), load.rows];
-  await until("requests before the first split", () => load.rows >= rowsBefore + 600);
-  const calm = { fromMs, toMs: performance.now() };
+  const calm = await calmPeriod();
 
   await growTo(1.1);
   await until(
@@ -197,6 +222,8 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
   await trouble.killLeader(observer.shards.at(-1) as TestCluster);
   await untilCount(/^complete$/, 3);
   const rowsAtLastSplit = load.rows;
+  // All nodes share one host, so four shards are slower than one even without a split.
+  const calmAfter = await calmPeriod();
   await growTo(3.5);
   await trouble.migrate("on four shards");
 
@@ -212,19 +239,22 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
     ...(await load.audit()),
     rowsByShard,
     rowsAtLastSplit,
-    copiedRows: observer.copiedRows,
+    ...observer.written,
     cancelled: observer.count(/cancelled/),
     errors: [...trouble.errors, ...load.errorsOutside(trouble.kills)],
     errorsOfKills: load.errorsOutside([]).length - load.errorsOutside(trouble.kills).length,
     longestPauseMs: Math.max(...workflows.map(({ pause_ms }) => pause_ms ?? 0)),
     before,
     during,
+    duringEach: workflows.map((each) => load.latencies([each], disturbed)),
+    after: load.latencies([calmAfter], disturbed),
     status: await command(home, ["status"]),
   };
 }
 
 export function figuresOf(story: Awaited<ReturnType<typeof growthStory>>): string[] {
-  const { rows, copiedRows, before, during } = story;
+  const { rows, copiedRows, before, during, after } = story;
+  const sentRows = copiedRows - story.wayBackRows;
   return [
     `rows by shard: ${story.rowsByShard.join(", ")}`,
     `acknowledged rows lost: ${story.lost}; stored twice: ${story.duplicates}`,
@@ -232,7 +262,10 @@ export function figuresOf(story: Awaited<ReturnType<typeof growthStory>>): strin
     ...story.errors.slice(0, 10).map((error) => `  ${error}`),
     `splits cancelled by migrations: ${story.cancelled}`,
     `rows copied ÷ final rows: ${copiedRows} ÷ ${rows} = ${(copiedRows / rows).toFixed(2)} (${(copiedRows / story.rowsAtLastSplit).toFixed(2)} right after the last split)`,
+    `  without the rows that a source keeps for the way back: ${sentRows} ÷ ${rows} = ${(sentRows / rows).toFixed(2)} (${(sentRows / story.rowsAtLastSplit).toFixed(2)} right after the last split)`,
     `longest pause of a switch: ${story.longestPauseMs} ms; slowest request during a split: ${during.maxMs.toFixed(0)} ms`,
     `p99 during a split ÷ before: ${during.p99Ms.toFixed(1)} ms ÷ ${before.p99Ms.toFixed(1)} ms = ${(during.p99Ms / before.p99Ms).toFixed(2)} (${during.count} and ${before.count} requests)`,
+    `  p99 during each workflow: ${story.duringEach.map(({ p99Ms }) => p99Ms.toFixed(1)).join(", ")} ms`,
+    `  p99 during a split ÷ on four shards without one: ${during.p99Ms.toFixed(1)} ms ÷ ${after.p99Ms.toFixed(1)} ms = ${(during.p99Ms / after.p99Ms).toFixed(2)}`,
   ];
 }
