@@ -274,7 +274,9 @@ export const longSuites: readonly FileSuite[] = [
     needs: [...bothMajors, "earlier-release"],
     requires: ["kubernetes"],
     isAlone: true,
-    files: ["tests/kubernetes/{suite,first-shard,backups,leadership,suspend,major-shards,incidents}.ts"],
+    files: [
+      "tests/kubernetes/{suite,first-shard,backups,leadership,suspend,growth,major-shards,incidents}.ts",
+    ],
     timeoutMinutes: 180,
   },
   {

@@ -3,7 +3,7 @@ import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";
 import t from "tap";
 import { install, Shop, small } from "./shop.ts";
 
-const lab = await startKubernetes();
+const lab = await startKubernetes({ machineCount: 1 });
 t.teardown(() => lab.stop());
 await install(lab);
 
