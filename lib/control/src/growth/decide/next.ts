@@ -143,7 +143,8 @@ function planRelief(
 function planStep(all: readonly Use[], facts: Facts, settings: GrowthSettings, memory: GrowthMemory): Plan {
   // An unfinished shard blocks other commands, so it is finished even if it is no longer needed.
   if (facts.shards.length < (memory.wantedShards ?? 0) && facts.hasUnfinishedShard) {
-    return supplyShard("the next step needs a new shard", facts);
+    const why = all[0] === undefined ? "" : `${all[0].text}, and `;
+    return supplyShard(`${why}the next step needs a new shard`, facts);
   }
   const over = all.filter(({ ratio }) => ratio > 1);
   const forMs = 1_000 * settings.forSeconds;
