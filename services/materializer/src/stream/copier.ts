@@ -7,7 +7,6 @@
 import { sleep } from "@quorate/common";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import type pg from "pg";
-import type { Turn } from "../mover.ts";
 import { scoped } from "../server.ts";
 import { Brake } from "./brake.ts";
 import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
@@ -165,7 +164,11 @@ export class Copier {
   }
 
   /** `addKeys` comes before any change is applied to copied rows. */
-  async run(signal: AbortSignal, doing: Turn["doing"], addKeys: () => Promise<unknown>): Promise<void> {
+  async run(
+    signal: AbortSignal,
+    doing: (text: string, kind?: "waiting") => void,
+    addKeys: () => Promise<unknown>,
+  ): Promise<void> {
     for (;;) {
       await (this.#stream.lanes.some(({ ledger }) => ledger.copied.size > 0) && addKeys());
       if (isCopied(this.#stream)) {
