@@ -5,6 +5,7 @@
  *
  *	statements.c	Which statements change the definitions that all shards share.
  *	definitions.c	Keep the definitions of all shards the same.
+ *	declarations.c	The SQL functions that change the map, such as quorate.shard_table().
  *	touched.c		Collect the objects that a DDL statement may have changed, so that only those are checked.
  *	nested.c		Definitions that a DO block or a function makes.
  *	blocks.c		A DO block that changes definitions, and also uses rows.
@@ -53,11 +54,15 @@ extern bool shard_restarts_identity;
 extern bool shard_truncates_nested;
 extern void shard_note_created(Oid catalog, Oid object);
 extern void shard_check_function_in_definition(Oid function);
+extern void shard_run_declaration(const char *sql, Oid catalog, Oid object, NullableDatum *argument);
 extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 							  const char *text, bool readOnlyTree,
 							  ProcessUtilityContext context, ParamListInfo params,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
+
+/* declarations.c */
+extern bool shard_has_postponed_foreign_keys(void);
 
 /* touched.c */
 extern void shard_begin_touching(void);

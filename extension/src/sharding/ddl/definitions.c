@@ -30,8 +30,6 @@
 #include "catalog/objectaddress.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_inherits.h"
-#include "catalog/pg_namespace.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/extension.h"
 #include "commands/prepare.h"
@@ -39,12 +37,10 @@
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
-#include "storage/lmgr.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
-#include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -63,17 +59,6 @@
 #include "sharding/unique/unique.h"
 #include "workflows/give_way.h"
 #include "workflows/workflows.h"
-
-PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
-PG_FUNCTION_INFO_V1(quorate_sql_shard_table_nullable);
-PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
-PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
-PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
-PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
-PG_FUNCTION_INFO_V1(quorate_sql_order_sequence);
-PG_FUNCTION_INFO_V1(quorate_sql_note_indexes);
-PG_FUNCTION_INFO_V1(quorate_sql_retire_index);
-PG_FUNCTION_INFO_V1(quorate_sql_postpone_foreign_keys);
 
 /* The arguments of ProcessUtility(), and whom to pass them to */
 typedef struct Utility
@@ -106,9 +91,6 @@ static Definition *definition = NULL;
 
 /* Also counts those that a statement about temporary objects hides. */
 static int	definitions_running = 0;
-
-/* The transaction whose foreign keys are checked only when it ends */
-static bool keys_unchecked = false;
 
 static bool in_explain = false;
 
@@ -445,10 +427,24 @@ check_definitions(List *created, bool may_place)
 		if (object->classId == RelationRelationId)
 			relations = lappend_oid(relations, object->objectId);
 	}
-	shard_check_touched(relations, !keys_unchecked, may_place);
+	shard_check_touched(relations, !shard_has_postponed_foreign_keys(), may_place);
 	foreach_oid(relation, relations)
 		shard_check_built(relation);
 	shard_report_relocation();
+}
+
+/* Steps 2 and 4 for a function of declarations.c.  Its SQL gets the object and the argument as parameters. */
+void
+shard_run_declaration(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
+{
+	Oid			types[2] = {OIDOID, TEXTOID};
+	Datum		values[2] = {ObjectIdGetDatum(object), argument ? argument->value : (Datum) 0};
+
+	if (definitions_running == 0)
+		shard_begin_touching();
+	shard_touch_object(catalog, object);
+	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
+	check_definitions(NIL, false);
 }
 
 static void
@@ -844,158 +840,4 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 		shard_raise_caught_refusal();
 		shard_send_errands(text);
 	}
-}
-
-static void
-check_keys_at_end(XactEvent event, void *arg)
-{
-	if (keys_unchecked && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE) &&
-		is_shard())
-		shard_check_foreign_keys();
-	keys_unchecked = false;
-}
-
-static void
-postpone_foreign_keys(void)
-{
-	static bool listens = false;
-
-	if (!listens)
-		RegisterXactCallback(check_keys_at_end, NULL);
-	listens = true;
-	keys_unchecked = true;
-}
-
-Datum
-quorate_sql_postpone_foreign_keys(PG_FUNCTION_ARGS)
-{
-	postpone_foreign_keys();
-	PG_RETURN_VOID();
-}
-
-/*
- * A function that changes the map, for the owner of an object.  Tables that
- * refer to each other are declared one after the other, so foreign keys can be
- * checked only at the end of the transaction.
- */
-static Datum
-declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
-{
-	Oid			types[2] = {OIDOID, TEXTOID};
-	Datum		values[2] = {ObjectIdGetDatum(object), argument ? argument->value : (Datum) 0};
-	ObjectAddress address = {catalog, object, 0};
-
-	shard_require_shard();
-	shard_require_everywhere("change the map");
-	shard_refuse_in_same_call("change the map");
-	if (definition == NULL && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))
-		refuse("changing the map in this statement", "Call the function in a SELECT of its own.");
-	shard_raise_schema_version();
-	if (!object_ownercheck(catalog, object, GetUserId()))
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("must be owner of %s", getObjectDescription(&address, false))));
-
-	postpone_foreign_keys();
-	shard_allow_relocation(definition == NULL && catalog == RelationRelationId ? RELOCATES_ANY : RELOCATES_NONE);
-	if (definitions_running == 0)
-		shard_begin_touching();
-	shard_touch_object(catalog, object);
-	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
-	check_definitions(NIL, false);
-	PG_RETURN_VOID();
-}
-
-Datum
-quorate_sql_shard_table(PG_FUNCTION_ARGS)
-{
-	return declare("SELECT quorate.set_kind($1, 'sharded', $2)",
-				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
-}
-
-Datum
-quorate_sql_shard_table_nullable(PG_FUNCTION_ARGS)
-{
-	return declare("SELECT quorate.set_kind($1, 'sharded', $2, true)",
-				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
-}
-
-Datum
-quorate_sql_reference_table(PG_FUNCTION_ARGS)
-{
-	return declare("SELECT quorate.set_kind($1, 'reference', $2)",
-				   RelationRelationId, PG_GETARG_OID(0), NULL);
-}
-
-Datum
-quorate_sql_shard_function(PG_FUNCTION_ARGS)
-{
-	if (PG_ARGISNULL(0))
-		PG_RETURN_NULL();
-	/* Before version 1.2 of the extension's SQL, no declaration is checked. */
-	return declare(is_shard() && get_attnum(get_relname_relid("functions", this_shard.schema), "compared_id") != InvalidAttrNumber ?
-				   "SELECT quorate.set_argument($1, $2); SELECT quorate.check_argument($1)" : "SELECT quorate.set_argument($1, $2)",
-				   ProcedureRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
-}
-
-Datum
-quorate_sql_unshard_function(PG_FUNCTION_ARGS)
-{
-	return declare("DELETE FROM quorate.functions WHERE function = $1",
-				   ProcedureRelationId, PG_GETARG_OID(0), NULL);
-}
-
-/* (table): the map learns of an index that was built concurrently. */
-Datum
-quorate_sql_note_indexes(PG_FUNCTION_ARGS)
-{
-	return declare("SELECT", RelationRelationId, PG_GETARG_OID(0), NULL);
-}
-
-/* (index): the first step of DROP INDEX CONCURRENTLY, with a new map.  The index still refuses duplicates. */
-Datum
-quorate_sql_retire_index(PG_FUNCTION_ARGS)
-{
-	Oid			index = PG_GETARG_OID(0);
-	Oid			table = IndexGetRelation(index, true);
-
-	shard_require_shard();
-	shard_require_everywhere("change the map");
-	shard_raise_schema_version();
-	if (!OidIsValid(table) || !object_ownercheck(RelationRelationId, table, GetUserId()))
-		PG_RETURN_VOID();
-	LockRelationOid(table, ShareUpdateExclusiveLock);
-	if (shard_is_id_index(index))
-	{
-		index_set_state_flags(index, INDEX_DROP_CLEAR_VALID);
-		CacheInvalidateRelcacheByRelid(table);
-		CommandCounterIncrement();
-	}
-	return declare("SELECT", RelationRelationId, table, NULL);
-}
-
-/* "is_automatic": a row needs it.  Open transactions must notice that the table's ids have changed. */
-Datum
-shard_declare_far(Oid table, Datum name, bool is_automatic)
-{
-	(void) declare(is_automatic ? "SELECT quorate.set_far_for_row($1, $2)" : "SELECT quorate.set_far($1, $2)",
-				   RelationRelationId, table, &(NullableDatum) {name});
-	CacheInvalidateRelcacheByRelid(table);
-	PG_RETURN_VOID();
-}
-
-/* (sequence, ordered) */
-Datum
-quorate_sql_order_sequence(PG_FUNCTION_ARGS)
-{
-	return declare(PG_GETARG_BOOL(1) ? "SELECT quorate.set_ordered($1, true)" : "SELECT quorate.set_ordered($1, false)",
-				   RelationRelationId, PG_GETARG_OID(0), NULL);
-}
-
-Datum
-quorate_sql_place_schema(PG_FUNCTION_ARGS)
-{
-	return declare("SELECT quorate.set_place($1, $2)", NamespaceRelationId,
-				   get_namespace_oid(text_to_cstring(PG_GETARG_TEXT_PP(0)), false),
-				   &fcinfo->args[1]);
 }

@@ -98,7 +98,7 @@ extern void shard_install_far_queue(void);
 extern void shard_end_far_action(QueryDesc *query);
 
 /* In other folders */
-extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/definitions.c */
+extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/declarations.c */
 extern void shard_queue_parted_rows(void);	/* shipping/parted.c */
 extern void shard_await_prepared_parts(void);	/* transaction/snapshots.c */
 
