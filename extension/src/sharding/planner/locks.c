@@ -190,12 +190,16 @@ static Node *
 optional_parts_of(Node *node)
 {
 	CaseExpr   *choice = (CaseExpr *) node;
+	List	   *parts = NIL;
 
 	if (IsA(node, CoalesceExpr))
 		return (Node *) list_copy_tail(((CoalesceExpr *) node)->args, 1);
-	if (IsA(node, CaseExpr))
-		return (Node *) list_make3(linitial_node(CaseWhen, choice->args)->result, list_copy_tail(choice->args, 1), choice->defresult);
-	return NULL;
+	if (!IsA(node, CaseExpr))
+		return NULL;
+	/* PostgreSQL's walker knows a CaseWhen only as a part of its CASE. */
+	foreach_node(CaseWhen, branch, choice->args)
+		parts = lappend(lappend(parts, branch->expr), branch->result);
+	return (Node *) lappend(list_delete_first(parts), choice->defresult);
 }
 
 /* The context: the queries around the node, the innermost first */
