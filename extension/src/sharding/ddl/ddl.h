@@ -100,6 +100,7 @@ extern void shard_allow_relocation(Relocating which);
 extern bool shard_may_relocate(void);
 extern bool shard_claim_rows(Oid relation);
 extern void shard_claim_copies(Oid relation);
+extern bool shard_claim_new_keys(Relation table, bool must_leave);
 extern void shard_check_rows_arrived(Oid table);
 extern void shard_report_relocation(void);
 extern void shard_follow_relocation_order(StringInfo order);

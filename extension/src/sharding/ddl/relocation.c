@@ -86,6 +86,7 @@ typedef struct ParentSearch
 
 /* In TopTransactionContext */
 static List *claims = NIL;
+static List *rekeyed = NIL;		/* the tables whose keys ALTER TABLE may have changed */
 
 static Relocating relocating = RELOCATES_NONE;
 
@@ -154,7 +155,7 @@ watch_transaction(XactEvent event, void *arg)
 			elog(ERROR, "a gateway has not finished moving the rows of table %u", moving.table);
 		shard_check_rows_arrived(InvalidOid);
 	}
-	claims = NIL;
+	claims = rekeyed = NIL;
 	moving.table = InvalidOid;
 }
 
@@ -274,6 +275,35 @@ shard_claim_copies(Oid relation)
 		add_claim(member)->has_own_values = true;
 }
 
+/* A foreign key leads to this table, or from it to a sharded one. */
+static bool
+is_linked(Relation table)
+{
+	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
+	{
+		if (shard_rows_of(key->confrelid).kind == ROWS_SHARDED)
+			return true;
+	}
+	return heap_truncate_find_FKs(list_make1_oid(RelationGetRelid(table))) != NIL;
+}
+
+/* ALTER TABLE has changed the type of the key.  Returns false if rows must leave this shard, but can't. */
+bool
+shard_claim_new_keys(Relation table, bool must_leave)
+{
+	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
+
+	listen_to_transactions();
+	rekeyed = list_append_unique_oid(rekeyed, RelationGetRelid(table));
+	MemoryContextSwitchTo(old);
+	if (!must_leave)
+		return true;
+	if (relocating == RELOCATES_NONE || is_linked(table))
+		return false;
+	add_claim(RelationGetRelid(table))->has_own_values = true;
+	return true;
+}
+
 /* After each definition */
 void
 shard_report_relocation(void)
@@ -377,7 +407,6 @@ write_rows(Relation table, BufFile *file)
 	UnregisterSnapshot(snapshot);
 }
 
-/* As CLUSTER does, it doesn't check unique values, because the rows are the same as before. */
 static void
 build_indexes(Oid table, int flags)
 {
@@ -434,8 +463,8 @@ begin_table(Relation table)
 	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
 
 	CheckTableNotInUse(table, "move the rows of");
-	/* Another shard has found rows without a parent in the wrong place. */
-	if (claim == NULL && shard_guards_nulls(table))
+	/* Another shard has found rows in the wrong place, which have no parent or a new key. */
+	if (claim == NULL && (shard_guards_nulls(table) || list_member_oid(rekeyed, RelationGetRelid(table))))
 		claim = add_claim(RelationGetRelid(table));
 	if (changes_shards)
 		check_feeds(table);
@@ -573,7 +602,8 @@ end_table(void)
 
 	BufFileClose(moving.file);
 	moving.table = InvalidOid;
-	build_indexes(table, 0);
+	/* As in CLUSTER, unique values need no check, unless rows with new keys meet here. */
+	build_indexes(table, list_member_oid(rekeyed, table) ? REINDEX_REL_CHECK_CONSTRAINTS : 0);
 	shard_note_whole_copy(table);
 	shard_run_own("UPDATE quorate.tables SET moved_by = $2 WHERE relation = $1 AND kind <> 'single'", 2, (Oid[]) {REGCLASSOID, XID8OID},
 				  (Datum[]) {ObjectIdGetDatum(table), FullTransactionIdGetDatum(GetTopFullTransactionId())}, NULL);

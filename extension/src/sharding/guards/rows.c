@@ -33,6 +33,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 
@@ -203,28 +204,23 @@ shard_lift_guards(AlterTableStmt *alter)
 	return tables;
 }
 
-static void
-check_rows(Relation table, AttrNumber key)
+static bool
+has_misplaced_rows(Relation table, AttrNumber key)
 {
+	bool		found = false;
 	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
 	TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
 	TupleTableSlot *row = table_slot_create(table, NULL);
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate key", ALLOCSET_SMALL_SIZES);
 
-	while (table_scan_getnextslot(scan, ForwardScanDirection, row))
+	while (!found && table_scan_getnextslot(scan, ForwardScanDirection, row))
 	{
 		MemoryContext old = MemoryContextSwitchTo(memory);
 		bool		is_null;
 		Datum		value = slot_getattr(row, key, &is_null);
 
 		if (is_null ? !shard_has_null_key() : !shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), key - 1)->atttypid))
-			ereport(ERROR,
-					(errcode(ERRCODE_CHECK_VIOLATION),
-					 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",
-							RelationGetRelationName(table)),
-					 errdetail("Its new key belongs to another shard."),
-					 errtableconstraint(table, "quorate_here"),
-					 shard_note_refusal()));
+			found = true;
 		MemoryContextSwitchTo(old);
 		MemoryContextReset(memory);
 		CHECK_FOR_INTERRUPTS();
@@ -233,6 +229,7 @@ check_rows(Relation table, AttrNumber key)
 	ExecDropSingleTupleTableSlot(row);
 	table_endscan(scan);
 	UnregisterSnapshot(snapshot);
+	return found;
 }
 
 /* After that ALTER TABLE, which may have computed other keys. */
@@ -253,7 +250,15 @@ shard_restore_guards(List *tables)
 		{
 			if (condition_of(&table->trigdesc->triggers[i]) == NIL)
 				continue;
-			check_rows(table, shard_rows_of(id).key);
+			if (!shard_claim_new_keys(table, has_misplaced_rows(table, shard_rows_of(id).key)))
+				ereport(ERROR,
+						(errcode(ERRCODE_CHECK_VIOLATION),
+						 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",
+								RelationGetRelationName(table)),
+						 errdetail("Its new key belongs to another shard."),
+						 errhint("Use a gateway, and drop the foreign keys between this table and sharded ones for the change."),
+						 errtableconstraint(table, "quorate_here"),
+						 shard_note_refusal()));
 			break;
 		}
 		table_close(table, NoLock);
