@@ -298,7 +298,7 @@ describe_call(StringInfo json, Call *call)
 	has_reports = describe_steps(json);
 	appendStringInfo(json, "],\"effect\":\"%s\",\"isOfNumberedRow\":%s,\"needsIdleShards\":%s,\"isOptional\":%s,\"hasCommitted\":%s}",
 					 effects[call->effect], shard_writes_numbered_rows() ? "true" : "false",
-					 call->effect == EFFECT_DEFINES || written->count > MAX_WRITTEN_TABLES ? "true" : "false",
+					 call->needs_idle_shards || call->effect == EFFECT_DEFINES || written->count > MAX_WRITTEN_TABLES ? "true" : "false",
 					 call->is_optional ? "true" : "false", quorate_request_has_committed() ? "true" : "false");
 	return has_reports;
 }

@@ -243,7 +243,7 @@ pack_group(Departure *departure, Relation table, RowGroup group, const ChangedRo
 		return;
 	/* A publication without a replica identity would get a delete that names no row. */
 	CheckCmdReplicaIdentity(table, CMD_DELETE);
-	write_section(is_here(group.shard) ? &departure->local : shard_shipment_for(group.shard), table, group.rows, changed);
+	write_section(is_here(group.shard) ? &departure->local : shard_shipment_for(group.shard, table), table, group.rows, changed);
 	foreach_ptr(Referrer, referrer, shard_referrers_of(table))
 	{
 		Relation	child = table_open(referrer->table, RowExclusiveLock);

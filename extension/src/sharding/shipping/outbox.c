@@ -30,6 +30,7 @@
 #include "tcop/pquery.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -46,12 +47,16 @@
 #define MAX_SHIPMENT_MB		256
 #define PARCEL_BYTES		(3 * 1024 * 1024)
 
+/* How much all shards together may leave to the end of a statement by choice.  The gateway holds it. */
+#define WAITING_BYTES		(16 * 1024 * 1024)
+
 #define PARENTS_AT_ONCE		10000
 
 typedef struct Shipment
 {
 	const char *shard;
 	StringInfoData bytes;
+	bool		may_take_old_keys;	/* of rows that the statement has yet to update there */
 } Shipment;
 
 typedef struct Outbox
@@ -250,8 +255,28 @@ own_outbox(void)
 	return innermost;
 }
 
+/*
+ * A deferrable unique key allows "SET id = id + 1", so such rows should arrive when all
+ * shards have run the statement.  But a user's AFTER trigger must find them at once.
+ */
+static bool
+may_shift_keys(Relation table)
+{
+	bool		is_deferrable = false;
+
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+
+		if (!trigger->tgisinternal && TRIGGER_FOR_AFTER(trigger->tgtype))
+			return false;
+		is_deferrable |= trigger->tgfoid == F_UNIQUE_KEY_RECHECK;
+	}
+	return is_deferrable;
+}
+
 StringInfo
-shard_shipment_for(const char *shard)
+shard_shipment_for(const char *shard, Relation table)
 {
 	Outbox	   *outbox = own_outbox();
 	MemoryContext old;
@@ -265,6 +290,7 @@ shard_shipment_for(const char *shard)
 	old = MemoryContextSwitchTo(outbox->memory);
 	shipment = palloc_object(Shipment);
 	shipment->shard = pstrdup(shard);
+	shipment->may_take_old_keys = may_shift_keys(table);
 	initStringInfo(&shipment->bytes);
 	outbox->shipments = lappend(outbox->shipments, shipment);
 	MemoryContextSwitchTo(old);
@@ -317,6 +343,8 @@ send_parcel(Shipment *shipment, int offset, const char *deleted_at)
 	shard_add_field(&parcel, deleted_at);
 	shard_add_field(&parcel, base64);
 	call.text = psprintf("SET LOCAL quorate.stamp = %s; SET LOCAL quorate.stamp = ''", quote_literal_cstr(psprintf("relay %s", parcel.data)));
+	call.needs_idle_shards = shipment->may_take_old_keys &&
+		shipment->bytes.len <= WAITING_BYTES / list_length(read_starts()) / list_length(read_starts());
 	if (shard_may_call() && shard_call(&call))
 		return;
 	namestrcpy(&place, shipment->shard);

@@ -108,7 +108,7 @@ extern List *shard_take_children(Relation parent, List *parents, Relation child,
 extern void shard_note_shipped_rows(void);
 extern char *shard_of_hash(int64 hash);
 extern List *shard_find_parents_elsewhere(Relation child, List *values);
-extern StringInfo shard_shipment_for(const char *shard);
+extern StringInfo shard_shipment_for(const char *shard, Relation table);
 extern void shard_check_shipment_size(StringInfo shipment);
 extern void shard_add_linked_rows(List *rows);
 extern void shard_send_outbox(void);
