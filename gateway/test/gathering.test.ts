@@ -481,7 +481,7 @@ test("statements over several shards", async (t) => {
     for (const sql of [
       "select from (select id from orders order by id for update) s limit 1",
       "create temp table if not exists gone as with d as (delete from orders returning id) table d",
-      "delete from orders where ctid in (select ctid from orders order by id limit 1)",
+      "delete from orders where ctid not in (select ctid from orders order by id limit 1)",
       "delete from orders o where id in (select id from orders where part = o.part order by random() limit 1)",
       "delete from orders using unnest(array[random()]) r where weight < r",
       "merge into archive a using orders o on a.id = o.id when not matched then insert values (o.customer, o.id)",

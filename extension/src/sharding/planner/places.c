@@ -333,6 +333,17 @@ is_random(Oid function)
 		strncmp(name, "random", 6) == 0 || strncmp(name, "uuidv", 5) == 0;
 }
 
+/*
+ * A value travels without its compression, so these must run where it is stored.  Earlier
+ * releases leave them to the rest, so this waits for version 1.2 of the extension's SQL.
+ */
+bool
+shard_describes_storage(Oid function)
+{
+	return (function == F_PG_COLUMN_SIZE || function == F_PG_COLUMN_COMPRESSION || function == F_PG_COLUMN_TOAST_CHUNK_ID) &&
+		shard_has_substitute(F_TXID_CURRENT);
+}
+
 /* A stable function of a user may read a table that only home has. */
 static bool
 needs_the_rest(Oid function, void *context)
@@ -341,7 +352,8 @@ needs_the_rest(Oid function, void *context)
 	char		volatility = func_volatile(function);
 	char	   *name;
 
-	if (volatility == PROVOLATILE_IMMUTABLE || level->is_policy || (level->allows_own_id && shard_is_id_function(function)))
+	if (volatility == PROVOLATILE_IMMUTABLE || level->is_policy || shard_describes_storage(function) ||
+		(level->allows_own_id && shard_is_id_function(function)))
 		return false;
 	if (function >= FirstNormalObjectId)
 		return !level->is_locking || volatility == PROVOLATILE_VOLATILE;
@@ -396,7 +408,7 @@ find_obstacle(Node *node, Level *level)
 	switch (nodeTag(node))
 	{
 		case T_Var:
-			return is_out_of_reach(level, (Var *) node);
+			return is_out_of_reach(level, (Var *) node) || (((Var *) node)->varattno == TableOidAttributeNumber && !level->is_policy);
 		case T_Query:
 			return place_of_query(level, (Query *) node).share != SHARE_ALL;
 		case T_Const:
@@ -426,6 +438,7 @@ find_obstacle(Node *node, Level *level)
 			}
 			break;
 		case T_CurrentOfExpr:
+		case T_MergeSupportFunc:
 		case T_NextValueExpr:
 			return true;
 		default:

@@ -7,6 +7,7 @@
  *	split.c				Cut a query into pieces that each shard answers by itself, and the rest.
  *	rounds.c			Plan statements that need several rounds, because pieces use the results of other pieces.
  *	locks.c				Make a piece of each query that locks rows of a sharded table.
+ *	system_columns.c	Which uses of system columns work over several shards.
  *	partial.c			Partial aggregation: the shards compute partial results, and the rest combines them.
  *	query_text.c		Prepare a function's query for being sent to other shards as text.
  *	sequence_calls.c	Redirect the calls of sequence functions to ours.
@@ -134,6 +135,7 @@ extern List *shard_conjuncts(Node *condition);
 extern List *shard_implied_conditions(List *equalities, List *facts);
 extern Place shard_place_of_join(Level *level, List *members, List *conditions);
 extern Place shard_place_below_cut(Level *level, bool *is_cut);
+extern bool shard_describes_storage(Oid function);
 extern bool shard_can_call(Level *level, Oid function);
 extern bool shard_can_compute(Level *level, Node *expression);
 extern bool shard_can_filter(Level *level, Node *condition);
@@ -175,6 +177,9 @@ extern bool shard_has_sharded_locks(Node *node, void *context);
 extern void shard_prepare_locks(Query *statement);
 extern void shard_skip_changed_rows(Query *rest, List *pieces);
 extern void shard_split_locks(Splitter *splitter, Query *query);
+
+/* system_columns.c */
+extern void shard_prepare_system_columns(Query *statement);
 
 /* partial.c */
 extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);

@@ -118,51 +118,6 @@ remove_join_vars(Node *node, void *context)
 }
 
 /*
- * Tools copy a table in ranges of ctid, up to the number of its pages.  That number
- * is the sum over all shards, so each row is in exactly one of their ranges.
- */
-static bool
-bounds_ctid(Node *node, Query *query)
-{
-	OpExpr	   *bound = (OpExpr *) node;
-	Oid			function = IsA(node, OpExpr) ? get_opcode(bound->opno) : InvalidOid;
-
-	for (int side = 0; side < 2 && (function == F_TIDLT || function == F_TIDLE || function == F_TIDGT || function == F_TIDGE); side++)
-	{
-		Var		   *var = list_nth(bound->args, side);
-		Node	   *value = list_nth(bound->args, 1 - side);
-
-		if (IsA(var, Var) && var->varattno == SelfItemPointerAttributeNumber && var->varlevelsup == 0 &&
-			shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).kind == ROWS_SHARDED &&
-			!contain_var_clause(value) && !contain_subplans(value) && list_length(query->rtable) == 1)
-			return true;
-	}
-	return false;
-}
-
-/* Applications keep xmin to notice changes of a row.  The context: the queries around the node, the innermost first. */
-static bool
-uses_system_column(Node *node, List *queries)
-{
-	if (node == NULL || (list_length(queries) == 1 && bounds_ctid(node, linitial(queries))))
-		return false;
-	if (IsA(node, Var) && ((Var *) node)->varattno < 0 &&
-		((Var *) node)->varattno != MinTransactionIdAttributeNumber)
-	{
-		Query	   *query = list_nth(queries, ((Var *) node)->varlevelsup);
-		RangeTblEntry *entry = rt_fetch(((Var *) node)->varno, query->rtable);
-
-		/* An upsert tells by the xmax of its own row whether it has inserted that. */
-		if (((Var *) node)->varattno == MaxTransactionIdAttributeNumber && ((Var *) node)->varno == query->resultRelation)
-			return false;
-		return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind != ROWS_LOCAL;
-	}
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, uses_system_column, lcons(node, list_copy(queries)), 0);
-	return expression_tree_walker(node, uses_system_column, queries);
-}
-
-/*
  * Pieces
  */
 
@@ -596,7 +551,16 @@ find_bound(Node *node, Cutter *cutter)
 	return false;
 }
 
-/* Outer joins within a piece have made their nulls there, and the others make them in the rest. */
+static Expr *
+relabelled(Var *var, Oid type)
+{
+	return (Expr *) makeRelabelType((Expr *) var, type, -1, InvalidOid, COERCE_IMPLICIT_CAST);
+}
+
+/*
+ * Outer joins within a piece have made their nulls there, and the others make them in the rest.
+ * A tableoid travels as a regclass, see system_columns.c.
+ */
 static Node *
 use_staged_columns(Node *node, Cutter *cutter)
 {
@@ -611,19 +575,23 @@ use_staged_columns(Node *node, Cutter *cutter)
 		cutter->depth--;
 		return node;
 	}
+	if (IsA(node, FuncExpr) && shard_describes_storage(((FuncExpr *) node)->funcid))
+		var = linitial(((FuncExpr *) node)->args);
 	foreach_ptr(Cut, cut, cutter->cuts)
 	{
-		if (IsA(node, Var) && var->varlevelsup == cutter->depth && bms_is_member(var->varno, cut->replaced))
+		if (IsA(var, Var) && var->varlevelsup == cutter->depth && bms_is_member(var->varno, cut->replaced))
 		{
-			Var		   *inside = copyObject(var);
+			Expr	   *value = (Expr *) copyObject(node);
+			Var		   *inside = IsA(value, Var) ? (Var *) value : linitial(((FuncExpr *) value)->args);
+			bool		is_table_id = IsA(value, Var) && var->varattno == TableOidAttributeNumber;
 			Var		   *column;
 
 			inside->varlevelsup = 0;
 			inside->varnullingrels = bms_intersect(var->varnullingrels, cut->replaced);
-			column = shard_piece_column(cut->piece, cut->relation, (Expr *) inside);
+			column = shard_piece_column(cut->piece, cut->relation, is_table_id ? relabelled(inside, REGCLASSOID) : value);
 			column->varlevelsup = var->varlevelsup;
 			column->varnullingrels = bms_difference(var->varnullingrels, cut->replaced);
-			return (Node *) column;
+			return is_table_id ? (Node *) relabelled(column, OIDOID) : (Node *) column;
 		}
 	}
 	return expression_tree_mutator(node, use_staged_columns, cutter);
@@ -907,8 +875,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 
 	initStringInfo(&splitter.shape);
 	(void) remove_join_vars((Node *) query, NULL);
-	if (uses_system_column((Node *) query, NIL))
-		shard_cannot_split("a system column", "Each shard has its own values there. Name one key, or use the primary key.");
+	shard_prepare_system_columns(query);
 	(void) shard_check_versions(query, true);
 	shard_prepare_locks(query);
 	if (may_be_final && is_one_piece(&splitter, query, &is_cut) && !is_cut)

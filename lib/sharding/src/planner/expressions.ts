@@ -65,7 +65,7 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   } else if (judgesIds.test(own)) {
     needs.prefersHome(name);
   }
-  if (usesObjectIds.test(own) || describesServer.test(own)) {
+  if (usesObjectIds.test(own) || describesServer.test(own) || own === "tableoid") {
     needs.traits.add("object ids");
   }
   if (own === "set_config") {
@@ -73,6 +73,9 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
     // A view is read without a search path. The gateway doesn't see its call, so it wouldn't tell the other shards.
     const isOwn = /^(?!quorate)\w+\./i.test(setting) && scope.searchPath.length > 0;
     needs.traits.add(isOwn ? "sets own" : "sets");
+  }
+  if (names.at(-2) === "pg_temp") {
+    needs.traits.add("own code").add("varies"); // the map doesn't know it
   }
   readMapFunction(needs, names, scope.searchPath);
   // ctid(t) and (t).ctid are t.ctid.
@@ -107,8 +110,10 @@ function readName(needs: Needs, names: readonly string[], scope: Scope): void {
   const name = names.at(-1) ?? "";
   if (systemColumns.has(name)) {
     needs.traits.add("varies").add("of branch");
-    // Each copy has its own values. Writes begin at home, so a version must be that of home's copy.
-    if (name !== "tableoid" && mayBeOfCopy(scope, names)) {
+    if (name === "tableoid") {
+      needs.traits.add("object ids");
+    } else if (mayBeOfCopy(scope, names)) {
+      // Each copy has its own values. Writes begin at home, so a version must be that of home's copy.
       needs.prefersHome(`${name} of a reference table`);
     }
   } else if (names.length > 1) {

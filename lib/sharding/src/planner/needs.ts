@@ -88,7 +88,7 @@ export class Needs {
   readonly traits = new Set<Trait>();
   /** The references to ctid that are only compared with other ones. */
   readonly comparedCtids = new Set<unknown>();
-  /** Calls and columns whose values only the client gets. */
+  /** Calls and columns whose values only the client gets, or that do no harm for another reason (system-columns.ts). */
   readonly onlyShown = new Set<unknown>();
   /** How many tables have been read under FOR UPDATE that are sharded, and how many that need a place. */
   readonly tables = { locked: 0, placed: 0 };

@@ -17,6 +17,7 @@ import { readFrom, readItem, readRelation } from "./from.ts";
 import { type Item, itemOf, type Scope, type Shape, unknownShape, within } from "./names.ts";
 import { Needs, Refused } from "./needs.ts";
 import { outputsOf, readQuery, readWith, shapeOf } from "./queries.ts";
+import { ctidsOfBatch, returnedTableNames } from "./system-columns.ts";
 import { as, isStar, itemsOf, namesOf, walk } from "./tree.ts";
 import { allKnown, sourceOf } from "./values.ts";
 import { hasTriggerFor, readLayers, rulesFor, type Under, underView } from "./views.ts";
@@ -218,6 +219,9 @@ function readRewriting(needs: Needs, target: Target, command: WriteCommand, old:
 }
 
 function readReturning(needs: Needs, clause: ReturningClause | undefined, scope: Scope): Shape {
+  for (const column of returnedTableNames(clause)) {
+    needs.onlyShown.add(column);
+  }
   readExpressions(needs, clause?.exprs, scope);
   return shapeOf(needs, outputsOf(needs, clause?.exprs, scope));
 }
@@ -420,6 +424,9 @@ function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope)
   const others = readFrom(needs, change.fromClause ?? change.usingClause, { scope, locks: noLocks });
   if (change.fromClause !== undefined && target.relation?.kind === "reference") {
     needs.traits.add("varies"); // if several rows match, any of them is taken
+  }
+  for (const ctid of target.sharded !== undefined && others.length === 0 ? ctidsOfBatch(change) : []) {
+    needs.onlyShown.add(ctid);
   }
   const level = within(scope, [item, ...others]);
   const named = readCondition(needs, change.whereClause, level, [first, needs.flows.next]);
