@@ -1,5 +1,5 @@
 /** Faults that PostgreSQL's regression tests have shown on shards, with statements of our own. */
-import t from "tap";
+import t, { type Test } from "tap";
 import { bound, startTwins } from "./lib/twins.ts";
 
 t.setTimeout(600_000);
@@ -109,4 +109,198 @@ t.test("a password is hashed with the session's scram_iterations", async (t) => 
   );
   t.match(JSON.stringify(first), /SCRAM-SHA-256\$5000:/);
   t.same(others, [first, first], "all shards have the same verifier");
+});
+
+t.test("a password follows password_encryption", async (t) => {
+  t.equal(await twins.errorsOf("set password_encryption = md5"), "");
+  t.equal(await twins.errorsOf("alter role clerk password 'secret'"), "");
+  const [first, ...others] = await twins.onEach("select rolpassword from pg_authid where rolname = 'clerk'");
+  t.match(first, /^md5/);
+  t.same(others, [first, first]);
+});
+
+/** Its key is the column `shop`. */
+async function createSharded(t: Test, name: string, rest: string): Promise<void> {
+  await twins.same(t, [`create table ${name} ${rest}`]);
+  t.equal(await twins.errorsOf(`select quorate.shard_table_nullable('${name}', 'shop')`), "");
+}
+
+t.test("a definition gives the notices about the rows of all shards, and the others once", async (t) => {
+  await createSharded(t, "tills", "(shop int)");
+  const client = await twins.client();
+  t.teardown(() => client.end());
+  const heard: unknown[] = [];
+  client.on("notice", ({ message }) => heard.push(message));
+  await client.query(`insert into tills select generate_series(1, 9);
+    create function loud(n int) returns bool immutable language plpgsql as $$ begin raise notice '%', n; return true; end $$`);
+  await client.query("alter table tills drop if exists lid, add check (loud(shop))");
+  t.same(heard.splice(0).sort(), [
+    ..."123456789",
+    'column "lid" of relation "tills" does not exist, skipping',
+  ]);
+  await client.query("create index concurrently on tills (loud(shop))");
+  t.same(heard.sort(), [..."123456789"]);
+});
+
+t.test("an empty table from a prepared query has PostgreSQL's tag", async (t) => {
+  await twins.same(t, [
+    "prepare counts as select count from stock",
+    "create table blank as execute counts with no data",
+    "create table if not exists blank as execute counts with no data",
+    "create table if not exists blank_too as execute counts with no data",
+  ]);
+});
+
+t.test("a view may name the marks of its CYCLE clause", async (t) => {
+  await twins.same(t, [
+    `create view rounds as with recursive r (n) as (select 1 union all select shop % 3 + 1 from r join stock on shop = n)
+       cycle n set again to 'yes' default 'no' using trail select n, again from r`,
+    "select * from rounds order by 1, 2",
+  ]);
+});
+
+t.test("an update may shift a deferrable unique key", async (t) => {
+  await createSharded(t, "ranks", "(shop int unique deferrable, was int)");
+  await twins.same(
+    t,
+    [
+      "insert into ranks select n, n from generate_series(1, 30) n",
+      "update ranks set shop = shop + 1",
+      "update ranks set shop = 40 - shop",
+      "select * from ranks order by shop",
+      "update ranks set shop = 9 where was = 3",
+    ],
+    1,
+  );
+});
+
+t.test("rows move when their key gets another type", async (t) => {
+  await createSharded(t, "signs", "(shop int primary key, label text unique)");
+  const found = [1, 2, 3, 4].map((n) => `select * from signs where shop = ${n}00`);
+  await twins.same(t, [
+    "insert into signs select n, n from generate_series(1, 30) n",
+    "alter table signs alter shop type bigint using shop * 100",
+    ...found,
+    "select * from signs order by shop",
+  ]);
+  for (const other of [2, 3, 4, 5]) {
+    const merging = `alter table signs alter shop type int using case label when '${other}' then 100 else shop end`;
+    t.match(await twins.errorsOf(merging), /C23505/);
+  }
+});
+
+t.test("tableoid is the id that the catalogs show", async (t) => {
+  await createSharded(t, "sales", "(shop int, month int) partition by list (month)");
+  await twins.same(t, [
+    "create table sales_1 partition of sales for values in (1); create table sales_2 partition of sales default",
+    "insert into sales select n, n % 3 from generate_series(1, 20) n",
+    "insert into sales values (1, 1), (2, 2), (3, 1), (4, 2) returning tableoid::regclass, shop",
+    "select tableoid::regclass, * from sales order by 1, 2, 3",
+    "select tableoid::regclass, count(*), count(distinct tableoid) from sales group by 1 order by 1",
+    "select relname, count(*) from sales s join pg_class c on c.oid = s.tableoid group by 1 order by 1",
+    "select count(*) from sales where tableoid = (select oid from pg_class where relname = 'sales_1')",
+    "select shop, s.tableoid::regclass from stock left join sales s using (shop) order by 1, 2",
+    "with gone as (delete from sales where shop < 9 returning tableoid::regclass) select * from gone order by 1",
+  ]);
+  t.match(await twins.errorsOf("delete from sales where tableoid = 20000"), /C0A000/);
+});
+
+t.test("a write picks a batch of rows by ctid", async (t) => {
+  await createSharded(t, "visits", "(shop int, at int, seen bool)");
+  await twins.same(t, [
+    "insert into visits select nullif(n % 7, 0), n from generate_series(1, 90) n",
+    "delete from visits where ctid in (select ctid from visits order by at limit 10)",
+    bound(
+      "delete from visits where ctid = any (array(select ctid from visits order by at desc limit $1))",
+      "9",
+    ),
+    "update visits v set seen = true where at > 12 and v.ctid in (select ctid from visits order by at limit 8 for update skip locked)",
+    "delete from visits where ctid in (select ctid from visits where shop = 3 order by at limit 2)",
+    "delete from visits where shop = 4 and ctid in (select ctid from visits order by at limit 20)",
+    "with gone as (delete from visits where ctid in (select ctid from visits where at % 9 = 0) returning at) select sum(at) from gone",
+    "do $$ begin delete from visits where ctid in (select ctid from visits order by at desc limit 3); end $$",
+    "select * from visits order by at",
+    "delete from visits where ctid in (select ctid from visits limit 25)",
+    "select count(*) from visits",
+  ]);
+  for (const sql of [
+    "delete from visits where ctid in (select ctid from stock)",
+    "delete from visits where ctid > all (select ctid from visits limit 1)",
+    "delete from sales where ctid in (select ctid from sales limit 1)",
+  ]) {
+    t.match(await twins.errorsOf(sql), /C0A000/, sql);
+  }
+});
+
+t.test("a temporary function lasts for its session, and reaches all shards", async (t) => {
+  await twins.same(t, [
+    `create function pg_temp.restock() returns bigint language plpgsql as $$ begin
+       update stock set count = shop; return (select sum(count) from stock); end $$`,
+    ...[1, 2, 3].flatMap((shop) => [`select * from stock where shop = ${shop}`, "select pg_temp.restock()"]),
+    "drop function pg_temp.restock",
+  ]);
+});
+
+t.test("the functions that maintain an index reach all shards, or warn", async (t) => {
+  await createSharded(t, "shelf_tags", "(shop int, tags int[]) with (autovacuum_enabled = off)");
+  const client = await twins.client();
+  t.teardown(() => client.end());
+  await client.query("create index by_tag on shelf_tags using gin (tags)");
+  await client.query("insert into shelf_tags select n, array[n] from generate_series(1, 30) n");
+  const clean = "select gin_clean_pending_list('by_tag') as pages";
+  t.same((await client.query(clean)).rows, [{ pages: "3" }]);
+  t.same(await twins.onEach(clean), ["0", "0", "0"]);
+  const heard: unknown[] = [];
+  client.on("notice", ({ message }) => heard.push(message));
+  await client.query("select gin_clean_pending_list(oid) from pg_class where relname = 'by_tag'");
+  t.match(heard, [/on only one shard/]);
+});
+
+t.test("a subquery in RETURNING may use merge_action()", async (t) => {
+  await twins.same(t, [
+    `merge into stock s using ranks r on s.shop = r.was and r.was = 5 when matched then update set count = 0
+       returning (select label from signs where label = length(merge_action())::text)`,
+  ]);
+});
+
+t.test("an upsert whose key is a new id finds its row by a unique value", async (t) => {
+  await createSharded(t, "owners", "(shop serial primary key, mail varchar(20) unique, visits int)");
+  const upsert = (rows: string, visits = "o.visits + excluded.visits") =>
+    `insert into owners as o (visits, mail) values ${rows} on conflict (mail) do update set visits = ${visits} returning *`;
+  await twins.same(t, [
+    upsert("(1, 'a'), (1, 'b'), (1, 'c'), (1, 'd')"),
+    ...[..."abcde"].map((mail) => bound(upsert("($1, $2)"), "10", mail)),
+    "begin",
+    upsert("(5, 'd'), (5, 'f'), (5, null), (5, 'a'), (5, 7)"),
+    upsert("(5, 'f')"),
+    "commit",
+    "select * from owners order by shop",
+  ]);
+  t.match(await twins.errorsOf(upsert("(1, 'a')", "excluded.shop")), /C23505/, "the new id would be seen");
+  await createSharded(t, "guests", "(shop uuid default gen_random_uuid(), mail text unique)");
+  const again =
+    "insert into guests (mail) values ('a') on conflict (mail) do update set mail = excluded.mail";
+  await twins.same(t, [again, again, again, "select mail from guests"]);
+});
+
+t.test("the size and the compression of a value are those of its table", async (t) => {
+  await createSharded(t, "manuals", "(shop int, body text)");
+  await twins.same(t, [
+    "insert into manuals select n, repeat('ab', 5000) from generate_series(1, 6) n",
+    "select pg_column_compression(body), sum(pg_column_size(body)) from manuals group by 1",
+    "select n, pg_column_size(body) from generate_series(5, 8) n left join manuals on shop = n order by n",
+  ]);
+});
+
+t.test("a block may create a temporary table with EXECUTE", async (t) => {
+  await twins.same(t, [
+    "do $$ begin execute format('create temp table %I (n int)', 'jot'); end $$",
+    "table jot",
+  ]);
+});
+
+t.test("a query that locks rows may have a CASE with several branches", async (t) => {
+  await twins.same(t, [
+    "select case shop when 1 then 'a' when 2 then 'b' end from stock order by shop for update",
+  ]);
 });

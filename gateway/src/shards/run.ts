@@ -42,6 +42,7 @@ import { runFilled } from "./ddl/filled.ts";
 import { runStepsWithIds } from "./ddl/id-indexes.ts";
 import { checkLoadedLinks } from "./ddl/orphans.ts";
 import { relocate } from "./ddl/relocation.ts";
+import { isAboutTemporaryRoutines } from "./ddl/temporary-routines.ts";
 import { runById } from "./execution/by-id.ts";
 import {
   endsTransaction,
@@ -56,15 +57,17 @@ import type { Binding, Context, End, Work } from "./execution/context.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
+import { maintainOnAll, namesItsIndex, onlyOneShard } from "./execution/index-upkeep.ts";
 import { runInParts } from "./execution/parts.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
-import { workToExecute } from "./execution/prepared.ts";
+import { createsEmptyTable, workToExecute } from "./execution/prepared.ts";
 import { writeComputed, writeReferences } from "./execution/references.ts";
 import { Reply } from "./execution/reply.ts";
 import { runOne, withHold } from "./execution/run-one.ts";
 import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
 import { openSpread } from "./execution/spread-portals.ts";
+import { existingKeys } from "./execution/upserts.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
 import {
   as,
@@ -349,6 +352,12 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
   if (plan.duties.includes("note fetched ids")) {
     context.fetchedIds.note(context, statement, values?.parameters ?? []);
   }
+  if (plan.duties.includes("maintain index") && aim === undefined && !explains) {
+    if (namesItsIndex(reply)) {
+      return executes ? finished(reply, await maintainOnAll(reply, routed)) : keep(reply, binding);
+    }
+    reply.hear(onlyOneShard);
+  }
   if (byId !== undefined && executes) {
     await beginUnlessLast(reply);
     return runById(
@@ -476,8 +485,11 @@ const explainFailedCommit = (error: unknown): unknown =>
     : error;
 
 async function attemptExecute(reply: Reply): Promise<End> {
+  const work = await workToExecute(reply);
+  const createsEmpty = await createsEmptyTable(reply);
   // A position would be one in the prepared text.
-  return attempt(new Reply(reply.context, await workToExecute(reply))).catch(withoutPosition);
+  const end = await attempt(new Reply(reply.context, work)).catch(withoutPosition);
+  return createsEmpty ? commandComplete("SELECT 0") : end;
 }
 
 /** A shard wouldn't notice: it may get them in a block of the gateway's own. */
@@ -520,8 +532,20 @@ function valuesFor(
 }
 
 /** What can run unchanged on one shard after all. */
-function narrow(context: Pick<Context, "shardSessions">, statement: Parsed, way: Route): Route {
+function narrow(
+  context: Pick<Context, "shardSessions" | "transactions">,
+  statement: Parsed,
+  way: Route,
+): Route {
   const { node } = statement;
+  // A transaction block that ends with ROLLBACK, as a test does, can use them on all shards.
+  if (
+    way.kind === "everywhere" &&
+    !context.transactions.current?.explicit &&
+    isAboutTemporaryRoutines(node)
+  ) {
+    return { kind: "place", at: context.shardSessions.home };
+  }
   const [first] = way.kind === "rows" || way.kind === "each" ? way.shards : [];
   if (way.kind === "rows" && typeof first === "string" && way.shards.every((each) => each === first)) {
     return { kind: "place", at: first };
@@ -609,8 +633,10 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
       );
     case "each":
       return transactions.inParts(() => runEach(reply, way.shards, routed));
-    case "rows":
-      return transactions.inParts(() => runRows(reply, way.shards, routed));
+    case "rows": {
+      const existing = await existingKeys(reply, routed, runCalled);
+      return transactions.inParts(() => runRows(reply, way.shards, routed, existing));
+    }
     case "computed":
       if (way.form === "parts") {
         return runInParts(reply, way, routed, runCalled);

@@ -74,4 +74,5 @@ export { argumentsOfExecute, beforeExecute, partsOfPrepare } from "./texts/prepa
 export { sharesOf } from "./texts/runs.ts";
 export { type Statement, splitStatements } from "./texts/statements.ts";
 export { fills, outlineOf, type Template, templateOf } from "./texts/template.ts";
+export { searchForUpsert } from "./texts/upserts.ts";
 export { deadlockVictims, type Wait } from "./waits.ts";

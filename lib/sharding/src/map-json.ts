@@ -1,4 +1,5 @@
 /** Reads what `quorate.map()` returns. */
+
 import type { RawStmt, SelectStmt } from "libpg-query";
 import { keyHashFormat, keyTypes } from "./key-hash.ts";
 import type {
@@ -12,6 +13,7 @@ import type {
   View,
 } from "./map.ts";
 import { as } from "./planner/tree.ts";
+import { tokensOf } from "./texts/tokens.ts";
 
 export type LoadedMap = ShardMap & {
   /** As `quorate.map_version()` writes it. */
@@ -97,6 +99,16 @@ const writesOf = (fields: Fields, parse: Parser): View["writes"] => ({
   barrier: fields["barrier"] === true,
 });
 
+/** PostgreSQL prints the marks of `CYCLE … SET c TO … DEFAULT … USING` with casts that its own grammar doesn't take. */
+function withoutCycleMarks(query: string): string {
+  const tokens = query.includes(" CYCLE ") ? tokensOf(query) : [];
+  return tokens.reduceRight((rest, { value, start }, at) => {
+    const isMark = value === "to" && tokens[at - 2]?.value === "set";
+    const using = isMark ? tokens.slice(at).find((each) => each.value === "using") : undefined;
+    return using === undefined ? rest : rest.slice(0, start) + rest.slice(using.start);
+  }, query);
+}
+
 /** A view is parsed when a statement first uses it. */
 function viewOf(columns: readonly TableColumn[], definition: string, parse: Parser, writes?: Fields): View {
   let query: SelectStmt | undefined;
@@ -105,7 +117,7 @@ function viewOf(columns: readonly TableColumn[], definition: string, parse: Pars
     columns,
     get query() {
       try {
-        query ??= as(parse(definition)?.[0]?.stmt, "SelectStmt");
+        query ??= as(parse(withoutCycleMarks(definition))?.[0]?.stmt, "SelectStmt");
         return query;
       } catch {
         return undefined;

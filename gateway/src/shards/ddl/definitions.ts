@@ -15,7 +15,8 @@ import type { Routed } from "../execution/spread.ts";
 import { kindOf } from "../routing/statements.ts";
 import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { everywhere } from "../transactions/transactions.ts";
-import { existingIndex, onlyProgress, takeFinishSql } from "./indexes.ts";
+import { existingIndex, takeFinishSql } from "./indexes.ts";
+import { hearInTurn } from "./notices.ts";
 
 /**
  * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
@@ -50,7 +51,12 @@ async function withHashedPassword({ context, work }: Reply, guards: Guards): Pro
     return undefined;
   }
   const home = await context.transactions.enter(context.shardSessions.home, guards, true);
-  const [[iterations] = []] = await home.ask("SHOW scram_iterations");
+  const [[method, iterations] = []] = await home.ask(
+    "SELECT pg_catalog.current_setting('password_encryption'), pg_catalog.current_setting('scram_iterations')",
+  );
+  if (method === "md5") {
+    return undefined; // its salt is the role's name
+  }
   return { text: withVerifier(work.statement, await scramVerifierAsync(password, Number(iterations))) };
 }
 
@@ -77,6 +83,7 @@ export async function runEverywhere(
   await existingIndex(reply); // in a transaction it can only refuse
   const instead = await withHashedPassword(reply, guards);
   const first = (await atHome?.()) ?? instead;
+  const hearOf = hearInTurn(reply);
   let end: End;
   for (const shard of shards) {
     const shardSession = await transactions.enter(shard, guards, true);
@@ -84,7 +91,7 @@ export async function runEverywhere(
       .run(
         shardSession,
         reply.request(false, shard === shardSessions.home ? first : instead),
-        end && onlyProgress(reply),
+        hearOf(end === undefined),
       )
       .catch(async (error: unknown) => {
         const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
@@ -135,6 +142,7 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
     return runEverywhere(reply, routed);
   }
   const instead = await existingIndex(reply);
+  const hearOf = hearInTurn(reply);
   const done: ShardName[] = [];
   let end: End;
   let finishSql: string | undefined;
@@ -151,7 +159,7 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
   };
   for (const shard of inOrder(routed.scope.map)) {
     await step(shard, async (shardSession) => {
-      end = await reply.run(shardSession, reply.request(false, instead), end && onlyProgress(reply));
+      end = await reply.run(shardSession, reply.request(false, instead), hearOf(end === undefined));
     });
   }
   await (finishSql && step(routed.scope.map.home, (home) => home.ask(finishSql as string)));

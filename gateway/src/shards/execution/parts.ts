@@ -39,7 +39,7 @@ import type { Reply } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 
 /** Runs one part to its end, with all that its shards leave to the gateway. */
-type RunPart = (context: Context, work: Work) => Promise<End>;
+export type RunPart = (context: Context, work: Work) => Promise<End>;
 
 type Hear = (message: Buffer) => void;
 
@@ -72,7 +72,7 @@ class Listener extends Client {
   }
 }
 
-async function runText(
+export async function runText(
   { context }: Reply,
   run: RunPart,
   { text, parameters }: { readonly text: string; readonly parameters: readonly Parameter[] },

@@ -6,6 +6,7 @@ import { argumentsOfExecute, errorOf, partsOfPrepare, route } from "@quorate/sha
 import { commandComplete } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node } from "libpg-query";
+import { literal } from "../../backend/settings.ts";
 import {
   Failure,
   failure,
@@ -123,6 +124,22 @@ async function compute(
     transaction.ranCode(shardSession);
   }
   return row;
+}
+
+/** With EXECUTE, PostgreSQL counts the rows of a new table even WITH NO DATA, unless IF NOT EXISTS skips the statement. */
+export async function createsEmptyTable({ context, work }: Reply): Promise<boolean> {
+  const { into, if_not_exists: maySkip } = as(work.statement.node, "CreateTableAsStmt") ?? {};
+  if (into?.skipData !== true || maySkip !== true) {
+    return into?.skipData === true;
+  }
+  const { schemaname, relname = "", relpersistence } = into.rel ?? {};
+  const named = relpersistence === "t" ? "pg_temp" : schemaname;
+  const schema = named === undefined ? "pg_catalog.current_schema()" : literal(named);
+  const home = await context.transactions.visit(context.shardSessions.home);
+  const [[existing] = []] = await home.ask(
+    `SELECT pg_catalog.to_regclass(pg_catalog.concat_ws('.', pg_catalog.quote_ident(${schema}), pg_catalog.quote_ident(${literal(relname)})))`,
+  );
+  return existing === null;
 }
 
 /** What EXECUTE stands for. */

@@ -11,20 +11,30 @@ import type { Hear } from "../connections/shard-session.ts";
 const digestOf = (notice: Buffer): number =>
   crc32(readErrorFields(notice, 0, notice.length).get("M") ?? "") >>> 12;
 
-/** The first shard must have ended before the last one begins. All messages of the first are passed on. */
-export function hearCopies(hear: Hear): { readonly first: Hear; readonly last: Hear } {
-  const unmatched = new Map<number, number>();
-  const count = (notice: Buffer, change: number): number => {
-    const digest = digestOf(notice);
-    const before = unmatched.get(digest) ?? 0;
-    void (before + change > 0 ? unmatched.set(digest, before + change) : unmatched.delete(digest));
-    return before;
+/** Returns how often it has been counted now. */
+function count(counts: Map<number, number>, digest: number): number {
+  const times = (counts.get(digest) ?? 0) + 1;
+  counts.set(digest, times);
+  return times;
+}
+
+/**
+ * The first shard must have ended before a later one begins. All messages of the first are passed on. `another` gives
+ * what `last` is, for each of several later shards.
+ */
+export function hearCopies(hear: Hear): { readonly first: Hear; readonly last: Hear; another(): Hear } {
+  const ofFirst = new Map<number, number>();
+  const another = (): Hear => {
+    const own = new Map<number, number>();
+    const isAdded = (digest: number): boolean => count(own, digest) > (ofFirst.get(digest) ?? 0);
+    return (message) => void (message[0] === be.notice && isAdded(digestOf(message)) && hear(message));
   };
   return {
     first(message) {
-      void (message[0] === be.notice && count(message, 1));
+      void (message[0] === be.notice && count(ofFirst, digestOf(message)));
       hear(message);
     },
-    last: (message) => void (message[0] === be.notice && count(message, -1) === 0 && hear(message)),
+    last: another(),
+    another,
   };
 }

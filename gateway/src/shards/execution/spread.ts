@@ -75,10 +75,15 @@ export const needsRuns = async ({ context }: Reply, sql: string | undefined): Pr
   sql !== undefined &&
   (await (await context.transactions.visit(context.shardSessions.home)).ask(sql)).length > 0;
 
-async function dealHere(reply: Reply, shards: RowShards, routed: Routed): Promise<Dealt> {
+async function dealHere(
+  reply: Reply,
+  shards: RowShards,
+  routed: Routed,
+  existing: readonly string[],
+): Promise<Dealt> {
   const { scope, values } = routed;
   const insert = prepareInsert(reply.work.statement, scope);
-  const keys = await keysFor(reply, insert, routed);
+  const keys = (await keysFor(reply, insert, routed)).map((drawn, at) => existing[at] ?? drawn);
   const inRuns = await needsRuns(reply, (insert as Insert).runsSql);
   const deal = dealRows(insert as Insert, shards, keys, values?.parameters, inRuns);
   const insteads = deal.pieces.map(({ text, parameters }) => ({
@@ -111,11 +116,16 @@ async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
   };
 }
 
-/** INSERT … VALUES. */
-export async function runRows(reply: Reply, shards: RowShards, routed: Routed): Promise<End> {
+/** INSERT … VALUES. `existing`: keys that take the place of drawn ones, see upserts.ts. */
+export async function runRows(
+  reply: Reply,
+  shards: RowShards,
+  routed: Routed,
+  existing: readonly string[] = [],
+): Promise<End> {
   const { deal, insteads } = await (isPlannedAside(reply.work.statement)
     ? dealAside(reply, routed)
-    : dealHere(reply, shards, routed));
+    : dealHere(reply, shards, routed, existing));
   // More rows than the limit fail the statement, so it must not have committed by then.
   await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) &&
     reply.context.transactions.ensure());

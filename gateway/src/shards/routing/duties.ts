@@ -27,6 +27,9 @@ type Rule = {
 
 const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|Listen|Unlisten|Call)Stmt$/;
 
+export const maintainsIndex = (name: string): boolean =>
+  /^(brin_summarize_new_values|brin_(de)?summarize_range|gin_clean_pending_list)$/.test(name);
+
 const rules = {
   /** A right that the map knows nothing of could make a shard find a rival, see `Names.confirm`. */
   "confirm names": {
@@ -38,6 +41,8 @@ const rules = {
     applies: ({ calls }) => calls.some(({ name }) => name === "nextval"),
     onlyAtHome: true,
   },
+  /** See index-upkeep.ts. */
+  "maintain index": { applies: ({ calls }) => calls.some(({ name }) => maintainsIndex(name)) },
   /** See signals.ts. */
   "route signal": {
     applies: ({ calls }) => calls.some(({ name }) => /^pg_(cancel|terminate)_backend$/.test(name)),

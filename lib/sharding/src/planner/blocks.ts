@@ -81,13 +81,14 @@ export function planBlock({ args = [] }: DoStmt, setting: Setting): ShardPlan {
     }
     const text =
       value === "execute" ? tokens.slice(at, at + 5).find(({ kind }) => kind === "string") : undefined;
-    const words = text && /^(?:e?'|\$\w*\$)\s*(\w+)/i.exec(body.slice(text.start, text.end));
+    const words =
+      text && /^(?:e?'|\$\w*\$)\s*(?:create\s+(?=temp))?(\w+)/i.exec(body.slice(text.start, text.end));
     return [words?.[1]?.toLowerCase() ?? value];
   });
   const has = (pattern: RegExp): boolean => verbs.some((verb) => pattern.test(verb));
-  const isTemporary = tokens.some(
-    ({ value }) => /^(temp|temporary|pg_temp)$/.test(value) || setting.temporary?.has(value),
-  );
+  const isTemporary =
+    has(/^temp(orary)?$/) ||
+    tokens.some(({ value }) => /^(temp|temporary|pg_temp)$/.test(value) || setting.temporary?.has(value));
   const works = has(working);
   const needsAll = has(defining) || (works && writesOtherShards(body, setting));
   if (isTemporary || !needsAll || has(/^(commit|rollback)$/)) {

@@ -88,7 +88,7 @@ function partsOf(text: string, tokens: readonly Token[], from: number, to: numbe
 }
 
 /** The first token of a row's value, and the first one behind it. */
-function spanOf(tokens: readonly Token[], row: number, position: number): [number, number] {
+export function spanOf(tokens: readonly Token[], row: number, position: number): [number, number] {
   let [start, end] = [row, row];
   for (let passed = 0; passed <= position; passed++) {
     start = end + 1;

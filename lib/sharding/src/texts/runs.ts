@@ -14,7 +14,7 @@ export const firesInOrder = (table: Relation | undefined, conflict?: OnConflictC
   (table.orderedOn === "insert" ||
     (table.orderedOn === "update" && conflict?.action === "ONCONFLICT_UPDATE"));
 
-function idOf({ schemaname, relname = "" }: RangeVar = {}): string {
+export function idOf({ schemaname, relname = "" }: RangeVar = {}): string {
   return `${quotedText([schemaname ?? [], relname].flat().map(quotedName).join("."))}::pg_catalog.regclass`;
 }
 
