@@ -3,8 +3,11 @@
  * place of the sidecars, but nobody resolves transactions. The shards can't be databases of one server, because the
  * names of prepared transactions tell clusters apart, not databases.
  */
+import { writeFile } from "node:fs/promises";
+import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { createLogger } from "@quorate/common";
+import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import type { Members } from "@quorate/control/shards/members.ts";
 import { parseConfig, startGateway } from "@quorate/gateway";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
@@ -32,7 +35,7 @@ export type GrowingShards = {
   stop(): Promise<void>;
 };
 
-const settings = [
+const usualSettings = [
   "jit = off",
   "quorate_sharding.one_shard = on",
   "log_min_error_statement = fatal",
@@ -69,10 +72,19 @@ async function handOutBlocks([first, ...others]: readonly Raw[]): Promise<void> 
   }
 }
 
-/** `role`: more attributes of the role `app`. */
-export async function startGrowingShards(count: number, role = "", workers = 1): Promise<GrowingShards> {
+/** `role`: more attributes of the role `app`. `gatewayPassword`: with one, the gateway signs its calls. */
+export async function startGrowingShards(
+  count: number,
+  role = "",
+  workers = 1,
+  gatewayPassword?: string,
+): Promise<GrowingShards> {
   const cleanUps: (() => Promise<void>)[] = [];
   const owner = { teardown: (cleanUp: () => Promise<void>) => void cleanUps.push(cleanUp) };
+  const settings = [
+    ...usualSettings,
+    ...(gatewayPassword ? [`quorate.gateway_key_hash = '${gatewayKeyHash(gatewayPassword)}'`] : []),
+  ];
   const { servers } = await startRawShards(owner, count, settings, { role, homeOrigin: "home" });
   const all = new Map(
     await Promise.all(
@@ -83,13 +95,15 @@ export async function startGrowingShards(count: number, role = "", workers = 1):
   const rawOf = (name: string) => all.get(name) as Raw;
   const addressOf = (name: string) => ({ host: rawOf(name).server.socketDirectory, port: 5432 });
   const localOf = (name: string) => ({ socketDirectory: addressOf(name).host, port: 5432 });
+  const passwordFile = path.join(addressOf("s1").host, "gateway-password");
+  await (gatewayPassword && writeFile(passwordFile, gatewayPassword, { mode: 0o600 }));
   const readConfig = () =>
     parseConfig({
       listen: { host: "127.0.0.1", port: 0 },
       server: addressOf("s1"),
       shards: [...all.keys()].slice(1).map((name) => ({ name, server: addressOf(name) })),
       workers,
-      authentication: { method: "trust" },
+      authentication: { method: "trust", ...(gatewayPassword && { passwordFile }) },
     });
   const log = createLogger({ name: "gateway", level: "warn" });
   const gateway = await startGateway({ config: readConfig(), readConfig, log });

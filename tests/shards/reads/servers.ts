@@ -24,9 +24,10 @@ export function withServers<Result>(
   shardCount: number,
   work: (servers: Databases & { readonly build: Build }) => Promise<Result>,
   role = "",
+  gatewayPassword?: string,
 ): Promise<Result> {
   return withPlainServer(role, async (plain, build) => {
-    const shards = await startGrowingShards(shardCount, role);
+    const shards = await startGrowingShards(shardCount, role, 1, gatewayPassword);
     try {
       return await work({ sharded: shards.config, plain, build });
     } finally {

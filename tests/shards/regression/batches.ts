@@ -74,6 +74,6 @@ export async function runBatch(
     }
   };
   while (left.length > 0) {
-    await withServers(2, runSome, "superuser");
+    await withServers(2, runSome, "superuser", "regression");
   }
 }

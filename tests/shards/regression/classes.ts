@@ -7,7 +7,7 @@ import { listed } from "./listed.ts";
 import type { Difference } from "./recorder.ts";
 import { refusals } from "./refusals.ts";
 
-export type Kind = "order" | "plan" | "server" | "refusal" | "documented" | "open";
+export type Kind = "order" | "plan" | "server" | "refusal" | "documented" | "slow";
 
 export type Class = readonly [kind: Kind, reason: string];
 
@@ -109,6 +109,14 @@ const ofResults: readonly Rule[] = [
       /\bfrom \w+_locks\b/i.test(sql) && sorted(wanted.rows).every((row) => sorted(found.rows).includes(row)),
   ],
   [
+    "server",
+    "the times and counters of a whole server, which the file stats also compares as constants",
+    ({ sql }) =>
+      /\bfrom pg_stat_(io|wal|slru|checkpointer|archiver|bgwriter|recovery_prefetch|database|get_backend_\w+)\b|\blast_seq_scan\b/i.test(
+        sql,
+      ) || /^SELECT [\d\s()+]+>[\d\s()+]+$/.test(sql),
+  ],
+  [
     "documented",
     "pg_prepared_statements lacks what the gateway keeps",
     ({ sql, found }) => /\bfrom pg_prepared_statements\b/i.test(sql) && found.rows.length === 0,
@@ -121,6 +129,26 @@ function classOfError({ sharded, plain }: Difference): Class | undefined {
     ? undefined
     : refusals.find(([pattern]) => pattern.test(text));
   return refusal && ["refusal", refusal[1]];
+}
+
+/** Notices that may come another number of times. The shards must raise none that one server doesn't. */
+const ofNotices: readonly (readonly [...Class, pattern: RegExp, mayLack: boolean])[] = [
+  ["documented", "a statement trigger raises its notices on each shard", /statement/i, false],
+  ["plan", "another plan calls a function for fewer rows, or more often", /f_leak|snooped/, true],
+];
+
+function classOfNotices(difference: Difference): Class | undefined {
+  const { sharded, plain } = difference;
+  const rule = ofNotices.find(([, , pattern, mayLack]) => {
+    const others = (notices: string[]) => notices.filter((each) => !pattern.test(each)).sort();
+    return (
+      areEqual(others(sharded.notices), others(plain.notices)) &&
+      sharded.notices.every((each) => plain.notices.includes(each)) &&
+      (mayLack || plain.notices.every((each) => sharded.notices.includes(each)))
+    );
+  });
+  const rest = rule && byRule({ ...difference, sharded: { ...sharded, notices: plain.notices } });
+  return rule && rest && [rule[0], rule[1]];
 }
 
 function byRule(difference: Difference): Class | undefined {
@@ -144,5 +172,5 @@ export const entryOf = (difference: Difference): string =>
 export function classOf(file: string, difference: Difference): Class | undefined {
   const entry = entryOf(difference);
   const found = listed.find(({ statements }) => statements[file]?.split(/\s+/).includes(entry));
-  return byRule(difference) ?? (found && [found.kind, found.reason]);
+  return byRule(difference) ?? classOfNotices(difference) ?? (found && [found.kind, found.reason]);
 }

@@ -21,6 +21,7 @@ export const listed: readonly Listed[] = [
         726ee 6bd32`,
       limit: "bd765 8d3c4 f56e3 c0960 983b2 70f6f 2785e ca63e",
       plpgsql: "8d98b",
+      rowtypes: "8903e",
     },
   },
   {
@@ -31,6 +32,24 @@ export const listed: readonly Listed[] = [
       identity: "e7441",
       polymorphism: "572d2",
       aggregates: "05398 c7a08",
+      cluster: "9e3a0",
+      "collate.icu.utf8": "9b3fd 5168f",
+      alter_table: "8f1b4:23502 47a07:23502 7a882:23502",
+      foreign_key: "3e6bf:23505",
+    },
+  },
+  {
+    kind: "order",
+    reason: "LIMIT cuts between rows that tie in ORDER BY",
+    statements: { tuplesort: "c081d 554e9 e8889" },
+  },
+  {
+    kind: "order",
+    reason: "a window has no ORDER BY, or rows tie in it",
+    statements: {
+      window: `08c6e 4fc2e 753c7 3e96f 4fbc7 5811f 2cc17 d231e ea01d a68a7 38d84 ea808 a1bbe 4ca4d
+        7ac5c 135ef bb09f 34e89 7e4ad a8c21 484f1 9075c c8a8d b4577 8eef3 ec946 4549a 88afe
+        46617 76d87 33220 48a8e ea254 4cf33 35b87 73555`,
     },
   },
   {
@@ -48,7 +67,13 @@ export const listed: readonly Listed[] = [
   {
     kind: "server",
     reason: "the catalogs also have the triggers and functions of quorate",
-    statements: { triggers: "bf500 bb34e 9ed83", opr_sanity: "feadb f6d94" },
+    statements: {
+      triggers: "bf500 bb34e 9ed83",
+      opr_sanity: "feadb f6d94",
+      create_table: "87c2b",
+      guc: "ea652",
+      foreign_key: "4e541 f16a6",
+    },
   },
   {
     kind: "server",
@@ -58,7 +83,47 @@ export const listed: readonly Listed[] = [
   {
     kind: "server",
     reason: "counters are summed over the shards, and pg_stats describes home's rows",
-    statements: { vacuum: "321b6", stats_import: "6574c 10654 7ad8c", rowsecurity: "ed4ae" },
+    statements: {
+      vacuum: "321b6",
+      stats_import: "6574c 10654 7ad8c",
+      rowsecurity: "ed4ae",
+      create_index: "68cfa",
+      stats: "41996 035f4",
+      stats_ext: "c8c89 52197 c499c",
+    },
+  },
+  {
+    kind: "server",
+    reason: "ctid and TABLESAMPLE depend on where a row is stored",
+    statements: { returning: "f6287", tablesample: "d7ca1 ab4df 3ffaa 65afb 8011e 3a324" },
+  },
+  {
+    kind: "server",
+    reason: "each shard has pages of its own",
+    statements: {
+      insert: "4d7d5",
+      brin: "f8794 cf7dd",
+      brin_bloom: "ab444",
+      brin_multi: "22a93",
+      privileges: "b0545",
+      mvcc: "4d77e 83f8f",
+    },
+  },
+  {
+    kind: "server",
+    reason: "processes, and names with their numbers or with OIDs",
+    statements: { create_index: "84e24", stats: "1296e", misc_functions: "66fd0 f95a7" },
+  },
+  {
+    kind: "server",
+    reason:
+      "the suite's shards have another wal_level, and its plain server keeps the predicate lock of an undone query",
+    statements: { publication: "2ca47", tidscan: "6f1a7" },
+  },
+  {
+    kind: "server",
+    reason: "a value that is copied between shards gets the compression of its new column",
+    statements: { compression: "1acfd 180e2" },
   },
   {
     kind: "documented",
@@ -73,12 +138,36 @@ export const listed: readonly Listed[] = [
   {
     kind: "documented",
     reason: "a sharded table is always logged",
-    statements: { alter_table: "0cdef 88ac1 d123b", identity: "a04b8" },
+    statements: {
+      alter_table: "0cdef 88ac1 d123b 7f85e f8586 3d340",
+      identity: "a04b8",
+      create_table: "b0840",
+    },
   },
   {
     kind: "documented",
     reason: "a sequence has other gaps",
-    statements: { returning: "2cf7f", identity: "29bb3 53452", sequence: "0f5ee" },
+    statements: {
+      returning: "2cf7f",
+      identity: "29bb3 53452",
+      sequence: "0f5ee",
+      cluster: "91b4b 0e868 201a3 7a0b6",
+    },
+  },
+  {
+    kind: "documented",
+    reason: "a definition doesn't repeat the notices that home has raised",
+    statements: { namespace: "655a8 33faf d6f69 9ce47 da7d3" },
+  },
+  {
+    kind: "documented",
+    reason: "a warning says that an index is maintained on one shard",
+    statements: { gin: "a0c34 d5b6a" },
+  },
+  {
+    kind: "documented",
+    reason: "a login trigger fires for the gateway's connections, and can't write a single table",
+    statements: { event_trigger_login: "956c1 e06cf:57P03 4e947:57P03 d0b2b:57P03" },
   },
   {
     kind: "refusal",
@@ -91,53 +180,49 @@ export const listed: readonly Listed[] = [
     statements: { lock: "8e39f:54001" },
   },
   {
-    kind: "open",
-    reason: "it takes more than 30 s on a busy machine",
+    kind: "refusal",
+    reason: "a failed concurrent build leaves its index on only some shards",
+    statements: {
+      create_index: "5f5d5:25001 91ba8:42704 cf0d7:55000 fa49b:42704 64042:42P01",
+      indexing: "6db93:42P01 e537a:42P01 10b9f:42P01 13c28:42P01 6f90c:42P01",
+    },
+  },
+  {
+    kind: "refusal",
+    reason: "ON CONFLICT DO UPDATE of a row that has another key",
+    statements: { insert_conflict: "33280:23505 99d7d:23505", rowsecurity: "27d47:23505" },
+  },
+  {
+    kind: "refusal",
+    reason: "EXECUTE in a function, of what the client has prepared",
+    statements: {
+      explain: "0486a:26000",
+      partition_prune: "367e9:26000 87031:26000 52512:26000 5a7e9:26000",
+    },
+  },
+  {
+    kind: "refusal",
+    reason: "types and statistics in pg_temp",
+    statements: { temp: "c92c3:0A000", stats_ext: "a4611:0A000" },
+  },
+  {
+    kind: "refusal",
+    reason: "a write of a sharded table opens a large object",
+    statements: { largeobject: "99612:42704" },
+  },
+  {
+    kind: "refusal",
+    reason: "a pooled connection has loaded PL/pgSQL, and so knows its settings",
+    statements: { guc: "f0591:42602" },
+  },
+  {
+    kind: "slow",
+    reason: "thousands of calls, or a nested loop over staged rows, may time out on a busy machine",
     statements: {
       join: "0b25c:57014",
       aggregates: "0ef35:57014",
       btree_index: "3c54a:57014",
       mvcc: "9bffb:57014",
     },
-  },
-  {
-    kind: "open",
-    reason: "an UPDATE that shifts a deferrable unique key over shards gets 23505",
-    statements: { constraints: "b76cc:23505" },
-  },
-  {
-    kind: "open",
-    reason: "ALTER TYPE with USING that changes keys gets 23514",
-    statements: { alter_table: "99248:23514" },
-  },
-  {
-    kind: "open",
-    reason: "a function or domain can't be created in pg_temp",
-    statements: { temp: "aa842:0A000 c92c3:0A000 1047c:0A000" },
-  },
-  {
-    kind: "open",
-    reason: "a definition or maintenance gives only the notices of home's rows",
-    statements: { namespace: "655a8 33faf d6f69 9ce47 da7d3", alter_table: "c7d30" },
-  },
-  {
-    kind: "open",
-    reason: "CREATE TABLE AS EXECUTE WITH NO DATA has another command tag",
-    statements: { select_into: "cff43", prepare: "59b7f" },
-  },
-  {
-    kind: "server",
-    reason: "ctid and TABLESAMPLE depend on where a row is stored",
-    statements: { returning: "f6287", tablesample: "d7ca1 ab4df 3ffaa 65afb 8011e 3a324" },
-  },
-  {
-    kind: "open",
-    reason: "a password ignores password_encryption",
-    statements: { password: "8925e 5b39b 31690 00b05 23602 b1c92" },
-  },
-  {
-    kind: "open",
-    reason: "a view with a CYCLE clause that names its marks gets 54001",
-    statements: { with: "c925c:54001" },
   },
 ];

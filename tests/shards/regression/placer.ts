@@ -29,8 +29,8 @@ export class Placer {
       ({ name, key }) => `quorate.shard_table_nullable(${pg.escapeLiteral(name)}, ${pg.escapeLiteral(key)})`,
     );
     const { error } = await sessions.attempt("sharded", `SELECT ${calls.join()}`);
-    for (const { id } of tables) {
-      this.places.set(id, error ? `${error.code} ${error.message}` : "sharded");
+    for (const { id, name, key } of tables) {
+      this.places.set(id, error ? `${error.code} ${error.message} (${name} by ${key})` : "sharded");
     }
     return error === undefined;
   }

@@ -15,6 +15,8 @@ export type Recording = {
   readonly counts: Record<string, number>;
   /** What has become of each of the file's tables. */
   readonly places: string[];
+  /** The lines of the statements that have taken more than a second, with their times. */
+  readonly slowMs: Record<number, number>;
   /** Why the file didn't run to its end. */
   broken?: string;
 };
@@ -36,7 +38,7 @@ export class Recorder implements Runner {
   #mayHaveNewTables = false;
 
   constructor(databases: Databases, placer: Placer, file: string, script: string) {
-    this.recording = { file, differences: [], counts: {}, places: [] };
+    this.recording = { file, differences: [], counts: {}, places: [], slowMs: {} };
     this.#databases = databases;
     this.#placer = placer;
     this.#script = script;
@@ -65,7 +67,12 @@ export class Recorder implements Runner {
       this.#mayHaveNewTables = false;
       await this.#placer.placeNewTables(sessions, this.#script);
     }
+    const sinceMs = performance.now();
     const answers = await sessions.run({ sharded: this.#permanent(texts.sharded), plain: sql }, data);
+    const tookMs = Math.round(performance.now() - sinceMs);
+    if (tookMs > 1_000) {
+      this.recording.slowMs[line] = tookMs;
+    }
     const { sharded, plain } = answers;
     if (isDeepStrictEqual(sharded, plain) && !isLost(sharded)) {
       this.#count(plain.error ? "the same error" : "the same answer");

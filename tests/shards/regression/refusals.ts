@@ -27,7 +27,7 @@ export const refusals: readonly (readonly [pattern: RegExp, what: string])[] = [
     "a write that the planner can't place",
   ],
   [
-    /^0A000 (rule|policy) ".*" on \S+ (cannot use the|needs rows of)/,
+    /^0A000 (rule|policy) ".*" on \S+ (cannot use the|needs rows of)|^0A000 a table with rules cannot be written/,
     "rules, and policies that need other shards",
   ],
   [
@@ -43,21 +43,18 @@ export const refusals: readonly (readonly [pattern: RegExp, what: string])[] = [
     "settings that change how a statement is read",
   ],
   [
-    /^0A000 (DETACH PARTITION CONCURRENTLY|(CREATE|DROP) TABLESPACE|COPY with a file.*) is not supported in a sharded/,
-    "DETACH CONCURRENTLY, tablespaces and files of the server",
+    /^0A000 (DETACH PARTITION CONCURRENTLY|LOAD|(CREATE|DROP) TABLESPACE|COPY with a file.*) is not supported in a sharded/,
+    "DETACH CONCURRENTLY, LOAD, tablespaces and files of the server",
   ],
   [/^0A000 currval\(\) or lastval\(\) in an insert/, "currval() in an insert that draws in a separate step"],
   [/^0A000 (locking rows of several tables|choosing the rows to lock by)/, "row locks"],
   [/^0A000 this TABLESAMPLE is not/, "TABLESAMPLE"],
-  [/^0A000 this MERGE is not/, "MERGE"],
+  [/^0A000 (this MERGE|MERGE with a join as its source) is not/, "MERGE"],
   [/^0A000 (a write in WITH RECURSIVE|can't write the reference table)/, "writes in WITH"],
   [/^42P16 foreign key .* could refer to a row on another shard/, "foreign keys"],
   [
     /^42P16 (the sharded table \S+ would have no valid key|a key cannot have type|.* must contain its key|the rows of \S+ must be placed like)|^0A000 operator .* would change which keys are equal/,
     "a definition that conflicts with the key",
   ],
-  [
-    /^42501 a function cannot use shard "\w+" as role/,
-    "SECURITY DEFINER calls, which this suite's gateway has no password to sign",
-  ],
+  [/^3F000 schema "pg_temp(_\d+)?" does not exist/, "only home has the temporary schema"],
 ];

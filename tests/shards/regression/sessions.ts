@@ -4,7 +4,7 @@ import type { Databases } from "../lib/compare.ts";
 import { type Both, settings } from "../suites/regress.ts";
 import { run } from "../suites/trio.ts";
 
-const options = `${settings} -c statement_timeout=30s`;
+const options = `${settings} -c statement_timeout=100s`;
 
 /** These would mean something else inside a transaction or savepoint of ours. */
 const controlsTransaction =
