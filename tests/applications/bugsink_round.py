@@ -17,6 +17,7 @@ django.setup()
 from django.apps import apps
 from django.contrib.auth import get_user_model
 from django.db import IntegrityError
+from django.db.models import Sum
 from django.test import Client
 from events.models import Event
 from issues.models import Issue
@@ -46,6 +47,13 @@ def wait_for_worker():
     while glob.glob("*.pending"):
         assert time.monotonic() < deadline, "the worker hasn't finished its tasks"
         time.sleep(0.1)
+
+
+def size_of(model):
+    """Hourly counters are added up, because an hour may end while only one installation is still digesting."""
+    if model.__name__.endswith("PerHour"):
+        return model.objects.aggregate(events=Sum("count"))["events"]
+    return model.objects.count()
 
 
 random.seed(number)
@@ -87,4 +95,4 @@ projects[-1].delete_deferred()
 wait_for_worker()
 tell("events of each project", [Event.objects.filter(project_id=project.id).count() for project in projects[:-1]])
 owners = ("events", "issues", "projects", "releases", "tags", "teams")
-tell("rows", {each._meta.label: each.objects.count() for each in apps.get_models() if each._meta.app_label in owners})
+tell("rows", {each._meta.label: size_of(each) for each in apps.get_models() if each._meta.app_label in owners})
