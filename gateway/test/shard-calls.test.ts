@@ -860,3 +860,16 @@ await t.test("a BEFORE trigger gives all copies of a reference table one clock_t
     "select id, cents from prices order by id",
   ]);
 });
+
+await t.test("a login trigger that would need a call is refused when it is defined", async (t) => {
+  const greet = (body: string): string =>
+    `create or replace function greet() returns event_trigger language plpgsql as $$ begin ${body}; end $$`;
+  const create = "create event trigger greet on login execute function greet()";
+  const records = greet("insert into public.arrivals values (session_user)");
+  t.equal(await errorsOf(`create table arrivals (who name); ${records}`), "");
+  t.match(await errorsOf(create), /0A000.*"greet" uses "arrivals"/);
+  t.equal(await errorsOf(`${greet("perform from public.clubs")}; ${create}`), "");
+  t.match(await errorsOf(records), /0A000.*"greet" uses "arrivals"/);
+  t.equal(await errorsOf(greet("if false then delete from arrivals; end if")), "");
+  t.equal(await errorsOf("drop event trigger greet"), "");
+});

@@ -497,6 +497,34 @@ BEGIN
 END
 $$;
 
+-- A login trigger fires on each shard, and can't make calls.  If it needs another shard, nobody can log in here.  Code with
+-- conditions may avoid that, so it only gets a warning.  "objects": the triggers and functions that have changed.
+CREATE FUNCTION quorate.check_login_triggers(objects oid[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	login record;
+	problem text;
+	advice text := 'A login trigger may read reference tables. To record logins, use RAISE LOG.';
+BEGIN
+	FOR login IN
+		SELECT e.evtname, quorate.words_of(p.prosrc) AS words FROM pg_event_trigger e JOIN pg_proc p ON p.oid = e.evtfoid
+		WHERE e.evtevent = 'login' AND e.evtenabled IN ('O', 'A') AND ARRAY[e.oid, e.evtfoid] && objects
+			AND (SELECT count(*) FROM quorate.shards) > 1
+	LOOP
+		SELECT format('login trigger "%s" uses "%s", so it would keep sessions out of some shards', login.evtname, u.relname) INTO problem
+		FROM quorate.names_in(login.words) n JOIN quorate.user_relations u ON u.relname = translate(split_part(n.name, '.', -1), '"', '')::name
+		WHERE n.act NOT IN ('call', 'set') AND u.relkind IN ('r', 'p')
+		GROUP BY n.act, u.relname HAVING bool_and(u.kind = 'single' OR n.act NOT LIKE 'read%');
+		IF FOUND AND login.words && '{if,case,loop}' THEN
+			RAISE WARNING USING MESSAGE = problem, HINT = advice;
+		ELSIF FOUND THEN
+			RAISE feature_not_supported USING MESSAGE = problem, HINT = advice;
+		END IF;
+	END LOOP;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
 	may_place boolean) RETURNS void
 LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
@@ -538,6 +566,7 @@ BEGIN
 		EXIT WHEN pending = '{}';
 	END LOOP;
 	PERFORM quorate.review_declarations(objects);
+	PERFORM quorate.check_login_triggers(objects);
 	PERFORM quorate.check_keys(scope);
 	PERFORM quorate.update_probes(scope);
 	PERFORM quorate.check_guards(scope);
@@ -563,7 +592,7 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace
-				AND p.proname IN ('describe_triggers', 'is_checked', 'make_logged', 'compared_id', 'check_argument', 'review_declarations')
+				AND p.proname IN ('describe_triggers', 'is_checked', 'make_logged', 'compared_id', 'check_argument', 'review_declarations', 'check_login_triggers')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c WHERE c.oid = 'quorate.unlogged_tables'::regclass) o (name, rights),
 			aclexplode(o.rights) a

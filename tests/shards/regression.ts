@@ -47,8 +47,7 @@ function judge(file: string): void {
     add(what, count);
   }
   for (const place of places) {
-    const isLockedOut = file === "event_trigger_login" && place.startsWith("57P03");
-    const isRefused = isLockedOut || /^(0A000|42P16|23502|23503|42501|42809|55006) /.test(place);
+    const isRefused = /^(0A000|42P16|23502|23503|42501|42809|55006) /.test(place);
     add(`tables: ${isRefused ? `refused with ${place.slice(0, 5)}` : place}`);
     faults.push(
       ...(!isRefused && /^[0-9A-Z]{5} /.test(place) ? [`sharding a table has failed: ${place}`] : []),

@@ -165,11 +165,6 @@ export const listed: readonly Listed[] = [
     statements: { gin: "a0c34 d5b6a" },
   },
   {
-    kind: "documented",
-    reason: "a login trigger fires for the gateway's connections, and can't write a single table",
-    statements: { event_trigger_login: "956c1 e06cf:57P03 4e947:57P03 d0b2b:57P03" },
-  },
-  {
     kind: "refusal",
     reason: "the statement fails on one server too, with another error",
     statements: { select_into: "8328c:25P01", triggers: "3c1b0:42P01", temp: "69d98:25P02" },

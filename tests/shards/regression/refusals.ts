@@ -5,6 +5,7 @@ export const refusals: readonly (readonly [pattern: RegExp, what: string])[] = [
     /^0A000 (a system column is not|each shard of \S+ could compute another value)/,
     "system columns over several shards",
   ],
+  [/^0A000 login trigger /, "a login trigger that needs other shards"],
   [/^0A000 WHERE CURRENT OF is not supported in a sharded/, "WHERE CURRENT OF"],
   [
     /^0A000 the statement trigger .* would fire more than once/,
