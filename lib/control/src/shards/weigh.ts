@@ -24,6 +24,8 @@ type Table = {
   readonly name: string;
   /** Its key, or the column by which it follows a parent. */
   readonly placing: string;
+  /** Version 1.0 of the extension's SQL has no columns for that. */
+  readonly follows: boolean;
   readonly type: KeyType;
   readonly rowSize: string;
   readonly pages: number;
@@ -35,7 +37,8 @@ type Table = {
 /** pg_column_size() of a column fetches no TOAST value. A virtual column would run its owner's code. */
 const tablesSql = `select relation::text as name, key_type as type, bytes, "allBytes", pg_table_size(relation)::float8 as "tableBytes",
     (pg_relation_size(relation) / current_setting('block_size')::int)::float8 as pages,
-    (select quote_ident(attname) from pg_attribute where (attrelid, attnum) = (relation, coalesce(key, follows))) as "placing",
+    (select quote_ident(attname) from pg_attribute where (attrelid, attnum) = (relation, coalesce(key, (to_jsonb(largest)->>'follows')::int2))) as "placing",
+    key is null as follows,
     (select string_agg(format('coalesce(pg_column_size(%I), 0)', attname), ' + ') from pg_attribute
       where attrelid = relation and attnum > 0 and not attisdropped and attgenerated <> 'v') as "rowSize"
   from (select t.*, size::float8 as bytes, (sum(size) over ())::float8 as "allBytes"
@@ -93,7 +96,7 @@ export async function weighSize(client: pg.Client): Promise<Weights> {
     const { type, bytes, pages, tableBytes, allBytes } = table;
     const share = Math.min(1, Math.max(minPagesEach, (maxPages * bytes) / sampledBytes) / pages);
     const scale = ((bytes / tableBytes) * (allBytes / sampledBytes)) / share;
-    const { rows: path } = await client.query<Parent>(parentsSql, [table.name]);
+    const path = table.follows ? (await client.query<Parent>(parentsSql, [table.name])).rows : [];
     const parents = path.every(({ isPlain }) => isPlain) ? path : undefined;
     const { rows } = await client.query<Sampled>(sampleSql(table, parents), [100 * share]);
     total += scale * (rows[0]?.total ?? 0);
