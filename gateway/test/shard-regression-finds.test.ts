@@ -304,3 +304,87 @@ t.test("a query that locks rows may have a CASE with several branches", async (t
     "select case shop when 1 then 'a' when 2 then 'b' end from stock order by shop for update",
   ]);
 });
+
+t.test("a trigger under a cascade finds the rows that other shards have shipped", async (t) => {
+  await twins.same(t, [
+    "create table malls (id int primary key); create table sightings (found bigint, total bigint)",
+  ]);
+  t.equal(await twins.errorsOf("select quorate.reference_table('malls')"), "");
+  for (const name of ["kiosks", "guards"]) {
+    await twins.same(t, [
+      `create table ${name} (shop int not null, mall int references malls on update cascade)`,
+    ]);
+    t.equal(
+      await twins.errorsOf(
+        `alter table ${name} alter mall set not null; select quorate.shard_table('${name}', '${name === "kiosks" ? "mall" : "shop"}')`,
+      ),
+      "",
+    );
+  }
+  await twins.same(t, [
+    `create function look() returns trigger language plpgsql as $$ declare found bigint; begin
+       select count(*) into found from kiosks where mall = new.mall;
+       insert into sightings select found, count(*) from kiosks; return null; end $$;
+     create trigger look after update on guards for each row execute function look()`,
+    "insert into malls values (1); insert into kiosks values (1, 1); insert into guards values (1, 1)",
+    ...Array.from({ length: 10 }, () => "update malls set id = id + 1"),
+    "select * from sightings order by 1, 2",
+  ]);
+});
+
+t.test("two foreign keys to one parent are validated row by row", async (t) => {
+  await Promise.all(twins.servers.map((server) => server.sql("create role broker; grant broker to app")));
+  await twins.same(t, [
+    `create table firms (id bigint primary key); grant references on firms to broker;
+     create table deals (firm bigint not null, partner bigint, agent int); grant create on schema public to broker`,
+  ]);
+  t.equal(
+    await twins.errorsOf("select quorate.shard_table('firms', 'id'), quorate.shard_table('deals', 'firm')"),
+    "",
+  );
+  const add = `alter table deals ${["firm", "partner", "agent"].map((each) => `add foreign key (${each}) references firms`)}`;
+  await twins.same(
+    t,
+    [
+      "insert into firms select n + m from generate_series(1, 9) n, unnest('{0,5000000000}'::bigint[]) m",
+      "insert into deals select 1, n + 5000000000, n from generate_series(1, 9) n union all values (10, 1, 1)",
+      "alter table deals owner to broker",
+      "set role broker",
+      add,
+      "delete from deals where firm = 10",
+      add,
+      "reset role",
+    ],
+    1,
+  );
+});
+
+t.test("the index of a temporary table is maintained where it is", async (t) => {
+  await twins.same(t, [
+    "create temp table drafts (tags int[]); create index by_draft on drafts using gin (tags)",
+    "select gin_clean_pending_list('by_draft')",
+    "select gin_clean_pending_list('pg_temp.BY_DRAFT'::regclass)",
+  ]);
+});
+
+t.test("a BEFORE trigger doesn't miss the rows that a cascade has deleted on another shard", async (t) => {
+  await twins.same(t, [
+    "create table tenants (mall int not null); create table leases (mall int); create table expired (mall int)",
+  ]);
+  t.equal(await twins.errorsOf("select quorate.shard_table('tenants', 'mall')"), "");
+  await twins.same(t, [
+    ...["tenants", "leases"].map(
+      (name) => `alter table ${name} add foreign key (mall) references malls on delete cascade`,
+    ),
+    `create function expire() returns trigger language plpgsql as $$ begin
+       insert into expired select mall from leases where mall = old.mall; return old; end $$;
+     create trigger expire before delete on tenants for each row execute function expire()`,
+    ...["malls", "tenants", "leases"].map((name) => `insert into ${name} values (1), (2), (3)`),
+    "delete from malls where id = 1", // all its rows are at home
+  ]);
+  for (const id of [2, 3]) {
+    t.match(await twins.errorsOf(`delete from malls where id = ${id}`), /C0A000.*cannot use "leases"/);
+    await twins.same(t, [`delete from tenants where mall = ${id}; delete from malls where id = ${id}`]);
+  }
+  await twins.same(t, ["table expired order by 1"]);
+});

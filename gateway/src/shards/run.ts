@@ -57,7 +57,7 @@ import type { Binding, Context, End, Work } from "./execution/context.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
-import { maintainOnAll, namesItsIndex, onlyOneShard } from "./execution/index-upkeep.ts";
+import { maintainOnAll, namedIndex, onlyOneShard } from "./execution/index-upkeep.ts";
 import { runInParts } from "./execution/parts.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
 import { createsEmptyTable, workToExecute } from "./execution/prepared.ts";
@@ -353,8 +353,9 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
     context.fetchedIds.note(context, statement, values?.parameters ?? []);
   }
   if (plan.duties.includes("maintain index") && aim === undefined && !explains) {
-    if (namesItsIndex(reply)) {
-      return executes ? finished(reply, await maintainOnAll(reply, routed)) : keep(reply, binding);
+    const index = namedIndex(reply);
+    if (index !== undefined) {
+      return executes ? finished(reply, await maintainOnAll(reply, index, routed)) : keep(reply, binding);
     }
     reply.hear(onlyOneShard);
   }

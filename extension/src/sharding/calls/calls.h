@@ -120,11 +120,13 @@ typedef struct Turn
 {
 	TurnKind	kind;
 	SubTransactionId given_in;
+	struct TriggerData *cascaded;	/* the running trigger for which this shard is the last, or NULL */
 } Turn;
 
 extern Turn shard_turn;
 
 extern void shard_take_turn(TurnKind kind);
+extern void shard_check_cascade_order(PlannedStmt *plan);
 extern bool shard_fires_once(const Trigger *trigger);
 extern bool shard_is_last(void);
 extern void shard_announce_deferred(Relation table);

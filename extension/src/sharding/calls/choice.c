@@ -458,6 +458,8 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 	sharded = need_of_sharded_tables(query, notes, eflags);
 	need = need_of_other_tables(query);
 	need = Max(need, sharded);
+	if (need >= NEEDS_OTHERS_PERHAPS)
+		shard_check_cascade_order(query->plannedstmt);
 	if (need >= NEEDS_OTHERS_PERHAPS && start_with_others(query, eflags, notes->subquery, need == NEEDS_OTHERS_PERHAPS, wanted))
 		return;
 	/* A query that also needs another shard's table must stay free to be gathered. */

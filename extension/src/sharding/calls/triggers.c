@@ -16,7 +16,8 @@
  * while the copies differ.  If one of them is refused, the gateway repeats the
  * statement with that shard as the last one, and tells each shard its turn.
  *
- * Runs in all backends of a shard.  Locks: AccessShareLock on quorate.shards.
+ * Runs in all backends of a shard.  Locks: AccessShareLock on quorate.shards, and on
+ * the parents of the tables that a trigger uses under a cascade.
  *
  *-------------------------------------------------------------------------
  */
@@ -29,6 +30,8 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
+#include "miscadmin.h"
+#include "storage/lmgr.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
@@ -37,6 +40,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
+#include "sharding/guards/guards.h"
 
 /* Of quorate.shards */
 enum
@@ -116,7 +120,67 @@ shard_take_turn(TurnKind kind)
 		RegisterSubXactCallback(undo_turn, NULL);
 	}
 	listens = true;
-	shard_turn = (Turn) {kind, GetCurrentSubTransactionId()};
+	shard_turn.kind = kind;
+	shard_turn.given_in = GetCurrentSubTransactionId();
+}
+
+static bool
+changes_children(char action)
+{
+	return action != FKCONSTR_ACTION_NOACTION && action != FKCONSTR_ACTION_RESTRICT;
+}
+
+/* May the cascade from one row of a reference table reach this table on another shard than that row's tenant has? */
+static bool
+is_cascaded_elsewhere(Oid table, List **seen)
+{
+	Rows		rows = shard_rows_of(table);
+
+	if (rows.kind == ROWS_REFERENCE || list_member_oid(*seen, table))
+		return false;
+	check_stack_depth();
+	*seen = lappend_oid(*seen, table);
+	LockRelationOid(table, AccessShareLock);
+	foreach_ptr(ForeignKey, key, shard_foreign_keys_of(table))
+	{
+		Oid			parent = key->form->confrelid;
+		bool		has_key = false;
+
+		if (!changes_children(key->form->confdeltype) && !changes_children(key->form->confupdtype))
+			continue;
+		for (int i = 0; i < key->count; i++)
+			has_key |= rows.kind == ROWS_SHARDED && key->columns[i] == rows.key;
+		if (shard_rows_of(parent).kind == ROWS_REFERENCE ?
+			!has_key && CheckRelationOidLockedByMe(parent, RowExclusiveLock, false) : is_cascaded_elsewhere(parent, seen))
+			return true;
+	}
+	return false;
+}
+
+/*
+ * This query is about to use other shards.  They have finished their cascades, but on one
+ * server a BEFORE trigger would still find the rows that later foreign keys act on.
+ */
+void
+shard_check_cascade_order(PlannedStmt *plan)
+{
+	List	   *seen;
+
+	if (likely(shard_turn.cascaded == NULL) || !TRIGGER_FIRED_BEFORE(shard_turn.cascaded->tg_event))
+		return;
+	/* The trigger would also have fired for its own table's rows on the other shards. */
+	seen = list_make1_oid(RelationGetRelid(shard_turn.cascaded->tg_relation));
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(table->relid, &seen))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
+							shard_turn.cascaded->tg_trigger->tgname, get_rel_name(table->relid)),
+					 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.",
+							 RelationGetRelationName(shard_turn.cascaded->tg_relation)),
+					 shard_note_refusal()));
+	}
 }
 
 /*

@@ -284,6 +284,23 @@ may_be_under_validation(const ForeignKey *key)
 		(shard_has_late_checks() || TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetXmin(row->t_data)));
 }
 
+/* Can a row of this shard have these values in the columns of the foreign key? */
+static bool
+may_have_values(const ForeignKey *key, ParamListInfo values)
+{
+	Rows		child = shard_rows_of(key->form->conrelid);
+
+	for (int i = 0; i < key->count; i++)
+	{
+		ParamExternData *value = &values->params[i];
+
+		if (value->ptype != get_atttype(key->form->conrelid, key->columns[i]) ||
+			(child.kind == ROWS_SHARDED && key->columns[i] == child.key && !shard_key_is_here(value->value, value->ptype)))
+			return false;
+	}
+	return true;
+}
+
 /*
  * Such a lookup has missed, and doesn't tell its foreign key.  So the values are queued for each key
  * that it may serve, because a check passes if no child has them.  Returns false if the miss is a violation.
@@ -298,7 +315,8 @@ queue_stray_lookup(QueryDesc *query, Oid parent, const char *conditions)
 		foreach_ptr(ForeignKey, key, shard_foreign_keys_of(child))
 		{
 			if (key->form->confrelid != parent || key->count != query->params->numParams ||
-				!shard_names_columns(conditions, parent, key->referenced, key->count) || !may_be_under_validation(key))
+				!shard_names_columns(conditions, parent, key->referenced, key->count) || !may_be_under_validation(key) ||
+				!may_have_values(key, query->params))
 				continue;
 			if (!may_have_strays(key))
 				return false;

@@ -150,6 +150,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	{
 		shard_everywhere = false;
 		shard_turn.kind = TURN_USUAL;
+		shard_turn.cascaded = fires_once ? turn.cascaded : event;
 	}
 	if (event != NULL)
 	{
@@ -241,10 +242,14 @@ shard_is_in_reference_trigger(void)
 /*
  * The trigger of a reference table that fires once runs after the cascades of all shards.  The
  * rows that those have shipped wait in the gateway, which delivers them before it serves a call.
+ * The same holds for a trigger that a cascade fires on the last shard.
  */
 bool
 shard_may_await_cascaded_rows(void)
 {
+	if (fired_event != NULL && shard_turn.cascaded != NULL &&
+		(TRIGGER_FIRED_BY_UPDATE(shard_turn.cascaded->tg_event) || TRIGGER_FIRED_AFTER(shard_turn.cascaded->tg_event)))
+		return true;
 	return fired_on == ROWS_SINGLE && fired_event != NULL && !TRIGGER_FIRED_BY_INSERT(fired_event->tg_event) &&
 		shard_rows_of(RelationGetRelid(fired_event->tg_relation)).kind == ROWS_REFERENCE;
 }

@@ -3,6 +3,7 @@
 import { dataRow } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
+import { literal } from "../../backend/settings.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import { maintainsIndex } from "../routing/duties.ts";
 import { as } from "../routing/statements.ts";
@@ -18,8 +19,8 @@ export const onlyOneShard = errorBytes(
   ),
 );
 
-/** It is one call with constants. An OID would mean another index on each shard. */
-export function namesItsIndex({ work }: Reply): boolean {
+/** The index's name, if the statement is one call with constants. An OID would mean another index on each shard. */
+export function namedIndex({ work }: Reply): string | undefined {
   const {
     targetList = [],
     limitOption: _,
@@ -28,13 +29,25 @@ export function namesItsIndex({ work }: Reply): boolean {
   } = as(work.statement.node, "SelectStmt") ?? { op: undefined };
   const { funcname, args = [] } = as(as(targetList[0], "ResTarget")?.val, "FuncCall") ?? {};
   const constants = args.map((each) => as(as(each, "TypeCast")?.arg ?? each, "A_Const"));
-  return (
+  const name = constants[0]?.sval?.sval ?? "";
+  const isOneCall =
     targetList.length === 1 &&
     Object.keys(clauses).length === 0 &&
     maintainsIndex(as(funcname?.at(-1), "String")?.sval ?? "") &&
-    !constants.includes(undefined) &&
-    /\D/.test(constants[0]?.sval?.sval ?? "")
+    !constants.includes(undefined);
+  return isOneCall && /\D/.test(name) ? name : undefined;
+}
+
+/** Only home has the indexes of temporary tables. */
+async function shardsWith(index: string, { context }: Reply, { map, temporary }: Routed["scope"]) {
+  if (temporary === undefined) {
+    return inOrder(map);
+  }
+  const home = await context.transactions.visit(map.home);
+  const [[persistence] = []] = await home.ask(
+    `SELECT relpersistence FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) pg_catalog.to_regclass(${literal(index)})`,
   );
+  return persistence === "t" ? [map.home] : inOrder(map);
 }
 
 /** In a DataRow with one column. */
@@ -54,14 +67,18 @@ function sumOf(rows: readonly Buffer[], isBinary: boolean): Buffer {
   return isBinary ? row : dataRow([total]);
 }
 
-export async function maintainOnAll(reply: Reply, { scope, guards, values }: Routed): Promise<End> {
+export async function maintainOnAll(
+  reply: Reply,
+  index: string,
+  { scope, guards, values }: Routed,
+): Promise<End> {
   const { transactions } = reply.context;
   const rows: Buffer[] = [];
   const hear = (message: Buffer): void =>
     void (message[0] === be.dataRow ? rows.push(Buffer.from(message)) : reply.hear(message));
   let end: End;
   await transactions.ensure();
-  for (const shard of inOrder(scope.map)) {
+  for (const shard of await shardsWith(index, reply, scope)) {
     end = await reply.run(await transactions.enter(shard, guards, true), reply.request(false), hear);
   }
   reply.hear(sumOf(rows, values?.results[0] === 1));
