@@ -388,3 +388,19 @@ t.test("a BEFORE trigger doesn't miss the rows that a cascade has deleted on ano
   }
   await twins.same(t, ["table expired order by 1"]);
 });
+
+t.test("nor does an AFTER trigger miss those of a cascade's second step", async (t) => {
+  await twins.same(t, [
+    `drop trigger expire on tenants; alter table leases add unique (mall);
+     create table deposits (mall int references leases (mall) on delete cascade);
+     create function refund() returns trigger language plpgsql as $$ begin
+       insert into expired select mall from deposits where mall = old.mall; return old; end $$;
+     create trigger refund after delete on tenants for each row execute function refund()`,
+    ...["malls", "tenants", "leases", "deposits"].map((name) => `insert into ${name} values (2)`),
+  ]);
+  t.match(await twins.errorsOf("delete from malls where id = 2"), /C0A000.*cannot use "deposits"/);
+  await twins.same(t, [
+    "delete from tenants where mall = 2; delete from malls where id = 2",
+    "table expired order by 1",
+  ]);
+});

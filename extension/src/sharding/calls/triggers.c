@@ -130,16 +130,20 @@ changes_children(char action)
 	return action != FKCONSTR_ACTION_NOACTION && action != FKCONSTR_ACTION_RESTRICT;
 }
 
-/* May the cascade from one row of a reference table reach this table on another shard than that row's tenant has? */
+/*
+ * May the cascade from one row of a reference table reach this table on another shard than that
+ * row's tenant has?  The table's own foreign keys to it count only "with_first_step".
+ */
 static bool
-is_cascaded_elsewhere(Oid table, List **seen)
+is_cascaded_elsewhere(Oid table, bool with_first_step, List **seen)
 {
 	Rows		rows = shard_rows_of(table);
 
 	if (rows.kind == ROWS_REFERENCE || list_member_oid(*seen, table))
 		return false;
 	check_stack_depth();
-	*seen = lappend_oid(*seen, table);
+	if (with_first_step)
+		*seen = lappend_oid(*seen, table);
 	LockRelationOid(table, AccessShareLock);
 	foreach_ptr(ForeignKey, key, shard_foreign_keys_of(table))
 	{
@@ -151,7 +155,8 @@ is_cascaded_elsewhere(Oid table, List **seen)
 		for (int i = 0; i < key->count; i++)
 			has_key |= rows.kind == ROWS_SHARDED && key->columns[i] == rows.key;
 		if (shard_rows_of(parent).kind == ROWS_REFERENCE ?
-			!has_key && CheckRelationOidLockedByMe(parent, RowExclusiveLock, false) : is_cascaded_elsewhere(parent, seen))
+			with_first_step && !has_key && CheckRelationOidLockedByMe(parent, RowExclusiveLock, false) :
+			is_cascaded_elsewhere(parent, true, seen))
 			return true;
 	}
 	return false;
@@ -159,20 +164,21 @@ is_cascaded_elsewhere(Oid table, List **seen)
 
 /*
  * This query is about to use other shards.  They have finished their cascades, but on one
- * server a BEFORE trigger would still find the rows that later foreign keys act on.
+ * server a BEFORE trigger would still find the rows that later foreign keys act on.  An
+ * AFTER trigger would come after the first step of all cascades, but perhaps before the second.
  */
 void
 shard_check_cascade_order(PlannedStmt *plan)
 {
 	List	   *seen;
 
-	if (likely(shard_turn.cascaded == NULL) || !TRIGGER_FIRED_BEFORE(shard_turn.cascaded->tg_event))
+	if (likely(shard_turn.cascaded == NULL))
 		return;
 	/* The trigger would also have fired for its own table's rows on the other shards. */
 	seen = list_make1_oid(RelationGetRelid(shard_turn.cascaded->tg_relation));
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
-		if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(table->relid, &seen))
+		if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(table->relid, TRIGGER_FIRED_BEFORE(shard_turn.cascaded->tg_event), &seen))
 			ereport(ERROR,
 					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 					 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
