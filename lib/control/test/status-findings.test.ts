@@ -1,9 +1,11 @@
 /** How `doctor` reports the problems that `status` knows. */
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { statusFindings } from "../src/insight/status-findings.ts";
 import { pictureOf } from "../src/status/cluster-status.ts";
+import { warningsOf } from "../src/status/versions.ts";
 
 function findingsOf(...statuses: NodeStatus[]) {
   const picture = pictureOf(
@@ -30,4 +32,19 @@ t.test("a problem of several nodes has its heading once, and names them all", as
   );
   t.equal(busy.length, 1);
   t.match(busy[0], { summary: /n1 waited/, cause: /^Also, in the last minute, n2 waited/ });
+});
+
+t.test("a small cluster isn't told to add a machine while enough are joining", async (t) => {
+  const warning = (cohort: string[], ...others: object[]) => {
+    const record = { ...emptyRecord, nodes: [...cohort.map((id) => ({ id })), ...others] };
+    const given = [{ ruleset: { cohort } }, [{ record, versions: { postgres: null }, warnings: [] }]];
+    return warningsOf(...(given as unknown as Parameters<typeof warningsOf>))[0];
+  };
+  t.match(warning(["n1"], { id: "n2" }, { id: "n3" }), /^ONE COPY.* when n2 and n3 have joined\.$/);
+  t.match(warning(["n1", "n2"], { id: "n3" }), /^TWO NODES.* when n3 has joined\.$/);
+  t.match(warning(["n1"], { id: "n2" }), /quorate node add/);
+  t.match(
+    warning(["n1", "n2"], { id: "n3", observer: true }, { id: "n4", leaving: true }),
+    /quorate node add/,
+  );
 });

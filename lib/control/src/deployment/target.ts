@@ -23,10 +23,17 @@ import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
-import { clusterExists, openCluster, paths, resolveDir, writeJson } from "../providers/local/files.ts";
+import {
+  clusterExists,
+  isNode,
+  openCluster,
+  paths,
+  resolveDir,
+  writeJson,
+} from "../providers/local/files.ts";
 import { deployLocally } from "../providers/local/provider.ts";
 import { machinesProvider, providerOfNodes } from "../providers/machines/provider.ts";
-import { say, shellWord } from "../report.ts";
+import { say, shellWord, warn } from "../report.ts";
 import type { Deployment } from "./deployment.ts";
 import { askLeader, grpcAddress } from "./observe.ts";
 import { configHome, nodeDir, parseAddresses, systemNodeDir } from "./places.ts";
@@ -70,8 +77,6 @@ function saveContext(context: Context): void {
   writeJson(contextFile(), stamped(formats.context, { ...Object.fromEntries(kept), ...context }));
 }
 
-const isNode = (dir: string): boolean => existsSync(path.join(dir, machineFiles.config));
-
 /** A saved directory may have been removed. */
 function savedContext(): Context | undefined {
   const saved = existsSync(contextFile())
@@ -80,11 +85,15 @@ function savedContext(): Context | undefined {
   return saved !== undefined && "dir" in saved && !existsSync(saved.dir) ? undefined : saved;
 }
 
+/** The image sets the variable, also where it has no node. */
+function dirVariable(): string | undefined {
+  const variable = process.env["QUORATE_DIR"];
+  return variable === systemNodeDir && !isNode(variable) ? undefined : variable;
+}
+
 /** Options, then variables, then the saved context, then what this machine has. */
 function contextOf({ at, cert = process.env["QUORATE_CERT"], dir }: Target): Context {
-  // The image sets the variable, also where it has no node.
-  const variable = process.env["QUORATE_DIR"];
-  const named = dir ?? (variable === systemNodeDir && !isNode(variable) ? undefined : variable);
+  const named = dir ?? dirVariable();
   const usual = [resolveDir(undefined), nodeDir(undefined), systemNodeDir];
   const here = usual.find((each) => clusterExists(each) || isNode(each)) ?? resolveDir(undefined);
   const otherwise = named ? { dir: path.resolve(named) } : (savedContext() ?? { dir: here });
@@ -174,14 +183,31 @@ function refuseToGuess({ at, dir }: Target): void {
   }
 }
 
-/** From now on, commands without options go to this node. True if they went to another cluster before. */
+/** Warns, and returns true, if variables send commands elsewhere than to the context that was just saved. */
+function warnIfOverridden(chosen: Context): boolean {
+  const names = [process.env["QUORATE_AT"] && "QUORATE_AT", dirVariable() && "QUORATE_DIR"].filter(Boolean);
+  const placeOf = (context: Context): string =>
+    "dir" in context ? context.dir : context.sidecars.join(", ");
+  const place = placeOf(contextOf({}));
+  if (names.length === 0 || place === placeOf(chosen)) {
+    return false;
+  }
+  warn(
+    `Commands in this shell still go to ${place}, and not to the saved context. To change that, run "unset ${names.join(" ")}".`,
+  );
+  return true;
+}
+
+/** Saves this node as the context. True if commands without options now go to it instead of another cluster. */
 export function leaveContext(dir: string): boolean {
   const before = contextOf({});
   if ("dir" in before && before.dir === dir) {
     return false;
   }
   saveContext({ dir });
-  return !("dir" in before) || clusterExists(before.dir) || isNode(before.dir);
+  return (
+    !warnIfOverridden({ dir }) && (!("dir" in before) || clusterExists(before.dir) || isNode(before.dir))
+  );
 }
 
 /** The package closes the node's place to other users. */
@@ -305,6 +331,10 @@ export async function useContext(target: Target) {
     saveContext("dir" in context ? context : { ...context, sidecars: addressesOf(cluster) });
   }
   const nodes = file.nodes.map(({ id, host }) => `${id} ${host}`).join(", ");
-  say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
+  if (saves && warnIfOverridden(context)) {
+    say(`The saved context is the cluster ${file.cluster}: ${nodes}`);
+  } else {
+    say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
+  }
   return { cluster: file.cluster, ...context };
 }

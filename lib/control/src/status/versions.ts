@@ -25,6 +25,22 @@ export function versionLines(described: readonly Pick<Description, "node" | "ver
   return parts.length === 0 ? [] : [`versions: ${parts.join(", ")}`];
 }
 
+function sizeWarning(cohort: readonly string[], { nodes }: Description["record"]): string | false {
+  const joining = nodes
+    .filter(({ id, observer, leaving }) => observer !== true && leaving !== true && !cohort.includes(id))
+    .map(({ id }) => id);
+  const advice = (machine: string): string =>
+    cohort.length + joining.length > 2
+      ? `That ends when ${joining.join(" and ")} ${joining.length === 1 ? "has" : "have"} joined.`
+      : `"quorate node add" lets ${machine} join.`;
+  if (cohort.length === 1) {
+    return `ONE COPY: only one node counts, so there is no failover. ${advice("a machine")}`;
+  }
+  return (
+    cohort.length === 2 && `TWO NODES: writes stop if either of them fails. ${advice("a third machine")}`
+  );
+}
+
 export function warningsOf(
   { ruleset, backup }: ClusterPicture,
   described: readonly (Description & NodeClock)[],
@@ -35,7 +51,6 @@ export function warningsOf(
     return [];
   }
   const joined = record.nodes.length > 0;
-  const size = ruleset?.cohort.length;
   const upgradable = described.filter(({ versions }) => versions.installed !== versions.sidecar);
   const jobs = jobStatuses(presentJobs(described));
   const hasJob = jobs.some(({ state }) => state === "running" || state === "interrupted");
@@ -44,12 +59,7 @@ export function warningsOf(
     ...clockWarnings(described),
     ...jobWarnings(jobs),
     ...growthWarnings(growthOf(described)),
-    joined &&
-      size === 1 &&
-      'ONE COPY: only one node counts, so there is no failover. "quorate node add" lets a machine join.',
-    joined &&
-      size === 2 &&
-      'TWO NODES: writes stop if either of them fails. "quorate node add" lets a third machine join.',
+    joined && sizeWarning(ruleset?.cohort ?? [], record),
     joined && backup === null && 'NO BACKUPS: add them with "quorate backup set".',
     ...unfinished,
     record.previousSettings !== null &&

@@ -17,6 +17,7 @@ import {
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
+import { machineFiles } from "@quorate/config/machine-files.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { useClientAccess } from "@quorate/proto";
 import { accessOf, type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
@@ -77,12 +78,18 @@ export function clusterExists(dir: string): boolean {
   return existsSync(paths.clusterFile(dir));
 }
 
+/** Whether "node init" or "node join" has made this directory. */
+export const isNode = (dir: string): boolean => existsSync(path.join(dir, machineFiles.config));
+
 export function openCluster(dir: string): LocalShard {
   if (!clusterExists(dir)) {
     throw cliErrors.error(
       "no_cluster",
-      `there is no cluster in ${dir} (no cluster.json): start one with "quorate up", ` +
-        "name its directory with --dir or QUORATE_DIR, or name a node with --at and --cert",
+      isNode(dir)
+        ? `${dir} has a single node, but this command is for a cluster that "quorate up" has made. ` +
+            'Start a node with "quorate node run", and stop it with Ctrl-C or "systemctl stop quorate"'
+        : `there is no cluster in ${dir} (no cluster.json): start one with "quorate up", ` +
+            "name its directory with --dir or QUORATE_DIR, or name a node with --at and --cert",
     );
   }
   // The file names programs and secrets.
