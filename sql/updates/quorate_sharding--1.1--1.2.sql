@@ -1531,7 +1531,8 @@ BEGIN
 			ORDER BY s.id::regclass::text
 		LOOP
 			-- Without its triggers it had no foreign key a moment ago, and its rows may have got parents on other shards.
-			IF (SELECT NOT bool_or(b.is_valid) FROM quorate.parents_by(r.id, r.follows) b)
+			-- A null wouldn't end the AND, and so a table that follows nothing would be claimed too.
+			IF (SELECT bool_or(b.is_valid) FROM quorate.parents_by(r.id, r.follows) b) IS FALSE
 				AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] = 'follower')
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
 				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),

@@ -126,6 +126,17 @@ async function withFeed(t: Test, slot: string, work: () => Promise<void>): Promi
   );
 }
 
+// Only a switch in which home takes part checks all definitions again.
+test("a tenant leaves home, although a key that refers to the tenants may be null", async (t) => {
+  await app.query("create table polls (id int primary key, team int references teams on delete set null)");
+  await app.query("insert into polls select id, id from teams union all select -1, null");
+  await start(`isolate_key('app', '${await firstValue(home, "select min(id) from teams")}', 's3')`);
+  await carryOut(t, ["switch"]);
+  t.equal(await firstValue(third, "select count(*)::int from polls"), 1);
+  await carryOut(t, ["reverse", "cancel"]);
+  await app.query("drop table polls");
+});
+
 test("a tenant gets a shard of its own, and only its rows are copied", async (t) => {
   const file = await fileOf("users");
   t.equal(await start(`isolate_key('app', '${team}', 's3')`), rowsOfTeam);
