@@ -1,7 +1,7 @@
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
 import { type NodeStatus, type SidecarHandlers, startSidecarServer } from "@quorate/proto";
 import t from "tap";
-import { isLeaderKnown, leaderNode } from "../src/deployment/observe.ts";
+import { isLeaderKnown, leaderNode, withoutWaking } from "../src/deployment/observe.ts";
 
 t.test("a command waits for a silent node only if it may be the leader", async (t) => {
   t.ok(isLeaderKnown([leaderStatus("n1")], 3));
@@ -28,4 +28,27 @@ t.test("a leader whose sidecar is slow is asked again, while a follower hears it
     t.resolveMatch(leaderOf(followerStatus("n2", "n1")), "n1"),
     t.rejects(leaderOf(statusOf("n2")), { code: "no_leader" }, "control: nobody hears it"),
   ]);
+});
+
+t.test("background work doesn't wake a suspended cluster", async (t) => {
+  let status = statusOf("n1", { sleep: "suspended" });
+  let tell = (_status: NodeStatus): void => {};
+  const handlers = {
+    getStatus: async () => status,
+    watch: (_request, { send }) => {
+      tell = send;
+      tell(status);
+    },
+    control: async () => {
+      status = leaderStatus("n1");
+      tell(status);
+      return { ok: true, status };
+    },
+  } as Partial<SidecarHandlers> as SidecarHandlers;
+  const server = await startSidecarServer({ host: "127.0.0.1", port: 0, onError: () => {} }, handlers);
+  t.teardown(() => server.stop());
+  const nodes = [{ id: "n1", zone: "a", host: "127.0.0.1", ports: { grpc: server.port } }];
+  const find = () => leaderNode({ file: { cluster: "main", nodes } } as never);
+  await t.rejects(withoutWaking(find), { code: "no_leader" });
+  await t.resolveMatch(find(), { id: "n1" }, "control: a command does");
 });

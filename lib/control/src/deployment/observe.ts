@@ -1,5 +1,6 @@
 /** Asks every sidecar of the cluster once, all at the same time. */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { type Condition, conditionOf, fullDirectory, hostPort, messageOf } from "@quorate/common";
 import { type NodeStatus, RpcError } from "@quorate/proto";
 import { askStatus } from "@quorate/proto/internal/kept-clients.ts";
@@ -147,10 +148,15 @@ export async function answers(cluster: Shard, id: string): Promise<boolean> {
 export const needsWake = ({ leader, nodes }: ClusterPicture): boolean =>
   leader === null && nodes.some(({ role }) => role === "suspended" || role === "waking");
 
-/** A suspended cluster is woken first. */
+const letsSleep = new AsyncLocalStorage<true>();
+
+/** For background work, which a suspension may overtake at any step. It then finds no leader. */
+export const withoutWaking = <T>(work: () => T): T => letsSleep.run(true, work);
+
+/** A suspended cluster is woken first, except inside `withoutWaking`. */
 export async function takeAwakePicture(cluster: Shard): Promise<ClusterPicture> {
   const picture = await takeLivePicture(cluster);
-  if (!needsWake(picture)) {
+  if (!needsWake(picture) || letsSleep.getStore()) {
     return picture;
   }
   const { withCohortSession } = await import("./cohort-session.ts");

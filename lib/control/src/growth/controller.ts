@@ -4,7 +4,7 @@ import { codeOf, type Logger, messageOf } from "@quorate/common";
 import type { GrowthReport, RecordedGrowth } from "@quorate/config/internal/growth.ts";
 import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
 import { type Deployment, findNode } from "../deployment/deployment.ts";
-import { askLeader, grpcAddress, leaderNode, needsWake, takePicture } from "../deployment/observe.ts";
+import { askLeader, grpcAddress, leaderNode, needsWake, takePicture, withoutWaking } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { findWhole, type Target } from "../deployment/target.ts";
 import { act } from "./act.ts";
@@ -47,7 +47,11 @@ export class GrowthController {
   }
 
   /** Runs a round if one is due, and returns how long to wait before the next call. It wakes no cluster. */
-  async poll(): Promise<number> {
+  poll(): Promise<number> {
+    return withoutWaking(() => this.#poll());
+  }
+
+  async #poll(): Promise<number> {
     const home = await findWhole(this.#target);
     const { leader } = await takePicture(home);
     const record =
@@ -59,7 +63,7 @@ export class GrowthController {
     const last = isDeepStrictEqual(this.#last?.settings, growth.settings) ? this.#last : undefined;
     const isDue = last === undefined || performance.now() >= this.#nextAtMs;
     if (isDue && !(await Promise.all((await listedShards(home)).map(takePicture))).some(needsWake)) {
-      const maySuspend = (record?.sleep?.afterSeconds ?? 0) > 0;
+      const maySuspend = (record?.sleep?.afterSeconds ?? 0) > 0 || record?.sleep?.ordered === true;
       // Measuring counts as use, so it would keep an unused cluster from being suspended.
       const sinceLastMs = performance.now() - (last?.endedAtMs ?? 0);
       if (maySuspend && last?.mayRest && (await idleMsOf(home)) >= sinceLastMs) {

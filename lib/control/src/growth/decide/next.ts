@@ -82,7 +82,7 @@ function continueWorkflow(workflow: WorkflowFacts, facts: Facts, settings: Growt
   const againMs = Math.min(switchAgainMs, 1_000 * settings.forSeconds);
   if (order?.kind === "switch" && (!isOpen || facts.nowMs - order.atMs < againMs)) {
     return due(
-      `${is}. Its switch has failed, probably because of a long transaction, and will be tried again`,
+      `${is}. Its switch has failed, and will be tried again. "quorate logs" has the reason`,
     );
   }
   return isOpen
