@@ -4,7 +4,14 @@ import { codeOf, type Logger, messageOf } from "@quorate/common";
 import type { GrowthReport, RecordedGrowth } from "@quorate/config/internal/growth.ts";
 import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
 import { type Deployment, findNode } from "../deployment/deployment.ts";
-import { askLeader, grpcAddress, leaderNode, needsWake, takePicture, withoutWaking } from "../deployment/observe.ts";
+import {
+  askLeader,
+  grpcAddress,
+  leaderNode,
+  needsWake,
+  takePicture,
+  withoutWaking,
+} from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { findWhole, type Target } from "../deployment/target.ts";
 import { act } from "./act.ts";
