@@ -211,16 +211,39 @@ export async function askLeader<Name extends Operation>(
   return manage(grpcAddress(await leaderNode(cluster)), operation, request);
 }
 
+async function describe(node: ClusterNode, timeoutMs: number): Promise<Description & NodeClock> {
+  const askedMs = Date.now();
+  const reply = await manage(grpcAddress(node), "describe", { recheck: true }, timeoutMs);
+  return { ...reply, clockAheadMs: minAheadMs(reply.clockMs, askedMs, Date.now()) };
+}
+
 /** Returns the descriptions of the nodes that answer, and leaves out the others. */
 export async function describeAll({ file }: Shard): Promise<(Description & NodeClock)[]> {
-  const asked = file.nodes.map(async (node) => {
-    const askedMs = Date.now();
-    const reply = await manage(grpcAddress(node), "describe", { recheck: true }, askTimeoutMs).catch(
-      () => undefined,
-    );
-    return reply === undefined
-      ? []
-      : { ...reply, clockAheadMs: minAheadMs(reply.clockMs, askedMs, Date.now()) };
-  });
-  return (await Promise.all(asked)).flat();
+  return (await Promise.all(file.nodes.map((node) => describe(node, askTimeoutMs).catch(() => [])))).flat();
+}
+
+type Surveyed = {
+  readonly picture: ClusterPicture;
+  readonly described: (Description & NodeClock)[];
+  /** Warnings about what couldn't be found out. */
+  readonly gaps: string[];
+};
+
+/** What `status` shows. Only the leader knows of some problems, so a busy one gets more time to describe itself. */
+export async function surveyShard(cluster: Shard): Promise<Surveyed> {
+  const [picture, described] = await Promise.all([takePatientPicture(cluster), describeAll(cluster)]);
+  const { leader } = picture;
+  const gaps: string[] = [];
+  if (leader !== null && !described.some(({ node }) => node === leader)) {
+    try {
+      described.push(await describe(findNode(cluster, leader), 3 * askTimeoutMs));
+    } catch (error) {
+      if (error instanceof RpcError && error.failure === "timeout") {
+        gaps.push(
+          `INCOMPLETE: the leader ${leader} is too slow to report its warnings, jobs and automatic growth. Check the load of its machine.`,
+        );
+      }
+    }
+  }
+  return { picture, described, gaps };
 }

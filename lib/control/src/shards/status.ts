@@ -3,7 +3,7 @@
 import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
-import { describeAll, grpcAddress, takePatientPicture } from "../deployment/observe.ts";
+import { grpcAddress, surveyShard } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
 import { growthOf } from "../growth/view.ts";
 import { jobStatuses, presentJobs, workflowsOf } from "../jobs/view.ts";
@@ -15,8 +15,8 @@ const askTimeoutMs = 3_000;
 const watchMs = 1_000;
 
 async function lookAt(shard: Shard): Promise<ShardPicture> {
-  const [picture, described] = await Promise.all([takePatientPicture(shard), describeAll(shard)]);
-  const warnings = warningsOf(picture, described);
+  const { picture, described, gaps } = await surveyShard(shard);
+  const warnings = [...gaps, ...warningsOf(picture, described)];
   const { restorePoint } = described.find(({ node }) => node === picture.leader) ?? {};
   const jobs = jobStatuses(presentJobs(described));
   return {

@@ -1,7 +1,7 @@
 /** quorate status, of one shard. */
 
 import type { Deployment } from "../deployment/deployment.ts";
-import { describeAll, takePatientPicture } from "../deployment/observe.ts";
+import { surveyShard } from "../deployment/observe.ts";
 import { growthOf } from "../growth/view.ts";
 import { jobStatuses, presentJobs, workflowsOf } from "../jobs/view.ts";
 import { withVerdicts } from "./cluster-status.ts";
@@ -9,8 +9,9 @@ import { lastFailedChange } from "./failed-change.ts";
 import { warningsOf } from "./versions.ts";
 
 export async function status(cluster: Deployment) {
-  const [picture, described] = await Promise.all([takePatientPicture(cluster), describeAll(cluster)]);
+  const { picture, described, gaps } = await surveyShard(cluster);
   const warnings = [
+    ...gaps,
     ...(await lastFailedChange(cluster, picture)),
     ...warningsOf(picture, described, cluster.provider.commands.upgradeGroup),
   ];
