@@ -4,6 +4,7 @@
  * what follows.
  */
 
+import { once } from "node:events";
 import { type Logger, messageOf, readLog } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
@@ -44,6 +45,8 @@ const hintMs = 15_000;
 const slowFactsMs = 20_000;
 const soundForMs = 3_600_000;
 const checkRetryMs = 60_000;
+/** A disk with bad pages may also hang, which must not hold back the alarm. */
+const maxSaveWaitMs = 5_000;
 /** This marks a check that the node has begun by itself. */
 const ownFinding = "own";
 
@@ -53,6 +56,8 @@ export class PageWatch {
   #memory: PageMemory = noPageMemory;
   #saved: PageMemory = noPageMemory;
   #saving: Promise<unknown> = Promise.resolve();
+  /** These files are reported once they are stored, so that a restart of the sidecar can't end an alarm. */
+  readonly #unreported = new Set<string>();
   readonly #suspects = new Map<string, Suspect>();
   #logOffset: number | null = null;
   #hintUntilMs = 0;
@@ -84,7 +89,8 @@ export class PageWatch {
 
   get report(): Pages {
     const incarnation = this.#options.incarnation();
-    const bad = incarnation === null ? [] : this.#memory.bad;
+    const bad =
+      incarnation === null ? [] : this.#memory.bad.filter(({ file }) => !this.#unreported.has(file));
     const sound = this.#sound;
     const isSound = bad.length === 0 && sound?.of === incarnation && performance.now() < sound.untilMs;
     return {
@@ -251,7 +257,14 @@ export class PageWatch {
     this.#sound = null;
     this.#slowFactsAtMs = 0;
     this.#options.logger.error(`ALARM: a bad page in ${describeBadPage(page)}; see "quorate status"`);
+    this.#unreported.add(file);
     this.#update({ bad: [...bad, page], foundAt: bad.length === 0 ? new Date().toISOString() : foundAt });
+    await Promise.race([
+      this.#save().catch((error) => this.#trouble(error)),
+      once(AbortSignal.timeout(maxSaveWaitMs), "abort"),
+    ]);
+    this.#unreported.delete(file);
+    this.#options.changed();
   }
 
   /** The page may have been written anew, or its table dropped. Data that isn't there may come back as it was. */

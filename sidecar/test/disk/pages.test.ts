@@ -2,6 +2,7 @@
 import {
   appendFileSync,
   copyFileSync,
+  existsSync,
   mkdirSync,
   readFileSync,
   rmSync,
@@ -98,8 +99,9 @@ t.test("the watch believes only the disk, and remembers", async (t) => {
   mkdirSync(paths.state);
   mkdirSync(paths.log);
   const node = { incarnation: "old", isComplete: false, removed: [] as string[] };
+  const storedWhenReported: boolean[] = [];
   const open = async (): Promise<PageWatch> => {
-    const watch = new PageWatch({
+    const watch: PageWatch = new PageWatch({
       paths,
       postgres: { socketDirectory: root, port: 1 },
       incarnation: () => node.incarnation,
@@ -108,7 +110,10 @@ t.test("the watch believes only the disk, and remembers", async (t) => {
       hold: () => undefined,
       isComplete: () => node.isComplete,
       removeAside: async (incarnation) => void node.removed.push(incarnation),
-      changed: () => undefined,
+      changed: () => {
+        const stored = existsSync(paths.pages) ? readFileSync(paths.pages, "utf8") : "";
+        storedWhenReported.push(...watch.report.bad.map((page) => stored.includes(page.file)));
+      },
       logger: createLogger({ name: "test", level: "silent" }),
     });
     await watch.load();
@@ -142,4 +147,12 @@ t.test("the watch believes only the disk, and remembers", async (t) => {
   flipBytes(at("base/1/1259"), 100);
   await until("the old data to go", () => node.removed.length > 0);
   t.same(node.removed, ["old"]);
+  t.same([...new Set(storedWhenReported)], [true], "a kill can't take back an alarm: it is stored first");
+
+  rmSync(paths.state, { recursive: true });
+  writeFileSync(paths.state, "");
+  flipBytes(at(file), 100);
+  next.suspect({ file });
+  await until("the alarm", () => next.report.bad.length > 0);
+  t.match(next.report.bad, [{ file, block: 0 }], "an alarm that can't be stored is raised all the same");
 });
