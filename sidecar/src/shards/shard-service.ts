@@ -240,7 +240,9 @@ export class ShardService {
       return status().quiesced ? minPollMs : Math.max(minPollMs, Math.min(pollMs, resolver.nextDueInMs));
     });
     repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
-      const databases = await blocks.turn();
+      // Home draws from the sequences itself, so it needn't log in to each database to look for any.
+      const leadsHome = this.#options.topology()?.shards[0]?.name === config.cluster;
+      const databases = leadsHome ? 0 : await blocks.turn();
       return databases > 0 && databases < databasesKept ? blocksMs : slowBlocksMs;
     });
     repeat("remove old decisions", forgetMs, forgetMs, async () => {
