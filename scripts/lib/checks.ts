@@ -41,7 +41,7 @@ function checkOf(file: string, suite: FileSuite, tier: Tier): Check {
   return {
     name: suite.env === undefined ? file : `${file}@${suite.name}`,
     file,
-    command: [...(suite.under ?? []), "node", file],
+    command: [...(suite.under ?? []), "node", "--import=./scripts/lib/quick-start.ts", file],
     suites: [suite.name],
     tier,
     needs: suite.needs,

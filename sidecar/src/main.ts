@@ -17,8 +17,9 @@ const configFile = typeof values.config === "string" ? resolve(values.config) : 
 const serves = existsSync(configFile) && values["check"] !== true;
 
 if (serves && process.getuid?.() === 0) {
+  const { quickly } = await import("@quorate/common/quick-imports.ts");
+  const { handOverNode } = await quickly(() => import("@quorate/config/node-owner.ts"));
   const { buildAddon, restartAs } = await import("@quorate/common/drop-root.ts");
-  const { handOverNode } = await import("@quorate/config/node-owner.ts");
   try {
     const user = await handOverNode(configFile);
     // This builds the addon for the node's gateway, which can't write to root's cache. After an upgrade nobody else

@@ -1,6 +1,6 @@
 /**
  * Shortens a program's start. For each of its thousand imports Node reads package.json files and follows links, which
- * takes a fifth of the time. Most answers are plain, or the same as before. This file imports nothing of ours.
+ * takes up to half of the time. Most answers are plain, or the same as before. This file imports nothing of ours.
  */
 const { findPackageJSON, registerHooks } = process.getBuiltinModule("node:module");
 const { readFileSync, realpathSync } = process.getBuiltinModule("node:fs");
@@ -28,8 +28,8 @@ function inWorkspace(name: string, parentURL: string): string | undefined {
   return typeof target === "string" && target.endsWith(".ts") ? new URL(target, found.url).href : undefined;
 }
 
-/** Runs `load`, which imports the program. Afterwards Node resolves every name by itself again. */
-export async function quickly<T>(load: () => Promise<T>): Promise<T> {
+/** After the function that it returns has been called, Node resolves every name by itself again. */
+export function beginQuickImports(): () => void {
   const known = new Map<string, Resolved>();
   const hooks = registerHooks({
     resolve(name, context, next) {
@@ -57,9 +57,15 @@ export async function quickly<T>(load: () => Promise<T>): Promise<T> {
       return resolved;
     },
   });
+  return () => hooks.deregister();
+}
+
+/** Runs `load`, which imports the program. Afterwards Node resolves every name by itself again. */
+export async function quickly<T>(load: () => Promise<T>): Promise<T> {
+  const end = beginQuickImports();
   try {
     return await load();
   } finally {
-    hooks.deregister();
+    end();
   }
 }

@@ -2,8 +2,10 @@
  * The growth controller's process. While automatic growth isn't off, the sidecar of home's leader runs it, or the
  * supervisor of a local cluster. It ends with its parent, and keeps no state that matters.
  */
-import { createLogger, messageOf, sleep } from "@quorate/common";
-import { GrowthController, quickIntervalMs } from "./controller.ts";
+import { quickly } from "@quorate/common/quick-imports.ts";
+
+const { GrowthController, quickIntervalMs } = await quickly(() => import("./controller.ts"));
+const { createLogger, messageOf, sleep } = await import("@quorate/common");
 
 /** A round that hangs ends the process, and the parent starts another one. Adding a shard is a job, and continues. */
 const maxRoundMs = 10 * 60_000;

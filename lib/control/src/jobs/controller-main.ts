@@ -2,9 +2,11 @@
  * The controller: continues one job whose runner is gone, and ends. The leader's sidecar starts it, or the supervisor of
  * a local cluster. What the job says may have a token, so it goes only to commands that attach, not into the log.
  */
-import { createLogger, messageOf } from "@quorate/common";
+import { quickly } from "@quorate/common/quick-imports.ts";
 import type { ControllerRequest } from "@quorate/config/jobs.ts";
-import { continueJob } from "../operations/index.ts";
+
+const { continueJob } = await quickly(() => import("../operations/index.ts"));
+const { createLogger, messageOf } = await import("@quorate/common");
 
 // A supervisor may have it from the command that started it.
 delete process.env["QUORATE_TEST_END_AT_STEP"];
