@@ -37,6 +37,9 @@ export const timedSuite = { name: "timed", what: "the gate's files with bounds o
 const hasTimeBound = (file: string): boolean =>
   /^import \{[^}]*\bassertWithin\b/m.test(readFileSync(path.join(repoRoot, file), "utf8"));
 
+const timeoutOf = (minutes: number | undefined): Pick<Job, "timeoutMs"> =>
+  minutes === undefined ? {} : { timeoutMs: minutes * 60_000 };
+
 function checkOf(file: string, suite: FileSuite, tier: Tier): Check {
   return {
     name: suite.env === undefined ? file : `${file}@${suite.name}`,
@@ -48,7 +51,7 @@ function checkOf(file: string, suite: FileSuite, tier: Tier): Check {
     requires: suite.requires ?? [],
     env: suite.env ?? {},
     isAlone: suite.isAlone === true,
-    ...(suite.timeoutMinutes === undefined ? {} : { timeoutMs: suite.timeoutMinutes * 60_000 }),
+    ...timeoutOf(suite.timeoutMinutes),
   };
 }
 
@@ -101,14 +104,15 @@ function withTimedRun(check: Check): Check[] {
 export function tableOfChecks(ledger: Ledger): Check[] {
   const named = namedTiers();
   const commands = commandSuites.map(
-    ({ name, command, format, needs }): Check => ({
+    ({ name, command, format, needs, requires = [], tier = "quick", timeoutMinutes }): Check => ({
       name,
       command,
       format,
       needs,
-      requires: [],
+      requires,
       suites: [name],
-      tier: "quick",
+      tier,
+      ...timeoutOf(timeoutMinutes),
       // They use all processors, and their failures are the quickest to read.
       isAlone: true,
     }),

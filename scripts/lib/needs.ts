@@ -45,12 +45,26 @@ export async function buildNeed(need: Need): Promise<void> {
 }
 
 /** The other names are programs. */
-export type Requirement = "root" | "kubernetes" | "java" | "mvn" | "go" | "strace";
+export type Requirement =
+  | "root"
+  | "kubernetes"
+  | "docker-engine"
+  | "docker"
+  | "java"
+  | "mvn"
+  | "go"
+  | "strace";
 
 /** Why this machine doesn't meet the requirement, or undefined if it does. */
 export async function whyNot(requirement: Requirement): Promise<string | undefined> {
   if (requirement === "root") {
     return process.getuid?.() === 0 ? undefined : "needs root";
+  }
+  if (requirement === "docker-engine") {
+    const hasEngine = process.env["DOCKER_HOST"] !== undefined || existsSync("/var/run/docker.sock");
+    return hasEngine
+      ? undefined
+      : "needs a Docker engine: DOCKER_HOST is not set, and /var/run/docker.sock is missing";
   }
   if (requirement === "kubernetes") {
     const source = 'console.log((await (await import(process.argv[1])).whyNoKubernetes()) || "")';

@@ -1,5 +1,6 @@
 /** What a suite is, and what suites commonly need. */
 import type { Need, Requirement } from "./needs.ts";
+import type { Tier } from "./tiers.ts";
 
 type Described = {
   readonly name: string;
@@ -27,10 +28,13 @@ export type FileSuite = Described & {
 };
 
 /** A check that isn't a tap test. */
-export type CommandSuite = Described & {
-  readonly command: readonly string[];
-  readonly format: "totals" | "exit-code";
-};
+export type CommandSuite = Described &
+  Pick<FileSuite, "requires" | "timeoutMinutes"> & {
+    readonly command: readonly string[];
+    readonly format: "totals" | "exit-code";
+    /** The default is `quick`. */
+    readonly tier?: Tier;
+  };
 
 /** A program with options of its own, which follow the suite's name. It is a tool, and not a check. */
 export type ProgramSuite = Described & { readonly program: string };

@@ -33,6 +33,17 @@ export const commandSuites: readonly CommandSuite[] = [
     command: ["node", "scripts/check-postgres.ts", "--quiet"],
     format: "totals",
   },
+  {
+    ...tool(
+      "image",
+      "Dockerfile.postgres builds, and a node runs in the image",
+      "node",
+      "scripts/check-image.ts",
+    ),
+    tier: "release",
+    requires: ["docker", "docker-engine"],
+    timeoutMinutes: 150,
+  },
 ];
 
 /**
