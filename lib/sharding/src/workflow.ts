@@ -39,6 +39,8 @@ export type Order = {
   readonly isForced?: boolean;
   /** A completion that would delete the old side's rows, and isn't forced. */
   readonly needsEqualSides?: boolean;
+  /** The last comparison before this turn found differences, although the record may be waiting for another one. */
+  readonly sidesDiffered?: boolean;
   /** Why an earlier turn of this process failed while the order stood. A switch may have happened all the same. */
   readonly failure?: string | undefined;
 };
@@ -201,7 +203,8 @@ export function nextStep(
   switch (step.kind) {
     case "open":
       if (order?.kind === "complete" && serving.side === "new") {
-        return order.needsEqualSides === true && record.compared === "different"
+        return order.needsEqualSides === true &&
+          (record.compared === "different" || order.sidesDiffered === true)
           ? { ...to("copy"), answer: { done: false, text: whyNoCompletion } }
           : ending(record, "new");
       }

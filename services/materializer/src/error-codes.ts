@@ -34,6 +34,11 @@ export const materializerErrors = defineErrors({
       "A replicated change doesn't match the rows in the target. Somebody else has written there, or the source has lost commits.",
     todo: 'Nothing was applied wrongly. See "quorate workflow show"; cancel the workflow, and start it again.',
   },
+  side_kept: {
+    means:
+      "After a switch, the side that doesn't serve would have to be copied again. It is kept instead, because a comparison has found differences, so it may have the only copy of some rows.",
+    todo: "Save the rows that you need, as docs/workflows.md shows. Then complete the workflow with --force, or cancel it if it was reversed.",
+  },
   sides_disagree: {
     means:
       "A switch was refused, because the source and the target differ. The application uses the same copy of the data as before.",

@@ -23,6 +23,8 @@ export type SwitchOptions = Accepting & {
   readonly cancelAfterMs?: number | undefined;
   /** Automatic growth has made one after the copy, so the backups have the new side. */
   readonly hasRestorePoint?: boolean | undefined;
+  /** The last comparison found differences, so the side that stops serving may have the only copy of some rows. */
+  readonly sidesDiffer?: boolean | undefined;
 };
 
 /** The serving side takes no writes. */

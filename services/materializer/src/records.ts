@@ -64,6 +64,7 @@ const overtaken = (): Error =>
 type Begun = WorkflowRecord & {
   readonly turn: number;
   readonly stamp: string | null;
+  readonly differ: boolean | null;
   readonly lost: string | null;
   readonly problem: string | null;
   readonly copied_again: CopiedAgain | null;
@@ -76,6 +77,8 @@ export class TurnRecord {
   readonly turn: number;
   readonly atFirst: WorkflowRecord;
   readonly comparedStamp: string | undefined;
+  /** The last comparison found differences. Unlike `compared`, this stays when the sides have to be compared again. */
+  readonly sidesDiffer: boolean;
   readonly lost: string | undefined;
   readonly copiedAgain: CopiedAgain | undefined;
   /** True if the workflow's recorded problem is that an earlier process has died. */
@@ -84,13 +87,14 @@ export class TurnRecord {
   private constructor(
     session: Session,
     id: string,
-    { turn, stamp, lost, problem, copied_again, ...atFirst }: Begun,
+    { turn, stamp, differ, lost, problem, copied_again, ...atFirst }: Begun,
   ) {
     this.#session = session;
     this.#id = id;
     this.turn = turn;
     this.atFirst = atFirst;
     this.comparedStamp = stamp ?? undefined;
+    this.sidesDiffer = differ === true;
     this.lost = lost ?? undefined;
     this.copiedAgain = copied_again ?? undefined;
     this.followsCrash = problem?.startsWith(crashPrefix) === true;
@@ -100,7 +104,8 @@ export class TurnRecord {
   static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
     const sql = `update ${table} set turn = turn + 1,
       behind_since = coalesce(behind_since, now() - coalesce((progress->'lagSeconds')::int, 0) * interval '1 s')
-      where id = $1 returning turn, state, compared, lost, problem, copied_again, comparison->>'stamp' as stamp`;
+      where id = $1 returning turn, state, compared, lost, problem, copied_again, comparison->>'stamp' as stamp,
+        comparison->'differences' <> '[]' as differ`;
     const [row] = (await session.query(sql, [id])).rows;
     return row && new TurnRecord(session, id, row);
   }

@@ -104,7 +104,7 @@ class OneTurn {
     const fail = (error: unknown): void => this.#over.abort(error);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing };
     const untilWork = (serving: Serving): Promise<void> => this.#untilWork(serving);
-    const { comparedStamp, lost, copiedAgain } = this.#stored;
+    const { comparedStamp, sidesDiffer, lost, copiedAgain } = this.#stored;
     const steps = new Steps({
       id,
       mover: this.#options.mover(),
@@ -112,6 +112,7 @@ class OneTurn {
       limits,
       throttle: this.#throttle,
       comparedStamp,
+      sidesDiffer,
       lost,
       copiedAgain,
       fail,
@@ -163,6 +164,7 @@ class OneTurn {
           order.kind === "complete" &&
           order.options.force !== true &&
           this.#options.mover().deletesOldSide === true,
+        sidesDiffered: this.#stored.sidesDiffer,
         failure: this.#failure?.order === order.number ? this.#failure.text : undefined,
       }
     );

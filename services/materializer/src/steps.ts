@@ -26,6 +26,8 @@ export type StepsOptions = {
   readonly throttle: Throttle;
   /** The stamp of the last comparison before this turn. */
   readonly comparedStamp: string | undefined;
+  /** That comparison found differences. */
+  readonly sidesDiffer?: boolean;
   /** Why a stream of an earlier turn has given up its slot. This turn only sees that it is gone. */
   readonly lost: string | undefined;
   readonly copiedAgain: CopiedAgain | undefined;
@@ -62,6 +64,15 @@ type Switch = {
   pause?: { readonly sinceMs: number; limit: NodeJS.Timeout; waitsFor: string; fence?: Fence };
 };
 
+function sideKept(side: Side, whyLost: string): Error {
+  const end = side === "old" ? "complete the workflow with --force" : "cancel the workflow";
+  return materializerErrors.error(
+    "side_kept",
+    `${whyLost}. But the ${side} side is not emptied for a new copy, because the last comparison found differences, so it may have the only copy of some rows. ` +
+      `It gets no more changes, and can't serve again. Save the rows that you need ("If the sides differ after a switch" in docs/workflows.md). Then ${end}, which deletes that side`,
+  );
+}
+
 export class Steps {
   readonly #options: StepsOptions;
   #streams: Streams | undefined;
@@ -69,11 +80,13 @@ export class Steps {
   /** What --uncompared lets pass. A turn has one switch at most. */
   readonly #accepted = new Set<string>();
   #comparedStamp: string | undefined;
+  #sidesDiffer: boolean;
   #copiedAgain: CopiedAgain | undefined;
 
   constructor(options: StepsOptions) {
     this.#options = options;
     this.#comparedStamp = options.comparedStamp;
+    this.#sidesDiffer = options.sidesDiffer === true;
     this.#copiedAgain = options.copiedAgain;
     options.turn.signal.addEventListener("abort", () => clearTimeout(this.#switch?.pause?.limit));
   }
@@ -128,10 +141,11 @@ export class Steps {
               .obstacle()
               .then((loss) => loss && refusalOf(loss))),
         };
+        this.#sidesDiffer = comparison.differences.length > 0;
         const again = this.#copiedAgain && { ...this.#copiedAgain, overruns: undefined };
         this.#copiedAgain = again;
         return {
-          outcome: { kind: "compared", equal: comparison.differences.length === 0 },
+          outcome: { kind: "compared", equal: !this.#sidesDiffer },
           found: { comparison, ...(again && { copied_again: again }) },
         };
       }
@@ -142,7 +156,8 @@ export class Steps {
           return incomplete;
         }
         const accept = options.uncompared === true ? (note: string) => this.#accepted.add(note) : undefined;
-        await this.#ready(otherSide(step.serving.side), { ...options, accept }, compared);
+        const sidesDiffer = this.#sidesDiffer;
+        await this.#ready(otherSide(step.serving.side), { ...options, accept, sidesDiffer }, compared);
         // Now already, because this process may die right after the switch's commit.
         return this.#accepted.size === 0 ? done : { ...done, found: { notes: [...this.#accepted] } };
       }
@@ -207,6 +222,10 @@ export class Steps {
     if (!mover.copiesAgain(otherSide(serving.side))) {
       const advice = serving.side === "new" ? "There is no way back any more: complete" : "Cancel";
       throw materializerErrors.error("stream_lost", `${why}. ${advice} the workflow`);
+    }
+    // Before the first switch, the targets have never had the application's writes.
+    if (this.#sidesDiffer && serving.since > 0) {
+      throw sideKept(otherSide(serving.side), lost ?? why);
     }
     const overruns = lacksWal ? await this.#countOverrun(why) : undefined;
     logger.warn({ why }, "a stream is lost, so everything is copied again");

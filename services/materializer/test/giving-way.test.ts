@@ -1,5 +1,5 @@
 /** A schema change ends an automatic reshard, where any other reshard refuses it. */
-import { codeOf } from "@quorate/common";
+import { codeOf, poll } from "@quorate/common";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
 import tap, { type Test, test } from "tap";
@@ -147,6 +147,65 @@ test("a migration deletes no old side that differs, or before the backups have t
   await bench.until("grow", "to recover", ({ problem }) => problem === null);
   await bench.order("grow", "reverse", patiently);
   await bench.order("grow", "cancel");
+});
+
+/** Gives the side that doesn't serve a row of its own, which a comparison finds. Returns a function that counts it. */
+async function addOnlyCopy(t: Test): Promise<() => Promise<unknown>> {
+  const home = await shards.direct("s1");
+  const shadow = await firstValue(
+    home,
+    "select shadow from quorate.held where relation = 'orders'::regclass",
+  );
+  await home.query(`insert into ${shadow} (tenant, id) select tenant, -1 from ${shadow} limit 1`);
+  await t.rejects(bench.order("grow", "compare"), /differ/);
+  return () => firstValue(home, `select count(*)::int from ${shadow} where id = -1`);
+}
+
+async function loseStreams() {
+  bench.kill();
+  const sql =
+    "select count(pg_drop_replication_slot(slot_name)) from pg_replication_slots where slot_type = 'logical'";
+  await poll(() => shards.onEach(sql).catch(() => false), { what: "idle slots", timeoutMs: 60_000 });
+  // A turn that fails because of a changed table forgets the verdict like this.
+  await bench.client.query(
+    "update quorate.workflow_records set problem = null, copied_again = null, compared = null",
+  );
+  bench.restart();
+  return bench.until(
+    "grow",
+    "to notice",
+    ({ problem, compared }) => /slot/.test(problem) || compared !== null,
+  );
+}
+
+test("a side that differs is kept after a reverse, too", async (t) => {
+  const migrate = () =>
+    app.query("begin; alter table orders add lost int").finally(() => app.query("rollback"));
+  await start(split);
+  await bench.order("grow", "switch", patiently);
+  await addOnlyCopy(t);
+  await bench.order("grow", "reverse", { ...patiently, uncompared: true });
+  await t.rejects(migrate(), { code: "55006", message: /found differences/ });
+  t.match(await loseStreams(), { copied_again: null, problem: /the new side.*cancel the workflow/ });
+  await bench.order("grow", "cancel");
+  await app.query("delete from orders where id = -1");
+});
+
+test("a side that differs is kept if its stream is lost", async (t) => {
+  await start(split, false);
+  await bench.order("grow", "switch", patiently);
+  t.match(await loseStreams(), { compared: "equal", copied_again: { why: /slot/ } }, "control");
+  const count = await addOnlyCopy(t);
+  t.match(await loseStreams(), {
+    copied_again: null,
+    problem: /the old side.*complete the workflow with --force/,
+  });
+  t.equal(await count(), 1);
+  await t.rejects(bench.order("grow", "complete"), /found differences/);
+  await bench.order("grow", "complete", { force: true });
+  await start(merge, false);
+  await bench.order("grow", "switch", patiently);
+  await bench.order("grow", "complete");
 });
 
 test("a migration above READ COMMITTED wins, too", async (t) => {

@@ -23,7 +23,7 @@ export async function endedMove(session: pg.Client, id: string): Promise<EndedMo
     : (await session.query<EndedMove>(sql, [id])).rows[0];
 }
 
-/** While one of these is true, a schema change is refused, because it would delete the old side. */
+/** While one of these is true, a schema change is refused, because it would delete the side that doesn't serve. */
 type OldSideNeeds = { readonly sidesDiffer: boolean; readonly lacksRestorePoint?: boolean };
 
 /** Throws if this shard no longer has the move. In a switch it would then get its new range, but not the rows. */

@@ -339,7 +339,7 @@ class ShardMover implements Mover {
     }
     const move = await this.#move(turn);
     const all = [...found, ...(await this.#carrying.leftBehind(move, side, turn))];
-    if (move.givesWay && side === "new") {
+    if (move.givesWay) {
       await this.#onEach(move.shards, turn, (session) =>
         noteOldSideNeeds(session, move.id, { sidesDiffer: all.length > 0 }),
       );

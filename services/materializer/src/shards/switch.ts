@@ -111,7 +111,7 @@ export async function decideSwitch(
   sessions: readonly pg.Client[],
   move: PlannedMove,
   to: Side,
-  { hasRestorePoint }: SwitchOptions,
+  { hasRestorePoint, sidesDiffer = false }: SwitchOptions,
   turn: Turn,
 ): Promise<void> {
   const home = sessions[0] as pg.Client;
@@ -130,7 +130,7 @@ export async function decideSwitch(
     return;
   }
   if (move.givesWay) {
-    const needs = { sidesDiffer: false, lacksRestorePoint: to === "new" && hasRestorePoint !== true };
+    const needs = { sidesDiffer, lacksRestorePoint: to === "new" && hasRestorePoint !== true };
     await Promise.all(sessions.map((session) => noteOldSideNeeds(session, move.id, needs)));
   }
   await shareAwaitedParents(sessions);
