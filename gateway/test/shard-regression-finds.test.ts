@@ -404,3 +404,50 @@ t.test("nor does an AFTER trigger miss those of a cascade's second step", async 
     "table expired order by 1",
   ]);
 });
+
+t.test("nor does a further trigger, which a call fires on another shard", async (t) => {
+  await twins.same(t, [
+    `drop trigger refund on tenants; create table closings (mall int, leases int);
+     create function leases_of(int) returns bigint language plpgsql as
+       'begin return (select count(*) from leases where mall = $1); end';
+     create function count_leases() returns trigger language plpgsql as $$ begin
+       if new.leases < 0 then new.leases = (select count(*) from leases where mall = new.mall); end if;
+       return new; end $$;
+     create trigger counts before insert or update on closings for each row execute function count_leases()`,
+  ]);
+  const closeBy = (sql: string): string[] => [
+    `create or replace function expire() returns trigger language plpgsql as $$ begin ${sql}; return old; end $$;
+     create or replace trigger expire before delete on tenants for each row execute function expire()`,
+    ...["malls", "tenants", "leases", "closings"].map((name) => `insert into ${name} values (2)`),
+  ];
+  for (const sql of [
+    "update closings set leases = -1",
+    "insert into closings values (old.mall, -1) returning mall into old.mall",
+    "perform from closings where leases_of(mall) > 0",
+  ]) {
+    await twins.same(t, closeBy(sql));
+    t.match(await twins.errorsOf("delete from malls where id = 2"), /C0A000.*"expire" cannot use "leases"/);
+    await twins.same(t, [
+      "delete from tenants where mall = 2; delete from malls where id = 2",
+      "delete from closings returning *",
+    ]);
+  }
+  await twins.same(t, [
+    ...closeBy("update closings set leases = 7"),
+    "begin; delete from malls where id = 2; table closings; update closings set leases = -1; commit",
+    "table closings",
+  ]);
+});
+
+t.test("a further trigger may use a single table whose cascade has yet to run", async (t) => {
+  await createSharded(t, "neighbours", "(shop int, mall int, leases int)");
+  await twins.same(t, [
+    `create trigger counts before update on neighbours for each row execute function count_leases();
+     create or replace function expire() returns trigger language plpgsql as $$ begin
+       update neighbours set leases = -1 where shop = 2; return old; end $$`,
+    "insert into neighbours values (2, 1, 0)",
+    ...["malls", "tenants", "leases"].map((name) => `insert into ${name} values (1)`),
+    "delete from malls where id = 1",
+    "table neighbours",
+  ]);
+});

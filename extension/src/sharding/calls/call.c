@@ -133,15 +133,15 @@ shard_tell_caller(const char *word, const char *bytes, int length)
 
 /*
  * Comes before a function's query is gathered, if the other shards must read with another
- * role than the session's.  An error may keep that question from being sent.  So we name
- * its ticket, or the session's next question would get this role.
+ * role than the session's, or know of a cascade.  An error may keep that question from being
+ * sent.  So we name its ticket, or the session's next question would get this role.
  */
 void
 shard_announce_caller(const char *ticket)
 {
 	StringInfoData caller;
 
-	if (GetUserId() == GetOuterUserId() && !shard_is_serving())
+	if (GetUserId() == GetOuterUserId() && !shard_is_serving() && shard_turn.cascaded == NULL)
 		return;
 	initStringInfo(&caller);
 	shard_describe_caller(&caller);

@@ -123,10 +123,17 @@ typedef struct Turn
 	struct TriggerData *cascaded;	/* the running trigger for which this shard is the last, or NULL */
 } Turn;
 
+typedef struct Cascade Cascade;
+
+/* In the description of a caller, each cascade begins with this byte, and no setting does. */
+#define CASCADE_MARK	'C'
+
 extern Turn shard_turn;
 
 extern void shard_take_turn(TurnKind kind);
-extern void shard_check_cascade_order(PlannedStmt *plan);
+extern void shard_describe_cascades(StringInfo into);
+extern Cascade *shard_read_cascade(StringInfo from);
+extern void shard_check_cascade_order(PlannedStmt *plan, bool uses_others);
 extern bool shard_fires_once(const Trigger *trigger);
 extern bool shard_is_last(void);
 extern void shard_announce_deferred(Relation table);
@@ -174,6 +181,7 @@ extern void shard_serve(StringInfo envelope, Waiting *waiting);
 extern void shard_take_served_answer(StringInfo into);
 extern void shard_stop_waiting(Waiting *waiting);
 extern bool shard_is_serving(void);
+extern List *shard_cascades_of_callers(void);
 extern bool shard_is_unnamed_portal(Portal portal);
 extern char *shard_name_of_root(Oid table);
 extern void shard_check_unfinished(PlannedStmt *plan);

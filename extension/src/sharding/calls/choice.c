@@ -450,6 +450,8 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 		shard_check_unfinished(query->plannedstmt);
 	if (unlikely(shard_hidden_tables[0] != '\0') && shard_known && has_choice(query, eflags))
 		shard_check_hidden_tables(query->sourceText, query->plannedstmt);
+	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))
+		shard_check_cascade_order(query->plannedstmt, false);
 	if (likely(notes == NULL) || !has_choice(query, eflags))
 	{
 		next(query, eflags);
@@ -459,7 +461,7 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 	need = need_of_other_tables(query);
 	need = Max(need, sharded);
 	if (need >= NEEDS_OTHERS_PERHAPS)
-		shard_check_cascade_order(query->plannedstmt);
+		shard_check_cascade_order(query->plannedstmt, true);
 	if (need >= NEEDS_OTHERS_PERHAPS && start_with_others(query, eflags, notes->subquery, need == NEEDS_OTHERS_PERHAPS, wanted))
 		return;
 	/* A query that also needs another shard's table must stay free to be gathered. */

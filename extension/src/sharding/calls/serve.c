@@ -80,6 +80,7 @@ typedef struct Request
 	List	   *unfinished;		/* the names of the tables that a calling statement has written on only some shards */
 	StringInfoData messages;
 	int			trigger_depth;
+	List	   *cascades;		/* see triggers.c */
 	Waiting    *waiting;		/* NULL: this backend doesn't wait for a call */
 
 	/* The unnamed statement and portal */
@@ -130,6 +131,12 @@ bool
 shard_is_serving(void)
 {
 	return current != NULL;
+}
+
+List *
+shard_cascades_of_callers(void)
+{
+	return current != NULL ? current->cascades : NIL;
 }
 
 /* The real unnamed portal is in use by the interrupted statement, so a served one has a generated name. */
@@ -582,6 +589,7 @@ shard_describe_caller(StringInfo into)
 	pq_sendbytes(into, role, strlen(role) + 1);
 	pq_sendbytes(into, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
 	pq_sendint32(into, trigger_depth());
+	shard_describe_cascades(into);
 	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
 		if (!shard_must_send_setting(setting) || is_about_one_statement(setting->name))
@@ -726,6 +734,8 @@ run_as_caller(Request *request)
 				 shard_note_refusal()));
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE);
 	request->trigger_depth = pq_getmsgint(caller, 4);
+	while (caller->cursor < caller->len && caller->data[caller->cursor] == CASCADE_MARK)
+		request->cascades = lappend(request->cascades, shard_read_cascade(caller));
 	while (caller->cursor < caller->len)
 	{
 		bool		was_authorized = pq_getmsgbyte(caller);

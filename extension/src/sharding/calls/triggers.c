@@ -14,7 +14,8 @@
  *
  * Such a write may also cascade to a tenant's rows, whose triggers can't make calls
  * while the copies differ.  If one of them is refused, the gateway repeats the
- * statement with that shard as the last one, and tells each shard its turn.
+ * statement with that shard as the last one, and tells each shard its turn.  The other
+ * shards are then ahead of the trigger, so its calls tell them which cascade is unfinished.
  *
  * Runs in all backends of a shard.  Locks: AccessShareLock on quorate.shards, and on
  * the parents of the tables that a trigger uses under a cascade.
@@ -27,9 +28,11 @@
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/xact.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
+#include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "utils/builtins.h"
@@ -46,6 +49,16 @@
 enum
 {
 	SHARDS_NAME = 1, SHARDS_IDENTIFIER, SHARDS_LOW
+};
+
+/* A running trigger that a cascade has fired on the last shard.  It travels with calls, so it has names instead of OIDs. */
+struct Cascade
+{
+	bool		is_before;
+	const char *shard;
+	const char *trigger;
+	const char *schema;
+	const char *table;
 };
 
 Turn		shard_turn = {TURN_USUAL};
@@ -135,7 +148,7 @@ changes_children(char action)
  * row's tenant has?  The table's own foreign keys to it count only "with_first_step".
  */
 static bool
-is_cascaded_elsewhere(Oid table, bool with_first_step, List **seen)
+is_cascaded_elsewhere(Cascade *cascade, Oid table, bool with_first_step, List **seen)
 {
 	Rows		rows = shard_rows_of(table);
 
@@ -148,44 +161,83 @@ is_cascaded_elsewhere(Oid table, bool with_first_step, List **seen)
 	foreach_ptr(ForeignKey, key, shard_foreign_keys_of(table))
 	{
 		Oid			parent = key->form->confrelid;
-		bool		has_key = false;
+		bool		is_with_tenant = rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, cascade->shard) == 0;
 
 		if (!changes_children(key->form->confdeltype) && !changes_children(key->form->confupdtype))
 			continue;
 		for (int i = 0; i < key->count; i++)
-			has_key |= rows.kind == ROWS_SHARDED && key->columns[i] == rows.key;
+			is_with_tenant |= rows.kind == ROWS_SHARDED && key->columns[i] == rows.key;
 		if (shard_rows_of(parent).kind == ROWS_REFERENCE ?
-			with_first_step && !has_key && CheckRelationOidLockedByMe(parent, RowExclusiveLock, false) :
-			is_cascaded_elsewhere(parent, true, seen))
+			with_first_step && !is_with_tenant && CheckRelationOidLockedByMe(parent, RowExclusiveLock, false) :
+			is_cascaded_elsewhere(cascade, parent, true, seen))
 			return true;
 	}
 	return false;
 }
 
+/* Those of the callers, and this backend's own */
+static List *
+unfinished_cascades(void)
+{
+	TriggerData *event = shard_turn.cascaded;
+	Cascade    *own;
+
+	if (likely(event == NULL))
+		return shard_cascades_of_callers();
+	own = palloc_object(Cascade);
+	*own = (Cascade) {TRIGGER_FIRED_BEFORE(event->tg_event), NameStr(this_shard.name), event->tg_trigger->tgname,
+	get_namespace_name(RelationGetNamespace(event->tg_relation)), RelationGetRelationName(event->tg_relation)};
+	return lappend(list_copy(shard_cascades_of_callers()), own);
+}
+
+void
+shard_describe_cascades(StringInfo into)
+{
+	foreach_ptr(Cascade, each, unfinished_cascades())
+		appendStringInfo(into, "%c%c%s%c%s%c%s%c%s%c", CASCADE_MARK, each->is_before,
+						 each->shard, '\0', each->trigger, '\0', each->schema, '\0', each->table, '\0');
+}
+
+Cascade *
+shard_read_cascade(StringInfo from)
+{
+	Cascade    *cascade = palloc_object(Cascade);
+
+	(void) pq_getmsgbyte(from); /* the mark */
+	cascade->is_before = pq_getmsgbyte(from);
+	cascade->shard = pq_getmsgrawstring(from);
+	cascade->trigger = pq_getmsgrawstring(from);
+	cascade->schema = pq_getmsgrawstring(from);
+	cascade->table = pq_getmsgrawstring(from);
+	return cascade;
+}
+
 /*
- * This query is about to use other shards.  They have finished their cascades, but on one
- * server a BEFORE trigger would still find the rows that later foreign keys act on.  An
+ * A function's query is about to start.  All shards but the last have finished their cascades, but on
+ * one server a BEFORE trigger would still find the rows that later foreign keys act on.  An
  * AFTER trigger would come after the first step of all cascades, but perhaps before the second.
  */
 void
-shard_check_cascade_order(PlannedStmt *plan)
+shard_check_cascade_order(PlannedStmt *plan, bool uses_others)
 {
-	List	   *seen;
-
-	if (likely(shard_turn.cascaded == NULL))
-		return;
-	/* The trigger would also have fired for its own table's rows on the other shards. */
-	seen = list_make1_oid(RelationGetRelid(shard_turn.cascaded->tg_relation));
-	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	foreach_ptr(Cascade, cascade, unfinished_cascades())
 	{
-		if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(table->relid, TRIGGER_FIRED_BEFORE(shard_turn.cascaded->tg_event), &seen))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
-							shard_turn.cascaded->tg_trigger->tgname, get_rel_name(table->relid)),
-					 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.",
-							 RelationGetRelationName(shard_turn.cascaded->tg_relation)),
-					 shard_note_refusal()));
+		List	   *seen;
+
+		if (!uses_others && namestrcmp(&this_shard.name, cascade->shard) == 0)
+			continue;
+		/* The trigger would also have fired for its own table's rows on the other shards. */
+		seen = list_make1_oid(get_relname_relid(cascade->table, get_namespace_oid(cascade->schema, true)));
+		foreach_node(RTEPermissionInfo, table, plan->permInfos)
+		{
+			if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(cascade, table->relid, cascade->is_before, &seen))
+				ereport(ERROR,
+						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+						 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
+								cascade->trigger, get_rel_name(table->relid)),
+						 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.", cascade->table),
+						 shard_note_refusal()));
+		}
 	}
 }
 
