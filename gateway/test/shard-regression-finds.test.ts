@@ -451,3 +451,52 @@ t.test("a further trigger may use a single table whose cascade has yet to run", 
     "table neighbours",
   ]);
 });
+
+t.test("maintenance in a function or a DO block reaches all shards, or warns", async (t) => {
+  await createSharded(t, "bins", "(shop int, tags int[]) with (autovacuum_enabled = off)");
+  const client = await twins.client();
+  t.teardown(() => client.end());
+  await client.query(`create index "Bins' tags" on bins using gin (tags); create index bins_shop on bins (shop);
+    create index bins_range on bins using brin (shop);
+    create table bin_sizes (size int primary key); select quorate.reference_table('bin_sizes');
+    create function run(sql text) returns void language plpgsql as 'begin execute sql; end';
+    create function clean(regclass) returns bigint language sql as 'select gin_clean_pending_list($1)';
+    create function summarize(index oid) returns int language plpgsql as $$ begin
+      perform brin_desummarize_range(index, 0); return brin_summarize_new_values(index); end $$`);
+  await client.query("insert into bins select n, array[n] from generate_series(1, 30) n");
+  const heard: unknown[] = [];
+  client.on("notice", ({ message }) => heard.push(message));
+  const { rows } = await client.query(`select clean('"Bins'' tags"'), summarize('bins_range'::regclass)`);
+  t.same(rows, [{ clean: "3", summarize: 3 }]);
+  for (const [sql, trace] of [
+    ["reindex index bins_shop", "pg_relation_filenode('bins_shop')"],
+    ["reindex table bin_sizes", "pg_relation_filenode('bin_sizes_pkey')"],
+    ["cluster bins using bins_shop", "pg_relation_filenode('bins')"],
+    ["analyze bins", "pg_stat_get_analyze_count('bins'::regclass)"],
+  ]) {
+    for (const [form, shards] of [
+      [`select run('${sql}')`, 3],
+      [`do $$ begin ${sql}; end $$`, 3],
+      [`do $$ begin comment on table bins is 'a'; ${sql}; end $$`, 3],
+      [`do $$ begin perform count(*) from bins; comment on table bins is 'b'; ${sql}; end $$`, 3],
+      [`do $$ begin commit; ${sql}; end $$`, 1],
+    ] as const) {
+      const before = await twins.onEach(`select ${trace}`);
+      await client.query(form);
+      const changed = (await twins.onEach(`select ${trace}`)).filter((each, at) => each !== before[at]);
+      t.same([changed.length, heard.splice(0).length], [shards, shards === 1 ? 1 : 0], form);
+    }
+  }
+  await client.query("do $$ begin commit; perform brin_summarize_new_values('bins_range'); end $$");
+  t.match(heard.splice(0), [/brin_summarize_new_values runs only on shard/]);
+  await client.query("create temp table heap (tags int[]); create index heap_tags on heap using gin (tags)");
+  await client.query("select clean('heap_tags'), run('analyze heap'), run('reindex table heap')");
+  await client.query("begin read only; select run('analyze bins'); commit");
+  t.same(heard, []);
+  await client.query("select run('analyze heap, bins')");
+  t.match(heard.splice(0), [/ANALYZE runs only on shard/]);
+  await client.query(`create function tidy() returns trigger language plpgsql as 'begin analyze bins; return null; end';
+    create trigger tidy after insert on bins execute function tidy()`);
+  await client.query("insert into bins values (1), (2), (3)");
+  t.match(heard, [/ANALYZE runs only on shard/], "a statement trigger may still fire on each shard");
+});

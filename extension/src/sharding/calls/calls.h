@@ -13,6 +13,7 @@
  *	effects.c	Find out what a called statement does besides returning rows.
  *	hidden_tables.c	Refuse code away from home that means a temporary table of the session.
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
+ *	maintenance.c	Let a function maintain a table or an index on all shards.
  *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
  *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
@@ -140,8 +141,16 @@ extern void shard_announce_deferred(Relation table);
 extern bool shard_fires_before_commit(void);
 extern void shard_fire_before_commit(void);
 
+/* maintenance.c */
+extern bool shard_maintains_rows_elsewhere(Node *statement);
+extern bool shard_is_nestable_maintenance(Node *statement);
+extern bool shard_wants_maintenance_call(Node *statement);
+extern void shard_warn_of_maintenance(Node *statement);
+extern bool shard_maintains_index(Oid function);
+extern bool shard_maintain_index_by_call(Oid function, NullableDatum *arguments, Datum *result);
+
 /* stand_ins.c */
-extern Query *shard_with_stand_ins(Query *query);
+extern Query *shard_with_stand_ins(Query *query, const char *text);
 extern bool shard_has_stand_ins(void);
 extern bool shard_is_stand_in(Oid function);
 extern bool shard_may_need_stand_in(const char *body, bool is_sql);

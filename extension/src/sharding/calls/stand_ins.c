@@ -10,6 +10,7 @@
  *	lastval()			asks the gateway, see last_values.c
  *	nextval()			at home it draws as usual, and notes the value
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
+ *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
  *
  * Where a stand-in can't ask, it runs the original, which the guards then judge.
  *
@@ -65,6 +66,8 @@ is_about_advisory_locks(Oid function)
 typedef struct Redirection
 {
 	bool		shares_clock;
+	bool		has_calls;
+	const char *text;
 	Oid			stand_in;
 } Redirection;
 
@@ -93,6 +96,11 @@ needs_stand_in(Node *node, Redirection *how)
 {
 	FuncExpr   *call = (FuncExpr *) node;
 
+	/* The gateway sees those of the client's own statement.  Without calls, the stand-in still has to warn. */
+	if (IsA(node, FuncExpr) && shard_maintains_index(call->funcid))
+		return !shard_is_clients_text(how->text);
+	if (!how->has_calls)
+		return false;
 	if (!IsA(node, FuncExpr))
 		return IsA(node, NextValueExpr);
 	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || (how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) ||
@@ -141,12 +149,13 @@ replace_originals(Node *node, Redirection *how)
 
 /* PL/pgSQL plans a trigger function anew for each trigger, so a plan may depend on the trigger that is running. */
 Query *
-shard_with_stand_ins(Query *query)
+shard_with_stand_ins(Query *query, const char *text)
 {
 	TriggerData *event = shard_fired_event();
-	Redirection how = {event != NULL && shard_is_in_reference_trigger() && TRIGGER_FIRED_BEFORE(event->tg_event) && query->rtable == NIL};
+	Redirection how = {event != NULL && shard_is_in_reference_trigger() && TRIGGER_FIRED_BEFORE(event->tg_event) && query->rtable == NIL,
+	shard_gateway_has_calls(), text};
 
-	if (!shard_gateway_has_calls() || shard_in_own_code || !has_original((Node *) query, &how) || !OidIsValid(how.stand_in = stand_in_function()))
+	if (!shard_is_gateways_session() || shard_in_own_code || !has_original((Node *) query, &how) || !OidIsValid(how.stand_in = stand_in_function()))
 		return query;
 	return (Query *) replace_originals((Node *) query, &how);
 }
@@ -155,6 +164,8 @@ shard_with_stand_ins(Query *query)
 bool
 shard_may_need_stand_in(const char *body, bool is_sql)
 {
+	if (is_sql && (strstr(body, "brin_") != NULL || strstr(body, "gin_clean_pending_list") != NULL))
+		return true;
 	if (!shard_gateway_has_calls())
 		return false;
 	if (is_sql)
@@ -165,7 +176,7 @@ shard_may_need_stand_in(const char *body, bool is_sql)
 		Oid			function = atooid(at + strlen(":funcid "));
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
-			(this_shard.is_home ? function == F_NEXTVAL : is_about_advisory_locks(function)))
+			shard_maintains_index(function) || (this_shard.is_home ? function == F_NEXTVAL : is_about_advisory_locks(function)))
 			return true;
 	}
 	return false;
@@ -251,6 +262,7 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 	Oid			original = PG_GETARG_OID(1);
 	int			count = PG_NARGS() - FIRST_ARGUMENT;
 	bool		result;
+	Datum		pages;
 
 	for (int i = 1; i < PG_NARGS(); i++)
 	{
@@ -264,7 +276,8 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		shard_note_last_value(PG_GETARG_OID(FIRST_ARGUMENT), PG_GETARG_INT64(FIRST_ARGUMENT + 1), true);
 		return PG_GETARG_DATUM(FIRST_ARGUMENT + 1);
 	}
-	if (!(original == F_LASTVAL || original == F_CLOCK_TIMESTAMP || is_about_advisory_locks(original)) || count != get_func_nargs(original))
+	if (!(original == F_LASTVAL || original == F_CLOCK_TIMESTAMP || is_about_advisory_locks(original) || shard_maintains_index(original)) ||
+		count != get_func_nargs(original))
 		elog(ERROR, "function %u has no stand-in", original);
 	check_right(original);
 
@@ -274,6 +287,8 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		PG_RETURN_TIMESTAMPTZ(ask_for_common_time());
 	if (is_about_advisory_locks(original) && lock_at_home(original, fcinfo, &result))
 		PG_RETURN_BOOL(result);
+	if (shard_maintains_index(original) && shard_maintain_index_by_call(original, &fcinfo->args[FIRST_ARGUMENT], &pages))
+		return pages;
 
 	shard_check_original(fcinfo->flinfo, original);
 	return count == 0 ? OidFunctionCall0(original) :

@@ -736,11 +736,11 @@ names_table_of_others(List *names)
 	return false;
 }
 
-/* PostgreSQL itself refuses the other forms in a function. */
+/* Its unique indexes must be compared between the shards, so it becomes a call even in code that runs for a key. */
 static bool
 reindexes_sharded_table(ReindexStmt *statement)
 {
-	List	   *tables = statement->relation != NULL ? shard_reindexed_tables(statement) : NIL;
+	List	   *tables = shard_reindexed_tables(statement);
 
 	return tables != NIL && shard_rows_of(linitial_oid(tables)).kind == ROWS_SHARDED;
 }
@@ -751,8 +751,8 @@ concerns_other_shards(Node *node, const char *text)
 {
 	if (IsA(node, LockStmt))
 		return !shard_runs_for_key(true) && names_table_of_others(((LockStmt *) node)->relations);
-	if (IsA(node, ReindexStmt))
-		return reindexes_sharded_table((ReindexStmt *) node);
+	if (shard_is_nestable_maintenance(node))
+		return shard_wants_maintenance_call(node) || (IsA(node, ReindexStmt) && reindexes_sharded_table((ReindexStmt *) node));
 	if (IsA(node, TruncateStmt))
 		return ((TruncateStmt *) node)->restart_seqs ? !is_about_temporary_tables(((TruncateStmt *) node)->relations) :
 			names_table_of_others(((TruncateStmt *) node)->relations);
@@ -764,7 +764,7 @@ static bool
 is_called(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
-	Call		call = {.effect = EFFECT_DEFINES, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt) || IsA(node, ReindexStmt)};
+	Call		call = {.effect = EFFECT_DEFINES, .is_optional = IsA(node, LockStmt) || IsA(node, TruncateStmt) || shard_is_nestable_maintenance(node)};
 
 	if (u->context == PROCESS_UTILITY_TOPLEVEL || u->context == PROCESS_UTILITY_SUBCOMMAND || shard_in_own_code ||
 		shard_is_in_call || !shard_may_call() || !concerns_other_shards(node, u->text))
@@ -795,6 +795,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	if (is_forwarded(&u) || is_called(&u))
 		return;
 	shard_check_scheduled_maintenance(node);
+	if (context != PROCESS_UTILITY_TOPLEVEL)
+		shard_warn_of_maintenance(node);
 	if (!shard_in_own_code && context != PROCESS_UTILITY_SUBCOMMAND)
 		shard_make_way_for(node, text, context == PROCESS_UTILITY_TOPLEVEL);
 	if (IsA(node, VacuumStmt))

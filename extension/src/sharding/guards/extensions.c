@@ -18,9 +18,6 @@
  */
 #include "quorate.h"
 
-#include "catalog/index.h"
-#include "catalog/namespace.h"
-#include "catalog/pg_class.h"
 #include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
 #include "miscadmin.h"
@@ -28,10 +25,10 @@
 #include "tcop/utility.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
-#include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -85,47 +82,11 @@ is_direct_cron_job(void)
 		strcmp(application_name, "pg_cron") == 0 && !quorate_is_pooled();
 }
 
-/* NULL stands for the tables of a schema or of the database. */
-static bool
-is_also_elsewhere(RangeVar *name)
-{
-	Oid			relation;
-	Rows		rows;
-
-	if (name == NULL)
-		return true;
-	relation = RangeVarGetRelid(name, NoLock, true);
-	if (get_rel_relkind(relation) == RELKIND_INDEX || get_rel_relkind(relation) == RELKIND_PARTITIONED_INDEX)
-		relation = IndexGetRelation(relation, true);
-	if (!OidIsValid(relation))
-		return false;
-	rows = shard_rows_of(relation);
-	return rows.kind == ROWS_SHARDED || rows.kind == ROWS_REFERENCE ||
-		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.name)) != 0);
-}
-
-static bool
-maintains_rows_elsewhere(Node *statement)
-{
-	if (IsA(statement, ReindexStmt))
-		return is_also_elsewhere(((ReindexStmt *) statement)->relation);
-	if (IsA(statement, ClusterStmt))
-		return is_also_elsewhere(((ClusterStmt *) statement)->relation);
-	foreach_node(VacuumRelation, table, castNode(VacuumStmt, statement)->rels)
-	{
-		if (is_also_elsewhere(table->relation))
-			return true;
-	}
-	return ((VacuumStmt *) statement)->rels == NIL;
-}
-
 /* The statement is about to run. */
 void
 shard_check_scheduled_maintenance(Node *statement)
 {
-	if ((IsA(statement, VacuumStmt) || IsA(statement, ReindexStmt) || IsA(statement, ClusterStmt)) &&
-		is_direct_cron_job() && !shard_in_own_code && !shard_wants_a_part() && !shard_has_all_keys() &&
-		maintains_rows_elsewhere(statement))
+	if (is_direct_cron_job() && !shard_in_own_code && !shard_wants_a_part() && shard_maintains_rows_elsewhere(statement))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a job of pg_cron would run %s only on shard \"%s\"",

@@ -199,7 +199,7 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 		shard_redirect_sizes(query);
 		shard_redirect_statistics(query);
 		shard_redirect_decision(query);
-		query = shard_with_stand_ins(query);
+		query = shard_with_stand_ins(query, text);
 	}
 	if (is_shard() && !shard_is_clients_text(text))
 		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});

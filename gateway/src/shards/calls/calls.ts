@@ -22,7 +22,7 @@ import { probePostponed, runErrands } from "../transactions/errands.ts";
 import { settleFarKeys } from "../transactions/far-keys.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
-import { guardsFor } from "../transactions/transactions.ts";
+import { guardsFor, type RunningStatement } from "../transactions/transactions.ts";
 import { Collector } from "./collector.ts";
 import {
   type Call,
@@ -70,6 +70,10 @@ const isPostgresError = (error: Failure): boolean =>
   error.field("R") !== undefined && !/^(08|57P|QR|XX|0A000|40001)/.test(error.code);
 
 const isInterruption = (error: Failure): boolean => error.code === cancelled.code || !isPostgresError(error);
+
+/** A DO block can end its transaction only by saying so, or through a procedure. */
+const mayEndTransaction = ({ mayCommit, text }: RunningStatement): boolean =>
+  mayCommit && /call|commit|rollback/i.test(text);
 
 const savepointName = (asker: ShardSession, block: number | string): string =>
   `quorate_call_${Buffer.from(asker.shard).toString("hex").slice(-36)}_${block}`;
@@ -205,7 +209,8 @@ export class Calls implements CallListener {
     const { transactions, shardSessions, catalog, pool, tally } = context;
     const transaction = transactions.current;
     // In a transaction block a procedure couldn't commit.
-    const keepsOutOfBlock = call.hasCommitted || (call.isOptional && transactions.statement.mayCommit);
+    const keepsOutOfBlock =
+      call.hasCommitted || (call.isOptional && mayEndTransaction(transactions.statement));
     if (
       !(await allShardsServe(context.names.map, context.askShard)) ||
       (transaction === undefined ? keepsOutOfBlock : transaction.explicit && call.mustLast === true)
