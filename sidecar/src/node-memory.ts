@@ -22,6 +22,8 @@ const keptSleepSchema = z.object({
   wakeAtMs: z.number(),
   /** The ruleset is stored here because a suspended node has no Postgres that could be asked for it. */
   ruleset: z.object({ version: z.number(), text: z.string() }).nullable(),
+  /** On the leader of home: the newest restore point had all commits of all shards when they were suspended. */
+  hasPoint: z.boolean().optional(),
 });
 export type KeptSleep = z.output<typeof keptSleepSchema>;
 

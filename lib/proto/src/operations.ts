@@ -97,6 +97,8 @@ const description = z.object({
   gatewayServesShards: z.boolean().optional(),
   /** On the leader of home, if it makes backups. */
   restorePoint: pointStateSchema.optional(),
+  /** It has led home into the present suspension, after a restore point with all commits of all shards. */
+  isSuspendedWithPoint: z.boolean().optional(),
 });
 
 const otherPostgres = z.object({

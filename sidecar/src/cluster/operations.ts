@@ -201,6 +201,7 @@ function describer({
       knowsGrowth: true,
       followsTopology: true,
       gatewayServesShards: pooler?.servesShards,
+      isSuspendedWithPoint: node.sleep.isSuspendedWithPoint,
     };
   };
 }

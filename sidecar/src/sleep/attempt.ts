@@ -19,7 +19,7 @@ type AttemptOptions = Omit<SuspenderOptions, "shard"> & {
   readonly uses: () => Promise<ReplyOf<"use">[]>;
   /** Returns the addresses of the other nodes. */
   readonly others: () => string[];
-  readonly shard: Pick<ShardService, "completePoints" | "lacksPoint"> | undefined;
+  readonly shard: Pick<ShardService, "completePoints" | "lacksPoint" | "points"> | undefined;
   readonly phaseChanged: () => void;
 };
 
@@ -210,10 +210,12 @@ export class Attempt implements Party {
   }
 
   async #stop(): Promise<string[]> {
-    const { node, manner } = this.#options;
+    const { node, manner, shard } = this.#options;
+    // With force, a transaction on any shard may still commit after the step "confirm".
+    const hasPoint = manner !== "forced" && shard?.points !== undefined;
     const problem =
       node.status().quiesced || manner === "forced"
-        ? node.sleep.suspend(this.#term, this.#checkedAtMs)
+        ? node.sleep.suspend(this.#term, this.#checkedAtMs, hasPoint)
         : "the leader no longer holds new transactions";
     await this.#release();
     return problem === null ? [] : [problem];

@@ -65,6 +65,10 @@ export class NodeSleep {
     return this.phase === "suspended";
   }
 
+  get isSuspendedWithPoint(): boolean {
+    return this.isSuspended && this.#mark?.hasPoint === true;
+  }
+
   get settings(): Settings {
     return this.#shedding === undefined ? {} : { wal_keep_size: 0, wal_recycle: false };
   }
@@ -107,7 +111,7 @@ export class NodeSleep {
    * Returns why the node can't be suspended, or null if Postgres is being stopped. A crash before the mark is on disk
    * only leaves the node awake. `checkedAtMs` is a time at which no backup was due.
    */
-  suspend(term: Term, checkedAtMs = Date.now()): string | null {
+  suspend(term: Term, checkedAtMs = Date.now(), hasPoint = false): string | null {
     const problem = suspendProblem(this.#mark, this.#promisedTerm, term);
     if (problem !== null || this.isSuspended) {
       return problem;
@@ -119,7 +123,9 @@ export class NodeSleep {
       backup === undefined ? Infinity : nextWorkMs(backup, checkedAtMs),
     );
     const kept = ruleset && { version: ruleset.version, text: ruleset.text };
-    this.#node.memory.update({ sleep: { term, phase: "suspended", wakeAtMs, ruleset: kept } });
+    this.#node.memory.update({
+      sleep: { term, phase: "suspended", wakeAtMs, ruleset: kept, ...(hasPoint && { hasPoint }) },
+    });
     this.#node.logger.info({ term, until: new Date(wakeAtMs).toISOString() }, "suspended");
     this.rest();
     removeOldHistories(this.#options.dataDirectory).catch((error: unknown) =>
