@@ -19,7 +19,7 @@ export type Difference = {
   readonly examples: readonly { readonly key: string; readonly is: string }[];
 };
 
-/** A row of the view quorate.workflows. */
+/** A row of the view quorate.workflows, and `last_failure`. */
 export type Workflow = {
   readonly name: string;
   readonly kind: string;
@@ -49,6 +49,8 @@ export type Workflow = {
   readonly started_at: string;
   readonly one_way: boolean;
   readonly copied_again: { readonly at: string; readonly why: string } | null;
+  /** Why the last answered command has failed. `command` is null once the next one has replaced it in the record. */
+  readonly last_failure?: { readonly command: string | null; readonly why: string } | null;
 };
 
 export type Answered = {
@@ -121,6 +123,11 @@ export async function setThrottle(cluster: Shard, name: string, most: string): P
   await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
 }
 
+/** The view's `problem` is gone as soon as the streams follow again, but the answer to a failed switch stays. */
+const workflowsSql = `(select v.*, case when not answer_done then json_build_object(
+    'command', case when order_number = answer_number then order_kind end, 'why', answer) end as last_failure
+  from quorate.workflows v join quorate.workflow_records using (name))`;
+
 export async function allWorkflows(
   cluster: Shard,
   ask = (sql: string) => askLeader<Answered>(cluster, sql),
@@ -128,7 +135,7 @@ export async function allWorkflows(
   if ((await ask("select from pg_extension where extname = 'quorate_workflows'")).length === 0) {
     return [];
   }
-  const sql = "select to_json(w) as workflow from quorate.workflows w order by started_at";
+  const sql = `select to_json(w) as workflow from ${workflowsSql} w order by started_at`;
   return (await ask(sql)).map(({ workflow }) => workflow);
 }
 
@@ -158,7 +165,7 @@ export async function lookAt(cluster: Shard, name: string): Promise<Answered> {
   const [row] = await askLeader<Answered>(
     cluster,
     `select to_json(w) as workflow, order_number, answer_number, answer_done, answer
-     from quorate.workflows w join quorate.workflow_records using (name) where name = $1`,
+     from ${workflowsSql} w join quorate.workflow_records using (name) where name = $1`,
     name,
   );
   if (row === undefined) {

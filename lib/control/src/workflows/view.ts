@@ -108,7 +108,7 @@ export function adviceOf(workflow: Workflow): string[] {
 
 export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
-  const { most_bytes_per_second: most, copied_again: again } = workflow;
+  const { most_bytes_per_second: most, copied_again: again, last_failure: failure } = workflow;
   const limit = most === null ? "" : `copies at most ${formatBytes(most)}/s`;
   const throttle = workflow.spares_sources
     ? "auto: slows down while commits on the source are delayed"
@@ -120,6 +120,10 @@ export function describeWorkflow(workflow: Workflow): string[] {
     ["copy", again ? `began again at ${again.at.slice(0, 16).replace("T", " ")} UTC: ${again.why}` : ""],
     ["throttle", hasCopyAhead(workflow) ? throttle : ""],
     ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
+    [
+      `last ${failure?.command ?? "command"}`,
+      failure && failure.why !== problem ? `failed: ${failure.why}` : "",
+    ],
     ["PROBLEM", problem ?? ""],
   ].filter(([, value]) => value !== "");
   return [

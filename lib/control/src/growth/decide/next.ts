@@ -81,7 +81,7 @@ function continueWorkflow(workflow: WorkflowFacts, facts: Facts, settings: Growt
   const isOpen = isInWindow(settings, facts.nowMs);
   const againMs = Math.min(switchAgainMs, 1_000 * settings.forSeconds);
   if (order?.kind === "switch" && (!isOpen || facts.nowMs - order.atMs < againMs)) {
-    return due(`${is}. Its switch has failed, and will be tried again. "quorate logs" has the reason`);
+    return due(`${is}. Its switch has failed, and will be tried again. ${show} has the reason`);
   }
   return isOpen
     ? due(`${is}, and is about to switch`, { kind: "switch" })
