@@ -5,6 +5,8 @@ import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { shardSettings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { absentStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
+import type { NodeStatus } from "@quorate/proto";
 import { test } from "tap";
 import { asLocal } from "../src/deployment/deployment.ts";
 import { findCluster, findWhole } from "../src/deployment/target.ts";
@@ -19,7 +21,7 @@ import { unfinishedJoin } from "../src/providers/local/supply.ts";
 import { dropDatabases } from "../src/shards/copy-accounts.ts";
 import { hasMissedBackups } from "../src/shards/join.ts";
 import { formatShards, shardsStatus } from "../src/shards/view.ts";
-import { pictureOf } from "../src/status/cluster-status.ts";
+import { formatPicture, pictureOf } from "../src/status/cluster-status.ts";
 
 test("shards share no port and no name, and home has the only gateway", async (t) => {
   for (const nodes of [1, 3, 9, 20]) {
@@ -129,6 +131,20 @@ test("the page of all shards names what is wrong", async (t) => {
   t.match(idle, "newest restore point: shards-1, 60 min ago");
   t.notMatch(idle, "restore_point_old");
   t.match(pageWith(at, 3_600, "s2 has no leader"), /waits: s2 has no leader\nALARM restore_point_old/);
+});
+
+test("status says why a shard has no leader, and what an interrupted start needs", async (t) => {
+  const picture = (status: NodeStatus | undefined, remote?: true) =>
+    pictureOf("s2", [{ id: "s2n1", zone: "a", host: "h", port: 1, status }], remote);
+  const page = (...seen: Parameters<typeof picture>) =>
+    formatShards([{ picture: picture(...seen), inDoubt: null, warnings: [] }]);
+  for (const status of [undefined, absentStatus("s2n1"), statusOf("s2n1")]) {
+    t.match(page(status), /^s2: .*"quorate up"/m);
+    t.match(formatPicture(picture(status)), '"quorate up"');
+    t.notMatch(page(status, true), "quorate up");
+  }
+  t.notMatch(page(leaderStatus("s2n1")), "quorate up");
+  t.match(page(statusOf("s2n1", { state: "starting" })), "s2: No leader yet: s2n1 is still recovering");
 });
 
 test("a runner that has been replaced drops no database of a new shard", async (t) => {

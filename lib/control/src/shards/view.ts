@@ -9,6 +9,7 @@ import { type JobStatus, runningJobLines, type WorkflowStatus, workflowLines } f
 import { alarmsOn, isLeaderUnknown, isSuspended } from "../status/advice.ts";
 import { type ClusterPicture, formatTable, isWhole, lagOf, withVerdicts } from "../status/cluster-status.ts";
 import { lowDisks } from "../status/disk-advice.ts";
+import { contenders } from "../status/no-leader.ts";
 import { standbyLines } from "../status/standby.ts";
 import { warningLines } from "../status/warning-advice.ts";
 
@@ -123,7 +124,7 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
     ]),
     "",
     ...named(({ picture }) => standbyLines(picture).slice(1)),
-    ...named(({ picture }) => [...lowDisks(picture), ...warningLines(picture)]),
+    ...named(({ picture }) => [...contenders(picture), ...lowDisks(picture), ...warningLines(picture)]),
     ...pointLines(shards[0], nowMs),
     ...growthLines(shards[0]?.growth).flatMap((line) => [line, ""]),
     ...doubtLines(shards),

@@ -3,7 +3,9 @@ import { whyNoLeader } from "@quorate/consensus/internal/no-leader.ts";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 
-export function contenders({ leader, nodes }: ClusterPicture): string[] {
+const upHint = 'If "quorate up" was interrupted, run it again: it continues where it stopped.';
+
+export function contenders({ leader, nodes, ruleset, remote }: ClusterPicture): string[] {
   if (leader !== null) {
     return [];
   }
@@ -12,5 +14,9 @@ export function contenders({ leader, nodes }: ClusterPicture): string[] {
     flushedLsn: parseLsn(node.flushedLsn ?? ""),
     appliedLsn: parseLsn(node.appliedLsn ?? ""),
   }));
-  return whyNoLeader(seen).map((why) => `No leader yet: ${why}.`);
+  return [
+    ...whyNoLeader(seen).map((why) => `No leader yet: ${why}.`),
+    // No orchestrator elects the first leader, which writes the first ruleset.
+    ...(ruleset === null && remote !== true ? [`No node reports that it has been set up. ${upHint}`] : []),
+  ];
 }
