@@ -223,9 +223,13 @@ export async function compare(
 ): Promise<Comparison> {
   const differences: Difference[] = [];
   let rows = 0;
-  for (const [at, pairing] of pairings.entries()) {
+  // A table has a pairing for each of its targets.
+  const byTable = Map.groupBy(pairings, ({ table }) => labelOf(table));
+  const begun = new Set<string>();
+  for (const pairing of [...byTable.values()].flat()) {
     const name = labelOf(pairing.table);
-    doing(`comparing ${name} (${at + 1} of ${pairings.length})`);
+    begun.add(name);
+    doing(`comparing ${name} (${begun.size} of ${byTable.size})`);
     const { sourceRows, targetRows, open } = await balance(pairing, sumsBy("bucket", "true")).catch(
       async (cause: unknown) => {
         if (!isTooLarge(cause)) {
@@ -253,5 +257,5 @@ export async function compare(
       differences.push({ table: name, target: pairing.target.server.name, sourceRows, targetRows, examples });
     }
   }
-  return { tables: new Set(pairings.map(({ table }) => labelOf(table))).size, rows, differences };
+  return { tables: byTable.size, rows, differences };
 }
