@@ -50,6 +50,8 @@ export type Outcome = {
     readonly what: string;
     readonly message: string;
   };
+  /** The message of a success without its reason and duration, for which an event has fields of its own. */
+  readonly result?: string;
   readonly problem: BackupFailure | null;
   /** Nothing is wrong, it is only too early: another backup runs, or the leader is new. */
   readonly retry: boolean;
@@ -70,14 +72,17 @@ function failureOf(error: unknown): BackupFailure {
   return { code: "backup_failed", message: shortened(messageOf(error)), todo: "read the sidecar's log" };
 }
 
-async function attempt(what: string, work: () => Promise<string>): Promise<Outcome> {
+type Success = { readonly result: string; readonly withReason?: string };
+
+async function attempt(what: string, work: () => Promise<Success>): Promise<Outcome> {
   const startedMs = performance.now();
   const began = new Date().toISOString();
   try {
-    const message = await work();
+    const { result, withReason = result } = await work();
     const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
     return {
-      run: { at: new Date().toISOString(), began, ok: true, what, message: `${message} (${seconds} s)` },
+      run: { at: new Date().toISOString(), began, ok: true, what, message: `${withReason} (${seconds} s)` },
+      result,
       problem: null,
       retry: false,
     };
@@ -212,18 +217,21 @@ export function runBackup(
     if (read?.damaged === true) {
       throw new BackupError(damageFailure(read), what);
     }
-    return `${type} backup made: ${wanted.reason}${expired}`;
+    return {
+      result: `${type} backup made from ${node}${expired}`,
+      withReason: `${type} backup made: ${wanted.reason}${expired}`,
+    };
   });
 }
 
 /** All of the repository. */
 export function runVerify(work: BackupWork): Promise<Outcome> {
-  return attempt("verify", () => verifyWhole(work));
+  return attempt("verify", async () => ({ result: await verifyWhole(work) }));
 }
 
 /** What is new, and from time to time all. */
 export function runScheduledVerify(work: BackupWork, nowMs: number): Promise<Outcome> {
-  return attempt("verify", () => verifyScheduled(work, nowMs));
+  return attempt("verify", async () => ({ result: await verifyScheduled(work, nowMs) }));
 }
 
 /** For one table. A function in an index may never return. */
@@ -269,10 +277,10 @@ export async function checkContents(
 }
 
 export function runRestoreTest(work: BackupWork): Promise<Outcome> {
-  return attempt("restore test", () =>
-    testRestore(work, async (client, signal) => {
+  return attempt("restore test", async () => ({
+    result: await testRestore(work, async (client, signal) => {
       await rollBackPrepared(client);
       await checkContents(work.config.postgres.binDir, client, work.owner, signal);
     }),
-  );
+  }));
 }

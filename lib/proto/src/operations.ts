@@ -110,6 +110,8 @@ const otherPostgres = z.object({
 
 const outcome = z.object({
   run: z.object({ at: text, began: text, ok: z.boolean(), what: text, message: text }),
+  /** The message of a success without its reason and duration. */
+  result: text.optional(),
   problem: z.object({ code: text, message: text, todo: text }).nullable(),
 });
 

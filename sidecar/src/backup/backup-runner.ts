@@ -78,7 +78,8 @@ export class BackupRunner {
         }
         done(outcome);
         const code = outcome.problem === null ? {} : { code: outcome.problem.code };
-        tell({ row, reason, outcome: message, ok, durationMs: performance.now() - startedMs, ...code });
+        const durationMs = performance.now() - startedMs;
+        tell({ row, reason, outcome: outcome.result ?? message, ok, durationMs, ...code });
       })
       .catch((error: unknown) => logger.error({ err: error, what }, "backups: failed"))
       .finally(() => {

@@ -36,13 +36,13 @@ async function tell(
 ): Promise<Outcome> {
   const startedMs = performance.now();
   const outcome = await work();
-  const { run, problem } = outcome;
+  const { run, result, problem } = outcome;
   await recordEvent(cluster, {
     by: "operator",
     kind: "backup",
     row,
     reason: `requested by an operator${chosenRepository() === "second" ? ", in the second repository" : ""}`,
-    outcome: run.message,
+    outcome: result ?? run.message,
     ok: run.ok,
     durationMs: Math.round(performance.now() - startedMs),
     ...(problem === null ? {} : { code: problem.code }),
