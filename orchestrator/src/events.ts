@@ -32,6 +32,8 @@ export type AuditEvent = {
   readonly node?: string;
   /** Of a failure or an alarm, as in errors.md. */
   readonly code?: string;
+  /** Of a leader change that follows no failure: the cluster was suspended, or has just been started. */
+  readonly occasion?: "wake" | "start";
   readonly inputs?: { readonly rank: number; readonly nodes: Readonly<Record<string, SeenNode>> };
 };
 
@@ -51,6 +53,18 @@ export function inputsOf(observation: Observation): NonNullable<AuditEvent["inpu
     };
   }
   return { rank: observation.rank, nodes };
+}
+
+/** `hasSeenLeader`: since this orchestrator has started. A follower that still streams has had a leader, too. */
+export function occasionOf({ nodes }: Observation, hasSeenLeader: boolean): Pick<AuditEvent, "occasion"> {
+  const views = [...nodes.values()].flatMap(({ view }) => view ?? []);
+  const newestTerm = Math.max(...views.map(({ promisedTerm }) => promisedTerm));
+  if (views.some(({ sleep, promisedTerm }) => sleep === "waking" && promisedTerm === newestTerm)) {
+    return { occasion: "wake" };
+  }
+  return hasSeenLeader || views.some(({ receiver }) => receiver?.state === "streaming")
+    ? {}
+    : { occasion: "start" };
 }
 
 export function parseEvent(line: string): AuditEvent | undefined {

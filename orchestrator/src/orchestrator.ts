@@ -27,7 +27,7 @@ import {
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { addressesOf } from "./addresses.ts";
-import { AuditTrail, inputsOf } from "./events.ts";
+import { AuditTrail, inputsOf, occasionOf } from "./events.ts";
 import { withReasons } from "./no-leader.ts";
 import { look, type Memory, noMemory } from "./observe.ts";
 import { type Repair, type RepairResult, repair } from "./repairs.ts";
@@ -113,6 +113,7 @@ export class Orchestrator {
   #endedTerm: Term | undefined;
   #failure = "";
   /** The leader of this term was asked to drain; the change may begin at this time. */
+  #hasSeenLeader = false;
   #drain: { readonly term: Term; readonly overAtMs: number } | undefined;
   #stopped = false;
 
@@ -256,6 +257,7 @@ export class Orchestrator {
     });
     this.#memory = seen.memory;
     this.#observation = seen.observation;
+    this.#hasSeenLeader ||= [...seen.observation.nodes.values()].some(({ view }) => view?.state === "leader");
     for (const text of seen.unreadable) {
       this.#tell("unreadable", text, "a node reports a ruleset that can't be read");
     }
@@ -376,6 +378,7 @@ export class Orchestrator {
   ): Promise<void> {
     const { log, listener } = this.#options;
     const startedMs = this.#nowMs();
+    const occasion = occasionOf(observation, this.#hasSeenLeader);
     log.info({ row: decision.row, rank: observation.rank }, `changing the leader: ${decision.reason}`);
     const outcome = await this.#shell.change({
       reason: decision.reason,
@@ -395,6 +398,7 @@ export class Orchestrator {
       ok: outcome.kind === "established",
       durationMs,
       term: outcome.term,
+      ...occasion,
       inputs: inputsOf(observation),
     });
     if (outcome.kind === "established") {

@@ -1,5 +1,12 @@
 import t from "tap";
-import { type AuditEvent, explainEvent, formatEvent, inputsOf, mergeEvents } from "../src/events.ts";
+import {
+  type AuditEvent,
+  explainEvent,
+  formatEvent,
+  inputsOf,
+  mergeEvents,
+  occasionOf,
+} from "../src/events.ts";
 
 const event: AuditEvent = {
   id: "o1-ab-1",
@@ -54,4 +61,14 @@ t.test("an event in a line, and with all that it was decided from", async (t) =>
 t.test("the inputs are what was seen, not what came later", async (t) => {
   const inputs = inputsOf({ nowMs: 5, nodes: new Map(), rulesets: [], rank: 2, busy: new Set() });
   t.same(inputs, { rank: 2, nodes: {} });
+});
+
+t.test("a wake and a start are told from a failure", async (t) => {
+  const occasion = (hasSeenLeader: boolean, ...views: object[]) =>
+    occasionOf({ nodes: new Map(views.map((view, at) => [at, { view }])) } as never, hasSeenLeader).occasion;
+  const waking = { sleep: "waking", promisedTerm: 2 };
+  t.equal(occasion(true, waking, { promisedTerm: 2 }), "wake");
+  t.equal(occasion(true, waking, { promisedTerm: 3 }), undefined, "that node has missed the wake");
+  t.equal(occasion(false, { promisedTerm: 2 }), "start");
+  t.equal(occasion(false, { promisedTerm: 2, receiver: { state: "streaming" } }), undefined);
 });

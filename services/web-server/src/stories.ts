@@ -8,11 +8,20 @@ const maxSteps = 20;
 
 const beganMs = ({ at, durationMs }: AuditEvent): number => Date.parse(at) - durationMs;
 
-function kindOf({ kind, row }: AuditEvent): Story["kind"] {
+/** The leader works, but a follower can only take part in a new term. */
+const newTermRows = new Set(["dead_promise", "leader_ignores_member"]);
+
+function kindOf({ kind, row, occasion }: AuditEvent): Story["kind"] {
   if (row === "switchover") {
     return "switchover";
   }
-  return kind === "leader_change" || row === "failover" ? "failover" : "other";
+  if (kind !== "leader_change") {
+    return row === "failover" ? "failover" : "other";
+  }
+  if (occasion === "wake") {
+    return "wake";
+  }
+  return occasion === "start" || newTermRows.has(row) ? "election" : "failover";
 }
 
 function seenOf([node, { link, postgres, state, hears }]: [string, SeenNode]): Story["seen"][number] {
@@ -48,7 +57,8 @@ type Chapter = { main: AuditEvent; readonly events: AuditEvent[] };
 
 function storyOf(shard: string, { main, events }: Chapter): Story {
   const [first = main] = events;
-  const kind = kindOf(main);
+  // A later attempt only sees what the first one has left.
+  const kind = kindOf(first);
   const startMs = Math.min(...events.map(beganMs));
   return {
     id: first.id,
@@ -56,6 +66,7 @@ function storyOf(shard: string, { main, events }: Chapter): Story {
     kind,
     at: new Date(startMs).toISOString(),
     ...headingOf(main),
+    ...(kind === "wake" && { reason: "the cluster was suspended, and has been woken" }),
     ok: main.ok || isCopy(main),
     by: main.by,
     seen: main.kind === "leader_change" ? Object.entries(main.inputs?.nodes ?? {}).map(seenOf) : [],

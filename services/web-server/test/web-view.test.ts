@@ -121,6 +121,14 @@ t.test("a failover is one story with its attempts and repairs", async (t) => {
       ["other", true, []],
     ],
   );
+  const kindAfter = (first: Partial<AuditEvent>) =>
+    storiesOf("main", [{ ...event(1, "leader_change", false), ...first }, event(2, "leader_change")])[0]
+      ?.kind;
+  t.equal(kindAfter({ row: "leader_postgres_down" }), "failover");
+  t.equal(kindAfter({ row: "leader_postgres_down", occasion: "wake" }), "wake");
+  t.equal(kindAfter({ row: "no_leader", occasion: "start" }), "election");
+  t.equal(kindAfter({ row: "dead_promise" }), "election");
+  t.equal(kindAfter({ row: "leader_ignores_member" }), "election");
   const alarm = { row: "backup_alarm", reason: "the repository is full", outcome: "free some space" };
   t.match(storiesOf("main", [{ ...event(1, "backup", false), ...alarm }]), [
     { title: "the repository is full", reason: "What to do: free some space" },

@@ -108,7 +108,7 @@ export type ShardDetails = {
 export type Story = {
   readonly id: string;
   readonly shard: string;
-  readonly kind: "failover" | "switchover" | "other";
+  readonly kind: "failover" | "switchover" | "wake" | "election" | "other";
   readonly at: string;
   readonly title: string;
   readonly ok: boolean;

@@ -15,7 +15,7 @@ const nameFields = setOf(`
   address appliedLsn application at by check child cluster code cohort commitLsn component condition
   blockedBy countedSince database
   fingerprint flushedLsn from gateway gateways host id ignored incarnation installed kind label leader level link method
-  mode name node nodes object orchestrator phase policy postgres receivedLsn region role row segment severity shard
+  mode name node nodes object occasion orchestrator phase policy postgres receivedLsn region role row segment severity shard
   shards sidecar signal since slot source sql startedAt state stoppedAt stops table time to type unit until use user waitEvent zone
 `);
 

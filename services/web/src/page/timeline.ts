@@ -5,7 +5,8 @@ import type { Story } from "../api.ts";
 import { button, el, panel, prose, sentence, time, took } from "./parts.ts";
 
 const pageSize = 6;
-const names = { failover: "Failover", switchover: "Switchover" };
+const names = { failover: "Failover", switchover: "Switchover", wake: "Wake", election: "Election" };
+const tones = { failover: "warn", switchover: "good", wake: "good", election: "unsure", other: "unsure" };
 
 function chart({ steps }: Story) {
   const totalMs = Math.max(1, ...steps.map(({ afterMs, durationMs }) => afterMs + durationMs));
@@ -28,7 +29,7 @@ function chart({ steps }: Story) {
 
 function entry(story: Story, hasShards: boolean, isOpen: boolean) {
   const { id, kind, ok, title, reason, by, seen } = story;
-  const tone = ok ? { failover: "warn", switchover: "good", other: "unsure" }[kind] : "bad";
+  const tone = ok ? tones[kind] : "bad";
   return h(
     "li",
     { key: `${story.shard} ${id}`, class: tone },
