@@ -722,8 +722,8 @@ AS $$
 BEGIN
 	IF quorate.run_on_newest('SELECT FROM quorate.moves WHERE (plan->>''sidesDiffer'')::boolean') THEN
 		RAISE object_in_use USING MESSAGE = 'cannot end the automatic reshard, because its last comparison found differences',
-			DETAIL = 'This statement would delete the old side, which may have rows that the new side lacks.',
-			HINT = 'See "quorate workflow show automatic-growth". Reverse that workflow with --uncompared, or complete it with --force.';
+			DETAIL = 'This statement would delete the side that does not serve, which may have the only copy of some rows.',
+			HINT = 'See "quorate workflow show automatic-growth". To keep the new side, complete that workflow with --force. To keep the old side, reverse it with --uncompared if it is still switched, and then cancel it.';
 	ELSIF quorate.run_on_newest('SELECT FROM quorate.moves WHERE (plan->>''lacksRestorePoint'')::boolean') THEN
 		RAISE object_in_use USING MESSAGE = 'cannot end the automatic reshard, because somebody has switched it by hand',
 			DETAIL = 'This statement would delete the old side, and the backups may not have the new side yet.',

@@ -185,7 +185,7 @@ test("a side that differs is kept after a reverse, too", async (t) => {
   await bench.order("grow", "switch", patiently);
   await addOnlyCopy(t);
   await bench.order("grow", "reverse", { ...patiently, uncompared: true });
-  await t.rejects(migrate(), { code: "55006", message: /found differences/ });
+  await t.rejects(migrate(), { code: "55006", message: /found differences/, hint: /cancel it/ });
   t.match(await loseStreams(), { copied_again: null, problem: /the new side.*cancel the workflow/ });
   await bench.order("grow", "cancel");
   await app.query("delete from orders where id = -1");
