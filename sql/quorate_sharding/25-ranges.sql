@@ -67,13 +67,16 @@ $$;
 
 -- It has no range.  It must have all definitions, and the rows of the reference tables.
 CREATE FUNCTION quorate.add_shard(shard name, identifier text) RETURNS void
-LANGUAGE SQL
-BEGIN ATOMIC
-	SELECT quorate.raise_alike_version();
-	SELECT quorate.check_not_materialized(NULL);
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
+AS $$
+BEGIN
+	PERFORM quorate.raise_alike_version();
+	PERFORM quorate.check_not_materialized(NULL);
 	INSERT INTO quorate.shards VALUES (shard, identifier);
-	SELECT quorate.announce_map();
-END;
+	PERFORM quorate.check_login_triggers(ARRAY(SELECT e.oid FROM pg_event_trigger e));
+	PERFORM quorate.announce_map();
+END
+$$;
 
 -- On that shard only, when our tables have been copied, too.  "model": home's row after quorate.add_shard().
 CREATE FUNCTION quorate.become_added_shard(own name, model quorate.shard) RETURNS void

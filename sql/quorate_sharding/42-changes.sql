@@ -83,29 +83,41 @@ BEGIN ATOMIC
 	INSERT INTO quorate.described_sums VALUES (0, 0::bit(256));
 END;
 
--- A login trigger fires on each shard, and can't make calls.  If it needs another shard, nobody can log in here.  Code with
--- conditions may avoid that, so it only gets a warning.  "objects": the triggers and functions that have changed.
+-- A login trigger fires on each shard, and can't make calls.  If it needs another shard, nobody can log in here.  It is
+-- refused only if its text leaves no doubt, and otherwise gets a warning.  "objects": the triggers and functions that have changed.
 CREATE FUNCTION quorate.check_login_triggers(objects oid[]) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
 	login record;
-	problem text;
+	use record;
+	problem text := 'login trigger "%s" uses "%s", so it %s keep sessions out of some shards';
 	advice text := 'A login trigger may read reference tables. To record logins, use RAISE LOG.';
 BEGIN
 	FOR login IN
-		SELECT e.evtname, quorate.words_of(p.prosrc) AS words FROM pg_event_trigger e JOIN pg_proc p ON p.oid = e.evtfoid
-		WHERE e.evtevent = 'login' AND e.evtenabled IN ('O', 'A') AND ARRAY[e.oid, e.evtfoid] && objects
-			AND (SELECT count(*) FROM quorate.shards) > 1
+		SELECT e.oid, e.evtname, e.evtfoid FROM pg_event_trigger e
+		WHERE e.evtevent = 'login' AND e.evtenabled IN ('O', 'A') AND objects <> '{}' AND (SELECT count(*) FROM quorate.shards) > 1
 	LOOP
-		SELECT format('login trigger "%s" uses "%s", so it would keep sessions out of some shards', login.evtname, u.relname) INTO problem
-		FROM quorate.names_in(login.words) n JOIN quorate.user_relations u ON u.relname = translate(split_part(n.name, '.', -1), '"', '')::name
-		WHERE n.act NOT IN ('call', 'set') AND u.relkind IN ('r', 'p')
-		GROUP BY n.act, u.relname HAVING bool_and(u.kind = 'single' OR n.act NOT LIKE 'read%');
-		IF FOUND AND login.words && '{if,case,loop}' THEN
-			RAISE WARNING USING MESSAGE = problem, HINT = advice;
+		WITH RECURSIVE uses (act, relation, callee, is_sure, is_changed, has_temporary) AS (
+			SELECT 'call', NULL::oid, login.evtfoid, true, login.oid = ANY (objects), false
+			UNION
+			SELECT u.act, u.relation, u.callee,
+				c.is_sure AND NOT words && '{if,case,loop,exit,exception,execute}'
+					AND NOT (u.act = 'call' AND words && '{from,where,and,or,coalesce}')
+					AND (p.oid = login.evtfoid OR NOT EXISTS (SELECT FROM pg_proc o WHERE o.proname = p.proname AND o.oid <> p.oid)),
+				c.is_changed OR p.oid = ANY (objects), words::text ~ '\m(pg_)?temp(orary)?\M'
+			FROM uses c JOIN pg_proc p ON p.oid = c.callee, quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc)) words
+			LEFT JOIN LATERAL quorate.uses_of(p.oid) u ON true)
+		-- The name may mean a temporary table, or one in another schema.
+		SELECT r.relname, u.is_sure AND NOT EXISTS (SELECT FROM uses o WHERE o.has_temporary)
+			AND NOT EXISTS (SELECT FROM quorate.user_relations o WHERE o.relname = r.relname AND o.kind IS DISTINCT FROM r.kind) AS is_sure
+		INTO use FROM uses u JOIN quorate.user_relations r ON r.oid = u.relation
+		WHERE u.is_changed AND r.relkind IN ('r', 'p') AND (r.kind <> 'reference' OR u.act IN ('insert', 'change', 'truncate'))
+		ORDER BY 2 DESC, 1 LIMIT 1;
+		IF use.is_sure THEN
+			RAISE feature_not_supported USING MESSAGE = format(problem, login.evtname, use.relname, 'would'), HINT = advice;
 		ELSIF FOUND THEN
-			RAISE feature_not_supported USING MESSAGE = problem, HINT = advice;
+			RAISE WARNING USING MESSAGE = format(problem, login.evtname, use.relname, 'may'), HINT = advice;
 		END IF;
 	END LOOP;
 END

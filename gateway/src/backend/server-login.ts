@@ -23,8 +23,8 @@ const wait: LoginStep = { kind: "wait" };
 /** What the extension on the server tells of its session, as bits. */
 const reports = { settings: 1, draws: 2 } as const;
 
-/** Codes of errors that no other attempt can heal. */
-export const hopelessLogin = /^(28|3D|42|0A|08P01|P0)/;
+/** Codes of errors that no other attempt can heal. QR011 and QR012 come from a login trigger that needs another shard. */
+export const hopelessLogin = /^(28|3D|42|0A|08P01|P0|QR01[12])/;
 
 /** The login of this session holds no longer, or its database is gone. Only a new login can help. */
 export const endsSession = ({ severity, code }: WireError): boolean =>
