@@ -122,14 +122,11 @@ t.test("a major upgrade wakes it", async (t) => {
   t.match(await askOnce(cluster, "select n || version() from kept"), /^7PostgreSQL 18/);
 });
 
-t.test("a node in a pod refuses", async (t) => {
+t.test("a node in a pod is suspended and woken like any other", async (t) => {
   process.env["QUORATE_POD"] = "{}";
   const cluster = await TestCluster.start(t, { asMachines: false, nodes: 1, zones: "a" });
   delete process.env["QUORATE_POD"];
-  for (const option of ["--force", "--after=5m"]) {
-    t.match(await quorate("cluster", "suspend", option, "--dir", cluster.dir), {
-      code: 1,
-      stderr: /on Kubernetes can't be suspended/,
-    });
-  }
+  await done(t, cluster, "cluster", "suspend", "--force");
+  await untilSuspended(cluster);
+  t.match(await askOnce(cluster, "select version()"), /^PostgreSQL/);
 });
