@@ -62,7 +62,9 @@ function commandsOf(command: Command, words: string): Entry[] {
 
 /** A main file runs when it is imported, so its calls of parseArgs() or of commander are read. */
 function flagsOf(root: string, program: string): Entry {
-  const text = readFileSync(path.join(root, program), "utf8");
+  const main = readFileSync(path.join(root, program), "utf8");
+  const [, loaded] = /^await quickly\(\(\) => import\("(.+)"\)\);$/m.exec(main) ?? [];
+  const text = loaded === undefined ? main : readFileSync(path.join(root, program, "..", loaded), "utf8");
   const keys = [...text.matchAll(/"?([a-z-]+)"?: \{ type: "(?:string|boolean)"/g)].map(
     ([, key]) => `--${key}`,
   );
