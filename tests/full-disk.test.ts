@@ -6,6 +6,7 @@ import { execFile } from "node:child_process";
 import {
   appendFileSync,
   chmodSync,
+  existsSync,
   mkdtempSync,
   readFileSync,
   renameSync,
@@ -77,7 +78,10 @@ async function fill({ dir }: TestCluster): Promise<() => void> {
   for (const file of [crumbs, ...Object.values(logsOf(dir))]) {
     appendUntilFull(file);
   }
+  // Postgres frees a few blocks whenever it ends.
+  const refill = setInterval(() => existsSync(crumbs) && appendUntilFull(crumbs), 20).unref();
   return () => {
+    clearInterval(refill);
     rmSync(ballast);
     rmSync(crumbs);
   };
