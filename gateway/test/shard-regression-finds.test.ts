@@ -500,3 +500,44 @@ t.test("maintenance in a function or a DO block reaches all shards, or warns", a
   await client.query("insert into bins values (1), (2), (3)");
   t.match(heard, [/ANALYZE runs only on shard/], "a statement trigger may still fire on each shard");
 });
+
+t.test("a repeated statement takes its advisory locks once", async (t) => {
+  await createSharded(t, "chores", "(shop int, runs int)");
+  const job = (work: string): string =>
+    `$$ begin perform pg_advisory_lock(7); perform pg_try_advisory_lock_shared(1, -2); ${work};
+       perform pg_advisory_unlock(7); perform pg_advisory_unlock_shared(1, -2); end $$`;
+  const define = (name: string, work: string): string =>
+    `create function ${name}() returns void language plpgsql as ${job(work)}`;
+  const held = "select pg_advisory_unlock(7), pg_advisory_unlock_shared(1, -2)";
+  const write = "update chores set runs = runs + 1";
+  await twins.same(t, [
+    "insert into chores select generate_series(1, 12), 0",
+    ...[write, "analyze chores", "lock chores"].flatMap((work) => [`do ${job(work)}`, held]),
+    ...[define("first_job", write), "select first_job()", held],
+    ...["select pg_advisory_lock(7)", `do ${job(write)}`, held, held],
+    ...[define("second_job", write), "select pg_advisory_lock(7), second_job()", held, held],
+    define("reading_job", "perform sum(runs) from chores"),
+    ...["begin isolation level repeatable read", "select reading_job()", "commit", held],
+    "select sum(runs) from chores",
+  ]);
+  // After an error of PostgreSQL's own the locks stay, and after a refusal those of earlier statements.
+  await twins.same(t, [`do ${job(`${write}; raise 'stop'`)}`, held, held], 1);
+  await twins.same(t, ["begin", "select pg_advisory_lock(7)"]);
+  t.match(
+    await twins.errorsOf(`do ${job("update chores set runs = 0 where xmin::text::int8 > 5")}`),
+    /0A000/,
+  );
+  await twins.same(t, ["rollback", held, held]);
+});
+
+t.test("maintenance in a statement that can't be repeated any more only warns", async (t) => {
+  await createSharded(t, "crates", "(shop int)");
+  const client = await twins.client();
+  t.teardown(() => client.end());
+  await client.query(`create function maintain(n int) returns text language plpgsql as $$ begin
+    raise notice 'at %', n; if n = 3 then analyze crates; end if; return repeat('x', 200000); end $$`);
+  const heard: unknown[] = [];
+  client.on("notice", ({ message }) => heard.push(message));
+  t.equal((await client.query("select maintain(n) from generate_series(1, 3) n")).rowCount, 3);
+  t.match(heard, ["at 1", "at 2", "at 3", /ANALYZE runs only on shard/]);
+});

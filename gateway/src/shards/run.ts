@@ -136,7 +136,10 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
     throw aborted;
   }
   const sinceMs = pool.host.nowMs();
-  transactions.noteStatement({ text: work.statement.text, mayCommit: mayCommit(work.statement.node) });
+  transactions.noteStatement(
+    { text: work.statement.text, mayCommit: mayCommit(work.statement.node) },
+    client.mark,
+  );
   context.lastValues.statementBegins();
   const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
   // The fast path hands over a statement that has needed a transaction.

@@ -15,6 +15,7 @@
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
  *	maintenance.c	Let a function maintain a table or an index on all shards.
  *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
+ *	session_locks.c	Release the advisory locks of a statement that the gateway may repeat.
  *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
@@ -148,6 +149,11 @@ extern bool shard_wants_maintenance_call(Node *statement);
 extern void shard_warn_of_maintenance(Node *statement);
 extern bool shard_maintains_index(Oid function);
 extern bool shard_maintain_index_by_call(Oid function, NullableDatum *arguments, Datum *result);
+
+/* session_locks.c */
+extern bool shard_is_about_session_locks(Oid function);
+extern void shard_note_session_lock(Oid function, NullableDatum *keys, Datum result);
+extern void shard_release_session_locks(void);
 
 /* stand_ins.c */
 extern Query *shard_with_stand_ins(Query *query, const char *text);

@@ -6,7 +6,7 @@
  * The planner replaces these calls by quorate.stand_in(), which gets the original
  * function and its arguments:
  *
- *	advisory locks		away from home, they become a call that runs at home
+ *	advisory locks		away from home, they become a call that runs at home; there, see session_locks.c
  *	lastval()			asks the gateway, see last_values.c
  *	nextval()			at home it draws as usual, and notes the value
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
@@ -51,12 +51,11 @@ PG_FUNCTION_INFO_V1(quorate_sql_stand_in);
 static TimestampTz common_time = 0;
 static TimestampTz common_time_asked_in = 0;
 
+/* At home, locks that end with their transaction need no stand-in. */
 static bool
 is_about_advisory_locks(Oid function)
 {
-	return shard_takes_advisory_lock(function) || function == F_PG_ADVISORY_UNLOCK_ALL ||
-		function == F_PG_ADVISORY_UNLOCK_INT8 || function == F_PG_ADVISORY_UNLOCK_INT4_INT4 ||
-		function == F_PG_ADVISORY_UNLOCK_SHARED_INT8 || function == F_PG_ADVISORY_UNLOCK_SHARED_INT4_INT4;
+	return shard_is_about_session_locks(function) || (!this_shard.is_home && shard_takes_advisory_lock(function));
 }
 
 /*
@@ -104,7 +103,7 @@ needs_stand_in(Node *node, Redirection *how)
 	if (!IsA(node, FuncExpr))
 		return IsA(node, NextValueExpr);
 	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || (how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) ||
-		(!this_shard.is_home && is_about_advisory_locks(call->funcid));
+		is_about_advisory_locks(call->funcid);
 }
 
 static bool
@@ -170,13 +169,13 @@ shard_may_need_stand_in(const char *body, bool is_sql)
 		return false;
 	if (is_sql)
 		return strstr(body, "lastval") != NULL || strstr(body, "currval") != NULL || strstr(body, "setval") != NULL ||
-			strstr(body, this_shard.is_home ? "nextval" : "advisory") != NULL;
+			strstr(body, "advisory") != NULL || (this_shard.is_home && strstr(body, "nextval") != NULL);
 	for (const char *at = body; (at = strstr(at, ":funcid ")) != NULL; at++)
 	{
 		Oid			function = atooid(at + strlen(":funcid "));
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
-			shard_maintains_index(function) || (this_shard.is_home ? function == F_NEXTVAL : is_about_advisory_locks(function)))
+			shard_maintains_index(function) || is_about_advisory_locks(function) || (this_shard.is_home && function == F_NEXTVAL))
 			return true;
 	}
 	return false;
@@ -262,7 +261,7 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 	Oid			original = PG_GETARG_OID(1);
 	int			count = PG_NARGS() - FIRST_ARGUMENT;
 	bool		result;
-	Datum		pages;
+	Datum		value;
 
 	for (int i = 1; i < PG_NARGS(); i++)
 	{
@@ -285,13 +284,15 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		PG_RETURN_INT64(shard_last_value(InvalidOid));
 	if (original == F_CLOCK_TIMESTAMP && shard_everywhere && shard_writes_copies() && shard_can_ask_for_numbers())
 		PG_RETURN_TIMESTAMPTZ(ask_for_common_time());
-	if (is_about_advisory_locks(original) && lock_at_home(original, fcinfo, &result))
+	if (!this_shard.is_home && is_about_advisory_locks(original) && lock_at_home(original, fcinfo, &result))
 		PG_RETURN_BOOL(result);
-	if (shard_maintains_index(original) && shard_maintain_index_by_call(original, &fcinfo->args[FIRST_ARGUMENT], &pages))
-		return pages;
+	if (shard_maintains_index(original) && shard_maintain_index_by_call(original, &fcinfo->args[FIRST_ARGUMENT], &value))
+		return value;
 
 	shard_check_original(fcinfo->flinfo, original);
-	return count == 0 ? OidFunctionCall0(original) :
+	value = count == 0 ? OidFunctionCall0(original) :
 		count == 1 ? OidFunctionCall1(original, PG_GETARG_DATUM(FIRST_ARGUMENT)) :
 		OidFunctionCall2(original, PG_GETARG_DATUM(FIRST_ARGUMENT), PG_GETARG_DATUM(FIRST_ARGUMENT + 1));
+	shard_note_session_lock(original, &fcinfo->args[FIRST_ARGUMENT], value);
+	return value;
 }

@@ -22,6 +22,7 @@
 #include "tcop/pquery.h"
 #include "utils/memutils.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
@@ -67,7 +68,11 @@ static void
 note_rollback(void)
 {
 	if (error_context_stack == NULL && ActivePortal == NULL)
+	{
+		if (refusal != NULL)
+			shard_release_session_locks();
 		shard_forget_refusal();
+	}
 	else
 		is_caught = refusal != NULL;
 }

@@ -206,7 +206,7 @@ export class Calls implements CallListener {
   /** Throws what no EXCEPTION block may catch. */
   async #answerTo(asker: ShardSession, wait: Wait, call: Call): Promise<Buffer> {
     const context = this.#contextOf();
-    const { transactions, shardSessions, catalog, pool, tally } = context;
+    const { client, transactions, shardSessions, catalog, pool, tally } = context;
     const transaction = transactions.current;
     // In a transaction block a procedure couldn't commit.
     const keepsOutOfBlock =
@@ -218,6 +218,10 @@ export class Calls implements CallListener {
       return declined;
     }
     if (transaction === undefined) {
+      const mark = transactions.statementMark;
+      if (call.isOptional && client.hasSentSince(mark) && !client.canRepeat(mark)) {
+        return declined;
+      }
       throw needsTransaction;
     }
     const member = transaction.members.get(asker);

@@ -243,7 +243,7 @@ export class FastPath implements RoundTripOwner {
     if (!this.#canRunAtOnce(reading, shardSession, member)) {
       return false;
     }
-    transactions.noteStatement(fastPlan);
+    transactions.noteStatement(fastPlan, client.mark);
     this.context.lastValues.statementBegins();
     this.#keep(bytes, start, end);
     client.lend();

@@ -68,6 +68,7 @@ export class Transactions {
   #rowOrder: RowOrder | undefined;
   #aloneName: string | undefined;
   #statement: RunningStatement = { text: "", mayCommit: false };
+  #statementMark = 0;
   #missedBy: RunningStatement | undefined;
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
@@ -118,7 +119,13 @@ export class Transactions {
     return this.#statement;
   }
 
-  noteStatement(statement: RunningStatement): void {
+  /** Marks what the client had been given when that statement began. */
+  get statementMark(): number {
+    return this.#statementMark;
+  }
+
+  noteStatement(statement: RunningStatement, mark: number): void {
+    this.#statementMark = mark;
     this.#statement = statement;
   }
 
