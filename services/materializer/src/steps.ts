@@ -304,6 +304,10 @@ export class Steps {
     await mover.ready(to, options, turn, () => streams.catchUp());
     await this.#checkComparison(options, compared);
     const next = await this.#open({ side: to, since: turn.number });
+    if (this.#sidesDiffer && next.fillsAnew) {
+      const effect = `The ${otherSide(to)} side is kept as it is, because it may have the only copy of some rows`;
+      options.accept?.(noteOf({ what: "this switch can't be undone", effect }));
+    }
     await next.prepareTakeOver();
     this.#switch = { next, options };
     turn.doing("waiting for the streams to catch up", "waiting");

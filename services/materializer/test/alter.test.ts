@@ -407,6 +407,21 @@ test("an exact way back keeps spaces, and any error of a conversion ends with it
   await order("cancel");
 });
 
+test("a switch in spite of differences says if that ends the way back", async (t) => {
+  const { both, start, untilEqual, order } = twins("uneven");
+  await both("create table @ (id int primary key, n int)", "insert into @ values (1, 1)");
+  await start(["alter n type bigint using n + 1"], { back: ["alter n type int using n - 1"] });
+  await untilEqual();
+  await home.query(`delete from ${await firstValue(home, "select shadow from quorate.held")}`);
+  await t.rejects(order("compare"), /differ/);
+  await bench.order("uneven", "switch", { ...patient, uncompared: true });
+  const { notes } = await bench.until("uneven", "to keep the old side", ({ problem }) =>
+    /not emptied/.test(problem),
+  );
+  t.match(String(notes), "this switch can't be undone");
+  await bench.order("uneven", "complete", { force: true });
+});
+
 test("constants are read in the database's zone; a changed function of a conversion ends the last comparison", async (t) => {
   const { both, start, untilEqual, order } = twins("called");
   const inner = (value: number): string =>

@@ -86,6 +86,10 @@ export class Streams {
     await Promise.all(this.#streams.map(work));
   }
 
+  get fillsAnew(): boolean {
+    return this.#streams.some(({ plan }) => plan.fillsAnew);
+  }
+
   async whyLost(): Promise<StreamLoss | undefined> {
     const { since, copiesAgain } = this.#options;
     // Such a target got its position in the switch. A copy would add all rows to those that it has.
@@ -94,7 +98,7 @@ export class Streams {
       return { why: `${unbegun.lanes[0]?.plan.target.name} has lost the commits of the switch` };
     }
     const why = (await Promise.all(this.#streams.map(whyLost))).find((each) => each !== undefined);
-    return why !== undefined && since > 0 && this.#streams.some(({ plan }) => plan.fillsAnew)
+    return why !== undefined && since > 0 && this.fillsAnew
       ? {
           why: "with --back, or with rows that follow no parent, all rows are copied again after a switch, and if a slot is lost",
         }
