@@ -3,7 +3,8 @@ import { whyNoLeader } from "@quorate/consensus/internal/no-leader.ts";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 
-const upHint = 'If "quorate up" was interrupted, run it again: it continues where it stopped.';
+const upHint =
+  'If the nodes are stopped, or "quorate up" was interrupted, run "quorate up". It keeps all data.';
 
 export function contenders({ leader, nodes, ruleset, remote }: ClusterPicture): string[] {
   if (leader !== null) {
@@ -17,6 +18,6 @@ export function contenders({ leader, nodes, ruleset, remote }: ClusterPicture): 
   return [
     ...whyNoLeader(seen).map((why) => `No leader yet: ${why}.`),
     // No orchestrator elects the first leader, which writes the first ruleset.
-    ...(ruleset === null && remote !== true ? [`No node reports that it has been set up. ${upHint}`] : []),
+    ...(ruleset === null && remote !== true ? [upHint] : []),
   ];
 }
