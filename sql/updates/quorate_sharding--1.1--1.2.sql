@@ -510,7 +510,7 @@ DECLARE
 BEGIN
 	FOR login IN
 		SELECT e.oid, e.evtname, e.evtfoid FROM pg_event_trigger e
-		WHERE e.evtevent = 'login' AND e.evtenabled IN ('O', 'A') AND objects <> '{}' AND (SELECT count(*) FROM quorate.shards) > 1
+		WHERE e.evtevent = 'login' AND e.evtenabled IN ('O', 'A') AND objects <> '{}'
 	LOOP
 		WITH RECURSIVE uses (act, relation, callee, is_sure, is_changed, has_temporary) AS (
 			SELECT 'call', NULL::oid, login.evtfoid, true, login.oid = ANY (objects), false
@@ -590,7 +590,7 @@ BEGIN
 		EXIT WHEN pending = '{}';
 	END LOOP;
 	PERFORM quorate.review_declarations(objects);
-	PERFORM quorate.check_login_triggers(objects);
+	PERFORM quorate.check_login_triggers(objects) WHERE (SELECT count(*) FROM quorate.shards) > 1;
 	PERFORM quorate.check_keys(scope);
 	PERFORM quorate.update_probes(scope);
 	PERFORM quorate.check_guards(scope);

@@ -14,7 +14,7 @@ import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
 import { someContentOf } from "./empty-database.ts";
 import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
-import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { checkLoginTriggers, checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
 import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
@@ -114,6 +114,7 @@ async function add(home: Deployment, name: string): Promise<void> {
   };
   if (!joined.names.includes(name)) {
     checkNoneMoves(await layoutsAt(members.home));
+    await checkLoginTriggers(members.home);
     await checkEmpty(await openShard(home, name));
     await change({ names: [...joined.names, name], adding: [...joined.adding, name] });
     betweenSteps();

@@ -1,16 +1,18 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
 
+import { codeOf } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange, originsOfIsolated, rangesSql } from "@quorate/sharding/ranges.ts";
+import type pg from "pg";
 import { z } from "zod";
 import { adviceFor } from "../deployment/advice.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { decided } from "../jobs/steps.ts";
-import { say, shellWord } from "../report.ts";
+import { say, shellWord, warn } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { measureShards } from "./load.ts";
 import { loadLines } from "./load-view.ts";
@@ -82,6 +84,26 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
       "refused",
       `the database ${held.database} has materialised tables: cancel their workflows first, and start them again afterwards, see "quorate workflow list"`,
     );
+  }
+}
+
+/** quorate.add_shard() checks this, too, but by then the new shard is registered, and nobody sees its warnings. */
+export async function checkLoginTriggers(home: LocalServer): Promise<void> {
+  const sql =
+    "set client_min_messages = warning; select quorate.check_login_triggers(array(select oid from pg_event_trigger))";
+  for (const database of await databasesOf(home)) {
+    await using sessions = new Sessions();
+    const client = await sessions.open(home, database);
+    client.on("notice", ({ message, hint }) => warn(`In the database ${database}, ${message}. ${hint}`));
+    await client.query(sql).catch((error: pg.DatabaseError) => {
+      if (codeOf(error) === "0A000") {
+        throw cliErrors.error("refused", `in the database ${database}, ${error.message}. ${error.hint}`);
+      }
+      // Before version 1.2, the extension lacks the function.
+      if (codeOf(error) !== "42883") {
+        throw error;
+      }
+    });
   }
 }
 

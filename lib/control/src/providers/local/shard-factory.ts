@@ -9,7 +9,7 @@ import { betweenSteps } from "../../interrupt.ts";
 import { inheritPreference } from "../../leader/leadership.ts";
 import { bringUp } from "../../nodes/bring-up.ts";
 import { counted, say } from "../../report.ts";
-import { checkNoneMoves, chooseName, layoutsAt, namesOf } from "../../shards/layout.ts";
+import { checkLoginTriggers, checkNoneMoves, chooseName, layoutsAt, namesOf } from "../../shards/layout.ts";
 import { enlist } from "../../shards/members.ts";
 import { keepMomentsRestorable, leaderOf } from "../../shards/points.ts";
 import { Sessions } from "../../shards/sessions.ts";
@@ -38,6 +38,7 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
   if (!namesOf(home).includes(name)) {
     checkName(home, name);
     checkNoneMoves(layouts);
+    await checkLoginTriggers(members.home);
     await writeAdded(home, name);
     betweenSteps();
     home = writeNames(home, [...namesOf(home), name]);
