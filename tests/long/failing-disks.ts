@@ -11,8 +11,8 @@ import { hangDiskAndSidecar, spoilWal } from "../../test-tools/torture/src/stora
 import { LabWriter, limits } from "../lib/lab-writer.ts";
 
 const why = await whyNoLab();
-/** Below the time after which a disk counts as hung. */
-const stallMs = 1_600;
+/** A busy host makes a stall longer, and from two seconds on the disk would count as hanging instead of slow. */
+const stallMs = 800;
 
 t.test("failing disks", why === undefined ? { timeout: 900_000 } : { skip: why }, async (test) => {
   const lab = await LabCluster.start(test, { asMachines: true, strain: true });
