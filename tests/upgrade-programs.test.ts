@@ -106,7 +106,8 @@ async function compare(test: Test, release: BuiltRelease, hasShards: boolean): P
     }
   }
 
-  if (release.version === "0.1.0") {
+  // The first release has the same version number, but neither these sharded objects nor "cluster upgrade".
+  if (release.version === "0.1.0" && hasShards) {
     const stdout = await cluster.run("cluster", "upgrade", "--dry-run");
     for (const object of ['trigger "guard" on', "project_title(bigint)", 'replication slot "consumer"']) {
       test.match(stdout, object, `the dry run names ${object}`);
