@@ -2,7 +2,7 @@
  * Everything of a cluster is on one small disk, which is full for a while. No program ends because of its log, the
  * status says what is wrong, and the node continues by itself when there is room again.
  */
-import { execFile } from "node:child_process";
+import { execFile, spawnSync } from "node:child_process";
 import {
   appendFileSync,
   chmodSync,
@@ -210,15 +210,20 @@ t.test("only the leader's disk is full: a node with room takes over by itself", 
   }
   await withClient(cluster.url("n1"), (client) => client.query("create table written (what text)"));
   await useUpReserve(cluster.dir);
-  const { bavail, bsize } = statfsSync(disk);
   const ballast = path.join(disk, "ballast");
-  await promisify(execFile)("fallocate", ["-l", String(bavail * bsize - 2 ** 20), ballast]);
-  await cluster.waitForPicture(
-    "the full disk to be seen",
-    ({ nodes }) => nodes[0]?.diskFull !== null,
-    limits,
-  );
-  const { stdout } = await quorate("status", "--dir", cluster.dir);
+  appendFileSync(ballast, "");
+  // The node may free some room, such as old WAL, before it has seen that the disk is full.
+  const refill = setInterval(() => {
+    const { bavail, bsize } = statfsSync(disk);
+    const spareBytes = bavail * bsize - 2 ** 20;
+    if (spareBytes > 0) {
+      spawnSync("fallocate", ["-l", String(statSync(ballast).size + spareBytes), ballast]);
+    }
+  }, 20);
+  const { stdout } = await cluster
+    .waitForPicture("the full disk to be seen", ({ nodes }) => nodes[0]?.diskFull !== null, limits)
+    .then(() => quorate("status", "--dir", cluster.dir))
+    .finally(() => clearInterval(refill));
   test.match(
     stdout,
     /^DISK FULL: n1 .*\n {2}n1 leads, so WRITES FAIL\. n2 has room: "quorate switchover --to n2"/,
