@@ -531,11 +531,11 @@ t.test("a repeated statement takes its advisory locks once", async (t) => {
 });
 
 t.test("maintenance in a statement that can't be repeated any more only warns", async (t) => {
-  await createSharded(t, "crates", "(shop int)");
+  await createSharded(t, "barrels", "(shop int)");
   const client = await twins.client();
   t.teardown(() => client.end());
   await client.query(`create function maintain(n int) returns text language plpgsql as $$ begin
-    raise notice 'at %', n; if n = 3 then analyze crates; end if; return repeat('x', 200000); end $$`);
+    raise notice 'at %', n; if n = 3 then analyze barrels; end if; return repeat('x', 200000); end $$`);
   const heard: unknown[] = [];
   client.on("notice", ({ message }) => heard.push(message));
   t.equal((await client.query("select maintain(n) from generate_series(1, 3) n")).rowCount, 3);

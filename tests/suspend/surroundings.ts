@@ -124,7 +124,7 @@ t.test("a major upgrade wakes it", async (t) => {
 
 t.test("a node in a pod is suspended and woken like any other", async (t) => {
   process.env["QUORATE_POD"] = "{}";
-  const cluster = await TestCluster.start(t, { asMachines: false, nodes: 1, zones: "a" });
+  const cluster = await TestCluster.start(t, { asMachines: false, gateway: true, nodes: 1, zones: "a" });
   delete process.env["QUORATE_POD"];
   await done(t, cluster, "cluster", "suspend", "--force");
   await untilSuspended(cluster);
