@@ -72,14 +72,18 @@ test("an import across leader changes, a user's slot and a restore", async (t) =
     t.ok(month === "Apr" && Number(id) > (ids.at(-1) ?? 20_000), `order ${id} in ${month}`);
     ids.push(Number(id));
   };
+  const followersHaveSlot = async (): Promise<boolean> => {
+    const leader = await cluster.leader();
+    const sql =
+      "select count(*) as value from pg_replication_slots where slot_name = 'mine' and synced and not temporary";
+    const followers = cluster.ids.filter((id) => id !== leader);
+    const counts = await Promise.all(followers.map((id) => ask(cluster.superuser(id), sql)));
+    return counts.every((count) => count === "1");
+  };
   const loseLeader = async (): Promise<void> => {
     await onLeader(`insert into events values (${++events})`);
+    await until("the followers to have the slot", followersHaveSlot);
     const leader = await cluster.leader();
-    for (const id of cluster.ids.filter((each) => each !== leader)) {
-      const sql =
-        "select count(*) as value from pg_replication_slots where slot_name = 'mine' and synced and not temporary";
-      await until(`${id} to copy the slot`, async () => (await ask(cluster.superuser(id), sql)) === "1");
-    }
     await verb("node", "stop", leader);
     await cluster.waitForLeader((id) => id !== leader, 120_000);
     await verb("node", "start", leader);
@@ -88,6 +92,12 @@ test("an import across leader changes, a user's slot and a restore", async (t) =
 
   await onLeader("create table events (n int primary key)");
   await onLeader("select pg_create_logical_replication_slot('mine', 'test_decoding', failover => true)");
+  // PostgreSQL copies a new slot only after its consumer has read further. Afterwards the slot is left unread.
+  await until("the followers to copy the slot", async () => {
+    await onLeader("select pg_log_standby_snapshot()");
+    await onLeader("select from pg_logical_slot_get_changes('mine', null, null)");
+    return followersHaveSlot();
+  });
   await start("shop", "--throttle", "1MB", "--no-wait");
   await untilWorkflow("import-shop", "state <> 'preparing'");
   await write();
