@@ -1,9 +1,10 @@
 /** Whether the machine has room for one more test. */
 import { readFileSync } from "node:fs";
 import { availableParallelism, cpus } from "node:os";
-import { sleep } from "@quorate/common";
+import { setTimeout } from "node:timers/promises";
 
-const lookMs = 1_000;
+const minLookMs = 1_000;
+const maxLookMs = 15_000;
 const leastIdleProcessors = 0.35;
 
 /** With the time in iowait, which os.cpus() leaves out: before Linux 6.15, a gateway that waits in io_uring causes it. */
@@ -12,10 +13,13 @@ function idleMs(): number {
   return 10 * (Number(idle) + Number(iowait));
 }
 
-/** Watches the processors for a second. Under a quota the answer is no: those that are idle aren't ours. */
-export async function isPartlyIdle(): Promise<boolean> {
+/**
+ * Watches the processors for a tenth of the time that the next job will take, because a short pause in the running tests
+ * is no reason to start a long one. Under a quota the answer is no: the processors that are idle aren't ours.
+ */
+export async function isPartlyIdle(jobMs: number): Promise<boolean> {
   const [sinceMs, beforeMs] = [performance.now(), idleMs()];
-  await sleep(lookMs);
+  await setTimeout(Math.min(maxLookMs, Math.max(minLookMs, jobMs / 10)), undefined, { ref: false });
   const idleProcessors = (idleMs() - beforeMs) / (performance.now() - sinceMs);
   return availableParallelism() >= cpus().length && idleProcessors >= leastIdleProcessors;
 }

@@ -42,9 +42,9 @@ export type JobResult = {
 export type PoolOptions = {
   /** So many jobs always run at once. */
   readonly jobs: number;
-  /** Up to so many more are started, each when `hasRoom` says so. */
+  /** Up to so many more are started, each when `hasRoom` says so for it. */
   readonly spareJobs: number;
-  readonly hasRoom: () => Promise<boolean>;
+  readonly hasRoom: (job: Job) => Promise<boolean>;
   readonly timeoutMs: number;
   /** Ends the run: running jobs are stopped, and no more are started. */
   readonly stop: AbortSignal;
@@ -61,7 +61,7 @@ export type PoolOptions = {
 const defaults: PoolOptions = {
   jobs: 2,
   spareJobs: 3,
-  hasRoom: isPartlyIdle,
+  hasRoom: () => isPartlyIdle(0),
   timeoutMs: 1_200_000,
   stop: new AbortController().signal,
   mayStart: () => true,
@@ -120,29 +120,26 @@ export async function runJobs(
       ended(await runJob(job, chosen));
     }
   };
-  const work = async (waiting: Job[]): Promise<void> => {
-    for (let job = waiting.shift(); job !== undefined; job = waiting.shift()) {
-      await run(job);
-    }
+  for (const job of jobs.filter(({ isAlone }) => isAlone)) {
+    await run(job);
+  }
+  const waiting = jobs.filter(({ isAlone }) => !isAlone);
+  const running = new Set<Promise<void>>();
+  const start = (job: Job): void => {
+    const started: Promise<void> = run(job).then(() => void running.delete(started));
+    running.add(started);
   };
-  // These come from the end, where the jobs are short: when the others need the processors again, they soon have them.
-  const fillGaps = async (waiting: Job[]): Promise<void> => {
-    const running = new Set<Promise<unknown>>();
-    while (waiting.length > 0 && chosen.spareJobs > 0) {
-      const job = (await chosen.hasRoom()) ? waiting.pop() : undefined;
-      if (job !== undefined) {
-        const spare: Promise<unknown> = run(job).then(() => running.delete(spare));
-        running.add(spare);
-      }
-      if (running.size >= chosen.spareJobs) {
-        await Promise.race(running);
-      }
+  while (waiting.length > 0) {
+    if (running.size < chosen.jobs) {
+      start(waiting.shift() as Job);
+    } else if (running.size >= chosen.jobs + chosen.spareJobs) {
+      await Promise.race(running);
+    } else if (await Promise.race([chosen.hasRoom(waiting.at(-1) as Job), ...running])) {
+      // Spare jobs come from the end, where the jobs are short, so the others soon get the processors back.
+      start(waiting.pop() as Job);
     }
-    await Promise.all(running);
-  };
-  await work(jobs.filter(({ isAlone }) => isAlone));
-  const pooled = jobs.filter(({ isAlone }) => !isAlone);
-  await Promise.all([...Array.from({ length: chosen.jobs }, () => work(pooled)), fillGaps(pooled)]);
+  }
+  await Promise.all(running);
 }
 
 const labels = { passed: "ok     ", skipped: "skipped", unfinished: "stopped", failed: "FAILED " } as const;

@@ -1,9 +1,10 @@
 /** Carries out a plan of `npm test`: builds what its checks need, runs them within their time, and sums up. */
 import { messageOf } from "@quorate/common";
 import type { Check } from "./checks.ts";
-import type { Ledger } from "./ledger.ts";
+import { isPartlyIdle } from "./idle.ts";
+import { expectedCost, type Ledger } from "./ledger.ts";
 import type { Need, Requirement } from "./needs.ts";
-import { digestOf, type JobResult, type PoolOptions, runJobs } from "./pool.ts";
+import { digestOf, type Job, type JobResult, type PoolOptions, runJobs } from "./pool.ts";
 import type { RunPlan, Stage } from "./test-plan.ts";
 import { add, nothing, type Totals } from "./totals.ts";
 
@@ -93,7 +94,8 @@ async function runStage(
     const live = stage.isLive
       ? { jobs: 1, spareJobs: 0, onOutput: (text: string) => around.print(text) }
       : {};
-    await runJobs(ready, ended, { ...around.pool, ...live, stop: stop.signal, mayStart: fits });
+    const hasRoom = ({ name }: Job) => isPartlyIdle(1000 * expectedCost(name, around.ledger).seconds);
+    await runJobs(ready, ended, { hasRoom, ...around.pool, ...live, stop: stop.signal, mayStart: fits });
   } finally {
     clearTimeout(timer);
     for (const signal of stopSignals) {

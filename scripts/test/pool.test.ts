@@ -1,5 +1,5 @@
 /** The runner of `npm test`: however a file fails, it is counted as failed. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { isAlive, poll, sleep } from "@quorate/common";
 import { test } from "tap";
@@ -155,4 +155,29 @@ test("while there is room, the last files run beside the first", async (t) => {
   const order = await orderOf([file("a", "b"), file("b"), file("c")], true);
   t.same([order[0], order.toSorted()], ["c", ["a", "b", "c"]]);
   t.same(await orderOf([file("d"), file("e"), file("f")], false), ["d", "e", "f"], "control");
+});
+
+test("a job that ends is not replaced while the others fill the machine", async (t) => {
+  const source = `import { existsSync, writeFileSync } from "node:fs";
+    const { OWN, AWAITED } = process.env;
+    writeFileSync(OWN, "");
+    while (!existsSync(AWAITED)) await new Promise((resolve) => setTimeout(resolve, 20));`;
+  const directory = t.testdir({ "waits.mjs": source });
+  const file = (name: string, awaited: string) => ({
+    ...jobOf(path.join(directory, "waits.mjs")),
+    name,
+    env: { OWN: path.join(directory, name), AWAITED: path.join(directory, awaited) },
+  });
+  const events: string[] = [];
+  const ended = ({ name }: { name: string }) => {
+    events.push(`${name} ends`);
+    writeFileSync(path.join(directory, `${name} has ended`), "");
+  };
+  await runJobs([file("a", "c"), file("b", "b"), file("c", "a has ended")], ended, {
+    jobs: 1,
+    spareJobs: 1,
+    hasRoom: ({ name }) => sleep(5).then(() => name === "c"),
+    mayStart: ({ name }) => events.push(`${name} starts`) > 0,
+  });
+  t.same(events, ["a starts", "c starts", "a ends", "c ends", "b starts", "b ends"]);
 });
