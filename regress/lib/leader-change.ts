@@ -105,6 +105,11 @@ export async function changeLeader(
 ): Promise<Position> {
   const { term, random, cluster } = state;
   const fromMs = performance.now();
+  const steps: string[] = [];
+  const reached = (step: string): void => {
+    steps.push(`${step} at ${new Date().toISOString().slice(11, 23)}`);
+  };
+  reached("began");
   const positions = await Promise.all(
     recruited.map(async (server) => {
       const { position } = expectOk(await server.ask({ cmd: "fence", term }));
@@ -114,6 +119,7 @@ export async function changeLeader(
       return { server, position };
     }),
   );
+  reached("fenced");
   const best = positions.reduce((a, b) => (isBefore(a.position, b.position) ? b : a));
   const candidate = wanted ?? random.pick(eligible(state, recruited));
   const mine = positions.find(({ server }) => server === candidate);
@@ -121,16 +127,18 @@ export async function changeLeader(
     const conninfo = best.server.conninfoFor(candidate.id);
     const { id } = best.server;
     expectOk(await candidate.ask({ cmd: "fetch", term, from: id, conninfo, target: best.position }));
+    reached("fetched");
   }
   const others = recruited.filter((each) => each !== candidate).map(({ id }) => id);
   await cluster.lead(candidate.id, term, formatRule(ruleOf(state, candidate.id)), others);
+  reached("promoted");
   await poll(() => candidate.value("select pg_current_xact_id()::text").catch(() => undefined), {
     what: `${candidate.id} to let clients write`,
     timeoutMs: 20_000,
   });
   const tookMs = Math.round(performance.now() - fromMs);
   if (tookMs > writableMs) {
-    state.alarms.push(`nobody could write for ${tookMs} ms, until ${candidate.id} led`);
+    state.alarms.push(`nobody could write for ${tookMs} ms, until ${candidate.id} led: ${steps.join(", ")}`);
   }
   state.leader = candidate;
   return best.position;
