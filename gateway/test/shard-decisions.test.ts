@@ -4,6 +4,7 @@ import { failure } from "../src/shards/connections/messages.ts";
 import {
   type FailedAttempt,
   type FailureCause,
+  mayEndTransaction,
   mayUseAnotherShard,
   needsSharedSnapshot,
   type Retry,
@@ -101,4 +102,20 @@ test("a transaction with one snapshot reaches another shard only with the shared
   t.ok(mayUseAnotherShard(true, "shared"));
   t.notOk(mayUseAnotherShard(true, "own"));
   t.notOk(mayUseAnotherShard(true, undefined));
+});
+
+test("a block may end its transaction if it has a word for that, and not just the start of a name", async (t) => {
+  const blocks = {
+    "CALL tidy()": true,
+    "do $$ begin analyze orders; COMMIT; end $$": true,
+    "do $$ begin rollback and chain; end $$": true,
+    "do E'begin\\ncommit; end'": true,
+    "do language plperl $$ spi_commit(); $$": true,
+    "do $$ begin analyze calls; reindex table commit_log; end $$": false,
+    "do $$ begin create temp table t () on commit drop; end $$": false,
+  };
+  for (const [text, expected] of Object.entries(blocks)) {
+    t.equal(mayEndTransaction({ text, mayCommit: true }), expected, text);
+  }
+  t.notOk(mayEndTransaction({ text: "select tidy('commit')", mayCommit: false }));
 });

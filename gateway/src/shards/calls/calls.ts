@@ -18,11 +18,12 @@ import { misunderstood, call as statementCall } from "../execution/pieces.ts";
 import { countOf } from "../execution/reply.ts";
 import { allShardsServe } from "../routing/serving.ts";
 import { runCalled } from "../run.ts";
+import { mayEndTransaction } from "../transactions/decisions.ts";
 import { probePostponed, runErrands } from "../transactions/errands.ts";
 import { settleFarKeys } from "../transactions/far-keys.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
-import { guardsFor, type RunningStatement } from "../transactions/transactions.ts";
+import { guardsFor } from "../transactions/transactions.ts";
 import { Collector } from "./collector.ts";
 import {
   type Call,
@@ -70,10 +71,6 @@ const isPostgresError = (error: Failure): boolean =>
   error.field("R") !== undefined && !/^(08|57P|QR|XX|0A000|40001)/.test(error.code);
 
 const isInterruption = (error: Failure): boolean => error.code === cancelled.code || !isPostgresError(error);
-
-/** A DO block can end its transaction only by saying so, or through a procedure. */
-const mayEndTransaction = ({ mayCommit, text }: RunningStatement): boolean =>
-  mayCommit && /call|commit|rollback/i.test(text);
 
 const savepointName = (asker: ShardSession, block: number | string): string =>
   `quorate_call_${Buffer.from(asker.shard).toString("hex").slice(-36)}_${block}`;

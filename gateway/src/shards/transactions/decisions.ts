@@ -135,3 +135,13 @@ export function retryFor(attempt: FailedAttempt): Retry {
 /** After the transaction has ended, a second COMMIT would find none and report success. */
 const ifUndoable = ({ isPartlyAnswered, transaction, isInTime }: FailedAttempt, retry: Retry): Retry =>
   isInTime && !isPartlyAnswered && (transaction === "none" || transaction === "open") ? retry : "fail";
+
+/**
+ * Whether a statement must not be repeated inside a transaction block. A DO block can end its transaction only by saying
+ * so, or through a procedure. It may be in any language, as with `spi_commit()`, so only the ends of the words are checked.
+ */
+export const mayEndTransaction = (statement: {
+  readonly text: string;
+  readonly mayCommit: boolean;
+}): boolean =>
+  statement.mayCommit && /(call|rollback|commit(?! +(drop|delete|preserve)\b))\b/i.test(statement.text);
