@@ -64,7 +64,11 @@ await t.test("shards", async (t) => {
         ],
       },
     ]);
-    t.equal((await ask("sessions", {})).total, 3, "a transaction on two shards is one session");
+    t.equal(
+      (await until("sessions", {}, ({ total }) => total <= 3)).total,
+      3,
+      "a transaction on two shards is one session",
+    );
     await shown(t, "locks");
     await shown(t, "sessions");
     await ask("session cancel", { id: trees[0]?.waiters[0]?.waiters[0]?.session.id ?? "" });
@@ -73,10 +77,29 @@ await t.test("shards", async (t) => {
     await ask("session end", { id: trees[0]?.waiters[0]?.session.id ?? "" });
     t.same([await crossed, await again], ["57P01", "ok"], "its locks on both shards are gone");
     await ask("session end", { id: trees[0]?.session.id ?? "" });
+    // A server process that its gateway has closed is listed by itself until it has exited.
     t.same(
-      (await ask("sessions", {})).sessions.map(({ application }) => application),
+      (await until("sessions", {}, ({ total }) => total <= 1)).sessions.map(({ application }) => application),
       ["shop"],
     );
+  });
+
+  await t.test("a session hasn't ended while one of its server processes hangs with its locks", async (t) => {
+    const hang = async (application: string, tenant: number): Promise<string> => {
+      const client = await connect(t, cluster.url, application);
+      await client.query("begin");
+      await client.query(update(tenant));
+      const [session] = (await until("sessions", { application }, ({ total }) => total === 1)).sessions;
+      for (const { pid } of session?.backends ?? []) {
+        process.kill(Number(pid), "SIGSTOP");
+        t.teardown(() => void sendSignal(Number(pid), "SIGCONT"));
+      }
+      return session?.id ?? "";
+    };
+    const [id, ofMany] = [await hang("export", one), await hang("mailer", other)];
+    const endAll = ask("session end-all", { application: "mailer", yes: true });
+    await t.rejects(ask("session end", { id }), /was told to end, but still runs/);
+    t.match(await endAll, { ended: 0, stillRunning: [ofMany] });
   });
 
   await t.test("an index that only one shard uses is used", async (t) => {
