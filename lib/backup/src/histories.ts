@@ -3,7 +3,7 @@
  * from the log of the remaining nodes, so the era before it may have archived WAL and backups that the cluster no
  * longer has. Such a history is abandoned. Pure.
  */
-import { isOfLaterEra } from "@quorate/consensus/era-terms.ts";
+import { eraOf, isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import type { ArchivedSegment } from "./archive-listing.ts";
 import type { Backup } from "./repository-info.ts";
 import {
@@ -22,15 +22,16 @@ export type History = {
   readonly last: ArchivedSegment | undefined;
 };
 
+/** A cluster that wakes often can also get far ahead, but a new era always begins at a multiple of `eraStep`. */
 export const areInOneEra = (timeline: number, other: number): boolean =>
-  !isOfLaterEra(timeline, other) && !isOfLaterEra(other, timeline);
+  eraOf(timeline) === eraOf(other) || !(isOfLaterEra(timeline, other) || isOfLaterEra(other, timeline));
 
 /** `items` must be sorted by their timeline. */
 export function groupByEra<T>(items: readonly T[], timeline: (item: T) => number): T[][] {
   const eras: T[][] = [];
   for (const item of items) {
     const era = eras.at(-1);
-    if (era === undefined || isOfLaterEra(timeline(item), timeline(era.at(-1) as T))) {
+    if (era === undefined || !areInOneEra(timeline(item), timeline(era.at(-1) as T))) {
       eras.push([item]);
     } else {
       era.push(item);

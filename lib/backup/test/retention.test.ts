@@ -73,6 +73,13 @@ test("a recovery doesn't shorten the time for which the moments before it can be
   t.equal(expiredOf("F1 F2a F3n F4n F5n", 2), "F1 F2a F3n");
 });
 
+test("36,000 wakes between two backups are not taken for a recovery", async (t) => {
+  const backups = backupsOf("F1 F2 F3").map((each) =>
+    each.label === "F1" ? each : { ...each, walStop: "00008CA20000000000000009" },
+  );
+  t.equal(expired("F1 F2 F3", { backups }), "F1");
+});
+
 test("a wrong clock lets nothing expire early", async (t) => {
   /** The last backup has just been made. */
   const expiredOf = (...days: number[]): string => {
