@@ -46,4 +46,10 @@ test("the chart installs them when it is asked to", {
     },
   });
   t.match(template("clusters[0].name=shop").stderr, "needs a namespace");
+  const reused = helm("template", "quorate", chart, "--set=image=x", "--set=monitoring=null");
+  t.same(
+    [reused.stderr, reused.stdout],
+    ["", template().stdout],
+    "--reuse-values from 0.2 has no such values",
+  );
 });

@@ -33,7 +33,13 @@ export const until = <T>(
 /** As the manual installs and upgrades. `from`: deploy/kubernetes of some release. */
 export async function install(lab: Kubernetes, image = "quorate:lab", from = deployed): Promise<string> {
   await lab.kubectl("apply", `--filename=${from}/chart/crds/`);
-  const options = ["--namespace=quorate", "--create-namespace", "--wait", `--set=image=${image}`];
+  const options = [
+    "--namespace=quorate",
+    "--create-namespace",
+    "--reuse-values",
+    "--wait",
+    `--set=image=${image}`,
+  ];
   return lab.helm("upgrade", "--install", "quorate", `${from}/chart`, ...options);
 }
 

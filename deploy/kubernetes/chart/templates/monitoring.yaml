@@ -1,5 +1,7 @@
-{{- $labels := .Values.monitoring.labels -}}
-{{- range .Values.monitoring.clusters }}
+{{- /* An upgrade with --reuse-values has only the values of the earlier chart. */ -}}
+{{- $monitoring := .Values.monitoring | default dict -}}
+{{- $labels := $monitoring.labels | default dict -}}
+{{- range $monitoring.clusters }}
 {{- $name := required "each entry of monitoring.clusters needs a name" .name }}
 {{- $namespace := required "each entry of monitoring.clusters needs a namespace" .namespace }}
 ---
@@ -42,7 +44,7 @@ spec:
       metricRelabelings:
         - { action: labeldrop, regex: exported_cluster }
 {{- end }}
-{{- if .Values.monitoring.rules }}
+{{- if $monitoring.rules }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -53,7 +55,7 @@ metadata:
 spec:
   {{- .Files.Get "files/alerts.yml" | nindent 2 }}
 {{- end }}
-{{- if .Values.monitoring.dashboard }}
+{{- if $monitoring.dashboard }}
 ---
 apiVersion: v1
 kind: ConfigMap
