@@ -76,10 +76,10 @@ function maySudo(why) {
 }
 
 /** Without `sudo`, only root installs: others are told the command. */
-export async function installSystemPackages({ forTests = false, forBuilding = true, sudo = false }) {
+export async function installSystemPackages({ forTests = false, forBuilding = true, sudo = false, also = [] }) {
   const lists = JSON.parse(readFileSync(path.join(root, "scripts", "system-packages.json"), "utf8"));
   const ofTests = forTests ? [...lists.tests, ...(isRoot ? lists.testsAsRoot : [])] : [];
-  const needed = missingOf([...(forBuilding ? lists.system : lists.withArchive), ...ofTests]);
+  const needed = missingOf([...(forBuilding ? lists.system : lists.withArchive), ...ofTests, ...also]);
   if (needed === undefined && !forBuilding) {
     return;
   }
