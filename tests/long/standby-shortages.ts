@@ -55,7 +55,8 @@ t.test("shortages with a standby region", { skip, timeout: 1_200_000 }, async (t
   };
   /** The primary region writes until `status` says that the standby has stopped for this reason. */
   const stopsOnlyTheStandby = async (test: Test, statement: () => string, reason: RegExp): Promise<void> => {
-    const said = await untilItSays(/NO STANDBY.*No space left on device/s, async () => {
+    // Either replay finds the disk full, and PostgreSQL ends, or the WAL receiver does, and PostgreSQL runs on.
+    const said = await untilItSays(/DISK FULL: n2.*NO STANDBY/s, async () => {
       await sql(statement());
       return status();
     });
