@@ -85,6 +85,16 @@ test("second copies without room", async (t) => {
   await leaveFree(55 * mb);
   t.match(await here("node", "add"), { code: 1, stderr: /n2 has no room for the node's data/ });
   t.match((await here("status")).stdout, /n2: no room/);
+  // With less than the reserve, each copy fails before it has begun.
+  const follows = async () => (await here("events", "--json")).stdout.split("tell n2 to follow").length;
+  const followsBefore = await follows();
+  await leaveFree(28 * mb);
+  t.match(await here("node", "add"), {
+    code: 1,
+    stderr: /n2 has no room for the node's data: it needs space/,
+  });
+  const more = (await follows()) - followsBefore;
+  t.ok(more > 0 && more < 20, `the node was told to copy only ${more} times`);
   rmSync(ballast);
   await done(t, cluster, "node", "add");
   await done(t, cluster, "node", "remove", "n2", "--purge");

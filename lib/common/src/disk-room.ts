@@ -88,7 +88,7 @@ export function judgeRoom(copy: PlannedCopy, disk: DiskRoom, isPod = inPod()): s
   }
   return (
     // Frozen text: earlier releases read it (docs/errors-in-code.md).
-    `no room for ${copy.what}: it needs ${formatBytes(copy.bytes)} in ${copy.directory}, and ${formatBytes(reserve)} must stay free, ` +
+    `no room for ${copy.what}: it needs ${copy.bytes === 0 ? "space" : formatBytes(copy.bytes)} in ${copy.directory}, and ${formatBytes(reserve)} must stay free, ` +
     `but only ${formatBytes(disk.freeBytes)} are free. ${todoOf(copy)}`
   );
 }

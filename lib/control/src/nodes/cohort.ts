@@ -1,6 +1,6 @@
 /** A session with the nodes of a cohort, and the core's next step, again and again, until a goal is reached. */
 
-import { messageOf } from "@quorate/common";
+import { messageOf, sleep } from "@quorate/common";
 import {
   type CohortGoal,
   type DryRun,
@@ -25,6 +25,9 @@ import { RoomWatch } from "./room-watch.ts";
 const reachTimeoutMs = 600_000;
 const lookAgainMs = 1_000;
 const afterStepMs = 300;
+/** A node that has been told to follow so often without effect is told again only after growing pauses. */
+const quickFollows = 3;
+const maxFollowPauseMs = 15_000;
 
 export type ChangeOptions = {
   readonly dryRun?: boolean;
@@ -58,6 +61,7 @@ export function withExit(
 export async function reach(session: CohortSession, goal: GoalNow, cluster: Shard): Promise<void> {
   const idleMs = session.watchAdvance((line) => say(`  ${line}`));
   const room = new RoomWatch(cluster);
+  const follows = new Map<string, number>();
   let last = "";
   const tell = (line: string): void => {
     if (line !== last) {
@@ -106,6 +110,13 @@ export async function reach(session: CohortSession, goal: GoalNow, cluster: Shar
     });
     if (problem !== undefined) {
       tell(`trying again: ${problem}`);
+    }
+    const times = step.kind === "follow" ? (follows.get(step.reason) ?? 0) + 1 : 0;
+    follows.set(step.reason, times);
+    if (times > quickFollows) {
+      // A copy that fails at once is an event itself, and leaves nothing to wait for.
+      await sleep(Math.min(maxFollowPauseMs, afterStepMs * 2 ** (times - quickFollows - 1)));
+      await room.check(step.reason);
     }
     await session.nextEvent(afterStepMs);
   }
