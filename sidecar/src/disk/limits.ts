@@ -126,3 +126,7 @@ export function reserveStep(space: Space, reserveBytes: number): "take" | "relea
     ? "take"
     : "leave";
 }
+
+/** A checkpoint writes a few small files before it removes any, and Postgres ends with a PANIC if it can't. */
+export const canCheckpoint = ({ totalBytes, freeBytes, totalInodes, freeInodes }: Space): boolean =>
+  (totalBytes === 0 || freeBytes >= MB / 4) && (totalInodes === 0 || freeInodes >= 8);

@@ -19,6 +19,7 @@ import type { NodeTuning } from "../tuning/node-tuning.ts";
 import { allowanceOf, type FollowerRoom } from "./followers-room.ts";
 import {
   bytesOfSetting,
+  canCheckpoint,
   defaultMinFreeBytes,
   extraWal,
   levelOf,
@@ -159,7 +160,10 @@ export class DiskSpaceMonitor {
     const report = this.#publish(disks);
     this.#keepReserve(root, status);
     this.#tellLeader(status, report, hasMoved);
-    this.#giveUpWal(status, report);
+    // On a disk that is completely full, the reserve has to be released first.
+    if (canCheckpoint(space)) {
+      this.#giveUpWal(status, report);
+    }
 
     if (hasMoved && this.#told !== undefined) {
       return hurriedMs;
