@@ -175,7 +175,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "extensions",
     what: "other projects' extensions",
-    needs: clusters,
+    needs: [...clusters, "extension-headers"],
     files: ["tests/extensions/suite.ts", "tests/extensions/shards.ts", "gateway/test/shard-partman.ts"],
     timeoutMinutes: 45,
   },
@@ -398,7 +398,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "orms",
     what: "Django and Active Record on two shards, and on one server",
-    needs: clusters,
+    needs: [...clusters, "active-record"],
     files: ["tests/orms/compare.ts", "gateway/test/schema-tools.ts"],
     timeoutMinutes: 30,
   },
@@ -542,6 +542,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "suspend-drivers",
     what: "six drivers wake a cluster",
     needs: clusters,
+    requires: ["go", "java", "mvn"],
     files: ["tests/suspend/drivers.ts"],
     timeoutMinutes: 60,
   },

@@ -8,8 +8,10 @@ import { run } from "@quorate/common";
 import { ensurePostgres } from "../build-postgres.ts";
 import { ensurePgbackrest } from "../pgbackrest.ts";
 import { ensureAddon } from "./addon.ts";
+import { catalogue } from "./bundles/catalogue.ts";
 import { chosenMajor, pinnedReleases } from "./postgres/release.ts";
 import { repoRoot } from "./repo.ts";
+import { installSystemPackages } from "./system.js";
 
 export const otherMajors = (): number[] =>
   pinnedReleases.map(({ major }) => major).filter((major) => major !== chosenMajor());
@@ -36,6 +38,9 @@ const builders = {
   },
   "earlier-release": () => runProgram("test-tools/lab/src/machines/releases.ts"),
   "earlier-releases": () => runProgram("test-tools/lab/src/machines/releases.ts", "--all"),
+  "active-record": () => installSystemPackages({ also: ["ruby-activerecord", "ruby-pg"] }),
+  "extension-headers": () =>
+    installSystemPackages({ also: catalogue.flatMap(({ configure }) => configure?.packages ?? []) }),
 } satisfies Record<string, () => Promise<unknown>>;
 
 export type Need = keyof typeof builders;

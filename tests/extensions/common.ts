@@ -10,7 +10,6 @@ import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { catalogue } from "../../scripts/lib/bundles/catalogue.ts";
 import { makeBundle } from "../../scripts/lib/bundles/make.ts";
 import { noUpstreamVariable } from "../../scripts/lib/bundles/sources.ts";
-import { installSystemPackages } from "../../scripts/lib/system.js";
 
 // Tests download from the machine's mirror and from nowhere else.
 process.env[noUpstreamVariable] = "1";
@@ -41,7 +40,6 @@ export async function until(t: Test, what: string, check: () => Promise<boolean>
 /** Fills the cache before a cluster runs, because PostGIS takes longer to compile than a test's command may take. */
 export async function buildCatalogue(t: Test): Promise<void> {
   const { prefix } = await ensurePostgres();
-  await installSystemPackages({ also: catalogue.flatMap(({ configure }) => configure?.packages ?? []) });
   for (const { name } of catalogue) {
     const { manifest } = await makeBundle(name, { prefix });
     t.comment(`${name} ${manifest.version}`);
