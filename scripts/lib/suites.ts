@@ -92,7 +92,7 @@ export const pooledSuites: readonly FileSuite[] = [
     needs: clusters,
     files: [
       "tests/shards/!(add|bank|first|first-machines|import|machines|materialize|regression|resolver|resolver-leaders|snapshots|unattended|unique|workflows).ts",
-      "gateway/test/shard-!(*.test).ts",
+      "gateway/test/shard-!(*.test|partman).ts",
     ],
   },
   {
