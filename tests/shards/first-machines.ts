@@ -53,6 +53,8 @@ async function restore(t: Test, file: string, moment: string, wanted: unknown[])
   const add = async () => JSON.parse(await done(before, "shard", "add", "--json"));
   await machines.until("home", async () => /closed until s2/.test((await at("status")).stdout));
   const url = firstOf(await done(before, "url"));
+  const listens = () => valuesAt(url, "select").then(Boolean, ({ code }) => code !== "ECONNREFUSED");
+  await machines.until("the gateway", listens);
   await t.rejects(valuesAt(url, sumsSql), { code: "53300" });
   t.match(await at("database", "shard", "app"), { code: 1, stderr: /restore .* is unfinished/ });
   t.match(await at("shard", "add", "s3"), { code: 1, stderr: /restore .* is unfinished/ });
