@@ -47,10 +47,15 @@
  */
 #include "postgres.h"
 
+#include <poll.h>
 #include <signal.h>
+#include <sys/socket.h>
 
+#include "access/xlog.h"
 #include "access/xlogrecovery.h"
+#include "libpq/libpq-be.h"
 #include "miscadmin.h"
+#include "portability/instr_time.h"
 #include "replication/quorum.h"
 #include "replication/quorum_private.h"
 #include "replication/walreceiver.h"
@@ -58,9 +63,11 @@
 #include "storage/condition_variable.h"
 #include "storage/latch.h"
 #include "storage/lwlock.h"
+#include "storage/pmsignal.h"
 #include "storage/proc.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
+#include "utils/wait_event.h"
 
 QuorumCtlData *QuorumCtl = NULL;
 
@@ -540,7 +547,7 @@ QuorumStreamSource(char *conninfo, TimeLineID *target, uint64 *generation)
  * I8: only the startup process begins terms and starts walreceivers, and the
  * quorum may depend on either.  Is it needed for that, or to replay what a new
  * leader must have replayed?  Then it can't wait for queries that are in the
- * way of replay.  Called by the startup process before each such wait.
+ * way of replay.  The startup process asks before each such wait.
  */
 bool
 QuorumNeedsStartup(void)
@@ -549,7 +556,8 @@ QuorumNeedsStartup(void)
 		return false;
 
 	/* first, so that whoever needs it from here on ends the wait */
-	pg_atomic_write_membarrier_u32(&QuorumCtl->conflictProc, (uint32) MyProcNumber);
+	if (AmStartupProcess())
+		pg_atomic_write_membarrier_u32(&QuorumCtl->conflictProc, (uint32) MyProcNumber);
 	switch (quorum_state())
 	{
 		case QUORUM_CANDIDATE:
@@ -605,6 +613,47 @@ QuorumEndConflictWait(void)
 	procno = (ProcNumber) pg_atomic_read_membarrier_u32(&QuorumCtl->conflictProc);
 	if (procno != INVALID_PROC_NUMBER)
 		SetLatch(&GetPGProcByNumber(procno)->procLatch);
+}
+
+/* A client that reads within this time gets an ordinary error for a conflict. */
+#define STALLED_CLIENT_MS 1000
+
+/*
+ * Replay waits for this backend, which waits for its client to read.  Returns
+ * when the write can be tried again.  If the quorum needs the startup process
+ * meanwhile, we shut the socket down: the write then fails, and the backend
+ * ends as with any lost client.  That also works while an error is being sent,
+ * when no interrupt is accepted.
+ */
+void
+QuorumWaitForStalledClient(void)
+{
+	instr_time	began;
+	instr_time	waited;
+
+	if (!QuorumEnabled() || MyProcPort == NULL)
+		return;
+
+	INSTR_TIME_SET_CURRENT(began);
+	pgstat_report_wait_start(WAIT_EVENT_CLIENT_WRITE);
+	while (RecoveryInProgress() && PostmasterIsAlive() &&
+		   !(ProcDiePending && InterruptHoldoffCount == 0))
+	{
+		struct pollfd client = {.fd = MyProcPort->sock,.events = POLLOUT};
+
+		if (poll(&client, 1, 100) > 0)
+			break;
+		INSTR_TIME_SET_CURRENT(waited);
+		INSTR_TIME_SUBTRACT(waited, began);
+		if (INSTR_TIME_GET_MILLISEC(waited) >= STALLED_CLIENT_MS && QuorumNeedsStartup())
+		{
+			ereport(COMMERROR,
+					(errmsg("closing the connection because its client does not read, and its query keeps this server from leading or following")));
+			shutdown(MyProcPort->sock, SHUT_RDWR);
+			break;
+		}
+	}
+	pgstat_report_wait_end();
 }
 
 /* Does the grant under which a walreceiver was started still stand? */

@@ -319,6 +319,7 @@ extern bool QuorumInterruptsReplay(void);
 extern bool QuorumIsFenced(void);
 extern bool QuorumIsElected(void);
 extern void QuorumEndConflictWait(void);
+extern void QuorumWaitForStalledClient(void);
 extern void QuorumWritingWAL(bool begins);
 extern void QuorumHeard(XLogRecPtr commitLsn, int64 proofAge);
 
