@@ -76,7 +76,12 @@ function maySudo(why) {
 }
 
 /** Without `sudo`, only root installs: others are told the command. */
-export async function installSystemPackages({ forTests = false, forBuilding = true, sudo = false, also = [] }) {
+export async function installSystemPackages({
+  forTests = false,
+  forBuilding = true,
+  sudo = false,
+  also = [],
+}) {
   const lists = JSON.parse(readFileSync(path.join(root, "scripts", "system-packages.json"), "utf8"));
   const ofTests = forTests ? [...lists.tests, ...(isRoot ? lists.testsAsRoot : [])] : [];
   const needed = missingOf([...(forBuilding ? lists.system : lists.withArchive), ...ofTests, ...also]);
