@@ -618,6 +618,15 @@ QuorumEndConflictWait(void)
 /* A client that reads within this time gets an ordinary error for a conflict. */
 #define STALLED_CLIENT_MS 1000
 
+static double
+monotonic_ms(void)
+{
+	instr_time	now;
+
+	INSTR_TIME_SET_CURRENT(now);
+	return INSTR_TIME_GET_MILLISEC(now);
+}
+
 /*
  * Replay waits for this backend, which waits for its client to read.  Returns
  * when the write can be tried again.  If the quorum needs the startup process
@@ -628,32 +637,41 @@ QuorumEndConflictWait(void)
 void
 QuorumWaitForStalledClient(void)
 {
-	instr_time	began;
-	instr_time	waited;
+	static double began_ms = 0;
+	static double returned_ms = 0;
 
 	if (!QuorumEnabled() || MyProcPort == NULL)
 		return;
 
-	INSTR_TIME_SET_CURRENT(began);
+	/* A client that reads a large row slowly brings us here again and again. */
+	if (monotonic_ms() - returned_ms > STALLED_CLIENT_MS)
+		began_ms = monotonic_ms();
 	pgstat_report_wait_start(WAIT_EVENT_CLIENT_WRITE);
 	while (RecoveryInProgress() && PostmasterIsAlive() &&
 		   !(ProcDiePending && InterruptHoldoffCount == 0))
 	{
 		struct pollfd client = {.fd = MyProcPort->sock,.events = POLLOUT};
 
-		if (poll(&client, 1, 100) > 0)
-			break;
-		INSTR_TIME_SET_CURRENT(waited);
-		INSTR_TIME_SUBTRACT(waited, began);
-		if (INSTR_TIME_GET_MILLISEC(waited) >= STALLED_CLIENT_MS && QuorumNeedsStartup())
+		if (monotonic_ms() - began_ms >= STALLED_CLIENT_MS && QuorumNeedsStartup())
 		{
+			shutdown(MyProcPort->sock, SHUT_RDWR);
+
+			/* ereport() would raise the conflict in the middle of a message. */
+			HOLD_INTERRUPTS();
 			ereport(COMMERROR,
 					(errmsg("closing the connection because its client does not read, and its query keeps this server from leading or following")));
-			shutdown(MyProcPort->sock, SHUT_RDWR);
+			RESUME_INTERRUPTS();
+			break;
+		}
+		if (poll(&client, 1, 100) > 0)
+		{
+			/* A barrier is signalled only once, and the write may block again. */
+			SetLatch(MyLatch);
 			break;
 		}
 	}
 	pgstat_report_wait_end();
+	returned_ms = monotonic_ms();
 }
 
 /* Does the grant under which a walreceiver was started still stand? */

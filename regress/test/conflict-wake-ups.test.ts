@@ -5,7 +5,7 @@ import { poll, sendSignal, sleep } from "@quorate/common";
 import { expectOk, type Server } from "@quorate/lab/servers/cluster.ts";
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import type pg from "pg";
-import { test } from "tap";
+import { type Test, test } from "tap";
 
 /** Its timer would wake the startup process once, ten seconds after the start. */
 const noOtherTimer = "log_startup_progress_interval = 0";
@@ -68,23 +68,30 @@ test("a follower that has lagged goes on from the old timeline to the new leader
   await reader.end().catch(() => undefined);
 });
 
-test("clients that have stopped reading their results keep neither a candidate nor its follower waiting", async (t) => {
+async function failOverWithStalledClients(t: Test, readsALittle: boolean): Promise<void> {
   const cluster = await threeNodes(t, majority, settings);
   const [n1, n2, n3] = [cluster.node("n1"), cluster.node("n2"), cluster.node("n3")];
   await n1.sql("create database other");
-  const stall = async (server: Server, client: pg.Client): Promise<void> => {
+  const stall = async (server: Server, client: pg.Client) => {
     const { stream } = client.connection;
     stream.pause();
     t.teardown(() => void stream.destroy());
     client.query("select repeat('x', 50000000)").catch(() => undefined);
     await server.untilValue("select count(*) from pg_stat_activity where wait_event = 'ClientWrite'", "1");
+    return stream;
   };
-  await stall(n2, await idleReader(n2));
-  await stall(n3, await n3.connect());
+  const locking = await stall(n2, await idleReader(n2));
+  const unrelated = await stall(n3, await n3.connect());
   await n1.sql("alter table t add b int");
   await n1.sql("drop database other");
   await n2.untilValue(`select wait_event ${ofStartup}`, "relation");
   await n3.untilValue(`select wait_event ${ofStartup}`, "ProcSignalBarrier");
+  if (readsALittle) {
+    // One client goes on slowly, and the other stops again.
+    let turns = 0;
+    const timer = setInterval(() => [locking.read(), ++turns < 8 && unrelated.read()], 150);
+    t.teardown(() => clearInterval(timer));
+  }
   await sleep(1_500);
   t.equal(
     await n3.value(`select wait_event ${ofStartup}`),
@@ -95,7 +102,19 @@ test("clients that have stopped reading their results keep neither a candidate n
   await n1.kill9();
   await cluster.lead("n2", 3, majority, ["n3"]);
   await t.resolves(n2.sql("insert into t values (1, 2)"));
-});
+  const events =
+    (await n2.log()).match(/its client does not read|could not send data|conflict with recovery/g) ?? [];
+  t.same(
+    events.slice(events.indexOf("its client does not read")).slice(0, 2),
+    ["its client does not read", "could not send data"],
+    "the connection is closed before an error could be sent in the middle of the row",
+  );
+}
+
+test("clients that have stopped reading keep neither a candidate nor its follower waiting", (t) =>
+  failOverWithStalledClients(t, false));
+
+test("neither do clients that read a large row slowly", (t) => failOverWithStalledClients(t, true));
 
 test("a query that pins a page after the others were cancelled is cancelled too", async (t) => {
   const own = [
