@@ -102,7 +102,7 @@ async function failOverWithStalledClients(t: Test, readsALittle: boolean): Promi
   await n1.kill9();
   await cluster.lead("n2", 3, majority, ["n3"]);
   await t.resolves(n2.sql("insert into t values (1, 2)"));
-  const events =
+  const events: string[] =
     (await n2.log()).match(/its client does not read|could not send data|conflict with recovery/g) ?? [];
   t.same(
     events.slice(events.indexOf("its client does not read")).slice(0, 2),
