@@ -153,6 +153,9 @@ extern bool shard_maintain_index_by_call(Oid function, NullableDatum *arguments,
 /* session_locks.c */
 extern bool shard_is_about_session_locks(Oid function);
 extern void shard_note_session_lock(Oid function, NullableDatum *keys, Datum result);
+extern void shard_forbid_repetition(void);
+extern void shard_unlock_all(void);
+extern void shard_keep_session_locks(const char *ended_text);
 extern void shard_release_session_locks(void);
 
 /* stand_ins.c */

@@ -11,7 +11,11 @@
  * Only the present statement's locks are released, because the client may rely on
  * those of earlier ones.  stand_ins.c reports each lock and unlock.
  *
- * Runs in client backends of home.
+ * An unlock of an earlier statement's lock can't be undone, because another session
+ * may get the lock at once.  Neither can what code on another shard does with these
+ * locks.  In both cases the gateway is told not to repeat the statement.
+ *
+ * Runs in client backends of a shard.  It takes the lock manager's partition locks, one at a time.
  *
  *-------------------------------------------------------------------------
  */
@@ -19,11 +23,14 @@
 
 #include "access/xact.h"
 #include "miscadmin.h"
+#include "port/pg_bitutils.h"
 #include "storage/lock.h"
+#include "storage/proc.h"
 #include "utils/fmgroids.h"
 #include "utils/memutils.h"
 
 #include "sharding/calls/calls.h"
+#include "sharding/guards/guards.h"
 
 typedef struct TakenLock
 {
@@ -75,6 +82,57 @@ forget_locks(void)
 	taken_at = GetCurrentStatementStartTimestamp();
 }
 
+void
+shard_forbid_repetition(void)
+{
+	shard_tell_caller("once", NULL, 0);
+}
+
+/* Counts each key once for each mode.  Advisory locks never use the fast path, so all are in the shared table. */
+static int
+count_advisory_locks(void)
+{
+	int			count = 0;
+
+	for (int i = 0; i < NUM_LOCK_PARTITIONS; i++)
+	{
+		dlist_iter	each;
+
+		LWLockAcquire(LockHashPartitionLockByIndex(i), LW_SHARED);
+		dlist_foreach(each, &MyProc->myProcLocks[i])
+		{
+			PROCLOCK   *hold = dlist_container(PROCLOCK, procLink, each.cur);
+
+			if (hold->tag.myLock->tag.locktag_type == LOCKTAG_ADVISORY)
+				count += pg_popcount32(hold->holdMask);
+		}
+		LWLockRelease(LockHashPartitionLockByIndex(i));
+	}
+	return count;
+}
+
+/* Stands for pg_advisory_unlock_all(), which doesn't say whether an earlier statement had left a lock. */
+void
+shard_unlock_all(void)
+{
+	int			before;
+
+	shard_release_session_locks();
+	before = count_advisory_locks();
+	LockReleaseSession(USER_LOCKMETHOD);
+	if (count_advisory_locks() != before)
+		shard_forbid_repetition();
+}
+
+/* In a transaction block, another shard may still refuse the statement.  This one would see only a ROLLBACK. */
+void
+shard_keep_session_locks(const char *ended_text)
+{
+	if (unlikely(taken != NIL) && taken_at == GetCurrentStatementStartTimestamp() && IsTransactionBlock() &&
+		shard_is_clients_text(ended_text))
+		shard_forbid_repetition();
+}
+
 /* The function has just returned this result. */
 void
 shard_note_session_lock(Oid function, NullableDatum *keys, Datum result)
@@ -82,7 +140,7 @@ shard_note_session_lock(Oid function, NullableDatum *keys, Datum result)
 	int			family = family_of(function);
 	TakenLock	lock;
 
-	if (function == F_PG_ADVISORY_UNLOCK_ALL || taken_at != GetCurrentStatementStartTimestamp())
+	if (taken_at != GetCurrentStatementStartTimestamp())
 		forget_locks();
 	if (family < 0 || (function != families[family].lock && !DatumGetBool(result)))
 		return;
@@ -108,12 +166,13 @@ shard_note_session_lock(Oid function, NullableDatum *keys, Datum result)
 		{
 			taken = foreach_delete_current(taken, each);
 			pfree(each);
-			break;
+			return;
 		}
 	}
+	shard_forbid_repetition();
 }
 
-/* A refusal has reached the client, and is being rolled back. */
+/* Releases the present statement's locks, for example because its refusal is being rolled back. */
 void
 shard_release_session_locks(void)
 {

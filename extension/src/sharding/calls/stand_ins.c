@@ -21,6 +21,7 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "catalog/objectaccess.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
@@ -208,7 +209,11 @@ lock_at_home(Oid function, FunctionCallInfo fcinfo, bool *result)
 		count == 1 ? psprintf("'" INT64_FORMAT "'::pg_catalog.int8", PG_GETARG_INT64(FIRST_ARGUMENT)) :
 		psprintf("'%d'::pg_catalog.int4, '%d'::pg_catalog.int4", PG_GETARG_INT32(FIRST_ARGUMENT), PG_GETARG_INT32(FIRST_ARGUMENT + 1));
 
-	return shard_call_home(psprintf("SELECT pg_catalog.%s(%s)", get_func_name(function), keys), result);
+	if (!shard_call_home(psprintf("SELECT pg_catalog.%s(%s)", get_func_name(function), keys), result))
+		return false;
+	if (shard_is_about_session_locks(function))
+		shard_forbid_repetition();
+	return true;
 }
 
 /* A write of a reference table begins. */
@@ -290,6 +295,14 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		return value;
 
 	shard_check_original(fcinfo->flinfo, original);
+	/* The locks are at home, so an unlock here would silently leave them held. */
+	if (!this_shard.is_home && shard_is_about_session_locks(original) && !shard_everywhere && !RecoveryInProgress())
+		shard_require_home("advisory locks");
+	if (original == F_PG_ADVISORY_UNLOCK_ALL)
+	{
+		shard_unlock_all();
+		PG_RETURN_VOID();
+	}
 	value = count == 0 ? OidFunctionCall0(original) :
 		count == 1 ? OidFunctionCall1(original, PG_GETARG_DATUM(FIRST_ARGUMENT)) :
 		OidFunctionCall2(original, PG_GETARG_DATUM(FIRST_ARGUMENT), PG_GETARG_DATUM(FIRST_ARGUMENT + 1));

@@ -201,6 +201,7 @@ end_query(QueryDesc *query)
 {
 	if (unlikely(refusal != NULL) && shard_is_clients_text(query->sourceText))
 		shard_raise_caught_refusal();
+	shard_keep_session_locks(query->sourceText);
 	shard_send_errands(query->sourceText);
 }
 

@@ -141,6 +141,8 @@ export class Calls implements CallListener {
       this.#announced = { ticket, caller: bytes };
     } else if (word === "drew") {
       this.drew(from, `${ticket} ${bytes.toString("hex")}`);
+    } else if (word === "once") {
+      this.#contextOf().client.forbidRepeat();
     } else if (word === "defers") {
       const { transactions } = this.#contextOf();
       transactions.current?.defersOn(from.shard, transactions.rowOrder.arrival);

@@ -44,6 +44,10 @@ export class Collector extends Client {
     return this.#rows.length;
   }
 
+  override get lastingEffects(): number {
+    return this.#client.lastingEffects;
+  }
+
   override takeBack(mark: number): boolean {
     this.#rows.length = mark;
     return true;

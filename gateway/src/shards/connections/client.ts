@@ -30,6 +30,7 @@ export class Client {
   #prelude: Prelude | undefined;
   /** The types of the messages that it has got from an earlier attempt of its statement. */
   #repeated: number[] | undefined;
+  #lastingEffects = 0;
   #rows = 0;
   #rowBytes = 0;
   #waitsSinceMs: number | undefined;
@@ -260,6 +261,18 @@ export class Client {
   /** Whether some of what it was given since `mark` has been sent, and so can't be taken back. */
   hasSentSince(mark: number): boolean {
     return mark < this.#sent;
+  }
+
+  /** The statement has had an effect that no rollback undoes. That counts as a message which can't be taken back. */
+  forbidRepeat(): void {
+    this.#sendHeld();
+    this.#sent++;
+    this.#lastingEffects++;
+  }
+
+  /** How often `forbidRepeat` was called. It is for code that keeps an attempt's messages to itself. */
+  get lastingEffects(): number {
+    return this.#lastingEffects;
   }
 
   /** Whether it has been sent nothing since `mark` but notices and what comes before rows. */

@@ -182,6 +182,7 @@ async function runOnAll(
   // Triggers that fire only once do so on the last shard, and expect that all copies have been written by then.
   const arrival = from === order.at(-1) && order.length > 1 ? "at once" : "in order";
   const heard = hearCopies(hear);
+  const { lastingEffects } = reply.context.client;
   try {
     const end = await transactions.withRows(arrival, () => runOn(from, staged ?? request, heard.first));
     const worded = reports.takeWorded();
@@ -203,6 +204,9 @@ async function runOnAll(
     }
     return { kind: "done", end };
   } catch (error) {
+    if (reply.context.client.lastingEffects !== lastingEffects) {
+      throw error;
+    }
     if (isShared && running !== from && mayBeRace(error, routed)) {
       return again;
     }
@@ -227,6 +231,7 @@ async function runBesideOthers(
     void (bytes <= maxHeldBytes && held.push(message));
   };
   const pass = () => held.forEach((message) => void reply.hear(message));
+  const { lastingEffects } = reply.context.client;
   const outcome = await runOnAll(reply, routed, { ...attempt, isShared: true, hear }).catch(
     (error: unknown) => {
       pass();
@@ -234,6 +239,13 @@ async function runBesideOthers(
     },
   );
   if (outcome.kind === "again" || bytes > maxHeldBytes) {
+    if (reply.context.client.lastingEffects !== lastingEffects) {
+      throw failure({
+        code: "40001",
+        message: "a write of a reference table has to start again, but it has changed an advisory lock",
+        hint: "Use transaction-level advisory locks in its triggers.",
+      });
+    }
     await undo(reply, shardSessions);
     return outcome.kind === "again" ? outcome : again;
   }

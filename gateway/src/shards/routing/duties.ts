@@ -61,6 +61,10 @@ const rules = {
       ),
     onlyAtHome: true,
   },
+  /** The fast path repeats a pipeline as a whole, and these locks outlive the rollback. */
+  "change session locks once": {
+    applies: ({ calls }) => calls.some(({ name }) => /^pg_(try_)?advisory_(un)?lock/.test(name)),
+  },
   /** See feed/snapshot.ts. */
   "export snapshot": { applies: ({ calls }) => calls.some(({ name }) => name === "pg_export_snapshot") },
   /** See without-home.ts. */

@@ -1,0 +1,74 @@
+/** Session-level advisory locks outlive a rollback, so a statement that the gateway repeats must not change them twice. */
+import t from "tap";
+import { bound, startTwins } from "./lib/twins.ts";
+
+t.setTimeout(300_000);
+const twins = await startTwins(t);
+const [lock, held] = ["select pg_advisory_lock(8)", "select pg_advisory_unlock(8)"];
+const write = "update errands set runs = runs + 1";
+
+t.test("the tables", async (t) => {
+  await twins.same(t, ["create table errands (shop int, runs int); create table malls (id int primary key)"]);
+  t.equal(
+    await twins.errorsOf("select quorate.shard_table('errands', 'shop'), quorate.reference_table('malls')"),
+    "",
+  );
+  await twins.same(t, ["insert into errands select generate_series(1, 12), 0"]);
+});
+
+t.test("a statement that has released an earlier statement's lock is not repeated", async (t) => {
+  const ifUnlocked = `if pg_advisory_unlock(8) then ${write}; end if`;
+  const afterUnlockAll = `perform pg_advisory_unlock_all(); ${write}`;
+  const block = (body: string): string => `do $$ begin ${body}; end $$`;
+  await twins.same(t, [
+    ...[lock, block(`${write}; perform pg_advisory_unlock(8)`), held],
+    ...[lock, "begin", block(ifUnlocked), "commit", held],
+    `create function tidy() returns void language plpgsql as $$ begin
+       perform pg_advisory_lock(8), pg_advisory_xact_lock(9); ${afterUnlockAll};
+     end $$`,
+    "select tidy()",
+  ]);
+  const client = await twins.client();
+  const afterNotice = `raise notice 'a'; perform pg_advisory_unlock(8); raise notice 'b'; ${write}`;
+  // Each is a new function, because the gateway begins a transaction for those that are known to need one.
+  for (const [index, body] of [ifUnlocked, afterUnlockAll, afterNotice].entries()) {
+    await client.query(
+      `create function finish${index}() returns void language plpgsql as $$ begin ${body}; end $$`,
+    );
+    await client.query(lock);
+    await t.rejects(client.query(`select finish${index}()`), { code: "QR011", hint: /BEGIN/ }, body);
+  }
+  await twins.same(t, ["select sum(runs) from errands"]);
+});
+
+t.test("a pipeline of known statements takes its lock once", async (t) => {
+  const pipeline = (really: string) =>
+    [...bound(lock).slice(0, -1), ...bound("select visit($1)", really)] as Buffer[];
+  await twins.same(t, [
+    `create function visit(really bool) returns void language plpgsql as $$ begin if really then ${write}; end if; end $$`,
+    ...["f", "f", "f", "f", "f", "t"].flatMap((really) => [pipeline(really), held, held]),
+    "select pg_advisory_unlock_all()",
+  ]);
+});
+
+t.test("a reference table's trigger unlocks once", async (t) => {
+  await twins.same(t, [
+    `create function object() returns trigger language plpgsql as $$ begin
+       if pg_advisory_unlock(8) then raise 'it was locked'; end if; return null;
+     end $$;
+     create trigger object after insert on malls for each row execute function object()`,
+    lock,
+  ]);
+  await twins.same(t, ["insert into malls values (1)", "select count(*) from malls", held], 1);
+});
+
+t.test("an unlock that can't reach home is refused", async (t) => {
+  await twins.same(t, [
+    "create trigger object after insert on errands for each row execute function object()",
+    "alter function object set standard_conforming_strings = off", // such code can make no calls
+  ]);
+  for (const shop of [1, 2, 3, 4, 5, 6]) {
+    await twins.errorsOf(lock);
+    t.match(await twins.errorsOf(`insert into errands values (${shop}, 0)`), /P0001|QR011/);
+  }
+});
