@@ -27,7 +27,8 @@ t.test("a restore to a moment of an earlier sleep, or of the present one", async
   }
   for (const rows of [4, 3, 1]) {
     await t.test(`sleep ${rows}`, async (t) => {
-      const note = rows === 4 ? /^The archive has no commit after the requested time/ : undefined;
+      // The restore wakes the cluster, whose own work may or may not commit before the last WAL is archived.
+      const note = rows === 4 ? /^$|^The archive has no commit after the requested time/ : undefined;
       const copy = await restored(t, original, ["--to-time", moments[rows - 1] ?? ""], note);
       t.equal((await sql(copy, "table kept")).rowCount, rows);
     });
@@ -51,4 +52,10 @@ t.test("backups: it wakes for one, and its archive has the last commit", async (
   await original.down();
   const copy = await restored(t, original, ["latest"], /has no leader/);
   t.same((await sql(copy, "table last")).rows, [{ n: 7 }]);
+  await copy.down();
+  const { archivedUntil } = JSON.parse(await done(t, original, "restore", "latest", "--dry-run", "--json"));
+  // That time is cut to whole seconds.
+  const end = new Date(Date.parse(archivedUntil) + 999).toISOString();
+  const whole = await restored(t, original, ["--to-time", end], /has no commit after the requested time/);
+  t.same((await sql(whole, "table last")).rows, [{ n: 7 }]);
 });
