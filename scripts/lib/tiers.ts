@@ -42,6 +42,7 @@ export const rotationFiles: readonly string[] = [
   "tests/{machines,major-upgrade,monitoring,odd-directory,own-roles,pgbackrest,pooler,programs}.test.ts",
   "tests/{reads,settings,sidecar-killed,supervisor,suspend,tls,tracing,tutorials}.test.ts",
   "tests/{added-extensions,backup-rights}.test.ts",
+  "tests/{advice,diagnose,history,history-session,queries,tuned-path,useless-leader}.test.ts",
   "tests/long/{away,backup-hosts,backup-takeover,backup-trouble,sick-repository}.ts",
   "tests/long/{busy-host,import,import-gateway,interrupted,operations,package,rest-cluster}.ts",
   // Shards
