@@ -50,7 +50,7 @@ export type PoolOptions = {
   readonly stop: AbortSignal;
   /** Asked when it is a job's turn. A job that may not start is left out. */
   readonly mayStart: (job: Job) => boolean;
-  readonly onOutput?: (text: string) => void;
+  readonly onOutput?: (text: string, job: Job) => void;
 };
 
 /**
@@ -90,7 +90,7 @@ async function runJob(job: Job, options: PoolOptions): Promise<JobResult> {
   const { processorSeconds, ending, ...ran } = await runMeasured(job.command, {
     env: { ...process.env, ...job.env, [noBuildVariable]: "1", TAP_TIMEOUT: String(timeoutMs / 1000) },
     stop,
-    onOutput: options.onOutput,
+    onOutput: (text) => options.onOutput?.(text, job),
   });
   const output = `${ran.output}# ${late.aborted ? `not done after ${timeoutMs} ms` : ending}\n`;
   const measured = { name, output, seconds: (performance.now() - startMs) / 1000, processorSeconds };

@@ -15,6 +15,8 @@ export interface Surroundings {
   elapsedMs(): number;
   build(need: Need): Promise<void>;
   whyNot(requirement: Requirement): Promise<string | undefined>;
+  /** A running check has printed this. */
+  printed?(name: string, text: string): void;
   ended(check: Check, result: JobResult): void;
   print(text: string): void;
 }
@@ -91,11 +93,22 @@ async function runStage(
     process.on(signal, interrupt);
   }
   try {
-    const live = stage.isLive
-      ? { jobs: 1, spareJobs: 0, onOutput: (text: string) => around.print(text) }
-      : {};
+    const live = stage.isLive ? { jobs: 1, spareJobs: 0 } : {};
+    const onOutput = (text: string, { name }: Job): void => {
+      around.printed?.(name, text);
+      if (stage.isLive) {
+        around.print(text);
+      }
+    };
     const hasRoom = ({ name }: Job) => isPartlyIdle(1000 * expectedCost(name, around.ledger).seconds);
-    await runJobs(ready, ended, { hasRoom, ...around.pool, ...live, stop: stop.signal, mayStart: fits });
+    await runJobs(ready, ended, {
+      hasRoom,
+      onOutput,
+      ...around.pool,
+      ...live,
+      stop: stop.signal,
+      mayStart: fits,
+    });
   } finally {
     clearTimeout(timer);
     for (const signal of stopSignals) {

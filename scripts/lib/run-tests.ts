@@ -68,8 +68,14 @@ export async function runChecks(argv: readonly string[], site: Site): Promise<nu
   }
   const logs = path.join(site.root, "build/test-logs");
   mkdirSync(logs, { recursive: true });
+  const logOf = (name: string): string => path.join(logs, `${name.replaceAll("/", "_")}.log`);
+  const begun = new Set<string>();
+  const printed = (name: string, text: string): void => {
+    writeFileSync(logOf(name), text, { flag: begun.has(name) ? "a" : "w" });
+    begun.add(name);
+  };
   const ended = (check: Check, result: JobResult): void => {
-    writeFileSync(path.join(logs, `${check.name.replaceAll("/", "_")}.log`), result.output);
+    writeFileSync(logOf(check.name), result.output);
     if (plan.records) {
       const before = readLedger(ledgerFile);
       const after = {
@@ -83,7 +89,7 @@ export async function runChecks(argv: readonly string[], site: Site): Promise<nu
     }
   };
   await site.prepare();
-  const { totals, isInterrupted } = await runStages(plan, { ...site, ledger, ended });
+  const { totals, isInterrupted } = await runStages(plan, { ...site, ledger, printed, ended });
   // A run that resumes may find nothing left to do. Any other run that has tested nothing is a failure.
   const hasTested = totals.passed > 0 || argv.includes("--everything");
   return totals.failed === 0 && hasTested && !isInterrupted ? 0 : 1;
