@@ -95,6 +95,21 @@ test("the verdict is complete only when every check has passed on these sources"
   t.has(ledger()["good"], { result: "failed", lastPassedOn: passedOn });
 });
 
+test("a check's log can be read while it runs, and has only the present run", async (t) => {
+  const script = "echo begun; until [ -e build/go ]; do sleep 0.05; done; rm build/go";
+  const { npmTest, at } = repository(t, { slow: { script } });
+  const log = at("build/test-logs/slow.log");
+  for (const run of ["first", "second"]) {
+    const running = npmTest("--tier gate");
+    await poll(async () => existsSync(log) && readFileSync(log, "utf8") === "begun\n", {
+      what: "its first line",
+      timeoutMs: 60_000,
+    });
+    writeFileSync(at("build/go"), "");
+    t.has(await running, { code: 0 }, run);
+  }
+});
+
 test("a change voids the checks that depend on it, and no others", async (t) => {
   const { npmTest, at, change } = repository(t, {
     "a.ts": {},
