@@ -62,6 +62,19 @@ t.test("a reference table's trigger unlocks once", async (t) => {
   await twins.same(t, ["insert into malls values (1)", "select count(*) from malls", held], 1);
 });
 
+t.test("a lock of home is taken once if a later shard fails", async (t) => {
+  await twins.same(t, [
+    `create function claim() returns trigger language plpgsql as $$ begin perform pg_advisory_lock(8); return new; end $$;
+     create function deny() returns trigger language plpgsql as $$ begin raise 'denied'; end $$`,
+  ]);
+  t.equal(await twins.errorsOf("select quorate.shard_function('claim()', null)"), "");
+  await twins.same(t, [
+    `create trigger claim before insert on malls for each row execute function claim();
+     create or replace trigger object after insert on malls for each row execute function deny()`,
+  ]);
+  await twins.same(t, ["insert into malls values (2)", held, held], 1);
+});
+
 t.test("an unlock that can't reach home is refused", async (t) => {
   await twins.same(t, [
     "create trigger object after insert on errands for each row execute function object()",

@@ -128,8 +128,10 @@ shard_unlock_all(void)
 void
 shard_keep_session_locks(const char *ended_text)
 {
-	if (unlikely(taken != NIL) && taken_at == GetCurrentStatementStartTimestamp() && IsTransactionBlock() &&
-		shard_is_clients_text(ended_text))
+	if (likely(taken == NIL) || taken_at != GetCurrentStatementStartTimestamp() || !IsTransactionBlock())
+		return;
+	/* Pieces and served requests also count as the client's text, but they end in the middle of its statement. */
+	if (shard_executed_text == NULL && !shard_is_serving() && shard_is_clients_text(ended_text))
 		shard_forbid_repetition();
 }
 
