@@ -3,7 +3,9 @@
  * QUORATE_ACTS is a pattern for the groups to run.
  * The named acts are the group "named", and their texts match, too.
  */
+
 import { join } from "node:path";
+import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
 import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import { failedChecks, isChecked } from "@quorate/consensus";
@@ -111,11 +113,10 @@ async function goesOn(test: Test): Promise<void> {
   cluster.killPostgres(second);
   await untilGreen(cluster);
   await mark();
-  const switchWal = "select pg_walfile_name(pg_switch_wal()) as name";
+  const switchWal = "select pg_walfile_name(pg_switch_wal() - 1) as name";
   await withClient(superuser(cluster, await cluster.leader(), "postgres"), async (client) => {
     const { name } = (await client.query(switchWal)).rows[0];
-    const archived = "select from pg_stat_archiver where last_archived_wal >= $1";
-    await poll(async () => (await client.query(archived, [name])).rowCount === 1, {
+    await waitForArchiver(async (sql, values) => (await client.query(sql, values)).rows, name, {
       what: `${name} to be archived`,
       ...patiently,
     });

@@ -19,9 +19,10 @@ async function promoted(test: Test) {
   await on.until("n2 to have it", async () => (await on.sql(2, "select what from kept")).length === 1);
   await on.powerOff(2);
   await on.sql(1, "insert into kept values ('lost')");
-  const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal())");
+  const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal() - 1)");
   const isArchived = async () =>
-    (await on.sql(1, `select last_archived_wal >= '${segment}' from pg_stat_archiver`))[0] === true;
+    (await on.sql(1, `select '${segment}.ready' not in (select name from pg_ls_archive_statusdir())`))[0] ===
+    true;
   await on.until("the archive to be ahead", isArchived);
   await on.powerOff(1);
   const outage = new Date().toISOString();

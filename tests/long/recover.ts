@@ -24,7 +24,7 @@ t.test("recovery from one machine", async (test) => {
   await on.powerOff(3);
   await on.sql(1, "insert into kept values ('lost')");
   const beforeDisaster = new Date(Date.now() + 1).toISOString();
-  const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal())");
+  const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal() - 1)");
   await on.until("the archive to have more than n3", () =>
     archive().some((name) => name.includes(`${segment}-`)),
   );

@@ -89,7 +89,7 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
   // n4 gets a commit that n2 and n3 lack, and so does the archive.
   await Promise.all([on.powerOff(2), on.powerOff(3)]);
   await on.sql(1, "insert into kept values ('only in the old history')");
-  const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal())");
+  const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal() - 1)");
   await on.until("n4 to be ahead", has(4, "only in the old history"));
   await on.until("the archive to be ahead", () => archive().some((name) => name.includes(`${segment}-`)));
   await Promise.all([on.powerOff(1), on.powerOff(4)]);

@@ -8,12 +8,13 @@
 
 import { randomBytes } from "node:crypto";
 import type { Socket } from "node:net";
-import { codeOf, messageOf, poll, sleep } from "@quorate/common";
+import { codeOf, messageOf, sleep } from "@quorate/common";
 import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
+import { waitForArchiver } from "./archiver-wait.ts";
 import { backupErrors } from "./error-codes.ts";
 import { readSwitches } from "./upgrade-copies.ts";
 
@@ -57,7 +58,7 @@ const answerTimeoutMs = 10_000;
 const pauseMs = 500;
 
 export const snapshotSql = "select pg_current_snapshot()::text as snapshot";
-const pointSql = `select lsn::text, pg_walfile_name(lsn) as segment, system_identifier::text as identifier,
+const pointSql = `select lsn::text, pg_walfile_name(lsn - 1) as segment, system_identifier::text as identifier,
     (extract(epoch from clock_timestamp()) * 1000)::float8 as "shownMs"
   from pg_create_restore_point($1) as lsn, pg_control_system()`;
 const decisionsFileSql = `select oid || '/' || pg_relation_filenode('quorate.decisions') as name
@@ -230,16 +231,7 @@ async function writePoint(
 async function archive({ shard, segment }: Written, { archiveWaitMs, signal }: PointOptions): Promise<void> {
   const { control, name } = shard;
   await control.query("select pg_switch_wal()");
-  const sql = `select archived_count, last_archived_wal >= $1 collate "C" and left(last_archived_wal, 8) = left($1, 8) as done
-    from pg_stat_archiver`;
-  let archived = 0;
-  const isArchived = async (): Promise<boolean> => {
-    const [row] = (await control.query(sql, [segment])).rows;
-    archived = Number(row?.archived_count);
-    return row?.done === true;
-  };
-  await poll(isArchived, {
-    progress: () => archived,
+  await waitForArchiver(async (sql, values) => (await control.query(sql, values)).rows, segment, {
     what: `${name} to archive the restore point: see "quorate status --shard ${name}"`,
     timeoutMs: archiveWaitMs,
     ...(signal && { signal }),

@@ -39,6 +39,27 @@ test("a restore point", async (t) => {
     );
   });
 
+  await t.test("is finished although the archiver's last file is an older one", async (t) => {
+    const [[older] = []] = await server.sql("select last_archived_wal from pg_stat_archiver");
+    const setCommand = async (command: string) => {
+      await server.sql(`alter system set archive_command = '${command}'`);
+      await server.sql("select pg_reload_conf()");
+      await server.untilValue("show archive_command", command);
+    };
+    // As in a repair, an older segment follows at once. The pause makes the point's maker look only rarely by then.
+    await setCommand(`[ %f = ${older} ] || { sleep 2; : > pg_wal/archive_status/${older}.ready; }`);
+    await t.resolves(point());
+    await server.untilValue("select last_archived_wal from pg_stat_archiver", `${older}`);
+
+    await setCommand("false");
+    await t.rejects(
+      makeCommonPoint({ home: "s1", leaderOf, maxTries: 1, archiveWaitMs: 500 }),
+      /the segment waits for the archiver/,
+      "but not while its own segment waits",
+    );
+    await setCommand("true");
+  });
+
   await t.test("doesn't wait until autovacuum is done with the decisions", async (t) => {
     await app.query(`set local quorate.everywhere = on;
       alter table quorate.decisions set (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);

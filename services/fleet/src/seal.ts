@@ -1,5 +1,6 @@
 /** Before a database's nodes stop: no more commits, and all earlier ones in an archive that has been checked. */
 
+import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
 import { messageOf, poll, sleep } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { canFulfil, comparePositions, parseRule, parseRuleset } from "@quorate/consensus";
@@ -21,14 +22,20 @@ const archiveMs = 60_000;
 const firstBackupMs = 20_000;
 const backupMs = 86_400_000;
 
-async function ask(server: LocalServer, sql: string): Promise<Record<string, unknown>> {
+async function ask(
+  server: LocalServer,
+  sql: string,
+  values: string[] = [],
+): Promise<Record<string, unknown>> {
   const session = { applicationName: "quorate drop", options: `${ownSession} -c quorate.control=on` };
   const ended = new AbortController();
   // No timeout of Postgres ends a wait for the quorum.
   const late = sleep(archiveMs, ended.signal).then(() =>
     Promise.reject(new Error("its leader doesn't answer")),
   );
-  const rows = await Promise.race([localQuery(server, sql, session), late]).finally(() => ended.abort());
+  const rows = await Promise.race([localQuery(server, sql, { ...session, values }), late]).finally(() =>
+    ended.abort(),
+  );
   return rows[0] ?? {};
 }
 
@@ -107,11 +114,12 @@ async function closeLog(
     if (fleet.backup === undefined) {
       return { lsn };
     }
-    const isArchived = async (): Promise<boolean> =>
-      String((await ask(server, "select last_archived_wal as wal from pg_stat_archiver"))["wal"] ?? "") >=
-      segment;
     try {
-      await poll(isArchived, { what: `${segment} to be archived`, timeoutMs: archiveMs, intervalMs: 200 });
+      await waitForArchiver(async (sql, values) => [await ask(server, sql, values)], segment, {
+        what: `${segment} to be archived`,
+        timeoutMs: archiveMs,
+        signal: AbortSignal.timeout(holdMs / 10), // a backlog that makes progress must not outlast the hold
+      });
       const secrets = secretsOf(fleet, cluster);
       await order(fleet, leader.id, "rehearse", {
         cluster,

@@ -3,6 +3,7 @@
 import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
 import { queueOf, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import type { RestoreSource } from "@quorate/backup/restore-data.ts";
 import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
@@ -195,22 +196,13 @@ function archiveOn(original: Shard, leader: string): Promise<string> {
     const [row] = await localQuery(
       postgres,
       // A switch right behind another one does nothing and names a segment that is never complete.
-      "select pg_walfile_name(pg_create_restore_point('quorate restore')) as file, pg_switch_wal()",
+      "select pg_walfile_name(pg_create_restore_point('quorate restore') - 1) as file, pg_switch_wal()",
     );
     const file = String(row?.["file"]);
-    let archived = 0;
-    await poll(
-      async () => {
-        const [stat] = await localQuery(
-          postgres,
-          "select last_archived_wal as wal, archived_count from pg_stat_archiver",
-        );
-        archived = Number(stat?.["archived_count"]);
-        // Null until a new leader has archived anything.
-        return String(stat?.["wal"] ?? "") >= file || undefined;
-      },
-      { what: `${file} to be archived`, timeoutMs: archiveWaitMs, progress: () => archived, intervalMs: 200 },
-    );
+    await waitForArchiver((sql, values) => localQuery(postgres, sql, { values }), file, {
+      what: `${file} to be archived`,
+      timeoutMs: archiveWaitMs,
+    });
     await awaitQueue(postgres, file);
     return file;
   });

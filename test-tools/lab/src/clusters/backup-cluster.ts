@@ -1,4 +1,5 @@
 /** Clusters whose backups are configured otherwise than `quorate up` does it, and what tests of backups look for. */
+
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -9,6 +10,7 @@ import {
   formatBackupPicture,
   readReport,
 } from "@quorate/backup/backup-report.ts";
+import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
@@ -144,8 +146,9 @@ export async function reportsOf(cluster: TestCluster): Promise<Map<string, Backu
 /** Ends the leader's segment and returns its name. */
 export async function switchWal(cluster: TestCluster, leader: string): Promise<string> {
   return withClient(cluster.superuser(leader, "postgres"), async (client) => {
-    await client.query("select pg_create_restore_point('switch')");
-    const { rows } = await client.query<{ wal: string }>("select pg_walfile_name(pg_switch_wal()) as wal");
+    // The sidecar may switch too. Our own switch then does nothing, and returns the start of a segment that stays open.
+    const sql = "select pg_walfile_name(pg_create_restore_point('switch') - 1) as wal, pg_switch_wal()";
+    const { rows } = await client.query<{ wal: string }>(sql);
     return rows[0]?.wal ?? "";
   });
 }
@@ -155,13 +158,10 @@ export async function archiveNow(cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();
   const wal = await switchWal(cluster, leader);
   await withClient(cluster.superuser(leader, "postgres"), (client) =>
-    poll(
-      async () => {
-        const sql = "select last_archived_wal >= $1 as done from pg_stat_archiver";
-        return (await client.query<{ done: boolean }>(sql, [wal])).rows[0]?.done || undefined;
-      },
-      { what: `${wal} to be archived`, timeoutMs: 60_000 },
-    ),
+    waitForArchiver(async (sql, values) => (await client.query(sql, values)).rows, wal, {
+      what: `${wal} to be archived`,
+      timeoutMs: 60_000,
+    }),
   );
 }
 
