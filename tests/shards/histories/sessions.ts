@@ -58,7 +58,8 @@ export class Sessions {
       }).catch((error: unknown) => {
         const code = codeOf(error) ?? "lost";
         if (!(this.hasFault && errorsOfFaults.test(code))) {
-          const [now, message] = [this.tick(), `${code} ${messageOf(error)}`];
+          const { detail = "", where = "" } = error as pg.DatabaseError;
+          const [now, message] = [this.tick(), `${code} ${messageOf(error)} ${detail} ${where}`.trim()];
           this.history.push({ kind: "error", began: now, ended: now, way, message });
         }
         return sleep(100);

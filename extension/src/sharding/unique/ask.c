@@ -14,7 +14,9 @@
  * probe.  So of two rivals one goes on, and the other waits for its end, as on
  * one server.  Random pauses keep them from withdrawing together again and again.
  *
- * A waiter shows in quorate.waits(), and has its gateway look for deadlocks.
+ * A waiter shows in quorate.waits(), and has its gateway look for deadlocks.  It
+ * names only a holder that it has met while its own rows were published.  Two
+ * rivals for one value can't both have done that, so they never form a cycle.
  *
  * Runs in client backends of a shard.  Locks: a spinlock for each seat.
  *
@@ -64,6 +66,7 @@
 #define TAKES_CLOCK			":clock"
 
 #define LONGEST_PAUSE_MS	64
+#define LONGEST_BACKOFF_MS	1000
 
 /* A change of the map commits on all shards within this time. */
 #define STALE_MS			30000
@@ -535,10 +538,14 @@ complete_mark(Batch *batch, const char *text)
 	shard_complete_mark(&batch_groups(batch)[number].index, batch_groups(batch)[number].unknown_mark, bounds);
 }
 
+/*
+ * "collision_ms" is the duration of a last probe that has met a rival again, or 0.
+ * Only a pause that may be longer than a probe gets the rivals out of step.
+ */
 static void
-pause_for(int tries)
+pause_for(int tries, long collision_ms)
 {
-	int			longest = Min(LONGEST_PAUSE_MS, 2 << Min(tries, 8));
+	long		longest = Max(Min(LONGEST_PAUSE_MS, 2 << Min(tries, 8)), Min(LONGEST_BACKOFF_MS, 3 * collision_ms));
 
 	(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, pg_prng_int64_range(&pg_global_prng_state, 1, longest), wait_event());
 	CHECK_FOR_INTERRUPTS();
@@ -562,6 +569,7 @@ probe(Batch *batch, Purpose purpose)
 		StringInfoData question;
 		const char *rest;
 		bool		is_stale;
+		bool		shows_rows = published == NULL && purpose <= PROBE_NOW;
 
 		MemoryContextReset(CurrentMemoryContext);
 		initStringInfo(&question);
@@ -576,7 +584,10 @@ probe(Batch *batch, Purpose purpose)
 			bool		was_published = published != NULL;
 
 			if (was_published)
+			{
+				note_wait("", since);
 				withdraw_rows(published);
+			}
 			published = NULL;
 			if ((rest = after(answer, "taken")) != NULL && atoi(rest) >= 0 && atoi(rest) < count_entries(batch))
 			{
@@ -613,10 +624,10 @@ probe(Batch *batch, Purpose purpose)
 			ereport(ERROR, (errcode(ERRCODE_LOCK_NOT_AVAILABLE), errmsg("canceling statement due to lock timeout")));
 		if (after(answer, "locked") != NULL)
 			check_not_in_way(batch);
-		note_wait(is_stale ? "" : strchr(answer, ' ') != NULL ? strchr(answer, ' ') + 1 : "", since);
-		if (published == NULL && purpose <= PROBE_NOW)
+		note_wait(is_stale || shows_rows ? "" : strchr(answer, ' ') != NULL ? strchr(answer, ' ') + 1 : "", since);
+		if (shows_rows)
 			published = publish_rows(batch);
-		pause_for(tries);
+		pause_for(tries, shows_rows && tries > 0 ? TimestampDifferenceMilliseconds(asked_at, GetCurrentTimestamp()) : 0);
 	}
 }
 
