@@ -3,6 +3,7 @@ import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
+import pg from "pg";
 import { test } from "tap";
 import { endedAt } from "../lib/interrupted.ts";
 import { accounts, Bank } from "./lib/bank.ts";
@@ -47,11 +48,25 @@ test("a shard is added and removed under load", async (t) => {
   await allow(false);
   t.match(await cluster.try("shard", "add"), { code: 1, stderr: /second accepts no connections/ });
   await allow(true);
+  await cluster.sql(`create table seen (k int); select quorate.shard_table('seen', 'k');
+    create function count_seen(int) returns bigint stable language plpgsql as 'begin return (select count(*) from seen); end'`);
+  const reader = new pg.Client(cluster.url);
+  await reader.connect();
+  const openCursor = "begin; declare c cursor for select count_seen(n) from generate_series(1, 9) n; fetch c";
+  await reader.query(openCursor);
   // An attempt doesn't count the steps that earlier ones have finished. The last two are those of the second database.
   await interrupt([1, 2, 1, 2, 3, 4, 5, 4, 5], "shard", "add");
   t.match(await cluster.try("database", "create", "third"), { code: 1, stderr: /s3 is being added/ });
   await cluster.run("shard", "add");
   t.same(cluster.names, ["s1", "s2", "s3"]);
+  await bank.progress();
+  await t.rejects(
+    reader.query("fetch c"),
+    { code: "40001", message: /"s3" has joined/ },
+    "s3 lacks the snapshot of an older cursor",
+  );
+  await t.resolves(reader.query(`rollback; ${openCursor}; fetch c; commit`), "and a retry works");
+  await reader.end();
   for (const [database, sql] of [
     ["app", "select count(*), quorate.definitions_digest(), current_setting('work_mem') from ticks"],
     ["second", "select quorate.definitions_digest()"],

@@ -229,7 +229,16 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 		return RegisterSnapshotOnOwner(caller != NULL ? caller : known->snapshot, TopTransactionResourceOwner);
 	/* A gateway of release 0.1 leaves no transaction open. */
 	if (keeping == KEEP_AGAIN && IsTransactionBlock())
-		refuse_lost();
+	{
+		if (nkept == MAX_KEPT)
+			refuse_lost();
+		/* No snapshot has been pushed out, so this transaction never had it.  The next one will. */
+		ereport(ERROR,
+				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+				 errmsg("shard \"%s\" has joined after the statement that calls this STABLE function took its snapshot", NameStr(this_shard.name)),
+				 errhint("Repeat the transaction."),
+				 shard_note_refusal()));
+	}
 	/* Only the first request can be repeated with a later stamp, see session_order.c. */
 	taken = shard_snapshot_as_of(stamp, keeping == KEEP_FIRST, clock);
 	if (taken == NULL)
