@@ -16,6 +16,27 @@ t.test("the tables", async (t) => {
   await twins.same(t, ["insert into errands select generate_series(1, 12), 0"]);
 });
 
+t.test("the gateway notices when a function begins to unlock", async (t) => {
+  const define = (body: string) =>
+    `create or replace function let_go() returns bool language sql begin atomic select ${body}; end`;
+  await twins.same(t, [
+    define("false"),
+    `create function leave() returns void language plpgsql as $$ begin if let_go() then ${write}; end if; end $$`,
+    ...[lock, "select leave()", define("pg_advisory_unlock(8)"), "select leave()", held],
+    "select sum(runs) from errands",
+  ]);
+});
+
+t.test("a missed snapshot after an unlock doesn't invite a retry", async (t) => {
+  await twins.same(t, [
+    "create function depart() returns void language plpgsql as 'begin perform leave(); end'",
+  ]);
+  const client = await twins.client();
+  await client.query("set default_transaction_isolation = 'repeatable read'");
+  await client.query(lock);
+  await t.rejects(client.query("select depart()"), { code: "QR011", message: /advisory lock/ });
+});
+
 t.test("a statement that has released an earlier statement's lock is not repeated", async (t) => {
   const ifUnlocked = `if pg_advisory_unlock(8) then ${write}; end if`;
   const afterUnlockAll = `perform pg_advisory_unlock_all(); ${write}`;
@@ -28,16 +49,45 @@ t.test("a statement that has released an earlier statement's lock is not repeate
      end $$`,
     "select tidy()",
   ]);
-  const client = await twins.client();
   const afterNotice = `raise notice 'a'; perform pg_advisory_unlock(8); raise notice 'b'; ${write}`;
   // Each is a new function, because the gateway begins a transaction for those that are known to need one.
   for (const [index, body] of [ifUnlocked, afterUnlockAll, afterNotice].entries()) {
-    await client.query(
+    await twins.same(t, [
       `create function finish${index}() returns void language plpgsql as $$ begin ${body}; end $$`,
-    );
-    await client.query(lock);
-    await t.rejects(client.query(`select finish${index}()`), { code: "QR011", hint: /BEGIN/ }, body);
+      `create procedure close${index}() language plpgsql as $$ begin ${body}; end $$`,
+      ...[
+        `select finish${index}()`,
+        `call close${index}()`,
+        `copy (select finish${index}()) to stdout`,
+        block(body),
+      ].flatMap((sql) => [lock, sql, held]),
+      "select sum(runs) from errands",
+    ]);
   }
+});
+
+t.test("a trigger of a known statement unlocks, and then needs other shards", async (t) => {
+  await twins.same(t, [
+    "create table chores (really bool)",
+    `create function done() returns trigger language plpgsql as $$ begin
+       if pg_advisory_unlock(8) and new.really then ${write}; end if; return null;
+     end $$;
+     create trigger done after insert on chores for each row execute function done()`,
+    ...[..."ffffft"].flatMap((really) => [lock, bound("insert into chores values ($1)", really), held]),
+    "select sum(runs) from errands",
+  ]);
+});
+
+t.test("code that may commit stays outside of a transaction block", async (t) => {
+  await twins.same(t, [
+    `create procedure batches(really bool) language plpgsql as $$ begin
+       if pg_advisory_unlock(8) and really then ${write}; else commit; end if;
+     end $$`,
+    ...[lock, "do $$ begin commit; end $$", "vacuum chores", "call batches(false)", held],
+  ]);
+  const client = await twins.client();
+  await client.query(lock);
+  await t.rejects(client.query("call batches(true)"), { code: "QR011", hint: /BEGIN/ });
   await twins.same(t, ["select sum(runs) from errands"]);
 });
 
@@ -75,10 +125,12 @@ t.test("a lock of home is taken once if a later shard fails", async (t) => {
   await twins.same(t, ["insert into malls values (2)", held, held], 1);
 });
 
-t.test("an unlock that can't reach home is refused", async (t) => {
+t.test("an unlock that can't reach home is refused only if the session holds a lock", async (t) => {
   await twins.same(t, [
     "create trigger object after insert on errands for each row execute function object()",
     "alter function object set standard_conforming_strings = off", // such code can make no calls
+    ...[1, 2, 3, 4, 5, 6].map((shop) => `insert into errands values (${shop}, 0)`),
+    ...["begin", "select from chores", "insert into errands select generate_series(1, 6), 0", "commit"],
   ]);
   for (const shop of [1, 2, 3, 4, 5, 6]) {
     await twins.errorsOf(lock);

@@ -153,6 +153,12 @@ test("a shard sends the vectors", async (t) => {
       waits: true,
       options: withCalls,
     },
+    locks: {
+      text: "set standard_conforming_strings = off; select pg_advisory_unlock_all()",
+      varies: /^probe locks \d+:\S+ \S+ \S+ 616e79 $/,
+      waits: true,
+      options: withCalls,
+    },
     probe: {
       text: "begin; select pg_current_xact_id()",
       varies: /^probe id \d+:\S+ \S+ \S+ [\da-f]* $/,

@@ -21,7 +21,7 @@ import {
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import type { Node, WithClause } from "libpg-query";
+import type { Node } from "libpg-query";
 import {
   aborted,
   Failure,
@@ -58,6 +58,7 @@ import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
 import { maintainOnAll, namedIndex, onlyOneShard } from "./execution/index-upkeep.ts";
+import { cannotRepeat, holdsSessionLock, mayUnlockInBlock } from "./execution/lock-holders.ts";
 import { runInParts } from "./execution/parts.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
 import { createsEmptyTable, workToExecute } from "./execution/prepared.ts";
@@ -78,6 +79,7 @@ import {
   type Parsed,
   type Planned,
   subjectOf,
+  writesInWith,
 } from "./routing/statements.ts";
 import { routeWithoutHome } from "./routing/without-home.ts";
 import { commit } from "./transactions/commit.ts";
@@ -147,6 +149,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
   let end: End;
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];
+    const { lastingEffects } = client;
     client.takeResultSize(); // earlier rows belong to another statement, or have been taken back
     before?.touched.clear();
     before?.reports.statementBegins();
@@ -159,6 +162,13 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
       await (transactions.current?.hasFarWork && settleFarKeys(context));
       break;
     } catch (error) {
+      if (
+        before === undefined &&
+        client.lastingEffects !== lastingEffects &&
+        transactions.hasMissedSnapshot(error)
+      ) {
+        throw cannotRepeat;
+      }
       retries = [
         ...retries,
         await prepareRetry(context, work, error, { mark, before, map, sinceMs, tries, retries }),
@@ -224,8 +234,19 @@ async function attempt(reply: Reply): Promise<End> {
   }
   const routing = await planAndRoute(context, work);
   noteTenant(context, routing);
+  if (executes && transactions.current === undefined && holdsSessionLock(context)) {
+    await beginForLockHolder(reply, routing);
+  }
   const isUnderPolicies = routing.plan.policies !== undefined && routing.aim === undefined;
   return (isUnderPolicies ? executeByPolicies : execute)(reply, routing);
+}
+
+/** Code on another shard unlocks by a call, which asks for a transaction block before it does anything. */
+async function beginForLockHolder({ context, work }: Reply, { plan, way }: Routing): Promise<void> {
+  const mayRunAtHome = way.kind === "place" ? way.at === context.shardSessions.home : way.kind !== "steps";
+  if (mayRunAtHome && (await mayUnlockInBlock(context, work.statement, plan.runsCode))) {
+    await context.transactions.begin();
+  }
 }
 
 /** On the shard of the key to which row-level security confines the statement, or else by its usual route. */
@@ -578,11 +599,7 @@ function refuseWrapped(node: Node): void {
 }
 
 /** COPY must not run for a Bind alone, nor a write in WITH, which is a piece. */
-function mayBeBound(node: Node): boolean {
-  const { withClause } = Object.values(node)[0] as { withClause?: WithClause };
-  const writes = withClause?.ctes?.some((each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt"));
-  return writes !== true && kindOf(node) !== "CopyStmt";
-}
+const mayBeBound = (node: Node): boolean => !writesInWith(node) && kindOf(node) !== "CopyStmt";
 
 /** Its rest is a statement for one shard, so it can be a cursor or a portal like any other. */
 async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {

@@ -30,6 +30,7 @@
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
+#include "storage/lock.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
@@ -216,6 +217,20 @@ lock_at_home(Oid function, FunctionCallInfo fcinfo, bool *result)
 	return true;
 }
 
+/*
+ * Comes before an unlock away from home that can't be a call.  It would silently leave
+ * the lock held, so it is right only if the session has none.  A question to the
+ * gateway is possible in many places where a call is not.
+ */
+static void
+require_no_locks_at_home(void)
+{
+	if (!shard_can_ask_for_numbers() || strcmp(shard_ask_for_number("locks", "any"), "none") != 0)
+		shard_require_home("advisory locks");
+	/* A trigger of a reference table may have left locks on this copy, and the unlock must not find those. */
+	LockReleaseSession(USER_LOCKMETHOD);
+}
+
 /* A write of a reference table begins. */
 void
 shard_forget_common_time(void)
@@ -295,9 +310,8 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		return value;
 
 	shard_check_original(fcinfo->flinfo, original);
-	/* The locks are at home, so an unlock here would silently leave them held. */
 	if (!this_shard.is_home && shard_is_about_session_locks(original) && !shard_everywhere && !RecoveryInProgress())
-		shard_require_home("advisory locks");
+		require_no_locks_at_home();
 	if (original == F_PG_ADVISORY_UNLOCK_ALL)
 	{
 		shard_unlock_all();

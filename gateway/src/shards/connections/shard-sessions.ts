@@ -17,6 +17,7 @@ import {
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import { pins } from "../../facts/statement-facts.ts";
 import { isLevelSetting } from "../../route/choose-follower.ts";
+import type { Branch } from "../../session/branch.ts";
 import { sameReads } from "../../session/session-settings.ts";
 import { KeptShardSessions } from "./kept-shard-sessions.ts";
 import { failure } from "./messages.ts";
@@ -94,6 +95,10 @@ export class ShardSessions {
 
   get all(): ShardSession[] {
     return [...this.#shardSessions.values()];
+  }
+
+  get homeBranch(): Branch | undefined {
+    return this.#shardSessions.get(this.home)?.session.branch;
   }
 
   /** The one that answered the client last. */

@@ -16,6 +16,7 @@ import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { commitStatement } from "../connections/statement-meter.ts";
 import type { Context } from "../execution/context.ts";
+import { codeMayUnlock } from "../execution/lock-holders.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import type { FastPlanCache, StatementFastPlan } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
@@ -221,6 +222,13 @@ export class FastPath implements RoundTripOwner {
     const { relaying } = this.context.catalog;
     if (transaction === undefined && relaying.size > 0 && relaying.has(fastPlan.subject)) {
       return false; // such statements have needed a transaction block before, which only the general path begins
+    }
+    if (
+      transaction === undefined &&
+      (!fastPlan.onlyReads || parsed.length > 1) &&
+      codeMayUnlock(this.context)
+    ) {
+      return false; // the general path may begin a transaction block in advance
     }
     if (transaction !== undefined && parsed.length > 1 && this.context.catalog.map?.hasFarKeys === true) {
       return false; // each statement must see what the far foreign keys of the previous one have done

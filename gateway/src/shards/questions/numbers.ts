@@ -8,6 +8,7 @@ import { asFailure, unsupported } from "../connections/messages.ts";
 import { callSql } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
+import { locksAtHome } from "../execution/lock-holders.ts";
 import { allShardsServe } from "../routing/serving.ts";
 import { changedRows } from "../transactions/changed-rows.ts";
 import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
@@ -201,6 +202,7 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   changed: ({ transactions }, _, question) => changedRows(transactions.current, question),
   last: lastValue,
   time: commonTime,
+  locks: locksAtHome,
   position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),
   slot: ({ feeds }, asker, slot) => feeds.followSlot(asker, slot),
 };

@@ -10,7 +10,7 @@ import {
   type Statement,
   splitStatements,
 } from "@quorate/sharding";
-import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node, RangeVar } from "libpg-query";
+import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node, RangeVar, WithClause } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../../facts/parser.ts";
 import type { Readers } from "../transactions/transactions.ts";
 import { allowsFastPath, type Duty, dutiesOf, type Subject } from "./duties.ts";
@@ -266,3 +266,8 @@ export type Prepared = {
   /** As the fast path has last found it. */
   known?: KnownText | undefined;
 };
+
+export function writesInWith(node: Node): boolean {
+  const { withClause } = Object.values(node)[0] as { withClause?: WithClause };
+  return withClause?.ctes?.some((each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt")) === true;
+}
