@@ -18,6 +18,8 @@ test("a shard is added and removed under load", async (t) => {
   await cluster.run("database", "create", "second", "--owner", "app");
   await openBooks(cluster, accounts);
   await cluster.sql("create table ticks (n int); select quorate.reference_table('ticks')");
+  await cluster.sql(`create table seen (k int); select quorate.shard_table('seen', 'k');
+    create function count_seen(int) returns bigint stable language plpgsql as 'begin return (select count(*) from seen); end'`);
   const makePoint = (): Promise<string> =>
     poll(
       async () => {
@@ -48,8 +50,6 @@ test("a shard is added and removed under load", async (t) => {
   await allow(false);
   t.match(await cluster.try("shard", "add"), { code: 1, stderr: /second accepts no connections/ });
   await allow(true);
-  await cluster.sql(`create table seen (k int); select quorate.shard_table('seen', 'k');
-    create function count_seen(int) returns bigint stable language plpgsql as 'begin return (select count(*) from seen); end'`);
   const reader = new pg.Client(cluster.url);
   await reader.connect();
   const openCursor = "begin; declare c cursor for select count_seen(n) from generate_series(1, 9) n; fetch c";
