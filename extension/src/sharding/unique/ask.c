@@ -547,7 +547,9 @@ pause_for(int tries, long collision_ms)
 {
 	long		longest = Max(Min(LONGEST_PAUSE_MS, 2 << Min(tries, 8)), Min(LONGEST_BACKOFF_MS, 3 * collision_ms));
 
-	(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, pg_prng_int64_range(&pg_global_prng_state, 1, longest), wait_event());
+	ResetLatch(MyLatch);
+	CHECK_FOR_INTERRUPTS();
+	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, pg_prng_int64_range(&pg_global_prng_state, 1, longest), wait_event());
 	CHECK_FOR_INTERRUPTS();
 	AcceptInvalidationMessages();
 	shard_require_shard();
