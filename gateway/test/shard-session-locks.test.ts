@@ -137,3 +137,11 @@ t.test("an unlock that can't reach home is refused only if the session holds a l
     t.match(await twins.errorsOf(`insert into errands values (${shop}, 0)`), /P0001|QR011/);
   }
 });
+
+t.test("a holder needs no right to read the bodies of functions", async (t) => {
+  await twins.same(t, ["select pg_advisory_unlock_all()", "create procedure idle() language sql as ''"]);
+  const admin = await twins.servers[0]?.connect("", "app");
+  await admin?.query("set local quorate.everywhere = on; revoke select on pg_proc from public");
+  await admin?.end();
+  await twins.same(t, [lock, "call idle()", held]);
+});

@@ -9,7 +9,7 @@
 import type { LoadedMap } from "@quorate/sharding";
 import { literal } from "../../backend/settings.ts";
 import { pins } from "../../facts/statement-facts.ts";
-import { failure } from "../connections/messages.ts";
+import { asFailure, failure } from "../connections/messages.ts";
 import type { Parsed } from "../routing/statements.ts";
 import { as, kindOf, writesInWith } from "../routing/statements.ts";
 import { mayEndTransaction } from "../transactions/decisions.ts";
@@ -32,9 +32,11 @@ const unlockingCodeSql = `SELECT oid FROM pg_catalog.pg_proc WHERE oid OPERATOR(
   AND pronamespace OPERATOR(pg_catalog.<>) 'quorate'::pg_catalog.regnamespace
   AND pg_catalog.concat(prosrc, prosqlbody) OPERATOR(pg_catalog.~*) 'advisory_unlock|:funcid 28(8[45]|9[012]) ' LIMIT 1`;
 
-/** A holder has a connection there anyway, and its pool may have no other. */
+/** A holder has a connection there anyway, and its pool may have no other. Undefined: its role may not read the catalog. */
 const askHome = async ({ shardSessions, transactions }: Holder, sql: string) =>
-  (await transactions.outside(shardSessions.home)).ask(`${sql}\n/* gateway */`);
+  (await transactions.outside(shardSessions.home))
+    .ask(sql)
+    .catch((error: unknown) => (asFailure(error).code === "42501" ? undefined : Promise.reject(error)));
 
 /** As of the end of the session's last transaction. */
 export const holdsSessionLock = ({ shardSessions }: Holder): boolean =>
@@ -46,7 +48,7 @@ export const codeMayUnlock = (holder: Holder): boolean =>
 
 async function hasUnlockingCode(holder: Holder): Promise<boolean> {
   const { map } = holder.names;
-  const found = unlockingCode.get(map) ?? (await askHome(holder, unlockingCodeSql)).length > 0;
+  const found = unlockingCode.get(map) ?? (await askHome(holder, unlockingCodeSql))?.length !== 0;
   unlockingCode.set(map, found);
   return found;
 }
@@ -56,8 +58,12 @@ async function procedureMayCommit(holder: Holder, name: string): Promise<boolean
   const sql = `SELECT l.lanname, p.prosrc FROM pg_catalog.pg_proc p
     JOIN pg_catalog.pg_language l ON l.oid OPERATOR(pg_catalog.=) p.prolang
     WHERE p.prokind OPERATOR(pg_catalog.=) 'p' AND p.proname OPERATOR(pg_catalog.=) ${literal(name)}`;
-  return (await askHome(holder, sql)).some(([language, text]) =>
-    language === "plpgsql" ? mayEndTransaction({ text: text ?? "", mayCommit: true }) : language !== "sql",
+  const procedures = await askHome(holder, sql);
+  return (
+    procedures === undefined ||
+    procedures.some(([language, text]) =>
+      language === "plpgsql" ? mayEndTransaction({ text: text ?? "", mayCommit: true }) : language !== "sql",
+    )
   );
 }
 
