@@ -8,7 +8,7 @@ import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
+import { readErrorFields, severityAt, type WireError, wireError } from "@quorate/wire/errors.ts";
 import {
   type CallNotice,
   noMoreQuestions,
@@ -48,6 +48,17 @@ export const isProbe = (question: string): boolean => question.startsWith("probe
  * a question.
  */
 const nothingYet = () => ({ wrote: false, wish: 0, abilities: 0, hasAsked: false, hasNoticed: false });
+
+/** The client has cancelled nothing, so it must not get the server's own error for the gateway's cancel request. */
+export const lostAnswer = wireError(
+  "ERROR",
+  "40001",
+  "the statement's shard could not be given the answer of the other shards",
+  {
+    detail: "Its leader may have changed, or a connection to it was lost.",
+    hint: "Repeat the transaction.",
+  },
+);
 
 const withoutHome =
   "Statistics views and system catalogs need this shard. To read those of another shard, first run SET quorate.shard = 'NAME'.";
@@ -331,7 +342,11 @@ export class ShardSession implements Link {
 
   /** Its request waits for an answer that won't come. Even a COMMIT has done nothing yet. */
   abandon(): void {
-    void (this.#asking?.kept.length === 0 && this.#clients.cancelSession(this.session, () => {}));
+    const { server } = this.session.branch;
+    if (this.#asking?.kept.length === 0 && server !== undefined && server.ledger.length > 0) {
+      server.cancels.because(server.cancels.reason ?? lostAnswer);
+      this.#clients.cancelSession(this.session, () => {});
+    }
   }
 
   /** The same for a call. The request in which it was made fails with this error. */

@@ -11,7 +11,7 @@ import { nextStamp } from "../connections/clock.ts";
 import { asFailure, cancelled, failure, unsupported } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
-import { noMoreQuestions, type ShardSession } from "../connections/shard-session.ts";
+import { lostAnswer, noMoreQuestions, type ShardSession } from "../connections/shard-session.ts";
 import { answerBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
@@ -227,6 +227,6 @@ export async function answerFunction(
     const request = Buffer.concat([deliverCall(handle, Buffer.from(secret, "hex"), answer), syncBytes]);
     await asker.askBeside({ ...spec, settings, own: false, moved: undefined }, request);
   } catch {
-    asker.turn(() => asker.cancel(() => {}));
+    asker.turn(() => asker.interrupt(lostAnswer));
   }
 }
