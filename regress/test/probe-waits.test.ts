@@ -17,7 +17,7 @@ test("a probe waits for a holder only while others pass over its own row", async
   await asker.run(`set quorate.map = '${await s2.value("select quorate.map_version()")}'`);
   const notices = on(asker.client, "notice");
   const nextSeat = async (): Promise<string> =>
-    /^probe \S+ (\S+)/.exec((await notices.next()).value[0].message)?.[1] ?? nextSeat();
+    /^probe \S+ (\S+)/.exec((await notices.next()).value?.[0].message)?.[1] ?? nextSeat();
   const inserted = asker.run(`insert into tags values (${keyOn.s2}, 'a')`);
 
   for (const [moment, holders, answer] of [
@@ -27,7 +27,7 @@ test("a probe waits for a holder only while others pass over its own row", async
     ["after another collision", "", "open rival"],
     ["when the rival has gone on", "rival", "free @"],
     ["when the rival has rolled back", "", "free @"],
-  ]) {
+  ] as const) {
     const seat = await nextSeat();
     t.equal(
       await s2.value("select coalesce(string_agg(holder, ' '), '') from quorate.waits()"),
