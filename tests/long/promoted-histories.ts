@@ -21,8 +21,7 @@ async function promoted(test: Test) {
   await on.sql(1, "insert into kept values ('lost')");
   const [segment] = await on.sql(1, "select pg_walfile_name(pg_switch_wal() - 1)");
   const isArchived = async () =>
-    (await on.sql(1, `select '${segment}.ready' not in (select name from pg_ls_archive_statusdir())`))[0] ===
-    true;
+    (await on.sql(1, `select '${segment}.done' in (select name from pg_ls_archive_statusdir())`))[0] === true;
   await on.until("the archive to be ahead", isArchived);
   await on.powerOff(1);
   const outage = new Date().toISOString();
