@@ -58,7 +58,7 @@ test("transactions on several shards", async (t) => {
   await t.test("the WAL that reserves a key is committed before a row with that key", async (t) => {
     await a.query("create table drawn (id bigserial primary key); select quorate.shard_table('drawn', 'id')");
     await a.query("alter sequence drawn_id_seq restart with 2");
-    const walWriter = servers[0]?.child(/walwriter/) as number;
+    const walWriter = (await servers[0]?.untilChild(/walwriter/)) as number;
     process.kill(walWriter, "SIGSTOP");
     t.teardown(() => void process.kill(walWriter, "SIGCONT"));
     const [before] = await onEach("select pg_current_wal_insert_lsn()");

@@ -6,15 +6,9 @@ import { followersOf, type State } from "./leader-change.ts";
 /** What happens to the leader and perhaps to others. Returns who is down. */
 export type Fault = { readonly name: string; readonly run: (state: State) => Promise<Server[]> };
 
-export function receiversOf(servers: readonly Server[]): number[] {
-  return servers.flatMap((server) => {
-    try {
-      return [server.child(/walreceiver/)];
-    } catch {
-      return []; // it reconnects just now
-    }
-  });
-}
+/** A server that is reconnecting has none. */
+export const receiversOf = (servers: readonly Server[]): number[] =>
+  servers.filter((server) => server.isRunning()).flatMap((server) => server.findChild(/walreceiver/) ?? []);
 
 export const faults: readonly Fault[] = [
   {

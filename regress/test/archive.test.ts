@@ -73,7 +73,7 @@ test("what the quorum has only the beginning of", async (t) => {
   const late = "00000002FFFFFFFF000000FF.00000028.backup";
   await writeFile(path.join(n1.data, "pg_wal", late), "");
   await runAsPostgres("touch", [path.join(n1.data, "pg_wal/archive_status", `${late}.ready`)]);
-  sendSignal(n1.child(/archiver/), "SIGUSR1");
+  sendSignal(await n1.untilChild(/archiver/), "SIGUSR1");
   await untilArchived(late);
   for (let lsn = start; lsn + segmentBytes < limit; lsn += segmentBytes) {
     t.notOk(await archived(segmentName(lsn)), `${segmentName(lsn)} ends within the record`);

@@ -191,7 +191,7 @@ test("COMMIT PREPARED after an orderly restart, then a crash", async (t) => {
     await each.start();
   }
   // the next start begins at the shutdown's checkpoint, too
-  process.kill(n1.child(/checkpointer/), "SIGSTOP");
+  process.kill(await n1.untilChild(/checkpointer/), "SIGSTOP");
   await cluster.lead("n1", 3, majority, ["n2", "n3"]);
   await n1.sql("commit prepared 'p'");
   await untilApplied(n1, n3);

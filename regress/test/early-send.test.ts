@@ -33,7 +33,7 @@ const lsnOf = (text: string | null | undefined): bigint => parseLsn(text ?? "") 
 
 /** In its sleep, where it holds no lock. */
 async function freezeWalWriter(server: Server): Promise<void> {
-  const pid = server.child(/walwriter/);
+  const pid = await server.untilChild(/walwriter/);
   const limits = { what: "the WAL writer to stop in its sleep", timeoutMs: 60_000 };
   await poll(async () => {
     process.kill(pid, "SIGSTOP");

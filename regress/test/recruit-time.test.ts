@@ -217,7 +217,7 @@ async function openSegments(pid: number): Promise<string[]> {
 async function holdReader(server: Server, segment: string): Promise<() => void> {
   for (let attempt = 1; attempt <= 20; attempt++) {
     await server.launch();
-    const pid = await poll(() => processNamed(server, /quorate control/), {
+    const pid = await poll(() => server.findChild(/quorate control/), {
       what: "the control worker",
       timeoutMs: 20_000,
       intervalMs: 1,
@@ -233,14 +233,6 @@ async function holdReader(server: Server, segment: string): Promise<() => void> 
     await server.kill9();
   }
   throw new Error("the control worker was always faster");
-}
-
-function processNamed(server: Server, name: RegExp): number | undefined {
-  try {
-    return server.child(name);
-  } catch {
-    return undefined;
-  }
 }
 
 test("log that is replayed and removed while it is read", async (t) => {

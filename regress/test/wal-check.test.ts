@@ -49,7 +49,7 @@ async function overwrite(
 }
 
 async function untilNoneWaits(): Promise<void> {
-  sendSignal(n1.child(/archiver/), "SIGUSR1");
+  sendSignal(await n1.untilChild(/archiver/), "SIGUSR1");
   const isEmpty = async () =>
     (await readdir(inWal("archive_status"))).every((name) => !name.endsWith(".ready"));
   await poll(isEmpty, { what: "the archiver", timeoutMs: 60_000 });

@@ -190,6 +190,29 @@ function sqlAccess(id: string, socketDirectory: string, keep: Keep) {
   return access;
 }
 
+/** Finds the postmaster's child processes by their titles, such as "walreceiver". */
+function childAccess(id: string, postmaster: () => number) {
+  const findChild = (title: RegExp): number | undefined =>
+    descendants(postmaster()).find(({ pid }) => title.test(readCommandLine(pid)))?.pid;
+  return {
+    title: readCommandLine,
+    findChild,
+
+    /** For a process that the test has already seen at work. */
+    child(title: RegExp): number {
+      const found = findChild(title);
+      if (found === undefined) {
+        throw new Error(`${id} has no process like ${title}`);
+      }
+      return found;
+    },
+
+    /** The archiver and the WAL writer start only after a promotion, and a new process sets its title a moment later. */
+    untilChild: (title: RegExp): Promise<number> =>
+      poll(() => findChild(title), { what: `${id} to have a process like ${title}`, timeoutMs: 60_000 }),
+  };
+}
+
 function makeServer(bin: string, dir: string, id: string, environment: NodeJS.ProcessEnv, disk?: Disk) {
   const data = disk === undefined ? path.join(dir, `${id}.data`) : path.join(disk.directory, "data");
   const socketDirectory = path.join(dir, id);
@@ -305,17 +328,7 @@ function makeServer(bin: string, dir: string, id: string, environment: NodeJS.Pr
       await waitForExit(server.pid(), { timeoutMs: stopTimeoutMs });
     },
 
-    /** The pid of a child process by its title, such as "walreceiver". */
-    child(title: RegExp): number {
-      const found = descendants(server.pid()).find((each) => title.test(server.title(each.pid)));
-      if (found === undefined) {
-        throw new Error(`${id} has no process like ${title}`);
-      }
-      return found.pid;
-    },
-
-    title: (each: number): string => readCommandLine(each),
-
+    ...childAccess(id, (): number => server.pid()),
     ...controlAccess(id, controlSocket, keep, throwIfStopped),
     ...sqlAccess(id, socketDirectory, keep),
 
