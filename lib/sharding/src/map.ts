@@ -1,5 +1,6 @@
 /** The map of a database as a value: its shards, where the rows of each table are, and what the planner must know of its schema. */
 import type { RuleStmt, SelectStmt } from "libpg-query";
+import { ownLockKeys } from "./advisory-locks.ts";
 import type { KeyHash, KeyType } from "./key-hash.ts";
 
 export type ShardName = string;
@@ -111,8 +112,9 @@ export type ShardMap = {
   readonly schemas: ReadonlyMap<string, Schema>;
 };
 
-/** Writers of reference tables share this lock. Whoever adds a shard takes it alone. Its number is "quor" in ASCII. */
-export const referenceLockSql = "SELECT pg_catalog.pg_advisory_xact_lock(1903521650, 1)";
+/** Writers of reference tables share this lock. Whoever adds a shard takes it alone. */
+export const referenceLockSql =
+  `SELECT pg_catalog.pg_advisory_xact_lock(${ownLockKeys.referenceTables})` as const;
 
 /** For a new group: the same share for each shard. */
 export function evenRanges(shards: readonly ShardName[]): KeyRange[] {

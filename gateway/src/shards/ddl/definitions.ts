@@ -4,6 +4,7 @@
  */
 
 import { passwordOf, type ShardName, withVerifier } from "@quorate/sharding";
+import { ownLockKeys } from "@quorate/sharding/internal/advisory-locks.ts";
 import { scramVerifierAsync } from "@quorate/wire/scram.ts";
 import { Failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
@@ -24,7 +25,7 @@ import { hearInTurn } from "./notices.ts";
  */
 const leaseSql =
   "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE " +
-  "(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(1903521650, 2)) END, quorate.map_version()";
+  `(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(${ownLockKeys.definitions})) END, quorate.map_version()`;
 
 const unheard = (): void => {};
 

@@ -7,6 +7,7 @@
  * then nothing changes for holders.
  */
 import type { LoadedMap } from "@quorate/sharding";
+import { ownLockClass } from "@quorate/sharding/internal/advisory-locks.ts";
 import { literal } from "../../backend/settings.ts";
 import { pins } from "../../facts/statement-facts.ts";
 import { asFailure, failure } from "../connections/messages.ts";
@@ -106,8 +107,7 @@ export async function locksAtHome({
   if (server === undefined) {
     return "none";
   }
-  // Quorate's own locks have this first key.
   const sql = `SELECT pid FROM pg_catalog.pg_locks WHERE locktype OPERATOR(pg_catalog.=) 'advisory'
-    AND classid OPERATOR(pg_catalog.<>) 1903521650 AND pid OPERATOR(pg_catalog.=) ${server.processId} LIMIT 1\n/* gateway */`;
+    AND classid OPERATOR(pg_catalog.<>) ${ownLockClass} AND pid OPERATOR(pg_catalog.=) ${server.processId} LIMIT 1\n/* gateway */`;
   return (await askShard(shardSessions.home, sql)).length === 0 ? "none" : "some";
 }

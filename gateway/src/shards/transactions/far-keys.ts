@@ -3,6 +3,7 @@
  * when the statement has run on all its shards. extension/src/sharding/far/steps.c describes the steps.
  */
 import type { ShardName } from "@quorate/sharding";
+import { ownLockKeys } from "@quorate/sharding/internal/advisory-locks.ts";
 import { referenceLockSql } from "@quorate/sharding/map.ts";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
@@ -61,7 +62,7 @@ const lostTurn = failure({
 }).with({ d: "quorate:lost_race" });
 
 /** The lock by which definitions take turns. Waiting for it would deadlock with another first crossing row. */
-const turnSql = "SELECT pg_catalog.pg_try_advisory_xact_lock(1903521650, 2)";
+const turnSql = `SELECT pg_catalog.pg_try_advisory_xact_lock(${ownLockKeys.definitions})`;
 
 function shardsOf({ names: { map } }: Context, { kind, shard }: Place): readonly ShardName[] {
   return kind === "single" ? [shard] : kind === "sharded" ? inOrder(map, map.keyShards) : [map.home];
