@@ -1,5 +1,6 @@
 /** Three sidecars over the real, patched Postgres, driven by hand as a coordinator would. */
 import { readFile } from "node:fs/promises";
+import { poll } from "@quorate/common";
 import { term } from "@quorate/consensus";
 import { accepted, threeNodes } from "@quorate/lab/sidecars/real-cluster.ts";
 import t from "tap";
@@ -7,6 +8,8 @@ import t from "tap";
 t.test("a cluster is made, loses its leader, goes on, and the ex-leader comes back", async (t) => {
   const cluster = await threeNodes(t);
   await cluster.query("n1", "INSERT INTO t SELECT generate_series(1, 3)");
+  // A commit needs only one follower, and no coordinator fetches the log for the next leader here.
+  await cluster.contentsBecome("n2", "1,2,3");
   const { pid } = await cluster.node("n1").client.getStatus();
 
   process.kill(pid ?? 0, "SIGKILL");
@@ -60,6 +63,7 @@ t.test("a cluster is made, loses its leader, goes on, and the ex-leader comes ba
 t.test("a leader that is recruited hands over without dying, and can lead again", async (t) => {
   const cluster = await threeNodes(t);
   await cluster.query("n1", "INSERT INTO t VALUES (1)");
+  await cluster.contentsBecome("n2", "1");
   accepted(await cluster.node("n1").client.quiesce({ term: term(2), on: true, timeoutMs: 5_000 }));
   await cluster.recruit(term(3), ["n1", "n2", "n3"]);
   await cluster.elect("n2", term(3), 3);
@@ -99,13 +103,20 @@ t.test("a killed sidecar of the leader doesn't interrupt anything", async (t) =>
 
 t.test("a status that is asked for is of this moment", async (t) => {
   const cluster = await threeNodes(t);
-  // what comes by itself comes every 250 ms: one of these at least would be old
-  for (let i = 1; i <= 5; i++) {
+  let inserted = 0;
+  /** The sidecar waits 200 ms for Postgres and then tells what it heard last, so a slower answer proves nothing. */
+  const writeAndAsk = async () => {
     const [row] = await cluster.query(
       "n1",
-      `INSERT INTO t VALUES (${i}) RETURNING (pg_current_wal_insert_lsn() - '0/0')::text AS written`,
+      `INSERT INTO t VALUES (${++inserted}) RETURNING (pg_current_wal_insert_lsn() - '0/0')::text AS written`,
     );
+    const askedAtMs = performance.now();
     const { flushedLsn } = await cluster.node("n1").client.getStatus();
+    return performance.now() - askedAtMs < 200 ? { row, flushedLsn } : undefined;
+  };
+  // what comes by itself comes every 250 ms: one of these at least would be old
+  for (let i = 1; i <= 5; i++) {
+    const { row, flushedLsn } = await poll(writeAndAsk, { what: "a prompt status", timeoutMs: 60_000 });
     t.ok((flushedLsn ?? 0n) >= BigInt(String(row?.["written"])), `${flushedLsn}, ${row?.["written"]}`);
   }
   const pid = (await cluster.node("n1").client.getStatus()).pid ?? 0;

@@ -72,9 +72,23 @@ test("a restore point", async (t) => {
   await t.test("holds the decisions for a bounded time, also if its maker hangs", async (t) => {
     const holder = await server.connect("", "app");
     await holder.query("begin; lock quorate.decisions in row exclusive mode");
-    const made = point();
     const waits = "select from pg_locks where relation = 'quorate.decisions'::regclass and not granted";
-    await poll(async () => (await app.query(waits)).rowCount === 1, { what: "the point", timeoutMs: 60_000 });
+    // A point waits only half a second for its lock. If this process misses that, it begins another one.
+    let hasGivenUp = false;
+    const begin = () => {
+      hasGivenUp = false;
+      const attempt = point();
+      attempt.catch((error: unknown) => {
+        hasGivenUp = /takes too long|didn't write the restore point within/.test(String(error));
+      });
+      return attempt;
+    };
+    let made = begin();
+    const isWaiting = async (): Promise<boolean> => {
+      made = hasGivenUp ? begin() : made;
+      return (await app.query(waits)).rowCount === 1;
+    };
+    await poll(isWaiting, { what: "the point", timeoutMs: 60_000 });
     // This process stands still until another one has got the lock that the point gets first.
     const sql = "select pg_sleep(0.1); begin; lock quorate.decisions in row exclusive mode; commit";
     void holder.query("commit");

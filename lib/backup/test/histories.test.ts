@@ -1,6 +1,6 @@
 /** An archive with two histories, from real servers. The second has left the first at a timeline that is 500,000 higher. */
 import { hash } from "node:crypto";
-import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { appendFile } from "node:fs/promises";
 import path from "node:path";
 import { formatMoment, poll, postgresUser, runAsPostgres } from "@quorate/common";
@@ -23,8 +23,8 @@ const era = 500_001;
 
 async function archiveAll(): Promise<void> {
   const segment = await server.sql("select pg_walfile_name(pg_switch_wal() - 1)");
-  const sql = "select last_archived_wal from pg_stat_archiver";
-  await poll(async () => (await server.sql(sql)) >= segment, { what: segment, timeoutMs: 120_000 });
+  // After the promotion old segments are archived again, so last_archived_wal can go backwards.
+  await poll(() => existsSync(inside(`archive/${segment}`)), { what: segment, timeoutMs: 120_000 });
 }
 
 async function backUp(label: string) {
@@ -40,7 +40,9 @@ async function backUp(label: string) {
 
 await runAsPostgres("mkdir", [inside("archive")]);
 await appendFile(inside("data/pg_hba.conf"), "local replication postgres trust\n");
-const archiving = `archive_mode = on\narchive_command = 'cp %p ${inside("archive")}/%f'\n`;
+// A file appears whole or not at all, even if the server is killed during the copy.
+const push = `cp %p ${inside("part")} && mv ${inside("part")} ${inside("archive")}/%f`;
+const archiving = `archive_mode = on\narchive_command = '${push}'\n`;
 await appendFile(inside("data/postgresql.conf"), archiving);
 await server.kill();
 await server.start();

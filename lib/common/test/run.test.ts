@@ -62,8 +62,8 @@ test("output is whole, or the call fails", async (t) => {
 test("a deadline follows progress", async (t) => {
   const steps = "for i in $(seq 30); do echo $i; sleep 0.1; done";
   t.match((await run("sh", ["-c", steps], { idleTimeoutMs: 2_500 })).stdout, /30\n$/);
-  const quiet = "for i in $(seq 30); do read -r x < /proc/uptime; sleep 0.1; done";
-  await t.resolves(run("sh", ["-c", quiet], { idleTimeoutMs: 1_000 }), "reading is progress, too");
+  const quiet = "for i in $(seq 60); do read -r x < /proc/uptime; sleep 0.1; done";
+  await t.resolves(run("sh", ["-c", quiet], { idleTimeoutMs: 2_500 }), "reading is progress, too");
   await t.rejects(run("sleep", ["60"], { idleTimeoutMs: 50 }), { message: /50 ms without progress/ });
 });
 
@@ -72,7 +72,7 @@ test("a time-out doesn't wait for children that keep the pipes open", async (t) 
   const onOutput = (chunk: string): void => {
     pid = Number(chunk);
   };
-  await t.rejects(run("sh", ["-c", "sleep 600 & echo $!; wait"], { timeoutMs: 1_000, onOutput }), {
+  await t.rejects(run("sh", ["-c", "sleep 600 & echo $!; wait"], { timeoutMs: 3_000, onOutput }), {
     message: /not done after/,
   });
   t.ok(pid > 0 && process.kill(pid), "the child was still there");

@@ -387,7 +387,8 @@ t.test("a watch gets every status and says why it ended", async (t) => {
 
   t.test("silence", async (t) => {
     const server = await serve(t, { watch: (_request, subscription) => void subscription.send(status) });
-    const { statuses, end } = await watch(server.port, t, 100);
+    // The limit also covers the connection and the first status.
+    const { statuses, end } = await watch(server.port, t, 3_000);
     t.equal(statuses.length, 1);
     t.equal(end.reason, "timeout");
   });
@@ -399,7 +400,7 @@ t.test("a watch gets every status and says why it ended", async (t) => {
         subscription.signal.addEventListener("abort", () => clearInterval(send));
       },
     });
-    const workerData = { port: server.port, silenceMs: 1_000, heldUpMs: 1_500 };
+    const workerData = { port: server.port, silenceMs: 3_000, heldUpMs: 3_500 };
     const watcher = new Worker(new URL("held-up-watcher.ts", import.meta.url), { workerData });
     t.teardown(() => watcher.terminate());
     t.same(await once(watcher, "message"), ["status"]);

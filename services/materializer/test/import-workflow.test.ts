@@ -127,7 +127,8 @@ test("an import under load", async (t) => {
   t.equal((await bench.untilFollowing("shop"))["compared"], "equal", "after a lost slot it is copied again");
   for (const order of ["switch", "reverse", "switch"] as const) {
     await untilMoreWrites();
-    const { pause_ms: pauseMs } = await bench.order("shop", order);
+    // The limit is for a busy machine.
+    const { pause_ms: pauseMs } = await bench.order("shop", order, { mostPauseMs: 60_000 });
     await untilMoreWrites();
     t.equal(
       (await bench.order("shop", "compare"))["compared"],

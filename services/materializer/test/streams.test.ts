@@ -86,17 +86,22 @@ test(`streams under random writes and deaths, seed ${seed}`, async (t) => {
       bench.restart();
     }
   };
+  // A death waits for this, because the next runner would let writes in between the readings of the two sides.
+  let comparing: Promise<unknown> = Promise.resolve();
   const problems = new Set<string>();
   const bench: Workbench = await Workbench.open(t, leader, {
     moverOf: () => mover,
     limits: { chunkBytes: 30_000, snapshotMs: 150, sessions: 2 },
     async beforeStep({ kind }) {
       if (kind === "decide") {
-        t.same(await rowsOf(clients.new), await rowsOf(clients.old), "the sides are equal at the switch");
+        const reading = Promise.all([rowsOf(clients.new), rowsOf(clients.old)]);
+        comparing = reading.catch(() => undefined);
+        const [newRows, oldRows] = await reading;
+        t.same(newRows, oldRows, "the sides are equal at the switch");
       }
       if (mayDie && random.chance(kind === "copy" && deaths < 6 ? 1 : 0.12)) {
         const of = deaths;
-        setTimeout(() => die(of), random.below(kind === "copy" ? 1500 : 30));
+        setTimeout(() => void comparing.then(() => die(of)), random.below(kind === "copy" ? 1500 : 30));
       }
     },
   });

@@ -17,7 +17,8 @@ test("versions are compared as numbers", async (t) => {
 });
 
 test("a leader updates its databases", async (t) => {
-  const cluster = await makeCluster({ nodes: 1, settings: ["fsync = off"] });
+  // An automatic ANALYZE takes a transaction id, which would look like a write by a round.
+  const cluster = await makeCluster({ nodes: 1, settings: ["fsync = off", "autovacuum = off"] });
   const secrets = mkdtempSync(path.join(tmpdir(), "quorate-"));
   t.teardown(() => cluster.dispose().finally(() => rmSync(secrets, { recursive: true })));
   const server = cluster.node("n1");
