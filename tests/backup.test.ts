@@ -4,7 +4,7 @@
  */
 import { readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import path from "node:path";
-import { freePortRange, poll } from "@quorate/common";
+import { codeOf, freePortRange, poll } from "@quorate/common";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf, restored, waitForBackups, waitForEvent } from "@quorate/lab/clusters/backup-cluster.ts";
@@ -216,7 +216,17 @@ function filesWith(directory: string, secret: string): string[] {
     .filter((entry) => entry.isFile())
     .map((entry) => path.relative(directory, path.join(entry.parentPath, entry.name)))
     .filter((name) => !/^(backup|nodes\/[^/]+\/(data|tablespaces))\//.test(name));
-  const having = files.filter((name) => readFileSync(path.join(directory, name)).includes(secret));
+  const having = files.filter((name) => {
+    try {
+      return readFileSync(path.join(directory, name)).includes(secret);
+    } catch (error) {
+      // The cluster is running, so a temporary file may have been renamed or removed since it was listed.
+      if (codeOf(error) === "ENOENT") {
+        return false;
+      }
+      throw error;
+    }
+  });
   const accessTo = (name: string): string =>
     statSync(path.join(directory, name)).mode & 0o007 ? " (public)" : "";
   return [...new Set(having.map((name) => name.replace(/^nodes\/[^/]+\//, "") + accessTo(name)))].sort();

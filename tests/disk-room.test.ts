@@ -57,6 +57,8 @@ await t.test("a disk that fills", async (t) => {
     create table doomed (n int); create table dropped (tag text);
     create function note() returns trigger language plpgsql as 'begin insert into dropped values (tg_op); return null; end';
     create trigger note after truncate on filler execute function note()`);
+  // Otherwise autovacuum could free the pages of a refused insert while the disk is meant to be full.
+  await sql("alter table filler set (autovacuum_enabled = off)");
   await poll(() => existsSync(path.join(node, "reserve/space")), { what: "the reserve", ...patience });
   t.notMatch(await status(), /DISK/);
 

@@ -46,6 +46,24 @@ async function followers(): Promise<string[]> {
   return cluster.ids.filter((id) => id !== leader);
 }
 
+/** A commit waits for the flush of only one follower, and for the replay of none. */
+async function untilReplayed(): Promise<void> {
+  for (const id of await followers()) {
+    await withClient(cluster.superuser(id), (client) =>
+      poll(async () => (await look(client)).n === steps, { what: `${id} to replay`, timeoutMs: 60_000 }),
+    );
+  }
+}
+
+/** The leader answers instead if a new connection to a follower takes longer than `reads.waitMs`. */
+async function untilOnFollower(client: pg.Client): Promise<void> {
+  const leader = await leaderPort();
+  await poll(async () => (await look(client)).port !== leader, {
+    what: "a connection to a follower",
+    timeoutMs: 20_000,
+  });
+}
+
 /** Followers that apply nothing are as far behind as one likes. */
 async function standStill<T>(ids: readonly string[], work: () => Promise<T>): Promise<T> {
   const each = (call: string) =>
@@ -119,6 +137,8 @@ t.test(
       await connect("bounded(200ms)"),
     ];
     await step(session);
+    await untilReplayed();
+    await untilOnFollower(eventual);
     await poll(async () => (await look(eventual)).n === steps || undefined, {
       what: "the followers",
       timeoutMs: 10_000,
@@ -235,6 +255,7 @@ t.test("a setting that a trigger changes follows its session, and reaches nobody
 
 t.test("the port for reads", async (test) => {
   const reader = await connect(undefined, readUrl);
+  await untilOnFollower(reader);
   const leader = await leaderPort();
   test.not((await look(reader)).port, leader);
   await reader.query("begin");
@@ -266,6 +287,7 @@ t.test(
     const client = await connect("eventual");
     const leader = await leaderPort();
     test.ok((await client.query("select pg_current_wal_lsn() as lsn")).rows[0].lsn, "refused in recovery");
+    await untilOnFollower(client);
     await client.query("begin read only");
     test.not((await look(client)).port, leader);
     test.not((await look(client)).port, leader);

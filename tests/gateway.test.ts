@@ -5,7 +5,7 @@
 import { execFile, spawn } from "node:child_process";
 import path from "node:path";
 import { promisify } from "node:util";
-import { livePid, poll, runAsPostgres, sendSignal } from "@quorate/common";
+import { isAlive, livePid, poll, runAsPostgres, sendSignal } from "@quorate/common";
 import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
 import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -175,7 +175,9 @@ t.test("kill -9 of the leader: who had nothing in flight doesn't notice", async 
   await control.query("select 1");
   const read = reading.query("select pg_sleep(2), 'read' as answer");
   const { term } = await cluster.picture();
-  cluster.killPostgres(old);
+  const killed = cluster.killPostgres(old);
+  // Its backends keep serving until it has exited, so an earlier insert could still be in flight there.
+  await poll(() => !isAlive(killed), { what: "the postmaster to exit", timeoutMs: 30_000, intervalMs: 1 });
 
   const answers = idle.map(async (client, at) => {
     const shown = await client.query("show work_mem");

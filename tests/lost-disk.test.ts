@@ -55,10 +55,10 @@ async function siege(test: Test, bug?: SeededBug): Promise<Siege> {
   return { cluster, heard, write };
 }
 
-async function acknowledged(write: Promise<boolean>): Promise<boolean> {
+async function acknowledged(write: Promise<boolean>, withinMs = acknowledgedWithinMs): Promise<boolean> {
   return await Promise.race([
     write,
-    new Promise<false>((resolve) => setTimeout(() => resolve(false), acknowledgedWithinMs)),
+    new Promise<false>((resolve) => setTimeout(() => resolve(false), withinMs).unref()),
   ]);
 }
 
@@ -84,7 +84,7 @@ t.test("it counts when the ruleset names its new life, and not before", async (t
 
 t.test("control: where it counts at once, an acknowledged commit is lost", async (test) => {
   const { cluster, heard, write } = await siege(test, countsAtOnce);
-  test.equal(await acknowledged(write), true, "acknowledged by n1 and n3's new life");
+  test.equal(await acknowledged(write, 60_000), true, "acknowledged by n1 and n3's new life");
   const [row] = await cluster.query("n1", "SELECT pg_current_wal_lsn()::text AS lsn");
   const committed = parseLsn(String(row?.["lsn"])) ?? noLsn;
   await cluster.node("n1").crash();

@@ -44,6 +44,10 @@ t.test("a bundle has what answers, and neither a secret nor a row", async (t) =>
   await client.query("set client_connection_check_interval = 20"); // each check wakes the waiter
   void client.begin("delete from people where email = 'canary-waiting'");
   await observerOf(cluster.dir).until("locks", {}, ({ blocked }) => blocked === 1);
+  await poll(() => cluster.log(leader, "postgres").includes("still waiting for RowExclusiveLock"), {
+    what: "the wait to be logged after deadlock_timeout",
+    timeoutMs: 60_000,
+  });
 
   // As from another machine, so that the nodes search their own logs.
   const { host, ports } = cluster.node(leader);

@@ -100,7 +100,11 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
     { what: "the alarm's event", timeoutMs: 60_000 },
   );
   t.match(alarm, { code: "backup_damaged", by: node });
-  t.match(await metricsOf(cluster, leader), /^quorate_backups_damaged(\{.*\})? 1$/m);
+  const isCounted = async () =>
+    /^quorate_backups_damaged(\{.*\})? 1$/m.test(await metricsOf(cluster, leader));
+  await t.resolves(
+    poll(isCounted, { what: "the damaged backup in the leader's metrics", timeoutMs: 120_000 }),
+  );
   const fromOldest = ["restore", "latest", "--dry-run", "--backup-set", sound?.label ?? ""];
   t.match(await quorate(...fromOldest, "--dir", cluster.dir), { code: 0 }, "the oldest has its WAL");
   await t.rejects(

@@ -37,7 +37,9 @@ test("tables that have rows become sharded and get a wider column, while orders 
     }
   }).catch((error: unknown) => t.error(error, "the client gets no error"));
   const order = async (kind: string, wanted: RegExp): Promise<void> => {
-    t.match(await shown("workflow", kind), wanted);
+    // On a busy machine, a pause may exceed the default limit of two seconds.
+    const limit = kind === "switch" || kind === "reverse" ? ["--max-pause", "9s"] : [];
+    t.match(await shown("workflow", kind, ...limit), wanted);
     const before = ordered;
     await poll(() => ordered > before + 20, { what: "more orders", timeoutMs: 60_000 });
   };

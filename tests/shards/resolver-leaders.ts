@@ -1,6 +1,8 @@
 /** Real shards finish what a gateway has left prepared, whatever happens to their leaders meanwhile (S3). */
 import { poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { test } from "tap";
 import { assertWithin } from "../../scripts/lib/time-bound.ts";
 import { mostInDoubtMs } from "./kills/watch.ts";
@@ -20,7 +22,8 @@ test("shards of three nodes", async (t) => {
   async function undecided(id: number) {
     const steps = await stepsOf(cluster, "s2", "s1", id);
     const gateway = await connect(cluster, "s1");
-    await gateway.query(steps.decide);
+    // A decision ends its session after ten idle seconds, and a leader change may take longer.
+    await gateway.query(`${steps.decide}; set local idle_in_transaction_session_timeout = 0`);
     await cluster.query("s2", steps.prepare);
     return { name: steps.name, commit: () => gateway.query("commit").finally(() => gateway.end()) };
   }
@@ -46,12 +49,18 @@ test("shards of three nodes", async (t) => {
     const { commit } = await undecided(3);
     const waiter = await connect(cluster, "s2");
     const waited = waiter.query(`begin; ${mark(3)} on conflict do nothing; commit`);
+    const control = { ...s2.superuser(await s2.leader()), options: `-c quorate.control=on ${oneShard}` };
     const switched = cluster.try("switchover", "--shard", "s2");
-    const isQuiesced = async () => {
-      const [row] = await cluster.query("s2", "select quiesced from quorate.status()");
-      return row?.["quiesced"] === true;
-    };
-    await poll(isQuiesced, { what: "the leader to hold new transactions", timeoutMs: 60_000 });
+    // The leader quiesces for only a second, which may be too short to open a new connection.
+    await withClient(control, (client) => {
+      const isQuiesced = async () =>
+        (await client.query("select from quorate.status() where quiesced")).rowCount === 1;
+      return poll(isQuiesced, {
+        what: "the leader to hold new transactions",
+        timeoutMs: 60_000,
+        intervalMs: 20,
+      });
+    });
     await commit();
     await t.resolves(waited.finally(() => waiter.end()));
     t.has(await switched, { code: 0 });
