@@ -107,6 +107,9 @@ test("changed parameters of a leader whose record is dropped", async (t) => {
   await n1.kill9();
   await n1.configure("track_commit_timestamp = on");
   await nextLeader(cluster);
+  // Otherwise the checkpoint that follows n2's promotion could be committed without n1, which leads next.
+  await n2.sql("checkpoint");
+  await untilApplied(n2, n1);
   await untilApplied(n2, n3);
 
   // n1 begins a term and loses its quorum right after that has its first record
@@ -130,6 +133,9 @@ test("changed parameters of a leader whose record is dropped", async (t) => {
   for (const node of [n2, n3]) {
     await node.untilStatus("streams", ({ receiver }) => receiver?.state === "streaming");
   }
+  await n1.untilStatus("n2 has what is committed", ({ commitLsn, followers }) =>
+    followers.some(({ node, flushedLsn }) => node === "n2" && lsnOf(flushedLsn) >= lsnOf(commitLsn)),
+  );
   const cut = cutOff(cluster);
   sendSignal(startup, "SIGCONT");
   await n1.untilStatus("leads", ({ state }) => state === "leader");

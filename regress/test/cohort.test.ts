@@ -30,15 +30,15 @@ test("without a quorum nothing becomes visible, whatever ends the wait; with it,
   const outcomes = Promise.allSettled(
     [cancelled, terminated, reset, optedOut].map((client, i) => client.query(`insert into t values (${i})`)),
   );
-  await untilWaiting(n1, 4);
+  // Not the count in the status: a background process may wait, too.
+  const waiting = `select count(*) from pg_stat_activity
+    where query like 'insert into t%' and wait_event = 'QuorumWait'`;
+  await n1.untilValue(waiting, "4");
   t.same(await countEverywhere(cluster), ["0", "0", "0"], "while they wait");
   await n1.sql(`select pg_cancel_backend(${pids[0]}), pg_terminate_backend(${pids[1]})`);
   sendSignal(await pidOfBackend(n1, 2), "SIGTERM");
   (reset as unknown as { connection: { stream: { destroy(): void } } }).connection.stream.destroy();
   t.same(await countEverywhere(cluster), ["0", "0", "0"], "after cancel, terminate and reset");
-  // Not the count in the status: a background process may wait, too.
-  const waiting = `select count(*) from pg_stat_activity
-    where query like 'insert into t%' and wait_event = 'QuorumWait'`;
   await t.resolves(n1.untilValue(waiting, "4"), "all still wait");
 
   thaw2();
@@ -118,6 +118,8 @@ test("an observer is in no rule: it is told of commits, applies them and doesn't
   await n2.untilValue("select count(*) from t", "0");
   await n1.untilStatus("the stranger is there", ({ followers }) => followers.some(({ member }) => !member));
 
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
   const thaw = freezeReceiver(n3);
   const client = await n1.connect();
   const insert = client.query("insert into t values (1)");
@@ -138,6 +140,8 @@ test("an observer is in no rule: it is told of commits, applies them and doesn't
 test("fast shutdown while a commit waits: it ends with the quorum, and what was waited for survives", async (t) => {
   const cluster = await threeNodes(t);
   const n1 = cluster.node("n1");
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
   const thaw = [freezeReceiver(cluster.node("n2")), freezeReceiver(cluster.node("n3"))];
   const client = await n1.connect();
   const insert = client.query("insert into t values (1)").catch(() => undefined);
@@ -160,6 +164,8 @@ test("fast shutdown while a commit waits: it ends with the quorum, and what was 
 test("a fenced follower acknowledges nothing, not even what it had received before it was frozen", async (t) => {
   const cluster = await threeNodes(t);
   const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
   freezeReceiver(n3);
   const thaw2 = freezeReceiver(n2);
   const client = await n1.connect();
@@ -183,6 +189,7 @@ test("a restarted follower takes no part until it is told to", async (t) => {
   const [n1, n2] = [cluster.node("n1"), cluster.node("n2")];
   const thaw = freezeReceiver(cluster.node("n3"));
   await n2.kill9();
+  await n1.untilStatus("n2 is gone", ({ followers }) => !followers.some(({ node }) => node === "n2"));
   await n2.start();
   await n2.untilStatus("is consistent", ({ state }) => state === "fenced");
   const client = await n1.connect();

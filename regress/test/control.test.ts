@@ -294,9 +294,9 @@ test("watch: an event at once, at each change, and at the interval", async (t) =
   const idle = control.nextEvent(() => true, 1500);
   await t.rejects(idle, /timed out/, "nothing changes, nothing is sent");
   await server.ask({ cmd: "fence", term: 3 });
-  await control.nextEvent(({ status }) => status.fenceTerm === 3, 2000);
+  await control.nextEvent(({ status }) => status.fenceTerm === 3);
   await server.ask({ cmd: "elect", term: 3, rule: "n1", ruleset });
-  await control.nextEvent(({ status }) => status.state === "leader" && status.ruleset?.version === 1, 5000);
+  await control.nextEvent(({ status }) => status.state === "leader" && status.ruleset?.version === 1);
 
   const often = await server.control();
   await often.request({ cmd: "watch", intervalMs: 50 });
@@ -402,11 +402,9 @@ test("quiesce: transactions in flight end, new ones wait and are not lost", asyn
   await t.rejects(cancelled.query("select 1"), /statement timeout/, "who waits can be cancelled");
 
   const admin = await server.connect("-cquorate.control=on");
-  t.same(
-    (await admin.query("select count(*)::int as n from pg_stat_activity where wait_event = 'QuorateQuiesce'"))
-      .rows,
-    [{ n: 2 }],
-  );
+  const waiting = "select 1 from pg_stat_activity where wait_event = 'QuorateQuiesce'";
+  const bothWait = async () => (await admin.query(waiting)).rows.length === 2;
+  await t.resolves(poll(bothWait, { what: "the insert and the BEGIN to be held", timeoutMs: 10_000 }));
   t.same((await admin.query("select count(*)::int as n from t")).rows, [{ n: 2 }]);
   expectOk(await control.request({ cmd: "quiesce", on: false }));
   await heldInsert;

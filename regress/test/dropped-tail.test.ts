@@ -44,6 +44,7 @@ async function staleAborts(t: Test, firstXid = 0) {
   end $$; truncate t`);
   await n1.sql("checkpoint");
   const first = await nextXid(n1);
+  await untilApplied(n1, n2);
   const cut = cutOff(cluster);
   const client = await n1.connect();
   for (let i = 0; i < lostXids; i++) {
@@ -111,6 +112,9 @@ test("a transaction runs under the ID of one that was aborted in a dropped tail"
 test("tables have the file numbers of others of a dropped tail, logged or not", async (t) => {
   const cluster = await threeNodes(t, majority, quiet);
   const [n1, n2] = [cluster.node("n1"), cluster.node("n2")];
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
+  await untilApplied(n1, n2);
   const cut = cutOff(cluster);
   const client = await n1.connect();
   // object IDs are logged 8192 at a time, and both leaders count from the same number
@@ -167,6 +171,7 @@ test("a state file of a prepared transaction is never ahead of the restart", asy
     await n1.sql("checkpoint");
   }
   await client.query("prepare transaction 'p'");
+  await untilApplied(n1, cluster.node("n2"));
   const cut = cutOff(cluster);
   await begin(n1, "checkpoint");
   await poll(async () => (await readdir(path.join(n1.data, "pg_twophase"))).length === 1, {
@@ -194,6 +199,7 @@ test("COMMIT PREPARED after an orderly restart, then a crash", async (t) => {
   process.kill(await n1.untilChild(/checkpointer/), "SIGSTOP");
   await cluster.lead("n1", 3, majority, ["n2", "n3"]);
   await n1.sql("commit prepared 'p'");
+  await untilApplied(n1, n2);
   await untilApplied(n1, n3);
   for (const each of [n1, n3]) {
     await each.kill9();
@@ -233,6 +239,7 @@ test("DROP TABLESPACE", async (t) => {
   const [n1, n2] = [cluster.node("n1"), cluster.node("n2")];
   const link = await makeTablespace(n1, cluster.dir, cluster.servers);
   await n1.sql("checkpoint");
+  await untilApplied(n1, n2);
   const cut = cutOff(cluster);
   await begin(n1, "drop tablespace fast");
   await untilWaiting(n1, 1);
@@ -251,6 +258,9 @@ test("CREATE TABLESPACE", async (t) => {
   const n1 = cluster.node("n1");
   const location = path.join(cluster.dir, "fast");
   await runAsPostgres("mkdir", [location]);
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
+  await untilApplied(n1, cluster.node("n2"));
   const cut = cutOff(cluster);
   await begin(n1, `create tablespace fast location '${location}'`);
   await untilWaiting(n1, 1);
@@ -284,6 +294,7 @@ test("the leader dies between the two records of DROP TABLESPACE, then a followe
       () => true,
     );
   await poll(gone, { what: "n3 to replay the drop", timeoutMs: 20_000 });
+  await untilApplied(n1, n2);
   for (const each of [n1, n3]) {
     await each.kill9();
   }

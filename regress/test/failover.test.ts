@@ -1,6 +1,7 @@
 /** One leader after another, by hand: what was acknowledged stays, what missed the quorum goes, rules are never broken. */
 
 import { expectOk, type Server } from "@quorate/lab/servers/cluster.ts";
+import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
 import { freezeReceiver, majority, threeNodes, untilWaiting } from "@quorate/lab/servers/three-nodes.ts";
 import { test } from "tap";
 
@@ -12,6 +13,7 @@ test("failover: acknowledged rows stay, an ex-leader drops its tail and follows,
   await n1.sql("create table u as select generate_series(1, 1000) as b");
   // A checkpoint that waits for the quorum keeps its page locked. Statements that need the page would wait behind it.
   await n1.sql("checkpoint");
+  await untilApplied(n1, n2);
   for (const each of [n2, n3]) {
     freezeReceiver(each);
   }
@@ -68,6 +70,7 @@ test("transactions of a dead leader don't seem to run on under the next one", as
   await n1.sql("insert into t values (2)");
   await n3.untilValue("select count(*) from t", "1");
   t.equal(await n3.value(running), "true", "it runs, as far as n3 knows");
+  await untilApplied(n1, n2);
   await n1.kill9();
   await cluster.lead("n2", 3, majority, ["n3"]);
   await n3.untilStatus("applied the term's ruleset", ({ ruleset }) => ruleset?.version === 3);

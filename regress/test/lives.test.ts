@@ -42,6 +42,8 @@ async function fourMachines(t: Test, rule: string): Promise<Four> {
   await follow(n2, "n2", "b");
   await follow(n3, "n3", "c");
   await n1.untilStatus("leads", ({ state, ruleset: applied }) => state === "leader" && applied !== null);
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
   await n1.sql("create table t (a int)");
   for (const each of [n2, n3]) {
     await each.untilValue("select count(*) from t", "0");
@@ -56,7 +58,7 @@ const holdsAll = (n1: Server, fits: (follower: FollowerStatus) => boolean): Prom
   );
 
 /** Alone with a machine that says that it is n3: is a commit acknowledged, is the leadership proven? */
-async function aloneWithOldLife({ n1, n2, n3, other, follow }: Four) {
+async function aloneWithOldLife({ n1, n2, n3, other, follow }: Four, expected: "counts" | "ignored") {
   await follow(other, "n3", "old");
   await holdsAll(n1, ({ life }) => life === "old");
   for (const each of [n2, n3]) {
@@ -67,7 +69,9 @@ async function aloneWithOldLife({ n1, n2, n3, other, follow }: Four) {
   await n1.untilStatus("only the old machine streams", ({ followers }) => followers.length === 1);
   const client = await n1.connect();
   const insert = client.query("insert into t values (1)").catch(() => undefined);
-  const reader = await n1.connect("-cquorate.read_proof=heartbeat -cquorate.read_timeout=700ms");
+  await (expected === "counts" ? insert : untilWaiting(n1, 1));
+  const timeoutMs = expected === "counts" ? 20_000 : 700;
+  const reader = await n1.connect(`-cquorate.read_proof=heartbeat -cquorate.read_timeout=${timeoutMs}`);
   const read = await reader.query("select count(*) from t").then(
     () => "answered",
     () => "refused",
@@ -92,7 +96,7 @@ test("an old life of a node counts neither for commits nor for proofs of leaders
   await follow(n2, "n2", "b");
   await first;
 
-  const { insert, ...seen } = await aloneWithOldLife(four);
+  const { insert, ...seen } = await aloneWithOldLife(four, "ignored");
   t.same(seen, { read: "refused", waiting: 1, ignored: "other_life" });
   await n3.start();
   await follow(n3, "n3", "c");
@@ -100,7 +104,7 @@ test("an old life of a node counts neither for commits nor for proofs of leaders
 });
 
 test("control: under a rule without lives it does", async (t) => {
-  const { insert, ...seen } = await aloneWithOldLife(await fourMachines(t, majority));
+  const { insert, ...seen } = await aloneWithOldLife(await fourMachines(t, majority), "counts");
   await insert;
   t.match(seen, { read: "answered", ignored: null });
 });
@@ -140,10 +144,10 @@ test("a machine that comes back is the same, unless it holds less than it has ac
 
   const client = await n1.connect();
   for (let round = 0; round < 3; round++) {
+    const { flushedLsn } = await n1.status();
     const load = client.query(
       "select pg_logical_emit_message(false, 'x', repeat('x', 3000000)) from generate_series(1, 20)",
     );
-    const { flushedLsn } = await n1.status();
     await n1.untilStatus("n3 gets some of it", (status) =>
       as(status, "n3").some((each) => lsnOf(each.flushedLsn) > lsnOf(flushedLsn)),
     );

@@ -6,6 +6,7 @@ import { parseLsn } from "@quorate/consensus";
 import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { begun, kinds, patienceMs, trio } from "@quorate/lab/servers/anomaly.ts";
 import { type Cluster, expectOk, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
 import { freezeReceiver, majority, threeNodes, untilWaiting } from "@quorate/lab/servers/three-nodes.ts";
 import { type Test, test } from "tap";
 
@@ -58,6 +59,8 @@ test("a physical observer has no byte that isn't committed, is told what is, and
   expectOk(await n3.ask({ cmd: "follow", term: 2, leader: "n1", conninfo }));
   await n1.sql("create table t (a int)");
   await n3.untilValue("select count(*) from t", "0");
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
   const thaw = freezeReceiver(n2);
   const client = await n1.connect();
   const insert = client.query("insert into t values (1)");
@@ -143,6 +146,7 @@ test("summaries go on where the newest ends, whatever a power cut brings back in
   t.ok(first);
   await runAsPostgres("cp", [path.join(wal, first ?? ""), kept]);
   await checkpointOn(n1);
+  await untilApplied(n1, n2);
   await n1.kill9();
   await cluster.lead("n2", 9, majority, ["n3"]);
   await moveOn(n2);
@@ -166,6 +170,8 @@ test("summaries go on where the newest ends, whatever a power cut brings back in
 test("a term that begins at the boundary of a segment leaves no gap in the summaries", async (t) => {
   const cluster = await threeNodes(t, majority, ["summarize_wal = on"]);
   const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
+  // Otherwise the checkpoint that follows a promotion could write the last record.
+  await n1.sql("checkpoint");
   await n1.sql("select pg_switch_wal()");
   const { flushedLsn } = await n1.status();
   for (const each of [n2, n3]) {
@@ -296,6 +302,7 @@ test("a logical slot with failover goes on where it was on the next leader", asy
   await copySlotsFrom(n1, [n2, n3]);
   await untilCopied(n1, [n2, n3], next);
   await n1.sql(`insert into t values (${next()})`);
+  await untilApplied(n1, n2);
   await n1.kill9();
   await cluster.lead("n2", 3, majority, ["n3"]);
   await n2.sql(`insert into t values (${next()})`);

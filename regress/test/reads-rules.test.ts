@@ -10,7 +10,7 @@ const cannotRead = { code: "QR003" };
 const read = (client: pg.Client): Promise<unknown> => client.query("select count(*) from t");
 
 test("a leader that once met its rule alone needs proof when the rule has changed", async (t) => {
-  const settings = ["quorate.lease = 100ms", "quorate.read_timeout = 1s"];
+  const settings = ["quorate.lease = 100ms", "quorate.read_timeout = 20s"];
   const cluster = await threeNodes(t, "n1", settings);
   const n1 = cluster.node("n1");
   const leased = await n1.connect();
@@ -25,6 +25,9 @@ test("a leader that once met its rule alone needs proof when the rule has change
     await read(client);
   }
 
+  for (const client of [leased, heartbeat]) {
+    await client.query("set quorate.read_timeout = '1s'");
+  }
   const thaw = ["n2", "n3"].map((id) => freezeReceiver(cluster.node(id)));
   await t.rejects(read(heartbeat), cannotRead);
   await t.rejects(read(leased), cannotRead);
@@ -32,6 +35,7 @@ test("a leader that once met its rule alone needs proof when the rule has change
     go();
   }
   for (const client of [leased, heartbeat]) {
+    await client.query("reset quorate.read_timeout");
     await read(client);
   }
 });

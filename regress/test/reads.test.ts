@@ -7,6 +7,7 @@ import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { isAlive, poll, sendSignal, waitForExit } from "@quorate/common";
 import { type Cluster, expectOk, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
 import { freezeReceiver, threeNodes, untilWaiting } from "@quorate/lab/servers/three-nodes.ts";
 import type pg from "pg";
 import { type Test, test } from "tap";
@@ -49,6 +50,10 @@ const count = async (client: pg.Client): Promise<string> =>
 
 /** n2 leads term 3 with n3, as a coordinator would make it that has waited for the lease; one row more. */
 async function replaceLeader(cluster: Cluster): Promise<void> {
+  // The old leader can renew its lease until both are fenced.
+  for (const id of ["n3", "n2"]) {
+    expectOk(await cluster.node(id).ask({ cmd: "fence", term: 3 }));
+  }
   const fenced = performance.now();
   await cluster.lead("n2", 3, "2(n1,n2,n3)", ["n3"]);
   const elapsed = performance.now() - fenced;
@@ -113,6 +118,7 @@ async function replacedLeader(t: Test, options: string) {
   await n1.sql("create table accounts (email text primary key, seen boolean); create table dropped_later ()");
   await n1.sql("create table accounts_log (); insert into accounts values ('gone@x')");
   const clients = await Promise.all(answersFromData.map(() => n1.connect(options)));
+  await untilApplied(n1, cluster.node("n2"));
   await replaceLeader(cluster);
   await cluster.node("n2").sql("delete from accounts; insert into accounts values ('new@x')");
   await cluster.node("n2").sql("create table made_later (); drop table dropped_later");

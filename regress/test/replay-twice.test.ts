@@ -2,6 +2,7 @@
 
 import type { Server } from "@quorate/lab/servers/cluster.ts";
 import { quiet, untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
+import { untilSql } from "@quorate/lab/servers/stock.ts";
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import { test } from "tap";
 
@@ -41,6 +42,7 @@ test("databases that were copied as files, and whose original has changed or is 
   await n3.start();
   await cluster.follow("n3", "n1", 2);
   await untilApplied(n1, n3);
+  await untilSql(n3);
   for (const database of ["copy1", "copy2", "moved"]) {
     t.equal(await rows(n3, database), "1000", database);
   }
@@ -74,5 +76,6 @@ test("transactions from before the leader tracked commit timestamps", async (t) 
   await n3.start();
   await cluster.follow("n3", "n2", 3);
   await untilApplied(n2, n3);
+  await untilSql(n3);
   t.equal(await n3.value("select count(*) from t"), "27001");
 });

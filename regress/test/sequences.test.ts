@@ -1,6 +1,7 @@
 /** No number of a sequence that a client has got is given out again by the next leader. */
 import { poll } from "@quorate/common";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
 import { fenceFrozen, freezeReceiver, majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import type pg from "pg";
 import { test } from "tap";
@@ -13,6 +14,8 @@ const number = async (client: pg.Client, text: string): Promise<number> => {
 test("numbers that one record reserves wait for it, whoever takes them and however", async (t) => {
   const cluster = await threeNodes(t);
   const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
+  // Otherwise the checkpoint that follows a promotion could wait for the quorum, too.
+  await n1.sql("checkpoint");
   await n1.sql("create sequence s");
   await n1.sql("create sequence cached cache 5");
   // one record reserves 32 numbers beyond the one that is taken
@@ -25,6 +28,7 @@ test("numbers that one record reserves wait for it, whoever takes them and howev
   t.equal((await waitsOf(n1)) - waits, 1, "a number whose record is committed costs no wait");
 
   const rolledBack = await n1.connect();
+  await untilApplied(n1, n2);
   const thaw = [n2, n3].map(freezeReceiver);
   const asked: Promise<number>[] = [];
   const ask = (who: pg.Client, text: string) => {

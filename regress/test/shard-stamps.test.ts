@@ -2,6 +2,7 @@
 import { hash } from "node:crypto";
 import { poll } from "@quorate/common";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
 import { freezeReceiver, majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import { test } from "tap";
 import { keyOn, startShards } from "../lib/shards.ts";
@@ -274,6 +275,7 @@ test("stamps survive a change of the leader", async (t) => {
   );
   await t.rejects(follower.openAt(served), { code: "0A000", message: /follower/ });
 
+  await untilApplied(n1, n2);
   for (const each of [n2, n3]) {
     freezeReceiver(each);
   }

@@ -268,10 +268,13 @@ test("the state of a shard", async (t) => {
   await t.test("a quiesced server lets prepared branches end", async (t) => {
     await s1.run("begin; prepare transaction 'quorate:1'");
     await s1.run("begin; prepare transaction 'other'");
-    await s1.run("set statement_timeout = 500");
+    const held = await connectTo(server, "s1");
+    await held.run("set statement_timeout = 500");
+    // This is shorter than the quiesce, so a branch that is held fails the test.
+    await s1.run("set statement_timeout = '20s'");
     const control = await server.control();
     expectOk(await control.request({ cmd: "quiesce", on: true, timeoutMs: 60_000 }));
-    await t.rejects(s1.run("commit prepared 'other'"), { code: "57014" });
+    await t.rejects(held.run("commit prepared 'other'"), { code: "57014" });
     await t.resolves(s1.run("commit prepared 'quorate:1'"));
     expectOk(await control.request({ cmd: "quiesce", on: false }));
     await s1.run("reset statement_timeout");

@@ -28,6 +28,8 @@ function segmentFile(server: Server, timeline: number, lsn: bigint): string {
 test("an old record with a valid checksum behind the log's end is not taken for its last one", async (t) => {
   const cluster = await threeNodes(t);
   const [n1, n2] = ["n1", "n2"].map((id) => cluster.node(id)) as [Server, Server];
+  // Otherwise the checkpoint that follows a promotion could write the last record.
+  await n1.sql("checkpoint");
 
   // one record from start to end, with room for a second one on its page, and nothing behind it
   let start = 0n;
@@ -78,6 +80,7 @@ test("a node that knows of a term but has nothing of it doesn't take its own dea
   await cluster.follow("n1", "n2", 5);
   await n1.untilValue("select pg_last_wal_replay_lsn() is not null and count(*) = 0 from t", "t");
   await n1.untilStatus("streams term 5", ({ receiver }) => receiver?.state === "streaming");
+  await n1.untilStatus("has records of term 5", ({ ruleset }) => ruleset?.version === 5);
   t.match(
     expectOk(await n1.ask({ cmd: "fence", term: 6 })).position,
     { term: 5 },
