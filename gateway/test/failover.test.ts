@@ -1,3 +1,4 @@
+import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import t from "tap";
@@ -222,8 +223,11 @@ t.test("a fast shutdown says what it ended: such requests are made again", async
   const barrier = await closeBarrier(second);
   client.send(wire.query("insert into notes select 6 from barrier"));
   await barrier.reached();
-  await end("select 6");
-  leaders.set(at(second, 3)); // by the next status of its sidecar
+  // The gateway waits only a second for the next status of the sidecar, and psql may take longer to exit.
+  const awaitsStatus = () =>
+    [...gateway.worker.clients.values()].some(({ phase }) => phase.kind === "waiting");
+  const ended = poll(awaitsStatus, { what: "the request to be ended", timeoutMs: 60_000, intervalMs: 1 });
+  await Promise.all([end("select 6"), ended.then(() => leaders.set(at(second, 3)))]);
   await barrier.open();
   t.match(readable(await client.until(1)), ["C INSERT 0 1\0", "Z I"]);
   t.equal(await second.sql("select count(*) from notes where id = 6"), "1");

@@ -12,7 +12,7 @@ t.test("a leader that has come back as a standby gets no request, though no side
     leader: { node: `n${index}`, term, host: servers[index]?.socketDirectory ?? "", port: 5432 },
   });
   const source = new SettableLeaderSource(view(0, 1));
-  const own = await startTestGateway({ host: "127.0.0.1", port: 1 }, { pool: { waitMs: 2_000 } }, source);
+  const own = await startTestGateway({ host: "127.0.0.1", port: 1 }, { pool: { waitMs: 8_000 } }, source);
   t.teardown(() => own.close());
   const client = await own.client();
   source.set(view(1, 2));

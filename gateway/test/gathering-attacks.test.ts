@@ -142,18 +142,21 @@ test("attacks on statements over several shards", async (t) => {
     "the cancel request for a failed statement's other shards doesn't hit the next one",
     async (t) => {
       const { sendCancel } = Clients.prototype;
+      const holder = await (servers[1] as (typeof servers)[0]).connect("", "app");
       let sent = 0;
       Clients.prototype.sendCancel = function (...all) {
         sent++;
+        void holder.end();
         setTimeout(() => sendCancel.apply(this, all), 600);
       };
       t.teardown(() => Object.assign(Clients.prototype, { sendCancel }));
       await app.query(`create function slowly(id int, s float) returns int immutable language plpgsql as
       'begin perform pg_sleep(s); return id; end'`);
-      await t.rejects(
-        app.query("select 1 / (slowly(id, 0.4 * (id - 1)) - 1) from people where id in (1, 2)"),
-        { code: "22012" },
-      );
+      // The second shard waits until the gateway decides to cancel it, and then finishes before that request arrives.
+      await holder.query("begin; lock people");
+      await t.rejects(app.query("select 1 / (slowly(id, 0) - 1) from people where id in (1, 2)"), {
+        code: "22012",
+      });
       t.equal(sent, 1);
       t.equal((await app.query("select slowly(id, 0.8) from people where id in (1, 2)")).rowCount, 2);
     },

@@ -4,7 +4,7 @@
  * another client. GATEWAY_FUZZ_PROGRAMS and GATEWAY_FUZZ_SEED as in session-fuzz.test.ts.
  */
 import path from "node:path";
-import { runAsPostgres } from "@quorate/common";
+import { poll, runAsPostgres } from "@quorate/common";
 import type { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
@@ -99,6 +99,13 @@ t.teardown(() => gateway.close());
 /** Of the only client that there is. */
 const sessionOf = ({ worker }: TestGateway): Session => [...worker.clients.values()].at(-1) as Session;
 
+/** A server releases the locks and slots of a client only some time after that client has left. */
+async function untilNoneIn(from: string): Promise<void> {
+  const client = await gateway.client({ database: "pooled" });
+  const isEmpty = async () => (await client.query(`select from ${from}`)).rowCount === 0;
+  await poll(isEmpty, { what: `no rows in ${from}`, timeoutMs: 60_000 }).finally(() => client.end());
+}
+
 /** What a second client sees that gets the connection that was let go last, if any was. */
 async function seenByAnother(
   through: TestGateway,
@@ -169,6 +176,7 @@ t.test("nor what came while the client was pinned for something else", async (t)
 });
 
 t.test("nor what the planning of a statement has left that was never executed", async (t) => {
+  await untilNoneIn("pg_locks where locktype = 'advisory'");
   const one = await startTestGateway(server, { pool: { size: 1 } });
   t.teardown(() => one.close());
   const first = await RawClient.login(one.port, { user: "postgres", database: "pooled" });
@@ -187,6 +195,7 @@ t.test("replication origins and temporary slots end with their client", async (t
   const isThere = `select pg_replication_origin_session_is_setup() as origin,
     exists (select from pg_replication_slots where active_pid = pg_backend_pid()) as slot`;
   for (const kind of ["origin", "slot", "begin; insert into hits values ('slot'); rollback"]) {
+    await untilNoneIn("pg_replication_slots where slot_name = 'hidden'");
     const first = await one.client({ database: "pooled" });
     await first.query(kind.startsWith("begin") ? kind : `insert into hits values ('${kind}')`);
     t.same(pinReasons(sessionOf(one).branch.pinning.pins), ["replication"], kind);

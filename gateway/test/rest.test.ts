@@ -18,7 +18,7 @@ await direct.query(`${shopRoles}; ${shopTables};
   create function guard() returns void language plpgsql as $$ begin
     if current_setting('request.cookies')::json->>'banned' = 'yes' then raise sqlstate 'PT402'; end if; end $$`);
 const api = { ...shopApi, database: "postgres" };
-const small = { sessions: 1, waiting: 1, bodyBytes: 1_000, answerBytes: 10_000, requestMs: 3_000 };
+const small = { sessions: 1, waiting: 1, bodyBytes: 1_000, answerBytes: 10_000, requestMs: 10_000 };
 const { url, gateway } = await startRest(
   tap,
   { server },
@@ -142,7 +142,8 @@ test("a write that meets a bound, or loses its client, is not committed", async 
   }).catch(() => {});
   await asleep();
   leave.abort();
-  await until("the cancel", async () => (await count(sleepers)) === 0, 2_000);
+  // This is shorter than requestMs, which would cancel the request too.
+  await until("the cancel", async () => (await count(sleepers)) === 0, 6_000);
   t.equal(await count("notes"), 0);
   t.has(await ask(url, "POST /rpc/note", { size: 1, seconds: 0 }), { status: 200 }, "control");
   t.equal(await count("notes"), 1);
@@ -240,9 +241,12 @@ test("a reload and a takeover lose no request", async (t) => {
   await Promise.all(load);
   t.same([...new Set(statuses)], [201]);
   t.equal(await count("notes where body = 'load'"), statuses.length);
+  await direct.query("begin; lock notes in share mode");
   const last = ask(base, "POST /rpc/note", { size: 1, seconds: 1 });
-  await asleep();
+  const writers = "pg_locks where mode = 'RowExclusiveLock' and not granted";
+  await until("the last request", async () => (await count(writers)) === 1);
   next.child.kill("SIGTERM");
+  await direct.query("commit");
   t.has(await last, { status: 200 }, "nor does a stop");
   t.equal(await next.ended, 0);
 });

@@ -28,7 +28,8 @@ async function run(client: pg.Client, text: string): Promise<string | undefined>
 }
 
 test("transactions with one snapshot on three shards", async (t) => {
-  const { servers, client, onEach } = await startShards(t, { shards: 3 });
+  // After ANALYZE the small tables would be scanned sequentially, and a predicate lock would cover all their rows.
+  const { servers, client, onEach } = await startShards(t, { shards: 3, settings: ["autovacuum = off"] });
   const [one, two, three] = [await client(), await client(), await client()];
   await one.query(schema);
   const ids = (await onEach("select array_agg(id order by id) from accounts")) as number[][];

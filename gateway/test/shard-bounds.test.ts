@@ -7,7 +7,8 @@ const version = "xmin::text::bigint";
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("ids and snapshots beside xmin", async (t) => {
-  const { same, errorsOf, onEach, servers, client } = await startTwins(t);
+  // An automatic ANALYZE has a transaction id, which would hold back the xmin of snapshots.
+  const { same, errorsOf, onEach, servers, client } = await startTwins(t, { settings: ["autovacuum = off"] });
   for (const [name, columns] of [
     ["events", "n int"],
     ["places", "last bigint"],

@@ -898,6 +898,7 @@ await t.test("a login trigger that would need a call is refused when it is defin
     for (const server of twins.servers) {
       await server.sql(`alter system set event_triggers = ${state}`);
       await server.sql("select pg_reload_conf()");
+      await server.untilValue("show event_triggers", state);
     }
   };
   for (const body of ["perform from accounts", "perform note_arrival()"]) {

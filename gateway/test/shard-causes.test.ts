@@ -2,7 +2,7 @@
  * A read that shows a write also shows what the writer had learned on other shards (S4), in whichever way it has learned
  * it. Each case stops a reader after it has been on the cause's shard, and commits the cause and its effect meanwhile.
  */
-import { codeOf, poll } from "@quorate/common";
+import { codeOf, poll, sendSignal } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
 import { Connection } from "../src/backend/connection.ts";
@@ -356,8 +356,8 @@ test("no read shows a write without its cause", async (t) => {
         split_part(pg_read_file('postmaster.pid'), chr(10), 1), string_agg(pid::text, ','))
         from pg_stat_activity where usename = 'app'`);
       const pids = String(listed).split(",").map(Number);
-      pids.forEach((pid) => void process.kill(pid, "SIGSTOP"));
-      return firstValue(app, text).finally(() => pids.forEach((pid) => void process.kill(pid, "SIGCONT")));
+      pids.forEach((pid) => void sendSignal(pid, "SIGSTOP"));
+      return firstValue(app, text).finally(() => pids.forEach((pid) => void sendSignal(pid, "SIGCONT")));
     };
     const written = (id: string) => firstValue(app, `select count(*) from facts where id = ${id}`);
     await app.query(`insert into names values (${away}, 'ID')`);

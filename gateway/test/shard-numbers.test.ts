@@ -20,7 +20,8 @@ const first = async (client: pg.Client, text: string, ...values: unknown[]): Pro
 const outcome = (work: Promise<unknown>): Promise<unknown> => work.then(() => "done", codeOf);
 
 test("numbers that each shard counts for itself", async (t) => {
-  const { same, errorsOf, client, servers, onEach } = await startTwins(t);
+  // An automatic ANALYZE has a transaction id, which would hold back the xmin of snapshots.
+  const { same, errorsOf, client, servers, onEach } = await startTwins(t, { settings: ["autovacuum = off"] });
   await same(t, [schema]);
   const placing = ["members", "events", "tickets"].map((table) => `quorate.shard_table('${table}', 'org')`);
   t.equal(await errorsOf(`select quorate.reference_table('users'), ${placing}`), "");
