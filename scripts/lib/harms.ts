@@ -49,6 +49,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   ],
   "a damaged backup is taken for a good one": ["tests/long/backup-damage.ts"],
   "a restore lacks commits, or has some that the quorum never had": ["tests/backup.test.ts"],
+  "a prepared transaction keeps a backup from being restored": ["lib/backup/test/replay-prepared.test.ts"],
   "a restore after a recovery follows the wrong history": ["lib/backup/test/histories.test.ts"],
   "an upgrade of Quorate loses data": [
     "tests/upgrade.test.ts",

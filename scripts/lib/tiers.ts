@@ -27,7 +27,7 @@ export const quickFiles: readonly string[] = [
   "lib/!(backup)/test/!(weigh).test.ts",
   "services/!(materializer)/test/*.test.ts",
   "test-tools/*/test/*.test.ts",
-  "lib/backup/test/!(archive-replay).test.ts",
+  "lib/backup/test/!(archive-replay|replay-prepared).test.ts",
   "sidecar/test/!(real-postgres|repairs).test.ts",
   "sidecar/test/*/!(in-place-workspace).test.ts",
 ];
