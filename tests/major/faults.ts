@@ -140,7 +140,8 @@ t.test("a local cluster: killed commands and leaders", async (t) => {
     process.env["QUORATE_TEST_END_AT_STEP"] = "1";
     const hasEnded = async (): Promise<boolean> => {
       const { code, said } = await attempt(...words, ...more);
-      return code > 0 ? Promise.reject(new Error(said)) : code === 0;
+      // If quorate.js has started another Node.js, it reports that one's SIGKILL as 137.
+      return code > 0 && code !== 137 ? Promise.reject(new Error(said)) : code === 0;
     };
     await poll(hasEnded, { what: more.join(" "), timeoutMs: 600_000 }).finally(
       () => delete process.env["QUORATE_TEST_END_AT_STEP"],

@@ -15,7 +15,7 @@ import { withProgressOf } from "../../deployment/progress.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { leave } from "../../nodes/rolling.ts";
-import { say } from "../../report.ts";
+import { say, warn } from "../../report.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { hasMoved, homeLast, type Part, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
 import { upgradeRole } from "./contents.ts";
@@ -62,6 +62,21 @@ export function awaitWorking(cluster: Shard, nodes: readonly RecordedNode[]): Pr
   return withProgressOf(cluster, (progress) => persist(what, work, { timeoutMs: moveTimeoutMs, progress }));
 }
 
+/**
+ * A node that has moved starts a new gateway, and its clients have only `drainMs` to pass over between two transactions.
+ * The next move can hold their commits for longer, above all while a machine is lost, so it has to wait.
+ */
+async function awaitGateway(node: RecordedNode): Promise<void> {
+  const hasTakenOver = async (): Promise<boolean> => {
+    const { ports, versions } = await manage(grpcAddress(node), "describe", {});
+    return ports.pooler === undefined || versions.gateway !== null;
+  };
+  // The old cluster is gone, so a broken gateway must not leave the other nodes at their temporary ports.
+  await persist(`the gateway of ${node.id}`, hasTakenOver).catch(() =>
+    warn(`The new gateway of ${node.id} hasn't started. The upgrade continues; see that node's log.`),
+  );
+}
+
 /** Like a rolling restart. The record names a node's next address before it moves, so that orchestrators find it. */
 async function moveNodes(part: Part, force: boolean): Promise<void> {
   const { plan, old, states } = part;
@@ -70,6 +85,7 @@ async function moveNodes(part: Part, force: boolean): Promise<void> {
   const places = () => plan.record.nodes.map((node) => (moved.has(node.id) ? node : twinOf(node, plan)));
   let { next } = part;
   await awaitWorking(next, nodes);
+  await Promise.all(nodes.filter(({ id }) => moved.has(id)).map(awaitGateway));
   await settleRules(next);
   const leader = await persist("a leader", () => leaderNode(next));
   const waiting = nodes.filter(({ id }) => !moved.has(id));
@@ -81,6 +97,7 @@ async function moveNodes(part: Part, force: boolean): Promise<void> {
     next = withNodes(next, places());
     await awaitWorking(next, nodes);
     betweenSteps();
+    await awaitGateway(node);
     await settleRules(next);
     say(`${node.id} runs PostgreSQL ${plan.major} on its usual ports`);
   }
