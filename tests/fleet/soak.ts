@@ -5,19 +5,23 @@
  */
 import { spawnSync } from "node:child_process";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { availableParallelism } from "node:os";
 import path from "node:path";
-import { codeOf, hasText, livePid, messageOf, poll, sendSignal, sleep } from "@quorate/common";
+import { codeOf, hasText, livePid, messageOf, poll, processFacts, sendSignal, sleep } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Described } from "@quorate/fleet/databases.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
 import type pg from "pg";
 import t from "tap";
+import { Quotas } from "../../bench/shards-quotas.ts";
 import { clientOf, hosts, query, testFleet } from "./lib.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
 const [count, seconds, visitors] = [setting("CLUSTERS", 12), setting("SECONDS", 120), setting("VISITORS", 3)];
 const random = new Random(setting("SEED", 1));
+const cpuGroups = new Quotas();
+await using _cpuGroups = { [Symbol.asyncDispose]: () => cpuGroups.remove() };
 await using fleet = testFleet(t, process.env["QUORATE_SOAK_DIR"]);
 const { run, up, paths, postmaster } = fleet;
 const shared = ["agent", "sidecars", "orchestrators"] as const;
@@ -40,11 +44,24 @@ function leads(host: string, tenant: Tenant): boolean {
   return pid !== undefined && spawnSync("pgrep", ["-P", String(pid), "-f", "walwriter"]).status === 0;
 }
 
+/** As quorate-host.service does. Outside a CPU cgroup, the lower priority of the tenants' servers has no effect. */
+function giveHostsCpuGroups(): void {
+  try {
+    for (const host of hosts) {
+      const service = processFacts(livePid(paths(host).pidFile("agent")) ?? 0)?.parentPid;
+      cpuGroups.limit(service === undefined ? [] : [service], availableParallelism());
+    }
+  } catch (error) {
+    t.comment(`the hosts run without CPU cgroups, so their sidecars may starve: ${messageOf(error)}`);
+  }
+}
+
 async function makeTenants(): Promise<Tenant[]> {
   const file = path.join(fleet.dir, "soak.json");
   const made: Described[] = existsSync(file) ? JSON.parse(readFileSync(file, "utf8")) : [];
   const backups = setting("BACKUPS", 1) === 0 ? " --no-backup" : "";
   await run(made.length > 0 ? "fleet up" : `${up} --slots 5000${backups}`);
+  giveHostsCpuGroups();
   while (made.length < count) {
     const tenant = await run(`fleet create db${made.length} --idle 4`);
     await query(tenant, "create table if not exists t (value text)");
