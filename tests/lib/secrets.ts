@@ -1,7 +1,7 @@
 /**
  * Do secrets stay where they belong? Looks at the arguments of all processes while a cluster works, and at its logs.
  */
-import { readdirSync, readFileSync, statSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 
 const lookIntervalMs = 25;
@@ -46,13 +46,27 @@ export function watchArguments(secrets: ReadonlyMap<string, string>): { readonly
 
 const logName = /\.(log|jsonl)(\.\d+)?$/;
 
+/** The cluster still runs, so a file or a directory may be gone by the time it is read. */
+function unlessGone<T>(read: () => T[]): T[] {
+  try {
+    return read();
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === "ENOENT") {
+      return [];
+    }
+    throw error;
+  }
+}
+
 export function secretsInLogs(dir: string, secrets: ReadonlyMap<string, string>): string[] {
-  return readdirSync(dir, { recursive: true, encoding: "utf8" })
-    .filter((name) => logName.test(name) && statSync(path.join(dir, name)).isFile())
-    .flatMap((name) => {
-      const text = readFileSync(path.join(dir, name), "utf8");
-      return [...secrets]
-        .filter(([, secret]) => text.includes(secret))
-        .map(([secret]) => `${secret} in ${name}`);
-    });
+  return readdirSync(dir, { withFileTypes: true }).flatMap((entry) =>
+    unlessGone(() => {
+      const file = path.join(dir, entry.name);
+      if (entry.isDirectory()) {
+        return secretsInLogs(file, secrets);
+      }
+      const text = logName.test(entry.name) ? readFileSync(file, "utf8") : "";
+      return [...secrets].filter(([, secret]) => text.includes(secret)).map(([name]) => `${name} in ${file}`);
+    }),
+  );
 }
