@@ -132,6 +132,31 @@ test("a change voids the checks that depend on it, and no others", async (t) => 
   t.equal(await voidedBy(() => change("build/ignored")), "");
 });
 
+test("a helper counts for the checks that use it, and so does a page that it reads", async (t) => {
+  const { npmTest, at, change } = repository(t, {
+    "a.ts": { script: '# import "./tests/outer.ts"; import "./tests/common.ts"; import "./product.ts"' },
+    "b.ts": { script: '# import "./tests/inner.ts"' },
+    "starts.ts": { script: '# spawn(path.join(root, "tests", "outer.ts"))' },
+    "other.ts": {},
+  });
+  writeFileSync(at("tests/outer.ts"), 'import "./inner.ts"; read("README.md");');
+  writeFileSync(at("tests/program.ts"), 'import "./common.ts";');
+  change("tests/inner.ts");
+  change("tests/common.ts");
+  const voidedBy = async (file: string): Promise<string> => {
+    change(file);
+    return (await npmTest("--everything")).ran;
+  };
+  const all = (await npmTest("--everything")).ran;
+  t.equal(await voidedBy("README.md"), "a.ts starts.ts");
+  t.equal(await voidedBy("CHANGELOG.md"), "");
+  t.equal(await voidedBy("tests/outer.ts"), "a.ts starts.ts");
+  t.equal(await voidedBy("tests/inner.ts"), "a.ts b.ts starts.ts");
+  t.equal(await voidedBy("tests/program.ts"), all, "no check imports it, so any of them may run it");
+  t.equal(await voidedBy("tests/common.ts"), all, "that program imports it");
+  t.equal(await voidedBy("product.ts"), all, "an import doesn't make the product a helper");
+});
+
 test("--tier chooses tiers, and --any-tree repeats only what has failed or never run", async (t) => {
   const { npmTest, change } = repository(t, {
     quick: { tier: "quick" },
