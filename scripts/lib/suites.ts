@@ -78,7 +78,7 @@ export const pooledSuites: readonly FileSuite[] = [
     name: "repository",
     what: "the rules of this repository",
     needs: [],
-    files: ["tests/{docs,first-image,gate,interfaces,programs,rooms,tidy}.test.ts"],
+    files: ["tests/{cycles,docs,first-image,gate,interfaces,programs,rooms,tidy}.test.ts"],
   },
   {
     name: "clusters",
