@@ -2,6 +2,9 @@
 import { z } from "zod";
 import { gatewayConfigSchema } from "./gateway-config.ts";
 
+/** The default of `drainMs` is short for a node's gateway, because a sidecar that stops waits for it. */
+export const poolerDrainMs = 3_000;
+
 const checked = gatewayConfigSchema
   .pick({
     proxyFrom: true,

@@ -5,6 +5,7 @@ import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { poolerDrainMs } from "@quorate/config/pooler-settings.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { z } from "zod";
@@ -14,9 +15,6 @@ import { poolerFiles } from "./pooler-files.ts";
 
 export type GatewayConfigInput = z.input<typeof gatewayConfigSchema>;
 export type SidecarAddress = { readonly host: string; readonly grpcPort: number };
-
-/** The gateway's drain is short, because a sidecar that stops waits for it. */
-const drainMs = 3_000;
 
 /** Lists this node first, and then all others from the applied ruleset and from the cluster's record. */
 export function sidecarsOf(
@@ -66,7 +64,7 @@ export function poolerConfig(config: SidecarConfig, sidecars: readonly SidecarAd
   const clientTls = tlsOf(config);
   return {
     admin: { users: [], viewers: [app.user] },
-    drainMs,
+    drainMs: poolerDrainMs,
     ...(clientTls === undefined ? {} : { tls: clientTls }),
     ...pooler,
     home: node.id,

@@ -15,13 +15,14 @@ import { withProgressOf } from "../../deployment/progress.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { leave } from "../../nodes/rolling.ts";
-import { say, warn } from "../../report.ts";
+import { say } from "../../report.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { hasMoved, homeLast, type Part, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
 import { upgradeRole } from "./contents.ts";
 import { identifierOf } from "./gateways.ts";
 import { labelOf } from "./members.ts";
 import { settleRules } from "./rules.ts";
+import { awaitTakeover } from "./takeover.ts";
 
 const moveTimeoutMs = 180_000;
 /** A stop has a checkpoint. The sidecar ends one that makes no progress. */
@@ -62,20 +63,8 @@ export function awaitWorking(cluster: Shard, nodes: readonly RecordedNode[]): Pr
   return withProgressOf(cluster, (progress) => persist(what, work, { timeoutMs: moveTimeoutMs, progress }));
 }
 
-/**
- * A node that has moved starts a new gateway, and its clients have only `drainMs` to pass over between two transactions.
- * The next move can hold their commits for longer, above all while a machine is lost, so it has to wait.
- */
-async function awaitGateway(node: RecordedNode): Promise<void> {
-  const hasTakenOver = async (): Promise<boolean> => {
-    const { ports, versions } = await manage(grpcAddress(node), "describe", {});
-    return ports.pooler === undefined || versions.gateway !== null;
-  };
-  // The old cluster is gone, so a broken gateway must not leave the other nodes at their temporary ports.
-  await persist(`the gateway of ${node.id}`, hasTakenOver).catch(() =>
-    warn(`The new gateway of ${node.id} hasn't started. The upgrade continues; see that node's log.`),
-  );
-}
+const awaitGateway = (node: RecordedNode): Promise<void> =>
+  awaitTakeover(node.id, () => manage(grpcAddress(node), "describe", {}));
 
 /** Like a rolling restart. The record names a node's next address before it moves, so that orchestrators find it. */
 async function moveNodes(part: Part, force: boolean): Promise<void> {
