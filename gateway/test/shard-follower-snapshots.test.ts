@@ -93,11 +93,11 @@ async function read(reader: pg.Client, ...texts: string[]): Promise<typeof whole
   return total;
 }
 
-async function whilePaused<Result>(work: () => Promise<Result>): Promise<Result> {
+async function whilePaused<Result>(work: () => Promise<Result>, follower = lagging): Promise<Result> {
   await untilReplayed();
-  await lagging.sql("select pg_wal_replay_pause()");
-  await lagging.untilValue("select pg_get_wal_replay_pause_state()", "paused");
-  return await work().finally(() => lagging.sql("select pg_wal_replay_resume()"));
+  await follower.sql("select pg_wal_replay_pause()");
+  await follower.untilValue("select pg_get_wal_replay_pause_state()", "paused");
+  return await work().finally(() => follower.sql("select pg_wal_replay_resume()"));
 }
 
 const ways = [
@@ -125,6 +125,32 @@ await t.test("followers answer", async (t) => {
     "leaders run a function that reads other shards",
   );
   t.equal((await reader.query("table accounts for update")).rowCount, 6, "and lock rows");
+});
+
+await t.test("a level that is SET holds from the next statement on, on every shard", async (t) => {
+  for (const level of ["eventual", "current"]) {
+    for (const texts of [[sum], byKeys, [begin, ...byKeys.toReversed(), "commit"]]) {
+      const reader = await client("leader", "always");
+      t.same(await read(reader, `set quorate.read = ${level}`, ...texts), whole, texts.join("; "));
+    }
+  }
+  const impatient = await gatewayWith(50);
+  for (const [from, level] of [
+    ["port", "current"],
+    ["eventual", "current"],
+    ["leader", "session"],
+  ] as const) {
+    for (const [at, byKey] of byKeys.entries()) {
+      const reader = await impatient(from);
+      await read(reader, ...byKeys);
+      const found = await whilePaused(async () => {
+        await transfer(from === "leader" ? reader : writer);
+        return read(reader, `set quorate.read = ${level}`, byKey);
+      }, followers[at]);
+      t.same(found, await read(writer, byKey), `no stale rows on shard ${at} after ${from} became ${level}`);
+    }
+  }
+  await untilReplayed();
 });
 
 await t.test("a follower shares its snapshot with another shard's leader", async (t) => {

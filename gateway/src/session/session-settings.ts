@@ -47,6 +47,11 @@ export class SessionSettings {
     return this.#level;
   }
 
+  /** False after `follow` has changed the level, until a server has reported it. */
+  get isLevelKnown(): boolean {
+    return this.#levelFrom !== nothingReported;
+  }
+
   /** It begins: `reported` is what the client hears after its login. */
   welcome(reported: Reported, readWaitMs: number): void {
     this.#told = reported;

@@ -398,6 +398,11 @@ export class ShardSessions {
           ]),
         );
       await give(shardSession, make(from.shared, settings.now), make(this.#startup, settings.startup));
+      if (!settings.isLevelKnown && this.#mayUseFollowers(settings.now)) {
+        // The level chooses the next request's server, and a session only learns it from a server's report.
+        await shardSession.ask("SELECT");
+        await this.#rest(shardSession);
+      }
       known.settings = settings.now;
       known.from = from;
     }
@@ -412,6 +417,10 @@ export class ShardSessions {
       await this.#rest(shardSession);
     }
     return shardSession;
+  }
+
+  #mayUseFollowers({ values }: Settings): boolean {
+    return this.spec.readOnly || (values.get("quorate.read") ?? "leader") !== "leader";
   }
 
   close(): void {
