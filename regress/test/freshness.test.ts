@@ -2,7 +2,7 @@
 import { mkdir } from "node:fs/promises";
 import { connect, createServer, type Socket } from "node:net";
 import path from "node:path";
-import { sleep } from "@quorate/common";
+import { poll, sleep } from "@quorate/common";
 import { expectOk } from "@quorate/lab/servers/cluster.ts";
 import { threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import { test } from "tap";
@@ -54,4 +54,51 @@ test("what was long under way is not fresh", async (t) => {
     }
   }
   t.same(old, [], "a read is refused rather than answered from what is older than promised");
+});
+
+test("a read that has waited for fresh data sees that data", async (t) => {
+  const cluster = await threeNodes(t, "2(n1,n2,n3)", ["quorate.lease = 1000"]);
+  const [n1, n3] = [cluster.node("n1"), cluster.node("n3")];
+  const [count, limit] = ["select count(*)::int from t", `set quorate.max_staleness = ${promisedMs}`];
+  const ways = [
+    [limit, count],
+    [`prepare counting as ${count}`, "execute counting", limit, "execute counting"],
+    [limit, "begin isolation level repeatable read", count],
+    [`set quorate.read = current; ${count}`],
+    ["begin", count, "set local quorate.read = session", count],
+    ["begin", `select set_config('quorate.read', 'bounded(${promisedMs}ms)', true)`, count],
+  ];
+  await n3.untilValue(count, "0");
+  await n3.sql("select pg_wal_replay_pause()");
+  await n3.untilValue("select pg_get_wal_replay_pause_state()", "paused");
+  await n1.sql("insert into t values (1)");
+  await sleep(promisedMs + 100);
+
+  const read = async (texts: readonly string[], timeout: string) => {
+    const client = await n3.connect(`-cquorate.staleness_timeout=${timeout}`);
+    let seen: unknown;
+    for (const text of texts) {
+      seen = [await client.query(text)].flat().at(-1)?.rows[0]?.count;
+    }
+    return seen;
+  };
+  for (const texts of ways) {
+    await t.rejects(read(texts, "10ms"), { code: "QR003" }, texts.join("; "));
+  }
+  t.equal(await read(["begin", "set quorate.read = eventual", count], "10ms"), 0, "eventual doesn't wait");
+  const later = ["set quorate.read = current", "begin", "set local quorate.read = current", count];
+  t.equal(await read(later, "10ms"), 0, "a level that the transaction began with is left to the gateway");
+
+  let pending = ways.length;
+  const reads = Promise.all(ways.map((texts) => read(texts, "5min").finally(() => pending--)));
+  const waiting = "select count(*) from pg_stat_activity where state = 'active' and wait_event = 'Extension'";
+  await poll(async () => Number(await n3.value(waiting)) === pending, {
+    what: "the readers",
+    timeoutMs: 60_000,
+  });
+  await n3.sql("select pg_wal_replay_resume()");
+  t.same(
+    await reads,
+    ways.map(() => 1),
+  );
 });

@@ -52,6 +52,7 @@
 #include "utils/tuplestore.h"
 
 #include "clients/clients.h"
+#include "quorum/quorum.h"
 
 #define LAST_COMMIT_LSN		"quorate.last_commit_lsn"
 #define LAST_READ_LSN		"quorate.last_read_lsn"
@@ -392,26 +393,40 @@ quorate_sql_session_settings(PG_FUNCTION_ARGS)
 	return (Datum) 0;
 }
 
-/* leader, current, session, eventual, bounded(<time>) */
+/* Returns false if it is no level.  For the bound, see quorate_note_read_level(). */
+static bool
+parse_read_level(const char *level, int *bound_ms)
+{
+	static const char prefix[] = "bounded(";
+	const size_t len = strlen(level);
+	char		time[32];
+
+	*bound_ms = strcmp(level, "session") == 0 || strcmp(level, "current") == 0 ? 0 : -1;
+	if (*bound_ms == 0 || strcmp(level, "leader") == 0 || strcmp(level, "eventual") == 0)
+		return true;
+	if (strncmp(level, prefix, strlen(prefix)) != 0 || level[len - 1] != ')' ||
+		len - strlen(prefix) > sizeof(time))
+		return false;
+	strlcpy(time, level + strlen(prefix), len - strlen(prefix));
+	return parse_int(time, bound_ms, GUC_UNIT_MS, NULL) && *bound_ms >= 1 && *bound_ms <= 86400000;
+}
+
+static void
+assign_read_level(const char *newval, void *extra)
+{
+	int			bound_ms;
+
+	if (read_level != NULL && strcmp(newval, read_level) != 0 && parse_read_level(newval, &bound_ms))
+		quorate_note_read_level(bound_ms);
+}
+
 static bool
 check_read_level(char **newval, void **extra, GucSource source)
 {
-	static const char prefix[] = "bounded(";
-	const size_t len = strlen(*newval);
-	char		time[32];
-	const char *hint = NULL;
-	int			ms;
+	int			bound_ms;
 
-	if (strcmp(*newval, "leader") == 0 || strcmp(*newval, "session") == 0 ||
-		strcmp(*newval, "current") == 0 || strcmp(*newval, "eventual") == 0)
+	if (parse_read_level(*newval, &bound_ms))
 		return true;
-	if (strncmp(*newval, prefix, strlen(prefix)) == 0 && (*newval)[len - 1] == ')' &&
-		len - strlen(prefix) <= sizeof(time))
-	{
-		strlcpy(time, *newval + strlen(prefix), len - strlen(prefix));
-		if (parse_int(time, &ms, GUC_UNIT_MS, &hint) && ms >= 1 && ms <= 86400000)
-			return true;
-	}
 	GUC_check_errdetail("Levels are \"leader\", \"current\", \"session\", \"bounded(TIME)\" with a time from 1 ms to 1 day, and \"eventual\".");
 	return false;
 }
@@ -472,7 +487,7 @@ quorate_install_report(void)
 							   "For gateways: \"leader\"; \"current\" (where every acknowledged commit is visible); \"session\" (where everything is visible that the session has seen and written); \"bounded(TIME)\" (not older than that); \"eventual\".",
 							   &read_level, "leader",
 							   PGC_USERSET, GUC_REPORT,
-							   check_read_level, NULL, NULL);
+							   check_read_level, assign_read_level, NULL);
 	DefineCustomEnumVariable("quorate.pool",
 							 "For how long a gateway lends this client a server connection.",
 							 "For gateways. A server by itself accepts it, so that the same connection string works there.",

@@ -12,6 +12,7 @@
  *	rmgr_id.c		Which ID our resource manager has, and what to say if it is taken.
  *	quiesce.c		Hold new transactions at their first statement.
  *	reads.c			May this server answer a read?
+ *	staleness.c		Is this follower fresh enough for a read?
  *	refused.c		Which nodes have asked for log that this server has removed?
  *	functions.c		SQL functions (docs/sql-interface.md).
  *	control/		The control worker, which answers the sidecar.
@@ -200,10 +201,16 @@ extern void quorate_end_if_fenced(const char *detail);
 extern int	quorate_lease_ms;
 extern void quorate_install_reads(void);
 extern void quorate_install_read_hooks(void);
+extern bool quorate_answers_client(void);
 extern void quorate_check_read(void);
 extern void quorate_prove_leadership(void);
 extern void quorate_check_write(void);
 extern void quorate_check_utility(Node *statement);
+
+/* staleness.c */
+extern void quorate_install_staleness(void);
+extern void quorate_note_read_level(int bound_ms);
+extern void quorate_check_staleness(void);
 
 /* refused.c */
 extern void quorate_install_refused(void);

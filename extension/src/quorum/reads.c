@@ -21,8 +21,7 @@
  * harmless, because the answer was right at the time of the snapshot.  Where
  * the lease has run out, the read waits for a heartbeat.
  *
- * On a follower "quorate.max_staleness" bounds the age of what is read; a read
- * waits for fresher contents up to "quorate.staleness_timeout".
+ * On a follower, staleness.c decides.
  *
  * What writes waits for the quorum, but only when it ends, and only if it has
  * written something: "UPDATE 0" and "duplicate key" are answers from data, too,
@@ -48,12 +47,10 @@
 #include "catalog/objectaccess.h"
 #include "miscadmin.h"
 #include "replication/walsender.h"
-#include "storage/latch.h"
 #include "storage/pmsignal.h"
 #include "tcop/pquery.h"
 #include "tcop/utility.h"
 #include "utils/guc.h"
-#include "utils/wait_event.h"
 
 #include "clients/clients.h"
 #include "quorum/quorum.h"
@@ -64,7 +61,6 @@
 #define MIN_HEARTBEAT_MS	10
 #define MAX_HEARTBEAT_MS	250
 #define HEARTBEATS_PER_LEASE	4
-#define STALENESS_POLL_MS	5
 
 typedef enum ReadProof
 {
@@ -84,8 +80,6 @@ int			quorate_lease_ms = 0;
 
 static int	read_proof = PROOF_LEASE;
 static int	read_timeout_ms = 5000;
-static int	max_staleness_ms = 0;
-static int	staleness_timeout_ms = 5000;
 
 static object_access_hook_type next_object_access = NULL;
 static emit_log_hook_type next_emit_log = NULL;
@@ -128,32 +122,9 @@ read_on_leader(int timeout_ms)
 	return QuorumProve(now, timeout_ms);
 }
 
-static bool
-read_on_follower(void)
-{
-	uint64		deadline;
-
-	if (max_staleness_ms == 0)
-		return true;
-	deadline = QuorumClock() + (uint64) staleness_timeout_ms * 1000;
-	for (;;)
-	{
-		int64		age = QuorumStaleness();
-
-		if (age >= 0 && age <= (int64) max_staleness_ms * 1000)
-			return true;
-		if (QuorumClock() >= deadline)
-			return false;
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH,
-						 STALENESS_POLL_MS, PG_WAIT_EXTENSION);
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
-	}
-}
-
 /* A logical walsender executes SQL, too: that's how subscribers copy tables. */
-static inline bool
-answers_client(void)
+bool
+quorate_answers_client(void)
 {
 	return (AmRegularBackendProcess() || am_db_walsender) && IsNormalProcessingMode();
 }
@@ -177,17 +148,10 @@ refuse_outdated(void)
 void
 quorate_check_read(void)
 {
-	if (!answers_client())
+	if (!quorate_answers_client())
 		return;
 	if (RecoveryInProgress())
-	{
-		if (!read_on_follower())
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_CANNOT_READ),
-					 errmsg("the data on this server may be older than \"quorate.max_staleness\""),
-					 errdetail("It did not become fresh enough within \"quorate.staleness_timeout\"."),
-					 errhint("Read on the leader, or raise the limit.")));
-	}
+		quorate_check_staleness();
 	else if (!read_on_leader(read_timeout_ms))
 		refuse_outdated();
 	quorate_note_read();
@@ -205,7 +169,7 @@ quorate_prove_leadership(void)
 void
 quorate_check_write(void)
 {
-	if (answers_client() && !RecoveryInProgress() && !read_on_leader(INT_MAX))
+	if (quorate_answers_client() && !RecoveryInProgress() && !read_on_leader(INT_MAX))
 		refuse_outdated();
 }
 
@@ -239,7 +203,7 @@ lease_is_over(void)
 static void
 doubt_error(ErrorData *error)
 {
-	if (error->elevel == ERROR && answers_client() &&
+	if (error->elevel == ERROR && quorate_answers_client() &&
 		ERRCODE_TO_CATEGORY(error->sqlerrcode) ==
 		ERRCODE_SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION &&
 		error->sqlerrcode != ERRCODE_SYNTAX_ERROR && lease_is_over())
@@ -293,18 +257,7 @@ quorate_install_reads(void)
 							&read_timeout_ms, 5000, 0, INT_MAX,
 							PGC_USERSET, GUC_UNIT_MS,
 							NULL, NULL, NULL);
-	DefineCustomIntVariable("quorate.max_staleness",
-							"How old a follower's data may be for a read.",
-							"Counted from the moment when a proven leader announced what is visible here. 0: no limit.",
-							&max_staleness_ms, 0, 0, INT_MAX,
-							PGC_USERSET, GUC_UNIT_MS,
-							NULL, NULL, NULL);
-	DefineCustomIntVariable("quorate.staleness_timeout",
-							"How long a read on a follower waits for fresh enough data.",
-							"\"quorate.max_staleness\" sets the limit.",
-							&staleness_timeout_ms, 5000, 0, INT_MAX,
-							PGC_USERSET, GUC_UNIT_MS,
-							NULL, NULL, NULL);
+	quorate_install_staleness();
 }
 
 void
