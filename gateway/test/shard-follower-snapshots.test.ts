@@ -1,5 +1,5 @@
 /** Followers of several shards answer one read, and show each distributed transaction completely or not at all (S4). */
-import { codeOf, poll } from "@quorate/common";
+import { codeOf, poll, sleep } from "@quorate/common";
 import { makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";
@@ -85,7 +85,7 @@ const byKeys = [`${sum} where k = 1`, `${sum} where k = 4`];
 async function read(reader: pg.Client, ...texts: string[]): Promise<typeof whole> {
   const total = { sum: 0, followed: 0 };
   for (const text of texts) {
-    for (const row of (await reader.query(text)).rows) {
+    for (const row of [await reader.query(text)].flat().flatMap(({ rows }) => rows)) {
       total.sum += row.sum;
       total.followed += row.followed;
     }
@@ -150,6 +150,54 @@ await t.test("a level that is SET holds from the next statement on, on every sha
       t.same(found, await read(writer, byKey), `no stale rows on shard ${at} after ${from} became ${level}`);
     }
   }
+  await untilReplayed();
+});
+
+await t.test("no way to choose a level gives stale rows", async (t) => {
+  const impatient = await gatewayWith(50);
+  const bounded = "set quorate.read = 'bounded(300ms)'";
+  for (const [at, byKey] of byKeys.entries()) {
+    const ways = [
+      ["fresh", "leader", bounded, `reset all; ${bounded}`, byKey],
+      ["fresh", "leader", `reset all; ${bounded}`, byKey],
+      ["fresh", "port", bounded, byKey],
+      [
+        "QR003",
+        "port",
+        "set quorate.staleness_timeout = 50",
+        "begin",
+        "set local quorate.read = current",
+        byKey,
+      ],
+      ["QR003", "port", "set quorate.staleness_timeout = 50", `set quorate.read = current; ${byKey}`],
+    ] as const;
+    await whilePaused(async () => {
+      await transfer(writer);
+      await sleep(400);
+      const right = await read(writer, byKey);
+      for (const [wanted, level, ...texts] of ways) {
+        const reader = await impatient(level);
+        t.same(
+          await read(reader, ...texts).catch(codeOf),
+          wanted === "fresh" ? right : wanted,
+          texts.join("; "),
+        );
+        await reader.end();
+      }
+    }, followers[at]);
+  }
+  await untilReplayed();
+});
+
+await t.test("a function's read of another shard has the session's level on the read port", async (t) => {
+  await writer.query(`create function balance_of(int) returns bigint stable language plpgsql as
+    'begin return (select sum(balance) from accounts where k = $1); end'`);
+  const reader = await (await gatewayWith(50))("port", "local");
+  const call = "select balance_of(k + 3)::int as sum, 0 as followed from accounts where k = 1 and id = 0";
+  await whilePaused(async () => {
+    await transfer(writer);
+    t.same(await read(reader, "set quorate.read = current", call), await read(writer, call));
+  }, followers[1]);
   await untilReplayed();
 });
 

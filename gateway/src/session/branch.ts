@@ -714,7 +714,7 @@ export class Branch implements Waiter {
         this.pool.known.noteCustomNames([change.name]);
       }
     }
-    this.session.settings.change(changes);
+    this.session.settings.change(changes, this.pool.host.readWaitMs);
     this.#server?.state.change(changes);
   }
 

@@ -79,6 +79,8 @@ export function restore(
     if (branch.reported !== server.state.reported) {
       branch.tell(server.state.reported);
     }
+    // Only now is the request over. Its answers must not keep the next one from being repeated.
+    server.answers.requestDone(server.ledger.length > 0);
     session.send(readyForQuery(status));
     session.to(open);
     resume(branch);

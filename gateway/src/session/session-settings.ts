@@ -93,13 +93,15 @@ export class SessionSettings {
     this.#level = level;
   }
 
-  change(changes: readonly Change[]): void {
+  change(changes: readonly Change[], readWaitMs: number): void {
     for (const change of changes) {
       if (change !== "reset-all" && change.value !== null && setInParts.has(change.name)) {
         this.#partsSet = true;
       }
     }
-    this.#now = changeSettings(this.#now, changes, this.#startup);
+    // The level may have been set again after the reset. If not, `followLevel` removes these.
+    const ofLevel = changes.includes("reset-all") ? levelChanges(leaderLevel, this.#level, readWaitMs) : [];
+    this.#now = changeSettings(changeSettings(this.#now, changes, this.#startup), ofLevel, noSettings);
   }
 
   /** Outside of a transaction: the whole of what was set in parts is what the server has reported. */

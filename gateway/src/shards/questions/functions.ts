@@ -61,7 +61,9 @@ async function otherShardSessions(
 ): Promise<ShardSession[]> {
   const transaction = transactions.current;
   const guards = guardsFor(names.map.version);
-  const forLeader = shardSessions.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards;
+  // On the read port, the level `leader` would still choose a follower, and drop the session's promise.
+  const hasLevel = shardSessions.settings.values.has("quorate.read") && !shardSessions.spec.readOnly;
+  const forLeader = hasLevel ? { ...guards, ...onLeader } : guards;
   const found: ShardSession[] = [];
   for (const shard of inOrder(names.map).filter((each) => each !== asker.shard)) {
     const isMember = transaction?.memberAt(shard) !== undefined;
@@ -225,7 +227,8 @@ export async function answerFunction(
     const guards = { ...guardsFor(context.names.map.version), ...onLeader, statement_timeout: "0" };
     const settings = settingsOf(new Map([...spec.settings.values, ...Object.entries(guards)]));
     const request = Buffer.concat([deliverCall(handle, Buffer.from(secret, "hex"), answer), syncBytes]);
-    await asker.askBeside({ ...spec, settings, own: false, moved: undefined }, request);
+    // Only a leader's functions ask, so the answer goes there even for a session of the read port.
+    await asker.askBeside({ ...spec, settings, readOnly: false, own: false, moved: undefined }, request);
   } catch {
     asker.turn(() => asker.interrupt(lostAnswer));
   }
