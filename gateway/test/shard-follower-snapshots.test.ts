@@ -160,6 +160,12 @@ await t.test("no way to choose a level gives stale rows", async (t) => {
     const ways = [
       ["fresh", "leader", bounded, `reset all; ${bounded}`, byKey],
       ["fresh", "leader", `reset all; ${bounded}`, byKey],
+      [
+        "fresh",
+        "bounded(1h)",
+        "reset all; set quorate.read = 'bounded(1h)'; set quorate.max_staleness = 300",
+        byKey,
+      ],
       ["fresh", "port", bounded, byKey],
       [
         "QR003",

@@ -65,6 +65,7 @@ test("a read that has waited for fresh data sees that data", async (t) => {
     [`prepare counting as ${count}`, "execute counting", limit, "execute counting"],
     [limit, "begin isolation level repeatable read", count],
     [`set quorate.read = current; ${count}`],
+    ["begin", "set local quorate.read = 'bounded(1ms)'", count],
     ["begin", count, "set local quorate.read = session", count],
     ["begin", `select set_config('quorate.read', 'bounded(${promisedMs}ms)', true)`, count],
   ];
@@ -88,6 +89,22 @@ test("a read that has waited for fresh data sees that data", async (t) => {
   t.equal(await read(["begin", "set quorate.read = eventual", count], "10ms"), 0, "eventual doesn't wait");
   const later = ["set quorate.read = current", "begin", "set local quorate.read = current", count];
   t.equal(await read(later, "10ms"), 0, "a level that the transaction began with is left to the gateway");
+
+  const back = [
+    "set quorate.read = current",
+    "begin",
+    "savepoint a; set quorate.read = eventual; rollback to a",
+    count,
+  ];
+  t.equal(await read(back, "10ms"), 0, "also when the transaction returns to it");
+  await t.resolves(
+    read([limit, "set statement_timeout = '10s'", "deallocate all", "close all", "discard all"], "5min"),
+  );
+
+  const retrying = await n3.connect("-cquorate.staleness_timeout=10");
+  await t.rejects(retrying.query(`${limit}; begin; savepoint a; ${count}`), { code: "QR003" });
+  await retrying.query("rollback to a; set quorate.staleness_timeout = '5min'; set statement_timeout = 500");
+  await t.rejects(retrying.query(count), { code: "57014" }, "a retry waits again");
 
   let pending = ways.length;
   const reads = Promise.all(ways.map((texts) => read(texts, "5min").finally(() => pending--)));

@@ -393,39 +393,42 @@ quorate_sql_session_settings(PG_FUNCTION_ARGS)
 	return (Datum) 0;
 }
 
-/* Returns false if it is no level.  For the bound, see quorate_note_read_level(). */
+/* Returns false if the text is no level. */
 static bool
-parse_read_level(const char *level, int *bound_ms)
+parse_read_level(const char *text, int *level)
 {
 	static const char prefix[] = "bounded(";
-	const size_t len = strlen(level);
+	const size_t len = strlen(text);
 	char		time[32];
 
-	*bound_ms = strcmp(level, "session") == 0 || strcmp(level, "current") == 0 ? 0 : -1;
-	if (*bound_ms == 0 || strcmp(level, "leader") == 0 || strcmp(level, "eventual") == 0)
+	*level = strcmp(text, "session") == 0 ? READ_LEVEL_SESSION :
+		strcmp(text, "current") == 0 ? READ_LEVEL_CURRENT : READ_LEVEL_ANY;
+	if (*level != READ_LEVEL_ANY || strcmp(text, "leader") == 0 || strcmp(text, "eventual") == 0)
 		return true;
-	if (strncmp(level, prefix, strlen(prefix)) != 0 || level[len - 1] != ')' ||
+	if (strncmp(text, prefix, strlen(prefix)) != 0 || text[len - 1] != ')' ||
 		len - strlen(prefix) > sizeof(time))
 		return false;
-	strlcpy(time, level + strlen(prefix), len - strlen(prefix));
-	return parse_int(time, bound_ms, GUC_UNIT_MS, NULL) && *bound_ms >= 1 && *bound_ms <= 86400000;
+	strlcpy(time, text + strlen(prefix), len - strlen(prefix));
+	return parse_int(time, level, GUC_UNIT_MS, NULL) && *level >= 1 && *level <= 86400000;
 }
 
 static void
 assign_read_level(const char *newval, void *extra)
 {
-	int			bound_ms;
+	int			before;
+	int			after;
 
-	if (read_level != NULL && strcmp(newval, read_level) != 0 && parse_read_level(newval, &bound_ms))
-		quorate_note_read_level(bound_ms);
+	if (read_level != NULL && parse_read_level(read_level, &before) &&
+		parse_read_level(newval, &after) && before != after)
+		quorate_note_read_level(before, after);
 }
 
 static bool
 check_read_level(char **newval, void **extra, GucSource source)
 {
-	int			bound_ms;
+	int			level;
 
-	if (parse_read_level(*newval, &bound_ms))
+	if (parse_read_level(*newval, &level))
 		return true;
 	GUC_check_errdetail("Levels are \"leader\", \"current\", \"session\", \"bounded(TIME)\" with a time from 1 ms to 1 day, and \"eventual\".");
 	return false;

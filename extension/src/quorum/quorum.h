@@ -207,9 +207,13 @@ extern void quorate_prove_leadership(void);
 extern void quorate_check_write(void);
 extern void quorate_check_utility(Node *statement);
 
-/* staleness.c */
+/* staleness.c; a read level is a bound in milliseconds, or one of these: */
+#define READ_LEVEL_ANY		0
+#define READ_LEVEL_SESSION	(-1)
+#define READ_LEVEL_CURRENT	(-2)
+
 extern void quorate_install_staleness(void);
-extern void quorate_note_read_level(int bound_ms);
+extern void quorate_note_read_level(int before, int after);
 extern void quorate_check_staleness(void);
 
 /* refused.c */

@@ -18,10 +18,12 @@
  */
 #include "quorate.h"
 
+#include "access/xact.h"
 #include "access/xlog.h"
 #include "miscadmin.h"
 #include "storage/latch.h"
 #include "storage/proc.h"
+#include "tcop/pquery.h"
 #include "utils/guc.h"
 #include "utils/snapmgr.h"
 #include "utils/wait_event.h"
@@ -33,13 +35,17 @@
 static int	max_staleness_ms = 0;
 static int	staleness_timeout_ms = 5000;
 
-/* The transaction that has set a level, when it did, and the level's bound. */
+/* The transaction that has changed its level, when it last did, and from what to what. */
 static LocalTransactionId level_lxid = InvalidLocalTransactionId;
 static uint64 level_set_at = 0;
-static int	level_bound_ms = 0;
+static int	first_level = READ_LEVEL_ANY;
+static int	level = READ_LEVEL_ANY;
 
 /* The transaction whose newest snapshot was taken while the data was too old. */
 static LocalTransactionId stale_lxid = InvalidLocalTransactionId;
+
+/* A statement takes several snapshots.  After one wait in vain, none waits until the error is raised. */
+static LocalTransactionId waited_lxid = InvalidLocalTransactionId;
 
 static before_snapshot_hook_type next_before_snapshot = NULL;
 
@@ -49,44 +55,49 @@ is_present(LocalTransactionId lxid)
 	return lxid != InvalidLocalTransactionId && lxid == MyProc->vxid.lxid;
 }
 
-/* A bound of 0 asks for everything that is committed by now, and -1 for nothing. */
 void
-quorate_note_read_level(int bound_ms)
+quorate_note_read_level(int before, int after)
 {
-	level_lxid = bound_ms >= 0 && MyProc != NULL ? MyProc->vxid.lxid : InvalidLocalTransactionId;
+	if (MyProc == NULL)
+		return;
+	if (!is_present(level_lxid))
+		first_level = before;
+	level_lxid = MyProc->vxid.lxid;
 	level_set_at = QuorumClock();
-	level_bound_ms = bound_ms;
+	level = after;
+}
+
+static inline bool
+has_own_level(void)
+{
+	return is_present(level_lxid) && level != READ_LEVEL_ANY && level != first_level;
+}
+
+/* The moment up to which a snapshot must show all commits, or 0. */
+static uint64
+moment_of_level(void)
+{
+	if (!has_own_level())
+		return 0;
+	return level > 0 ? Max((int64) QuorumClock() - (int64) level * 1000, 1) : level_set_at;
 }
 
 static bool
-is_younger_than(int64 microseconds)
+is_fresh(uint64 moment)
 {
+	int64		since = QuorumClock() - moment;
 	int64		age = QuorumStaleness();
 
-	return age >= 0 && age <= microseconds;
+	return age >= 0 && (moment == 0 || age <= since) &&
+		(max_staleness_ms == 0 || age <= (int64) max_staleness_ms * 1000);
 }
 
 static bool
-meets_limit(void)
-{
-	return max_staleness_ms == 0 || is_younger_than((int64) max_staleness_ms * 1000);
-}
-
-static bool
-meets_limit_and_level(void)
-{
-	if (!meets_limit())
-		return false;
-	return !is_present(level_lxid) ||
-		is_younger_than(level_bound_ms > 0 ? (int64) level_bound_ms * 1000 : (int64) (QuorumClock() - level_set_at));
-}
-
-static bool
-wait_until(bool (*is_fresh) (void), int timeout_ms)
+wait_until_fresh(uint64 moment, int timeout_ms)
 {
 	uint64		deadline = QuorumClock() + (uint64) timeout_ms * 1000;
 
-	while (!is_fresh())
+	while (!is_fresh(moment))
 	{
 		if (QuorumClock() >= deadline)
 			return false;
@@ -101,20 +112,38 @@ wait_until(bool (*is_fresh) (void), int timeout_ms)
 static inline bool
 wants_fresh_data(void)
 {
-	return max_staleness_ms != 0 || is_present(level_lxid);
+	return max_staleness_ms != 0 || has_own_level();
+}
+
+/* Pools clean a session with these commands.  They get a snapshot, but don't read with it. */
+static bool
+is_cleaning(void)
+{
+	PlannedStmt *plan = ActivePortal != NULL ? PortalGetPrimaryStmt(ActivePortal) : NULL;
+	Node	   *command = plan != NULL ? plan->utilityStmt : NULL;
+
+	if (command == NULL || (IsolationUsesXactSnapshot() && IsTransactionBlock()))
+		return false;
+	return IsA(command, DiscardStmt) || IsA(command, DeallocateStmt) || IsA(command, ClosePortalStmt);
 }
 
 static void
 wait_before_snapshot(void)
 {
+	bool		may_wait;
+
 	if (next_before_snapshot)
 		next_before_snapshot();
-	if (unlikely(wants_fresh_data()) && quorate_answers_client() && RecoveryInProgress())
+	if (likely(!wants_fresh_data()) || !quorate_answers_client() || !RecoveryInProgress())
+		return;
+	may_wait = !is_present(waited_lxid) && !is_cleaning();
+	if (wait_until_fresh(moment_of_level(), may_wait ? staleness_timeout_ms : 0))
+		stale_lxid = waited_lxid = InvalidLocalTransactionId;
+	else
 	{
-		/* A statement takes several snapshots, and must not wait in vain for each of them. */
-		bool		is_fresh = wait_until(meets_limit_and_level, is_present(stale_lxid) ? 0 : staleness_timeout_ms);
-
-		stale_lxid = is_fresh ? InvalidLocalTransactionId : MyProc->vxid.lxid;
+		stale_lxid = MyProc->vxid.lxid;
+		if (may_wait)
+			waited_lxid = stale_lxid;
 	}
 }
 
@@ -124,11 +153,12 @@ quorate_check_staleness(void)
 {
 	if (!wants_fresh_data())
 		return;
+	waited_lxid = InvalidLocalTransactionId;
 	/* The limit may have been set after the snapshot was taken. */
-	if (is_present(stale_lxid) || !wait_until(meets_limit, staleness_timeout_ms))
+	if (is_present(stale_lxid) || (max_staleness_ms != 0 && !wait_until_fresh(0, staleness_timeout_ms)))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_CANNOT_READ),
-				 is_present(level_lxid) ?
+				 has_own_level() ?
 				 errmsg("the data on this server may be older than \"quorate.read\" allows") :
 				 errmsg("the data on this server may be older than \"quorate.max_staleness\""),
 				 errdetail("It did not become fresh enough within \"quorate.staleness_timeout\"."),

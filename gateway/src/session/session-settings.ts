@@ -99,9 +99,11 @@ export class SessionSettings {
         this.#partsSet = true;
       }
     }
-    // The level may have been set again after the reset. If not, `followLevel` removes these.
-    const ofLevel = changes.includes("reset-all") ? levelChanges(leaderLevel, this.#level, readWaitMs) : [];
-    this.#now = changeSettings(changeSettings(this.#now, changes, this.#startup), ofLevel, noSettings);
+    // The level may have been set again after a reset. If not, `followLevel` removes its settings.
+    const withLevel = changes.flatMap((change): Change[] =>
+      change === "reset-all" ? [change, ...levelChanges(leaderLevel, this.#level, readWaitMs)] : [change],
+    );
+    this.#now = changeSettings(this.#now, withLevel, this.#startup);
   }
 
   /** Outside of a transaction: the whole of what was set in parts is what the server has reported. */
