@@ -17,7 +17,8 @@ SQL_DIR = ../build/sql
 INSTALL_SCRIPTS = $(EXTENSION:%=$(SQL_DIR)/%--$(SQL_VERSION).sql)
 UPDATE_SCRIPTS = $(patsubst ../sql/updates/%,$(SQL_DIR)/%,$(wildcard ../sql/updates/*--*.sql))
 DATA = $(EXTENSION:%=../sql/%--1.0.sql)
-DATA_built = $(INSTALL_SCRIPTS) $(UPDATE_SCRIPTS)
+DIRECT_SCRIPTS = $(SQL_DIR)/quorate_materialized--1.1.sql $(SQL_DIR)/quorate_materialized--1.0--1.2.sql
+DATA_built = $(INSTALL_SCRIPTS) $(UPDATE_SCRIPTS) $(DIRECT_SCRIPTS)
 PG_CPPFLAGS = -Isrc -DQUORATE_SQL_VERSION='"$(SQL_VERSION)"'
 # A function that is not declared is taken to return an int.
 PG_CFLAGS += -Werror=implicit-function-declaration
@@ -41,6 +42,18 @@ $(INSTALL_SCRIPTS): $(SQL_DIR)/%--$(SQL_VERSION).sql: $(wildcard ../sql/quorate*
 $(UPDATE_SCRIPTS): $(SQL_DIR)/%: ../sql/updates/prologue.sql ../sql/updates/%
 	@mkdir -p $(SQL_DIR)
 	cat $^ > $@
+
+# PostgreSQL takes the shortest path, so these replace a released step that its newer minor releases refuse.
+FIRST_STEP = $(addprefix ../sql/updates/,prologue.sql suspend-facts.sql quorate_materialized--1.0--1.1.sql) $(SQL_DIR)/restore-facts.sql
+$(SQL_DIR)/quorate_materialized--1.1.sql: ../sql/quorate_materialized--1.0.sql $(FIRST_STEP)
+$(SQL_DIR)/quorate_materialized--1.0--1.2.sql: $(FIRST_STEP) ../sql/updates/quorate_materialized--1.1--1.2.sql
+$(DIRECT_SCRIPTS):
+	@mkdir -p $(SQL_DIR)
+	cat $^ > $@
+
+$(SQL_DIR)/restore-facts.sql: ../sql/quorate_materialized--1.0.sql
+	@mkdir -p $(SQL_DIR)
+	sed -n '/^CREATE FUNCTION quorate.facts_of/,/^END;/{s/^CREATE/CREATE OR REPLACE/;p;}' $< > $@
 endif
 
 UNIT_CFLAGS = -std=gnu11 -O2 -g -Wall -Wextra -Werror

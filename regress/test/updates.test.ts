@@ -60,6 +60,17 @@ test("an updated database has the objects of a fresh one", async (t) => {
     "from the first 1.0",
   );
 
+  const materialize = `create table source (a int); create table target (a int); create view query as table source;
+    insert into quorate.materialized values ('copy', '{}', 'source', 'target', 'query');
+    update quorate.materialized m set facts = array(select quorate.facts_of(m))`;
+  await admin.run(`begin; ${create("version '1.0'")}; ${materialize}; ${update}`);
+  await t.rejects(
+    admin.run("alter table source rename a to b"),
+    { code: "55006" },
+    "a materialised table stays guarded",
+  );
+  await admin.run("rollback");
+
   for (const change of [
     "alter function quorate.map() security invoker",
     "alter function quorate.term() owner to pg_monitor",

@@ -127,6 +127,8 @@ export const filesForOtherMajors: readonly string[] = [
   "services/materializer/test/materialize.test.ts",
   "regress/test/failover.test.ts",
   "regress/test/sql.test.ts",
+  "regress/test/updates.test.ts",
+  "tests/shards/differential.ts",
   "lib/backup/test/replay-prepared.test.ts",
   "lib/sharding/test/copy.test.ts",
   "lib/sharding/test/keys.test.ts",

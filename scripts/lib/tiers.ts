@@ -74,6 +74,7 @@ export const rotationFiles: readonly string[] = [
 export const gateFilesOnOtherMajors: readonly string[] = [
   "regress/test/failover.test.ts",
   "regress/test/sql.test.ts",
+  "regress/test/updates.test.ts",
 ];
 
 /** These short suites need a build of their own, for which the rotation's slice may have no time left. */
