@@ -1,4 +1,5 @@
 /** The rows of INSERT, dealt out, compared with a real server that has all rows. */
+import { since18 } from "@quorate/lab/version.ts";
 import t from "tap";
 import {
   type Deal,
@@ -107,10 +108,10 @@ const cases: [string, (string[] | undefined)?, string?][] = [
     "WITH w AS (SELECT $3::text AS into) INSERT INTO plain VALUES ((TABLE w), $2), ('x', $1), ((TABLE w), 3) RETURNING *",
     ["1", "2", "w"],
   ],
-  [
+  ...since18<[string, string[]]>([
     "INSERT INTO plain VALUES ('a', 1), ('b', 2), ('c', 3) ON CONFLICT (k) DO UPDATE SET a = $1 RETURNING WITH (OLD AS o) o.a, k",
     ["x"],
-  ],
+  ]),
   ["INSERT INTO plain VALUES ('a', 1), ('b', 2), ('c', 3), ('d', 1) ON CONFLICT DO NOTHING RETURNING a"],
   [
     "INSERT INTO plain VALUES ('a', 1), ('b', 2), ('d', 1) ON CONFLICT (k) DO UPDATE SET a = 'x'",

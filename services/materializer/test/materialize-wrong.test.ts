@@ -3,6 +3,7 @@ import { exec } from "node:child_process";
 import { promisify } from "node:util";
 import { poll } from "@quorate/common";
 import { binDirectory } from "@quorate/lab/servers/cluster.ts";
+import { since18 } from "@quorate/lab/version.ts";
 import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { type Test, test } from "tap";
 import { begin, nameOf, openBench, sessionAs, untilEqual, type Wish } from "./lib/materialized.ts";
@@ -79,13 +80,14 @@ test("no definition changes values behind the stream's back", async (t) => {
     create table log (day int) partition by list (day);
     create table log1 partition of log for values in (1, 2) partition by list (day);
     create table log11 partition of log1 for values in (1); insert into log values (1)`);
-  const taxes = { table: "taxes", query: "select k, sum(tax) from sales group by k" };
+  const [summed = "net"] = since18("tax"); // PostgreSQL 17 doesn't publish generated columns
+  const taxes = { table: "taxes", query: `select k, sum(${summed}) from sales group by k` };
   const days = { table: "days", query: "select day, count(*) from log group by day" };
   await follow(t, taxes);
   await follow(t, days);
   await keeper.query("create or replace function tax(int) returns int immutable return 2 * $1");
   for (const sql of [
-    "alter table sales alter tax set expression as (tax(net))",
+    ...since18("alter table sales alter tax set expression as (tax(net))"),
     // A copy would take other rows for those that it has.
     "alter table sales alter id type int using -id",
     "alter table log1 detach partition log11 concurrently",

@@ -169,7 +169,7 @@ export class BareSession {
       const changed = [...this.#reported].filter(([name, value]) => this.#atLogin.get(name) !== value);
       answer.rest = this.#messages.splice(0).map(textOf);
       answer.status = body.toString();
-      answer.reported = changed.sort().join(" ");
+      answer.reported = changed.sort().join("\n");
     }
   }
 

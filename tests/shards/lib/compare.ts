@@ -72,7 +72,7 @@ class Pair {
     });
     const plain = refused ? await this.#follow(request, sharded) : await act();
     this.#status = plain.status;
-    this.#otherPath &&= plain.status !== "I" || plain.reported.includes("other");
+    this.#otherPath &&= plain.status !== "I" || sharded.reported.includes("other");
     if (counts) {
       this.#count(request, sharded, refused);
     }

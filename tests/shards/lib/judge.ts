@@ -2,6 +2,7 @@
  * Whether two answers are the same. All that may differ is here and in bare-session.ts, which leaves out the order of
  * rows and the ids of objects. docs/evidence/shards.md lists both.
  */
+import { major } from "@quorate/lab/version.ts";
 import type { Answer } from "./bare-session.ts";
 import type { Command, Request } from "./random-requests.ts";
 
@@ -45,10 +46,22 @@ export function isRefusal({ error }: Answer, failed: Failed): boolean {
   );
 }
 
+/** Unlike a plain PostgreSQL 17, its shards report `search_path`, and take a pipeline for a block (docs/porting.md). */
+const asOn17 = (answer: Answer): Answer => ({
+  ...answer,
+  notices: answer.notices.filter(
+    (text) => !/^25P01 SET .* can only be used in transaction blocks$/.test(text),
+  ),
+  reported: answer.reported
+    .split("\n")
+    .filter((line) => !line.startsWith("search_path,"))
+    .join("\n"),
+});
+
 export const areEqual = (one: Answer, other: Answer): boolean => {
   const textOf = ({ results, rest, error, notices, status, reported }: Answer): string =>
     JSON.stringify([results, rest, error, notices, status, reported]);
-  return textOf(one) === textOf(other);
+  return major >= 18 ? textOf(one) === textOf(other) : textOf(asOn17(one)) === textOf(asOn17(other));
 };
 
 const writesSeveralRows =
