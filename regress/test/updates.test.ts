@@ -31,7 +31,8 @@ test("an updated database has the objects of a fresh one", async (t) => {
   const admin = await connectTo(server, "postgres", "postgres");
   const catalogAfter = async (...steps: string[]): Promise<string[]> => {
     await admin.run(`begin; ${steps.join("; ")}; set local search_path = pg_catalog`);
-    const lines = (await admin.run(catalogSql)).map(([line = ""]) => line);
+    // PostgreSQL 17.12 gives each column an option whose value depends on when the column was made.
+    const lines = (await admin.run(catalogSql)).map(([line = ""]) => line.replace(/(?<=pg_attver=)\d+/, ""));
     await admin.run("rollback");
     return lines;
   };
