@@ -1,6 +1,7 @@
 /** The cluster cures a leader's slow disk and a follower's damaged WAL without a person, and names a disk that hangs. */
 import { setTimeout as delay } from "node:timers/promises";
 import { poll } from "@quorate/common";
+import { defaultDetectorOptions } from "@quorate/consensus";
 import { takePatientPicture } from "@quorate/control/deployment/observe.ts";
 import { formatPicture } from "@quorate/control/status/cluster-status.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
@@ -25,6 +26,8 @@ t.test("failing disks", why === undefined ? { timeout: 900_000 } : { skip: why }
       what: "all nodes to have settled",
       ...limits,
     });
+    // An orchestrator trusts only a follower that it has seen counted for this long (set-back-row.ts).
+    await delay(2 * defaultDetectorOptions.attemptMs + 4 * defaultDetectorOptions.mostStrainMs);
     await spoilWal(lab, leader, damaged);
     const powerOn = await lab.powerOff(other);
     lab.signal(lab.postgresPids(damaged), "SIGKILL");
