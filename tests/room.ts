@@ -28,7 +28,11 @@ test("second copies without room", async (t) => {
   const old = await startPostgres();
   let leastFree = Number.POSITIVE_INFINITY;
   const watch = setInterval(async () => {
-    leastFree = Math.min(leastFree, (await diskRoom(disk.directory)).freeBytes);
+    const { freeBytes } = await diskRoom(disk.directory);
+    if (freeBytes < Math.min(leastFree - mb, 64 * mb)) {
+      t.comment(`${Math.round(freeBytes / mb)} MB are free after ${t.count} assertions`);
+    }
+    leastFree = Math.min(leastFree, freeBytes);
   }, 50);
   t.teardown(async () => {
     clearInterval(watch);
