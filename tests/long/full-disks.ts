@@ -45,6 +45,33 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
       const error = await sql(endlessInsert).catch((error: unknown) => error);
       return `${error}\n${await status()}`;
     });
+  const untilReplayed = async (): Promise<void> => {
+    await writeAgain();
+    for (const id of lab.ids) {
+      await untilItWorks(sqlAt(lab.superuser(id)), `select 1 / count(*) from kept where n = ${acknowledged}`);
+    }
+  };
+  /** Crash recovery starts at a node's last checkpoint, so after this it doesn't replay what earlier cases wrote. */
+  const checkpointEverywhere = async (): Promise<void> => {
+    await sqlAt(lab.superuser(await lab.leader()))("checkpoint");
+    await untilReplayed();
+    for (const id of await followers()) {
+      await sqlAt(lab.superuser(id))("checkpoint");
+    }
+  };
+  const losePowerOnFullDisks = async (): Promise<void> => {
+    await untilAll("the reserves", hasReserve);
+    // The reserve is smaller than the new rows, so it couldn't make up for a follower that has yet to replay them.
+    await untilReplayed();
+    const halted = lab.ids.map((id) => lab.pid(id));
+    // Or they would give up their reserves while the disks are being filled.
+    lab.signal(halted, "SIGSTOP");
+    await Promise.all(lab.ids.map((id) => leaveFree(disk(id), 0)));
+    await run("sync", ["--file-system", ...lab.ids.map(disk)]);
+    for (const powerOn of await Promise.all(lab.ids.map((id) => lab.powerOff(id)))) {
+      await powerOn();
+    }
+  };
   await untilItWorks(
     sql,
     `${createFiller}; create table bulk (t text); create table kept (n int primary key)`,
@@ -78,26 +105,27 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
   });
 
   await t.test("other programs take the last byte, and then all machines lose their power", async (t) => {
+    await checkpointEverywhere();
     await sql("insert into filler select generate_series(1, 20000), repeat('x', 500)");
-    await untilAll("the reserves", hasReserve);
-    // The reserve is smaller than these rows, so it couldn't make up for a follower that has yet to replay them.
-    for (const id of lab.ids) {
-      await untilItWorks(sqlAt(lab.superuser(id)), "select 1 / count(*) from filler");
-    }
-    const halted = lab.ids.map((id) => lab.pid(id));
-    // Or they would give up their reserves while the disks are being filled.
-    lab.signal(halted, "SIGSTOP");
-    await Promise.all(lab.ids.map((id) => leaveFree(disk(id), 0)));
-    await run("sync", ["--file-system", ...lab.ids.map(disk)]);
-    for (const powerOn of await Promise.all(lab.ids.map((id) => lab.powerOff(id)))) {
-      await powerOn();
-    }
+    await losePowerOnFullDisks();
     await lab.waitUntilWhole(patience.timeoutMs);
     t.notOk(lab.ids.some(hasReserve), "the reserves are given up");
     await untilItWorks(sql, `drop table if exists filler`);
     await writeAgain();
     await makeRoom();
     await sql(createFiller);
+    await untilAll("the reserves to be taken again", hasReserve);
+  });
+
+  await t.test("crash recovery writes a truncated table again, and the reserve is too small", async (t) => {
+    await checkpointEverywhere();
+    await sql("insert into filler select generate_series(1, 30000), repeat('x', 500)");
+    await sql("truncate filler");
+    await losePowerOnFullDisks();
+    const said = await untilItSays(/(DISK FULL: n\d has no room in .*){2}/s, status);
+    t.match(said, /NO WRITE IS POSSIBLE.*Free some space/s);
+    await makeRoom();
+    t.same(await sql("select count(*)::int from kept"), [{ count: acknowledged }]);
     await untilAll("the reserves to be taken again", hasReserve);
   });
 
