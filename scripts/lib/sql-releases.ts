@@ -68,7 +68,9 @@ export function freezeSqlVersion(root: string): string {
   const [version, released] = [currentSqlVersion(root), readReleased(root)];
   const scripts = [
     ...controlFiles(root).map((control) => `${path.basename(control, ".control")}/`),
-    ...globSync(`updates/{prologue,*--${version}}.sql`, { cwd: path.join(root, "sql") }).sort(),
+    ...globSync("updates/*.sql", { cwd: path.join(root, "sql") })
+      .filter((script) => !script.includes("--") || script.endsWith(`--${version}.sql`))
+      .sort(),
   ];
   // The hashes of a version that has been released stay as they are.
   const hashes = released[version] ?? Object.fromEntries(scripts.map((each) => [each, hashOf(root, each)]));

@@ -33,6 +33,7 @@ test("control: a change of any kind of script is found, and freezing again doesn
   const root = releasedCopy(t);
   edit(root, "sql/quorate--1.0.sql");
   edit(root, "sql/updates/prologue.sql");
+  edit(root, "sql/updates/suspend-facts.sql");
   edit(root, "sql/quorate_sharding/20-map.sql");
   rmSync(path.join(root, "sql/updates/quorate--1.0--1.1.sql"));
   freezeSqlVersion(root);
@@ -41,6 +42,7 @@ test("control: a change of any kind of script is found, and freezing again doesn
     "sql/quorate_sharding/",
     "sql/updates/prologue.sql",
     "sql/updates/quorate--1.0--1.1.sql",
+    "sql/updates/suspend-facts.sql",
   ]);
 });
 
