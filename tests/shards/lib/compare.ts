@@ -76,11 +76,11 @@ class Pair {
     if (counts) {
       this.#count(request, sharded, refused);
     }
-    if (areEqual(sharded, plain)) {
+    if (areEqual(sharded, plain, request)) {
       return undefined;
     }
     const [allowed, reason] = tolerate(sharded, plain, request) ?? [];
-    if (allowed === undefined || !areEqual(sharded, allowed)) {
+    if (allowed === undefined || !areEqual(sharded, allowed, request)) {
       return { request, sharded, plain };
     }
     note(this.#tally.tolerated, reason ?? "", command?.sql ?? "");

@@ -47,10 +47,10 @@ export function isRefusal({ error }: Answer, failed: Failed): boolean {
 }
 
 /** Unlike a plain PostgreSQL 17, its shards report `search_path`, and take a pipeline for a block (docs/porting.md). */
-const asOn17 = (answer: Answer): Answer => ({
+const asOn17 = (answer: Answer, { style }: Request): Answer => ({
   ...answer,
   notices: answer.notices.filter(
-    (text) => !/^25P01 SET .* can only be used in transaction blocks$/.test(text),
+    (text) => style === "simple" || !/^25P01 SET .* can only be used in transaction blocks$/.test(text),
   ),
   reported: answer.reported
     .split("\n")
@@ -58,10 +58,12 @@ const asOn17 = (answer: Answer): Answer => ({
     .join("\n"),
 });
 
-export const areEqual = (one: Answer, other: Answer): boolean => {
+export const areEqual = (one: Answer, other: Answer, request: Request): boolean => {
   const textOf = ({ results, rest, error, notices, status, reported }: Answer): string =>
     JSON.stringify([results, rest, error, notices, status, reported]);
-  return major >= 18 ? textOf(one) === textOf(other) : textOf(asOn17(one)) === textOf(asOn17(other));
+  return major >= 18
+    ? textOf(one) === textOf(other)
+    : textOf(asOn17(one, request)) === textOf(asOn17(other, request));
 };
 
 const writesSeveralRows =
