@@ -67,6 +67,14 @@ test("a read that has waited for fresh data sees that data", async (t) => {
     [`set quorate.read = current; ${count}`],
     ["begin", "set local quorate.read = 'bounded(1ms)'", count],
     ["begin", count, "set local quorate.read = session", count],
+    ["set quorate.read = eventual", "begin", "set local quorate.read = leader", count],
+    ["set quorate.read = leader", "begin", "set local quorate.read = current", count],
+    ["begin", "set quorate.read = current", "commit and chain", count],
+    ["set quorate.read = current", "begin", "commit and chain", count],
+    ["set quorate.read = current", "begin", "set local quorate.read = eventual", "rollback; begin", count],
+    ["set quorate.read = eventual", "begin", "reset all", "set local quorate.read = leader", count],
+    [`begin; set quorate.read = current; commit; ${count}`],
+    ["set quorate.read = 'bounded(1ms)'", "begin; reset all; set quorate.read = 'bounded(1ms)'", count],
     ["begin", `select set_config('quorate.read', 'bounded(${promisedMs}ms)', true)`, count],
   ];
   await n3.untilValue(count, "0");
@@ -89,6 +97,16 @@ test("a read that has waited for fresh data sees that data", async (t) => {
   t.equal(await read(["begin", "set quorate.read = eventual", count], "10ms"), 0, "eventual doesn't wait");
   const later = ["set quorate.read = current", "begin", "set local quorate.read = current", count];
   t.equal(await read(later, "10ms"), 0, "a level that the transaction began with is left to the gateway");
+  for (const texts of [
+    ["set quorate.read = current", "begin", "set local quorate.read = session", count],
+    ["set quorate.read = eventual", "begin", "reset all", count],
+    ["begin", "set local quorate.read = leader", count],
+    ["set quorate.read = current", `begin; commit; ${count}`],
+    ["set quorate.read = current", "begin", "commit", count],
+    ["begin", "set local quorate.read = current", "commit and chain", count],
+  ]) {
+    t.equal(await read(texts, "10ms").catch(String), 0, `no wait: ${texts.join("; ")}`);
+  }
 
   const back = [
     "set quorate.read = current",

@@ -415,12 +415,7 @@ parse_read_level(const char *text, int *level)
 static void
 assign_read_level(const char *newval, void *extra)
 {
-	int			before;
-	int			after;
-
-	if (read_level != NULL && parse_read_level(read_level, &before) &&
-		parse_read_level(newval, &after) && before != after)
-		quorate_note_read_level(before, after);
+	quorate_note_read_level(*(int *) extra, read_level != NULL && strcmp(read_level, newval) != 0);
 }
 
 static bool
@@ -428,10 +423,19 @@ check_read_level(char **newval, void **extra, GucSource source)
 {
 	int			level;
 
-	if (parse_read_level(*newval, &level))
-		return true;
-	GUC_check_errdetail("Levels are \"leader\", \"current\", \"session\", \"bounded(TIME)\" with a time from 1 ms to 1 day, and \"eventual\".");
-	return false;
+	if (!parse_read_level(*newval, &level))
+	{
+		GUC_check_errdetail("Levels are \"leader\", \"current\", \"session\", \"bounded(TIME)\" with a time from 1 ms to 1 day, and \"eventual\".");
+		return false;
+	}
+	/* "leader" is also the default, and a mere reset on a follower asks for nothing. */
+	if (source == PGC_S_SESSION && strcmp(*newval, "leader") == 0)
+		level = READ_LEVEL_LEADER;
+	*extra = guc_malloc(LOG, sizeof(int));
+	if (*extra == NULL)
+		return false;
+	*(int *) *extra = level;
+	return true;
 }
 
 void

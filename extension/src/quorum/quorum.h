@@ -211,9 +211,10 @@ extern void quorate_check_utility(Node *statement);
 #define READ_LEVEL_ANY		0
 #define READ_LEVEL_SESSION	(-1)
 #define READ_LEVEL_CURRENT	(-2)
+#define READ_LEVEL_LEADER	(-3)
 
 extern void quorate_install_staleness(void);
-extern void quorate_note_read_level(int before, int after);
+extern void quorate_note_read_level(int new_level, bool is_change);
 extern void quorate_check_staleness(void);
 
 /* refused.c */

@@ -4,8 +4,8 @@
  *	  Is this follower fresh enough for a read?
  *
  * "quorate.max_staleness" bounds the age of what is read.  So does a level of
- * "quorate.read" that was set in the present transaction: a gateway provides
- * the level that a transaction begins with, but can't act in the middle of it.
+ * "quorate.read" that was set since the backend was last idle: a gateway
+ * provides the level, but can act only while no transaction is open.
  *
  * The wait, up to "quorate.staleness_timeout", comes before the snapshot is
  * taken, because a snapshot doesn't show what is replayed later.  The error
@@ -23,6 +23,7 @@
 #include "miscadmin.h"
 #include "storage/latch.h"
 #include "storage/proc.h"
+#include "tcop/dest.h"
 #include "tcop/pquery.h"
 #include "utils/guc.h"
 #include "utils/snapmgr.h"
@@ -35,11 +36,14 @@
 static int	max_staleness_ms = 0;
 static int	staleness_timeout_ms = 5000;
 
-/* The transaction that has changed its level, when it last did, and from what to what. */
-static LocalTransactionId level_lxid = InvalidLocalTransactionId;
+/* When the level last changed, by IdleReportCount and by the clock, and from what to what. */
+static uint64 level_idle_count = 0;
 static uint64 level_set_at = 0;
 static int	first_level = READ_LEVEL_ANY;
 static int	level = READ_LEVEL_ANY;
+
+/* IdleReportCount when a transaction that spanned several messages last ended. */
+static uint64 ended_idle_count = 0;
 
 /* The transaction whose newest snapshot was taken while the data was too old. */
 static LocalTransactionId stale_lxid = InvalidLocalTransactionId;
@@ -55,22 +59,50 @@ is_present(LocalTransactionId lxid)
 	return lxid != InvalidLocalTransactionId && lxid == MyProc->vxid.lxid;
 }
 
+/* "is_change" is false if the setting keeps its text. */
 void
-quorate_note_read_level(int before, int after)
+quorate_note_read_level(int new_level, bool is_change)
 {
-	if (MyProc == NULL)
+	if (is_change && level_idle_count != IdleReportCount)
+	{
+		first_level = level;
+		level_idle_count = IdleReportCount;
+	}
+	if (MyProc != NULL && new_level != level)
+		level_set_at = QuorumClock();
+	level = new_level;
+}
+
+static void
+note_end_of_transaction(XactEvent event, void *arg)
+{
+	if ((event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT) &&
+		GetCurrentTransactionStartTimestamp() < GetCurrentStatementStartTimestamp())
+		ended_idle_count = IdleReportCount;
+}
+
+/* The gateway has made this follower current for an earlier transaction, but not for one that is chained to it. */
+static inline void
+renew_level_after_chain(void)
+{
+	if (likely(level != READ_LEVEL_CURRENT) || ended_idle_count != IdleReportCount)
 		return;
-	if (!is_present(level_lxid))
-		first_level = before;
-	level_lxid = MyProc->vxid.lxid;
+	ended_idle_count = 0;
+	first_level = READ_LEVEL_ANY;
+	level_idle_count = IdleReportCount;
 	level_set_at = QuorumClock();
-	level = after;
 }
 
 static inline bool
 has_own_level(void)
 {
-	return is_present(level_lxid) && level != READ_LEVEL_ANY && level != first_level;
+	/* Before the first report, the session is still logging in. */
+	if (level == READ_LEVEL_ANY || level_idle_count != IdleReportCount || IdleReportCount == 0)
+		return false;
+	/* A bound always counts, because RESET ALL may have removed the gateway's "quorate.max_staleness". */
+	if (level > 0)
+		return true;
+	return level != first_level && !(first_level == READ_LEVEL_CURRENT && level == READ_LEVEL_SESSION);
 }
 
 /* The moment up to which a snapshot must show all commits, or 0. */
@@ -134,6 +166,7 @@ wait_before_snapshot(void)
 
 	if (next_before_snapshot)
 		next_before_snapshot();
+	renew_level_after_chain();
 	if (likely(!wants_fresh_data()) || !quorate_answers_client() || !RecoveryInProgress())
 		return;
 	may_wait = !is_present(waited_lxid) && !is_cleaning();
@@ -180,6 +213,7 @@ quorate_install_staleness(void)
 							&staleness_timeout_ms, 5000, 0, INT_MAX,
 							PGC_USERSET, GUC_UNIT_MS,
 							NULL, NULL, NULL);
+	RegisterXactCallback(note_end_of_transaction, NULL);
 	next_before_snapshot = before_snapshot_hook;
 	before_snapshot_hook = wait_before_snapshot;
 }
