@@ -6,6 +6,8 @@ import type pg from "pg";
 import t from "tap";
 import type { SettableLeaderSource } from "../src/route/leader-source.ts";
 import { startTestGateway } from "./lib/gateway.ts";
+import { RawClient, wire } from "./lib/raw-client.ts";
+import { answerOf } from "./lib/scene.ts";
 
 const patiently = { timeoutMs: 60_000, intervalMs: 20 };
 const { servers, addresses } = await startRawShards(t, 2, ["autovacuum = off"]);
@@ -192,6 +194,77 @@ await t.test("no way to choose a level gives stale rows", async (t) => {
       }
     }, followers[at]);
   }
+  await untilReplayed();
+});
+
+await t.test(
+  "a level holds right after a reset, and for requests that are sent behind its SET",
+  async (t) => {
+    const { port } = await (await gatewayWith(50))("port");
+    await home.sql("create table unsharded as select 0 as balance; grant all on unsharded to app");
+    const resets = ["discard all", "reset all", "reset quorate.read", "set quorate.read to default"];
+    const ways = ["current", "bounded(300ms)"].flatMap((level) => [
+      ...resets.map((reset) => [level, reset]),
+      [level, "set quorate.read = eventual", "reset quorate.read"],
+      [level, "begin", "reset all", "commit"],
+      [level, "begin", "set local quorate.read = eventual", "commit"],
+      ["eventual", `set quorate.read = '${level}'`],
+      ["eventual", `select 1 from set_config('quorate.read', '${level}', false)`],
+      ["eventual", "begin", `set quorate.read = '${level}'`, "commit"],
+    ]);
+    for (const [at, database, rows] of [
+      [0, "postgres", "unsharded"],
+      [0, "app", "accounts where k = 1"],
+      [1, "app", "accounts where k = 4"],
+    ] as const) {
+      const query = `select sum(balance) from ${rows}`;
+      await whilePaused(async () => {
+        await transfer(writer);
+        await home.sql("update unsharded set balance = balance + 1");
+        await sleep(400);
+        const direct = await (servers[at] as Server).connect("", database);
+        const right = (await direct.query(query)).rows[0].sum;
+        for (const isPipelined of [false, true]) {
+          for (const [level, ...before] of ways) {
+            const options = `-cquorate.read=${level}`;
+            const reader = await RawClient.login(port, { user: "app", database, options });
+            const texts = [...before, query];
+            let answer: unknown;
+            for (const batch of isPipelined ? [texts] : texts.map((text) => [text])) {
+              reader.send(...batch.map((text) => wire.query(text)));
+              for (const _ of batch) {
+                answer = answerOf(await reader.until(1));
+              }
+            }
+            const name = `${level}${isPipelined ? ", pipelined" : ""}: ${texts.join("; ")}`;
+            // The gateway can't examine a session on a follower that is too old, so it can't move it to the leader.
+            const mustStay = at === 0 && /set_config.*bounded/.test(name);
+            t.equal(answer, mustStay ? "EQR003" : right, name);
+            reader.close();
+          }
+        }
+      }, followers[at]);
+    }
+    await untilReplayed();
+  },
+);
+
+await t.test("a server returns to the role's level without waiting for its follower", async (t) => {
+  await home.sql("create role reports login; alter role reports set quorate.read = session");
+  await whilePaused(async () => {
+    await transfer(writer);
+    const { port } = await (await gatewayWith(50))("port");
+    const login = () => RawClient.login(port, { user: "reports", database: "postgres" });
+    const [one, other] = [await login(), await login()];
+    const server =
+      "select pg_is_in_recovery() || ' ' || pid from pg_stat_activity where state = 'active' and usename = user";
+    await one.query("set quorate.read = eventual");
+    const used = answerOf(await one.query(server));
+    t.match(used, /^true /);
+    t.equal(answerOf(await other.query(server)), used);
+    one.close();
+    other.close();
+  });
   await untilReplayed();
 });
 

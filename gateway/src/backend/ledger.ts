@@ -47,7 +47,7 @@ const setsBack = (effect: Effect): boolean =>
   effect.kind === "reset-all" ||
   effect.kind === "discard-all" ||
   effect.kind === "deallocate-all" ||
-  (effect.kind === "set" && effect.value === null);
+  (effect.kind === "set" && (effect.value === null || effect.name === "quorate.read"));
 
 export class Ledger {
   #kinds = new Uint8Array(16);
@@ -66,6 +66,7 @@ export class Ledger {
   /** How many there ever were, and how many when the last one came that sets a session back. */
   #pushed = 0;
   #lastReset = 0;
+  #lastChange = 0;
   #mode: Mode = "answering";
   /** For the few entries that name a tenant, by the value that `#pushed` had with them. */
   #tenants: Map<number, SettingValues> | undefined;
@@ -152,11 +153,25 @@ export class Ledger {
     if (facts?.effects?.some(setsBack) === true) {
       this.#lastReset = this.#pushed;
     }
+    if (facts !== undefined) {
+      this.#lastChange = this.#pushed;
+    }
+  }
+
+  /** The next entry may do what its text doesn't show, as the call of a function may. */
+  expectHiddenChange(): void {
+    this.#lastChange = this.#pushed + 1;
+  }
+
+  /** A statement that may change settings is owed an answer. The end of a transaction is one, because of SET LOCAL. */
+  get mayChangeSettings(): boolean {
+    return this.#lastChange > this.#pushed - this.#length;
   }
 
   /**
    * RESET, DISCARD ALL or DEALLOCATE ALL is owed an answer. What comes behind it may need the session's startup
-   * parameters, which are made again after it, and may name statements that it removes.
+   * parameters, which are made again after it, and may name statements that it removes. A change of the read level
+   * counts too, because the next request must already have that level.
    */
   get setsBack(): boolean {
     return this.#lastReset > this.#pushed - this.#length;

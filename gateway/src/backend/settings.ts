@@ -142,6 +142,9 @@ export function settingsChangeSql(from: Settings, to: Settings, optional = mayBe
     }
     if (optional.has(name)) {
       sets.push(setIfKnown(name, "NULL"));
+    } else if (name === "quorate.read") {
+      // After a RESET to the role's level, a follower would make the SELECT wait for fresh data.
+      sets.push(`pg_catalog.set_config(${literal(name)},NULL,false)`);
     } else {
       resets.push(`RESET ${quoteSetting(name)}`);
     }

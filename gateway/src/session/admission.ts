@@ -62,6 +62,9 @@ export function note(branch: Branch, facts: StatementFacts): void {
 /** A statement goes to the server that may do what its text doesn't show. */
 export function noteOther({ session }: Branch, server: Connection, facts: StatementFacts | undefined): void {
   session.ensureTransaction().noteOther();
+  if (server.reader && !facts?.read) {
+    server.ledger.expectHiddenChange();
+  }
   // Without the extension, what only reads counts as such: else each of the quickest statements would cost a discard.
   if (!server.login.reportsDraws && !server.reader && !facts?.read) {
     server.usage.draws();

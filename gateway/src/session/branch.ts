@@ -421,14 +421,17 @@ export class Branch implements Waiter {
   // --- ending a request
 
   /**
-   * Whether the next request must wait for the answers in front of it. They may reset the session, it may need the
-   * leader, or its follower must become current again.
+   * Whether the next request must wait for the answers in front of it. They may reset the session or change its
+   * read level, it may need the leader, or its follower must become current again.
    */
-  awaitsReady({ ledger, reader }: Connection, reads: boolean): boolean {
+  awaitsReady({ ledger, reader, state }: Connection, reads: boolean): boolean {
     const { session } = this;
-    const needsLeader =
-      reader && ((!reads && !session.readOnly) || readsCurrent(session)) && ledger.countReady() > 0;
-    return (needsLeader || ledger.setsBack) && !session.unsynced;
+    const mayNeedLeader =
+      reader && ((!reads && !session.readOnly) || readsCurrent(session) || ledger.mayChangeSettings);
+    // The server gets the settings of a new level only when the transaction that chose it has ended.
+    const lacksLevel = session.settings.level.kind !== "leader" && !this.settings.same(state.settings);
+    const waits = ledger.setsBack || ((mayNeedLeader || lacksLevel) && ledger.countReady() > 0);
+    return waits && !session.unsynced;
   }
 
   #transactionEnds(server: Connection): void {
@@ -764,20 +767,11 @@ export class Branch implements Waiter {
     this.#positionKnown = known;
   }
 
-  /** ReadyForQuery has come. Returns true to hold it back, if the client is to be told later. */
-  beforeReady(status: number): boolean {
-    const server = this.#server as Connection;
-    const { session, pinning, pool } = this;
-    const { request, settings } = session;
-    if (server.reader) {
-      needsAnotherTurn(this);
-    }
-    if (request?.redo === "elsewhere") {
-      request.noteSeen(server.answers.seen);
-      return true;
-    }
+  /** The session takes the read level that its server has reported. */
+  followLevel(server: Connection): void {
+    const { settings } = this.session;
     const { kind } = settings.level;
-    settings.followLevel(server.state.reported, pool.host.readWaitMs);
+    settings.followLevel(server.state.reported, this.pool.host.readWaitMs);
     if (settings.level.kind === "session") {
       this.noteSeen(server.state.shownLsn);
       if (kind !== "session") {
@@ -786,6 +780,21 @@ export class Branch implements Waiter {
         this.setPositionKnown(true);
       }
     }
+  }
+
+  /** ReadyForQuery has come. Returns true to hold it back, if the client is to be told later. */
+  beforeReady(status: number): boolean {
+    const server = this.#server as Connection;
+    const { session, pinning } = this;
+    const { request } = session;
+    if (server.reader) {
+      needsAnotherTurn(this);
+    }
+    if (request?.redo === "elsewhere") {
+      request.noteSeen(server.answers.seen);
+      return true;
+    }
+    this.followLevel(server);
     if (
       status === txOpen &&
       server.answers.result.state === "refused" &&

@@ -4,6 +4,7 @@ import { readyForQuery } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
 import { settingsChangeSql, setWithoutQuerySql, takeRoleSql } from "../backend/settings.ts";
+import { sameLevel } from "../route/choose-follower.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
 
@@ -68,13 +69,23 @@ export function restore(
   resume: Resume,
 ): void {
   const { session } = branch;
-  session.to(restoring(status));
+  if (session.phase.kind !== "restoring") {
+    session.to(restoring(status));
+  }
   server.internal(sql, (result) => {
     if (server.phase === "closed") {
       return;
     }
-    if (result.error === undefined && status === txIdle) {
+    const hasSettings = result.error === undefined && status === txIdle;
+    if (hasSettings) {
       server.state.setSettings(branch.settings);
+    }
+    // A startup parameter may have brought back a read level, which has settings of its own.
+    if (!sameLevel(server.state.reported.readLevel, session.settings.level)) {
+      branch.followLevel(server);
+      if (hasSettings && restoreAll(branch, server, resume)) {
+        return;
+      }
     }
     if (branch.reported !== server.state.reported) {
       branch.tell(server.state.reported);
