@@ -122,8 +122,8 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
     await sql("insert into filler select generate_series(1, 30000), repeat('x', 500)");
     await sql("truncate filler");
     await losePowerOnFullDisks();
-    const said = await untilItSays(/(DISK FULL: n\d has no room in .*){2}/s, status);
-    t.match(said, /NO WRITE IS POSSIBLE.*Free some space/s);
+    const said = await untilItSays(/NO WRITE IS POSSIBLE.*(DISK FULL: n\d has no room in .*){2}/s, status);
+    t.match(said, /Free some space, then the node continues by itself/);
     await makeRoom();
     t.same(await sql("select count(*)::int from kept"), [{ count: acknowledged }]);
     await untilAll("the reserves to be taken again", hasReserve);
