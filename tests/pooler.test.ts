@@ -90,7 +90,6 @@ t.test("every node's pooler takes any transaction: writes go to the leader, read
   const first = await connectSoon(leader);
   await first.query("create table seen (who text)");
   for (const id of cluster.ids) {
-    test.match(started.stdout, `${id} 127.0.0.1:${portOf(id, "pooler")}`, "its port is printed");
     const writer = await connectSoon(id);
     await writer.query("insert into seen values ($1)", [id]);
     test.equal(
@@ -114,6 +113,14 @@ t.test("every node's pooler takes any transaction: writes go to the leader, read
   for (const id of cluster.ids) {
     test.match(stdout, new RegExp(`${id} .* ${portOf(id, "pooler")} `), "status shows it");
   }
+  const printed = new pg.Client(new URL(/postgresql:\S+/.exec(started.stdout)?.[0] ?? "").href);
+  await printed.connect();
+  const seen = await printed.query("select who from seen order by who").finally(() => printed.end());
+  test.same(
+    seen.rows,
+    cluster.ids.flatMap((who) => [{ who }, { who }]),
+    "the address that up prints shows all of these writes",
+  );
   const json = JSON.parse((await quorate("status", "--json", "--dir", cluster.dir)).stdout);
   test.same(
     json.nodes.map((node: { poolerPort: number }) => node.poolerPort),
