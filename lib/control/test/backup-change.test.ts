@@ -1,4 +1,5 @@
 /** From the argument of `quorate backup set` to the settings that the cluster stores. */
+import { writeFileSync } from "node:fs";
 import path from "node:path";
 import type { ClusterBackups } from "@quorate/config/cluster-backup.ts";
 import t from "tap";
@@ -122,4 +123,39 @@ t.test("a local command doesn't take the settings of a node that has missed a mo
     newestFirst([missed, knows, moved]).map(({ id }) => id),
     ["n3", "n2", "n1"],
   );
+});
+
+t.test("a change of one value keeps the others of its group", async (t) => {
+  const after = (...changes: object[]) =>
+    changes.reduce<typeof added.access>((present, change) => {
+      writeFileSync(path.join(dir, "change.json"), JSON.stringify(change));
+      return planBackups("main", { ...running, present }, inFile("change.json")).access;
+    }, added.access).settings;
+  const repository = { type: "posix", path: "/mnt/second" };
+  for (const [before, change, wanted] of [
+    [{ days: 30 }, { diff: 3 }, { full: 2, days: 30, diff: 3 }],
+    [{ full: 9 }, { diff: 3 }, { full: 9, diff: 3 }],
+    [{ days: 30, diff: 3 }, { full: 5 }, { full: 5 }],
+    [{ full: 9, diff: 3 }, { days: 7 }, { full: 2, days: 7 }],
+    [{ days: 30 }, {}, { full: 2 }],
+  ]) {
+    t.strictSame(after({ retention: before }, { retention: change })["retention"], wanted);
+    const second = (retention: unknown) => ({ second: { repository, retention } });
+    t.strictSame(after(second(before), second(change))["second"], second(wanted).second);
+    t.strictSame(
+      after({ retention: before, ...second(undefined) }, second(change))["second"],
+      second(wanted).second,
+      "the second repository had the retention of the first",
+    );
+  }
+  t.has(after({ archive: { limitBytes: 2 ** 36 } }, { archive: { timeoutSeconds: 10 } })["archive"], {
+    limitBytes: 2 ** 36,
+    timeoutSeconds: 10,
+  });
+  t.strictSame(after({ schedule: { incr: "0 * * * *" } }, { schedule: { diff: null } })["schedule"], {
+    full: "0 1 * * 0",
+    diff: null,
+    incr: "0 * * * *",
+  });
+  t.strictSame(after({ archive: { async: true } }, { archive: {} }), added.access.settings);
 });

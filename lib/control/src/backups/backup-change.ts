@@ -1,7 +1,7 @@
 /** What `quorate backup set` is asked for, and the settings that follow from it. */
 
 import { isDeepStrictEqual } from "node:util";
-import { readJsonFile } from "@quorate/common";
+import { isJsonObject, readJsonFile } from "@quorate/common";
 import {
   type BackupConfig,
   backupConfigSchema,
@@ -25,17 +25,55 @@ export type BackupChange = BackupAccess;
 
 export const noChange: BackupChange = { settings: {}, secrets: {} };
 
+/** The fields whose values can be changed one by one. */
+const groupNames = ["schedule", "retention", "archive"] as const;
+
+/**
+ * Keeps the values that a change doesn't name, because a default can delete backups or drop WAL. An empty group asks
+ * for the defaults. A retention by number and one by age exclude each other, so either replaces the whole retention.
+ */
+function changedGroup(name: (typeof groupNames)[number], before: unknown, change: unknown): unknown {
+  if (!isJsonObject(before) || !isJsonObject(change)) {
+    return change ?? before;
+  }
+  const isWhole =
+    Object.keys(change).length === 0 || (name === "retention" && ("full" in change || "days" in change));
+  return isWhole ? change : { ...before, ...change };
+}
+
+function changedSettings(
+  before: BackupAccess["settings"],
+  change: BackupAccess["settings"],
+): BackupAccess["settings"] {
+  const groups = groupNames.map((name) => [name, changedGroup(name, before[name], change[name])]);
+  const settings = { ...before, ...change, ...Object.fromEntries(groups) };
+  const { second } = change;
+  if (!isJsonObject(second) || second["retention"] === undefined) {
+    return settings;
+  }
+  const former = Object(before["second"]).retention ?? settings.retention;
+  return {
+    ...settings,
+    second: { ...second, retention: changedGroup("retention", former, second["retention"]) },
+  };
+}
+
 /** `text`: as for `--backup`. The files that it names are read on this machine. */
 export function readChange(text: string, env: NodeJS.ProcessEnv): BackupChange {
   const { backup = {}, secrets } = backupOption(text, env, "/");
-  const names = isSectionFile(text) ? Object.keys(readJsonFile<object>(text)) : ["repository"];
+  const file = isSectionFile(text) ? readJsonFile<Record<string, unknown>>(text) : undefined;
+  const names = file === undefined ? ["repository"] : Object.keys(file);
   const ofMachine = names.find((name) => name === "pgbackrest" || name === "tls");
   if (ofMachine !== undefined) {
     throw bad(`${text}: ${ofMachine} differs between machines, so it belongs in each node's sidecar.json`);
   }
-  const settings = Object.fromEntries(
-    names.map((name) => [name, name === "second" ? (backup[name] ?? null) : backup[name]]),
-  );
+  // The groups are taken as the file has them, because the parsed section has defaults in place of what is left out.
+  const second = isJsonObject(backup["second"])
+    ? { ...backup["second"], retention: Object(file?.["second"]).retention }
+    : null;
+  const groups = Object.fromEntries(groupNames.map((name) => [name, file?.[name]]));
+  const values: Record<string, unknown> = { ...backup, ...groups, second };
+  const settings = Object.fromEntries(names.map((name) => [name, values[name]]));
   return JSON.parse(JSON.stringify({ settings, secrets: namedSecrets(settings, { ...secrets }) }));
 }
 
@@ -57,18 +95,15 @@ export function planBackups(
   { present, former, firstKey }: ClusterBackups,
   change: BackupChange,
 ): BackupPlan {
-  const asked = { ...present?.settings, ...change.settings };
+  const asked = changedSettings(present?.settings ?? {}, change.settings);
   if (asked["repository"] === undefined) {
     throw bad(`${cluster} makes no backups yet: name a place, like "quorate backup set s3://bucket/path"`);
   }
   const isThere = ({ settings }: BackupAccess): boolean =>
     repositoryPlace(settings, cluster) === repositoryPlace(asked, cluster);
   const keyed = (present !== null && isThere(present) ? present : former.find(isThere)) ?? present;
-  const given = {
-    ...asked,
-    cipherKeyFile: keyed === null ? secretFiles.cipherKey : keyed.settings["cipherKeyFile"],
-    ...change.settings,
-  };
+  const cipherKeyFile = keyed === null ? secretFiles.cipherKey : keyed.settings["cipherKeyFile"];
+  const given = "cipherKeyFile" in change.settings ? asked : { ...asked, cipherKeyFile };
   // A node checks that it has certificates.
   const tls = { port: 1, certFile: "/", keyFile: "/", caFile: "/", clients: ["any"] };
   const parsed = backupConfigSchema.safeParse({ ...given, pgbackrest: "/", tls });
