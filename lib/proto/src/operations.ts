@@ -342,6 +342,8 @@ export const operations = {
     z.object({
       backup: text,
       segments: z.number(),
+      /** Release 0.2 doesn't send this. */
+      lastSegment: text.optional(),
       archivedUntilMs: z.number(),
       timeline: z.int().optional(),
       abandoned: z.boolean().optional(),

@@ -78,6 +78,7 @@ export function backupHandlers(config: SidecarConfig): Handlers {
       return {
         backup: plan.backup.label,
         segments: plan.segments,
+        lastSegment: plan.lastSegment,
         archivedUntilMs: plan.archivedUntilMs,
         timeline: plan.timeline,
         abandoned: isAbandoned,

@@ -118,6 +118,9 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
   const plan = await afterArchiveRepair(closed, () =>
     manage(address, "planRestore", { target, set: request.backupSet, ...choiceInRequest() }),
   );
+  if (plan.lastSegment !== undefined && plan.abandoned !== true) {
+    checkEnd(target, plan.lastSegment, closed);
+  }
   checkEra(plan.timeline, closed);
   const flags = {
     "to-time": request.toTime,
