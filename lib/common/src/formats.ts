@@ -21,6 +21,7 @@ export const formats = {
   host: { version: 1, writer: "both" },
   backupSecrets: { version: 1, writer: "quorate" },
   backupSettings: { version: 1, writer: "quorate" },
+  backupTasks: { version: 1, writer: "quorate" },
   context: { version: 1, writer: "quorate" },
   replacement: { version: 1, writer: "quorate" },
   jobRequest: { version: 1, writer: "quorate" },

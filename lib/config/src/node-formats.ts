@@ -45,6 +45,7 @@ export function checkNodeFormats(dir: string): void {
     [formats.marker, paths.removed],
     [formats.record, paths.record],
     [formats.backupSettings, paths.backupSettings],
+    [formats.backupTasks, join(paths.root, "backup", "tasks.json")],
     [formats.leases, paths.leases],
     [formats.inPlaceUpgrade, paths.upgrade],
     [formats.twin, paths.twin],

@@ -38,6 +38,7 @@ import {
 import type { Peers } from "./peers.ts";
 import type { RepositoryView } from "./repository-view.ts";
 import { gapOfLeader, leaderAheadMs, newestRun, seenNodes, streamsFrom, takesTurns } from "./seen-nodes.ts";
+import type { Task, TaskMemory, TaskResult } from "./task-memory.ts";
 
 type Options = {
   readonly config: BackupWork["config"];
@@ -47,12 +48,13 @@ type Options = {
   readonly archive: Pick<ArchiveManager, "gap">;
   readonly alarms: Alarms;
   readonly runner: BackupRunner;
+  readonly memory: TaskMemory;
   readonly clock: () => number;
   /** Returns false while a restore test of another repository uses this node's space. */
   readonly mayTest?: (() => boolean) | undefined;
 };
 
-type Task = "restoreTest" | "verify";
+const alarmCodes = { restoreTest: "restore_test_failed", verify: "verify_failed" } as const;
 
 /** Says whose files a backup copies, and which other node takes part. */
 type Source = {
@@ -76,6 +78,23 @@ export class BackupDuties {
     this.#options = options;
     this.#backup = options.config.backup;
     this.#startedAtMs = options.clock();
+  }
+
+  /** Takes up the results from before a restart. A task that has been switched off could never end its alarm. */
+  async recall(): Promise<void> {
+    const stored = await this.#options.memory.load();
+    for (const task of ["restoreTest", "verify"] as const) {
+      const result = stored[task];
+      if (result !== undefined && this.#backup[task] !== null) {
+        this.#noteResult(task, result);
+      }
+    }
+    this.clockWasSetBack(this.#options.clock()); // as it may have been while the sidecar was down
+  }
+
+  #noteResult(task: Task, { problem, ...run }: TaskResult): void {
+    this.#tasks[task] = run;
+    this.#options.alarms.set(task, problem === null ? null : { ...problem, code: alarmCodes[task] });
   }
 
   /** Moves the times of this node's earlier work to the present, because they would now lie in the future. */
@@ -122,8 +141,8 @@ export class BackupDuties {
   }
 
   /**
-   * The schedules of restore tests and verifications count from each sidecar's own start. So one may be due only on a
-   * node that can never get its turn, and that must not keep the cluster awake.
+   * Until their first run, the schedules of restore tests and verifications count from each sidecar's own start. So
+   * one may be due only on a node that can never get its turn, and that must not keep the cluster awake.
    */
   keepsAwake(own: NodeStatus | undefined, nowMs: number): boolean {
     const checks = own !== undefined && takesTurns(own, this.#seen, this.#exclusive);
@@ -135,7 +154,7 @@ export class BackupDuties {
    * successfully.
    */
   judge(nowMs: number): void {
-    const { repository, alarms } = this.#options;
+    const { repository, alarms, memory } = this.#options;
     const leaderMs = nowMs + this.#leaderAheadMs;
     const newest = datedBackups(repository.sound, leaderMs).at(-1);
     alarms.set("age", ageAlarm(this.#backup.schedule, repository.sound, leaderMs));
@@ -145,6 +164,7 @@ export class BackupDuties {
     for (const task of ["restoreTest", "verify"] as const) {
       if (alarms.has(task) && this.#lastOf(task)?.ok === true) {
         alarms.clear(task);
+        memory.store(task, undefined);
       }
     }
   }
@@ -244,11 +264,11 @@ export class BackupDuties {
   }
 
   #decideTasks(status: NodeStatus, nowMs: number): void {
-    const { runner, alarms } = this.#options;
+    const { runner, memory } = this.#options;
     const startedAtMs = this.#startedAtMs;
-    for (const [task, what, row, code] of [
-      ["restoreTest", "restore test", "restore_test", "restore_test_failed"],
-      ["verify", "verification", "verify", "verify_failed"],
+    for (const [task, what, row] of [
+      ["restoreTest", "restore test", "restore_test"],
+      ["verify", "verification", "verify"],
     ] as const) {
       const [cron, last] = [this.#backup[task], this.#lastMs(task)];
       if (cron === null || !isTaskDue(cron, last, startedAtMs, nowMs)) {
@@ -267,8 +287,8 @@ export class BackupDuties {
         reason: `scheduled (${cron})`,
         run: task === "verify" ? (work) => runScheduledVerify(work, nowMs) : runRestoreTest,
         done: ({ run, problem }) => {
-          this.#tasks[task] = run;
-          alarms.set(task, problem === null ? null : { ...problem, code });
+          memory.store(task, { ...run, problem });
+          this.#noteResult(task, { ...run, problem });
         },
       });
       return;

@@ -23,6 +23,7 @@ import { type Logger, libpqHost, messageOf, type PostgresOwner } from "@quorate/
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
+import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
@@ -40,6 +41,7 @@ import { Peers } from "./peers.ts";
 import { type Look, PollPacer } from "./poll-pacer.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { asSeenFrom, backsUpElsewhere } from "./seen-nodes.ts";
+import { TaskMemory } from "./task-memory.ts";
 import { renewCertificates, TlsServer } from "./tls-server.ts";
 import { WalQueue } from "./wal-queue.ts";
 
@@ -89,6 +91,7 @@ export class BackupService {
   readonly #shutdown = new AbortController();
   readonly #runner: BackupRunner;
   readonly #duties: BackupDuties;
+  readonly #memory: TaskMemory;
   readonly #damage: DamageWatch;
   readonly #role: RepositoryRole;
   readonly #queue: WalQueue;
@@ -175,6 +178,7 @@ export class BackupService {
       },
       tell: (event) => this.#tell(event),
     });
+    this.#memory = new TaskMemory(this.#paths.root, repositoryPlace(config.backup, config.cluster), logger);
     this.#duties = new BackupDuties({
       config,
       postgres: this.#local(),
@@ -194,6 +198,7 @@ export class BackupService {
       archive: this.#archive,
       alarms: this.#alarms,
       runner: this.#runner,
+      memory: this.#memory,
       clock: this.#clock,
       mayTest: options.mayTest,
     });
@@ -233,8 +238,11 @@ export class BackupService {
       const scratch = scratchOf({ config: this.#options.config, paths: this.#paths, stanza: this.#stanza });
       removeScratch(scratch).catch((error: unknown) => this.#trouble(error));
     }
+    const recalled = this.#duties.recall().then(() => host.changed());
     this.#ticker = new Ticker(tickMs, () =>
-      this.#tick(statusFor(this.#role, host.status())).catch((error) => this.#trouble(error)),
+      recalled
+        .then(() => this.#tick(statusFor(this.#role, host.status())))
+        .catch((error) => this.#trouble(error)),
     );
     this.#ticker.start(firstTickMs[this.#role]);
     this.#drainer.start(0);
@@ -271,6 +279,7 @@ export class BackupService {
     this.#shutdown.abort();
     await Promise.all([this.#ticker?.stop(), this.#drainer.stop()]);
     await this.#runner.end();
+    await this.#memory.end();
     this.#peers.close();
     await this.#server?.end();
   }

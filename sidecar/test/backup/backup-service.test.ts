@@ -51,6 +51,8 @@ type Others = {
   observers?: string[];
   leaderHost?: string;
   version?: string;
+  /** The directory of an earlier service, for a restart. */
+  dir?: string;
 };
 
 async function service(
@@ -64,9 +66,10 @@ async function service(
     observers = [],
     leaderHost,
     version = "2.60.0",
+    dir,
   }: Others = {},
 ) {
-  const root = await makePostgresTempDirectory("quorate-service-");
+  const root = dir ?? (await makePostgresTempDirectory("quorate-service-"));
   t.teardown(() => rm(root, { recursive: true, force: true }));
   await chmod(root, 0o755);
   const at = (name: string): string => path.join(root, name);
@@ -84,7 +87,7 @@ async function service(
   await writeFile(at("pgbackrest"), script.join("\n"));
   await chmod(at("pgbackrest"), 0o755);
   await writeFile(at("key"), "a key\n");
-  await mkdir(at("backup-repository"));
+  await mkdir(at("backup-repository"), { recursive: true });
   const backup = testBackupConfig({
     pgbackrest: at("pgbackrest"),
     repository: { type: "posix", path: at("backup-repository") },
@@ -139,7 +142,7 @@ async function service(
     });
   const answer = (text: string): Promise<void> => writeFile(at("info.json"), text);
   const isSeen = () => readFile(at("backup/repository.seen"), "utf8").catch(() => undefined);
-  return { made, alarm, over, told, answer, isSeen, metrics: () => registry.metrics() };
+  return { root, made, alarm, over, told, answer, isSeen, metrics: () => registry.metrics() };
 }
 
 test("a backup that an operator has made is seen without waiting for the next regular look", async (t) => {
@@ -209,6 +212,56 @@ test("a verification and a restore test that fail", async (t) => {
     t.match(page, line);
   }
   t.match(page, /^quorate_backup_alarm\{code="verify_failed"\} 1$/m);
+});
+
+test("a failed restore test or verification is still known after a restart", async (t) => {
+  const startedAtMs = Date.now();
+  let nowMs = startedAtMs;
+  const settings = {
+    schedule: { full: "0 1 31 2 *", diff: null, incr: null },
+    restoreTest: "0 3 * * *",
+    verify: "0 4 * * *",
+  };
+  const first = await service(t, startedAtMs, () => nowMs, { ...settings, restoreTest: null });
+  const failAndEnd = async ({ made, alarm }: typeof first, code: string) => {
+    nowMs += dayMs;
+    await alarm(code);
+    await made.end();
+    nowMs = Date.now();
+  };
+  await failAndEnd(first, "verify_failed");
+  const restart = (change = {}, others: Others = {}) =>
+    service(t, startedAtMs, () => nowMs, { ...settings, ...change }, { dir: first.root, ...others });
+  await failAndEnd(await restart(), "restore_test_failed");
+
+  const alarmsAfterRestart = async (change = {}) => {
+    const { made } = await restart(change);
+    await poll(() => made.report().repository !== null, { what: "the first look", timeoutMs: waitMs });
+    await made.end();
+    return made
+      .report()
+      .alarms.map(({ code }) => code)
+      .filter((code) => /^(restore_test|verify)_/.test(code))
+      .sort();
+  };
+  t.same(await alarmsAfterRestart(), ["restore_test_failed", "verify_failed"]);
+  t.same(await alarmsAfterRestart({ restoreTest: null }), ["verify_failed"], "unless it is switched off");
+  const repository = { type: "posix", path: first.root };
+  t.same(await alarmsAfterRestart({ repository }), [], "or the backups have moved");
+
+  const restoreTest = { at: new Date(nowMs + 1).toISOString(), ok: true, what: "restore test", message: "" };
+  const cleared = await restart({}, { peer: () => ({ restoreTest }) });
+  await cleared.over("restore_test_failed");
+  t.match(await cleared.metrics(), /^quorate_verify_ok 0$/m);
+  await cleared.made.end();
+  t.same(await alarmsAfterRestart(), ["verify_failed"], "an alarm that has ended doesn't return");
+
+  nowMs += 2 * dayMs;
+  const late = await restart();
+  await t.resolves(
+    poll(() => late.told.find(({ row }) => row === "verify"), { what: "a verification", timeoutMs: waitMs }),
+    "a run that was missed during downtime is made",
+  );
 });
 
 test("a verification is taken over from a node that doesn't begin it", async (t) => {
