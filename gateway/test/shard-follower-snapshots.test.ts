@@ -237,9 +237,7 @@ await t.test(
               }
             }
             const name = `${level}${isPipelined ? ", pipelined" : ""}: ${texts.join("; ")}`;
-            // The gateway can't examine a session on a follower that is too old, so it can't move it to the leader.
-            const mustStay = at === 0 && /set_config.*bounded/.test(name);
-            t.equal(answer, mustStay ? "EQR003" : right, name);
+            t.equal(answer, right, name);
             reader.close();
           }
         }
@@ -248,6 +246,39 @@ await t.test(
     await untilReplayed();
   },
 );
+
+await t.test("a bound holds for the rest of a request that resets all settings", async (t) => {
+  await home.sql(`create table watched as select 0 as n; grant all on watched to public;
+    create role dashboards login; alter role dashboards set quorate.read = 'bounded(300ms)'`);
+  await untilReplayed();
+  const { port } = await (await gatewayWith(50))("port");
+  const logins = [{ user: "dashboards" }, { user: "app", options: "-cquorate.read=bounded(300ms)" }];
+  await whilePaused(async () => {
+    await home.sql("update watched set n = 1");
+    await sleep(400);
+    for (const login of logins) {
+      const reader = await RawClient.login(port, { ...login, database: "postgres" });
+      const answer = async (text: string) => answerOf(await reader.query(text));
+      for (const before of ["reset all", "begin; reset all; commit"]) {
+        t.equal(await answer(`${before}; table watched`), "1", before);
+      }
+      for (const [before, wanted] of [
+        ["reset all", "EQR003"],
+        ["reset all; reset all", "EQR003"],
+        ["reset all; commit", "EQR003"],
+        ["reset all; set quorate.staleness_timeout = 50; set quorate.read = 'bounded(300ms)'", "EQR003"],
+        ["reset all; set quorate.read = eventual", "0"],
+      ]) {
+        await answer("begin");
+        t.equal(await answer(`${before}; table watched`), wanted, `in a follower's transaction: ${before}`);
+        await answer("rollback");
+        t.equal(await answer("table watched"), "1", "the leader answers the next request");
+      }
+      reader.close();
+    }
+  }, followers[0]);
+  await untilReplayed();
+});
 
 await t.test("a server returns to the role's level without waiting for its follower", async (t) => {
   await home.sql("create role reports login; alter role reports set quorate.read = session");

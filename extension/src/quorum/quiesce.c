@@ -224,6 +224,7 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 	if (needs_admission(pstmt->utilityStmt))
 		admit();
 	quorate_check_utility(pstmt->utilityStmt);
+	quorate_keep_bound_over_reset(pstmt->utilityStmt);
 	quorate_check_room_for_utility(pstmt->utilityStmt);
 	quorate_note_utility(pstmt->utilityStmt);
 	if (unlikely(shard_gateway_key_hash[0] != '\0'))

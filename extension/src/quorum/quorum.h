@@ -215,6 +215,7 @@ extern void quorate_check_utility(Node *statement);
 
 extern void quorate_install_staleness(void);
 extern void quorate_note_read_level(int new_level, bool is_change);
+extern void quorate_keep_bound_over_reset(Node *statement);
 extern void quorate_check_staleness(void);
 
 /* refused.c */

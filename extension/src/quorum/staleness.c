@@ -45,6 +45,11 @@ static int	level = READ_LEVEL_ANY;
 /* IdleReportCount when a transaction that spanned several messages last ended. */
 static uint64 ended_idle_count = 0;
 
+/* The limits of a bounded session that RESET ALL has removed.  They hold while IdleReportCount has this value. */
+static uint64 reset_idle_count = 0;
+static int	reset_staleness_ms = 0;
+static int	reset_timeout_ms = 0;
+
 /* The transaction whose newest snapshot was taken while the data was too old. */
 static LocalTransactionId stale_lxid = InvalidLocalTransactionId;
 
@@ -71,6 +76,54 @@ quorate_note_read_level(int new_level, bool is_change)
 	if (MyProc != NULL && new_level != level)
 		level_set_at = QuorumClock();
 	level = new_level;
+}
+
+static inline bool
+keeps_reset_limits(void)
+{
+	return unlikely(reset_staleness_ms != 0) && reset_idle_count == IdleReportCount;
+}
+
+static inline int
+staleness_limit_ms(void)
+{
+	return keeps_reset_limits() ? reset_staleness_ms : max_staleness_ms;
+}
+
+static inline int
+wait_limit_ms(void)
+{
+	return keeps_reset_limits() ? reset_timeout_ms : staleness_timeout_ms;
+}
+
+/*
+ * Called before a utility statement.  A bound from the role or the connection
+ * string outlives RESET ALL, but the gateway can set its limits again only
+ * after the request.  Until then they stay, unless the client sets others.
+ */
+void
+quorate_keep_bound_over_reset(Node *statement)
+{
+	VariableSetStmt *set = IsA(statement, VariableSetStmt) ? (VariableSetStmt *) statement : NULL;
+	bool		resets_all = set != NULL ? set->kind == VAR_RESET_ALL :
+		IsA(statement, DiscardStmt) && ((DiscardStmt *) statement)->target == DISCARD_ALL;
+
+	if (resets_all && level > 0 && max_staleness_ms != 0)
+	{
+		reset_idle_count = IdleReportCount;
+		reset_staleness_ms = max_staleness_ms;
+		reset_timeout_ms = staleness_timeout_ms;
+	}
+	else if (set != NULL && set->kind == VAR_SET_VALUE && keeps_reset_limits())
+	{
+		bool		sets_level = pg_strcasecmp(set->name, "quorate.read") == 0;
+
+		/* Even the role's own bound counts as new, because its limits are gone. */
+		if (sets_level)
+			quorate_note_read_level(level, true);
+		if (sets_level || pg_strcasecmp(set->name, "quorate.max_staleness") == 0)
+			reset_staleness_ms = 0;
+	}
 }
 
 static void
@@ -121,7 +174,7 @@ is_fresh(uint64 moment)
 	int64		age = QuorumStaleness();
 
 	return age >= 0 && (moment == 0 || age <= since) &&
-		(max_staleness_ms == 0 || age <= (int64) max_staleness_ms * 1000);
+		(staleness_limit_ms() == 0 || age <= (int64) staleness_limit_ms() * 1000);
 }
 
 static bool
@@ -144,7 +197,7 @@ wait_until_fresh(uint64 moment, int timeout_ms)
 static inline bool
 wants_fresh_data(void)
 {
-	return max_staleness_ms != 0 || has_own_level();
+	return staleness_limit_ms() != 0 || has_own_level();
 }
 
 /* Pools clean a session with these commands.  They get a snapshot, but don't read with it. */
@@ -170,7 +223,7 @@ wait_before_snapshot(void)
 	if (likely(!wants_fresh_data()) || !quorate_answers_client() || !RecoveryInProgress())
 		return;
 	may_wait = !is_present(waited_lxid) && !is_cleaning();
-	if (wait_until_fresh(moment_of_level(), may_wait ? staleness_timeout_ms : 0))
+	if (wait_until_fresh(moment_of_level(), may_wait ? wait_limit_ms() : 0))
 		stale_lxid = waited_lxid = InvalidLocalTransactionId;
 	else
 	{
@@ -188,7 +241,7 @@ quorate_check_staleness(void)
 		return;
 	waited_lxid = InvalidLocalTransactionId;
 	/* The limit may have been set after the snapshot was taken. */
-	if (is_present(stale_lxid) || (max_staleness_ms != 0 && !wait_until_fresh(0, staleness_timeout_ms)))
+	if (is_present(stale_lxid) || (staleness_limit_ms() != 0 && !wait_until_fresh(0, wait_limit_ms())))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_CANNOT_READ),
 				 has_own_level() ?

@@ -6,12 +6,22 @@ import { customNamesIn } from "../facts/custom-names.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
 
+const limitName = "quorate.max_staleness";
+
+/**
+ * A follower that is too old for the session would refuse the probe, and the session could then not move to the leader.
+ * So the probe runs without the limit, and the limit's real value comes from the first row.
+ */
+const withoutLimit = (sql: string): string => `SHOW ${limitName}; SET LOCAL ${limitName} = 0; ${sql}`;
+
 /** `done` isn't called if the server is lost over it. */
 export function look(branch: Branch, server: Connection, done: () => void): void {
   const { pool, pinning } = branch;
   const { customNames, traits } = pool.known;
   const readFunctions = pool.known.readFunctionsNow(pool.host.nowMs());
-  server.internal(probeSql(customNames, readFunctions, traits.listsSettings), (result) => {
+  const sql = probeSql(customNames, readFunctions, traits.listsSettings);
+  const isLimited = server.reader && server.state.settings.values.has(limitName);
+  server.internal(isLimited ? withoutLimit(sql) : sql, (result) => {
     if (server.phase === "closed") {
       return;
     }
@@ -19,7 +29,9 @@ export function look(branch: Branch, server: Connection, done: () => void): void
     if (result.error !== undefined) {
       pinning.pin(pins.unknown);
     } else {
-      found(branch, server, readProbe(result.rows, pool.account.user));
+      const [shown, ...rest] = result.rows;
+      const rows = isLimited ? [...rest, ["s", limitName, shown?.[0] ?? null]] : result.rows;
+      found(branch, server, readProbe(rows, pool.account.user));
     }
     done();
   });
