@@ -6,6 +6,7 @@ import { joinSessions } from "../src/insight/join-sessions.ts";
 import { locksOf } from "../src/insight/locks.ts";
 import { sessionsOf } from "../src/insight/sessions.ts";
 import type { Server, Snapshot } from "../src/insight/snapshot.ts";
+import { vacuumOf } from "../src/insight/vacuum.ts";
 
 const backend = (pid: number, more: Partial<BackendReport> = {}): BackendReport => ({
   ...{ pid, started: "1", since: "2", type: "client backend", isOwn: false, user: "app", database: "app" },
@@ -120,4 +121,18 @@ t.test("a client isn't idle in its transaction for longer than that has lasted",
     stateMs: 5_900,
     transactionMs: 5_900,
   });
+});
+
+t.test("vacuum doesn't advise to end a session that only waits for a lock", async (t) => {
+  const old = { xidAge: 9, transactionMs: 600_000 };
+  const backends = [backend(1, { state: "idle in transaction" }), backend(2, old), backend(3, old)];
+  const snapshot = snapshotOf([
+    server(null, backends, [lock(1, "AccessShare"), lock(2, "AccessExclusive", 3_000)]),
+  ]);
+  const { holders } = vacuumOf(snapshot, joinSessions(snapshot), {
+    gaps: [],
+    tables: [],
+    indexes: [],
+  } as never);
+  t.match(holders, [{ command: "quorate locks" }, { command: /^quorate session end/ }]);
 });

@@ -38,6 +38,10 @@ t.test("a slot raises one alarm when it is forgotten, far behind or invalid", as
   const alarms = (change: Partial<SlotReport>): string[] => alarmsOn(pictureWith(slot(change)));
   t.same(alarms({}), []);
   t.match(formatPicture(pictureWith(slot())), /^cdc +n1 .* idle for 5 s .* copied to n2; NO COPY on n3$/m);
+  t.match(
+    formatPicture(pictureWith(slot({ kind: "physical", failover: false }))),
+    / {2}a leader change loses it$/m,
+  );
   t.match(alarms({ idleSeconds: 7_200 }), { length: 1, 0: /^SLOT UNREAD: cdc on n1 is idle for 120 min/ });
   t.match(alarms({ active: true, walBytes: 2 ** 31 }), { length: 1, 0: /^SLOT UNREAD: cdc on n1 is in use/ });
   t.match(alarms({ invalid: "wal_removed" }), { length: 1, 0: /^SLOT INVALID: .*wal_removed/ });

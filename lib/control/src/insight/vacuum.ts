@@ -3,7 +3,7 @@ import type { Shard } from "../deployment/deployment.ts";
 import { type Joined, joinSessions } from "./join-sessions.ts";
 import type { VacuumHolder, VacuumResult } from "./live-types.ts";
 import { type Relations, readRelations } from "./relations.ts";
-import { psqlCommand, remedyFor, sqlText } from "./remedies.ts";
+import { psqlCommand, type Remedy, remedyFor, sqlText } from "./remedies.ts";
 import { type Server, type Snapshot, takeSnapshot } from "./snapshot.ts";
 
 /** Every statement holds vacuum back while it runs. */
@@ -16,9 +16,15 @@ const placeOf = ({ shard, node, inRecovery }: Server) => ({ shard, node, onFollo
 /** Without hot_standby_feedback, the leader doesn't know of a follower's snapshots. */
 const reachesLeader = ({ inRecovery, sendsFeedback }: Server): boolean => !inRecovery || sendsFeedback;
 
+const remedyForWaiter: Remedy = {
+  advice: "It waits for a lock, so look for the session that holds that lock.",
+  command: "quorate locks",
+};
+
 function sessionHolders(joined: Joined): VacuumHolder[] {
   const { session, processes, prepared } = joined;
-  const common = { session, catalogsOnly: false, ...remedyFor(joined) };
+  const remedy = session.blockedBy.length > 0 ? remedyForWaiter : remedyFor(joined);
+  const common = { session, catalogsOnly: false, ...remedy };
   if (prepared !== undefined) {
     const { server, xidAge } = prepared;
     const name = session.application;

@@ -32,7 +32,7 @@ function noteOn({ leader, nodes }: ClusterPicture, { id }: NodePicture, slot: Sl
     return leader === null ? "" : "only on this node, which doesn't lead";
   }
   if (!slot.failover) {
-    return "no failover slot: a leader change loses it";
+    return `${slot.kind === "logical" ? "no failover slot: " : ""}a leader change loses it`;
   }
   const isCopy = (each: SlotReport): boolean =>
     each.name === slot.name && each.copy && !each.temporary && each.invalid === "";
