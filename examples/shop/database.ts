@@ -5,7 +5,7 @@ import pg from "pg";
 const retryForMs = 60_000;
 
 /** Rolled back, not started, or cut off with an unknown outcome. docs/connect.md explains each code. */
-const retryableStates = /^(40001|40P01|57P0[123]|08...)$/;
+const retryableStates = /^(40001|40P01|57P0[123]|QR003|08...)$/;
 const networkCodes = /^E(CONNREFUSED|CONNRESET|PIPE|TIMEDOUT|HOSTUNREACH|NETUNREACH)$/;
 
 /** node-postgres gives no code to a connection that was closed or has timed out. */
