@@ -10,7 +10,7 @@ import { owed } from "../backend/ledger.ts";
 import { longestAnalysed } from "../facts/facts.ts";
 import { fingerprintOf, lookedAt } from "../facts/fingerprint.ts";
 import type { Known } from "../facts/patterns.ts";
-import { opaque, plainWrite, type StatementFacts } from "../facts/statement-facts.ts";
+import { opaque, plainWrite } from "../facts/statement-facts.ts";
 import { tenantAssignmentsAt, tenantValuesOf } from "../facts/tenant-settings.ts";
 import { admit, doubt, noteOther, wantsFreshTemp } from "./admission.ts";
 import { aimText } from "./aim.ts";
@@ -217,7 +217,7 @@ function handleQuery(session: Session, bytes: Buffer, message: FrontendMessage):
       return outcome;
     }
   }
-  let server = branch.need(session.routes && suitsFollower(session, facts));
+  let server = branch.need(session.routes && (session.readOnly || facts.read || facts.readOnly));
   while (server !== undefined && wantsFreshTemp(branch, server, facts)) {
     branch.swap("its temporary buffers are fixed");
     server = branch.need();
@@ -271,14 +271,4 @@ function handleSync(session: Session, bytes: Buffer, at: number, next: number): 
   server.link.send(bytes, at, next);
   request.keep(server.status !== txIdle, bytes, at, next, next);
   return done;
-}
-
-function suitsFollower({ readOnly, settings }: Session, facts: StatementFacts): boolean {
-  if (facts.read || facts.readOnly) {
-    return true;
-  }
-  // Pools clean a session with "RESET ALL; SELECT …". A follower that is too old would refuse the SELECT after the
-  // client has had the first answer, when the request can no longer be repeated on the leader.
-  const cleans = !facts.pure && facts.effects?.some(({ kind }) => kind === "reset-all") === true;
-  return readOnly && !(cleans && settings.level.kind === "bounded");
 }

@@ -12,7 +12,7 @@ import type { LocalPostgres, RemotePostgres } from "@quorate/backup/pgbackrest-c
 import { placeOf } from "@quorate/backup/place.ts";
 import { damagedAttempts, typeToMake } from "@quorate/backup/retention.ts";
 import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
-import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, neverRuns } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
 import type { ArchiveManager } from "./archive-manager.ts";
@@ -80,16 +80,22 @@ export class BackupDuties {
     this.#startedAtMs = options.clock();
   }
 
-  /** Takes up the results from before a restart. A task that has been switched off could never end its alarm. */
+  /** Takes up the results from before a restart. */
   async recall(): Promise<void> {
     const stored = await this.#options.memory.load();
+    const nowMs = this.#options.clock();
     for (const task of ["restoreTest", "verify"] as const) {
-      const result = stored[task];
-      if (result !== undefined && this.#backup[task] !== null) {
+      const [result, cron] = [stored[task], this.#backup[task]];
+      // A task that has been switched off could never end its alarm.
+      if (result === undefined || cron === null || neverRuns(cron)) {
+        continue;
+      }
+      // A success with a wrong date would hide the failures that came after it.
+      if (!(result.ok && isInFuture(Date.parse(result.at), nowMs))) {
         this.#noteResult(task, result);
       }
     }
-    this.clockWasSetBack(this.#options.clock()); // as it may have been while the sidecar was down
+    this.clockWasSetBack(nowMs); // as it may have been while the sidecar was down
   }
 
   #noteResult(task: Task, { problem, ...run }: TaskResult): void {

@@ -2,6 +2,7 @@
 import { chmod, mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { createLogger, makePostgresTempDirectory, poll, postgresUser } from "@quorate/common";
+import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
 import { testBackupConfig } from "@quorate/lab/samples/backups.ts";
@@ -12,6 +13,7 @@ import { registerBackupMetrics } from "../../src/backup/backup-metrics.ts";
 import { BackupService } from "../../src/backup/backup-service.ts";
 import { turnOrder } from "../../src/backup/backup-turn.ts";
 import { seenNodes } from "../../src/backup/seen-nodes.ts";
+import { TaskMemory } from "../../src/backup/task-memory.ts";
 
 const dayMs = 86_400_000;
 const owner = postgresUser();
@@ -246,6 +248,7 @@ test("a failed restore test or verification is still known after a restart", asy
   };
   t.same(await alarmsAfterRestart(), ["restore_test_failed", "verify_failed"]);
   t.same(await alarmsAfterRestart({ restoreTest: null }), ["verify_failed"], "unless it is switched off");
+  t.same(await alarmsAfterRestart({ restoreTest: "0 1 31 2 *" }), ["verify_failed"], "in either way");
   const repository = { type: "posix", path: first.root };
   t.same(await alarmsAfterRestart({ repository }), [], "or the backups have moved");
 
@@ -262,6 +265,27 @@ test("a failed restore test or verification is still known after a restart", asy
     poll(() => late.told.find(({ row }) => row === "verify"), { what: "a verification", timeoutMs: waitMs }),
     "a run that was missed during downtime is made",
   );
+});
+
+test("a stored success that is dated in the future doesn't count as a recent one", async (t) => {
+  const nowMs = Date.now();
+  const first = await service(t, nowMs, () => nowMs, {});
+  await first.made.end();
+  const { config, paths } = first.made.archive;
+  const memory = new TaskMemory(paths.root, repositoryPlace(config, "main"), createLogger({ name: "test" }));
+  const passedAt = (atMs: number) => ({
+    at: new Date(atMs).toISOString(),
+    ok: true,
+    what: "",
+    message: "",
+    problem: null,
+  });
+  memory.store("verify", passedAt(nowMs));
+  memory.store("restoreTest", passedAt(nowMs + 30 * dayMs));
+  await memory.end();
+  const { made } = await service(t, nowMs, () => nowMs, {}, { dir: first.root });
+  await poll(() => made.report().verify !== null, { what: "the stored results", timeoutMs: waitMs });
+  t.equal(made.report().restoreTest, null);
 });
 
 test("a verification is taken over from a node that doesn't begin it", async (t) => {
