@@ -260,8 +260,10 @@ await t.test("a bound holds for the rest of a request that resets all settings",
       const reader = await RawClient.login(port, { ...login, database: "postgres" });
       const answer = async (text: string) => answerOf(await reader.query(text));
       for (const before of ["reset all", "begin; reset all; commit"]) {
-        t.equal(await answer(`${before}; table watched`), "1", before);
+        t.equal(await answer(`${before}; table watched`), "EQR003", before);
       }
+      t.equal(await answer("reset all; close all; select pg_advisory_unlock_all()"), "", "a pool can clean");
+      t.equal(await answer("reset all; select pg_advisory_unlock_all() from watched"), "EQR003");
       for (const [before, wanted] of [
         ["reset all", "EQR003"],
         ["reset all; reset all", "EQR003"],
@@ -278,6 +280,21 @@ await t.test("a bound holds for the rest of a request that resets all settings",
     }
   }, followers[0]);
   await untilReplayed();
+});
+
+await t.test("a role's bound outlives a RESET ALL inside of a function", async (t) => {
+  await home.sql("create role tidy login; alter role tidy set quorate.read = 'bounded(300ms)'");
+  await untilReplayed();
+  const gateway = await gatewayWith(50);
+  for (const way of ["port", "leader"]) {
+    for (const first of ["select 1", "prepare pinning as select 1"]) {
+      const reader = await RawClient.login((await gateway(way)).port, { user: "tidy", database: "postgres" });
+      await reader.query(first);
+      t.equal(answerOf(await reader.query("do 'begin reset all; end'")), undefined);
+      t.equal(answerOf(await reader.query("show quorate.max_staleness")), "300ms", `${way}: ${first}`);
+      reader.close();
+    }
+  }
 });
 
 await t.test("a server returns to the role's level without waiting for its follower", async (t) => {

@@ -25,6 +25,7 @@
 #include "storage/proc.h"
 #include "tcop/dest.h"
 #include "tcop/pquery.h"
+#include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/snapmgr.h"
 #include "utils/wait_event.h"
@@ -200,6 +201,21 @@ wants_fresh_data(void)
 	return staleness_limit_ms() != 0 || has_own_level();
 }
 
+/* Is the statement just "SELECT pg_advisory_unlock_all()"?  Pools send it together with RESET ALL. */
+static bool
+only_unlocks(void)
+{
+	PlannedStmt *statement = ActivePortal != NULL ? PortalGetPrimaryStmt(ActivePortal) : NULL;
+	Plan	   *plan = statement != NULL ? statement->planTree : NULL;
+	Expr	   *column;
+
+	if (plan == NULL || !IsA(plan, Result) || plan->lefttree != NULL || plan->qual != NIL ||
+		((Result *) plan)->resconstantqual != NULL || list_length(plan->targetlist) != 1)
+		return false;
+	column = linitial_node(TargetEntry, plan->targetlist)->expr;
+	return IsA(column, FuncExpr) && ((FuncExpr *) column)->funcid == F_PG_ADVISORY_UNLOCK_ALL;
+}
+
 /* Pools clean a session with these commands.  They get a snapshot, but don't read with it. */
 static bool
 is_cleaning(void)
@@ -237,7 +253,7 @@ wait_before_snapshot(void)
 void
 quorate_check_staleness(void)
 {
-	if (!wants_fresh_data())
+	if (!wants_fresh_data() || only_unlocks())
 		return;
 	waited_lxid = InvalidLocalTransactionId;
 	/* The limit may have been set after the snapshot was taken. */

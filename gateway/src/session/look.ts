@@ -1,9 +1,11 @@
 /** Asks the server what a session has left behind there; nothing else can tell. */
 import type { Connection } from "../backend/connection.ts";
+import type { InternalResult } from "../backend/holder.ts";
 import { type ProbeResult, probeSql, readProbe } from "../backend/probe.ts";
-import { mayBeMisread, settingsOf } from "../backend/settings.ts";
+import { mayBeMisread, settingsChangeSql, settingsOf } from "../backend/settings.ts";
 import { customNamesIn } from "../facts/custom-names.ts";
 import { pins } from "../facts/statement-facts.ts";
+import { leaderLevel, levelChanges } from "../route/choose-follower.ts";
 import type { Branch } from "./branch.ts";
 
 const limitName = "quorate.max_staleness";
@@ -14,13 +16,19 @@ const limitName = "quorate.max_staleness";
  */
 const withoutLimit = (sql: string): string => `SHOW ${limitName}; SET LOCAL ${limitName} = 0; ${sql}`;
 
+function withShownLimit([shown, ...rows]: InternalResult["rows"]): InternalResult["rows"] {
+  const limit = shown?.[0] ?? "0";
+  const others = rows.filter(([kind, name]) => kind !== "s" || name !== limitName);
+  return limit === "0" ? others : [...others, ["s", limitName, limit]];
+}
+
 /** `done` isn't called if the server is lost over it. */
 export function look(branch: Branch, server: Connection, done: () => void): void {
   const { pool, pinning } = branch;
   const { customNames, traits } = pool.known;
   const readFunctions = pool.known.readFunctionsNow(pool.host.nowMs());
   const sql = probeSql(customNames, readFunctions, traits.listsSettings);
-  const isLimited = server.reader && server.state.settings.values.has(limitName);
+  const isLimited = server.reader && (server.state.settings.values.get(limitName) ?? "0") !== "0";
   server.internal(isLimited ? withoutLimit(sql) : sql, (result) => {
     if (server.phase === "closed") {
       return;
@@ -28,11 +36,36 @@ export function look(branch: Branch, server: Connection, done: () => void): void
     server.state.takeChange();
     if (result.error !== undefined) {
       pinning.pin(pins.unknown);
-    } else {
-      const [shown, ...rest] = result.rows;
-      const rows = isLimited ? [...rest, ["s", limitName, shown?.[0] ?? null]] : result.rows;
-      found(branch, server, readProbe(rows, pool.account.user));
+      done();
+      return;
     }
+    const rows = isLimited ? withShownLimit(result.rows) : result.rows;
+    found(branch, server, readProbe(rows, pool.account.user));
+    restoreLevel(branch, server, done);
+  });
+}
+
+/** RESET ALL in a function removes the settings that go with a role's read level, although the level stays. */
+function restoreLevel({ session, pool }: Branch, server: Connection, done: () => void): void {
+  const { settings } = session;
+  const missing = levelChanges(leaderLevel, settings.level, pool.host.readWaitMs).filter(
+    ({ name }) => !settings.now.values.has(name),
+  );
+  if (missing.length === 0) {
+    done();
+    return;
+  }
+  settings.change(missing, pool.host.readWaitMs);
+  const wanted = settings.now;
+  server.internal(settingsChangeSql(server.state.settings, wanted), ({ error }) => {
+    if (server.phase === "closed") {
+      return;
+    }
+    if (error !== undefined) {
+      server.close("the settings of its read level could not be restored");
+      return;
+    }
+    server.state.setSettings(wanted);
     done();
   });
 }
