@@ -1,7 +1,7 @@
 /** The pieces of work: a backup, a restore test, a verification. Each ends with an outcome, never with an exception. */
 import { join } from "node:path";
 import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -14,6 +14,7 @@ import { labelShortfall, zoneAhead } from "./label-order.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "./pgbackrest.ts";
 import { type BackupPaths, otherNodeOptions, type RemotePostgres } from "./pgbackrest-conf.ts";
 import type { Backup } from "./repository-info.ts";
+import { Restartpoints } from "./restartpoints.ts";
 import { parsePercent } from "./restore-data.ts";
 import { testRestore } from "./restore-test.ts";
 import { damagedAttempts, typeToMake } from "./retention.ts";
@@ -100,6 +101,11 @@ async function attempt(what: string, work: () => Promise<Success>): Promise<Outc
 /** What the log of a backup says last is enough for a failure's message. */
 const logEndBytes = 1 << 20;
 
+const ownServer = ({ nodePaths, config }: BackupWork): LocalServer => ({
+  socketDirectory: nodePaths.run,
+  port: config.ports.postgres,
+});
+
 async function backupsIn({ pgbackrest }: BackupWork): Promise<readonly Backup[]> {
   const info = await pgbackrest.info();
   return info.kind === "ok" ? info.backups : [];
@@ -107,10 +113,9 @@ async function backupsIn({ pgbackrest }: BackupWork): Promise<readonly Backup[]>
 
 /** Into the repository, where every node sees it. If that fails, the backup is known to be damaged all the same. */
 async function noteBadFiles(work: BackupWork, backup: Backup, warnings: PageWarnings): Promise<Backup> {
-  const { pgbackrest, nodePaths, config, signal } = work;
+  const { pgbackrest, signal } = work;
   const paths = await pgbackrest.damagedFiles(backup.label).catch(() => []);
-  const server = { socketDirectory: nodePaths.run, port: config.ports.postgres };
-  const badFiles = await nameBadFiles(server, paths, warnings.pages);
+  const badFiles = await nameBadFiles(ownServer(work), paths, warnings.pages);
   await pgbackrest
     .command("noting the damage", [`--set=${backup.label}`, ...noteOptions({ badFiles }), "annotate"], {
       signal,
@@ -154,6 +159,7 @@ async function backUpInOrder(
   what: string,
   options: readonly string[],
   warnings: PageWarnings,
+  restartpoints: Restartpoints | undefined,
 ): Promise<void> {
   let outputEnd = "";
   const backUp = (env: Record<string, string>) =>
@@ -165,6 +171,7 @@ async function backUpInOrder(
       onOutput: (chunk) => {
         outputEnd = (outputEnd + chunk).slice(-keptCharacters);
         warnings.read(chunk);
+        restartpoints?.follow(outputEnd);
         const percent = parsePercent(chunk);
         if (percent !== null) {
           work.onPercent(percent);
@@ -200,7 +207,10 @@ export function runBackup(
     const place = other === "self" ? [] : otherNodeOptions(work.paths, other, wanted.fromLeader);
     const wait = `--archive-timeout=${archiveWaitSeconds(before)}`;
     const warnings = new PageWarnings();
-    await backUpInOrder(work, what, [...place, ...notes, wait, `--type=${type}`], warnings);
+    const isOwnFollower = other !== "self" && node === work.config.node.id && wanted.fromLeader !== true;
+    const restartpoints = isOwnFollower ? new Restartpoints(ownServer(work)) : undefined;
+    const options = [...place, ...notes, wait, `--type=${type}`];
+    await backUpInOrder(work, what, options, warnings, restartpoints).finally(() => restartpoints?.stop());
     const known = new Set(before.map(({ label }) => label));
     const made = (await backupsIn(work)).findLast((each) => !known.has(each.label) && each.node === node);
     if (made === undefined) {
