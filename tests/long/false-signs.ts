@@ -151,7 +151,8 @@ t.test("false signs", { skip, timeout: 1_200_000 }, async (test) => {
       await onLeader("select pg_logical_emit_message(true, 'test', 'x'); select pg_switch_wal()");
     }
     await onLeader("checkpoint");
-    await onLeader("create table after_checkpoint ()");
+    // The leader refuses this until the follower has replayed those segments, because they count against its room.
+    await untilItWorks(onLeader, "create table after_checkpoint ()");
     await untilItWorks(onTight, "select from after_checkpoint");
     await onTight("checkpoint");
     const powerOnLeader = await lab.powerOff(leader);
