@@ -5,7 +5,7 @@ import type { SleepStep } from "@quorate/proto/shards.ts";
 import { test } from "tap";
 import type { Shards } from "../src/shards/other-shards.ts";
 import { ShardSleep } from "../src/shards/shard-sleep.ts";
-import { suspendTogether } from "../src/sleep/steps.ts";
+import { pointIsOutdated, repeatWhilePointIsOutdated, suspendTogether } from "../src/sleep/steps.ts";
 
 function party(failsAt?: SleepStep, failure = async () => ["no"]) {
   const steps: SleepStep[] = [];
@@ -23,6 +23,18 @@ test("a refusal or a failure at any step releases all parties", async (t) => {
       t.same([own.steps.slice(-2), other.steps.slice(-2)], Array(2).fill([step, "release"]));
     }
   }
+});
+
+test("only a late commit makes a suspension try again, and not for longer than its caller waits", async (t) => {
+  const outcome = async (attemptMs: number, ...results: string[][]) => {
+    let count = 0;
+    const attempt = async () => results[count++] ?? [pointIsOutdated];
+    return [await repeatWhilePointIsOutdated(attempt, () => count * attemptMs), count];
+  };
+  t.same(await outcome(1_000, [pointIsOutdated], []), [[], 2]);
+  t.same(await outcome(1_000, ["a session"]), [["a session"], 1]);
+  t.same(await outcome(1_000), [[pointIsOutdated], 3]);
+  t.same(await outcome(45_000), [[pointIsOutdated], 1]);
 });
 
 test("a leader wakes each other shard until that has answered, and again after a hold", async (t) => {

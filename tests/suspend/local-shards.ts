@@ -3,6 +3,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorateBin } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import type { AuditEvent } from "@quorate/orchestrator/events.ts";
@@ -18,6 +19,19 @@ function untilLeaderChange(wanted: AuditEvent["occasion"]): Promise<unknown> {
     return events.some(({ occasion }) => occasion === wanted);
   };
   return poll(isRecorded, { what: `the event of the ${wanted}`, ...limits });
+}
+
+/** Like a statistics update of autovacuum, this commits after the last restore point, and is no client's work. */
+async function suspendWithLateCommit(name: string): Promise<void> {
+  const shard = cluster.shard(name);
+  const login = { ...shard.superuser(await shard.leader(), "postgres"), application_name: "quorate test" };
+  await withClient(login, async (client) => {
+    await client.query("begin; select pg_current_xact_id()");
+    const commit = client.query(`do $$ begin
+      while not (select quiesced from quorate.status()) loop perform pg_sleep(0.02); end loop;
+    end $$; commit`);
+    await Promise.all([commit, cluster.run("cluster", "suspend")]);
+  });
 }
 
 await t.test("status suggests repeating an interrupted start", async (t) => {
@@ -48,7 +62,7 @@ await t.test("down doesn't warn if the suspension has made a restore point", asy
   await cluster.up();
   await t.resolves(untilLeaderChange("start"));
   await cluster.sql("insert into t values (1), (4)");
-  await cluster.run("cluster", "suspend");
+  await suspendWithLateCommit("s2");
   const { code, stderr } = await cluster.try("down");
   t.equal(code, 0);
   t.notMatch(stderr, warning);

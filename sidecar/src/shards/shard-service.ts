@@ -18,6 +18,7 @@ import {
 import type { Registry } from "prom-client";
 import { localHistory } from "../backup/archive-watch.ts";
 import { leadsWithQuorum } from "../roles.ts";
+import { pointIsOutdated } from "../sleep/steps.ts";
 import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
@@ -114,9 +115,7 @@ export class ShardService {
   }
 
   async lacksPoint(): Promise<string[]> {
-    return (await this.points?.isComplete()) === false
-      ? ["a shard has committed since the last restore point"]
-      : [];
+    return (await this.points?.isComplete()) === false ? [pointIsOutdated] : [];
   }
 
   get handlers(): ShardHandlers {

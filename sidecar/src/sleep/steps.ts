@@ -28,3 +28,23 @@ export async function suspendTogether(parties: readonly Party[]): Promise<string
   }
   return [];
 }
+
+export const pointIsOutdated = "a shard has committed since the last restore point";
+
+const maxAttempts = 3;
+/** An attempt may take 80 s, and the caller waits for 120 s. */
+const lastAttemptMs = 35_000;
+
+/** Autovacuum or a job may commit between the last restore point and the hold. That is no reason to refuse an operator. */
+export async function repeatWhilePointIsOutdated(
+  attempt: () => Promise<string[]>,
+  clock = (): number => performance.now(),
+): Promise<string[]> {
+  const endMs = clock() + lastAttemptMs;
+  for (let count = 1; ; count++) {
+    const obstacles = await attempt();
+    if (!obstacles.includes(pointIsOutdated) || count === maxAttempts || clock() >= endMs) {
+      return obstacles;
+    }
+  }
+}

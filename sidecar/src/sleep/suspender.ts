@@ -17,7 +17,7 @@ import type { SidecarNode } from "../sidecar-node.ts";
 import { Attempt, clientHasCome } from "./attempt.ts";
 import { HistoryLength } from "./history-length.ts";
 import { idleLimitMs, observersOf } from "./obstacles.ts";
-import { suspendTogether } from "./steps.ts";
+import { repeatWhilePointIsOutdated, suspendTogether } from "./steps.ts";
 import type { SuspendQueries } from "./suspend-queries.ts";
 
 export type SuspenderOptions = {
@@ -68,7 +68,9 @@ export class Suspender implements Part {
       return {};
     },
     suspend: async ({ force }, signal) => {
-      const obstacles = await this.#inTurn(force ? "forced" : "asked", signal);
+      const obstacles = await repeatWhilePointIsOutdated(() =>
+        this.#inTurn(force ? "forced" : "asked", signal),
+      );
       if (obstacles.length > 0) {
         throw refuse(`the cluster stays awake: ${obstacles.join("; ")}. See docs/suspend.md`);
       }
