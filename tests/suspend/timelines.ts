@@ -107,8 +107,17 @@ t.test("backups, and the files of the archive", async (t) => {
     "history files expire with their backups",
   );
   await wakes(cluster, 1);
+  const { term: lastTerm } = await cluster.picture();
   const copy = await restored(t, cluster, ["latest"]);
   const { rowCount } = await withClient(copy.superuser("n1"), (client) => client.query("table kept"));
   t.equal(rowCount, 2);
-  t.equal(historiesIn(walOf(copy, "n1")).length, 1, "a restored cluster begins a new history");
+  // Each election of the copy adds a file, and a busy machine may need several.
+  const wal = walOf(copy, "n1");
+  const firstTimelines = historiesIn(wal).map((name) =>
+    Number.parseInt(readFileSync(path.join(wal, name), "utf8"), 10),
+  );
+  t.ok(
+    firstTimelines.length > 0 && firstTimelines.every((first) => first >= (lastTerm ?? Infinity)),
+    `a restored cluster begins a new history: its files begin at ${firstTimelines}, and the original is at ${lastTerm}`,
+  );
 });
