@@ -1,7 +1,7 @@
 /** The pieces of work: a backup, a restore test, a verification. Each ends with an outcome, never with an exception. */
 import { join } from "node:path";
 import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
-import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -159,7 +159,7 @@ async function backUpInOrder(
   what: string,
   options: readonly string[],
   warnings: PageWarnings,
-  restartpoints: Restartpoints | undefined,
+  restartpoints: Restartpoints,
 ): Promise<void> {
   let outputEnd = "";
   const backUp = (env: Record<string, string>) =>
@@ -171,7 +171,7 @@ async function backUpInOrder(
       onOutput: (chunk) => {
         outputEnd = (outputEnd + chunk).slice(-keptCharacters);
         warnings.read(chunk);
-        restartpoints?.follow(outputEnd);
+        restartpoints.follow(outputEnd);
         const percent = parsePercent(chunk);
         if (percent !== null) {
           work.onPercent(percent);
@@ -191,11 +191,13 @@ async function backUpInOrder(
 /**
  * Makes a backup, accepts it or not, and removes what it replaces.
  * `other`: the leader, or a follower if this is the leader; "self": only this one, which leads.
+ * `checkpointOn` runs CHECKPOINT on another node, which is needed if that is a follower that lags.
  */
 export function runBackup(
   work: BackupWork,
   wanted: WantedBackup,
   other: RemotePostgres | "self",
+  checkpointOn?: (node: string) => Promise<unknown>,
 ): Promise<Outcome> {
   return attempt(`${wanted.type} backup`, async () => {
     const what = "making a backup";
@@ -207,10 +209,11 @@ export function runBackup(
     const place = other === "self" ? [] : otherNodeOptions(work.paths, other, wanted.fromLeader);
     const wait = `--archive-timeout=${archiveWaitSeconds(before)}`;
     const warnings = new PageWarnings();
-    const isOwnFollower = other !== "self" && node === work.config.node.id && wanted.fromLeader !== true;
-    const restartpoints = isOwnFollower ? new Restartpoints(ownServer(work)) : undefined;
+    const restartpoints = new Restartpoints(async () =>
+      node === work.config.node.id ? localQuery(ownServer(work), "checkpoint") : checkpointOn?.(node),
+    );
     const options = [...place, ...notes, wait, `--type=${type}`];
-    await backUpInOrder(work, what, options, warnings, restartpoints).finally(() => restartpoints?.stop());
+    await backUpInOrder(work, what, options, warnings, restartpoints).finally(() => restartpoints.stop());
     const known = new Set(before.map(({ label }) => label));
     const made = (await backupsIn(work)).findLast((each) => !known.has(each.label) && each.node === node);
     if (made === undefined) {

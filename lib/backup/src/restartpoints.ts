@@ -3,7 +3,6 @@
  * as the follower has replayed the start of the backup's checkpoint. A follower that lags hasn't seen the checkpoint's
  * end by then, so it makes none, and pgBackRest would wait until its timeout.
  */
-import { type LocalServer, localQuery } from "@quorate/common/internal/local-sql.ts";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 
 const periodMs = 2_000;
@@ -11,9 +10,10 @@ const periodMs = 2_000;
 export class Restartpoints {
   readonly #ticker: Ticker;
 
-  constructor(follower: LocalServer) {
+  /** `checkpoint` runs CHECKPOINT on the follower. */
+  constructor(checkpoint: () => Promise<unknown>) {
     // This does nothing until another checkpoint has been replayed. If it keeps failing, pgBackRest reports its timeout.
-    this.#ticker = new Ticker(periodMs, () => localQuery(follower, "checkpoint").catch(() => undefined));
+    this.#ticker = new Ticker(periodMs, () => checkpoint().catch(() => undefined));
   }
 
   /** Asks for restartpoints while the end of pgBackRest's log says that it waits for the follower. */

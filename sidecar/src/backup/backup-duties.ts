@@ -35,7 +35,7 @@ import {
   retryAtMs,
   type Turn,
 } from "./backup-turn.ts";
-import type { Peers } from "./peers.ts";
+import { checkpointOn, type Peers, peerAddresses } from "./peers.ts";
 import type { RepositoryView } from "./repository-view.ts";
 import { gapOfLeader, leaderAheadMs, newestRun, seenNodes, streamsFrom, takesTurns } from "./seen-nodes.ts";
 import type { Task, TaskMemory, TaskResult } from "./task-memory.ts";
@@ -256,11 +256,13 @@ export class BackupDuties {
     }
     const { other, ...from } = source;
     const type = typeToMake(due.type, repository.backups);
+    const peers = peerAddresses(status.ruleset?.text);
     runner.begin({
       what: `${type} backup`,
       row: "backup",
       reason: due.reason,
-      run: (work) => runBackup(work, { type, reason: due.reason, ...from }, other),
+      run: (work) =>
+        runBackup(work, { type, reason: due.reason, ...from }, other, (node) => checkpointOn(peers, node)),
       done: ({ run, problem }) => {
         this.#lastRun = { ...run, problem };
         // Damage has an alarm of its own, on the node that has it.

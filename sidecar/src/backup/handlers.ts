@@ -13,6 +13,7 @@ import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-store.ts";
+import { checkpointOn, type PeerAddress } from "./peers.ts";
 
 /** What `quorate secret backup` prints. */
 export function backupSecret(config: SidecarConfig, access: Pick<Shared, "backup" | "secrets">): string {
@@ -56,7 +57,10 @@ type Handlers = Pick<
   "listBackups" | "backUp" | "verifyBackups" | "findPoints" | "planRestore"
 >;
 
-export function backupHandlers(config: SidecarConfig): Handlers {
+export function backupHandlers(
+  config: SidecarConfig,
+  peers: () => readonly PeerAddress[] = () => [],
+): Handlers {
   return {
     listBackups: async ({ repository }, signal) =>
       listBackups(backupWork(config, signal, repository).pgbackrest),
@@ -65,6 +69,7 @@ export function backupHandlers(config: SidecarConfig): Handlers {
         backupWork(config, signal, repository),
         { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` },
         other ?? "self",
+        (node) => checkpointOn(peers(), node),
       ),
     verifyBackups: async ({ repository }, signal) => runVerify(backupWork(config, signal, repository)),
     findPoints: async ({ repository, ...query }, signal) =>

@@ -1,6 +1,7 @@
 /** Asks the other nodes for their status, at the addresses in the applied ruleset. */
 import { readTlsFiles, type TlsFiles } from "@quorate/common";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
 import { z } from "zod";
 import type { Peer } from "../conninfo.ts";
@@ -11,6 +12,7 @@ const askTimeoutMs = 2_000;
  * data.
  */
 const identifyTimeoutMs = 15_000;
+const checkpointTimeoutMs = 600_000;
 
 const rulesetSchema = z.object({
   cohort: z.array(
@@ -51,6 +53,14 @@ function parseAddresses(rulesetText: string | undefined): PeerAddress[] {
   return ruleset.data.cohort.flatMap(({ id, properties }) =>
     properties?.grpc === undefined ? [] : [{ id, grpc: properties.grpc }],
   );
+}
+
+/** Runs CHECKPOINT on that node, if it is one of the peers. */
+export async function checkpointOn(peers: readonly PeerAddress[], node: string): Promise<void> {
+  const peer = peers.find(({ id }) => id === node);
+  if (peer !== undefined) {
+    await manage(peer.grpc, "checkpoint", {}, checkpointTimeoutMs);
+  }
 }
 
 export class Peers {

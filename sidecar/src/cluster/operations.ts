@@ -459,7 +459,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
       return parts.inPlace.handlers.inPlaceCheck(request, signal);
     },
 
-    ...backupHandlers(config),
+    ...backupHandlers(config, () => recordStore.addresses),
     ...parts.backupSettings.handlers,
     async keepPoint(point) {
       const points = parts.shards.service?.points;

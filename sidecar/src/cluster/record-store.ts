@@ -25,7 +25,7 @@ import { invitationSchema } from "@quorate/config/joining.ts";
 import { type NodeStatus, protoErrors } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { peerAddresses } from "../backup/peers.ts";
+import { type PeerAddress, peerAddresses } from "../backup/peers.ts";
 import { withRevocationsOf } from "../recovery/given-up.ts";
 import { isNewer } from "../recovery/recorded-era.ts";
 import { leadsWithQuorum } from "../roles.ts";
@@ -96,15 +96,20 @@ export class RecordStore {
     }
   }
 
+  /** Returns every known sidecar, including those of observers. A node may occur more than once. */
+  get addresses(): PeerAddress[] {
+    const { nodes, recovery } = this.#record;
+    return [
+      ...nodes.map(({ id, host, ports }) => ({ id, grpc: hostPort(host, ports.grpc) })),
+      ...peerAddresses(this.#options.status().ruleset?.text),
+      ...peerAddresses(recovery?.isDone === false ? recovery.ruleset : undefined),
+    ];
+  }
+
   /** Returns the addresses of the other sidecars. */
   get peers(): string[] {
-    const { ruleset, host, grpcPort } = this.#options.status();
-    const { recovery } = this.#record;
-    const all = new Set([
-      ...this.#record.nodes.map((node) => hostPort(node.host, node.ports.grpc)),
-      ...peerAddresses(ruleset?.text).map(({ grpc }) => grpc),
-      ...peerAddresses(recovery?.isDone === false ? recovery.ruleset : undefined).map(({ grpc }) => grpc),
-    ]);
+    const { host, grpcPort } = this.#options.status();
+    const all = new Set(this.addresses.map(({ grpc }) => grpc));
     all.delete(hostPort(host, grpcPort));
     return [...all];
   }
