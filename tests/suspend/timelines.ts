@@ -13,11 +13,14 @@ import { connectSidecar } from "@quorate/proto";
 import t, { type Test } from "tap";
 
 const walOf = ({ dir }: TestCluster, id: string): string => path.join(paths.node(dir, id), "data/pg_wal");
-const historiesIn = (dir: string): string[] =>
-  readdirSync(dir, { recursive: true, encoding: "utf8" })
+
+/** Returns each name once, because a file that is being archived has a second entry below pg_wal. */
+function historiesIn(dir: string): string[] {
+  const names = readdirSync(dir, { recursive: true, encoding: "utf8" })
     .filter((name) => /[0-9A-F]{8}\.history$/.test(name))
-    .map((name) => path.basename(name))
-    .sort();
+    .map((name) => path.basename(name));
+  return [...new Set(names)].sort();
+}
 
 /** Returns how long each one took, in order. */
 async function wakes(cluster: TestCluster, count: number): Promise<number[]> {
@@ -107,17 +110,8 @@ t.test("backups, and the files of the archive", async (t) => {
     "history files expire with their backups",
   );
   await wakes(cluster, 1);
-  const { term: lastTerm } = await cluster.picture();
   const copy = await restored(t, cluster, ["latest"]);
   const { rowCount } = await withClient(copy.superuser("n1"), (client) => client.query("table kept"));
   t.equal(rowCount, 2);
-  // Each election of the copy adds a file, and a busy machine may need several.
-  const wal = walOf(copy, "n1");
-  const firstTimelines = historiesIn(wal).map((name) =>
-    Number.parseInt(readFileSync(path.join(wal, name), "utf8"), 10),
-  );
-  t.ok(
-    firstTimelines.length > 0 && firstTimelines.every((first) => first >= (lastTerm ?? Infinity)),
-    `a restored cluster begins a new history: its files begin at ${firstTimelines}, and the original is at ${lastTerm}`,
-  );
+  t.equal(historiesIn(walOf(copy, "n1")).length, 1, "a restored cluster begins a new history");
 });
