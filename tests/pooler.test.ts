@@ -131,9 +131,17 @@ t.test("every node's pooler takes any transaction: writes go to the leader, read
 t.test("connections are leased by the node's sidecar", async (test) => {
   const leader = await cluster.leader();
   const [id = ""] = cluster.ids.filter((each) => each !== leader);
-  const { leases } = await shownBy(id);
-  const ofLeader = (leases as Record<string, string>[]).find(({ node }) => node === leader) ?? {};
-  test.match(ofLeader, { leased: "t" });
+  // Leases are taken in the background, once a second while the pooler is idle. Its first clients don't wait for
+  // that: they use the few connections that `budget.unleased` allows.
+  const ofLeader = await poll(
+    async () => {
+      const { leases } = await shownBy(id);
+      return (leases as Record<string, string>[]).find(
+        ({ node, leased }) => node === leader && leased === "t",
+      );
+    },
+    { what: `the pooler of ${id} to hold a lease of the leader's connections`, timeoutMs: 10_000 },
+  );
   test.ok(Number(ofLeader.used) > 0 && Number(ofLeader.used) <= Number(ofLeader.share));
   const { ports } = cluster.node(leader);
   const token = new SecretFile(path.join(paths.secrets(cluster.dir), "api.token")).value;
