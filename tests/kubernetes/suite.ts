@@ -277,7 +277,13 @@ await t.test("a volume grows up to its bound, and a full disk heals", async (t) 
   await tight.apply("Cluster", { ...small, storage: { size: "256Mi", maxSize: "384Mi" } });
   await tight.ready();
   await tight.value("create table filler (x text)");
-  await until("a full disk", async () => !(await fill()) && (await size()) === "384Mi");
+  // Writes may also be refused while the volume grows, so the disk itself must show that it has grown and filled.
+  const isFullAtBound = async () => {
+    const shown = await kubectl("exec tight-n1 -- df --block-size=1M --output=size,avail /var/lib/quorate");
+    const [totalMb = 0, freeMb = 0] = shown.match(/(?<=\s)\d+\b/g)?.map(Number) ?? [];
+    return totalMb > 256 && freeMb < totalMb / 5;
+  };
+  await until("a full disk", async () => !(await fill()) && (await size()) === "384Mi" && isFullAtBound());
   await tight.says(/raise storage.maxSize/);
   await kubectl("delete pod tight-n1");
   await tight.change({ storage: { maxSize: "2Gi" } });
