@@ -61,7 +61,9 @@ t.test("shortages during a job", { skip, timeout: 1_200_000 }, async (test) => {
   });
 
   await test.test("the inodes of all disks run out", async (test) => {
-    await sql(
+    // The leader learns from the followers' next reports that their disks have room again.
+    await untilItWorks(
+      sql,
       "do $$ begin for n in 1..500 loop execute format('create table many%s (t text)', n); end loop; end $$",
     );
     const advice = /DISK FULL: n\d has only \d+ free inodes.* drop tables[\s\S]*WRITES ARE REFUSED/;
