@@ -1,16 +1,23 @@
 /** Lets a machine of a test's own cluster run out of inodes or memory, and a server out of transaction ids. */
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, statfsSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { cgroupsOf, removeCgroups } from "@quorate/lab/internal/cgroups.ts";
 import type { Test } from "tap";
 import { mb, type Sql } from "./filling.ts";
 
-const makeFiles = `mkdir $ARGV[0]; chdir $ARGV[0] or die; for ($n = 0; open(my $f, ">", $n); $n++) {}`;
+const makeFiles = `mkdir $ARGV[0]; chdir $ARGV[0] or die; for $n (1..$ARGV[1]) { open(my $f, ">", "$$-$n") or last }`;
 
-/** Another program takes all inodes of the disk. */
-export async function useUpInodes(disk: string): Promise<void> {
-  await run("perl", ["-e", makeFiles, `${disk}/ballast-files`], { timeoutMs: 300_000 });
+/**
+ * Another program takes the free inodes of the disk, except for `left`. It counts them first, because otherwise chance
+ * would decide whether it also takes the reserve that the node gives up meanwhile.
+ */
+export async function useUpInodes(disk: string, left = 0): Promise<void> {
+  // The first step takes seconds, in which the node makes and removes files too.
+  for (const target of [left + 2_000, left]) {
+    const count = Math.max(0, statfsSync(disk).ffree - target);
+    await run("perl", ["-e", makeFiles, `${disk}/ballast-files`, String(count)], { timeoutMs: 300_000 });
+  }
 }
 
 /** The other programs remove their files. */

@@ -12,6 +12,7 @@ import { removeBallast, useUpInodes } from "../lib/shortages.ts";
 /** Ordinary rows, which take about as much WAL as data. */
 const endlessInsert =
   "insert into bulk select repeat('x', 1500) from (select generate_series(1, 100000000)) rows";
+const nextSegment = "select pg_log_standby_snapshot(), pg_switch_wal()";
 
 await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
   const lab = await LabCluster.start(t, { asMachines: true });
@@ -133,14 +134,38 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
     await sql(
       "do $$ begin for n in 1..400 loop execute format('create table many%s (t text)', n); end loop; end $$",
     );
+    await untilReplayed();
     const before = postmasters();
-    await Promise.all(lab.ids.map((id) => useUpInodes(disk(id))));
+    // Postgres ends if it needs a file for WAL while there is no inode at all. The next case is about that.
+    await Promise.all(lab.ids.map((id) => useUpInodes(disk(id), 16)));
+    await untilAll("the reserves to be given up", (id) => !hasReserve(id));
     t.match(await untilItSays(/WRITES ARE REFUSED/, status), /DISK FULL: n\d has only \d+ free inodes/);
     await t.rejects(sql("create table another (n int)"), { code: "53100", detail: /free inodes/ });
     await untilItWorks(sql, `drop table ${Array.from({ length: 400 }, (_, at) => `many${at + 1}`).join()}`);
     await writeAgain();
     t.same(postmasters(), before, "no Postgres has ended");
     await makeRoom();
+  });
+
+  await t.test("other programs take the last inode, and then those of the reserves too", async (t) => {
+    await untilAll("the reserves to be taken again", hasReserve);
+    const leader = await lab.leader();
+    const before = lab.postmaster(leader);
+    const takeAll = () => Promise.all(lab.ids.map((id) => useUpInodes(disk(id))));
+    await takeAll();
+    await untilAll("the reserves to be given up", (id) => !hasReserve(id));
+    await untilItSays(/DISK FULL: n\d has only \d+ free inodes/, status);
+    const hasEnded = async (): Promise<boolean> => {
+      await takeAll();
+      // Postgres needs a new file only when it has used up its recycled segments.
+      await sqlAt({ ...lab.superuser(leader), query_timeout: 2_000 })(nextSegment).catch(() => undefined);
+      return !lab.postgresPids(leader).includes(before);
+    };
+    await poll(hasEnded, { what: "the leader's Postgres to end", ...patience });
+    t.match(await status(), /DISK FULL/);
+    await makeRoom();
+    t.same(await sql("select count(*)::int from kept"), [{ count: acknowledged }]);
+    await untilAll("the reserves to be taken again", hasReserve);
   });
 
   await t.test("one follower fills its disk, and the commands of status bring it back", async (t) => {

@@ -67,7 +67,8 @@ t.test("shortages during a job", { skip, timeout: 1_200_000 }, async (test) => {
       "do $$ begin for n in 1..500 loop execute format('create table many%s (t text)', n); end loop; end $$",
     );
     const advice = /DISK FULL: n\d has only \d+ free inodes.* drop tables[\s\S]*WRITES ARE REFUSED/;
-    const strike = async (): Promise<void> => void (await Promise.all(disks.map(useUpInodes)));
+    const strike = async (): Promise<void> =>
+      void (await Promise.all(disks.map((disk) => useUpInodes(disk))));
     await duringJob(test, strike, async () => {
       await writer.statusSays(test, advice);
       await untilItWorks(sql, `drop table ${Array.from({ length: 500 }, (_, at) => `many${at + 1}`).join()}`);
