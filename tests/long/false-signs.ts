@@ -48,9 +48,14 @@ async function untilPostgres(lab: LabCluster, id: string, holds: (status: Contro
 }
 
 /** The old leader has the longest log, `one` has the shortest, and no node can open a connection to the old leader. */
-async function failOverFromUselessLeader(test: Test, lab: LabCluster, lacksFiles: boolean): Promise<void> {
+async function failOverFromUselessLeader(
+  test: Test,
+  lab: LabCluster,
+  lacksFiles: boolean,
+  attemptsLeft = 5,
+): Promise<void> {
   const { leader, one, other, term } = await rolesIn(lab);
-  await withClient(lab.superuser(leader), async (client) => {
+  const said = await withClient(lab.superuser(leader), async (client) => {
     const { rows } = await client.query("select application_name as node, pid from pg_stat_replication");
     if (lacksFiles) {
       removeSharedMemoryFiles(lab.postmaster(leader));
@@ -74,12 +79,19 @@ async function failOverFromUselessLeader(test: Test, lab: LabCluster, lacksFiles
       return ends.size === 3;
     };
     await poll(allDiffer, { what: "three logs of different lengths", ...limits });
-    const said = await run(test, lab, `failover --to ${one}`);
-    test.match(said, `newest log on ${other}; candidate ${one}; ${leader} may be unable to serve a fetch`);
+    return run(test, lab, `failover --to ${one}`);
   });
   const after = await rolesIn(lab);
   test.equal(after.leader, one);
   test.ok(after.term <= term + 3, `term ${after.term} follows term ${term}`);
+  const passedOver = `newest log on ${other}; candidate ${one}; ${leader} may be unable to serve a fetch`;
+  // No source has to be passed over if the old leader answers too late to be recruited, or if its sidecar restarts it
+  // during the fetch. Both are correct failovers, but not the one that this case is about.
+  if (!said.includes(passedOver) && attemptsLeft > 1) {
+    await failOverFromUselessLeader(test, lab, lacksFiles, attemptsLeft - 1);
+  } else {
+    test.match(said, passedOver);
+  }
 }
 
 t.test("false signs", { skip, timeout: 1_200_000 }, async (test) => {
