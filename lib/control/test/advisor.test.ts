@@ -2,6 +2,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import tap, { test } from "tap";
@@ -122,6 +123,26 @@ test("locked and forbidden tables cost only their own samples", async (t) => {
   t.match(forbidden.obstacles.at(-2), { topic: "unsampled", text: /may not read/ });
   t.match(forbidden.calls, { problem: /pg_read_all_stats/ });
   t.same([locked.tables, forbidden.tables], [(await plan({ sample: 50 })).tables, locked.tables]);
+});
+
+test("a queue for a row's lock doesn't hide the size of its table", async (t) => {
+  const waiter = new pg.Client({ host: postgres.socket, port: postgres.port, user: "postgres" });
+  await waiter.connect();
+  t.teardown(() => waiter.end());
+  await admin.query("create table queued with (autovacuum_enabled = off) as select 1 as shop_id");
+  await admin.query("begin; select from queued for update");
+  const waiting = waiter.query("select from queued for update");
+  await poll(
+    async () => (await admin.query("select from pg_locks where locktype = 'tuple'")).rowCount === 1,
+    {
+      what: "the second session to wait for the row",
+      timeoutMs: 30_000,
+    },
+  );
+  const { details } = await plan().finally(() => admin.query("rollback"));
+  await waiting;
+  await admin.query("drop table queued");
+  t.equal(details.find(({ table }) => table === "queued")?.bytes, 8192);
 });
 
 test("a table whose tenant is nearly always null stays single", async (t) => {

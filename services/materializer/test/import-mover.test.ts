@@ -7,6 +7,7 @@ import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
+import { watchHolders } from "../src/import/locks.ts";
 import { importMover } from "../src/import/mover.ts";
 import type { Turn } from "../src/mover.ts";
 import {
@@ -344,6 +345,27 @@ test("a switch is refused if more than rows has changed", async (t) => {
   t.equal(await outcome(here.query(insert)), "done", "the way out works");
   t.same(await mover.streams("new", turn(number + 1)), []);
   await t.rejects(mover.ready("old", {}, turn(number + 1)), /--one-way/);
+});
+
+test("a queue for a row's lock is no change of its table", async (t) => {
+  const { mover, turn, session, fill } = await begin(t, "row_locks", { oneWay: true });
+  await fill();
+  await mover.ready("new", {}, turn(1));
+  const [holder, waiter] = [await session("old"), await session("old")];
+  const lockRow = "select from sales.customers where id = 1 for update";
+  await holder.query(`begin; ${lockRow}`);
+  // pg_locks shows the first in the queue with an AccessExclusiveLock on the tuple, and names the table.
+  const waiting = waiter.query(lockRow);
+  await untilWaiting(1);
+  t.same(
+    await watchHolders(holder, "sales.customers", "^AccessExclusive")(),
+    [],
+    "nobody is to be cancelled",
+  );
+  await t.resolves((await mover.fence("old", {}, turn(1))).decide());
+  await holder.query("rollback");
+  await waiting;
+  t.equal((await mover.settle(turn(2))).side, "new");
 });
 
 test("the first switch after a failover of the old server is refused", async (t) => {

@@ -138,7 +138,7 @@ export async function checkBehindGate(
   turn: Turn,
 ): Promise<void> {
   const isBeingChanged = `relkind in ('r', 'p') and c.oid in (select relation from pg_locks
-    where granted and mode in ('ShareRowExclusiveLock', 'AccessExclusiveLock')
+    where locktype = 'relation' and granted and mode in ('ShareRowExclusiveLock', 'AccessExclusiveLock')
       and database = (select oid from pg_database where datname = current_database()))`;
   refuseIfAny(
     await namesWhere(sessions[from], isBeingChanged),

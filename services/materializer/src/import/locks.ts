@@ -51,7 +51,7 @@ export function watchLocks(
 export function watchHolders(session: pg.Client, relation: string, modes = ""): () => Promise<Holder[]> {
   const holders = watchLocks(
     session,
-    `l.relation = $1::regclass and l.mode ~ $2
+    `l.locktype = 'relation' and l.relation = $1::regclass and l.mode ~ $2
      and l.database = (select oid from pg_database where datname = current_database())`,
   );
   return () => holders(relation, modes);

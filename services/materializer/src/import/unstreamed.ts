@@ -83,7 +83,7 @@ export async function repeatRefreshes(
 
 /** About `c` of `relations`. A refresh shows only by its lock until it commits. */
 const isBeingRefreshed = `relkind = 'm' and c.oid in (select relation from pg_locks
-  where granted and mode in ('ExclusiveLock', 'AccessExclusiveLock')
+  where locktype = 'relation' and granted and mode in ('ExclusiveLock', 'AccessExclusiveLock')
     and database = (select oid from pg_database where datname = current_database()))`;
 
 /** Behind the closed gate, which stops no refresh. To repeat one might take longer than the pause may. */
