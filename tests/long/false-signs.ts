@@ -55,6 +55,7 @@ async function failOverFromUselessLeader(
   attemptsLeft = 5,
 ): Promise<void> {
   const { leader, one, other, term } = await rolesIn(lab);
+  const logLength = lab.sidecarLog(leader).length;
   const said = await withClient(lab.superuser(leader), async (client) => {
     const { rows } = await client.query("select application_name as node, pid from pg_stat_replication");
     if (lacksFiles) {
@@ -87,7 +88,9 @@ async function failOverFromUselessLeader(
   const passedOver = `newest log on ${other}; candidate ${one}; ${leader} may be unable to serve a fetch`;
   // No source has to be passed over if the old leader answers too late to be recruited, or if its sidecar restarts it
   // during the fetch. Both are correct failovers, but not the one that this case is about.
-  if (!said.includes(passedOver) && attemptsLeft > 1) {
+  const wasLate = /recruited n\d, n\d;/.test(said);
+  const wasRestarted = lab.sidecarLog(leader).includes("because it accepts no new session", logLength);
+  if (!said.includes(passedOver) && (wasLate || wasRestarted) && attemptsLeft > 1) {
     await failOverFromUselessLeader(test, lab, lacksFiles, attemptsLeft - 1);
   } else {
     test.match(said, passedOver);

@@ -149,8 +149,11 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
 
   await t.test("other programs take the last inode, and then those of the reserves too", async (t) => {
     await untilAll("the reserves to be taken again", hasReserve);
+    // Otherwise the order in which the disks fill would decide who leads.
+    t.match(await cli("leader", "pause-failover", "1h"), { code: 0 });
     const leader = await lab.leader();
     const before = lab.postmaster(leader);
+    const logLength = lab.sidecarLog(leader).length;
     const takeAll = () => Promise.all(lab.ids.map((id) => useUpInodes(disk(id))));
     await takeAll();
     await untilAll("the reserves to be given up", (id) => !hasReserve(id));
@@ -162,7 +165,11 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
       return !lab.postgresPids(leader).includes(before);
     };
     await poll(hasEnded, { what: "the leader's Postgres to end", ...patience });
-    t.match(await status(), /DISK FULL/);
+    await untilItSays(/No space left on device.*Postgres died/, async () =>
+      lab.sidecarLog(leader).slice(logLength),
+    );
+    await Promise.all(lab.ids.map((id) => removeBallast(disk(id))));
+    t.match(await cli("leader", "resume-failover"), { code: 0 });
     await makeRoom();
     t.same(await sql("select count(*)::int from kept"), [{ count: acknowledged }]);
     await untilAll("the reserves to be taken again", hasReserve);
