@@ -145,6 +145,22 @@ test("a queue for a row's lock doesn't hide the size of its table", async (t) =>
   t.equal(details.find(({ table }) => table === "queued")?.bytes, 8192);
 });
 
+test("a lock in a copy of the database doesn't hide the size of a table", async (t) => {
+  await admin.query("create table copied with (autovacuum_enabled = off) as select 1 as shop_id");
+  await admin.query("create database twin template postgres");
+  const inTwin = new pg.Client({
+    host: postgres.socket,
+    port: postgres.port,
+    user: "postgres",
+    database: "twin",
+  });
+  await inTwin.connect();
+  await inTwin.query("begin; lock copied");
+  const { details } = await plan().finally(() => inTwin.end());
+  await admin.query("drop table copied");
+  t.equal(details.find(({ table }) => table === "copied")?.bytes, 8192);
+});
+
 test("a table whose tenant is nearly always null stays single", async (t) => {
   await admin.query("insert into drafts select from generate_series(1, 50); analyze drafts");
   t.match(

@@ -142,9 +142,14 @@ test("only the table and its types are held, and an old snapshot is refused", as
   );
 
   const [old, holder] = [await connect("app"), await connect("app")];
-  await old.query("begin isolation level repeatable read; select 1");
-  await holder.query("begin; select from held; select pg_sleep(0.6)");
-  await t.rejects(bench.order("held", "switch", patient), /has a transaction since/);
+  await holder.query("begin isolation level serializable; select from held");
+  // This predicate lock stays in pg_locks until the holder ends, but it blocks nobody.
+  await old.query(
+    "begin isolation level serializable; select from held; select pg_current_xact_id(); commit",
+  );
+  await old.query("begin isolation level repeatable read; select pg_sleep(0.6)");
+  const refusal = String(await bench.order("held", "switch", patient).catch(String));
+  t.equal(refusal.match(/has a transaction since/g)?.length, 1, "only the holder is in the way");
   await bench.order("held", "switch", { ...patient, cancelAfterMs: 1 });
   await t.rejects(holder.query("select"), "--cancel-after ends what has the table");
   await bench.order("other", "cancel");

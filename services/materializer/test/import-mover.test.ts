@@ -366,6 +366,15 @@ test("a queue for a row's lock is no change of its table", async (t) => {
   await holder.query("rollback");
   await waiting;
   t.equal((await mover.settle(turn(2))).side, "new");
+
+  await holder.query("begin isolation level serializable; select");
+  await waiter.query("begin isolation level serializable; table sales.customers; commit");
+  t.same(
+    await watchHolders(holder, "sales.customers")(),
+    [],
+    "a predicate lock that is left holds up nobody",
+  );
+  await holder.query("rollback");
 });
 
 test("the first switch after a failover of the old server is refused", async (t) => {

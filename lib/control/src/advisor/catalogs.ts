@@ -68,7 +68,8 @@ const columns = `array(
 
 /** The size of a table that somebody has locked is an estimate. */
 const membersSql = `${family},
-  locked as materialized (select relation from pg_locks where locktype = 'relation' and mode = 'AccessExclusiveLock'),
+  locked as materialized (select relation from pg_locks where locktype = 'relation' and mode = 'AccessExclusiveLock'
+    and database = (select oid from pg_database where datname = current_database())),
   published as materialized (select t.relid from pg_publication p, pg_get_publication_tables(p.pubname) t where p.pubname !~ '^quorate_'
     and exists (select from pg_replication_slots where plugin = 'pgoutput' and database = current_database() and slot_name !~ '^quorate_'))
   select f.name, f.id = f.root as "isRoot", n.nspname as schema, c.relname, c.relkind = 'p' as "isPartitioned",

@@ -47,11 +47,11 @@ export function watchLocks(
   };
 }
 
-/** `modes`: a pattern for the modes of pg_locks. */
+/** `modes` is a pattern for the modes of pg_locks. Row locks and predicate locks hold up no change of a table. */
 export function watchHolders(session: pg.Client, relation: string, modes = ""): () => Promise<Holder[]> {
   const holders = watchLocks(
     session,
-    `l.locktype = 'relation' and l.relation = $1::regclass and l.mode ~ $2
+    `l.locktype = 'relation' and l.relation = $1::regclass and l.mode ~ $2 and l.mode <> 'SIReadLock'
      and l.database = (select oid from pg_database where datname = current_database())`,
   );
   return () => holders(relation, modes);

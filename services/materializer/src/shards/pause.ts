@@ -62,7 +62,8 @@ export async function obstaclesOn(session: pg.Client, id: string, options: Switc
   const { rows } = await session.query<{ what: string }>(
     `with locking as (
        select l.pid from pg_locks l join quorate.held h on h.move = $1 join pg_class c on c.oid in (h.relation, h.shadow, h.spare)
-       where l.relation in (c.oid, c.reltoastrelid) and l.database = (select oid from pg_database where datname = current_database()))
+       where l.relation in (c.oid, c.reltoastrelid) and l.mode <> 'SIReadLock'
+         and l.database = (select oid from pg_database where datname = current_database()))
      select format('transaction "%s" is prepared since %s', gid, prepared::timestamptz(0)) as what
      from pg_prepared_xacts where database = current_database() and prepared < now() - $2::interval
        and (gid like 'quorate:%' or exists (select from locking where pid is null))

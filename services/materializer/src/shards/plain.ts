@@ -25,7 +25,7 @@ const lockedSql = `with own as (
 const cancelSql = `select pg_terminate_backend(pid) from pg_stat_activity
   where backend_type = 'client backend' and application_name not like 'quorate materializer%'
     and datname = current_database() and xact_start < clock_timestamp() - $2::interval
-    and pid in (select pid from pg_locks where relation = any ($1::regclass[]))`;
+    and pid in (select pid from pg_locks where relation = any ($1::regclass[]) and mode <> 'SIReadLock')`;
 
 /** In the switch's transaction. The end of the session ends its tries. */
 export async function lockPlainTables(
