@@ -254,7 +254,7 @@ test("a class of the gateway has few booleans, and no other class assigns its fi
 });
 
 test("the papers are there", async (t) => {
-  t.match(read("CHANGELOG.md"), /^## Unreleased$/m);
+  t.equal(/^## (.*)$/m.exec(read("CHANGELOG.md"))?.[1], JSON.parse(read("package.json")).version);
   t.match(read("LICENSE"), /Apache License\s+Version 2\.0/);
   t.match(read("extension/patches/LICENSE"), /PostgreSQL Licence/);
   t.equal(read("extension/core/LICENSE"), read("extension/patches/LICENSE"));
