@@ -12,6 +12,9 @@ const read = (...parts: string[]): string => readFileSync(path.join(...parts), "
 const controlFiles = (root: string): string[] => globSync(path.join(root, "extension/*.control")).sort();
 const readReleased = (root: string): Released => JSON.parse(read(root, "sql/released.json"));
 
+export const extensionNames = (root: string): string[] =>
+  controlFiles(root).map((control) => path.basename(control, ".control"));
+
 export const releasedSqlVersions = (root: string): string[] => Object.keys(readReleased(root));
 
 /** The version that the build installs. All control files must agree on it. */
@@ -67,7 +70,7 @@ export function beginSqlVersion(root: string): string[] {
 export function freezeSqlVersion(root: string): string {
   const [version, released] = [currentSqlVersion(root), readReleased(root)];
   const scripts = [
-    ...controlFiles(root).map((control) => `${path.basename(control, ".control")}/`),
+    ...extensionNames(root).map((name) => `${name}/`),
     ...globSync("updates/*.sql", { cwd: path.join(root, "sql") })
       .filter((script) => !script.includes("--") || script.endsWith(`--${version}.sql`))
       .sort(),

@@ -1,13 +1,15 @@
 /** Released SQL scripts never change, and the next version has a place for every change (sql/README.md). */
-import { appendFileSync, cpSync, globSync, rmSync } from "node:fs";
+import { appendFileSync, cpSync, globSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { type Test, test } from "tap";
 import { repoRoot } from "../lib/repo.ts";
+import { changedFunctions, outdatedUpdates, writeUpdates } from "../lib/sql-functions.ts";
 import {
   beginSqlVersion,
   changedSqlScripts,
   currentSqlVersion,
+  extensionNames,
   freezeSqlVersion,
   releasedSqlVersions,
 } from "../lib/sql-releases.ts";
@@ -63,4 +65,61 @@ test("a new version may change the topic files and its own updates, until it is 
   t.same(change(), []);
   freezeSqlVersion(root);
   t.same(change(), ["sql/quorate/", script]);
+});
+
+test("the update scripts have every function of the topic files", async (t) => {
+  t.same([...(await outdatedUpdates(repoRoot)).keys()], [], 'run "npm run sql-version update"');
+  const root = releasedCopy(t);
+  const copied = await Promise.all(extensionNames(root).map((name) => changedFunctions(root, name)));
+  // Version 1.1 has changed these two by ALTER FUNCTION, so the next update copies them once, which does no harm.
+  t.same(
+    copied.flat().filter((text) => !/^[A-Z ]+ quorate\.plan_(alter|materialized)\(/.test(text)),
+    [],
+    "right after a release there is nothing to copy",
+  );
+});
+
+test("a new or changed function reaches the update script, between the hand-written parts", async (t) => {
+  const root = releasedCopy(t);
+  const topic = path.join(root, "sql/quorate/50-trial.sql");
+  const number = "FUNCTION quorate.trial(a int) RETURNS int RETURN 1;\n";
+  const text = "FUNCTION quorate.trial(a text) RETURNS text LANGUAGE sql AS $$ SELECT 'é;' $$;\n";
+  const define = (...functions: string[]): void =>
+    writeFileSync(topic, functions.map((each) => `-- A comment; with ü.\nCREATE ${each}`).join("\n"));
+  const replaced = (...functions: string[]): string =>
+    functions.map((each) => `CREATE OR REPLACE ${each}`).join("");
+  const statementsOf = (script: string): string =>
+    readFileSync(path.join(root, script), "utf8").replace(/^(--.*)?\n/gm, "");
+
+  const [first = ""] = beginSqlVersion(root);
+  await writeUpdates(root);
+  t.equal(statementsOf(first), "");
+  define(number, text);
+  t.same([...(await outdatedUpdates(root)).keys()], [path.join(root, first)], "the omission is found");
+  t.same(await writeUpdates(root), [first]);
+  t.equal(statementsOf(first), replaced(number, text), "new functions are copied");
+  t.same(await writeUpdates(root), [], "a second run changes nothing");
+
+  freezeSqlVersion(root);
+  const [second = ""] = beginSqlVersion(root);
+  appendFileSync(path.join(root, second), "SELECT 0;\n");
+  await writeUpdates(root);
+  edit(root, second);
+  const changed = number.replace("RETURN 1", "RETURN 2");
+  define(changed, text);
+  t.same(await writeUpdates(root), [second]);
+  t.equal(
+    statementsOf(second),
+    `SELECT 0;\n${replaced(changed)}SELECT 1;\n`,
+    "only the changed overload is copied",
+  );
+
+  define(number, text);
+  await writeUpdates(root);
+  t.equal(statementsOf(second), "SELECT 0;\nSELECT 1;\n", "a change that was taken back is removed");
+
+  define(changed, text);
+  appendFileSync(path.join(root, second), replaced(changed));
+  t.same(await writeUpdates(root), [], "a copy by hand isn't repeated");
+  t.same(changedSqlScripts(root), []);
 });
