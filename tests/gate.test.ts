@@ -1,19 +1,18 @@
-/** CI's gate covers every invariant and every harm on real servers, and stays within its budget. */
+/** CI's gate covers every invariant and every harm on real servers. */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
 import { tableOfChecks } from "../scripts/lib/checks.ts";
 import { harms } from "../scripts/lib/harms.ts";
-import { readLedger } from "../scripts/lib/ledger.ts";
+import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { filesLike } from "../scripts/lib/suites.ts";
-import { gateBudgetProcessorMinutes, rotationFiles } from "../scripts/lib/tiers.ts";
+import { isInGate, releaseSuites, rotationFiles } from "../scripts/lib/tiers.ts";
 import { besideOthersVariable } from "../scripts/lib/time-bound.ts";
 
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
-const ledger = readLedger();
-const checks = tableOfChecks(ledger);
-const gate = checks.filter(({ tier }) => tier === "quick" || tier === "gate");
+const checks = tableOfChecks();
+const gate = checks.filter(isInGate);
 
 /** Whether the file, or a helper that it imports, uses one of the laboratory's harnesses for real servers. */
 function startsServers(file: string): boolean {
@@ -65,10 +64,18 @@ test("a bound on time that isn't asserted beside other checks is asserted alone"
   }
 });
 
-test("the recorded cost of the gate is within its budget", async (t) => {
-  const minutes = gate.reduce((sum, { name }) => sum + (ledger[name]?.processorSeconds ?? 0), 0) / 60;
-  t.ok(
-    minutes <= gateBudgetProcessorMinutes,
-    `${minutes.toFixed(1)} of ${gateBudgetProcessorMinutes} processor minutes; npm test -- --list --tier quick,gate has the costs`,
+test("the gate needs no tool that a machine may lack, and downloads nothing", async (t) => {
+  const unfit = gate.filter(
+    ({ requires, suites, isLong }) =>
+      requires.length > 0 || (isLong && suites.some((name) => releaseSuites.includes(name))),
+  );
+  t.same(
+    unfit.map(({ name }) => name),
+    [],
+  );
+  t.same(
+    releaseSuites.filter((name) => !longSuites.some((suite) => suite.name === name)),
+    [],
+    "the tier release names no suite that is gone",
   );
 });

@@ -9,7 +9,7 @@ import { tableOfChecks } from "../scripts/lib/checks.ts";
 import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { filesLike, pooledSuites, programSuites } from "../scripts/lib/suites.ts";
-import { quickFiles, rotationFiles } from "../scripts/lib/tiers.ts";
+import { quickFiles, releaseFiles, rotationFiles } from "../scripts/lib/tiers.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
@@ -76,18 +76,18 @@ test("no test is switched off or runs alone", async (t) => {
 });
 
 test("every test file belongs to a suite", async (t) => {
-  const checks = tableOfChecks({});
-  const inCi = new Set(
+  const checks = tableOfChecks();
+  const inUse = new Set(
     checks.filter(({ tier }) => ["quick", "gate", "rotation"].includes(tier)).map(({ file }) => file),
   );
   const named = files.filter((file) => /\.test\.[cm]?[jt]sx?$/.test(file));
   const forgotten = "test-tools/sim/src/forgotten.test.ts";
   t.same(
-    [...named, forgotten].filter((file) => !inCi.has(file)),
+    [...named, forgotten].filter((file) => !inUse.has(file)),
     [forgotten],
-    "CI runs each *.test.ts but the control, every time or in turns",
+    "each *.test.ts but the control is in the gate or in the rotation",
   );
-  t.match(read(".ci/run"), /set -- --all --minutes .*\nnpm test -- "\$@" /);
+  t.match(read(".ci/run"), /set -- --all\nnpm test -- "\$@" /);
 
   const inSuites = new Set(checks.flatMap(({ file }) => file ?? []));
   const startsTests = (file: string) =>
@@ -118,6 +118,7 @@ test("every test file belongs to a suite", async (t) => {
     ...[...pooledSuites, ...longSuites].flatMap((suite) => suite.files),
     ...quickFiles,
     ...rotationFiles,
+    ...releaseFiles,
   ];
   const spelledOut = patterns.flatMap((pattern) => {
     const [, before, names, after] = /^(.*)\{(.*)\}(.*)$/.exec(pattern) ?? [];
@@ -133,7 +134,7 @@ test("every test file belongs to a suite", async (t) => {
 test("the scripts, suites and benchmarks that pages and messages name exist", async (t) => {
   const scripts = Object.keys(JSON.parse(read("package.json")).scripts);
   const suites = [
-    ...tableOfChecks({}).flatMap((check) => check.suites),
+    ...tableOfChecks().flatMap((check) => check.suites),
     ...programSuites.map(({ name }) => name),
   ];
   const texts = files.filter((file) => /\.(md|ts|js|yaml)$/.test(file) && file !== "CHANGELOG.md").map(read);

@@ -1,8 +1,9 @@
-/** The table of checks. It is derived from the suites, the tiers, the harms and the ledger; nobody lists checks by hand. */
+/** The table of checks. It is derived from the suites, the tiers and the harms; nobody lists checks by hand. */
+import { hash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { harms } from "./harms.ts";
-import type { Ledger } from "./ledger.ts";
+import { readTable, type Table } from "./ledger.ts";
 import { longSuites } from "./long-suites.ts";
 import { type Need, otherMajors, type Requirement } from "./needs.ts";
 import type { Job } from "./pool.ts";
@@ -13,9 +14,10 @@ import { commandSuites, filesForOtherMajors, filesLike, filesOf, pooledSuites } 
 import {
   gateFilesOnOtherMajors,
   gateSuites,
-  maxRotationSeconds,
+  isInGate,
   quickFiles,
-  releaseOnlySuites,
+  releaseFiles,
+  releaseSuites,
   rotationFiles,
   type Tier,
 } from "./tiers.ts";
@@ -29,7 +31,17 @@ export type Check = Job & {
   readonly tier: Tier;
   readonly needs: readonly Need[];
   readonly requires: readonly Requirement[];
+  /** Only a long suite names it. */
+  readonly isLong?: boolean;
+  /** It is a cluster test for the gate, and its present text hasn't passed ten times in a row. */
+  readonly owesTenRuns?: boolean;
 };
+
+/** The cluster tests that have entered the gate, each with the hash of the text with which it last did. */
+export const admittedPath = "tests/admitted.json";
+
+export const textHash = (file: string, root = repoRoot): string =>
+  hash("sha1", readFileSync(path.join(root, file))).slice(0, 12);
 
 export const majorsSuite = { name: "majors", what: "a few of these files on the other major versions" };
 export const timedSuite = { name: "timed", what: "the gate's files with bounds on elapsed time, each alone" };
@@ -64,24 +76,35 @@ function namedTiers(): Map<string, Tier> {
   const as = (tier: Tier, files: readonly string[]) => files.map((file) => [file, tier] as const);
   // Later entries win.
   return new Map([
+    ...as("release", filesLike(releaseFiles)),
     ...as("rotation", filesLike(rotationFiles)),
     ...as("gate", Object.values(harms).flat()),
     ...as("quick", filesLike(quickFiles)),
   ]);
 }
 
-function tierOfLong({ name }: Check, suite: FileSuite, ledger: Ledger): Tier {
+function tierOfLong(suite: FileSuite): Tier {
   if (suite.isCampaign) {
     return "campaign";
   }
   if (gateSuites.includes(suite.name)) {
     return "gate";
   }
-  const entry = ledger[name];
-  const isShort = entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds;
-  return isShort && suite.requires === undefined && !releaseOnlySuites.includes(suite.name)
-    ? "rotation"
-    : "release";
+  return suite.requires !== undefined || releaseSuites.includes(suite.name) ? "release" : "rotation";
+}
+
+/**
+ * A new cluster test waits in the rotation until it has passed ten times in a row. One that has entered the gate stays
+ * there when it changes, and a harm's check is always there, because a debt of ten runs must not remove a protection.
+ */
+function withAdmission(check: Check, admitted: Table<string>): Check {
+  const { name, file, needs } = check;
+  const isClusterTest = file?.startsWith("tests/") && needs.includes("postgres");
+  if (file === undefined || !isClusterTest || !isInGate(check) || admitted[name] === textHash(file)) {
+    return check;
+  }
+  const stays = name in admitted || Object.values(harms).flat().includes(name);
+  return { ...check, owesTenRuns: true, tier: stays ? check.tier : "rotation" };
 }
 
 /**
@@ -92,7 +115,7 @@ function withTimedRun(check: Check): Check[] {
   if (check.file === undefined || check.isAlone || !hasTimeBound(check.file)) {
     return [check];
   }
-  if (check.tier !== "quick" && check.tier !== "gate") {
+  if (!isInGate(check)) {
     return [{ ...check, isAlone: true }];
   }
   return [
@@ -101,7 +124,7 @@ function withTimedRun(check: Check): Check[] {
   ];
 }
 
-export function tableOfChecks(ledger: Ledger): Check[] {
+export function tableOfChecks(admitted = readTable<string>(path.join(repoRoot, admittedPath))): Check[] {
   const named = namedTiers();
   const commands = commandSuites.map(
     ({ name, command, format, needs, requires = [], tier = "quick", timeoutMinutes }): Check => ({
@@ -118,12 +141,12 @@ export function tableOfChecks(ledger: Ledger): Check[] {
     }),
   );
   const pooled = pooledSuites.flatMap((suite) =>
-    filesOf(suite).map((file) => checkOf(file, suite, named.get(file) ?? "gate")),
+    filesOf(suite).map((file) => ({ ...checkOf(file, suite, named.get(file) ?? "gate"), isLong: false })),
   );
   const long = longSuites.flatMap((suite) =>
     filesOf(suite).map((file) => {
       const check = checkOf(file, suite, "release");
-      return { ...check, tier: named.get(check.name) ?? tierOfLong(check, suite, ledger) };
+      return { ...check, isLong: true, tier: named.get(check.name) ?? tierOfLong(suite) };
     }),
   );
   const onOtherMajors = otherMajors().flatMap((major) =>
@@ -146,5 +169,5 @@ export function tableOfChecks(ledger: Ledger): Check[] {
       suites: [...(other?.suites ?? []), ...check.suites],
     });
   }
-  return [...byName.values()].flatMap(withTimedRun);
+  return [...byName.values()].flatMap(withTimedRun).map((check) => withAdmission(check, admitted));
 }

@@ -1,62 +1,55 @@
-/** tests/ledger.json: the last result and the cost of each check. It holds the present state, and only the runner writes it. */
-import { existsSync, renameSync, writeFileSync } from "node:fs";
+/**
+ * A ledger has the last result of each check. build/results.json is that of this clone, and tests/verdicts/ has one for
+ * each release, which is its verdict.
+ */
+import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { readJsonFile } from "@quorate/common";
 import type { JobResult } from "./pool.ts";
 import { repoRoot } from "./repo.ts";
 
-export const ledgerPath = "tests/ledger.json";
+export const resultsPath = "build/results.json";
+export const verdictsPath = "tests/verdicts";
 
 export type Entry = {
-  readonly result: JobResult["result"];
+  readonly result: JobResult["result"] | "stale";
   /** The hash of the sources that it ran on (source-hash.ts). */
-  readonly tree: string;
+  readonly sources: string;
   readonly at: string;
-  /** Elapsed time and processor time. After a run that didn't pass, they are the most that is known. */
-  readonly seconds: number;
-  readonly processorSeconds: number;
-  /** The hash of the sources on which it last passed. */
-  readonly lastPassedOn?: string;
   /** Why it was skipped. */
   readonly reason?: string;
+  /** How often it has failed on these same sources, so that a pass by repetition remains visible. */
+  readonly failures?: number;
+  /** Elapsed time and processor time. A verdict has neither. */
+  readonly seconds?: number;
+  readonly processorSeconds?: number;
 };
 
-export type Ledger = Readonly<Record<string, Entry>>;
+export type Table<Value> = Readonly<Record<string, Value>>;
+export type Ledger = Table<Entry>;
 
-export const readLedger = (file = path.join(repoRoot, ledgerPath)): Ledger =>
-  existsSync(file) ? readJsonFile<Ledger>(file) : {};
-
-/** Until a check is measured, one in tests/, which mostly starts whole clusters, is taken for ten times as costly as another. */
-export function expectedCost(name: string, ledger: Ledger): Pick<Entry, "seconds" | "processorSeconds"> {
-  const guess = name.startsWith("tests/") ? 100 : 10;
-  return ledger[name] ?? { seconds: guess, processorSeconds: guess };
-}
+export const readTable = <Value>(file: string): Table<Value> =>
+  existsSync(file) ? readJsonFile<Table<Value>>(file) : {};
 
 /** One line for each check, sorted, so that the runs of two people merge. A kill leaves the old file or the new one. */
-export function writeLedger(file: string, ledger: Ledger): void {
-  const lines = Object.keys(ledger)
+export function writeTable<Value>(file: string, table: Table<Value>): void {
+  const lines = Object.keys(table)
     .sort()
-    .map((name) => `\n  ${JSON.stringify(name)}: ${JSON.stringify(ledger[name])}`);
-  writeFileSync(`${file}.new`, `{${lines.join(",")}\n}\n`);
-  renameSync(`${file}.new`, file);
+    .map((name) => `\n  ${JSON.stringify(name)}: ${JSON.stringify(table[name])}`);
+  mkdirSync(path.dirname(file), { recursive: true });
+  writeFileSync(`${file}.${process.pid}.new`, `{${lines.join(",")}\n}\n`);
+  renameSync(`${file}.${process.pid}.new`, file);
 }
 
-export function entryAfter(previous: Entry | undefined, run: JobResult, tree: string, at: Date): Entry {
+export function entryAfter(previous: Entry | undefined, run: JobResult, sources: string): Entry {
   const { result } = run;
-  // A run that ends early says nothing against what a whole one costs.
-  const cost = (key: "seconds" | "processorSeconds"): number =>
-    Math.round(10 * Math.max(run[key], result === "passed" ? 0 : (previous?.[key] ?? 0))) / 10;
-  const costs = { seconds: cost("seconds"), processorSeconds: cost("processorSeconds") };
-  if (result === "unfinished" && previous !== undefined) {
-    return { ...previous, ...costs };
-  }
-  const lastPassedOn = result === "passed" ? tree : previous?.lastPassedOn;
+  const failures =
+    (previous?.sources === sources ? (previous.failures ?? 0) : 0) + Number(result === "failed");
   return {
     result,
-    tree,
-    at: at.toISOString().replace(/\.\d+/, ""),
-    ...costs,
-    ...(lastPassedOn === undefined ? {} : { lastPassedOn }),
+    sources,
+    at: new Date().toISOString().replace(/\.\d+/, ""),
+    ...(failures > 0 ? { failures } : {}),
     ...(result === "skipped"
       ? { reason: [...new Set(run.skipped)].join("; ").replaceAll(repoRoot, ".") }
       : {}),

@@ -1,15 +1,17 @@
 /** Carries out a plan of `npm test`: builds what its checks need, runs them within their time, and sums up. */
+import { availableParallelism } from "node:os";
+import { Worker } from "node:worker_threads";
 import { messageOf } from "@quorate/common";
 import type { Check } from "./checks.ts";
+import { type Costs, costOf } from "./costs.ts";
 import { isPartlyIdle } from "./idle.ts";
-import { expectedCost, type Ledger } from "./ledger.ts";
 import type { Need, Requirement } from "./needs.ts";
 import { digestOf, type Job, type JobResult, type PoolOptions, runJobs } from "./pool.ts";
 import type { RunPlan, Stage } from "./test-plan.ts";
-import { add, nothing, type Totals } from "./totals.ts";
+import { add, failureLines, nothing, type Totals } from "./totals.ts";
 
 export interface Surroundings {
-  readonly ledger: Ledger;
+  readonly costs: Costs;
   readonly pool?: Partial<PoolOptions>;
   /** Since the start of the whole run. */
   elapsedMs(): number;
@@ -17,7 +19,7 @@ export interface Surroundings {
   whyNot(requirement: Requirement): Promise<string | undefined>;
   /** A running check has printed this. */
   printed?(name: string, text: string): void;
-  ended(check: Check, result: JobResult): void;
+  ended(check: Check, result: JobResult, stage: Stage): void;
   print(text: string): void;
 }
 
@@ -58,15 +60,15 @@ async function runStage(
   prepare: ReturnType<typeof preparer>,
   results: JobResult[],
 ): Promise<boolean> {
-  const endMs = Math.min(stage.untilMs ?? Infinity, around.elapsedMs() + (stage.maxMs ?? Infinity));
+  const endMs = stage.untilMs ?? Infinity;
   const leftMs = (): number => endMs - around.elapsedMs();
-  const fits = ({ name }: { name: string }): boolean => (around.ledger[name]?.seconds ?? 0) * 1000 < leftMs();
+  const fits = ({ name }: { name: string }): boolean => (around.costs[name]?.[0] ?? 0) * 1000 < leftMs();
   const byName = new Map(stage.checks.map((check) => [check.name, check]));
   const ended = (result: JobResult): void => {
     const wasShown = stage.isLive && result.seconds > 0;
     around.print(`${digestOf(wasShown ? { ...result, output: "" } : result)}\n`);
     results.push(result);
-    around.ended(byName.get(result.name) as Check, result);
+    around.ended(byName.get(result.name) as Check, result, stage);
   };
   const ready: Check[] = [];
   for (const check of stage.checks.filter(fits)) {
@@ -92,6 +94,10 @@ async function runStage(
   for (const signal of stopSignals) {
     process.on(signal, interrupt);
   }
+  const spinners = Array.from(
+    { length: stage.isBusy ? availableParallelism() : 0 },
+    () => new Worker("for (;;);", { eval: true, execArgv: [] }),
+  );
   try {
     const live = stage.isLive ? { jobs: 1, spareJobs: 0 } : {};
     const onOutput = (text: string, { name }: Job): void => {
@@ -100,7 +106,8 @@ async function runStage(
         around.print(text);
       }
     };
-    const hasRoom = ({ name }: Job) => isPartlyIdle(1000 * expectedCost(name, around.ledger).seconds);
+    const hasRoom = ({ name }: Job) =>
+      isPartlyIdle(1000 * costOf(byName.get(name) as Check, around.costs)[0]);
     await runJobs(ready, ended, {
       hasRoom,
       onOutput,
@@ -111,6 +118,7 @@ async function runStage(
     });
   } finally {
     clearTimeout(timer);
+    await Promise.all(spinners.map((spinner) => spinner.terminate()));
     for (const signal of stopSignals) {
       process.off(signal, interrupt);
     }
@@ -121,13 +129,18 @@ async function runStage(
 const totalsOf = (results: readonly JobResult[]): Totals =>
   results.map(({ totals }) => totals).reduce(add, nothing);
 
-/** A failed check doesn't keep the rest from running. The last line is `N passed, N failed`, and counts assertions. */
+/**
+ * A failed check doesn't keep the rest from running, and never runs again. The last lines name the failures, and the very
+ * last is `N passed, N failed`, which counts assertions.
+ */
 export async function runStages(plan: RunPlan, around: Surroundings): Promise<Summary> {
   const prepare = preparer(around);
   const all: JobResult[] = [];
   const summary: string[] = [];
   let isInterrupted = false;
-  for (const stage of plan.stages) {
+  for (const planned of plan.stages) {
+    const isOut = ({ name }: Check) => all.some((each) => each.name === name && each.result !== "passed");
+    const stage = { ...planned, checks: planned.checks.filter((check) => !isOut(check)) };
     const startMs = around.elapsedMs();
     const results: JobResult[] = [];
     if (!isInterrupted) {
@@ -150,9 +163,11 @@ export async function runStages(plan: RunPlan, around: Surroundings): Promise<Su
   )) {
     summary.push(`${each.length} skipped: ${reason}`);
   }
-  summary.push(...all.filter(({ result }) => result === "failed").map(({ name }) => `failed: ${name}`));
+  summary.push(...plan.notes);
+  for (const { name, output } of all.filter(({ result }) => result === "failed")) {
+    summary.push(`failed: ${name}`, ...failureLines(output).map((line) => `    ${line}`));
+  }
   const totals = totalsOf(all);
-  const note = plan.note === undefined ? [] : [plan.note];
-  around.print(`\n${[...summary, ...note, `${totals.passed} passed, ${totals.failed} failed`].join("\n")}\n`);
+  around.print(`\n${[...summary, `${totals.passed} passed, ${totals.failed} failed`].join("\n")}\n`);
   return { totals, isInterrupted };
 }

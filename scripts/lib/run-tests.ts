@@ -1,25 +1,25 @@
-/** `npm test`: connects the table of checks, the ledger and the machine. docs/testing.md describes its use. */
-import { execFileSync } from "node:child_process";
+/** `npm test`: connects the table of checks, the ledgers and the machine. docs/testing.md describes its use. */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { type Check, tableOfChecks } from "./checks.ts";
+import { changeIn } from "./change.ts";
+import { admittedPath, type Check, tableOfChecks, textHash } from "./checks.ts";
+import { type Cost, costsAfter, costsPath, listOf } from "./costs.ts";
 import { runInForeground } from "./foreground.ts";
-import { entryAfter, type Ledger, ledgerPath, readLedger, writeLedger } from "./ledger.ts";
+import { type Entry, entryAfter, readTable, resultsPath, verdictsPath, writeTable } from "./ledger.ts";
 import { buildNeed, whyNot } from "./needs.ts";
 import type { JobResult } from "./pool.ts";
 import { shareTemplates } from "./postgres/new-data.ts";
 import { repoRoot } from "./repo.ts";
 import { runStages, type Surroundings } from "./run-stages.ts";
-import { sourceHashes } from "./source-hash.ts";
-import { planTests, programOf } from "./test-plan.ts";
-import { costsOf, verdictOn } from "./verdict.ts";
+import { type SourceHashes, sourceHashes } from "./source-hash.ts";
+import { planTests, programOf, runsInARow, type Stage } from "./test-plan.ts";
 
 /** A repository with its checks, and the machine that runs them. The runner's own tests make one up. */
-export interface Site extends Omit<Surroundings, "ledger" | "ended"> {
+export interface Site extends Omit<Surroundings, "costs" | "ended"> {
   readonly root: string;
   readonly env: NodeJS.ProcessEnv;
-  checks(ledger: Ledger): Check[];
+  checks(): Check[];
   /** Called once before any check starts. */
   prepare(): Promise<void>;
 }
@@ -27,72 +27,98 @@ export interface Site extends Omit<Surroundings, "ledger" | "ended"> {
 /** Variables that say where things are, or that the runner sets. Any other one may change what a check tests. */
 const harmlessVariables = /^QUORATE_(SOURCE_DIR|CACHE_DIR|DIR|CHROMIUM|SETUP_MS|NODE_(MEMORY|CORES|DISK))$/;
 
-function refuseToRecordAltered(env: NodeJS.ProcessEnv): void {
-  const altering = Object.keys(env).filter(
-    (name) => /^(QUORATE|TAP)_/.test(name) && !harmlessVariables.test(name),
-  );
-  if (altering.length > 0) {
-    throw new Error(
-      `${altering.join(", ")} may change what a check tests, so its result can't go into the ledger. ` +
-        "Unset it, or choose the checks with --tier or --suite and without --everything and --record",
-    );
-  }
-}
+const alteringVariables = (env: NodeJS.ProcessEnv): string[] =>
+  Object.keys(env).filter((name) => /^(QUORATE|TAP)_/.test(name) && !harmlessVariables.test(name));
 
 /** Returns the exit code. */
 export async function runChecks(argv: readonly string[], site: Site): Promise<number> {
-  const ledgerFile = path.join(site.root, ledgerPath);
-  const ledger = readLedger(ledgerFile);
-  const checks = site.checks(ledger);
-  let hashes: Map<string, string> | undefined;
-  const allHashes = () => {
-    hashes ??= sourceHashes(site.root, checks);
-    return hashes;
+  const at = (file: string): string => path.join(site.root, file);
+  const { version } = JSON.parse(readFileSync(at("package.json"), "utf8"));
+  const verdictFile = at(`${verdictsPath}/${version}.json`);
+  const checks = site.checks();
+  const costs = readTable<Cost>(at(costsPath));
+  let known: SourceHashes | undefined;
+  const hashes = (): SourceHashes => {
+    known ??= sourceHashes(site.root, checks);
+    return known;
   };
-  const treeOf = ({ name }: Check): string => allHashes().get(name) ?? "";
-  const seed = () => execFileSync("git", ["rev-parse", "HEAD"], { cwd: site.root, encoding: "utf8" }).trim();
-  const plan = planTests(argv, { checks, ledger, treeOf, seed });
+  const plan = planTests(argv, {
+    checks,
+    costs,
+    hasCandidate: existsSync(verdictFile),
+    results: (ofCandidate) => ({
+      ledger: readTable(ofCandidate ? verdictFile : at(resultsPath)),
+      isCurrent: (check, { sources }) =>
+        sources === (ofCandidate ? hashes().inVerdict(check) : hashes().whole),
+    }),
+    change: () => changeIn(site.root),
+  });
+  if (plan.kind === "costs") {
+    writeTable(at(costsPath), costsAfter(checks, costs, readTable(at(resultsPath))));
+    site.print(`${costsPath} has the costs of the checks that have passed in this clone\n`);
+    return 0;
+  }
   if (plan.kind === "list") {
-    site.print(`${costsOf(plan.checks, ledger)}\n`);
+    site.print(`${[listOf(plan.checks, costs), ...plan.notes].join("\n")}\n`);
     return 0;
   }
   if (plan.kind === "verdict") {
-    const { text, isComplete } = verdictOn(plan.checks, ledger, plan.isCurrent);
-    site.print(`${text}\n`);
-    return isComplete ? 0 : 1;
+    site.print(`${plan.verdict.text}\n`);
+    return plan.verdict.isComplete ? 0 : 1;
   }
-  if (plan.records) {
-    refuseToRecordAltered(site.env);
-    // Results belong to the sources as they are now. If somebody edits them during the run, the results are stale.
-    allHashes();
+  const altering = alteringVariables(site.env);
+  if (plan.mustRecord && altering.length > 0) {
+    throw new Error(
+      `${altering.join(", ")} may change what a check tests, so its result can't be recorded. ` +
+        "Unset it, or choose the checks with --tier or --suite and without --everything, --record and --ten-runs",
+    );
   }
-  const logs = path.join(site.root, "build/test-logs");
-  mkdirSync(logs, { recursive: true });
-  const logOf = (name: string): string => path.join(logs, `${name.replaceAll("/", "_")}.log`);
+  // Results belong to the sources as they are now. If somebody edits them during the run, the results are stale.
+  const sources = altering.length === 0 && existsSync(at(".git")) ? hashes() : undefined;
+  const texts = new Map(
+    checks.flatMap(({ name, file, owesTenRuns }) =>
+      owesTenRuns && file ? [[name, textHash(file, site.root)]] : [],
+    ),
+  );
+  mkdirSync(at("build/test-logs"), { recursive: true });
+  const logOf = (name: string): string => at(`build/test-logs/${name.replaceAll("/", "_")}.log`);
   const begun = new Set<string>();
   const printed = (name: string, text: string): void => {
     writeFileSync(logOf(name), text, { flag: begun.has(name) ? "a" : "w" });
     begun.add(name);
   };
-  const ended = (check: Check, result: JobResult): void => {
-    writeFileSync(logOf(check.name), result.output);
-    if (plan.records) {
-      const before = readLedger(ledgerFile);
-      const after = {
-        ...before,
-        [check.name]: entryAfter(before[check.name], result, treeOf(check), new Date()),
-      };
-      writeLedger(
-        ledgerFile,
-        Object.fromEntries(Object.entries(after).filter(([name]) => allHashes().has(name))),
-      );
+  /** Sets one line of a table, and drops those of checks that no longer exist. */
+  function update<Value>(file: string, name: string, next: (previous: Value | undefined) => Value): void {
+    const before = readTable<Value>(file);
+    const after = { ...before, [name]: next(before[name]) };
+    const kept = checks.flatMap((check) => (check.name in after ? [[check.name, after[check.name]]] : []));
+    writeTable(file, Object.fromEntries(kept));
+  }
+  const passes = new Map<string, number>();
+  const ended = (check: Check, result: JobResult, { isBusy }: Stage): void => {
+    const { name, seconds, processorSeconds } = result;
+    writeFileSync(logOf(name), result.output);
+    if (sources === undefined || result.result === "unfinished") {
+      return;
+    }
+    const cost = isBusy ? {} : { seconds, processorSeconds };
+    update<Entry>(at(resultsPath), name, (last) => ({ ...entryAfter(last, result, sources.whole), ...cost }));
+    if (plan.ofCandidate) {
+      update<Entry>(verdictFile, name, (last) => entryAfter(last, result, sources.inVerdict(check)));
+    }
+    passes.set(name, result.result === "passed" ? (passes.get(name) ?? 0) + 1 : 0);
+    if (passes.get(name) === runsInARow && texts.has(name)) {
+      update(at(admittedPath), name, () => texts.get(name));
+      site.print(`  ${name} has passed ten times in a row; commit ${admittedPath}\n`);
     }
   };
   await site.prepare();
-  const { totals, isInterrupted } = await runStages(plan, { ...site, ledger, printed, ended });
-  // A run that resumes may find nothing left to do. Any other run that has tested nothing is a failure.
-  const hasTested = totals.passed > 0 || argv.includes("--everything");
-  return totals.failed === 0 && hasTested && !isInterrupted ? 0 : 1;
+  const { totals, isInterrupted } = await runStages(plan, { ...site, costs, printed, ended });
+  if (plan.repeats && plan.stages[0]?.checks.some(({ name }) => passes.get(name) !== runsInARow)) {
+    return 1;
+  }
+  // Unless it resumes earlier work, a run that has tested nothing is a failure.
+  return totals.failed === 0 && (totals.passed > 0 || plan.resumes) && !isInterrupted ? 0 : 1;
 }
 
 /**

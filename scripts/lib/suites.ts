@@ -32,6 +32,7 @@ export const commandSuites: readonly CommandSuite[] = [
     needs: ["postgres"],
     command: ["node", "scripts/check-postgres.ts", "--quiet"],
     format: "totals",
+    tier: "gate",
   },
   {
     ...tool(
@@ -47,8 +48,7 @@ export const commandSuites: readonly CommandSuite[] = [
 ];
 
 /**
- * These run three files at a time, and up to five while processors are idle. The longest come first, so that none is
- * left over in the end, even if the ledger doesn't know their costs.
+ * These run two files at a time, and up to five while processors are idle.
  */
 export const pooledSuites: readonly FileSuite[] = [
   {
@@ -121,7 +121,7 @@ export const pooledSuites: readonly FileSuite[] = [
   },
 ];
 
-/** CI repeats these on the other major versions of PostgreSQL: a failover, and where the versions differ. */
+/** These are repeated on the other major versions of PostgreSQL: a failover, and where the versions differ. */
 export const filesForOtherMajors: readonly string[] = [
   "gateway/test/gathering.test.ts",
   "services/materializer/test/materialize.test.ts",

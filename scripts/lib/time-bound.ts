@@ -3,7 +3,7 @@
  * processors, so the table of checks gives every file that imports this module a run with nothing beside it.
  */
 
-/** The runner sets this only for a check that has such a twin. A file that is started by hand asserts its bounds. */
+/** The runner sets this for a check that has such a twin, and for the changed tests of CI. A file that is started by hand asserts its bounds. */
 export const besideOthersVariable = "QUORATE_BESIDE_OTHERS";
 
 interface Reporter {

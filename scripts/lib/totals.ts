@@ -25,6 +25,34 @@ export function nodeTapTotals(output: string): Totals | undefined {
 export const skipReasons = (output: string): string[] =>
   [...output.matchAll(/^\s*ok \d+ .*? # SKIP ?(.*)$/gm)].map(([, reason]) => reason || "no reason given");
 
+/**
+ * What a failed check says about its failure: its failing assertions, each with its place. A test that fails only because
+ * a subtest did is left out. Without any assertion, these are its last lines.
+ */
+export function failureLines(output: string): string[] {
+  const lines = output.split("\n");
+  const found: string[] = [];
+  let lastDepth = -1;
+  for (const [index, line] of lines.entries()) {
+    const [, indent, what] = /^( *)not ok \d+\s*(?:[-+] )?(.*?)(?: # time=.*)?$/.exec(line) ?? [];
+    if (indent !== undefined) {
+      if (indent.length >= lastDepth) {
+        const rest = lines.slice(index + 1);
+        const end = rest.findIndex((each) => /^ *(\.\.\.$|(not )?ok \d)/.test(each));
+        const details = rest.slice(0, Math.max(0, end)).join("\n");
+        const place = /fileName: (\S+)\s+lineNumber: (\d+)/.exec(details);
+        found.push(place ? `${what} (${place[1]}:${place[2]})` : `${what}`);
+      }
+      lastDepth = indent.length;
+    } else if (/^ *# Subtest/.test(line)) {
+      lastDepth = -1;
+    }
+  }
+  const more = found.length > 3 ? [`and ${found.length - 3} more`] : [];
+  const last = lines.filter((line) => line.trim() !== "").slice(-6);
+  return (found.length > 0 ? [...found.slice(0, 3), ...more] : last).map((line) => line.slice(0, 300));
+}
+
 /** pg_regress and pg_isolation_regress: `ok 1 - boolean 120 ms`, `# parallel group`, `not ok 3     + numeric 80 ms`. */
 export function pgRegressTotals(output: string): Totals {
   const passed = [...output.matchAll(/^ok \d+\s/gm)].length;

@@ -1,12 +1,15 @@
-/** `--everything`, `--verdict` and `--all`, in a small repository whose checks are shell scripts. */
+/** `--everything`, `--verdict`, `--all` and `--ten-runs`, in a small repository whose checks are shell scripts. */
 import { execFileSync } from "node:child_process";
 import { appendFileSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
-import type { Check } from "../lib/checks.ts";
-import { ledgerPath, readLedger } from "../lib/ledger.ts";
+import { admittedPath, type Check, textHash } from "../lib/checks.ts";
+import { costsPath } from "../lib/costs.ts";
+import { type Entry, readTable, resultsPath, writeTable } from "../lib/ledger.ts";
 import { runChecks, type Site } from "../lib/run-tests.ts";
+
+const verdictPath = "tests/verdicts/1.0.0.json";
 
 type Fake = Partial<Check> & { readonly script?: string };
 
@@ -15,14 +18,21 @@ function repository(t: Test, fakes: Readonly<Record<string, Fake>>) {
   const root = t.testdir({
     ...Object.fromEntries(files),
     tests: {},
+    ".ci": {},
+    "package.json": '{"version": "1.0.0"}',
     "product.ts": "",
     "README.md": "",
     ".gitignore": "/build/\n",
   });
   const git = (...args: string[]) => execFileSync("git", args, { cwd: root, stdio: "pipe" });
   git("init");
-  git("-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "--allow-empty", "-m", "Begin");
+  const commit = () => {
+    git("add", "--all");
+    git("-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "-m", "Go on");
+  };
   const at = (file: string) => path.join(root, file);
+  commit();
+  writeFileSync(at(".ci/base"), git("rev-parse", "HEAD"));
   const checks = Object.entries(fakes).map(
     ([name, fake]): Check => ({
       name,
@@ -61,7 +71,9 @@ function repository(t: Test, fakes: Readonly<Record<string, Fake>>) {
     at,
     npmTest,
     change: (file: string) => appendFileSync(at(file), "# changed\n"),
-    ledger: () => readLedger(at(ledgerPath)),
+    commit,
+    git,
+    ledger: () => readTable<Entry>(at(verdictPath)),
   };
 }
 
@@ -81,18 +93,17 @@ test("the verdict is complete only when every check has passed on these sources"
   });
   writeFileSync(at("bad"), "true\n");
   t.match((await npmTest("--verdict")).last, "1 failed", "a failure stays until the check has passed");
-  t.has(await npmTest("--everything"), { code: 0, ran: "bad" });
+  t.has(await npmTest("--everything"), { code: 0, ran: "bad good" }, "a fix asks for the whole gate");
   t.match(await npmTest("--verdict"), { code: 1, last: "2 passed, 0 failed, 0 stale, 1 skipped" });
   t.has(await npmTest("--everything", { whyNot: async () => undefined }), { code: 0, ran: "java" });
   t.has(await npmTest("--verdict"), { code: 0, output: "3 passed, 0 failed, 0 stale, 0 skipped\n" });
   t.has(await npmTest("--everything"), { code: 0, ran: "" });
 
-  const passedOn = ledger()["good"]?.tree;
   change("product.ts");
   t.match(await npmTest("--verdict"), { code: 1, last: "0 passed, 0 failed, 3 stale, 0 skipped" });
   writeFileSync(at("good"), "false\n");
   await npmTest("--everything");
-  t.has(ledger()["good"], { result: "failed", lastPassedOn: passedOn });
+  t.has(ledger()["good"], { result: "failed" });
 });
 
 test("a check's log can be read while it runs, and has only the present run", async (t) => {
@@ -110,51 +121,53 @@ test("a check's log can be read while it runs, and has only the present run", as
   }
 });
 
-test("a change voids the checks that depend on it, and no others", async (t) => {
-  const { npmTest, at, change } = repository(t, {
-    "a.ts": {},
-    "b.ts": {},
-    "imports-b.ts": { script: '# import "./b.ts"' },
-    "reads-page.ts": { script: '# "README.md"' },
-    "lint.ts": { suites: ["lint"] },
+test("a fix to a candidate asks for the gate and the checks of its feature", async (t) => {
+  const { npmTest, at, change, commit } = repository(t, {
+    gate: {},
+    "backup-a": { tier: "rotation" },
+    "shard-backup": { tier: "release" },
+    "shard-a": { tier: "release" },
+    failover: { tier: "rotation" },
   });
-  const voidedBy = async (act: () => void): Promise<string> => {
-    act();
-    return (await npmTest("--everything")).ran;
-  };
-  const all = (await npmTest("--everything")).ran;
-  t.equal(await voidedBy(() => change("a.ts")), "a.ts lint.ts");
-  t.equal(await voidedBy(() => change("b.ts")), "b.ts imports-b.ts lint.ts");
-  t.equal(await voidedBy(() => change("README.md")), "lint.ts reads-page.ts");
-  t.equal(await voidedBy(() => change("product.ts")), all);
-  t.equal(await voidedBy(() => change("new.c")), all, "a file that git doesn't have yet");
-  t.equal(await voidedBy(() => rmSync(at("product.ts"))), all);
-  t.equal(await voidedBy(() => change("build/ignored")), "");
-});
-
-test("a helper counts for the checks that use it, and so does a page that it reads", async (t) => {
-  const { npmTest, at, change } = repository(t, {
-    "a.ts": { script: '# import "./tests/outer.ts"; import "./tests/common.ts"; import "./product.ts"' },
-    "b.ts": { script: '# import "./tests/inner.ts"' },
-    "starts.ts": { script: '# spawn(path.join(root, "tests", "outer.ts"))' },
-    "other.ts": {},
-  });
-  writeFileSync(at("tests/outer.ts"), 'import "./inner.ts"; read("README.md");');
-  writeFileSync(at("tests/program.ts"), 'import "./common.ts";');
-  change("tests/inner.ts");
-  change("tests/common.ts");
-  const voidedBy = async (file: string): Promise<string> => {
+  const askedBy = async (file: string): Promise<string> => {
     change(file);
     return (await npmTest("--everything")).ran;
   };
-  const all = (await npmTest("--everything")).ran;
-  t.equal(await voidedBy("README.md"), "a.ts starts.ts");
-  t.equal(await voidedBy("CHANGELOG.md"), "");
-  t.equal(await voidedBy("tests/outer.ts"), "a.ts starts.ts");
-  t.equal(await voidedBy("tests/inner.ts"), "a.ts b.ts starts.ts");
-  t.equal(await voidedBy("tests/program.ts"), all, "no check imports it, so any of them may run it");
-  t.equal(await voidedBy("tests/common.ts"), all, "that program imports it");
-  t.equal(await voidedBy("product.ts"), all, "an import doesn't make the product a helper");
+  t.equal((await npmTest("--everything")).ran, "backup-a failover gate shard-a shard-backup");
+  change("restore.ts");
+  t.match(await npmTest("--verdict"), { code: 1, last: "2 passed, 0 failed, 3 stale, 0 skipped" });
+  t.equal(await askedBy("restore.ts"), "backup-a gate shard-backup", "a file that git doesn't have yet");
+  t.equal(await askedBy("product.ts"), "failover gate", "a file of no feature belongs to the core");
+  t.equal(await askedBy("shard-a"), "gate shard-a", "a test counts only for itself");
+  t.equal(await askedBy("backup.md"), "gate");
+  t.equal(await askedBy("build/ignored"), "");
+
+  commit();
+  rmSync(at("build"), { recursive: true });
+  t.has(await npmTest("--verdict"), { code: 0 }, "the committed verdict is all that another clone needs");
+  writeFileSync(at("package.json"), '{"version": "1.1.0"}');
+  t.match(await npmTest("--verdict"), { code: 1, last: "0 passed, 0 failed, 5 stale, 0 skipped" });
+});
+
+test("a feature's run is no part of a verdict, and writes only to build/", async (t) => {
+  const { npmTest, git, commit } = repository(t, {
+    "backup-gate": {},
+    "backup-a": { tier: "rotation" },
+    "backup-long": { tier: "release" },
+    "shard-a": { tier: "rotation" },
+  });
+  commit();
+  t.has(await npmTest("--feature backups"), { code: 0, ran: "backup-a backup-gate" });
+  t.has(await npmTest("--everything --feature backups"), { code: 0, ran: "backup-long" });
+  t.equal(git("status", "--porcelain").toString(), "");
+  t.match(await npmTest("--verdict"), { last: "0 passed, 0 failed, 4 stale, 0 skipped" });
+});
+
+test("a verdict shows a pass that followed a failure on the same sources", async (t) => {
+  const { npmTest } = repository(t, { flaky: { script: "[ -e build/once ] || ! touch build/once" } });
+  t.has(await npmTest("--everything"), { code: 1, ran: "flaky" });
+  await npmTest("--everything");
+  t.match((await npmTest("--verdict")).output, /flaky: but 1 of its runs on the same sources failed/);
 });
 
 test("--tier chooses tiers, and --any-tree repeats only what has failed or never run", async (t) => {
@@ -185,43 +198,98 @@ test("an interrupted run has recorded what was done, and the next one goes on", 
   t.has(await npmTest("--everything"), { code: 0, ran: "second third" });
 });
 
-test("the slice ends on time, the gate doesn't, and CI writes no ledger", async (t) => {
-  const { npmTest, at, ledger } = repository(t, {
+test("CI runs the gate and the changed tests, the same before and after a commit", async (t) => {
+  const { npmTest, at, change, commit } = repository(t, {
     gate: {},
-    slow: { tier: "rotation", script: "exec sleep 600" },
+    edited: { tier: "rotation" },
+    costly: { tier: "rotation" },
+    untouched: { tier: "rotation" },
     long: { tier: "release" },
+    kubernetes: { tier: "release", requires: ["kubernetes"] },
+    added: { tier: "rotation" },
   });
-  t.has(await npmTest("--all --minutes 0"), { code: 0, ran: "gate", last: "1 passed, 0 failed" });
-  const clock = { elapsedMs: () => 0 };
-  t.match(await npmTest("--all --minutes 0.01", clock), {
+  writeTable(at(costsPath), { costly: [900, 900] });
+  for (const file of ["edited", "costly", "long", "kubernetes", "added"]) {
+    change(file);
+  }
+  const listed = (await npmTest("--all --list")).output;
+  t.match(listed, /^changed, but left out: costly: it would add 514 s/m);
+  t.match(listed, /^changed, but left out: long: it is in the tier release/m);
+  t.match(await npmTest("--all"), {
     code: 0,
-    output: /stopped slow .*rotation: 0 of 1 ran .*no time for the others/s,
+    ran: /^added edited gate$/,
+    output: /^changed, but left out: kubernetes: it needs kubernetes/m,
   });
-  t.notOk(existsSync(at(ledgerPath)));
+  commit();
+  t.equal((await npmTest("--all --list")).output, listed, "neither results nor a commit change the list");
+  t.has(await npmTest("--all --minutes 0"), { code: 0, ran: "gate" }, "a deadline doesn't cut the gate");
+  t.notOk(existsSync(at(verdictPath)));
 
-  await npmTest("--everything --tier rotation --minutes 0.01", clock);
-  t.match(ledger(), { slow: { result: "unfinished" } });
-  t.match(await npmTest("--verdict"), { last: "0 passed, 0 failed, 3 stale, 0 skipped" });
-  const again = await npmTest("--everything --tier rotation --minutes 0.005", clock);
-  t.notMatch(again.output, /slow/, "a check that is known not to fit isn't started");
+  writeFileSync(at(".ci/base"), "0123abc\n");
+  await t.rejects(npmTest("--all"), /names "0123abc", which is no commit/);
 });
 
-test("a failure in the slice fails CI, and so does a failed build", async (t) => {
-  const { npmTest } = repository(t, {
+test("a run ends at its deadline, and starts no check that is known not to fit", async (t) => {
+  const { npmTest, at } = repository(t, { slow: { tier: "rotation", script: "exec sleep 600" } });
+  const clock = { elapsedMs: () => 0 };
+  const first = await npmTest("--everything --minutes 0.01", clock);
+  t.match(first.output, /stopped slow .*rotation: 0 of 1 ran .*no time for the others/s);
+  t.match(await npmTest("--verdict"), { last: "0 passed, 0 failed, 1 stale, 0 skipped" });
+  writeTable(at(costsPath), { slow: [600, 1] });
+  t.notMatch((await npmTest("--everything --minutes 0.01", clock)).output, /slow/);
+});
+
+test("the last lines name each failed check and its assertion; a failed build is a failure", async (t) => {
+  const tap = "    not ok 1 - the row is there\\nnot ok 1 - a restore\\n# { total: 2, pass: 1, fail: 1 }\\n";
+  const { npmTest, change } = repository(t, {
     gate: { needs: ["postgres"] },
-    bad: { tier: "rotation", script: "false" },
+    bad: { tier: "rotation", format: "tap", script: `printf '${tap}'; false` },
   });
-  t.match(await npmTest("--all"), { code: 1, output: /^failed: bad$/m, last: "1 passed, 1 failed" });
+  change("bad");
+  t.match(await npmTest("--all"), {
+    code: 1,
+    output: /\nfailed: bad\n {4}the row is there\n2 passed, 1 failed\n$/,
+  });
   const build = () => Promise.reject(new Error("no compiler"));
   t.match(await npmTest("--tier gate", { build }), {
     code: 1,
-    output: /no compiler/,
-    last: "0 passed, 1 failed",
+    output: /\nfailed: gate\n.*no compiler\n0 passed, 1 failed\n$/,
   });
 });
 
+test("ten passes in a row admit a test, and its first failure ends its runs", async (t) => {
+  const { npmTest, at } = repository(t, {
+    steady: { owesTenRuns: true },
+    flaky: { owesTenRuns: true, script: "[ $(grep -c flaky build/ran) != 4 ]" },
+    java: { requires: ["java"] },
+  });
+  const { code, ran, output } = await npmTest("--ten-runs");
+  t.same([code, ran], [1, `${"flaky ".repeat(4)}${"steady ".repeat(10)}`.trim()]);
+  t.equal(output.match(/^=== run \d+, on a busy machine/gm)?.length, 3);
+  t.same(readTable(at(admittedPath)), { steady: textHash("steady", at(".")) });
+  t.has(await npmTest("--ten-runs steady java"), { code: 1 }, "a skip is no pass");
+});
+
+test("costs are rounded, and change only when a passing run differs clearly", async (t) => {
+  const { npmTest, at } = repository(t, { same: {}, cheaper: {}, added: {}, failed: {} });
+  const run = (processorSeconds: number, result = "passed") => ({ result, seconds: 33.3, processorSeconds });
+  writeTable(at(costsPath), { same: [50, 50], cheaper: [50, 50], failed: [50, 50], gone: [1, 1] });
+  writeTable(at(resultsPath), {
+    same: run(58),
+    cheaper: run(7.2),
+    added: run(171),
+    failed: run(1, "failed"),
+  });
+  await npmTest("--save-costs");
+  t.same(readTable(at(costsPath)), { added: [35, 150], cheaper: [35, 7], failed: [50, 50], same: [50, 50] });
+});
+
 test("a run that variables have altered isn't recorded", async (t) => {
-  const { npmTest } = repository(t, { gate: {} });
-  await t.rejects(npmTest("--everything", { env: { QUORATE_KILLS: "0" } }), /QUORATE_KILLS may change/);
+  const { npmTest, at } = repository(t, { gate: {} });
+  const env = { QUORATE_KILLS: "0" };
+  await t.rejects(npmTest("--everything", { env }), /QUORATE_KILLS may change/);
+  await t.rejects(npmTest("--ten-runs gate", { env }), /QUORATE_KILLS may change/);
+  t.has(await npmTest("gate", { env }), { code: 0, ran: "gate" });
+  t.notOk(existsSync(at(resultsPath)));
   t.has(await npmTest("--everything", { env: { QUORATE_CACHE_DIR: "/cache" } }), { code: 0, ran: "gate" });
 });

@@ -1,27 +1,25 @@
 /** What the arguments of `npm test` choose from the real table of checks. */
 import { test } from "tap";
-import { type Check, tableOfChecks } from "../lib/checks.ts";
-import type { Entry, Ledger } from "../lib/ledger.ts";
-import { drawSlice } from "../lib/slice.ts";
-import { planTests, programOf } from "../lib/test-plan.ts";
+import { changedTests } from "../lib/change.ts";
+import { type Check, tableOfChecks, textHash } from "../lib/checks.ts";
+import { addedSeconds } from "../lib/costs.ts";
+import { features, featuresOf } from "../lib/features.ts";
+import { type Project, planTests, programOf } from "../lib/test-plan.ts";
+import { changedTestsSeconds } from "../lib/tiers.ts";
 
-const checks = tableOfChecks({});
-const project = { checks, ledger: {}, treeOf: () => "", seed: () => "seed" };
+const checks = tableOfChecks();
+const project: Project = {
+  checks,
+  costs: {},
+  hasCandidate: false,
+  results: () => ({ ledger: {}, isCurrent: () => false }),
+  change: () => ({ base: "base", files: ["tests/cli.test.ts"] }),
+};
 
 function chosen(...argv: string[]): Check[] {
   const plan = planTests(argv, project);
   return plan.kind === "run" ? plan.stages.flatMap((stage) => stage.checks) : [];
 }
-
-const entry = (more: Partial<Entry> = {}): Entry => ({
-  result: "passed",
-  tree: "a",
-  lastPassedOn: "a",
-  at: "2030-01-31T00:00:00Z",
-  seconds: 20,
-  processorSeconds: 20,
-  ...more,
-});
 
 test("what npm test builds first", async (t) => {
   const needs = (...argv: string[]) => [...new Set(chosen(...argv).flatMap((check) => check.needs))].sort();
@@ -29,11 +27,6 @@ test("what npm test builds first", async (t) => {
   t.ok(needs("--all").includes("other-majors"));
   t.ok(needs("./tests/in-place.test.ts").includes("other-majors"), "for a single file, too");
   t.same(needs("--suite", "lint"), []);
-  t.same(
-    needs("--tier", "rotation").filter((need) => !needs("--tier", "quick,gate").includes(need)),
-    [],
-    "the slice has no build of its own, which its deadline couldn't stop",
-  );
 });
 
 test("flags choose tiers, and suites choose their files at their size", async (t) => {
@@ -54,32 +47,45 @@ test("flags choose tiers, and suites choose their files at their size", async (t
   t.throws(() => chosen("--suite", "lint", "--tier", "gate"), /no check matches/);
 });
 
-test("a long check joins the rotation once it has passed, if it is short", async (t) => {
-  const tierOf = (name: string, known?: Entry) =>
-    tableOfChecks(known ? { [name]: known } : {}).find((check) => check.name === name)?.tier;
-  const name = "tests/long/regions.ts";
-  const { lastPassedOn: _, ...neverPassed } = entry({ result: "failed" });
-  t.equal(tierOf(name), "release");
-  t.equal(tierOf(name, neverPassed), "release");
-  t.equal(tierOf(name, entry({ seconds: 900 })), "release");
-  t.equal(tierOf(name, entry()), "rotation");
-  t.equal(tierOf(name, entry({ result: "failed" })), "rotation", "it stays when it fails later");
-  t.equal(tierOf("tests/kubernetes/rest.ts", entry()), "release");
+test("a cluster test enters the gate after ten runs, and a debt of them removes none from it", async (t) => {
+  const standing = (name: string, admitted: Record<string, string>) => {
+    const { tier, owesTenRuns = false } = tableOfChecks(admitted).find((check) => check.name === name) ?? {};
+    return [tier, owesTenRuns];
+  };
+  const name = "tests/start.test.ts";
+  t.same(standing(name, {}), ["rotation", true], "new");
+  t.same(standing(name, { [name]: textHash(name) }), ["gate", false], "admitted");
+  t.same(standing(name, { [name]: "another text" }), ["gate", true], "changed");
+  t.same(standing("tests/backup.test.ts", {}), ["gate", true], "a harm's check");
+  t.same(standing("regress/test/control.test.ts", {}), ["gate", false], "no cluster test");
 });
 
-test("the slice is repeatable, keeps to its budget, prefers old checks, and has every failed one", async (t) => {
-  const rotation = Array.from({ length: 40 }, (_, at) => ({ ...(checks.at(-1) as Check), name: String(at) }));
-  const ledger: Ledger = {
-    ...Object.fromEntries(rotation.map(({ name }) => [name, entry()])),
-    0: entry({ result: "failed" }),
-    1: entry({ at: "2030-01-11T00:00:00Z" }),
-  };
-  const draw = (seed: number) => drawSlice(rotation, ledger, String(seed), 50).map(({ name }) => name);
-  const draws = Array.from({ length: 200 }, (_, seed) => draw(seed));
-  const timesOf = (name: string) => draws.filter((names) => names.includes(name)).length;
-  t.same(draw(7), draws[7]);
-  t.same([...new Set(draws.map(({ length }) => length))], [5], "each takes 10 s of two cores");
-  t.equal(timesOf("0"), 200);
-  t.ok(timesOf("1") > 4 * timesOf("2"), `${timesOf("1")} draws of the old one, ${timesOf("2")} of a new one`);
-  t.equal(new Set(draws.flat()).size, 40, "each has its turn");
+test("even if every test changes, CI adds no build, no requirement and no more than its budget", async (t) => {
+  const table = tableOfChecks({});
+  const files = table.flatMap(({ file }) => file ?? []);
+  const { taken, leftOut } = changedTests(table, files, {});
+  const built = chosen("--tier", "quick,gate").flatMap(({ needs }) => needs);
+  t.ok(taken.reduce((sum, check) => sum + addedSeconds(check, {}), 0) <= changedTestsSeconds);
+  t.ok(
+    taken.every(
+      ({ needs, requires }) => requires.length === 0 && needs.every((need) => built.includes(need)),
+    ),
+  );
+  t.ok(taken[0]?.owesTenRuns, "a test that waits for the gate comes before cheaper ones");
+  t.equal(
+    taken.length + leftOut.length,
+    table.filter(({ tier, file }) => file !== undefined && tier !== "quick" && tier !== "gate").length,
+    "every other one is named",
+  );
+  t.same(changedTests(table.toReversed(), files, {}).taken, taken, "the order of the files doesn't matter");
+});
+
+test("paths have features, and every feature has checks", async (t) => {
+  t.same(featuresOf("lib/backup/src/restore.ts"), ["backups"]);
+  t.same(featuresOf("gateway/src/shards/run.ts"), ["gateway", "shards"]);
+  t.same(featuresOf("lib/consensus/src/lease.ts"), ["core"]);
+  t.same(featuresOf("docs/backup.md"), ["manual"]);
+  const reached = features.map((name) => chosen("--everything", "--feature", name));
+  t.ok(reached.every(({ length }) => length > 0));
+  t.equal(new Set(reached.flat()).size, chosen("--everything").length, "and every check has a feature");
 });

@@ -1,4 +1,4 @@
-/** Decides whether the clone may be released: it must be a commit on which every check has passed. */
+/** Decides whether the clone may be released: it must be a commit with a complete verdict (docs/releasing.md). */
 import path from "node:path";
 import { run } from "@quorate/common";
 import { versionVariable } from "../postgres/release.ts";
@@ -57,6 +57,6 @@ export function refusalOf({ objections }: Provenance): string {
     "these sources can't be released.",
     ...objections.map((each) => `  - ${each}`),
     '"npm test -- --verdict" names the checks that have not passed, and "npm test -- --everything" runs them.',
-    "Commit tests/ledger.json afterwards. For a trial, --unverified makes a release that is marked as untested.",
+    "Commit tests/verdicts/ afterwards. For a trial, --unverified makes a release that is marked as untested.",
   ].join("\n");
 }
