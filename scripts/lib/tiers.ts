@@ -88,7 +88,7 @@ export const releaseSuites: readonly string[] = [
   // They download programs, or need a further build.
   ..."clouds extensions logins npm orms release-archive upgrade-long".split(" "),
   // Their checks take more than about five minutes each.
-  ..."busy-host fleet-soak in-place in-place-interrupted interrupted major-faults major-shards".split(" "),
+  ..."busy-host fleet-soak in-place in-place-interrupted major-faults major-shards".split(" "),
   ..."operators-acts shards-first shards-first-upgraded shards-moments shards-regression shards-workflows".split(
     " ",
   ),
