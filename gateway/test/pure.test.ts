@@ -193,6 +193,13 @@ t.test("the leader is the one of the highest term, and never again one of a lowe
   t.match(viewOf(statusSeen(newer, status("n1", "leader", 3))).leader, { node: "n2" });
   const stale = statusSeen(streamLost(table, "n1"), status("n2", "elected", 5));
   t.equal(viewOf(stale).leader, undefined, "the word of a dead sidecar doesn't outlive its term");
+  const leaderEndpoint = { host: "10.0.0.3", port: 5432 };
+  const hearsN3 = status("n2", "follower", 5, { leader: "n3", leaderEndpoint });
+  const heard = { node: "n3", term: 5, ...leaderEndpoint };
+  t.same(viewOf(statusSeen(emptyTable, hearsN3)).leader, heard, "its sidecar has never answered");
+  t.same(viewOf(statusSeen(streamLost(table, "n1"), hearsN3)).leader, heard, "nor is the old leader kept");
+  const stops = statusSeen(emptyTable, status("n3", "leader", 5, { postgres: "stopping" }));
+  t.equal(viewOf(statusSeen(stops, hearsN3)).leader, undefined, "its own word comes first");
 });
 
 t.test("percentiles are within a bucket of the truth", async (t) => {

@@ -79,6 +79,8 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     diskFull: status.diskFull !== null,
     diskRoom: (["scarce", "short"] as const).find((level) => level === status.disk?.level),
     controlAgeMs: status.controlAgeMs,
+    stalenessMs: status.stalenessMs,
+    job: status.job,
     damage: status.damage,
     pages: status.pages,
     checks: status.checks,

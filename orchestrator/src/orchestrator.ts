@@ -302,12 +302,17 @@ export class Orchestrator {
   #act(decision: Decision, observation: Observation, nowMs: number): number {
     switch (decision.kind) {
       case "nothing":
-        if (decision.row === "leader_lacks_members") {
+        if (decision.row === "leader_lacks_members" || decision.row === "leader_heard") {
           this.#tell(decision.row, decision.reason, decision.reason);
         } else if (decision.row === "leader_well") {
-          this.#told.delete("leader_lacks_members");
-          this.#told.delete("change_impossible");
-          this.#told.delete("failover_paused");
+          for (const row of [
+            "leader_lacks_members",
+            "leader_heard",
+            "change_impossible",
+            "failover_paused",
+          ]) {
+            this.#told.delete(row);
+          }
         }
         return neverMs;
       case "waitUntil":

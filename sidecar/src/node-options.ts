@@ -5,6 +5,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Check, SlotReport } from "@quorate/consensus";
+import type { JobReport } from "@quorate/consensus/node-status.ts";
 import type { NodeWarning } from "@quorate/proto";
 import type { NodeBackups } from "./backup/node-backups.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
@@ -33,6 +34,7 @@ export type SidecarNodeOptions = {
   readonly allSlots?: () => readonly SlotReport[] | undefined;
   readonly checks?: () => readonly Check[] | undefined;
   readonly warnings?: () => readonly NodeWarning[] | undefined;
+  readonly job?: () => JobReport | undefined;
   /** Returns why the node starts no Postgres and refuses coordinators, for example during an upgrade in place. */
   readonly hold?: () => string | undefined;
   readonly wakeTurn?: WakeTurn | undefined;

@@ -235,6 +235,7 @@ async function loadCore(
     allSlots: () => held.all,
     checks: () => bundles.withCheck(checks.list),
     warnings: () => list.warnings(),
+    job: () => list.job(),
     hold: () => inPlace.hold ?? removalWatch.hold,
     wakeTurn: processHost.wakeTurn,
     postgresNiceness: processHost.postgresNiceness,

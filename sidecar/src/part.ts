@@ -3,6 +3,7 @@
  * them in the order of its list. Periodic work uses a `Ticker`. node-parts.ts has the list.
  */
 import type { NodeRequest } from "@quorate/consensus";
+import type { JobReport } from "@quorate/consensus/node-status.ts";
 import type { NodeWarning } from "@quorate/proto";
 import type { Peer } from "./conninfo.ts";
 
@@ -50,6 +51,8 @@ export interface Part {
   keepsAwake?(): string | undefined;
   /** These go into each status of the node, so reading them must be quick. */
   readonly statusWarnings?: readonly NodeWarning[];
+  /** The same is true of this. */
+  readonly statusJob?: JobReport | undefined;
   /** Is called before Postgres stops, and may be called again. The parts end concurrently. */
   end?(reason: EndReason): Promise<void> | void;
   /** Is called after a stop of the sidecar has dealt with Postgres, for a part that Postgres needs until then. */
@@ -121,6 +124,10 @@ export class PartList {
 
   warnings(): NodeWarning[] {
     return this.#parts.flatMap((part) => part.statusWarnings ?? []);
+  }
+
+  job(): JobReport | undefined {
+    return this.#parts.find((part) => part.statusJob !== undefined)?.statusJob;
   }
 
   async end(reason: EndReason): Promise<void> {

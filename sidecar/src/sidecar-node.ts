@@ -44,7 +44,7 @@ import { eraIn } from "./recovery/recorded-era.ts";
 import { hasSuccessor } from "./restart-planner.ts";
 import { postgresArguments } from "./settings.ts";
 import { NodeSleep } from "./sleep/node-sleep.ts";
-import { nodeStatus } from "./status-view.ts";
+import { nodeStatus, withLeaderEndpoint } from "./status-view.ts";
 import { Supervisor } from "./supervisor.ts";
 import { NodeTuning } from "./tuning/node-tuning.ts";
 import { Watchers } from "./watchers.ts";
@@ -308,12 +308,13 @@ export class SidecarNode {
       pages: this.pages.report,
       checks: this.#options.checks?.(),
       warnings: this.#options.warnings?.(),
+      job: this.#options.job?.(),
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),
       allSlots: this.#options.allSlots?.(),
     });
-    return this.decisions.addTo(status);
+    return this.decisions.addTo(withLeaderEndpoint(status, current.follow));
   }
 
   /** The last report of the Postgres that is running, or null. */

@@ -41,6 +41,7 @@ export function routeOf(status: NodeStatus): string {
     quiesced,
     sleep,
     isStale,
+    status.leaderEndpoint !== undefined,
   ].join();
 }
 

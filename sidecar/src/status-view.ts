@@ -1,9 +1,12 @@
 /** What a coordinator gets to see of this node, from what the sidecar knows. Pure. */
+
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { type Delays, formatRuleset, type Promised, type Ruleset, type Term, term } from "@quorate/consensus";
 import type { Aside, Clone, NodeStatus, PostgresState } from "@quorate/proto";
 import type { ControlStatus } from "./control-protocol.ts";
+import type { FollowTarget } from "./node-memory.ts";
+import { followsLeader } from "./roles.ts";
 
 export type StatusParts = {
   readonly config: SidecarConfig;
@@ -35,6 +38,7 @@ export type StatusParts = {
   readonly pages?: NodeStatus["pages"];
   readonly checks?: NodeStatus["checks"];
   readonly warnings?: NodeStatus["warnings"];
+  readonly job?: NodeStatus["job"];
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
   readonly slots?: readonly string[] | undefined;
@@ -122,8 +126,21 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     ...(control?.inRecovery && control.stalenessMs !== null
       ? { stalenessMs: Math.round(control.stalenessMs) }
       : {}),
+    ...(parts.job !== undefined && control?.state === "leader" ? { job: parts.job } : {}),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.allSlots === undefined ? {} : { allSlots: parts.allSlots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };
+}
+
+/**
+ * Tells gateways where the leader is, in case they can't reach its sidecar. A candidate has followers too, but only a
+ * leader writes the ruleset record of its term.
+ */
+export function withLeaderEndpoint(status: NodeStatus, follow: FollowTarget | null): NodeStatus {
+  const { leader, term, ruleset } = status;
+  const isTold = follow !== null && follow.leader === leader && follow.term === term;
+  return isTold && followsLeader(status) && ruleset?.recordedAt?.term === term
+    ? { ...status, leaderEndpoint: { host: follow.host, port: follow.port } }
+    : status;
 }

@@ -3,7 +3,8 @@
  * only in the highest known term in which any node has led, and only while it doesn't obey a higher term itself.
  *
  * A leader whose sidecar has died keeps serving, and its connections show whether it lives. It stays the leader until
- * another node leads in a higher term. A follower that can't be asked gets no reads, and a delayed one not even logins.
+ * another node leads in a higher term. A gateway that hasn't heard that sidecar takes the followers' word for it.
+ * A follower that can't be asked gets no reads, and a delayed one not even logins.
  */
 
 import type { Check } from "@quorate/consensus";
@@ -24,6 +25,7 @@ export type SeenStatus = {
   readonly promisedTerm: number;
   readonly consistent: boolean;
   readonly leader: string | null;
+  readonly leaderEndpoint?: { readonly host: string; readonly port: number };
   readonly commitLsn: bigint | null;
   readonly appliedLsn: bigint | null;
   readonly quiesced: boolean;
@@ -45,7 +47,8 @@ export const emptyTable: LeaderTable = { entries: new Map(), highestTerm: 0 };
 export function statusSeen(table: LeaderTable, status: SeenStatus, nowMs = 0): LeaderTable {
   const entries = new Map(table.entries);
   entries.set(status.node, { status, seenAtMs: nowMs, lost: false });
-  const leads = status.state === "leader" || status.state === "elected";
+  const leads =
+    status.state === "leader" || status.state === "elected" || status.leaderEndpoint !== undefined;
   // An era needs no promise of the old leader, who may go on committing. So one promise in it ends that leader here.
   const least = leads ? status.term : eraOf(status.promisedTerm) * eraStep;
   return { entries, highestTerm: Math.max(table.highestTerm, least) };
@@ -96,6 +99,17 @@ function follows(table: LeaderTable, { status, lost }: Entry): boolean {
   );
 }
 
+/** The leader that a follower hears, unless that node's own sidecar answers. */
+function heardLeader(table: LeaderTable): View["leader"] {
+  for (const { status } of table.entries.values()) {
+    const { leader: node, leaderEndpoint, term } = status;
+    if (node !== null && leaderEndpoint !== undefined && term === table.highestTerm) {
+      return table.entries.get(node)?.lost === false ? undefined : { node, term, ...leaderEndpoint };
+    }
+  }
+  return undefined;
+}
+
 const stopsReads = ({ state, stops }: Check): boolean => state === "failed" && stops.includes("read");
 
 export function viewOf(table: LeaderTable): View {
@@ -125,10 +139,11 @@ export function viewOf(table: LeaderTable): View {
   // A leader whose sidecar has died stops draining, and can't say so.
   const drains = all.some(({ status, lost }) => status === leader && !lost && status.sleep === "draining");
   const sleeps = leader === undefined && all.some(({ status }) => status.sleep === "suspended");
+  const heard = leader === undefined && !sleeps ? heardLeader(table) : undefined;
   return {
     leader:
       leader === undefined
-        ? undefined
+        ? heard
         : { node: leader.node, term: leader.term, host: leader.host, port: leader.pgPort },
     holding: leader?.sleep === "draining" ? drains : (leader?.quiesced ?? false),
     followers: sleeps ? [] : followers,

@@ -141,7 +141,7 @@ export class SidecarWatch implements LeaderSource {
             return;
           }
           // Its Postgres may have another name than the one by which its sidecar was found.
-          void learnAddresses([status.host]);
+          void learnAddresses([status.host, ...(status.leaderEndpoint ? [status.leaderEndpoint.host] : [])]);
           watched.isLost = false;
           watched.answers = status.node;
           this.#speaksFor(watched, status.node);

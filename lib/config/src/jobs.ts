@@ -93,6 +93,9 @@ export type JobsView = z.infer<typeof jobsViewSchema>;
 
 export const maxJobAttempts = 3;
 
+/** In a job's memory: it has left the rest of its work to the orchestrators, so their repairs don't wait for it. */
+export const waitsForRepairKey = "waits for a repair";
+
 export const runningJob = (jobs: readonly Job[]): Job | undefined =>
   jobs.find(({ state }) => state === "running");
 

@@ -9,7 +9,7 @@ export type DetectorOptions = {
   readonly silentMs: number;
   /** Without any leader: time for the rest of a starting cluster to appear. */
   readonly noLeaderHoldMs: number;
-  /** More, while a quorum streams from a node that has never answered. A shared sidecar starts its nodes one by one. */
+  /** It has no effect any more, because a leader that a quorum hears is never replaced for silence. */
   readonly unheardLeaderMs?: number;
   /** After a higher promise was seen, another coordinator has this time to change the leader. */
   readonly attemptMs: number;
@@ -52,7 +52,6 @@ export const defaultDetectorOptions: DetectorOptions = {
   // For a single look, as the command line takes it. Orchestrators keep watching and know the strain, so they have 600.
   silentMs: 2_500,
   noLeaderHoldMs: 1_500,
-  unheardLeaderMs: 10_000,
   attemptMs: 2_000,
   establishMs: 10_000,
   deadPromiseMs: 10_000,
@@ -266,6 +265,7 @@ export type RowName =
   | "failover_paused"
   | "leader_lacks_members"
   | "leader_well"
+  | "leader_heard"
   | "ruleset_pending"
   | "cohort_unfinished"
   | "operator_stopped"

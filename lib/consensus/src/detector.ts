@@ -18,6 +18,8 @@ import {
   type RowName,
   type Trouble,
 } from "./detector-types.ts";
+import { whileHeard } from "./heard-row.ts";
+import { whyJobGoesFirst } from "./job-first.ts";
 import { changeImpossible, establishingSince, leaderRows, rulesetRows } from "./leader-rows.ts";
 import { nodeRows, outOfReach } from "./node-rows.ts";
 import {
@@ -75,12 +77,15 @@ export function detect(
     recurrences: (row) => troubles.filter((each) => each.row === row && each.term !== leader?.term).length,
     justBack,
   };
-  const first = aboutLeader(facts, clock.damping(options), usual);
+  // The rows are looked at even if they are overruled, so that their delays have run when the followers lose the leader.
+  const decided = aboutLeader(facts, clock.damping(options), usual);
+  const heard = whileHeard(facts, decided);
+  const first = heard ?? decided;
   const decisions = [
     first.row === changeImpossible.name ? (whileWaking(observation) ?? first) : first,
     ...sleep.repairs,
   ];
-  if (leader !== null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
+  if (leader !== null && heard === null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
     const led: LedFacts = { ...facts, leader };
     const aboutRules = decide(rulesetRows, led, led, leader.id, true);
     const own = { ...led, node: leader.observed, view: leader.view };
@@ -324,7 +329,10 @@ function decide<F extends LedFacts>(
       return { kind: "waitUntil", row, atMs, reason };
     }
     const action = decision.replace("repair: ", "") as RepairAction;
-    const later = finding.busy ?? (action === "restart" ? othersFirst(observation, leader, node) : null);
+    const later =
+      finding.busy ??
+      whyJobGoesFirst(action, leader, observation) ??
+      (action === "restart" ? othersFirst(observation, leader, node) : null);
     const about = finding.finding === undefined ? {} : { finding: finding.finding };
     return later === null
       ? { kind: "repair", row, node, action, leader: leader.id, member, ...about, reason }

@@ -1,6 +1,7 @@
 /** The failure table as a whole, for people and diagrams: every row, once. */
 
 import type { Row } from "./detector-types.ts";
+import { leaderHeard } from "./heard-row.ts";
 import { changeImpossible, leaderRows, rulesetRows } from "./leader-rows.ts";
 import { nodeRows, outOfReach } from "./node-rows.ts";
 import { failoverPaused } from "./pause-row.ts";
@@ -12,6 +13,7 @@ const all: readonly TableRow[] = [
   ...leaderRows,
   changeImpossible,
   failoverPaused,
+  leaderHeard,
   ...rulesetRows,
   outOfReach,
   ...nodeRows,

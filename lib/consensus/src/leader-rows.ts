@@ -21,15 +21,7 @@ import { leaderHandsOver, leaderStays } from "./page-rows.ts";
 import { progressOf, timeToReadMs } from "./progress.ts";
 import { cohortIds } from "./ruleset.ts";
 import { leaderIgnoresMember } from "./set-back-row.ts";
-import {
-  describeHearing,
-  lastHeardMs,
-  mayHear,
-  neededButUnheard,
-  quietMs,
-  unheardNodeLeads,
-  vouchedFor,
-} from "./silence.ts";
+import { describeHearing, lastHeardMs, mayHear, neededButUnheard, quietMs, vouchedFor } from "./silence.ts";
 import { whyNoWrites } from "./spare.ts";
 import { formatLsn, type NodeId, noLsn, type Term } from "./types.ts";
 import { leaderDiskSlow, leaderTakesNoSessions } from "./useless-rows.ts";
@@ -365,7 +357,7 @@ export const leaderRows: readonly LeaderRow[] = [
     situation: "no node leads or is about to lead",
     decision: "change the leader",
     patience:
-      "none if the whole cohort can be reached, otherwise noLeaderHoldMs; mostStrainMs more if a node fell silent while it was being suspended; unheardLeaderMs more while enough followers for its rule stream from a node that has never answered",
+      "none if the whole cohort can be reached, otherwise noLeaderHoldMs; mostStrainMs more if a node fell silent while it was being suspended",
     look: ({ leader, observation, options }) => {
       if (leader !== null && leader.standing !== "gone") {
         return null;
@@ -383,10 +375,7 @@ export const leaderRows: readonly LeaderRow[] = [
             view.postgres === "stopping" &&
             view.promisedTerm === highestTerm(observation),
         ) && nodes.every(({ view }) => view?.sleep !== "waking");
-      const holdMs =
-        options.noLeaderHoldMs +
-        (fallsAsleep ? options.mostStrainMs : 0) +
-        (unheardNodeLeads(observation, options.silentMs) ? (options.unheardLeaderMs ?? 0) : 0);
+      const holdMs = options.noLeaderHoldMs + (fallsAsleep ? options.mostStrainMs : 0);
       return { reason: "no node leads", holdMs: complete ? 0 : holdMs };
     },
   },

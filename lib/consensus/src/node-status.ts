@@ -60,6 +60,12 @@ export function isCounted({ member, ignored = null }: Follower): boolean {
   return member && ignored === null;
 }
 
+/** A job whose runner is alive. */
+export type JobReport = {
+  /** The time since it last began a step, or printed a line. */
+  readonly ageMs: number;
+};
+
 /** The longest waits on a host in the last half minute or so. */
 export type Delays = {
   readonly processorMs: number;

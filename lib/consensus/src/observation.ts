@@ -6,6 +6,7 @@ import type {
   Delays,
   ExtensionState,
   Follower,
+  JobReport,
   PostgresState,
   Receiver,
   RefusedNode,
@@ -44,6 +45,10 @@ export type NodeView = SlotHolder & {
   readonly diskRoom?: "scarce" | "short" | undefined;
   /** Age of the last word of Postgres to its sidecar; null or absent: not known. */
   readonly controlAgeMs?: number | null;
+  /** On a follower: it has all that was committed this long ago, when a quorum last confirmed its leader. */
+  readonly stalenessMs?: number | undefined;
+  /** On a leader: a job works on this shard, and has last advanced this long ago. */
+  readonly job?: JobReport | undefined;
   /** End of the log on this node's disk; null while it replays its own log and doesn't know yet. */
   readonly flushedLsn?: Lsn | null;
   /** On a leader: where the log that it still has begins. */
@@ -153,6 +158,13 @@ function hasEnded({ observed, standing, view }: LeaderFact): boolean {
     observed.link === "connected" &&
     (noPostgres.has(view.postgres) || notLeading.has(view.state))
   );
+}
+
+/** A node that has said this never leads the term again, so it holds however old the report is. */
+export function hasSaidItsTermIsOver(view: NodeView, ofTerm: Term): boolean {
+  const stops = view.postgres === "stopping" || view.state === "stopping";
+  const hasStopped = stops || noPostgres.has(view.postgres) || (view.wasLeader && notLeading.has(view.state));
+  return view.promisedTerm > ofTerm || (view.term === ofTerm && hasStopped);
 }
 
 export function claimOf(observation: Observation): LeaderClaim | null {

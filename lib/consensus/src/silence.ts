@@ -6,7 +6,6 @@ import {
   hearingLeader,
   isFrozen,
   type LeaderFact,
-  leaderCouldComplete,
   type Observation,
   type Observed,
   recruitable,
@@ -20,7 +19,10 @@ export function quietMs({ nowMs }: Observation, { view, viewAtMs }: Observed): n
 }
 
 /** The sidecar of a frozen Postgres repeats its last word. A follower that is just back hasn't had time to listen. */
-export function mayHear({ observation, options, justBack }: Facts, leader: LeaderFact): Set<NodeId> {
+export function mayHear(
+  { observation, options, justBack }: Facts,
+  leader: Pick<LeaderFact, "id" | "term">,
+): Set<NodeId> {
   const hearing = hearingLeader(observation, leader, options.silentMs);
   const streaming = [...hearingLeader(observation, leader, Number.POSITIVE_INFINITY)];
   return new Set(
@@ -68,19 +70,6 @@ export function vouchedFor({ observation, options }: Facts, { view }: LeaderFact
     .filter(({ member, replyAgeMs }) => member && replyAgeMs <= options.silentMs)
     .map(({ node }) => node)
     .filter((id) => observation.nodes.get(id)?.link !== "connected");
-}
-
-/** This orchestrator is new, and the leader's sidecar hasn't answered it yet. But its quorum hears that leader. */
-export function unheardNodeLeads(observation: Observation, silentMs: number): boolean {
-  return [...observation.nodes.values()].some(({ view }) => {
-    if (!view?.leader || observation.nodes.get(view.leader)?.view) {
-      return false;
-    }
-    const { leader: id, term } = view;
-    const hearing = hearingLeader(observation, { id, term }, silentMs);
-    const rules = observation.rulesets.flatMap(({ leaders }) => leaders.get(id) ?? []);
-    return hearing.size > 0 && leaderCouldComplete(rules, id, hearing);
-  });
 }
 
 export function describeHearing(hearing: ReadonlySet<NodeId>): string {

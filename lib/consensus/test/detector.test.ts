@@ -14,6 +14,7 @@ import {
 } from "../src/index.ts";
 import { isMember } from "../src/observation.ts";
 import { whyNotStopped } from "../src/spare.ts";
+import { heardCases } from "./heard-cases.ts";
 import { leadershipCases } from "./leadership-cases.ts";
 import {
   brief,
@@ -31,7 +32,7 @@ import {
   seenRows,
 } from "./observations.ts";
 import { pageCases } from "./page-cases.ts";
-import { sleepCases, unheardLeader } from "./sleep-cases.ts";
+import { sleepCases } from "./sleep-cases.ts";
 import { uselessCases } from "./useless-cases.ts";
 
 t.test("all is well", (t) => {
@@ -487,7 +488,7 @@ t.test("bad pages", pageCases);
 t.test("servers that run but are useless, and followers that have lost WAL", uselessCases);
 t.test("suspended nodes", sleepCases);
 t.test("preferred leaders, paused failover and delayed observers", leadershipCases);
-t.test("a new orchestrator waits for a leader that its followers hear", unheardLeader);
+t.test("a leader that a quorum hears", heardCases);
 
 t.test("every row was seen, and every decision has its row", (t) => {
   const rows = failureTable.map(({ name }) => name);

@@ -1,27 +1,7 @@
 /** The rows about suspended nodes and fleets, for detector.test.ts. */
 import type { Test } from "tap";
-import {
-  detect,
-  initialDetector,
-  type NodeView,
-  nodeId,
-  sleepOf,
-  suspendProblem,
-  term,
-  woken,
-} from "../src/index.ts";
-import {
-  brief,
-  broken,
-  type Case,
-  changedAfterMs,
-  decide,
-  leads,
-  majority,
-  now,
-  observation,
-  options,
-} from "./observations.ts";
+import { type NodeView, sleepOf, suspendProblem, term, woken } from "../src/index.ts";
+import { brief, broken, type Case, decide, leads, observation } from "./observations.ts";
 
 const asleep: Partial<NodeView> = { sleep: "suspended", postgres: "stopped", state: "", receiver: null };
 const sleeper = (more: Partial<NodeView> = {}): Case => ({ view: { ...asleep, ...more } });
@@ -57,23 +37,4 @@ export async function sleepCases(t: Test): Promise<void> {
   t.match(suspendProblem(null, term(8), term(7)), "obeys term 8");
   t.equal(sleepOf(mark, term(8)), undefined);
   t.equal(suspendProblem(mark, term(8), term(8)), null);
-}
-
-export async function unheardLeader(t: Test): Promise<void> {
-  const first = (follower: Case) => brief(decide(observation({ n2: follower, n3: follower })));
-  const usual = [`no_leader wait ${options.noLeaderHoldMs}`];
-  t.equal(changedAfterMs(observation({ n2: {}, n3: {} }), 20_000), options.noLeaderHoldMs + 10_000);
-  t.same(first({ view: broken }), usual, "nobody hears it");
-
-  const inFleet = (cases: Record<string, Case>, more = {}, state = initialDetector) =>
-    detect(state, observation(cases, more), { ...options, unheardLeaderMs: 60_000 });
-  const cut = { view: broken };
-  const five = { rulesets: [majority(["n1", "n2", "n3", "n4", "n5"].map(nodeId))] };
-  const heard = inFleet({ n2: {}, n3: {}, n4: cut, n5: cut }, five);
-  t.same(brief(heard.decisions), [`no_leader wait ${options.noLeaderHoldMs + 60_000}`]);
-  t.same(brief(inFleet({ n2: {}, n3: cut, n4: cut, n5: cut }, five).decisions), usual, "too few hear it");
-  t.same(brief(inFleet({ n2: cut, n3: cut, n4: {} }).decisions), usual, "only an observer hears it");
-  const later = { ...five, nowMs: now + options.noLeaderHoldMs };
-  const dead = inFleet({ n2: cut, n3: cut, n4: cut, n5: cut }, later, heard.state);
-  t.same(brief(dead.decisions), ["no_leader changeLeader"], "the wait ends when the leader dies");
 }

@@ -321,6 +321,10 @@ export type NodeStatus = {
   readonly stalenessMs?: number;
   /** Absent from sidecars of older releases. */
   readonly leadership?: Leadership;
+  /** On a leader: a job works on this shard, and has last begun a step or printed a line this long ago. */
+  readonly job?: { readonly ageMs: number };
+  /** On a follower: the Postgres that it hears, once that has begun to lead. */
+  readonly leaderEndpoint?: { readonly host: string; readonly port: number };
   /** Absent: no node is delayed. */
   readonly replayDelays?: ReplayDelays;
   /** Nodes that asked for log which this one has removed. */

@@ -211,6 +211,8 @@ const nodeStatusFields = z.object({
   warnings: z.array(z.object({ kind: text, reason: text, advice: text })).default([]),
   stalenessMsPlusOne: uint32.default(0),
   leadership: leadership.nullish(),
+  job: z.object({ ageMs: uint32 }).nullish(),
+  leaderEndpoint: z.object({ host: text, port: uint32 }).nullish(),
   replayDelays: z.record(text, uint32).default({}),
   refused: z.array(z.object({ node: nodeId, ageMs: uint32 })),
   aside: z.array(z.object({ directory: text, incarnation: optionalText, bytes: uint53 })),
@@ -234,6 +236,8 @@ const nodeStatus = nodeStatusFields.transform(
     warnings,
     stalenessMsPlusOne,
     leadership,
+    job,
+    leaderEndpoint,
     replayDelays,
     ...fields
   }): t.NodeStatus => ({
@@ -250,6 +254,8 @@ const nodeStatus = nodeStatusFields.transform(
     ...(warnings.length === 0 ? {} : { warnings }),
     ...(stalenessMsPlusOne === 0 ? {} : { stalenessMs: stalenessMsPlusOne - 1 }),
     ...(leadership ? { leadership } : {}),
+    ...(job ? { job } : {}),
+    ...(leaderEndpoint ? { leaderEndpoint } : {}),
     ...(Object.keys(replayDelays).length === 0 ? {} : { replayDelays }),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),

@@ -18,7 +18,7 @@ export type ShareOptions = {
 
 type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
 
-const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs, unheardLeaderMs: 60_000 };
+const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs };
 /**
  * This is longer than usual, because a shared sidecar is late more often. Followers report a dead leader before this
  * time is over.

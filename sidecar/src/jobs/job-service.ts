@@ -24,6 +24,7 @@ import type { Registry } from "prom-client";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { EndReason, Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
+import { JobActivity } from "./job-activity.ts";
 import { registerJobMetrics } from "./job-metrics.ts";
 
 export type JobServiceOptions = {
@@ -45,6 +46,7 @@ export class JobService implements Part {
   #lease: { readonly key: string; readonly sinceMs: number } | undefined;
   #output: JobOutput | undefined;
   readonly #ticker = new Ticker(pollMs, () => this.#poll());
+  readonly #activity = new JobActivity();
   #isEnded = false;
 
   constructor(options: JobServiceOptions) {
@@ -67,6 +69,13 @@ export class JobService implements Part {
         this.#lease = { key: this.#leaseKey(job), sinceMs: performance.now() };
         this.#output = heartbeat;
       }
+      // A late heartbeat of a job that has ended here must not pass for that of another shard's job.
+      if (
+        heartbeat !== undefined &&
+        !recordStore.record.jobs?.some(({ id }) => id === heartbeat.id && id !== job?.id)
+      ) {
+        this.#activity.heard(heartbeat, performance.now());
+      }
       if (change !== undefined) {
         await this.#change(change);
       }
@@ -77,6 +86,10 @@ export class JobService implements Part {
   /** Returns undefined if the node runs no jobs now. */
   describe(): JobsView | undefined {
     return this.#options.isHeld() ? undefined : this.#view();
+  }
+
+  get statusJob(): NodeStatus["job"] {
+    return this.#activity.report(performance.now());
   }
 
   /** Returns why the leader should not be changed voluntarily now. */
@@ -101,6 +114,8 @@ export class JobService implements Part {
       !this.#isEnded &&
       runningJob(recordStore.record.jobs ?? []) !== undefined &&
       status().state === "leader";
+    const job = isNeeded ? runningJob(this.#jobsIn(recordStore.record)) : undefined;
+    this.#activity.recorded(job, performance.now());
     if (isNeeded) {
       this.#ticker.start();
     } else {

@@ -76,4 +76,18 @@ export const ailmentMutations: readonly Mutation[] = [
     "ignored.every((id) => trusted.includes(id))",
     "true",
   ),
+  one(
+    "heard-leader-replaced",
+    "an orchestrator that doesn't hear the leader replaces it, although a quorum hears it",
+    "lib/consensus/src/detector.ts",
+    "const first = heard ?? decided;",
+    "const first = decided;",
+  ),
+  one(
+    "unheard-leader-stays",
+    "a leader whose sidecar is dead stays the leader when its Postgres has died too",
+    "lib/consensus/src/heard-row.ts",
+    "return witnesses.length === 0 ? null :",
+    "return witnesses.length < 0 ? null :",
+  ),
 ].map((mutation) => ({ ...mutation, fromSeed: 1_750_000_000 }));

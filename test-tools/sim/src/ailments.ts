@@ -3,7 +3,7 @@
  * has lost WAL. Before anything heals, the cluster must have cured it, or left it alone where no cure is safe.
  */
 
-import { type Check, type CohortNode, sessionsCheck } from "@quorate/consensus";
+import { type Check, type CohortNode, canFulfil, sessionsCheck } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
 import type { Machine } from "./node-host.ts";
 import { type Ailment, ailments, type WorldPlan } from "./script.ts";
@@ -125,8 +125,47 @@ export class AilingWorld extends World {
         this.#loseWal(one, { sidecarToo: true });
         other.powerCut();
         return () => elections(0);
+      case "a half-blind orchestrator":
+        this.#blind([leader, ...(this.#random.chance(0.3) ? [one] : [])], this.#random.chance(0.7));
+        return () => elections(0);
+      case "an orchestrator that misses a leader change":
+        this.#blind([one], false, this.orchestrators.slice(1));
+        this.queue.after(1_500, () => this.orchestrators[0]?.begin("an operator", { candidate: one.id }));
+        return () => (this.leader() === one ? elections(1) : `${one.id} doesn't lead`);
+      case "a sidecar that is dead for good":
+        leader.crashSidecar();
+        this.#blind([leader], true);
+        this.queue.after(12_000, () => leader.crashPostgres());
+        return () => (this.leader() === null ? "no node leads" : elections(1));
       default:
         return ailment satisfies never;
+    }
+  }
+
+  /** The orchestrators no longer hear these nodes. Those that restart have never heard them. */
+  #blind(machines: readonly Machine[], restart: boolean, orchestrators = this.orchestrators): void {
+    for (const orchestrator of orchestrators) {
+      for (const { id } of machines) {
+        this.network.block(id, orchestrator.name);
+      }
+      if (restart) {
+        orchestrator.crash();
+        this.queue.after(this.#random.between(50, 3_000), () => orchestrator.start());
+      }
+    }
+  }
+
+  /** A leader that a quorum hears is not replaced for silence. In these worlds no report is late, so an orchestrator has no excuse. */
+  protected override replacesLeader(by: string): void {
+    const leader = this.leader();
+    if (leader === null || this.network.open(leader.id, by)) {
+      return;
+    }
+    const { followers, ruleset } = leader.view();
+    const hearing = followers.filter(({ replyAgeMs }) => replyAgeMs < 2 * this.plan.heartbeatMs);
+    const rule = ruleset?.leaders.get(leader.id);
+    if (rule !== undefined && canFulfil(rule, new Set([leader.id, ...hearing.map(({ node }) => node)]))) {
+      this.checker.fail("heard", `${by} replaces ${leader.id}, which it doesn't hear, although a quorum does`);
     }
   }
 

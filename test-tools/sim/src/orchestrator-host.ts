@@ -65,6 +65,7 @@ export type OrchestratorHost = {
   readonly trace: (text: string) => void;
   /** Asks every node for its status at once. */
   readonly watch: (from: string) => void;
+  readonly replacesLeader?: (by: string) => void;
   readonly attemptEnded: (ok: boolean) => void;
   /** An operator's stop, and a restart, of that node's Postgres. */
   readonly stop: (node: NodeId) => void;
@@ -328,6 +329,7 @@ export class Orchestrator {
           this.#lookAt(this.#notBeforeMs + 0.01);
           return;
         }
+        this.#host.replacesLeader?.(this.name);
         this.begin(
           decision.reason,
           decision.candidate === undefined ? {} : { candidate: decision.candidate },

@@ -63,6 +63,8 @@ export class Postgres {
   private electRequest: string | null = null;
   private fenceRequests: { requestId: string; term: number }[] = [];
   #heardAtMs: number | null = null;
+  /** When a quorum last confirmed this node's leader, in the world's time. */
+  #confirmedAtMs = Number.NEGATIVE_INFINITY;
   #waiting: Waiting[] = [];
   readonly #asked = new Map<number, number>();
   #asks = 0;
@@ -639,6 +641,7 @@ export class Postgres {
     receiver.heardAtMs = this.host.nowMs();
     if (message.kind === "heartbeat") {
       this.#heardAtMs = receiver.heardAtMs;
+      this.#confirmedAtMs = message.confirmed?.trueMs ?? this.#confirmedAtMs;
     }
     switch (message.kind) {
       case "reject":
@@ -1207,6 +1210,7 @@ export class Postgres {
           replyAgeMs: nowMs - follower.repliedAtMs,
           flushedLsn: lsn(follower.flushed),
         })),
+      stalenessMs: this.host.trueMs() - this.#confirmedAtMs,
       refused: [...this.#refused].map(([node, atMs]) => ({ node, ageMs: nowMs - atMs })),
       oldestLsn: leading === null ? null : lsn(lastLsn(this.disk.records, this.disk.oldest)),
       ruleset: this.appliedRuleset,

@@ -126,6 +126,9 @@ export const ailments = [
   "an older disk, and a follower is gone",
   "a large sort",
   "a slow disk under a replicated load",
+  "a half-blind orchestrator",
+  "an orchestrator that misses a leader change",
+  "a sidecar that is dead for good",
 ] as const;
 export type Ailment = (typeof ailments)[number];
 

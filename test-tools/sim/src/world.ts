@@ -276,6 +276,7 @@ export class World {
           this.network.datagram(from, machine.id, () => machine.pushStatus(), false);
         }
       },
+      replacesLeader: (by) => this.replacesLeader(by),
       attemptEnded: () => {
         this.#attempts += 1;
       },
@@ -406,6 +407,9 @@ export class World {
       trace: this.trace,
     };
   }
+
+  /** The failure table of this orchestrator begins a leader change. */
+  protected replacesLeader(_by: string): void {}
 
   protected checkHistory(): void {
     this.history.check(this.checker.committed);

@@ -25,6 +25,6 @@ t.test("each seeded bug is found", async (t) => {
     const worker = new Worker(new URL("../bin/mutation-worker.ts", import.meta.url), { workerData });
     const [{ invariant, message }] = (await once(worker, "message")) as [MutationFinding];
     await worker.terminate();
-    t.equal(invariant, "cure", `${name}: ${message}`);
+    t.equal(invariant, name === "heard-leader-replaced" ? "heard" : "cure", `${name}: ${message}`);
   }
 });

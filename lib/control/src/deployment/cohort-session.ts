@@ -3,6 +3,7 @@ import { createLogger } from "@quorate/common";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { worksOn } from "../jobs/steps.ts";
 
 export type Sidecars = {
   readonly addresses: string[];
@@ -17,6 +18,7 @@ export async function withCohortSession<T>(
   wanted: "awake" | "as it is",
 ): Promise<T> {
   const session = new CohortSession({ addresses, log: createLogger({ name: "cli", level: "silent" }) });
+  let leave: (() => void) | undefined;
   try {
     await session.hear(suffice);
     if (session.statuses().length === 0) {
@@ -25,8 +27,13 @@ export async function withCohortSession<T>(
     if (wanted === "awake") {
       await wakeIfAsleep(session);
     }
+    leave = worksOn(
+      () =>
+        session.watched().find(({ reachable, status }) => reachable && status?.state === "leader")?.address,
+    );
     return await use(session);
   } finally {
+    leave?.();
     session.close();
   }
 }

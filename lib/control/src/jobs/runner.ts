@@ -3,6 +3,7 @@ import { randomUUID } from "node:crypto";
 import { readFileSync, readlinkSync } from "node:fs";
 import { isAlive, processFacts, sleep } from "@quorate/common";
 import type { Job, JobChange, JobOutput, Runner } from "@quorate/config/jobs.ts";
+import { manage } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { Steps } from "./steps.ts";
 import type { JobStore } from "./store.ts";
@@ -54,6 +55,7 @@ export class Run implements Steps {
   readonly #memory: Record<string, unknown>;
   readonly #stopping = Promise.withResolvers<Stop>();
   readonly #closed = new AbortController();
+  readonly #leaders = new Set<() => string | undefined>();
   #stop: Stop | undefined;
   /** Returns the time since this runner sent the last request that the leader has confirmed. */
   #sinceConfirmedMs: () => number;
@@ -109,6 +111,21 @@ export class Run implements Steps {
     return Object.hasOwn(this.#memory, key) ? this.#memory[key] : undefined;
   }
 
+  worksOn(leader: () => string | undefined): () => void {
+    if (this.#job.isForAllShards) {
+      this.#leaders.add(leader);
+      this.#tellLeaders();
+    }
+    return () => this.#leaders.delete(leader);
+  }
+
+  /** Nothing waits for the answers, because a shard that is down must not cost the job its lease. */
+  #tellLeaders(): void {
+    for (const address of new Set([...this.#leaders].flatMap((leader) => leader() ?? []))) {
+      manage(address, "job", { heartbeat: this.#output() }, maxBeatMs).catch(() => undefined);
+    }
+  }
+
   /** Returns the job as it is then. */
   async end(
     how: Pick<Extract<JobChange, { kind: "end" }>, "state" | "error" | "isFinal">,
@@ -162,6 +179,7 @@ export class Run implements Steps {
       if (signal.aborted) {
         return;
       }
+      this.#tellLeaders();
       await this.#send(undefined, 0).catch(() => undefined);
     }
   }

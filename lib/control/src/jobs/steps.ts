@@ -14,6 +14,8 @@ export interface Steps {
   /** Returns when the cluster has stored it. Throws like `check`. */
   commit(step: string | undefined, memory: Readonly<Record<string, unknown>>): Promise<void>;
   recall(key: string): unknown;
+  /** Until the returned function is called, the leader that `leader` names learns that the job is at work. */
+  worksOn?(leader: () => string | undefined): () => void;
 }
 
 const current = new AsyncLocalStorage<Steps>();
@@ -26,6 +28,11 @@ export const isResumed = (): boolean => current.getStore()?.isResumed === true;
 
 export function checkJob(): void {
   current.getStore()?.check();
+}
+
+/** Keeps repairs from overtaking the job on a shard that doesn't store it. `leader` gives a sidecar's address. */
+export function worksOn(leader: () => string | undefined): () => void {
+  return current.getStore()?.worksOn?.(leader) ?? (() => undefined);
 }
 
 /** Call it before the action that `step` names. A runner that has been replaced gets no further. */

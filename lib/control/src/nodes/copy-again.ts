@@ -1,12 +1,13 @@
 /** Replaces the data of a node that answers: the old data is put aside, and the node is copied again. */
 
 import { poll } from "@quorate/common";
+import { waitsForRepairKey } from "@quorate/config/jobs.ts";
 import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeLivePicture } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import { checkJob, once } from "../jobs/steps.ts";
+import { checkJob, once, remember } from "../jobs/steps.ts";
 import { say, showSteps } from "../report.ts";
 import { whyKeepAside } from "../status/advice.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
@@ -72,6 +73,7 @@ export async function copyAgain(
     await release(shard, node, options);
     await emptyNode(shard, node);
   });
+  await remember(waitsForRepairKey, true);
   say(`${id} is copied again. That continues without this command; "quorate status" shows the progress`);
   const isBack = async (): Promise<boolean> => {
     const { nodes, ruleset } = await takeLivePicture(shard);
