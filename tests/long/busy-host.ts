@@ -10,8 +10,9 @@ import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Random } from "@quorate/lab/random.ts";
 import t, { type Test } from "tap";
+import { loggedClaims } from "../../test-tools/torture/src/judge.ts";
 import { isClean } from "../../test-tools/torture/src/report.ts";
-import { loggedClaims, TortureRun } from "../../test-tools/torture/src/run.ts";
+import { TortureRun } from "../../test-tools/torture/src/run.ts";
 
 const why = await whyNoLab();
 const longSeconds = Number(process.env["QUORATE_BUSY_SECONDS"] ?? 0);

@@ -1,14 +1,16 @@
 /**
  * npm test -- --suite torture: real clusters in network namespaces, random faults, checkers. Needs root.
  */
-import { appendFileSync, readFileSync, writeFileSync } from "node:fs";
+import { appendFileSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { loadavg } from "node:os";
 import { messageOf } from "@quorate/common";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Command } from "commander";
 import { allFaults } from "../src/faults.ts";
-import { isClean, rowsOf, summaryOf, tableOf, withTable } from "../src/report.ts";
-import { type Result, type TortureOptions, torture } from "../src/run.ts";
+import { journalIn, resultIn, stateIn } from "../src/journal.ts";
+import { isClean, reportOf, rowsOf, summaryOf, withTable } from "../src/report.ts";
+import type { Result } from "../src/result.ts";
+import { type TortureOptions, torture } from "../src/run.ts";
 
 type Options = {
   readonly seed: number;
@@ -19,6 +21,8 @@ type Options = {
   readonly clusters: number;
   /** Where each cluster's result goes as soon as it is known, a line of JSON each. */
   readonly out?: string;
+  /** Where the cluster and what is known about it stay, so that the same command continues. */
+  readonly dir?: string;
   readonly only?: string;
   readonly except?: string;
   readonly policy: string;
@@ -28,7 +32,7 @@ type Options = {
   readonly separate: boolean;
   readonly certificates: boolean;
   readonly list: boolean;
-  /** What --out of earlier runs has written; nothing is run then. */
+  /** What --out or --dir of earlier runs have written; nothing is run then. */
   readonly table?: readonly string[];
   readonly page?: string;
 };
@@ -56,6 +60,10 @@ async function main(options: Options): Promise<number> {
     console.error(`torture: no fault is called "${options.only}": see --list`);
     return 2;
   }
+  if (options.dir !== undefined && options.clusters > 1) {
+    console.error("torture: --dir keeps one cluster, so it can't be used with --clusters");
+    return 2;
+  }
   const why = await whyNoLab();
   if (why !== undefined) {
     console.error(`torture: not run: ${why}`);
@@ -64,12 +72,14 @@ async function main(options: Options): Promise<number> {
   const say = options.json ? () => undefined : console.log;
   const results: Result[] = [];
   for (let cluster = 0; cluster < options.clusters; cluster++) {
-    const seed = options.seed + cluster;
+    const earlier = options.dir === undefined ? undefined : stateIn(journalIn(options.dir));
+    const seed = earlier?.seed ?? options.seed + cluster;
     const nodes = options.nodes[cluster % options.nodes.length] ?? 3;
     say(
       `seed ${seed}, ${nodes} nodes, ${options.faults} faults, load of the machine ${loadavg()[0]?.toFixed(1)}`,
     );
-    const result = await oneCluster({
+    const stopping = new AbortController();
+    const result = await oneCluster(stopping, {
       ...options,
       asMachines: !options.separate,
       seed,
@@ -89,47 +99,69 @@ async function main(options: Options): Promise<number> {
       say(`seed ${seed}: ${summaryOf([result])}`);
     }
     // Whatever was found is to be looked at first.
-    if (!isClean(result)) {
+    if (!isClean(result) || stopping.signal.aborted) {
       break;
     }
   }
-  say(`\n${tableOf(results)}\n\n${summaryOf(results)}`);
+  say(`\n${reportOf(results)}`);
   return results.every(isClean) ? 0 : 1;
 }
 
 function resultsIn(files: readonly string[]): Result[] {
-  const lines = files.flatMap((file) => readFileSync(file, "utf8").split("\n"));
-  return lines.filter((line) => line !== "").map((line) => JSON.parse(line) as Result);
+  return files.flatMap((file) => {
+    if (statSync(file).isDirectory()) {
+      return [resultIn(journalIn(file))];
+    }
+    const lines = readFileSync(file, "utf8").split("\n");
+    return lines.filter((line) => line !== "").map((line) => JSON.parse(line) as Result);
+  });
 }
 
 function tell(results: readonly Result[], page: string | undefined): number {
   if (page !== undefined) {
-    writeFileSync(page, withTable(readFileSync(page, "utf8"), tableOf(results)));
+    writeFileSync(page, withTable(readFileSync(page, "utf8"), reportOf(results)));
   }
-  console.log(`${tableOf(results)}\n\n${summaryOf(results)}`);
+  console.log(reportOf(results));
   return results.every(isClean) ? 0 : 1;
 }
 
-/** Everything of it is gone afterwards, however it ends. */
-async function oneCluster(options: TortureOptions): Promise<Result> {
+/**
+ * None of its processes is left afterwards, however it ends. A run that can be continued finishes its fault and its
+ * checks after a first signal.
+ */
+async function oneCluster(stopping: AbortController, options: TortureOptions): Promise<Result> {
   const cleanups: (() => Promise<void> | void)[] = [];
-  const clean = async (): Promise<void> => {
-    for (const each of cleanups.splice(0)) {
-      await each();
+  let cleaned: Promise<void> | undefined;
+  const clean = (): Promise<void> => {
+    cleaned ??= (async () => {
+      for (const each of cleanups) {
+        await each();
+      }
+    })();
+    return cleaned;
+  };
+  const broken = (): void => {
+    if (options.dir === undefined || stopping.signal.aborted) {
+      void clean().finally(() => process.exit(130));
+    } else {
+      options.say("The run ends after this fault and the checks. Another signal ends it at once.");
+      stopping.abort();
     }
   };
-  const broken = (): void => void clean().finally(() => process.exit(130));
   const signals = ["SIGINT", "SIGTERM"] as const;
   for (const signal of signals) {
-    process.once(signal, broken);
+    process.on(signal, broken);
   }
   try {
-    return await torture({ teardown: (each) => cleanups.unshift(each) }, options);
+    return await torture(
+      { teardown: (each) => cleanups.unshift(each) },
+      { ...options, signal: stopping.signal },
+    );
   } finally {
+    await clean();
     for (const signal of signals) {
       process.removeListener(signal, broken);
     }
-    await clean();
   }
 }
 
@@ -138,7 +170,8 @@ const numbers = (text: string): number[] => text.split(",").map(Number);
 const command = new Command("torture")
   .description("random faults on real clusters in network namespaces")
   .option("--seed <number>", "the same seed: the same faults", Number, Math.floor(Math.random() * 1e6))
-  .option("--faults <count>", "how many", Number, 50)
+  .option("--faults <count>", "how many, with those of earlier runs in --dir", Number, 50)
+  .option("--dir <directory>", "keep the cluster and the results there, and continue if they are there")
   .option("--nodes <counts>", "sizes of the clusters, in turn: 3 or 3,5", numbers, [3])
   .option("--clusters <count>", "a series: so many clusters, each with the next seed", Number, 1)
   .option("--out <file>", "append each cluster's result to this file, a line of JSON each")
@@ -151,7 +184,7 @@ const command = new Command("torture")
   .option("--stories", "what all components said when a gap was longer than its aim", false)
   .option("--json", "one line for programs", false)
   .option("--list", "print the faults", false)
-  .option("--table <files...>", "one table over what --out of earlier runs has written; runs nothing")
+  .option("--table <files...>", "one report over what --out or --dir of earlier runs have; runs nothing")
   .option("--page <file>", "with --table: put it between the marks of this page, too")
   .parse();
 

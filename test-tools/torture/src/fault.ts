@@ -1,4 +1,6 @@
 /** What a fault consists of, and the steps that several faults share. The faults are listed in faults.ts. */
+import { messageOf, poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import type { Block } from "@quorate/lab/clusters/netlab.ts";
 import type { Random } from "@quorate/lab/random.ts";
@@ -22,7 +24,7 @@ export type Fault = {
   readonly survivable: boolean;
   /** Clients must be able to write after this time, if it is shorter than usual. */
   readonly mostMs?: number;
-  /** Drawn about so much more often. */
+  /** How often it is drawn, compared with others. Faults that take long have less than 1. */
   readonly weight: number;
   readonly strike: (situation: Situation) => Promise<Heal>;
 };
@@ -77,4 +79,15 @@ export async function restartOrchestrators(lab: LabCluster, ids: readonly string
 
 export async function powerOff(lab: LabCluster, ids: readonly string[]): Promise<Heal> {
   return healAll(...(await Promise.all(ids.map((id) => lab.powerOff(id)))));
+}
+
+/** A follower that streams may still refuse sessions, until a transaction with many subtransactions has ended. */
+export async function untilSessions(lab: LabCluster, id: string): Promise<void> {
+  let refusal = "";
+  const accepts = (): Promise<boolean> =>
+    withClient(lab.superuser(id), async () => true).catch((error: unknown) => {
+      refusal = messageOf(error);
+      return false;
+    });
+  await poll(accepts, { what: `${id} to accept sessions`, timeoutMs: 120_000, seen: () => refusal });
 }

@@ -4,8 +4,9 @@ import { setTimeout as delay } from "node:timers/promises";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { bringBackOld, hideData, lockState, setBack } from "@quorate/lab/clusters/disks.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
-import type { Random } from "@quorate/lab/random.ts";
+import { Random } from "@quorate/lab/random.ts";
 import pg from "pg";
+import { clockFaults } from "./clock-faults.ts";
 import {
   both,
   type Fault,
@@ -18,7 +19,9 @@ import {
   nothing,
   powerOff,
   restartOrchestrators,
+  untilSessions,
 } from "./fault.ts";
+import { restartFaults } from "./restart-faults.ts";
 import { storageFaults } from "./storage-faults.ts";
 
 const kills: readonly Fault[] = [
@@ -94,13 +97,6 @@ const kills: readonly Fault[] = [
       return healAll(heal, () => restartOrchestrators(lab, orchestrators));
     },
   },
-  {
-    name: "power off every node",
-    aimMs: null,
-    survivable: false,
-    weight: 1,
-    strike: ({ lab }) => powerOff(lab, lab.ids),
-  },
 ];
 
 const freezes: readonly Fault[] = [
@@ -123,7 +119,7 @@ const freezes: readonly Fault[] = [
     aimMs: 1_000,
     survivable: true,
     weight: 2,
-    strike: async ({ lab, leader }) => freezePids(lab, () => [lab.pid(leader), ...lab.postgresPids(leader)]),
+    strike: async ({ lab, leader }) => freezePids(lab, () => lab.net.pids(leader)),
   },
   {
     name: "freeze a follower's Postgres",
@@ -342,6 +338,7 @@ const returns: readonly Fault[] = [
 
 /** Sits in its transaction, and holds back what a follower is to replay. Returns what ends it. */
 async function readIdly(lab: LabCluster, id: string): Promise<Heal> {
+  await untilSessions(lab, id);
   const reader = new pg.Client({ connectionString: lab.url(id), connectionTimeoutMillis: 5_000 });
   reader.on("error", () => undefined);
   await reader.connect();
@@ -485,13 +482,13 @@ export const allFaults: readonly Fault[] = [
   ...held,
   ...pairs,
   ...storageFaults,
+  ...restartFaults,
+  ...clockFaults,
 ];
 
-/** Which fault comes when: each once in random order, then as the weights say. */
-export function* schedule(random: Random, faults: readonly Fault[], count: number): Generator<Fault> {
-  const bag = faults.flatMap((fault) => Array.from({ length: fault.weight }, () => fault));
-  const firstRound = random.shuffle(faults);
-  for (let i = 0; i < count; i++) {
-    yield firstRound[i] ?? random.pick(bag);
-  }
+/** Which fault has this number, from 1: each once in random order, then as the weights say. */
+export function faultAt(seed: number, faults: readonly Fault[], number: number): Fault {
+  const ofFirstRound = Random.stream(seed, "first round").shuffle(faults)[number - 1];
+  const bag = faults.flatMap((fault) => Array.from({ length: Math.round(fault.weight * 10) }, () => fault));
+  return ofFirstRound ?? Random.stream(seed, `fault ${number}`).pick(bag);
 }

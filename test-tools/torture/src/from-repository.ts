@@ -1,20 +1,12 @@
 /** The end of a run: all nodes are lost, and the repository alone must have every acknowledged row. */
 import { poll } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus/types.ts";
-import { amcheck, withClient } from "@quorate/lab/checkers/contents.ts";
-import type { Final } from "@quorate/lab/checkers/lists.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { restored } from "@quorate/lab/clusters/backup-cluster.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import type { ClientConfig } from "pg";
-
-export function finalOf(node: string, superuser: ClientConfig): Promise<Final> {
-  return withClient(superuser, async (client) => {
-    const { rows } = await client.query<{ id: number; items: number[] }>("select id, items from lists");
-    return { node, lists: new Map(rows.map(({ id, items }) => [id, items])) };
-  });
-}
 
 /** By the cluster's own word, which the restore then tests. */
 async function waitUntilRestorable(lab: LabCluster): Promise<void> {
@@ -35,20 +27,22 @@ async function waitUntilRestorable(lab: LabCluster): Promise<void> {
   );
 }
 
-/** The load must have ended. The cluster is gone afterwards. */
+/** The load must have ended. The nodes are stopped, and lose their data unless `isKept`. Returns the way into the copy. */
 export async function restoreFromRepository(
   test: Teardown,
   lab: LabCluster,
-): Promise<{ readonly final: Final; readonly damage: string[] }> {
+  isKept: boolean,
+): Promise<ClientConfig> {
   await waitUntilRestorable(lab);
   for (const id of [...lab.orchestrators, ...lab.ids]) {
     await lab.halt(id);
   }
   for (const id of lab.ids) {
-    lab.signal(lab.postgresPids(id), "SIGKILL");
-    lab.loseData(id);
+    await lab.net.killAll(id);
+    if (!isKept) {
+      lab.loseData(id);
+    }
   }
   const copy = await restored(test, TestCluster.at(lab.open.dir, 0), ["latest"], /(?:)/);
-  const superuser = copy.superuser(await copy.leader());
-  return { final: await finalOf("the repository", superuser), damage: await amcheck(superuser) };
+  return copy.superuser(await copy.leader());
 }

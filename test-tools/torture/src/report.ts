@@ -1,12 +1,13 @@
-/** Pure: the table fault × (count, gap p50/p99, aim, time until whole). */
-import { summarize } from "@quorate/lab/statistics.ts";
-import type { Result, Strike } from "./run.ts";
+/** Pure: the report of one run or several, in Markdown. */
+import { median, summarize } from "@quorate/lab/statistics.ts";
+import { longGapMs, type Result, type Sample, type Strike } from "./result.ts";
 
 export type Row = {
   readonly fault: string;
   readonly count: number;
   readonly gapP50Ms: number;
   readonly gapP99Ms: number;
+  readonly gapMaxMs: number;
   readonly aimMs: number | null;
   readonly wholeP50Ms: number;
   /** Null: it was not noted. */
@@ -28,6 +29,7 @@ export function rowsOf(strikes: readonly Strike[]): Row[] {
       count: all.length,
       gapP50Ms: gap.p50,
       gapP99Ms: gap.p99,
+      gapMaxMs: gap.max,
       aimMs,
       wholeP50Ms: whole.p50,
       loadP50: loads.length === 0 ? null : summarize(loads).p50,
@@ -35,20 +37,137 @@ export function rowsOf(strikes: readonly Strike[]): Row[] {
   });
 }
 
-/** What was lost is known of a whole cluster's history, not of one fault: the columns are filled when nothing was. */
+type Cells = readonly (string | number)[];
+
+/** The first column has names, and the others figures. */
+function table(head: Cells, rows: readonly Cells[]): string {
+  const line = (cells: Cells): string => `| ${cells.join(" | ")} |`;
+  return [line(head), `|---|${"--:|".repeat(head.length - 1)}`, ...rows.map(line)].join("\n");
+}
+
 export function tableOf(results: readonly Result[]): string {
-  const lost = results.some((result) => !isClean(result)) ? "?" : "0";
-  const lines = [
-    "| fault | count | gap p50, ms | gap p99, ms | aim p50, ms | whole again p50, ms | load p50 | lost | seen, then lost |",
-    "|---|--:|--:|--:|--:|--:|--:|--:|--:|",
-  ];
-  for (const { fault, count, gapP50Ms, gapP99Ms, aimMs, wholeP50Ms, loadP50 } of rowsOf(
-    results.flatMap(({ strikes }) => strikes),
-  )) {
-    const figures = [count, gapP50Ms, gapP99Ms, aimMs ?? "–", wholeP50Ms, loadP50 ?? "–", lost, lost];
-    lines.push(`| ${fault} | ${figures.join(" | ")} |`);
+  const rows = rowsOf(results.flatMap(({ strikes }) => strikes)).sort((a, b) =>
+    a.fault.localeCompare(b.fault),
+  );
+  return table(
+    [
+      "fault",
+      "count",
+      "gap p50, ms",
+      "gap p99, ms",
+      "gap max, ms",
+      "aim p50, ms",
+      "whole again p50, ms",
+      "load p50",
+    ],
+    rows.map((row) => [
+      ...[row.fault, row.count, row.gapP50Ms, row.gapP99Ms, row.gapMaxMs],
+      ...[row.aimMs ?? "–", row.wholeP50Ms, row.loadP50 ?? "–"],
+    ]),
+  );
+}
+
+const seconds = (ms: number): string => `${(ms / 1_000).toFixed(1)} s`;
+const percent = (share: number): string => `${Math.round(share * 100)} %`;
+
+export function longGapsOf({ strikes }: Result): string[] {
+  return strikes.flatMap(({ fault, gapMs, heldMs, at, load, waits, events = [] }, index) => {
+    const facts = [
+      `- **${seconds(gapMs)}** at fault ${index + 1}, "${fault}".`,
+      heldMs !== undefined && `It began at ${at?.slice(11, 19)}, and lasted for ${seconds(heldMs)}.`,
+      load !== undefined && `The host's load was ${load}.`,
+      waits !== undefined &&
+        `Processes waited for a processor in ${percent(waits.processor)} of the time, and for a disk in ${percent(waits.disk)}.`,
+    ];
+    const lines = events.map((event) => `  - \`${event.replace(/\s+/g, " ").replaceAll("`", "'")}\``);
+    return gapMs > longGapMs ? [[facts.filter(Boolean).join(" "), ...lines].join("\n")] : [];
+  });
+}
+
+/** The two ends of a run have different mixes of faults, so each kind is also compared with itself. */
+export function trendOf({ strikes }: Result): string | undefined {
+  const count = Math.min(100, Math.floor(strikes.length / 2));
+  const ends = [strikes.slice(0, count), strikes.slice(-count)] as const;
+  const [first, last] = [rowsOf(ends[0]), rowsOf(ends[1])];
+  const pairs = first.flatMap((early) =>
+    last.filter(({ fault }) => fault === early.fault).map((late) => ({ early, late })),
+  );
+  if (pairs.length === 0) {
+    return undefined;
   }
-  return lines.join("\n");
+  const ratio = (of: (row: Row) => number): string =>
+    median(pairs.map(({ early, late }) => of(late) / Math.max(1, of(early)))).toFixed(2);
+  const rows = ends.map((end, index) => {
+    const gap = summarize(end.map(({ gapMs }) => gapMs));
+    const whole = summarize(end.map(({ wholeMs }) => wholeMs));
+    const load = summarize(end.map((strike) => strike.load ?? 0));
+    return [`the ${index === 0 ? "first" : "last"} ${count}`, gap.p50, gap.p99, whole.p50, load.p50];
+  });
+  return [
+    table(["faults", "gap p50, ms", "gap p99, ms", "whole again p50, ms", "load p50"], rows),
+    `${pairs.length} kinds of fault occurred at both ends. For the median kind, the gap at the end was ` +
+      `${ratio((row) => row.gapP50Ms)} times that at the beginning, and the time until the cluster was whole ` +
+      `${ratio((row) => row.wholeP50Ms)} times.`,
+  ].join("\n\n");
+}
+
+/** The run is cut into ten parts at most, and each row has the highest figures of its part. */
+export function resourcesOf(samples: readonly Sample[]): string {
+  const names = [...new Set(samples.flatMap(({ figures }) => Object.keys(figures)))];
+  const step = Math.ceil((samples.at(-1)?.after ?? 0) / 100) * 10;
+  const parts = Map.groupBy(samples, ({ after }) => Math.ceil(after / step));
+  return table(
+    ["up to fault", ...names],
+    [...parts.values()].map((part) => [
+      part.at(-1)?.after ?? 0,
+      ...names.map((name) => Math.max(...part.map(({ figures }) => figures[name] ?? 0))),
+    ]),
+  );
+}
+
+export function loadsOf(loads: NonNullable<Result["loads"]>): string {
+  return table(
+    ["load", "successes", "errors"],
+    Object.entries(loads)
+      .sort(([a], [b]) => a.localeCompare(b))
+      .map(([name, { succeeded, errors }]) => [
+        name,
+        succeeded,
+        Object.entries(errors)
+          .sort(([, a], [, b]) => b - a)
+          .map(([code, count]) => `${count} × ${code}`)
+          .join(", "),
+      ]),
+  );
+}
+
+function courseOf({ seed, strikes, checkedAfter, restoredAfter }: Result): string {
+  const totalMs = strikes.reduce((sum, strike) => sum + (strike.totalMs ?? 0), 0);
+  const after = (count: number | undefined): string =>
+    count === undefined ? "has not been made" : `was made after fault ${count}`;
+  return (
+    `The seed was ${seed}. The faults took ${Math.round(totalMs / 60_000)} min, ` +
+    `${seconds(totalMs / Math.max(1, strikes.length))} on average, and the last term was ${strikes.at(-1)?.term ?? 0}. ` +
+    `The check of all nodes ${after(checkedAfter)}, and that of a restore ${after(restoredAfter)}.`
+  );
+}
+
+/** What concerns the course of one cluster is left out for a series of clusters. */
+export function reportOf(results: readonly Result[]): string {
+  const one = results.length === 1 ? results[0] : undefined;
+  const section = (title: string, text: string | undefined): string[] => (text ? [`### ${title}`, text] : []);
+  return [
+    summaryOf(results),
+    ...(one?.seed === undefined ? [] : [courseOf(one)]),
+    ...section("Gaps by fault", tableOf(results)),
+    ...section(
+      `Gaps above ${longGapMs / 1_000} s`,
+      results.flatMap(longGapsOf).join("\n") || "There was none.",
+    ),
+    ...section("The end compared with the beginning", one && trendOf(one)),
+    ...section("Memory and disk use, in MB", one?.samples?.length ? resourcesOf(one.samples) : undefined),
+    ...section("Loads", one?.loads && loadsOf(one.loads)),
+  ].join("\n\n");
 }
 
 const begin = "<!-- table -->";

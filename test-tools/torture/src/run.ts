@@ -1,30 +1,33 @@
 /** One cluster, many faults: strikes, waits, heals, waits, judges. */
+import { writeFile } from "node:fs/promises";
 import { loadavg } from "node:os";
+import path from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { poll } from "@quorate/common";
-import { parseLsn } from "@quorate/consensus/types.ts";
-import { type ClusterPicture, formatPicture } from "@quorate/control/status/cluster-status.ts";
-import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
-import {
-  type Claim,
-  type Final,
-  type History,
-  judge,
-  judgeAlone,
-  longestGapMs,
-} from "@quorate/lab/checkers/lists.ts";
+import { messageOf, poll } from "@quorate/common";
+import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
+import { collectEvents } from "@quorate/control/status/events.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { longestGapMs } from "@quorate/lab/checkers/lists.ts";
+import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { LabCluster, type LabOptions } from "@quorate/lab/clusters/lab-cluster.ts";
 import { makeColdTable } from "@quorate/lab/clusters/spoil.ts";
-import { expectedSum, schema, Workload } from "@quorate/lab/load/lists.ts";
+import { schema, Workload } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
-import type { Fault, Heal } from "./fault.ts";
-import { schedule } from "./faults.ts";
-import { finalOf, restoreFromRepository } from "./from-repository.ts";
+import { formatEvent } from "@quorate/orchestrator/events.ts";
+import { Applications, allLoads, prepareApplications } from "./applications.ts";
+import type { Fault } from "./fault.ts";
+import { faultAt } from "./faults.ts";
+import { Findings } from "./findings.ts";
+import { Journal, journalIn } from "./journal.ts";
+import { Judge } from "./judge.ts";
+import { measureResources, watchWaits } from "./resources.ts";
+import { longGapMs, type Result } from "./result.ts";
 import { coldTable } from "./storage-faults.ts";
 
 export type TortureOptions = LabOptions & {
   readonly seed: number;
+  /** With those of earlier runs in `dir`. */
   readonly count: number;
   readonly faults: readonly Fault[];
   readonly say: (line: string) => void;
@@ -32,282 +35,295 @@ export type TortureOptions = LabOptions & {
   readonly holdMs?: readonly [number, number];
   /** Tell what all components said when a gap was longer than its aim. */
   readonly stories?: boolean;
-};
-
-export type Strike = {
-  readonly fault: string;
-  readonly aimMs: number | null;
-  readonly gapMs: number;
-  /** From the healing until the cluster was whole. */
-  readonly wholeMs: number;
-  /** The machine's own load in the minute before, which shows other work. */
-  readonly load?: number;
-};
-
-export type Result = {
-  readonly strikes: readonly Strike[];
-  readonly acknowledged: number;
-  readonly reads: number;
-  readonly lost: readonly string[];
-  readonly seenThenLost: readonly string[];
-  readonly other: readonly string[];
+  /** Ends the run after the present fault. */
+  readonly signal?: AbortSignal;
 };
 
 /** With a quorum connected, clients must be able to write again within this time. */
 const writableTimeoutMs = 30_000;
 const wholeTimeoutMs = 90_000;
-const calmMs = 400;
-const leaderTimeoutMs = 60_000;
-const notJudged = "nobody leads even after a restart of all: what is lost can't be said";
+const lastTurnTimeoutMs = 180_000;
+const calmMs = 200;
 const fewAcks = 5;
+const faultsPerSample = 10;
+/** A load that hasn't succeeded during so many faults does nothing. */
+const maxIdleFaults = 100;
 
 export async function torture(test: Teardown, options: TortureOptions): Promise<Result> {
-  const random = new Random(options.seed);
-  const lab = await LabCluster.start(test, { ...options, backup: true });
-  const run = new TortureRun(lab, options, random);
+  const lab = await LabCluster.start(test, {
+    ...options,
+    backup: true,
+    fullBackups: "*/5 * * * *",
+    settings: { max_prepared_transactions: "10" },
+    ownClocks: true,
+  });
+  const run = new TortureRun(lab, options, new Random(options.seed));
   test.teardown(() => run.end());
-  await run.prepare();
-  for (const fault of schedule(random, options.faults, options.count)) {
-    await run.strike(fault);
-    if (run.broken) {
-      break;
-    }
+  await run.prepare({ applications: true });
+  while (run.strikes < options.count && !run.broken && options.signal?.aborted !== true) {
+    await run.strikeNext();
   }
   const result = await run.judge();
-  return run.broken ? result : run.judgeRepository(test, result);
+  return run.broken || run.strikes < options.count ? result : run.judgeRepository(test);
 }
+
+/** A node that was set back counts again in a new term, which the cluster must begin by itself. */
+const isComplete = (picture: ClusterPicture): boolean =>
+  isWhole(picture) && picture.nodes.every(({ counts, ignored }) => counts && ignored !== "set_back");
 
 export class TortureRun {
   readonly #lab: LabCluster;
   readonly #options: TortureOptions;
-  readonly #random: Random;
+  readonly #journal: Journal;
+  readonly #findings: Findings;
+  readonly #judge: Judge;
   /** What the clients do and were told. */
   readonly workload: Workload;
-  readonly #strikes: Strike[] = [];
-  readonly #claims: Claim[] = [];
-  readonly #problems: string[] = [];
+  #applications: Applications | undefined;
   #picture: ClusterPicture | undefined;
   #unfollow: () => void = () => undefined;
-  #ended = false;
+  readonly #earlierStrikes: number;
+  /** Gaps have been measured up to this time. */
+  #measuredMs: number | undefined;
+  #ended: Promise<void> | undefined;
 
   constructor(lab: LabCluster, options: TortureOptions, random: Random) {
     this.#lab = lab;
     this.#options = options;
-    this.#random = random;
+    const journal = new Journal(journalIn(lab.open.dir), options.seed);
+    this.#journal = journal;
+    this.#earlierStrikes = journal.strikes;
+    this.#findings = new Findings(journal, options.say);
     const nodes = new Map(lab.ids.map((id) => [id, lab.url(id)]));
-    this.workload = new Workload({ nodes, leader: () => this.#picture?.leader ?? null }, random);
+    const place = { nodes, gateways: lab.gatewayUrls, leader: () => this.#picture?.leader ?? null };
+    this.workload = new Workload(place, random, {
+      firstValue: journal.firstValue,
+      appended: (append) => journal.appended(append),
+      succeeded: (client) => this.#findings.succeeded(client),
+      failed: (client, error) => this.#findings.failed(client, error),
+    });
+    this.#judge = new Judge(lab, this.workload, journal, this.#findings);
   }
 
   /** It makes no sense to go on. */
   get broken(): boolean {
-    return this.#problems.length > 0;
+    return this.#findings.isBroken;
   }
 
-  async prepare(): Promise<void> {
-    const leader = await this.#lab.leader();
-    await withClient(this.#lab.superuser(leader), (client) =>
-      client.query("create extension if not exists amcheck"),
-    );
-    await withClient(this.#lab.url(leader), async (client) => {
-      for (const statement of schema) {
-        await client.query(statement);
-      }
+  get strikes(): number {
+    return this.#journal.strikes;
+  }
+
+  async prepare({ applications = false } = {}): Promise<void> {
+    const lab = this.#lab;
+    await this.#journal.save();
+    // A busy host may change the leader meanwhile, and then everything is repeated.
+    let failure = "";
+    const attempt = (): Promise<boolean> =>
+      this.#createObjects(applications).then(
+        () => true,
+        (error: unknown) => {
+          failure = messageOf(error);
+          return false;
+        },
+      );
+    await poll(attempt, {
+      what: "the schema",
+      timeoutMs: wholeTimeoutMs,
+      intervalMs: 1_000,
+      seen: () => failure,
     });
-    await makeColdTable(this.#lab.superuser(leader), coldTable);
-    this.#unfollow = this.#lab.follow((picture) => this.#seen(picture));
+    this.#unfollow = lab.follow((picture) => {
+      this.#picture = picture;
+      this.#judge.seen(picture);
+      this.workload.leaderChanged(picture.leader);
+    });
     this.workload.start();
     if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
       throw new Error("the load never began");
     }
+    if (applications) {
+      const leader = (): string | null => this.#picture?.leader ?? null;
+      this.#applications = new Applications({
+        lab,
+        journal: this.#journal,
+        findings: this.#findings,
+        leader,
+      });
+    }
+    await this.#untilComplete();
   }
 
-  async end(): Promise<void> {
-    if (this.#ended) {
-      return;
-    }
-    this.#ended = true;
-    await this.workload.stop();
-    this.#unfollow();
-  }
-
-  #seen(picture: ClusterPicture): void {
-    this.#picture = picture;
-    for (const { id, state, term } of picture.nodes) {
-      if (state === "leader" && term !== null) {
-        this.#claims.push({ node: id, term });
-      }
-    }
-    this.workload.leaderChanged(picture.leader);
-  }
-
-  async strike(fault: Fault): Promise<void> {
-    const number = this.#strikes.length + 1;
-    const leader = await this.#lab.leader();
-    const followers = this.#random.shuffle(this.#lab.ids.filter((id) => id !== leader));
-    // Drawn here, so that what follows doesn't depend on what happened.
-    const [least, most] = this.#options.holdMs ?? [300, 2_500];
-    const holdMs = this.#random.whole(least, most);
-    const fromMs = performance.now();
-    const at = new Date().toISOString().slice(11, 23);
-    const situation = { lab: this.#lab, random: this.#random, leader, followers };
-    const heal: Heal = await fault.strike(situation);
-    const mostMs = fault.mostMs ?? writableTimeoutMs;
-    if (fault.survivable && !(await this.workload.acknowledges(fewAcks, mostMs))) {
-      await this.#problem(`${number}. ${fault.name} (${leader}): no write for ${mostMs} ms`);
-    }
-    await delay(holdMs);
-    await heal().catch((error: unknown) =>
-      this.#problem(`${number}. ${fault.name} (${leader}): ${String(error)}`),
+  async #createObjects(applications: boolean): Promise<void> {
+    const lab = this.#lab;
+    const leader = await lab.leader();
+    await withClient(lab.superuser(leader), (client) =>
+      // An interrupted fault may have left a bad page in the cold table.
+      client.query(`create extension if not exists amcheck; drop table if exists ${coldTable}`),
     );
-    const healedMs = performance.now();
-    if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
-      await this.#problem(`${number}. ${fault.name} (${leader}): no write after it was over`);
+    await withClient(lab.url(leader), async (client) => {
+      if ((await client.query("select where to_regclass('lists') is null")).rowCount === 1) {
+        await client.query(schema.join("; "));
+      }
+    });
+    await makeColdTable(lab.superuser(leader), coldTable);
+    if (applications) {
+      await prepareApplications(lab, leader);
     }
-    await this.#lab
-      .waitUntilWhole(wholeTimeoutMs)
-      .catch((error: unknown) => this.#problem(`${number}. ${fault.name} (${leader}): ${String(error)}`));
-    // A node that was set back counts again in a new term, which the cluster must begin by itself.
-    const allCount = async (): Promise<boolean> =>
-      (await this.#lab.waitUntilWhole(wholeTimeoutMs)).nodes.every(({ ignored }) => ignored !== "set_back");
-    if (!this.broken) {
-      await poll(allCount, { what: "all nodes to count", timeoutMs: wholeTimeoutMs, intervalMs: 500 }).catch(
-        (error: unknown) => this.#problem(`${number}. ${fault.name} (${leader}): ${String(error)}`),
-      );
+  }
+
+  end(): Promise<void> {
+    this.#ended ??= (async () => {
+      await Promise.all([this.workload.stop(), this.#applications?.stop()]);
+      this.#unfollow();
+      await this.#journal.flush();
+    })();
+    return this.#ended;
+  }
+
+  /** The seed and the number of a fault decide everything about it, so an interruption changes nothing. */
+  async strikeNext(): Promise<void> {
+    const number = this.strikes + 1;
+    const { seed } = this.#journal.state;
+    const fault = faultAt(seed, this.#options.faults, number);
+    const [at, fromMs, waits] = [new Date(), performance.now(), watchWaits()];
+    const leader = this.#picture?.leader ?? (await this.#lab.leader());
+    let healedMs: number | undefined;
+    try {
+      await this.#inflict(fault, leader, Random.stream(seed, `course of fault ${number}`));
+      healedMs = performance.now();
+      await this.#recover();
+    } catch (error) {
+      this.#findings.wrongData("other", `${number}. ${fault.name} (${leader}): ${messageOf(error)}`);
+      this.#options.say(formatPicture(await this.#lab.picture()));
     }
-    const wholeMs = Math.round(performance.now() - healedMs);
-    const gapMs = Math.round(longestGapMs(this.workload.ackTimesMs, fromMs, performance.now()));
-    const load = Math.round((loadavg()[0] ?? 0) * 10) / 10;
-    this.#strikes.push({ fault: fault.name, aimMs: fault.aimMs, gapMs, wholeMs, load });
+    const wholeMs = Math.round(performance.now() - (healedMs ?? performance.now()));
+    const gapMs = this.#gapSince(fromMs);
+    const measured = { load: Math.round((loadavg()[0] ?? 0) * 10) / 10, waits: waits() };
+    const events = gapMs > longGapMs || this.broken ? await this.#explain(number, at) : undefined;
     const note = fault.aimMs !== null && gapMs > fault.aimMs ? ` (aim ${fault.aimMs})` : "";
     this.#options.say(
-      `${at} ${number}. ${fault.name}: ${leader} → ${this.#picture?.leader}, gap ${gapMs} ms${note}, whole after ${wholeMs} ms`,
+      `${at.toISOString().slice(11, 23)} ${number}. ${fault.name}: ${leader} → ${this.#picture?.leader}, ` +
+        `gap ${gapMs} ms${note}, whole after ${wholeMs} ms`,
     );
     if (note !== "" && this.#options.stories === true) {
       this.#options.say(await this.#lab.story(120));
     }
-    await delay(calmMs);
+    await Promise.all([this.broken || this.#lookAround(number), delay(calmMs)]);
+    this.#journal.struck({
+      fault: fault.name,
+      aimMs: fault.aimMs,
+      gapMs,
+      wholeMs,
+      ...measured,
+      at: at.toISOString(),
+      heldMs: Math.round((healedMs ?? performance.now()) - fromMs),
+      totalMs: Math.round(performance.now() - fromMs),
+      term: this.#picture?.term ?? 0,
+      ...(events && { events }),
+    });
+    await this.#journal.save();
   }
 
-  async #problem(text: string): Promise<void> {
-    this.#problems.push(text);
-    this.#options.say(`${text}\n${await this.#lab.story()}`);
+  /** Returns when the fault has been healed. */
+  async #inflict(fault: Fault, leader: string, random: Random): Promise<void> {
+    const followers = random.shuffle(this.#lab.ids.filter((id) => id !== leader));
+    const holdMs = random.whole(...(this.#options.holdMs ?? [100, 1_000]));
+    const heal = await fault.strike({ lab: this.#lab, random, leader, followers });
+    const mostMs = fault.mostMs ?? writableTimeoutMs;
+    const writes = !fault.survivable || (await this.workload.acknowledges(fewAcks, mostMs));
+    await delay(holdMs);
+    await heal();
+    if (!writes) {
+      throw new Error(`no write for ${mostMs} ms`);
+    }
+  }
+
+  async #recover(): Promise<void> {
+    if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
+      throw new Error(`no write for ${writableTimeoutMs} ms after it was over`);
+    }
+    await this.#untilComplete();
+    const silent = await this.workload.silentAppenders(writableTimeoutMs);
+    if (silent.length > 0) {
+      throw new Error(
+        `no write through ${silent.join(" and ")} for ${writableTimeoutMs} ms in a complete cluster`,
+      );
+    }
+  }
+
+  /** Asking the nodes costs a TLS handshake with each, so that is done only to confirm what their events say. */
+  async #untilComplete(): Promise<void> {
+    let askedMs = performance.now();
+    let last = this.#picture;
+    const probe = async (): Promise<boolean> => {
+      if (!(this.#picture && isComplete(this.#picture)) && performance.now() - askedMs < 1_000) {
+        return false;
+      }
+      last = await this.#lab.picture();
+      askedMs = performance.now();
+      if (isComplete(last)) {
+        this.#picture = last;
+      }
+      return isComplete(last);
+    };
+    const seen = (): string => (last === undefined ? "nothing" : `\n${formatPicture(last)}`);
+    await poll(probe, {
+      what: "the cluster to be complete",
+      timeoutMs: wholeTimeoutMs,
+      intervalMs: 50,
+      seen,
+    });
+  }
+
+  /** The time between two faults counts for the second one. */
+  #gapSince(fromMs: number): number {
+    const { ackTimesMs } = this.workload;
+    const nowMs = performance.now();
+    const gapMs = longestGapMs(ackTimesMs, this.#measuredMs ?? fromMs, nowMs);
+    this.#measuredMs = nowMs;
+    ackTimesMs.splice(0, ackTimesMs.length - 1);
+    return Math.round(gapMs);
+  }
+
+  /** Saves the logs of that time, which a later fault may destroy, and returns the events. */
+  async #explain(number: number, from: Date): Promise<string[]> {
+    const since = new Date(from.getTime() - 1_000).toISOString();
+    const logs = await quorate("logs", "--dir", this.#lab.open.dir, "--postgres", "--since", since);
+    await writeFile(path.join(this.#journal.dir, `fault-${number}.log`), logs.stdout + logs.stderr);
+    const { all } = await collectEvents(this.#lab.open, 100).catch(() => ({ all: [] }));
+    const now = new Date().toISOString();
+    return all.filter(({ at }) => at >= since && at <= now).map(formatEvent);
+  }
+
+  async #lookAround(number: number): Promise<void> {
+    await this.#judge.closedLists(this.#picture?.leader ?? "");
+    if (number === 1 || number % faultsPerSample === 0) {
+      this.#journal.sampled({ after: number, figures: await measureResources(this.#lab) });
+    }
+    for (const { name } of this.#applications === undefined ? [] : allLoads) {
+      if (number - (this.#findings.lastSuccess(name) ?? this.#earlierStrikes) === maxIdleFaults) {
+        this.#findings.complain(
+          `${name}: no success during the ${maxIdleFaults} faults up to number ${number}`,
+        );
+      }
+    }
   }
 
   /** Of what these nodes hold; without names, of all. */
   async judge(ids: readonly string[] = this.#lab.ids): Promise<Result> {
+    for (const name of (!this.broken && (await this.#applications?.finish(lastTurnTimeoutMs))) || []) {
+      this.#findings.complain(`${name}: no success after the last fault`);
+    }
     await this.end();
-    for (const id of this.#lab.ids) {
-      this.#claims.push(...loggedClaims(id, this.#lab.sidecarLog(id)));
-    }
-    const history = this.#history();
-    const finals = this.broken ? await this.#lastLeader() : await this.#finals(ids);
-    const verdict =
-      finals.length > 0
-        ? judge(history, finals, expectedSum)
-        : { lost: [], seenThenLost: [], other: [notJudged, ...judgeAlone(history, expectedSum)] };
-    return {
-      strikes: this.#strikes,
-      acknowledged: this.workload.ackTimesMs.length,
-      reads: this.workload.listReads.length,
-      ...verdict,
-      other: [...this.#problems, ...verdict.other, ...(this.broken ? [] : await this.#damage(ids))],
-    };
+    await this.#judge.nodes(ids, this.#applications);
+    return this.#journal.result();
   }
 
-  #history(): History {
-    const { appends, listReads: reads, sums } = this.workload;
-    return { appends, reads, sums, claims: this.#claims };
+  /** Adds what a restore lacks. The cluster is stopped afterwards. */
+  async judgeRepository(test: Teardown): Promise<Result> {
+    const appends = await this.#judge.repository(test, this.#applications, this.#options.dir !== undefined);
+    this.#options.say(`restored from the repository alone: ${appends} appends`);
+    return this.#journal.result();
   }
-
-  /** Adds what a restore lacks. It destroys the cluster. */
-  async judgeRepository(test: Teardown, result: Result): Promise<Result> {
-    try {
-      const { final, damage } = await restoreFromRepository(test, this.#lab);
-      const { lost, seenThenLost, other } = judge(this.#history(), [final], expectedSum);
-      this.#options.say(
-        `restored from the repository alone: ${[...final.lists.values()].flat().length} appends`,
-      );
-      return {
-        ...result,
-        lost: [...result.lost, ...lost],
-        seenThenLost: [...result.seenThenLost, ...seenThenLost],
-        other: [...new Set([...result.other, ...other]), ...damage.map((each) => `the repository: ${each}`)],
-      };
-    } catch (error) {
-      await this.#problem(`no restore from the repository: ${String(error)}`);
-      return { ...result, other: [...result.other, ...this.#problems] };
-    }
-  }
-
-  async #finals(ids: readonly string[]): Promise<Final[]> {
-    await this.#equalPositions(ids);
-    return Promise.all(ids.map((node) => this.#final(node)));
-  }
-
-  #final(node: string): Promise<Final> {
-    return finalOf(node, this.#lab.superuser(node));
-  }
-
-  /**
-   * For a run that ended early: the leader, with proof of its leadership, must have everything that counts, whatever
-   * the others still lack. If there is no leader, all nodes are restarted, as an operator would do.
-   */
-  async #lastLeader(): Promise<Final[]> {
-    const answer = async (): Promise<Final[]> => [
-      await poll(async () => this.#final(await this.#lab.leader()).catch(() => undefined), {
-        what: "a leader that answers",
-        timeoutMs: leaderTimeoutMs,
-      }),
-    ];
-    return answer()
-      .catch(async () => {
-        await this.#lab.restartAll();
-        return answer();
-      })
-      .catch(() => []);
-  }
-
-  async #equalPositions(ids: readonly string[]): Promise<void> {
-    const leader = await this.#lab.leader();
-    const target = await withClient(this.#lab.superuser(leader), async (client) => {
-      // After a switch of segments, the insert position lies beyond the last record.
-      const sql = "select pg_logical_emit_message(true, 'torture', 'end')::text as lsn";
-      const { rows } = await client.query<{ lsn: string }>(sql);
-      return parseLsn(rows[0]?.lsn ?? "") ?? 0n;
-    });
-    let seen = "";
-    await poll(
-      async () => {
-        const picture = await this.#lab.picture();
-        seen = `\n${formatPicture(picture)}`;
-        return picture.nodes.every(
-          ({ id, appliedLsn }) =>
-            !ids.includes(id) || id === leader || (parseLsn(appliedLsn ?? "") ?? 0n) >= target,
-        );
-      },
-      { what: "all nodes to apply the leader's log", timeoutMs: 60_000, seen: () => seen },
-    );
-  }
-
-  async #damage(ids: readonly string[]): Promise<string[]> {
-    const found: string[] = [];
-    const contents = new Map<string, string>();
-    for (const id of ids) {
-      found.push(...(await amcheck(this.#lab.superuser(id))).map((problem) => `${id}: ${problem}`));
-      contents.set(id, JSON.stringify(await contentsOf(this.#lab.superuser(id))));
-    }
-    if (new Set(contents.values()).size > 1) {
-      found.push(`the contents differ: ${[...contents].map(([id, text]) => `${id} ${text}`).join("; ")}`);
-    }
-    return found;
-  }
-}
-
-/** Also for leaders that no client could reach. */
-export function loggedClaims(node: string, log: string): Claim[] {
-  return log
-    .split("\n")
-    .filter((line) => line.startsWith("{") && line.includes('"Postgres\'s state"'))
-    .map((line) => JSON.parse(line) as { state?: string; term?: number })
-    .flatMap(({ state, term }) => (state === "leader" && term !== undefined ? [{ node, term }] : []));
 }

@@ -5,7 +5,7 @@ import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { flipBytes, hangDirectory, spoilPage } from "@quorate/lab/clusters/spoil.ts";
-import { type Fault, first, freezePids, type Heal, healAll, nothing } from "./fault.ts";
+import { type Fault, first, freezePids, type Heal, healAll, nothing, untilSessions } from "./fault.ts";
 
 /** The load doesn't use it. */
 export const coldTable = "cold";
@@ -15,6 +15,7 @@ const limits = { timeoutMs: 180_000, intervalMs: 200 };
 /** The cluster must heal by itself, unless the node has been rebuilt too often. */
 async function badPage(lab: LabCluster, id: string): Promise<Heal> {
   const own = async () => (await lab.picture()).nodes.find((node) => node.id === id);
+  await untilSessions(lab, id);
   const mend = await spoilPage(lab.superuser(id), coldTable);
   const before = (await own())?.incarnation;
   await withClient(lab.url(id), (client) => client.query(`select count(*) from ${coldTable}`)).catch(

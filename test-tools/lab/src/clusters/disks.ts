@@ -13,8 +13,14 @@ import type { LabCluster } from "./lab-cluster.ts";
 
 const runFile = promisify(execFile);
 
+/** Makes holes of the free blocks, because otherwise each copy of an image would take longer than the one before. */
+async function trim(lab: LabCluster, id: string): Promise<void> {
+  await runFile("fstrim", [paths.node(lab.open.dir, id)]).catch(() => undefined); // the host may not support it
+}
+
 /** As after a power cut at this moment; holes stay holes. */
 async function copyDisk(lab: LabCluster, id: string, to: string): Promise<void> {
+  await trim(lab, id);
   const thaw = await lab.freezeDisk(id);
   try {
     await runFile("cp", ["--sparse=always", lab.image(id), to]);
@@ -67,6 +73,7 @@ export async function replaceSetBack(lab: LabCluster): Promise<void> {
  */
 export async function bringBackOld(lab: LabCluster, id: string): Promise<() => Promise<void>> {
   const old = `${lab.image(id)}.old`;
+  await trim(lab, id);
   const powerOnNew = await lab.powerOff(id);
   await runFile("cp", ["--sparse=always", lab.image(id), old]);
   await emptyDisk(lab, id);

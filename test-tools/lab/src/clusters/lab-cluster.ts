@@ -9,6 +9,7 @@ import {
   existsSync,
   mkdirSync,
   mkdtempSync,
+  readdirSync,
   readFileSync,
   renameSync,
   rmSync,
@@ -27,6 +28,7 @@ import {
   poll,
   readJsonFile,
   sendSignal,
+  takePidFile,
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
@@ -39,6 +41,7 @@ import {
   appUrl,
   openCluster,
   paths,
+  updateBinDir,
   writeCluster,
   writeJson,
 } from "@quorate/control/providers/local/files.ts";
@@ -52,6 +55,7 @@ import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { mountImage } from "../servers/disk.ts";
+import { machineClock, setClock, wrongClocksEnvironment } from "../servers/wrong-clocks.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";
 import { initAndJoin } from "./lab-machines.ts";
@@ -103,7 +107,50 @@ export type LabOptions = {
   readonly certificates?: boolean;
   /** Into a directory that all nodes share. */
   readonly backup?: boolean;
+  /** When full backups are made, as a cron expression. Each one lets older WAL expire. Only with `asMachines`. */
+  readonly fullBackups?: string;
+  /** Settings of PostgreSQL, besides those that make it small. */
+  readonly settings?: Readonly<Record<string, string>>;
+  /** Each machine gets a clock of its own, which a test can make wrong (`clockOf`). */
+  readonly ownClocks?: boolean;
+  /** The cluster stays in this directory. If it is there already, it is started as it was left. */
+  readonly dir?: string;
 };
+
+/** What the directory of a cluster that is kept says about it. `isMade` is false until all nodes have joined. */
+type Kept = { readonly net: number; readonly isMade: boolean };
+
+const keptFile = (dir: string): string => path.join(dir, "lab.json");
+
+async function thaw(disk: string): Promise<void> {
+  await runFile("fsfreeze", ["--unfreeze", disk]).catch(() => undefined); // it may not be frozen
+}
+
+function temporaryDirectory(test: Teardown): string {
+  const dir = mkdtempSync(path.join(tmpdir(), "qlab-"));
+  chmodSync(dir, 0o755);
+  test.teardown(() => {
+    if (process.env["QUORATE_KEEP"] === undefined) {
+      rmSync(dir, { recursive: true, force: true });
+    }
+  });
+  return dir;
+}
+
+/** Locks the directory for this process. Returns undefined if it has no cluster yet. */
+function takeDirectory(test: Teardown, dir: string): Kept | undefined {
+  mkdirSync(dir, { recursive: true, mode: 0o755 });
+  const kept = existsSync(keptFile(dir)) ? readJsonFile<Kept>(keptFile(dir)) : undefined;
+  if (kept === undefined && readdirSync(dir).some((name) => name !== "lab.pid")) {
+    throw new Error(`${dir} has other files than a lab's cluster: name an empty directory`);
+  }
+  const release = takePidFile(path.join(dir, "lab.pid"));
+  if (release === undefined) {
+    throw new Error(`${dir} is in use by the process that its file lab.pid names`);
+  }
+  test.teardown(release);
+  return kept;
+}
 
 export class LabCluster {
   open: LocalShard;
@@ -111,6 +158,7 @@ export class LabCluster {
   readonly #children = new Map<string, ChildRunner>();
   readonly #ends: (() => Promise<void>)[] = [];
   readonly #log: ReturnType<typeof createLogger>;
+  #clockLibrary: string | undefined;
 
   private constructor(open: LocalShard, net: NetLab) {
     this.open = open;
@@ -120,13 +168,8 @@ export class LabCluster {
 
   static async start(test: Teardown, options: LabOptions = {}): Promise<LabCluster> {
     const { nodes = 3, zones = ["a", "b", "c"], policy = "majority", asMachines = false } = options;
-    const dir = mkdtempSync(path.join(tmpdir(), "qlab-"));
-    chmodSync(dir, 0o755);
-    test.teardown(() => {
-      if (process.env["QUORATE_KEEP"] === undefined) {
-        rmSync(dir, { recursive: true, force: true });
-      }
-    });
+    const dir = options.dir === undefined ? temporaryDirectory(test) : path.resolve(options.dir);
+    const kept = options.dir === undefined ? undefined : takeDirectory(test, dir);
     const plan = planCluster({
       cluster: "lab",
       binDir: (await ensurePostgres()).bin,
@@ -144,7 +187,11 @@ export class LabCluster {
       name: id,
       zone: zoneNumber(zone),
     }));
-    const net = await NetLab.create(test, machines);
+    // No process can be killed while it waits for a disk that an earlier run has left frozen.
+    for (const { id } of kept === undefined ? [] : plan.nodes) {
+      await thaw(paths.node(dir, id));
+    }
+    const net = await NetLab.create(test, machines, { owner: dir, net: kept?.net });
     const file = {
       ...plan,
       nodes: plan.nodes.map((node, at) => ({
@@ -160,47 +207,111 @@ export class LabCluster {
       await tellIfFailed(test, () => cluster.story());
       await cluster.#clean();
     });
-    for (const { id } of file.nodes) {
-      await cluster.#makeDisk(id);
+    if (options.ownClocks === true) {
+      await cluster.#makeClocks();
     }
-    await (asMachines ? cluster.#join(options) : cluster.#bringUp(options)).catch(async (error: unknown) => {
-      throw new Error(`the lab's cluster did not come up: ${String(error)}\n${await cluster.story()}`);
-    });
+    await (kept === undefined ? cluster.#make(options) : cluster.#resume(kept));
     await (options.observers === undefined ? cluster.waitUntilWhole() : undefined);
     return cluster;
   }
 
-  async #bringUp(options: LabOptions): Promise<void> {
-    const { dir, file } = this.open;
-    writeCluster(dir, file, labSettings, options.backup === true ? await labBackup() : undefined);
-    if (options.certificates === true) {
-      await certsInit(dir);
-      this.open = openCluster(dir);
+  async #make(options: LabOptions): Promise<void> {
+    const note = (isMade: boolean): void =>
+      writeJson(keptFile(this.open.dir), { net: this.net.number, isMade } satisfies Kept);
+    note(false);
+    for (const id of this.ids) {
+      await this.#makeDisk(id);
     }
-    this.#configure(options);
+    await (options.asMachines ? this.#join(options) : this.#bringUp(options)).catch(
+      async (error: unknown) => {
+        throw new Error(`the lab's cluster did not come up: ${String(error)}\n${await this.story()}`);
+      },
+    );
+    note(true);
+  }
+
+  /** The last process may have been killed in the middle of a fault, so whatever a fault leaves on a disk is undone. */
+  async #resume({ isMade }: Kept): Promise<void> {
+    const { dir } = this.open;
+    if (!isMade) {
+      throw new Error(`the cluster in ${dir} was never completed: remove that directory, and start again`);
+    }
+    await runFile("umount", ["--no-canonicalize", "--lazy", paths.repository(dir)]).catch(() => undefined);
+    for (const id of this.ids) {
+      const node = paths.node(dir, id);
+      await runFile("umount", [node]).catch(() => undefined);
+      await this.#mount(id);
+      await runFile("chattr", ["-i", path.join(node, "state")]).catch(() => undefined);
+      for (const left of [path.join(node, "ballast"), `${this.image(id)}.copy`, `${this.image(id)}.old`]) {
+        rmSync(left, { force: true });
+      }
+      if (existsSync(path.join(node, "data.away"))) {
+        rmSync(path.join(node, "data"), { recursive: true, force: true });
+        renameSync(path.join(node, "data.away"), path.join(node, "data"));
+      }
+    }
+    this.open = updateBinDir(openCluster(dir), this.open.file.binDir);
     await runFile("sync", ["--file-system", ...this.ids.map((id) => paths.node(dir, id))]);
+    this.#startAll();
+  }
+
+  async #makeClocks(): Promise<void> {
+    for (const id of this.ids) {
+      mkdirSync(this.clockOf(id), { recursive: true, mode: 0o755 });
+      setClock(this.clockOf(id), 0);
+    }
+    this.#clockLibrary = (await wrongClocksEnvironment(path.join(this.open.dir, "clocks")))["LD_PRELOAD"];
+  }
+
+  #startAll(): void {
     for (const id of this.ids) {
       this.startSidecar(id);
     }
     for (const id of this.orchestrators) {
       this.startOrchestrator(id);
     }
+  }
+
+  async #bringUp(options: LabOptions): Promise<void> {
+    const { dir, file } = this.open;
+    writeCluster(
+      dir,
+      file,
+      { ...labSettings, ...options.settings },
+      options.backup === true ? await labBackup() : undefined,
+    );
+    if (options.certificates === true) {
+      await certsInit(dir);
+      this.open = openCluster(dir);
+    }
+    this.#configure(options);
+    await runFile("sync", ["--file-system", ...this.ids.map((id) => paths.node(dir, id))]);
+    this.#startAll();
     await bringUp(this.open, () => undefined);
   }
 
-  async #join({ backup = false, damping = false, strain = false }: LabOptions): Promise<void> {
+  async #join(options: LabOptions): Promise<void> {
+    const { backup = false, damping = false, strain = false, fullBackups } = options;
+    const ownBackup = {
+      ...quickBackup,
+      ...(fullBackups !== undefined && { schedule: { full: fullBackups } }),
+    };
     const { dir, file } = this.open;
     const start = async (id: string): Promise<void> => {
       const name = paths.sidecarConfig(dir, id);
       changeJson(name, {
         orchestrator: { policies: [file.policy], ...dampingOf(damping), ...strainOf(strain) },
-        ...(backup && { backup: { ...readJsonFile<{ backup: object }>(name).backup, ...quickBackup } }),
+        ...(backup && { backup: { ...readJsonFile<{ backup: object }>(name).backup, ...ownBackup } }),
       });
       await runFile("sync", ["--file-system", paths.node(dir, id)]);
       this.open = openCluster(dir);
       this.startSidecar(id);
     };
-    await initAndJoin(this.open, this.net, { settings: labSettings, backup, start });
+    await initAndJoin(this.open, this.net, {
+      settings: { ...labSettings, ...options.settings },
+      backup,
+      start,
+    });
     const allCount = async (): Promise<boolean> => {
       const { ruleset, nodes } = await this.picture();
       return file.nodes.every(({ id, observer }, at) =>
@@ -232,6 +343,22 @@ export class LabCluster {
 
   url(id: string): string {
     return appUrl(this.open, findNode(this.open, id));
+  }
+
+  /** Of each node's own gateway, by node. Only machines have one. */
+  get gatewayUrls(): Map<string, string> {
+    return new Map(
+      this.open.file.nodes.flatMap(({ ports, ...node }) =>
+        ports.pooler === undefined
+          ? []
+          : [[node.id, appUrl(this.open, { ...node, ports: { ...ports, postgres: ports.pooler } })]],
+      ),
+    );
+  }
+
+  /** What `setClock` and `driftClock` take, with `ownClocks`. */
+  clockOf(id: string): string {
+    return path.join(this.open.dir, "clocks", id);
   }
 
   postgresPort(id: string): number {
@@ -320,7 +447,9 @@ export class LabCluster {
   }
 
   #keep(id: string, args: readonly string[], logFile: string): void {
-    const spec = { name: id, args, logFile, through: this.net.on(id) };
+    const library = this.ids.includes(id) ? this.#clockLibrary : undefined;
+    const clock = library === undefined ? [] : machineClock(library, this.clockOf(id));
+    const spec = { name: id, args, logFile, through: [...this.net.on(id), ...clock] };
     const child = new ChildRunner(spec, { log: this.#log, fatalCodes: new Set([2]) });
     this.#children.set(id, child);
     child.start();
@@ -376,12 +505,7 @@ export class LabCluster {
     for (const id of this.ids) {
       this.signal(this.postgresPids(id), "SIGKILL");
     }
-    for (const id of this.ids) {
-      this.startSidecar(id);
-    }
-    for (const id of this.orchestrators) {
-      this.startOrchestrator(id);
-    }
+    this.#startAll();
   }
 
   // ---- machines and their disks
@@ -391,16 +515,10 @@ export class LabCluster {
     const reconnect = await this.net.block({ from: id, to: "*" }, { from: "*", to: id });
     const disk = paths.node(this.open.dir, id);
     // No process can react to the errors of the missing disk.
-    const sidecar = this.#children.get(id)?.pid;
-    this.signal([...(sidecar === undefined ? [] : [sidecar]), ...this.postgresPids(id)], "SIGSTOP");
+    this.signal(this.net.pids(id), "SIGSTOP");
     await runFile("perl", ["-e", shutdownScript, disk]);
     await this.halt(id);
-    const postgres = this.postgresPids(id);
-    this.signal(postgres, "SIGKILL");
-    await poll(() => this.postgresPids(id).length === 0, {
-      what: `Postgres of ${id} to die`,
-      timeoutMs: 10_000,
-    });
+    await this.net.killAll(id);
     await this.#unmount(id);
     return async () => {
       await this.#mount(id);
@@ -505,7 +623,7 @@ export class LabCluster {
   async #clean(): Promise<void> {
     await Promise.all(this.#ends.map((end) => end()));
     for (const id of this.ids) {
-      await runFile("fsfreeze", ["--unfreeze", paths.node(this.open.dir, id)]).catch(() => undefined);
+      await thaw(paths.node(this.open.dir, id));
     }
     for (const id of [...this.orchestrators, ...this.ids]) {
       const pid = this.#children.get(id)?.pid;
@@ -515,7 +633,7 @@ export class LabCluster {
       }
     }
     for (const id of this.ids) {
-      this.signal(this.postgresPids(id), "SIGKILL");
+      this.signal(this.net.pids(id), "SIGKILL");
       await dropSharedMemory(path.join(paths.node(this.open.dir, id), "data"));
       await runFile("umount", ["--lazy", paths.node(this.open.dir, id)]).catch(() => undefined);
     }

@@ -4,9 +4,18 @@
  * Zones are subnets: 10.<lab>.<zone>.<number>.
  */
 import { execFile, spawn } from "node:child_process";
-import { accessSync, constants, existsSync } from "node:fs";
+import {
+  accessSync,
+  constants,
+  existsSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  statSync,
+} from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
+import { poll, sendSignal } from "@quorate/common";
 import type { Teardown } from "../told.ts";
 
 const runFile = promisify(execFile);
@@ -37,6 +46,9 @@ export type Block = {
   /** Only TCP with this port on either side, in both halves of a connection. */
   readonly port?: number;
 };
+
+/** Who a network belongs to, and which one it had before. */
+type Claim = { readonly owner: string; readonly net?: number | undefined };
 
 /** Why there can be no lab here; undefined when there can be one. */
 export async function whyNoLab(): Promise<string | undefined> {
@@ -84,12 +96,65 @@ export class NetLab {
     this.#net = net;
   }
 
-  static async create(test: Teardown, machines: readonly Machine[]): Promise<NetLab> {
-    const net = await freeNet();
+  /** A lab that is built again names its earlier network, because certificates and files have those addresses. */
+  static async create(test: Teardown, machines: readonly Machine[], claim?: Claim): Promise<NetLab> {
+    const net = claim?.net ?? (await freeNet());
     const lab = new NetLab(`q${net}`, net);
+    if (claim?.net !== undefined) {
+      await lab.#takeBack(claim.owner, machines);
+    }
     test.teardown(() => lab.#remove());
     await lab.#build(machines);
+    if (claim !== undefined) {
+      await runFile("ip", ["link", "set", `${lab.#id}host`, "alias", claim.owner]);
+    }
     return lab;
+  }
+
+  /** Removes what a killed process of the same owner has left: its machines' programs, and the namespaces. */
+  async #takeBack(owner: string, machines: readonly Machine[]): Promise<void> {
+    if (!existsSync(`/run/netns/${this.#router}`)) {
+      return;
+    }
+    const link = `/sys/class/net/${this.#id}host`;
+    if (!existsSync(link) || readFileSync(`${link}/ifalias`, "utf8").trim() !== owner) {
+      throw new Error(`another lab has the network 10.${this.#net}.0.0/16: try again when it has ended`);
+    }
+    for (const { name } of machines) {
+      await this.killAll(name);
+    }
+    await this.#remove();
+  }
+
+  /** The second part of all its addresses. */
+  get number(): number {
+    return this.#net;
+  }
+
+  /** Every process that runs on that machine. */
+  pids(name: string): number[] {
+    const namespace = `net:[${statSync(`/run/netns/${this.#namespace(name)}`).ino}]`;
+    const isInside = (pid: string): boolean => {
+      try {
+        return readlinkSync(`/proc/${pid}/ns/net`) === namespace;
+      } catch {
+        return false; // it has ended
+      }
+    };
+    return readdirSync("/proc")
+      .filter((entry) => /^\d+$/.test(entry) && isInside(entry))
+      .map(Number);
+  }
+
+  async killAll(name: string): Promise<void> {
+    const noneLeft = (): boolean => {
+      const pids = this.pids(name);
+      for (const pid of pids) {
+        sendSignal(pid, "SIGKILL");
+      }
+      return pids.length === 0;
+    };
+    await poll(noneLeft, { what: `the processes of ${name} to die`, timeoutMs: 60_000 });
   }
 
   address(name: string): string {
@@ -226,6 +291,8 @@ export class NetLab {
       .split("\n")
       .map((line) => line.split(" ")[0] ?? "")
       .filter((name) => name.startsWith(`${this.#id}-`));
+    // A namespace lasts as long as its closing connections do, and its wire would keep this network's name taken.
+    await runFile("ip", ["link", "del", `${this.#id}host`]).catch(() => undefined);
     await ip([...ours.map((name) => `netns del ${name}`)]);
   }
 }

@@ -5,12 +5,25 @@
 import pg, { type ClientConfig } from "pg";
 import type { Append, ListRead, SumRead } from "../checkers/lists.ts";
 import type { Random } from "../random.ts";
+import { rest } from "./pace.ts";
 
 export type Place = {
   /** Where the clients find each node. */
   readonly nodes: ReadonlyMap<string, string>;
   /** Who leads, as far as one can tell from outside. */
   readonly leader: () => string | null;
+  /** The gateways, by node. If there are any, each has an appender, and no writer connects directly. */
+  readonly gateways?: ReadonlyMap<string, string>;
+};
+
+/** For a run that lasts longer than its process, or than its memory. */
+export type Keeper = {
+  /** No earlier run has sent this value, or a higher one. */
+  readonly firstValue: number;
+  readonly appended: (append: Append) => void;
+  /** They are told how each turn of a client has ended. */
+  readonly succeeded: (client: string) => void;
+  readonly failed: (client: string, error: unknown) => void;
 };
 
 export const accounts = 20;
@@ -22,14 +35,16 @@ const connectTimeoutMs = 2_000;
 /** An answer that takes longer doesn't come; until then a new leader ends the wait. */
 const answerTimeoutMs = 8_000;
 const readTimeoutMs = 2_000;
-const readPauseMs = 120;
+const readPauseMs = 250;
+const appendPauseMs = 50;
+const transferPauseMs = 100;
 /** What a follower promises to a session that asks for it; one that can't keep it says so soon. */
 const maxLagMs = 1_000;
 const boundedReads = `-c quorate.max_staleness=${maxLagMs} -c quorate.staleness_timeout=200`;
 /** Not covered by that promise is a pause between a snapshot and the look at its age: only quick answers are judged by it. */
 const quickMs = 300;
 const tooOld = "QR003";
-const retryPauseMs = 10;
+const retryPauseMs = 50;
 /** By these a server says that it didn't execute the statement. */
 const notExecuted: ReadonlySet<string> = new Set([
   "25006",
@@ -60,11 +75,11 @@ function listOf(value: number): number {
 }
 
 /** pg waits politely for an answer; a connection that hangs has none. */
-function destroy(client: pg.Client): void {
+export function destroy(client: pg.Client): void {
   (client as unknown as { connection: { stream: { destroy(): void } } }).connection.stream.destroy();
 }
 
-async function connect(url: string, timeoutMs: number, options = ""): Promise<pg.Client> {
+export async function connect(url: string, timeoutMs: number, options = ""): Promise<pg.Client> {
   const config: ClientConfig = { connectionString: url, connectionTimeoutMillis: connectTimeoutMs, options };
   const client = new pg.Client({ ...config, query_timeout: timeoutMs, keepAlive: true });
   client.on("error", () => undefined);
@@ -82,8 +97,15 @@ function pause(ms: number): Promise<void> {
 }
 
 abstract class Loop {
+  protected readonly workload: Workload;
+  /** The lowest list about which a request is on its way. */
+  pendingList = Number.POSITIVE_INFINITY;
   #running = true;
   #done: Promise<void> | undefined;
+
+  constructor(workload: Workload) {
+    this.workload = workload;
+  }
 
   start(): void {
     this.#done = this.#run();
@@ -97,23 +119,30 @@ abstract class Loop {
 
   async #run(): Promise<void> {
     while (this.#running) {
-      await this.turn().catch(() => pause(retryPauseMs));
+      await this.turn().catch((error: unknown) => {
+        this.workload.keeper?.failed(this.name, error);
+        return pause(retryPauseMs);
+      });
+      this.pendingList = Number.POSITIVE_INFINITY;
     }
   }
 
+  protected abstract readonly name: string;
   protected abstract turn(): Promise<void>;
   abstract drop(): void;
 }
 
-/** Talks to the leader; when another one leads, it hangs up at once. */
+/** Talks to a gateway, or else to the leader. In that case it hangs up at once when another node leads. */
 abstract class Writer extends Loop {
-  protected readonly place: Place;
+  readonly #place: Place;
+  readonly #gateway: string | undefined;
   #client: pg.Client | undefined;
   #of: string | null = null;
 
-  constructor(place: Place) {
-    super();
-    this.place = place;
+  constructor(workload: Workload, place: Place, gateway: string | undefined) {
+    super(workload);
+    this.#place = place;
+    this.#gateway = gateway;
   }
 
   drop(): void {
@@ -124,7 +153,7 @@ abstract class Writer extends Loop {
   }
 
   leaderChanged(leader: string | null): void {
-    if (leader !== null && leader !== this.#of) {
+    if (this.#gateway === undefined && leader !== null && leader !== this.#of) {
       this.drop();
     }
   }
@@ -132,8 +161,8 @@ abstract class Writer extends Loop {
   protected async turn(): Promise<void> {
     // A client that is connected doesn't care whether others see a leader.
     if (this.#client === undefined) {
-      const leader = this.place.leader();
-      const url = leader === null ? undefined : this.place.nodes.get(leader);
+      const leader = this.#place.leader();
+      const url = this.#gateway ?? this.#place.nodes.get(leader ?? "");
       if (url === undefined) {
         await pause(retryPauseMs);
         return;
@@ -145,11 +174,12 @@ abstract class Writer extends Loop {
     const client = this.#client;
     try {
       await this.write(client);
-    } catch {
+      this.workload.keeper?.succeeded(this.name);
+    } catch (error) {
       if (this.#client === client) {
         this.drop();
       }
-      await pause(retryPauseMs);
+      throw error;
     }
   }
 
@@ -157,34 +187,34 @@ abstract class Writer extends Loop {
 }
 
 class Appender extends Writer {
-  readonly #workload: Workload;
-
-  constructor(workload: Workload, place: Place) {
-    super(place);
-    this.#workload = workload;
-  }
+  protected readonly name = "appends";
+  acknowledged = 0;
 
   protected async write(client: pg.Client): Promise<void> {
-    const value = this.#workload.nextValue();
+    const value = this.workload.nextValue();
     const list = listOf(value);
+    this.pendingList = list;
     const text =
       "insert into lists values ($1, array[$2::int]) on conflict (id) do update set items = lists.items || excluded.items";
     try {
       await client.query(text, [list, value]);
-      this.#workload.appended({ list, value, outcome: "acknowledged" });
+      this.acknowledged += 1;
+      this.workload.appended({ list, value, outcome: "acknowledged" });
     } catch (error) {
       const refused = notExecuted.has((error as { code?: string }).code ?? "");
-      this.#workload.appended({ list, value, outcome: refused ? "refused" : "doubtful" });
+      this.workload.appended({ list, value, outcome: refused ? "refused" : "doubtful" });
       throw error;
     }
+    await rest(appendPauseMs);
   }
 }
 
 class Banker extends Writer {
+  protected readonly name = "transfers";
   readonly #random: Random;
 
-  constructor(place: Place, random: Random) {
-    super(place);
+  constructor(workload: Workload, place: Place, gateway: string | undefined, random: Random) {
+    super(workload, place, gateway);
     this.#random = random;
   }
 
@@ -203,7 +233,7 @@ class Banker extends Writer {
       await client.query(move, change);
     }
     await client.query("commit");
-    await pause(5);
+    await rest(transferPauseMs);
   }
 }
 
@@ -212,9 +242,9 @@ const writesNothing = "with none as (update lists set items = items where id < 0
 const readLists = "select id, items from lists where id = any($1)";
 
 class Reader extends Loop {
+  protected readonly name = "reads on each node";
   readonly #node: string;
   readonly #url: string;
-  readonly #workload: Workload;
   /** It asks followers for their promise of freshness. Otherwise it takes what they have, also without a leader. */
   readonly #bounded: boolean;
   #client: pg.Client | undefined;
@@ -224,8 +254,7 @@ class Reader extends Loop {
   #leads = false;
 
   constructor(workload: Workload, node: string, url: string, bounded: boolean) {
-    super();
-    this.#workload = workload;
+    super(workload);
     this.#node = node;
     this.#url = url;
     this.#bounded = bounded;
@@ -242,11 +271,13 @@ class Reader extends Loop {
     try {
       if (this.#client === undefined) {
         this.#leads = false;
-        this.#session = this.#workload.nextSession();
+        this.#session = this.workload.nextSession();
         this.#client = await connect(this.#url, readTimeoutMs, this.#bounded ? boundedReads : "");
       }
       await this.#read(this.#client);
+      this.workload.keeper?.succeeded(this.name);
     } catch (error) {
+      this.workload.keeper?.failed(this.name, error);
       if ((error as { code?: string }).code !== tooOld) {
         this.drop();
       }
@@ -261,43 +292,54 @@ class Reader extends Loop {
       this.#leads = recovery.rows[0]?.leads === true;
     }
     const beganMs = performance.now();
-    const ids = this.#workload.recentLists();
+    const ids = this.workload.recentLists();
     const text = this.#leads && this.#turns++ % 2 === 0 ? writesNothing + readLists : readLists;
-    const current = this.#workload.outcomesUntil(beganMs);
+    this.pendingList = Math.min(...ids);
     const { rows } = await client.query<{ id: number; items: number[] }>(text, [ids]);
-    const after = this.#leads ? current : this.#promised(beganMs);
+    const after = this.#leads ? this.workload.outcomesUntil(beganMs) : this.#promised(beganMs);
     const found = new Map(rows.map(({ id, items }) => [id, items]));
     for (const list of ids) {
       const values = found.get(list) ?? [];
-      this.#workload.read({ node: this.#node, session: this.#session, list, values, after });
+      this.workload.read({ node: this.#node, session: this.#session, list, values, after });
     }
     const sums = await client.query<{ sum: string }>("select sum(balance) as sum from accounts");
-    this.#workload.summed({ node: this.#node, sum: Number(sums.rows[0]?.sum) });
+    this.workload.summed({ node: this.#node, sum: Number(sums.rows[0]?.sum) });
   }
 
   /** How many outcomes a follower must know that has just answered. */
   #promised(beganMs: number): number {
     const quick = performance.now() - beganMs < quickMs;
-    return this.#bounded && quick ? this.#workload.outcomesUntil(beganMs - maxLagMs) : 0;
+    return this.#bounded && quick ? this.workload.outcomesUntil(beganMs - maxLagMs) : 0;
   }
 }
 
 export class Workload {
   readonly appends: Append[] = [];
-  /** performance.now() of each acknowledged append. */
+  /** performance.now() of each acknowledged append. A long run removes those that it no longer needs. */
   readonly ackTimesMs: number[] = [];
   /** performance.now() when each outcome of an append became known. */
   readonly #outcomeTimesMs: number[] = [];
   readonly listReads: ListRead[] = [];
   readonly #sums = new Map<string, SumRead>();
+  /** The counts include what `takeClosed` has removed. */
+  acknowledged = 0;
+  reads = 0;
+  readonly keeper: Keeper | undefined;
+  readonly #appenders: Map<string, Appender>;
   readonly #writers: Writer[];
   readonly #readers: Reader[];
   readonly #waiters = new Set<() => void>();
-  #value = 0;
+  #value: number;
   #session = 0;
 
-  constructor(place: Place, random: Random) {
-    this.#writers = [new Appender(this, place), new Appender(this, place), new Banker(place, random)];
+  constructor(place: Place, random: Random, keeper?: Keeper) {
+    this.keeper = keeper;
+    // A later run begins two generations of lists further on, so that its readers meet no values of an earlier one.
+    this.#value = keeper === undefined ? 0 : keeper.firstValue + 2 * valuesPerList * parallelLists;
+    const gateways = [...(place.gateways ?? [])];
+    const ways: [string, string?][] = gateways.length > 0 ? gateways : [["first"], ["second"]];
+    this.#appenders = new Map(ways.map(([name, url]) => [name, new Appender(this, place, url)]));
+    this.#writers = [...this.#appenders.values(), new Banker(this, place, ways[0]?.[1], random)];
     this.#readers = [...place.nodes].flatMap(([node, url]) =>
       [false, true].map((bounded) => new Reader(this, node, url, bounded)),
     );
@@ -339,9 +381,11 @@ export class Workload {
   appended(append: Append): void {
     this.appends.push(append);
     this.#outcomeTimesMs.push(performance.now());
+    this.keeper?.appended(append);
     if (append.outcome !== "acknowledged") {
       return;
     }
+    this.acknowledged += 1;
     this.ackTimesMs.push(performance.now());
     for (const wake of this.#waiters) {
       wake();
@@ -350,7 +394,40 @@ export class Workload {
 
   /** By default: the leader has just answered, in the only session with this node. */
   read(read: Omit<ListRead, "session" | "after"> & Partial<ListRead>): void {
+    this.reads += 1;
     this.listReads.push({ session: 0, after: this.appends.length, ...read });
+  }
+
+  /**
+   * Removes and returns the history of the lists that no client will write or read again. It can be judged by itself,
+   * so the cost of judging doesn't grow with the length of a run.
+   */
+  takeClosed(): { appends: Append[]; reads: ListRead[] } {
+    const pending = [...this.#writers, ...this.#readers].map(({ pendingList }) => pendingList);
+    const firstOpen = Math.min(...this.recentLists(), ...pending);
+    const [appends, reads] = [this.appends.splice(0), this.listReads.splice(0)];
+    const timesMs = this.#outcomeTimesMs.splice(0);
+    const closed: { appends: Append[]; reads: ListRead[] } = { appends: [], reads: [] };
+    // For each number of outcomes, how many of them belong to closed lists.
+    const closedAmong = [0];
+    for (const [index, append] of appends.entries()) {
+      if (append.list < firstOpen) {
+        closed.appends.push(append);
+      } else {
+        this.appends.push(append);
+        this.#outcomeTimesMs.push(timesMs[index] ?? 0);
+      }
+      closedAmong.push(closed.appends.length);
+    }
+    for (const read of reads) {
+      const after = closedAmong[read.after] ?? 0;
+      if (read.list < firstOpen) {
+        closed.reads.push({ ...read, after });
+      } else {
+        this.listReads.push({ ...read, after: read.after - after });
+      }
+    }
+    return closed;
   }
 
   summed(read: SumRead): void {
@@ -363,7 +440,20 @@ export class Workload {
 
   /** False when the time is over without that many acknowledgements from now on. */
   acknowledges(count: number, timeoutMs: number): Promise<boolean> {
-    const target = this.ackTimesMs.length + count;
+    const target = this.acknowledged + count;
+    return this.#until(() => this.acknowledged >= target, timeoutMs);
+  }
+
+  /** Waits until each appender has had an acknowledgement from now on. Returns the gateways of those that had none. */
+  async silentAppenders(timeoutMs: number): Promise<string[]> {
+    const before = [...this.#appenders].map(([name, each]) => ({ name, each, count: each.acknowledged }));
+    const silent = (): string[] =>
+      before.filter(({ each, count }) => each.acknowledged === count).map(({ name }) => name);
+    await this.#until(() => silent().length === 0, timeoutMs);
+    return silent();
+  }
+
+  #until(isMet: () => boolean, timeoutMs: number): Promise<boolean> {
     return new Promise((resolve) => {
       const end = (came: boolean): void => {
         clearTimeout(timer);
@@ -371,7 +461,7 @@ export class Workload {
         resolve(came);
       };
       const wake = (): void => {
-        if (this.ackTimesMs.length >= target) {
+        if (isMet()) {
           end(true);
         }
       };
