@@ -9,6 +9,7 @@ import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";
+import { allLoads } from "../../test-tools/torture/src/applications.ts";
 import { allFaults } from "../../test-tools/torture/src/faults.ts";
 import { isClean, summaryOf, tableOf } from "../../test-tools/torture/src/report.ts";
 import { TortureRun, torture } from "../../test-tools/torture/src/run.ts";
@@ -40,8 +41,13 @@ t.test("faults of network, machine, disk and power lose nothing", needed, async 
   });
   test.comment(`${tableOf([result])}\n${summaryOf([result])}`);
   test.equal(result.strikes.length, few.length, "every fault was got over");
-  test.ok(result.acknowledged > 100, `${result.acknowledged} acknowledged appends`);
+  test.ok(result.acknowledged >= 10 * few.length, `${result.acknowledged} acknowledged appends`);
   test.ok(result.reads > 100, `${result.reads} reads`);
+  test.same(
+    allLoads.filter(({ name }) => !result.loads?.[name]?.succeeded).map(({ name }) => name),
+    [],
+    "every application load has succeeded",
+  );
   test.ok(isClean(result), "nothing lost, nothing seen and then lost, one leader a term, equal contents");
 });
 

@@ -118,6 +118,31 @@ t.test("the load notes what a read must show", async (t) => {
   t.match(judgeAlone({ appends, reads, sums: [], claims: [] }, 0), [/out of date/, /saw 2 items/]);
 });
 
+t.test("closed lists are judged by themselves, and the load forgets them", async (t) => {
+  const load = new Workload({ nodes: new Map(), leader: () => null }, new Random(1));
+  const open = 1_000;
+  load.appended({ list: open, value: 1, outcome: "acknowledged" });
+  load.appended({ list: 0, value: 2, outcome: "acknowledged" });
+  load.read({ node: "n1", list: 0, values: [2] });
+  load.read({ node: "n1", list: open, values: [1] });
+  load.appended({ list: 0, value: 3, outcome: "acknowledged" });
+  load.appended({ list: open, value: 4, outcome: "acknowledged" });
+  load.read({ node: "n2", list: 0, values: [2] });
+  load.read({ node: "n2", list: open, values: [1] });
+  t.same(load.takeClosed(), { appends: [], reads: [] }, "list 0 is still written");
+  while (load.recentLists().includes(0)) {
+    load.nextValue();
+  }
+  const rest = { sums: [], claims: [] };
+  t.same(judgeAlone({ ...load.takeClosed(), ...rest }, 0), [
+    "a read on n2 is out of date: list 0 lacks 3, acknowledged before",
+  ]);
+  t.same(judgeAlone({ appends: load.appends, reads: load.listReads, ...rest }, 0), [
+    "a read on n2 is out of date: list 1000 lacks 4, acknowledged before",
+  ]);
+  t.equal(load.appends.length + load.listReads.length, 4);
+});
+
 t.test("the longest gap overlaps the time asked for", async (t) => {
   const acks = [0, 10, 20, 500, 510, 2_000];
   t.equal(longestGapMs(acks, 15, 600), 1_490, "it may end after the time asked for");

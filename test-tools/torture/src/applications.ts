@@ -136,7 +136,7 @@ class Application {
     const { lab, leader } = this.#around;
     const gateways = [...lab.gatewayUrls.values()];
     const url = gateways.length > 0 ? this.#random.pick(gateways) : lab.url(leader() ?? lab.ids[0] ?? "");
-    const name = `torture ${allLoads.indexOf(this.load)}`;
+    const name = `torture_${allLoads.indexOf(this.load)}`;
     const client = await connect(
       `${url}${url.includes("?") ? "&" : "?"}application_name=${name}`,
       answerTimeoutMs,

@@ -215,7 +215,7 @@ const cuts: readonly Fault[] = [
     name: "flapping link of the leader",
     aimMs: null,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, leader, random }) => {
       for (let i = 0; i < 6; i++) {
         const heal = await lab.net.block({ from: leader, to: "*" }, { from: "*", to: leader });
@@ -233,7 +233,7 @@ const disks: readonly Fault[] = [
     name: "the leader's disk hangs",
     aimMs: 5_000,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: ({ lab, leader }) => lab.freezeDisk(leader),
   },
   {
@@ -255,7 +255,7 @@ const disks: readonly Fault[] = [
     name: "the leader's disk is full",
     aimMs: null,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: ({ lab, leader }) => lab.fillDisk(leader),
   },
 ];
@@ -272,21 +272,21 @@ const losses: readonly Fault[] = [
     name: "a follower loses its data",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.3,
     strike: ({ lab, followers }) => spoil(lab, first(followers), (id) => lab.loseData(id)),
   },
   {
     name: "a follower's data is damaged",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.3,
     strike: ({ lab, followers }) => spoil(lab, first(followers), (id) => lab.damageData(id)),
   },
   {
     name: "the leader loses its data",
     aimMs: 1_000,
     survivable: true,
-    weight: 1,
+    weight: 0.3,
     strike: ({ lab, leader }) => spoil(lab, leader, (id) => lab.loseData(id)),
   },
 ];
@@ -297,7 +297,7 @@ const returns: readonly Fault[] = [
     name: "a follower's disk is set back to a copy",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.3,
     strike: ({ lab, followers, random }) =>
       setBack(lab, first(followers), () => delay(random.whole(500, 3_000))),
   },
@@ -305,14 +305,14 @@ const returns: readonly Fault[] = [
     name: "a replaced follower's old machine comes back",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.2,
     strike: ({ lab, followers }) => bringBackOld(lab, first(followers)),
   },
   {
     name: "the data volumes of all followers are away for some seconds",
     aimMs: null,
     survivable: false,
-    weight: 1,
+    weight: 0.3,
     strike: async ({ lab, followers, random }) => {
       const heals = followers.map((id) => hideData(lab, id));
       await delay(random.whole(0, 12_000));
@@ -355,7 +355,7 @@ const held: readonly Fault[] = [
     aimMs: 1_000,
     survivable: true,
     mostMs: 15_000,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, leader, followers }) => {
       const heals = await Promise.all(followers.map((id) => readIdly(lab, id)));
       await withClient(lab.url(leader), (client) =>

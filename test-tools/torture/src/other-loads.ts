@@ -145,7 +145,7 @@ const logicalSlots: Load = {
   },
 };
 
-const checkpoints: Load = {
+export const checkpoints: Load = {
   name: "checkpoints and restartpoints",
   pauseMs: 2_500,
   schema: [],

@@ -70,6 +70,12 @@ export function tableOf(results: readonly Result[]): string {
 const seconds = (ms: number): string => `${(ms / 1_000).toFixed(1)} s`;
 const percent = (share: number): string => `${Math.round(share * 100)} %`;
 
+/** The first events say what was noticed, and the last ones what helped. The journal has all of them. */
+function briefly(events: readonly string[]): string[] {
+  const lines = events.map((event) => `\`${event.replace(/\s+/g, " ").replaceAll("`", "'").slice(0, 240)}\``);
+  return lines.length <= 5 ? lines : [...lines.slice(0, 2), `${lines.length - 4} more events`, ...lines.slice(-2)];
+}
+
 export function longGapsOf({ strikes }: Result): string[] {
   return strikes.flatMap(({ fault, gapMs, heldMs, at, load, waits, events = [] }, index) => {
     const facts = [
@@ -79,7 +85,7 @@ export function longGapsOf({ strikes }: Result): string[] {
       waits !== undefined &&
         `Processes waited for a processor in ${percent(waits.processor)} of the time, and for a disk in ${percent(waits.disk)}.`,
     ];
-    const lines = events.map((event) => `  - \`${event.replace(/\s+/g, " ").replaceAll("`", "'")}\``);
+    const lines = briefly(events).map((line) => `  - ${line}`);
     return gapMs > longGapMs ? [[facts.filter(Boolean).join(" "), ...lines].join("\n")] : [];
   });
 }

@@ -21,6 +21,7 @@ import { faultAt } from "./faults.ts";
 import { Findings } from "./findings.ts";
 import { Journal, journalIn } from "./journal.ts";
 import { Judge } from "./judge.ts";
+import { checkpoints } from "./other-loads.ts";
 import { measureResources, watchWaits } from "./resources.ts";
 import { longGapMs, type Result } from "./result.ts";
 import { coldTable } from "./storage-faults.ts";
@@ -41,6 +42,8 @@ export type TortureOptions = LabOptions & {
 
 /** With a quorum connected, clients must be able to write again within this time. */
 const writableTimeoutMs = 30_000;
+/** A cluster that has missed that bound fails the run. The run still continues if writes return within this time. */
+const lateTimeoutMs = 90_000;
 const wholeTimeoutMs = 90_000;
 const lastTurnTimeoutMs = 180_000;
 const calmMs = 200;
@@ -152,6 +155,11 @@ export class TortureRun {
       });
     }
     await this.#untilComplete();
+    if (applications) {
+      // Otherwise the first faults would meet an idle cluster.
+      const hasBegun = (): boolean => this.#findings.lastSuccess(checkpoints.name) !== undefined;
+      await poll(hasBegun, { what: "the first checkpoint", timeoutMs: wholeTimeoutMs });
+    }
   }
 
   async #createObjects(applications: boolean): Promise<void> {
@@ -188,13 +196,14 @@ export class TortureRun {
     const fault = faultAt(seed, this.#options.faults, number);
     const [at, fromMs, waits] = [new Date(), performance.now(), watchWaits()];
     const leader = this.#picture?.leader ?? (await this.#lab.leader());
+    const title = `${number}. ${fault.name} (${leader})`;
     let healedMs: number | undefined;
     try {
-      await this.#inflict(fault, leader, Random.stream(seed, `course of fault ${number}`));
+      await this.#inflict(fault, leader, Random.stream(seed, `course of fault ${number}`), title);
       healedMs = performance.now();
-      await this.#recover();
+      await this.#recover(title);
     } catch (error) {
-      this.#findings.wrongData("other", `${number}. ${fault.name} (${leader}): ${messageOf(error)}`);
+      this.#findings.wrongData("other", `${title}: ${messageOf(error)}`);
       this.#options.say(formatPicture(await this.#lab.picture()));
     }
     const wholeMs = Math.round(performance.now() - (healedMs ?? performance.now()));
@@ -226,22 +235,24 @@ export class TortureRun {
   }
 
   /** Returns when the fault has been healed. */
-  async #inflict(fault: Fault, leader: string, random: Random): Promise<void> {
+  async #inflict(fault: Fault, leader: string, random: Random, title: string): Promise<void> {
     const followers = random.shuffle(this.#lab.ids.filter((id) => id !== leader));
     const holdMs = random.whole(...(this.#options.holdMs ?? [100, 1_000]));
     const heal = await fault.strike({ lab: this.#lab, random, leader, followers });
     const mostMs = fault.mostMs ?? writableTimeoutMs;
-    const writes = !fault.survivable || (await this.workload.acknowledges(fewAcks, mostMs));
+    if (fault.survivable && !(await this.workload.acknowledges(fewAcks, mostMs))) {
+      this.#findings.complain(`${title}: no write for ${mostMs} ms`);
+    }
     await delay(holdMs);
     await heal();
-    if (!writes) {
-      throw new Error(`no write for ${mostMs} ms`);
-    }
   }
 
-  async #recover(): Promise<void> {
+  async #recover(title: string): Promise<void> {
     if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
-      throw new Error(`no write for ${writableTimeoutMs} ms after it was over`);
+      this.#findings.complain(`${title}: no write for ${writableTimeoutMs} ms after it was over`);
+      if (!(await this.workload.acknowledges(fewAcks, lateTimeoutMs))) {
+        throw new Error("writes haven't returned");
+      }
     }
     await this.#untilComplete();
     const silent = await this.workload.silentAppenders(writableTimeoutMs);
@@ -293,7 +304,7 @@ export class TortureRun {
     await writeFile(path.join(this.#journal.dir, `fault-${number}.log`), logs.stdout + logs.stderr);
     const { all } = await collectEvents(this.#lab.open, 100).catch(() => ({ all: [] }));
     const now = new Date().toISOString();
-    return all.filter(({ at }) => at >= since && at <= now).map(formatEvent);
+    return all.filter(({ at }) => at >= since && at <= now).map((event) => formatEvent(event).slice(11));
   }
 
   async #lookAround(number: number): Promise<void> {

@@ -73,21 +73,21 @@ export const storageFaults: readonly Fault[] = [
     aimMs: 20_000,
     survivable: true,
     mostMs: 60_000,
-    weight: 1,
+    weight: 0.2,
     strike: ({ lab, leader }) => hangDiskAndSidecar(lab, leader),
   },
   {
     name: "a bad page on the leader",
     aimMs: 3_000,
     survivable: true,
-    weight: 1,
+    weight: 0.1,
     strike: ({ lab, leader }) => badPage(lab, leader),
   },
   {
     name: "a bad page on a follower",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.1,
     strike: ({ lab, followers }) => badPage(lab, first(followers)),
   },
   {
@@ -104,7 +104,7 @@ export const storageFaults: readonly Fault[] = [
     name: "a follower's WAL is damaged, and its Postgres is killed",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.3,
     strike: async ({ lab, leader, followers }) => {
       await spoilWal(lab, leader, first(followers));
       lab.signal(lab.postgresPids(first(followers)), "SIGKILL");
@@ -115,7 +115,7 @@ export const storageFaults: readonly Fault[] = [
     name: "kill the leader while the repository hangs",
     aimMs: 1_000,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, leader, followers }) => {
       const thaw = await hangDirectory(paths.repository(lab.open.dir));
       lab.atEnd(thaw);
