@@ -2,7 +2,7 @@
 import { poll, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
-import { connect, destroy } from "@quorate/lab/load/lists.ts";
+import { connect, destroy, goesOn } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
 import type pg from "pg";
 import { checkedLoads } from "./checked-loads.ts";
@@ -89,7 +89,9 @@ class Application {
         await this.#linger(pauseMs / 2, pauseMs * 1.5);
       } catch (error) {
         this.#around.findings.failed(name, error, mayFail);
-        this.#hangUp();
+        if (this.#client === undefined || !(await goesOn(this.#client, error))) {
+          this.#hangUp();
+        }
         await sleep(retryPauseMs);
       }
     }

@@ -140,7 +140,7 @@ export class TortureRun {
       this.#picture = picture;
       this.#judge.seen(picture);
       this.workload.leaderChanged(picture.leader);
-    });
+    }, 50);
     this.workload.start();
     if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
       throw new Error("the load never began");

@@ -377,8 +377,8 @@ export class LabCluster {
   }
 
   /** Event by event, from the host; returns the function that ends it. */
-  follow(show: (picture: ClusterPicture) => void): () => void {
-    return followPicture(this.open, show, 0);
+  follow(show: (picture: ClusterPicture) => void, pauseMs = 0): () => void {
+    return followPicture(this.open, show, pauseMs);
   }
 
   async leader(timeoutMs = 30_000): Promise<string> {

@@ -35,16 +35,18 @@ const connectTimeoutMs = 2_000;
 /** An answer that takes longer doesn't come; until then a new leader ends the wait. */
 const answerTimeoutMs = 8_000;
 const readTimeoutMs = 2_000;
-const readPauseMs = 250;
-const appendPauseMs = 50;
-const transferPauseMs = 100;
+const readPauseMs = 300;
+/** A login costs both sides far more than a read. */
+const reconnectPauseMs = 700;
+const appendPauseMs = 75;
+const transferPauseMs = 200;
 /** What a follower promises to a session that asks for it; one that can't keep it says so soon. */
 const maxLagMs = 1_000;
 const boundedReads = `-c quorate.max_staleness=${maxLagMs} -c quorate.staleness_timeout=200`;
 /** Not covered by that promise is a pause between a snapshot and the look at its age: only quick answers are judged by it. */
 const quickMs = 300;
 const tooOld = "QR003";
-const retryPauseMs = 50;
+const retryPauseMs = 100;
 /** By these a server says that it didn't execute the statement. */
 const notExecuted: ReadonlySet<string> = new Set([
   "25006",
@@ -90,6 +92,17 @@ export async function connect(url: string, timeoutMs: number, options = ""): Pro
     destroy(client);
     throw error;
   }
+}
+
+/** A session on a gateway outlasts its server. Returns whether this one has, and ends its transaction. */
+export async function goesOn(client: pg.Client, error: unknown): Promise<boolean> {
+  if (!["40001", "08007"].includes((error as { code?: string }).code ?? "")) {
+    return false;
+  }
+  return client.query("rollback").then(
+    () => true,
+    () => false,
+  );
 }
 
 function pause(ms: number): Promise<void> {
@@ -176,7 +189,7 @@ abstract class Writer extends Loop {
       await this.write(client);
       this.workload.keeper?.succeeded(this.name);
     } catch (error) {
-      if (this.#client === client) {
+      if (this.#client === client && !(this.#gateway !== undefined && (await goesOn(client, error)))) {
         this.drop();
       }
       throw error;
@@ -280,6 +293,7 @@ class Reader extends Loop {
       this.workload.keeper?.failed(this.name, error);
       if ((error as { code?: string }).code !== tooOld) {
         this.drop();
+        await pause(reconnectPauseMs);
       }
     }
     await pause(readPauseMs);
