@@ -23,28 +23,28 @@ export const clockFaults: readonly Fault[] = [
     name: "the leader's clock jumps ahead, and back",
     aimMs: 1_000,
     survivable: true,
-    weight: 1,
+    weight: 2,
     strike: (situation) => jump(situation, situation.leader, 1),
   },
   {
     name: "the leader's clock jumps back, and ahead",
     aimMs: 1_000,
     survivable: true,
-    weight: 1,
+    weight: 2,
     strike: (situation) => jump(situation, situation.leader, -1),
   },
   {
     name: "a follower's clock jumps",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 3,
     strike: (situation) => jump(situation, first(situation.followers)),
   },
   {
     name: "the followers' clocks jump, and the leader is killed",
     aimMs: 1_000,
     survivable: true,
-    weight: 1,
+    weight: 2,
     strike: async (situation) => {
       const { lab, leader, followers } = situation;
       const heals = await Promise.all(followers.map((id) => jump(situation, id)));
@@ -56,7 +56,7 @@ export const clockFaults: readonly Fault[] = [
     name: "every clock runs up to 50 % too fast or too slow",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 2,
     strike: async (situation) =>
       healAll(...situation.lab.ids.map((id) => drift(situation, id, situation.random.between(-0.5, 0.5)))),
   },

@@ -29,7 +29,7 @@ const kills: readonly Fault[] = [
     name: "kill the leader's Postgres",
     aimMs: 300,
     survivable: true,
-    weight: 2,
+    weight: 10,
     strike: async ({ lab, leader }) => {
       lab.signal([lab.postmaster(leader)], "SIGKILL");
       return nothing;
@@ -39,7 +39,7 @@ const kills: readonly Fault[] = [
     name: "kill the leader's sidecar and Postgres",
     aimMs: 1_000,
     survivable: true,
-    weight: 2,
+    weight: 1,
     strike: async ({ lab, leader }) => {
       killNode(lab, leader);
       return nothing;
@@ -59,9 +59,19 @@ const kills: readonly Fault[] = [
     name: "kill a follower's sidecar and Postgres",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, followers }) => {
       killNode(lab, first(followers));
+      return nothing;
+    },
+  },
+  {
+    name: "kill a follower's Postgres",
+    aimMs: 300,
+    survivable: true,
+    weight: 6,
+    strike: async ({ lab, followers }) => {
+      lab.signal([lab.postmaster(first(followers))], "SIGKILL");
       return nothing;
     },
   },
@@ -69,7 +79,7 @@ const kills: readonly Fault[] = [
     name: "power off the leader",
     aimMs: 2_000,
     survivable: true,
-    weight: 2,
+    weight: 1.5,
     strike: ({ lab, leader }) => powerOff(lab, [leader]),
   },
   {
@@ -83,7 +93,7 @@ const kills: readonly Fault[] = [
     name: "power off the leader's zone",
     aimMs: 2_000,
     survivable: true,
-    weight: 1,
+    weight: 0.3,
     strike: async ({ lab, leader }) => {
       const zone = lab.inZone(lab.zone(leader));
       const orchestrators = zone.filter((id) => lab.orchestrators.includes(id));
@@ -104,14 +114,14 @@ const freezes: readonly Fault[] = [
     name: "freeze the leader's Postgres",
     aimMs: 1_000,
     survivable: true,
-    weight: 2,
+    weight: 4,
     strike: async ({ lab, leader }) => freezePids(lab, () => lab.postgresPids(leader)),
   },
   {
     name: "freeze the leader's sidecar",
     aimMs: 100,
     survivable: true,
-    weight: 1,
+    weight: 3,
     strike: async ({ lab, leader }) => freezePids(lab, () => [lab.pid(leader)]),
   },
   {
@@ -125,7 +135,7 @@ const freezes: readonly Fault[] = [
     name: "freeze a follower's Postgres",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 4,
     strike: async ({ lab, followers }) => freezePids(lab, () => lab.postgresPids(first(followers))),
   },
 ];
@@ -180,14 +190,14 @@ const cuts: readonly Fault[] = [
     name: "cut one follower off from the leader",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 4,
     strike: ({ lab, leader, followers }) => lab.net.block(...both(leader, first(followers))),
   },
   {
     name: "cut a minority off from everybody",
     aimMs: 300,
     survivable: true,
-    weight: 1,
+    weight: 3,
     strike: (situation) =>
       situation.lab.net.block(
         ...minority(situation).flatMap((id) => [
@@ -240,7 +250,7 @@ const disks: readonly Fault[] = [
     name: "the leader's disk is slow",
     aimMs: null,
     survivable: true,
-    weight: 1,
+    weight: 2,
     strike: async ({ lab, leader, random }) => {
       for (let i = 0; i < 5; i++) {
         const thaw = await lab.freezeDisk(leader);
@@ -255,7 +265,7 @@ const disks: readonly Fault[] = [
     name: "the leader's disk is full",
     aimMs: null,
     survivable: true,
-    weight: 0.5,
+    weight: 1,
     strike: ({ lab, leader }) => lab.fillDisk(leader),
   },
 ];
@@ -272,21 +282,21 @@ const losses: readonly Fault[] = [
     name: "a follower loses its data",
     aimMs: 300,
     survivable: true,
-    weight: 0.3,
+    weight: 0.1,
     strike: ({ lab, followers }) => spoil(lab, first(followers), (id) => lab.loseData(id)),
   },
   {
     name: "a follower's data is damaged",
     aimMs: 300,
     survivable: true,
-    weight: 0.3,
+    weight: 0.1,
     strike: ({ lab, followers }) => spoil(lab, first(followers), (id) => lab.damageData(id)),
   },
   {
     name: "the leader loses its data",
     aimMs: 1_000,
     survivable: true,
-    weight: 0.3,
+    weight: 0.1,
     strike: ({ lab, leader }) => spoil(lab, leader, (id) => lab.loseData(id)),
   },
 ];
@@ -297,7 +307,7 @@ const returns: readonly Fault[] = [
     name: "a follower's disk is set back to a copy",
     aimMs: 300,
     survivable: true,
-    weight: 0.3,
+    weight: 0.2,
     strike: ({ lab, followers, random }) =>
       setBack(lab, first(followers), () => delay(random.whole(500, 3_000))),
   },
@@ -305,14 +315,14 @@ const returns: readonly Fault[] = [
     name: "a replaced follower's old machine comes back",
     aimMs: 300,
     survivable: true,
-    weight: 0.2,
+    weight: 0.1,
     strike: ({ lab, followers }) => bringBackOld(lab, first(followers)),
   },
   {
     name: "the data volumes of all followers are away for some seconds",
     aimMs: null,
     survivable: false,
-    weight: 0.3,
+    weight: 0.2,
     strike: async ({ lab, followers, random }) => {
       const heals = followers.map((id) => hideData(lab, id));
       await delay(random.whole(0, 12_000));
@@ -395,7 +405,7 @@ const atEachStep: readonly Fault[] = failoverSteps.map((step) => ({
   name: `kill the leader and, as soon as another node is ${step}, that one`,
   aimMs: 5_000,
   survivable: true,
-  weight: 1,
+  weight: 0.5,
   strike: async ({ lab, leader }) => {
     const reached = nodeAtStep(lab, leader, step);
     lab.signal([lab.postmaster(leader)], "SIGKILL");
@@ -425,7 +435,7 @@ const pairs: readonly Fault[] = [
     name: "kill two nodes at once",
     aimMs: 5_000,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, leader, followers }) => {
       killNode(lab, leader);
       killNode(lab, first(followers));
@@ -436,7 +446,7 @@ const pairs: readonly Fault[] = [
     name: "kill the leader and, during the failover, another node",
     aimMs: 5_000,
     survivable: true,
-    weight: 2,
+    weight: 0.5,
     strike: async ({ lab, leader, followers, random }) => {
       killNode(lab, leader);
       await delay(random.whole(0, 500));
@@ -463,7 +473,7 @@ const pairs: readonly Fault[] = [
     name: "cut the leader off and kill another node",
     aimMs: null,
     survivable: false,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, leader, followers }) => {
       const heal = await lab.net.block({ from: leader, to: "*" }, { from: "*", to: leader });
       killNode(lab, first(followers));

@@ -28,14 +28,14 @@ export const restartFaults: readonly Fault[] = [
     name: "power off every node",
     aimMs: null,
     survivable: false,
-    weight: 2,
+    weight: 1.5,
     strike: ({ lab }) => powerOff(lab, lab.ids),
   },
   {
     name: "power off every node, and the leader stays off",
     aimMs: null,
     survivable: true,
-    weight: 1,
+    weight: 0.5,
     strike: async ({ lab, leader, followers }) => {
       const [leaderOn, followersOn] = await Promise.all([powerOff(lab, [leader]), powerOff(lab, followers)]);
       await followersOn();
@@ -46,7 +46,7 @@ export const restartFaults: readonly Fault[] = [
     name: "kill every node's Postgres",
     aimMs: 5_000,
     survivable: true,
-    weight: 2,
+    weight: 4,
     strike: async ({ lab }) => {
       lab.signal(
         lab.ids.map((id) => lab.postmaster(id)),
@@ -59,7 +59,7 @@ export const restartFaults: readonly Fault[] = [
     name: "rolling restart",
     aimMs: 1_000,
     survivable: true,
-    weight: 0.5,
+    weight: 0.3,
     strike: async ({ lab }) => {
       await rollingRestart(lab);
       return nothing;
@@ -69,7 +69,7 @@ export const restartFaults: readonly Fault[] = [
     name: "rolling restart, then kill the leader",
     aimMs: 1_000,
     survivable: true,
-    weight: 0.5,
+    weight: 0.3,
     strike: async ({ lab }) => {
       await rollingRestart(lab);
       killNode(lab, await lab.leader());

@@ -73,7 +73,7 @@ export const storageFaults: readonly Fault[] = [
     aimMs: 20_000,
     survivable: true,
     mostMs: 60_000,
-    weight: 0.2,
+    weight: 0.1,
     strike: ({ lab, leader }) => hangDiskAndSidecar(lab, leader),
   },
   {
@@ -104,7 +104,7 @@ export const storageFaults: readonly Fault[] = [
     name: "a follower's WAL is damaged, and its Postgres is killed",
     aimMs: 300,
     survivable: true,
-    weight: 0.3,
+    weight: 0.1,
     strike: async ({ lab, leader, followers }) => {
       await spoilWal(lab, leader, first(followers));
       lab.signal(lab.postgresPids(first(followers)), "SIGKILL");
@@ -115,7 +115,7 @@ export const storageFaults: readonly Fault[] = [
     name: "kill the leader while the repository hangs",
     aimMs: 1_000,
     survivable: true,
-    weight: 0.5,
+    weight: 0.3,
     strike: async ({ lab, leader, followers }) => {
       const thaw = await hangDirectory(paths.repository(lab.open.dir));
       lab.atEnd(thaw);
