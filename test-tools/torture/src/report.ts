@@ -73,7 +73,9 @@ const percent = (share: number): string => `${Math.round(share * 100)} %`;
 /** The first events say what was noticed, and the last ones what helped. The journal has all of them. */
 function briefly(events: readonly string[]): string[] {
   const lines = events.map((event) => `\`${event.replace(/\s+/g, " ").replaceAll("`", "'").slice(0, 240)}\``);
-  return lines.length <= 5 ? lines : [...lines.slice(0, 2), `${lines.length - 4} more events`, ...lines.slice(-2)];
+  return lines.length <= 5
+    ? lines
+    : [...lines.slice(0, 2), `${lines.length - 4} more events`, ...lines.slice(-2)];
 }
 
 export function longGapsOf({ strikes }: Result): string[] {

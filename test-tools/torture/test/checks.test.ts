@@ -7,7 +7,15 @@ import { allFaults, faultAt } from "../src/faults.ts";
 import { Findings } from "../src/findings.ts";
 import { Journal } from "../src/journal.ts";
 import { isClean } from "../src/report.ts";
-import { beginUnit, type Expected, type Found, idsOf, judgeUnits, oldestUnit, type Units } from "../src/units.ts";
+import {
+  beginUnit,
+  type Expected,
+  type Found,
+  idsOf,
+  judgeUnits,
+  oldestUnit,
+  type Units,
+} from "../src/units.ts";
 
 const failure = (code: string): Error => Object.assign(new Error("it failed"), { code });
 

@@ -1,5 +1,14 @@
 import t from "tap";
-import { loadsOf, longGapsOf, resourcesOf, rowsOf, summaryOf, tableOf, trendOf, withTable } from "../src/report.ts";
+import {
+  loadsOf,
+  longGapsOf,
+  resourcesOf,
+  rowsOf,
+  summaryOf,
+  tableOf,
+  trendOf,
+  withTable,
+} from "../src/report.ts";
 import type { Result, Strike } from "../src/result.ts";
 
 const strike = (fault: string, gapMs: number, load?: number): Strike => ({
@@ -46,7 +55,8 @@ t.test("every gap above 5 s is listed with what explains it", async (t) => {
 });
 
 t.test("another mix of faults at the end doesn't look like a slower cluster", async (t) => {
-  const many = (count: number, fault: string, gapMs: number): Strike[] => Array(count).fill(strike(fault, gapMs));
+  const many = (count: number, fault: string, gapMs: number): Strike[] =>
+    Array(count).fill(strike(fault, gapMs));
   const start = [...many(90, "kill", 100), ...many(10, "cut", 1_000), ...many(50, "kill", 7)];
   const mixed = trendOf(result([...start, ...many(10, "kill", 100), ...many(90, "cut", 1_000)]));
   t.match(mixed, /the first 100 \| 100 \|.*\n\| the last 100 \| 1000 \|/);
