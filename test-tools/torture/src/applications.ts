@@ -24,6 +24,7 @@ export type Surroundings = {
   readonly journal: Journal;
   readonly findings: Findings;
   readonly leader: () => string | null;
+  readonly isWalDamaged: () => boolean;
 };
 
 export async function prepareApplications(lab: LabCluster, leader: string): Promise<void> {
@@ -120,6 +121,7 @@ class Application {
       random: this.#random,
       linger: (leastMs, mostMs) => this.#linger(leastMs, mostMs),
       onFollowers: (statement) => this.#onFollowers(statement),
+      isWalDamaged: this.#around.isWalDamaged,
       expect: (expected) => {
         this.#units.expected[id] = expected;
       },

@@ -24,6 +24,8 @@ export type Fault = {
   readonly survivable: boolean;
   /** Clients must be able to write after this time, if it is shorter than usual. */
   readonly mostMs?: number;
+  /** Whoever reads that WAL again gets an error. */
+  readonly damagesWal?: true;
   /** How often it is drawn, compared with others. Faults that take long have less than 1. */
   readonly weight: number;
   readonly strike: (situation: Situation) => Promise<Heal>;

@@ -57,7 +57,7 @@ export class Findings {
   failed(load: string, error: unknown, mayFail?: readonly string[]): void {
     const { errors } = this.#tally(load);
     const isUsual = isExpected(error, mayFail);
-    const code = /^[0-9A-Z]{5}$/.test(codeOf(error)) && codeOf(error) !== "EPIPE" ? codeOf(error) : undefined;
+    const code = /^(E[A-Z]+)?$/.test(codeOf(error)) ? undefined : codeOf(error);
     const name = `${isUsual ? "" : "unexpected "}${code ?? (isUsual ? "connection" : "error")}`;
     errors[name] = (errors[name] ?? 0) + 1;
     const during = `${load}, during fault ${this.#journal.strikes + 1}`;

@@ -12,6 +12,8 @@ export type Turn = {
   readonly linger: (leastMs: number, mostMs: number) => Promise<void>;
   /** Runs a statement on each follower that accepts a session. */
   readonly onFollowers: (statement: string) => Promise<void>;
+  /** One of the latest faults has damaged a node's WAL. */
+  readonly isWalDamaged: () => boolean;
   /** Of a checked load: says what must be found of this turn's unit from now on. */
   readonly expect: (expected: Expected) => void;
 };

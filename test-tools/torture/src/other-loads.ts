@@ -1,5 +1,6 @@
 /** Application loads that put PostgreSQL into unusual states. Each checks its own results, and keeps nothing. */
-import { column, type Load, mustHold, runEach } from "./load.ts";
+import { messageOf } from "@quorate/common";
+import { column, type Load, mustHold, runEach, type Turn } from "./load.ts";
 
 const multixacts: Load = {
   name: "multixacts",
@@ -112,37 +113,48 @@ const databases: Load = {
 
 const ourSlots = "pg_replication_slots where slot_name ~ '^torture_'";
 
+/** Not a code of PostgreSQL, which reports a damaged record as an internal error. */
+const damagedWal = "damaged WAL";
+
+async function decodeOwnInsert({ client, id, random }: Turn): Promise<void> {
+  const [old] = await column(client, `select slot_name from ${ourSlots}`);
+  const slot = old ?? `torture_${String(id).padStart(9, "0")}`;
+  if (old === undefined) {
+    await client.query(`select pg_create_logical_replication_slot('${slot}', 'pgoutput', failover => true)`);
+  }
+  await client.query(`delete from published; insert into published values (${id})`);
+  const options = "'proto_version', '1', 'publication_names', 'torture'";
+  await mustHold(
+    client,
+    `count(*) filter (where get_byte(data, 0) = ascii('I') and position('${id}'::bytea in data) > 0) > 0
+         from pg_logical_slot_get_binary_changes('${slot}', null, null, ${options})`,
+  );
+  if (random.chance(0.1)) {
+    await client.query(`select pg_drop_replication_slot('${slot}')`);
+  }
+}
+
 const logicalSlots: Load = {
   name: "logical slots",
   pauseMs: 2_000,
   schema: ["create table if not exists published (id int primary key)"],
   // A slot is lost if the next leader has no copy of it (docs/operating.md).
-  mayFail: ["42704"],
+  mayFail: ["42704", damagedWal],
   tidy: (client) =>
     runEach(
       client,
       `select format('select pg_drop_replication_slot(%L)', slot_name) from ${ourSlots}
           and (invalidation_reason is not null or slot_name < (select max(slot_name) from ${ourSlots}))`,
     ),
-  turn: async ({ client, id, random }) => {
-    const [old] = await column(client, `select slot_name from ${ourSlots}`);
-    const slot = old ?? `torture_${String(id).padStart(9, "0")}`;
-    if (old === undefined) {
-      await client.query(
-        `select pg_create_logical_replication_slot('${slot}', 'pgoutput', failover => true)`,
-      );
-    }
-    await client.query(`delete from published; insert into published values (${id})`);
-    const options = "'proto_version', '1', 'publication_names', 'torture'";
-    await mustHold(
-      client,
-      `count(*) filter (where get_byte(data, 0) = ascii('I') and position('${id}'::bytea in data) > 0) > 0
-         from pg_logical_slot_get_binary_changes('${slot}', null, null, ${options})`,
-    );
-    if (random.chance(0.1)) {
-      await client.query(`select pg_drop_replication_slot('${slot}')`);
-    }
-  },
+  turn: (turn) =>
+    decodeOwnInsert(turn).catch(async (error: unknown) => {
+      if (!turn.isWalDamaged() || !messageOf(error).includes("incorrect resource manager data checksum")) {
+        throw error;
+      }
+      // No slot gets past a damaged record, so its consumer has to begin again.
+      await turn.client.query(`select pg_drop_replication_slot(slot_name) from ${ourSlots}`);
+      throw Object.assign(new Error(messageOf(error)), { code: damagedWal });
+    }),
 };
 
 export const checkpoints: Load = {

@@ -152,6 +152,7 @@ export class TortureRun {
         journal: this.#journal,
         findings: this.#findings,
         leader,
+        isWalDamaged: () => this.#isWalDamaged(),
       });
     }
     await this.#untilComplete();
@@ -160,6 +161,15 @@ export class TortureRun {
       const hasBegun = (): boolean => this.#findings.lastSuccess(checkpoints.name) !== undefined;
       await poll(hasBegun, { what: "the first checkpoint", timeoutMs: wholeTimeoutMs });
     }
+  }
+
+  #isWalDamaged(): boolean {
+    const latest = Array.from({ length: 20 }, (_, back) => this.strikes + 1 - back).filter(
+      (each) => each > 0,
+    );
+    return latest.some(
+      (number) => faultAt(this.#journal.state.seed, this.#options.faults, number).damagesWal,
+    );
   }
 
   async #createObjects(applications: boolean): Promise<void> {

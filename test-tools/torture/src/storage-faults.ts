@@ -92,6 +92,7 @@ export const storageFaults: readonly Fault[] = [
   },
   {
     name: "the leader's WAL is damaged before it is archived",
+    damagesWal: true,
     aimMs: 300,
     survivable: true,
     weight: 1,
@@ -102,6 +103,7 @@ export const storageFaults: readonly Fault[] = [
   },
   {
     name: "a follower's WAL is damaged, and its Postgres is killed",
+    damagesWal: true,
     aimMs: 300,
     survivable: true,
     weight: 0.1,
