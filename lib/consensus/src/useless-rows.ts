@@ -44,7 +44,9 @@ export const leaderTakesNoSessions: LeaderRow = {
       return null;
     }
     const trouble = `${leader.id}, leader of term ${leader.term}, accepts no new session (${describeCheck(check)})`;
-    const next = readySuccessors(facts, leader).find((id) => takesSessions(observation.nodes.get(id)?.view));
+    const isBetter = (view: NodeView | null | undefined): boolean =>
+      takesSessions(view) && passesCheck(view, check.name);
+    const next = readySuccessors(facts, leader).find((id) => isBetter(observation.nodes.get(id)?.view));
     if (check.cure === "restart") {
       const reason = `${trouble}; ${next === undefined ? "a restart will fix that" : `${next} does`}`;
       return { reason, candidate: next ?? leader.id, drains: true, holdMs: options.stuckMs };

@@ -55,6 +55,14 @@ async function sessionCases(t: Test): Promise<void> {
   t.equal(after([long, { ...all, n1: leader(curable) }]), "leader_takes_no_sessions to n1");
   t.equal(after([long, { ...alone, n1: leader(curable, paused) }]), "failover_paused waitUntil");
 
+  const inApp = (state: Check["state"], more = {}): Case => ({
+    view: { ...more, checks: [passed, { ...failed, name: "app_database", state }] },
+  });
+  const catalog = (n2: Case, n3: Case) => after([long, { n1: inApp("failed", leads), n2, n3 }]);
+  t.equal(catalog(inApp("failed"), inApp("ok")), "leader_takes_no_sessions to n3");
+  t.equal(catalog(inApp("failed"), inApp("failed")), waits, "no node can read its catalog");
+  t.equal(catalog(inApp("pending"), well), waits, "no node is known to pass the check that the leader fails");
+
   const about = (cases: Cases) => brief(decide(observation({ ...alone, n1: leader(passed), ...cases })))[2];
   t.equal(about({ n3: broken(curable) }), "node_takes_no_sessions wait 5000");
   t.equal(about({ n3: broken(failed) }), "node_check_failed nothing", "a restart wouldn't help");

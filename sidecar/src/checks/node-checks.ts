@@ -6,6 +6,7 @@ import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { Registry } from "prom-client";
 import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { opensAppDatabase } from "./app-probe.ts";
 import { Checker } from "./checker.ts";
 import { probes } from "./probes.ts";
 import { readProvisions } from "./provisions.ts";
@@ -76,7 +77,7 @@ export class NodeChecks implements Part {
     if (this.#run?.pid !== pid) {
       const checker = new Checker({
         probes,
-        seemsWell: acceptsLogin,
+        seemsWell: async (facts) => (await acceptsLogin(facts)) && (await opensAppDatabase(facts)),
         paths: this.#paths,
         config: () => node.config,
         status: () => node.status(),

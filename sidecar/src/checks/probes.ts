@@ -3,6 +3,7 @@
  * that a new check needs: status, explain, health routes, the web page, metrics and leader changes read the list.
  */
 import { sessionsCheck } from "@quorate/consensus";
+import { appDatabase } from "./app-probe.ts";
 import { clientLogins } from "./client-logins.ts";
 import { connections } from "./connection-probe.ts";
 import { collations, extensions, locales } from "./database-probes.ts";
@@ -20,6 +21,7 @@ import { wraparound } from "./wraparound-probe.ts";
 
 export const probes: readonly Probe[] = [
   { name: sessionsCheck, stops: ["serve", "lead", "read"], isPrerequisite: true, look: newSessions },
+  { name: "app_database", stops: ["serve", "lead", "read"], look: appDatabase },
   { name: "replay", stops: ["lead", "read"], look: replay },
   { name: "replay_delay", stops: ["read"], look: replayDelay },
   { name: "limits", stops: ["lead"], look: limits },

@@ -76,8 +76,13 @@ export function isBreakage(error: unknown): boolean {
   if (code === "53100" || /out of shared memory|could not (access file|load library)/.test(message)) {
     return false;
   }
+  // Postgres gives these the SQLSTATEs of a missing privilege, a wrong name or a wrong parameter.
+  const ofFiles = /^could not (open|attach|map|read|access directory) |is not a valid data directory/;
   return (
-    /^(58|XX|53000|53200)/.test(code) || /^could not (open|attach|map|read) |is shutting down/.test(message)
+    /^(58|XX|53000|53200)/.test(code) ||
+    ofFiles.test(message) ||
+    /is shutting down/.test(message) ||
+    /^The database subdirectory .* is missing/.test(error.detail ?? "")
   );
 }
 

@@ -17,7 +17,7 @@ export const ailmentMutations: readonly Mutation[] = [
     "successor-no-better",
     "the leadership goes to a node that accepts no session either",
     useless,
-    "readySuccessors(facts, leader).find((id) => takesSessions(observation.nodes.get(id)?.view))",
+    "readySuccessors(facts, leader).find((id) => isBetter(observation.nodes.get(id)?.view))",
     "[...observation.nodes.keys()].find((id) => id !== leader.id)",
   ),
   one(

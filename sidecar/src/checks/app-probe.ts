@@ -1,0 +1,47 @@
+/**
+ * Can a session begin in the application's database? Each database has catalog files of its own, so the login to
+ * "postgres" says nothing about it. A leader that fails this check is replaced by a follower that passes it.
+ */
+import pg from "pg";
+import type { Facts, Failure } from "./probe.ts";
+import { isBreakage, isRefusal, openSession, reasonOf, superuserConfig } from "./sessions.ts";
+
+/** It reads the catalogs that every statement needs, and those that a superuser's login skips. */
+const catalogsSql = (user: string): string =>
+  `select count(*) from pg_catalog.pg_roles
+   where rolname = ${pg.escapeLiteral(user)} and pg_catalog.has_database_privilege(oid, current_database(), 'CONNECT')`;
+
+/** Throws the error if it proves nothing, as when the server is full. Other checks report refusals. */
+export function judgeVisit(error: unknown, node: string, database: string): Failure | null {
+  if (!isRefusal(error)) {
+    throw error;
+  }
+  return isBreakage(error)
+    ? {
+        reason: `database ${pg.escapeIdentifier(database)}: ${reasonOf(error)}`,
+        mend: `Check the disk of ${node}, and the owner and mode of that file. If it is lost or damaged, and another node passes this check, run "quorate node replace ${node}".`,
+      }
+    : null;
+}
+
+/** Connects as a WAL sender, which runs no login trigger, and which a suspension doesn't take for a client. */
+export async function appDatabase(facts: Facts): Promise<Failure | null> {
+  const { user, database } = facts.config.app;
+  const session = openSession({ ...superuserConfig(facts), database, replication: "database" });
+  try {
+    await session.sql(catalogsSql(user));
+    return null;
+  } catch (error) {
+    return judgeVisit(error, facts.status.node, database);
+  } finally {
+    session.end();
+  }
+}
+
+/** An idle node uses this between its rounds, because a file can become unreadable without any sign. */
+export function opensAppDatabase(facts: Facts): Promise<boolean> {
+  return appDatabase(facts).then(
+    (failure) => failure === null,
+    () => false,
+  );
+}
