@@ -11,6 +11,8 @@ const sampleEveryMs = 200;
 const ioSampleEveryMs = 10_000;
 /** A write counts when it reaches the page cache, and the kernel may begin to write it out half a minute later. */
 const ioWindowMs = 60_000;
+/** So much within that window is bulk work, which can fill a disk's queue. */
+const bulkBytes = 16 * 2 ** 20;
 
 /** Delays are rounded, so that a difference of a few milliseconds doesn't cause a new status. */
 const roughly = (ms: number, stepMs: number): number => Math.floor(ms / stepMs) * stepMs;
@@ -45,9 +47,16 @@ class RecentQuantile {
 /** How fast a count of bytes has risen in about the last minute. */
 class RecentThroughput {
   #samples: readonly { readonly bytes: number; readonly atMs: number }[] = [];
+  #latestBytes = 0;
   megabytesPerSecond = 0;
 
+  /** Unlike the rate, this includes the newest count. */
+  get recentBytes(): number {
+    return this.#latestBytes - (this.#samples[0]?.bytes ?? 0);
+  }
+
   note(bytes: number, atMs: number): void {
+    this.#latestBytes = bytes;
     if (atMs - (this.#samples.at(-1)?.atMs ?? -Infinity) < ioSampleEveryMs) {
       return;
     }
@@ -69,6 +78,10 @@ export class NodeDelays {
   readonly #ownFlushes = new RecentQuantile(0.25);
   /** WAL may be on another disk. A write is seen at a random moment, so on average at half of its duration. */
   readonly #walWriteAges = new RecentQuantile(0.5);
+
+  get hasBulkWork(): boolean {
+    return this.#io.recentBytes >= bulkBytes;
+  }
 
   /** The sidecar has flushed a small file. */
   flushed(ms: number, nowMs = performance.now()): void {

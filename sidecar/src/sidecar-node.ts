@@ -24,6 +24,7 @@ import { CoreRunner, type SubmitOptions } from "./core-runner.ts";
 import { DataCopy } from "./data-copy.ts";
 import { DataDirectory } from "./data-directory.ts";
 import { DataWatch } from "./data-watch.ts";
+import { DiskProgress } from "./disk/disk-progress.ts";
 import { HungDiskGuard } from "./disk/hung-disk.ts";
 import { DiskSpaceMonitor } from "./disk/space-monitor.ts";
 import { DiskCheck } from "./disk-check.ts";
@@ -91,6 +92,7 @@ export class SidecarNode {
   /** Caches the node's status while the parts and the watchers are told of a report of Postgres, because each of them asks for it. */
   #announced: NodeStatus | undefined;
   readonly #delays = new NodeDelays();
+  readonly #progress = { own: new DiskProgress(), wal: new DiskProgress() };
   readonly #hungDisk = new HungDiskGuard();
   /**
    * A Postgres that falls silent causes no event, and watchers may be in a long heartbeat interval. This timer tells
@@ -112,7 +114,11 @@ export class SidecarNode {
     this.#disk = new DiskCheck({
       paths,
       intervalMs: diskCheckIntervalMs,
-      flushed: (ms) => this.#delays.flushed(ms),
+      flushed: (ms) => {
+        this.#delays.flushed(ms);
+        this.#progress.own.locate(paths.diskCheck);
+        this.#progress.wal.locate(`${paths.data}/pg_wal`);
+      },
       changed: () => this.watchers.publish(),
       logger,
     });
@@ -280,7 +286,10 @@ export class SidecarNode {
       return this.#announced;
     }
     const { current } = this.memory;
-    const diskStuckMs = Math.max(this.#disk.stuckMs, this.#walWriteMs());
+    const [ownMs, walMs] = [this.#disk.stuckMs, this.#walWriteMs()];
+    const { hasBulkWork } = this.#delays;
+    const { own, wal } = this.#progress;
+    const diskStuckMs = Math.max(own.stuckMs(ownMs, hasBulkWork), wal.stuckMs(walMs, hasBulkWork));
     const status = nodeStatus({
       config: this.#options.config,
       sidecarVersion: this.#options.sidecarVersion,
@@ -298,7 +307,7 @@ export class SidecarNode {
       control: this.#control,
       controlAgeMs: Math.round(performance.now() - this.#controlAtMs),
       diskStuckMs,
-      delays: this.#delays.report(diskStuckMs),
+      delays: this.#delays.report(Math.max(ownMs, walMs)),
       diskFull: this.#disk.full,
       disk: this.room.report,
       // A watcher that remembered the old one would take the first upgraded nodes for another cluster.

@@ -10,6 +10,8 @@ export type ProcessFacts = {
   readonly state: string;
   /** Ticks since boot: with the pid it names one process, even when the pid is used again. */
   readonly startTicks: number;
+  /** The page faults of the children that it has waited for. It rises whenever the process notices that one has ended. */
+  readonly childFaults?: number;
 };
 
 /** undefined if there is no such process. */
@@ -31,6 +33,7 @@ export function processFacts(pid: number): ProcessFacts | undefined {
     state: fields[0] ?? "?",
     parentPid: Number(fields[1]),
     startTicks: Number(fields[19]),
+    childFaults: Number(fields[8]),
   };
 }
 

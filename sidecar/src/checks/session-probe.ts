@@ -88,10 +88,15 @@ async function logIn(facts: Facts): Promise<Login> {
     const session = openSession({ ...superuserConfig(facts), stream });
     await session.sql("select").finally(session.end);
   };
+  const { pid } = facts.status;
+  const childFaults = (): number | undefined => (pid === null ? undefined : processFacts(pid)?.childFaults);
+  const faultsBefore = childFaults();
   const { gateway } = facts.config;
   const login = gateway === undefined ? asSuperuser() : ownGatewayLogin(facts, gateway, { stream });
   const error = await login.catch((thrown: unknown) => thrown);
-  return { error, reached: socket.bytesRead > 0 ? "answered" : reached };
+  // In a connection storm, a login waits in the kernel's queue while the postmaster serves those before it.
+  const isQueued = childFaults() !== faultsBefore;
+  return { error, reached: socket.bytesRead > 0 ? "answered" : isQueued ? "nothing" : reached };
 }
 
 const newMemory = (): { hasWorked: boolean } => ({ hasWorked: false });

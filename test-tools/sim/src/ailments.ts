@@ -165,7 +165,10 @@ export class AilingWorld extends World {
     const hearing = followers.filter(({ replyAgeMs }) => replyAgeMs < 2 * this.plan.heartbeatMs);
     const rule = ruleset?.leaders.get(leader.id);
     if (rule !== undefined && canFulfil(rule, new Set([leader.id, ...hearing.map(({ node }) => node)]))) {
-      this.checker.fail("heard", `${by} replaces ${leader.id}, which it doesn't hear, although a quorum does`);
+      this.checker.fail(
+        "heard",
+        `${by} replaces ${leader.id}, which it doesn't hear, although a quorum does`,
+      );
     }
   }
 
