@@ -3,13 +3,13 @@ import { createLogger, poll } from "@quorate/common";
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
 import { coordinatorId, formatRuleset, nodeId, term } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
+import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
 import type { NodeStatus, SidecarClient, Subscription } from "@quorate/proto";
 import t from "tap";
 import { addressProperties } from "../src/addresses.ts";
 import { watchersOf } from "../src/fleet/rendezvous.ts";
 import { Share } from "../src/fleet/share.ts";
 import { rulesetFor } from "../src/policy-text.ts";
-import { FakeCluster } from "./fake-sidecar.ts";
 
 const count = Number(process.env["QUORATE_CLUSTERS"] ?? 100);
 const random = new Random(Number(process.env["QUORATE_SEED"] ?? 1));

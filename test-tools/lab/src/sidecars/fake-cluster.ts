@@ -15,6 +15,8 @@ import {
 } from "@quorate/proto";
 import { entryBytes, FakeNode, firstLsn } from "./fake-node.ts";
 
+type RequestOfTerm = "recruit" | "fetch" | "elect" | "follow" | "changeRuleset" | "quiesce";
+
 function refused(node: FakeNode, code: string, message: string): Refused {
   const { promise } = node;
   return {
@@ -36,9 +38,7 @@ export class FakeCluster {
   static inMemory(zones: Readonly<Record<string, string>>): FakeCluster {
     const cluster = new FakeCluster();
     for (const [id, zone] of Object.entries(zones)) {
-      const node = new FakeNode(id, zone);
-      node.followers = () => cluster.#followersOf(node).filter(({ deaf, streaming }) => streaming && !deaf);
-      cluster.nodes.set(id, node);
+      cluster.add(new FakeNode(id, zone));
     }
     return cluster;
   }
@@ -51,6 +51,11 @@ export class FakeCluster {
 
   get addresses(): string[] {
     return [...this.nodes.values()].map((node) => `127.0.0.1:${node.grpcPort}`);
+  }
+
+  add(node: FakeNode): void {
+    node.followers = () => this.#followersOf(node).filter(({ deaf, streaming }) => streaming && !deaf);
+    this.nodes.set(node.id, node);
   }
 
   node(id: string): FakeNode {
@@ -195,6 +200,10 @@ export class FakeCluster {
   }
 
   handlers(node: FakeNode): SidecarHandlers {
+    return { ...this.#handlersOfTerms(node), ...this.#otherHandlers(node) };
+  }
+
+  #handlersOfTerms(node: FakeNode): Pick<SidecarHandlers, RequestOfTerm> {
     const stale = (asked: Term): Refused | undefined =>
       node.promise !== undefined && asked < node.promise.term
         ? refused(node, "stale_term", `term ${asked} is below term ${node.promise.term}`)
@@ -280,6 +289,7 @@ export class FakeCluster {
         node.promise = { term: term(Math.max(asked, node.promise?.term ?? 0)), coordinator };
         this.#ungrant(node);
         node.state = "follower";
+        node.wasLeader = false;
         node.following = leader;
         node.grantTerm = asked;
         node.push();
@@ -312,6 +322,11 @@ export class FakeCluster {
         node.push();
         return { ok: true, lsn: node.endLsn };
       },
+    };
+  }
+
+  #otherHandlers(node: FakeNode): Omit<SidecarHandlers, RequestOfTerm> {
+    return {
       bootstrap: async () => {
         node.calls.push("bootstrap");
         if (node.postgres !== "absent") {

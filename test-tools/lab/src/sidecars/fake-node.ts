@@ -1,6 +1,5 @@
-/** One node of the cluster in memory (fake-sidecar.ts): its promise, its log, and the status that it reports. */
+/** One node of the cluster in memory (fake-cluster.ts): its promise, its log, and the status that it reports. */
 import { lsn, nodeId, noTerm } from "@quorate/consensus";
-import { member } from "@quorate/lab/samples/statuses.ts";
 import type {
   CoordinatorId,
   ExtensionState,
@@ -14,6 +13,7 @@ import type {
   Subscription,
   Term,
 } from "@quorate/proto";
+import { member } from "../samples/statuses.ts";
 
 export type Entry = {
   readonly term: Term;
@@ -28,6 +28,7 @@ export class FakeNode {
   diskStuckMs = 0;
   readonly id: NodeId;
   readonly zone: string;
+  region = "local";
   readonly calls: string[] = [];
   readonly events: string[] = [];
   /** So many watches hear nothing at first: the machine is busy. */
@@ -55,6 +56,7 @@ export class FakeNode {
   /** Who streams from it. */
   followers: () => readonly FakeNode[] = () => [];
   grpcPort = 0;
+  pgPort: number | undefined;
   seq = 0;
   pid = 1000;
 
@@ -85,10 +87,10 @@ export class FakeNode {
     return {
       node: this.id,
       zone: this.zone,
-      region: "local",
+      region: this.region,
       cluster: "main",
       host: "127.0.0.1",
-      pgPort: 10_000 + this.grpcPort,
+      pgPort: this.pgPort ?? 10_000 + this.grpcPort,
       grpcPort: this.grpcPort,
       httpPort: 0,
       postgres: this.postgres,
