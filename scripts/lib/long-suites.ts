@@ -20,7 +20,7 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     isAlone: true,
     files: [
-      "tests/long/import-gateway.ts",
+      "tests/long/{import-gateway,operations}.ts",
       "tests/{sidecar-killed,switchover}.test.ts",
       "tests/shards/{add,move,reshard}.ts",
       "gateway/test/restart.test.ts",
@@ -259,14 +259,6 @@ export const longSuites: readonly FileSuite[] = [
     needs: bothMajors,
     files: ["tests/in-place/interrupted.ts"],
     timeoutMinutes: 120,
-  },
-  {
-    name: "interrupted",
-    what: "planned changes, interrupted at every step",
-    needs: clusters,
-    files: ["tests/long/{operations,interrupted}.ts"],
-    env: { QUORATE_EVERY_STEP: "1", QUORATE_FULL_LOAD: "1" },
-    timeoutMinutes: 60,
   },
   {
     name: "kubernetes",

@@ -1,4 +1,7 @@
-/** Jobs on real clusters: nobody repeats a command that was killed or frozen. QUORATE_EVERY_STEP takes all steps. */
+/**
+ * Jobs on real clusters: nobody repeats a command that was killed or frozen. This has one case of each.
+ * lib/control/test/interrupted-jobs.test.ts kills them at every step, on simulated nodes.
+ */
 import { existsSync, readdirSync } from "node:fs";
 import path from "node:path";
 import { sendSignal } from "@quorate/common";
@@ -9,9 +12,6 @@ import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import t, { type Test } from "tap";
 import { beginAt, endOfJob, jobsAt } from "../lib/jobs.ts";
 import { plainScenario } from "../lib/scenario.ts";
-
-const steps = (some: number[], all: number): number[] =>
-  process.env["QUORATE_EVERY_STEP"] === undefined ? some : Array.from({ length: all }, (_, at) => at + 1);
 
 const startsOf = (cluster: TestCluster): number[] =>
   cluster.ids.map((id) => cluster.log(id, "postgres").split("starting PostgreSQL").length - 1);
@@ -75,32 +75,17 @@ const shown = (cluster: TestCluster, name: string): Promise<string[]> =>
 await t.test("in a directory, the supervisor continues", async (test) => {
   await plainScenario(test, async ({ cluster }) => {
     const where = ["--dir", cluster.dir];
-    for (const step of steps([3], 6)) {
-      await restartsOnce(test, cluster, `killed at ${step}`, () =>
-        killed(test, step, "cluster restart", where),
-      );
-    }
-    for (const step of steps([1], 6)) {
-      await restartsOnce(test, cluster, `frozen at ${step}`, () =>
-        frozen(test, step, "cluster restart", where),
-      );
-    }
-    for (const step of steps([3], 7)) {
-      const value = `${20 + step}MB`;
-      await restartsOnce(test, cluster, "set", () =>
-        killed(test, step, `cluster set shared_buffers=${value}`, where),
-      );
-      test.same(await shown(cluster, "shared_buffers"), [value, value, value]);
-    }
-    for (const step of steps([1], 6)) {
-      await killed(test, step, "node add", where);
-      cluster.reopen();
-      test.same([...((await cluster.picture()).ruleset?.cohort ?? [])].sort(), cluster.ids.toSorted());
-      test.equal(cluster.ids.length, 4, "exactly one node has come");
-      await killed(test, 2, `node remove ${cluster.ids.at(-1)} --purge`, where);
-      cluster.reopen();
-      test.same(cluster.ids, ["n1", "n2", "n3"]);
-    }
+    await restartsOnce(test, cluster, "killed", () => killed(test, 3, "cluster restart", where));
+    await restartsOnce(test, cluster, "frozen", () => frozen(test, 1, "cluster restart", where));
+    await restartsOnce(test, cluster, "set", () => killed(test, 3, "cluster set shared_buffers=23MB", where));
+    test.same(await shown(cluster, "shared_buffers"), ["23MB", "23MB", "23MB"]);
+    await killed(test, 1, "node add", where);
+    cluster.reopen();
+    test.same([...((await cluster.picture()).ruleset?.cohort ?? [])].sort(), cluster.ids.toSorted());
+    test.equal(cluster.ids.length, 4, "exactly one node has come");
+    await killed(test, 2, `node remove ${cluster.ids.at(-1)} --purge`, where);
+    cluster.reopen();
+    test.same(cluster.ids, ["n1", "n2", "n3"]);
     await killed(test, 1, "policy set any-n:n=2", where);
     test.equal((await cluster.picture()).ruleset?.policy, "any-n");
     await done(test, cluster, "policy", "set", "majority");
@@ -160,20 +145,10 @@ await t.test(
       "--detach",
     );
     const where = ["--dir", paths.node(cluster.dir, "n1")];
-    for (const step of steps([1], 6)) {
-      await restartsOnce(test, cluster, `killed at ${step}`, () =>
-        killed(test, step, "cluster restart", where),
-      );
-    }
-    for (const step of steps([1], 9)) {
-      await restartsOnce(
-        test,
-        cluster,
-        `upgrade at ${step}`,
-        () => killed(test, step, "cluster upgrade", where),
-        { isUpgrade: true },
-      );
-    }
+    await restartsOnce(test, cluster, "killed", () => killed(test, 1, "cluster restart", where));
+    await restartsOnce(test, cluster, "upgrade", () => killed(test, 1, "cluster upgrade", where), {
+      isUpgrade: true,
+    });
     test.notOk(existsSync(path.join(cluster.dir, "jobs")), "the supervisor had no part in it");
   },
 );

@@ -2,7 +2,7 @@
  * Planned changes of a running cluster, under load, through the CLI: nodes that come and go, other zones, another policy,
  * other settings, restarts, another release of Postgres. Nothing is lost, each is finished when the verb returns, and a
  * client of the gateway sees no error.
- * Without QUORATE_EVERY_STEP, which the suite "interrupted" sets, only one zone is moved.
+ * Without QUORATE_EVERY_STEP, which the suite "full-load" sets, only one zone is moved.
  */
 import { execFile } from "node:child_process";
 import { mkdtempSync, readlinkSync, rmSync } from "node:fs";
