@@ -255,7 +255,7 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "in-place-interrupted",
-    what: "the same with a kill at each step",
+    what: "an upgrade in place whose command, sidecars and servers are killed",
     needs: bothMajors,
     files: ["tests/in-place/interrupted.ts"],
     timeoutMinutes: 120,

@@ -1,4 +1,8 @@
-/** An upgrade in place in which processes die at each step, while a client writes. Nobody helps the cluster afterwards. */
+/**
+ * An upgrade in place in which processes die, while a client writes. Nobody helps the cluster afterwards.
+ * sidecar/test/upgrade/in-place-interrupted.test.ts lets the command die after each of its requests, on simulated nodes.
+ * In tests/in-place.test.ts it dies with all nodes after the decision.
+ */
 import { existsSync } from "node:fs";
 import { killTree, poll, sendSignal } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
@@ -8,7 +12,7 @@ import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
-import { command, judge, killNodes, runCommand, startWriter, steps } from "../lib/in-place.ts";
+import { command, judge, killNodes, runCommand, startWriter } from "../lib/in-place.ts";
 import { nextAck } from "../lib/scenario.ts";
 
 type Roles = { readonly cluster: TestCluster; readonly leader: string; readonly follower: string };
@@ -36,14 +40,16 @@ async function begin(test: Test) {
   return { cluster, append, round, finish };
 }
 
-t.test("before the decision, the command dies, alone or with all nodes", async (test) => {
+t.test("between two steps, the command dies, alone or with all nodes", async (test) => {
   const { cluster, round, finish } = await begin(test);
-  for (const step of steps.slice(0, steps.indexOf("the switch"))) {
+  // In the first of these only the leader has stopped. In the second, all have new data, and the followers have agreed.
+  for (const step of ["the followers' stop", "the decision"] as const) {
     await round(`alone, before ${step}`, 17, () => runCommand(cluster, step));
     await round(`with all nodes, before ${step}`, 17, () =>
       runCommand(cluster, step).then(() => killNodes(cluster)),
     );
   }
+  await round("alone, after the decision", 18, () => runCommand(cluster, "the switch"));
   await finish();
 });
 
@@ -103,22 +109,9 @@ t.test("in the middle of a step, a process of a node dies", async (test) => {
       test.throws(() => cluster.postmasterPid(follower));
     },
   );
+  await round("the next command dies before the statistics", 18, () => runCommand(cluster, "the statistics"));
   await finish();
 });
-
-const afterDecision: Record<string, (cluster: TestCluster) => Promise<unknown>> = {
-  "the command dies": (cluster) => runCommand(cluster, "the switch"),
-  "the command and all nodes die": (cluster) =>
-    runCommand(cluster, "the switch").then(() => killNodes(cluster)),
-  "the command dies before the statistics": (cluster) => runCommand(cluster, "the statistics"),
-};
-for (const [title, happen] of Object.entries(afterDecision)) {
-  t.test(`after the decision, ${title}`, async (test) => {
-    const { cluster, round, finish } = await begin(test);
-    await round("the cluster finishes", 18, () => happen(cluster));
-    await finish();
-  });
-}
 
 t.test("after the decision, a node is away", async (test) => {
   const { cluster, append, round } = await begin(test);
