@@ -7,9 +7,20 @@ const day = 24 * 60;
 export const longSuites: readonly FileSuite[] = [
   {
     name: "busy-host",
-    what: "ten minutes of stalled disks and oversubscribed processors",
+    what: "two minutes of stalled disks and oversubscribed processors",
     needs: clusters,
     isAlone: true,
+    files: ["tests/long/busy-host.ts"],
+    // Nodes remember a long wait for at most a minute, so this also shows what happens after they have forgotten one.
+    env: { QUORATE_BUSY_SECONDS: "120" },
+    timeoutMinutes: 30,
+  },
+  {
+    name: "busy-host-long",
+    what: "the same for ten minutes",
+    needs: clusters,
+    isAlone: true,
+    isCampaign: true,
     files: ["tests/long/busy-host.ts"],
     env: { QUORATE_BUSY_SECONDS: "600" },
     timeoutMinutes: 30,

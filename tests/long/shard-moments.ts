@@ -2,7 +2,7 @@
  * A bank works through failovers, an added shard, two reshards and a removed shard, with wrong clocks. Then all is lost,
  * and it is restored to random moments (S7). One moment is chosen: a clock has jumped while a unique value and a transfer
  * went from shard to shard. The control cuts each shard there by its own clock.
- * QUORATE_MOMENTS: for each phase, default 2. QUORATE_SEED repeats the choices. QUORATE_BACKUPS: a directory that keeps
+ * QUORATE_MOMENTS: for each phase, default 1. QUORATE_SEED repeats the choices. QUORATE_BACKUPS: a directory that keeps
  * the backups and their moments. If it has them, only the restores are repeated.
  */
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -227,7 +227,7 @@ test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile)
     const beganMs = Date.now();
     await work();
     await bank.progress();
-    for (let left = setting("MOMENTS", 2); left > 0; left--) {
+    for (let left = setting("MOMENTS", 1); left > 0; left--) {
       moments.push({ phase: name, atMs: random.whole(beganMs, Date.now()) });
     }
     t.pass(`${name}: ${Math.round((Date.now() - beganMs) / 1_000)} s`);

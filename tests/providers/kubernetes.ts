@@ -20,7 +20,7 @@ const sqlIn =
 
 async function create(shop: Shop, copy: Shop, shards: readonly string[]): Promise<Deployed> {
   const backup = { url: `s3://backups/${shop.name}`, secret: "bucket" };
-  await shop.apply("Cluster", { ...pair, backup, ...(shards.length > 0 && { shards: shards.length }) });
+  await shop.apply("Cluster", { ...pair, backup, shards: shards.length });
   await shop.ready();
   return {
     shards,
@@ -37,16 +37,12 @@ async function create(shop: Shop, copy: Shop, shards: readonly string[]): Promis
   };
 }
 
-for (const [name, shards] of [
-  ["one", []],
-  ["two", ["s1", "s2"]],
-] as const) {
-  const [shop, copy] = [new Shop(lab, name), new Shop(lab, `${name}-copy`)];
-  await t.test(name === "one" ? "one shard" : "two shards", async (test) => {
-    await playScenario(test, () => create(shop, copy, shards));
-    await Promise.all([shop.remove(), copy.remove()]);
-  });
-}
+// tests/kubernetes/suite.ts takes these steps without shards.
+await t.test("two shards", async (test) => {
+  const [shop, copy] = [new Shop(lab, "two"), new Shop(lab, "two-copy")];
+  await playScenario(test, () => create(shop, copy, ["s1", "s2"]));
+  await Promise.all([shop.remove(), copy.remove()]);
+});
 
 await t.test("an observer comes, has the rows, never counts, and goes", async (test) => {
   const shop = new Shop(lab, "observed");

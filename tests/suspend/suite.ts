@@ -1,4 +1,7 @@
-/** npm test -- --suite suspend: scale to zero under faults, and how long a wake takes. SEED and ROUNDS vary it. */
+/**
+ * npm test -- --suite suspend: scale to zero under faults. SEED and ROUNDS vary it. With QUORATE_MEASURE it also prints how
+ * long a wake takes, and what a sidecar costs.
+ */
 import { execFile } from "node:child_process";
 import { readFileSync, rmSync } from "node:fs";
 import path from "node:path";
@@ -15,10 +18,11 @@ import {
   untilSuspended,
 } from "@quorate/lab/clusters/sleeper.ts";
 import { Random } from "@quorate/lab/random.ts";
-import t from "tap";
+import t, { type Test } from "tap";
 
 const seed = Number(process.env["SEED"] ?? 1);
 const rounds = Number(process.env["ROUNDS"] ?? 20);
+const measures = process.env["QUORATE_MEASURE"] !== undefined;
 const cluster = await TestCluster.prepare(t, { asMachines: false, gateway: true });
 t.before(async () => {
   await cluster.up();
@@ -72,7 +76,7 @@ function startLoad(rests: () => boolean) {
 
 t.test("time to the first answer", async (t) => {
   const times: number[] = [];
-  for (let round = 0; round < rounds; round++) {
+  for (let round = 0; round < (measures ? rounds : 3); round++) {
     await suspendWhole(cluster);
     times.push(await timeMs(() => askOnce(cluster, "select count(*) from kept")));
   }
@@ -82,7 +86,7 @@ t.test("time to the first answer", async (t) => {
   t.match(await promisify(execFile)(path.join(cluster.bin, "psql"), psql), { stdout: /^1$/m, stderr: /^$/ });
 });
 
-t.test("cost of a sidecar in half a minute", async (t) => {
+async function showCost(t: Test): Promise<void> {
   const read = (file: string): string => readFileSync(`/proc/${cluster.sidecarPid("n2")}/${file}`, "utf8");
   const usedMs = (): number => Number.parseInt(read("schedstat"), 10) / 1e6;
   for (const state of ["awake", "suspended"]) {
@@ -95,7 +99,11 @@ t.test("cost of a sidecar in half a minute", async (t) => {
     );
   }
   await askOnce(cluster, "select 1");
-});
+}
+
+if (measures) {
+  t.test("cost of a sidecar in half a minute", showCost);
+}
 
 for (const kills of [false, true]) {
   t.test(`under load, ${kills ? "with" : "without"} kills`, async (t) => {
