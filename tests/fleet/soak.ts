@@ -1,6 +1,7 @@
 /**
  * `npm test -- --suite fleet-soak`: QUORATE_CLUSTERS real clusters of three nodes on this machine. QUORATE_VISITORS clients go from one
- * to another, so they are woken and suspended at random. Three rounds of QUORATE_SECONDS have ever worse kills.
+ * to another, so they are woken and suspended at random. Three rounds have ever worse kills. A round ends
+ * when it has had a wake and each of its kills, but not before QUORATE_SECONDS are over.
  * QUORATE_SOAK_DIR keeps the fleet for the next run.
  */
 import { spawnSync } from "node:child_process";
@@ -18,7 +19,7 @@ import { Quotas } from "../../bench/shards-quotas.ts";
 import { clientOf, hosts, query, testFleet } from "./lib.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
-const [count, seconds, visitors] = [setting("CLUSTERS", 12), setting("SECONDS", 120), setting("VISITORS", 3)];
+const [count, seconds, visitors] = [setting("CLUSTERS", 12), setting("SECONDS", 30), setting("VISITORS", 3)];
 const random = new Random(setting("SEED", 1));
 const cpuGroups = new Quotas();
 await using _cpuGroups = { [Symbol.asyncDispose]: () => cpuGroups.remove() };
@@ -141,6 +142,7 @@ const duringCommits: Kills = {
 const tally = (all: readonly string[]): string =>
   [...Map.groupBy(all, String)].map(([what, each]) => `${each.length} × ${what}`).join(", ") || "nothing";
 
+const maxOvertimeMs = 300_000;
 let sent = 0;
 
 class Round {
@@ -150,7 +152,10 @@ class Round {
   /** Nobody can tell a client whether the commit of a killed leader has happened. */
   unknown = 0;
   commits = 0;
-  readonly #over = AbortSignal.timeout(seconds * 1_000);
+  readonly #minimum = AbortSignal.timeout(seconds * 1_000);
+  readonly #maximum = AbortSignal.timeout(seconds * 1_000 + maxOvertimeMs);
+  readonly #enough = new AbortController();
+  readonly #over = AbortSignal.any([this.#enough.signal, this.#maximum]);
 
   async run(kills: Kills): Promise<this> {
     await Promise.all([this.#killer(kills), ...Array.from({ length: visitors }, () => this.#visitor())]);
@@ -160,7 +165,7 @@ class Round {
     t.comment(
       `${this.commits} commits, ${this.unknown} unknown; ${wakes.length} wakes, p50/p90/most ${times} ms`,
     );
-    t.ok(wakes.length > 0 && this.kills.length >= Object.keys(kills).length, "it had wakes, and each kill");
+    t.ok(this.#hasHadAll(kills), "it had wakes, and each kill");
     return this;
   }
 
@@ -171,11 +176,25 @@ class Round {
     );
   }
 
+  #hasHadAll(kills: Kills): boolean {
+    return this.wakesMs.length > 0 && Object.keys(kills).every((what) => this.kills.includes(what));
+  }
+
+  #endIfEnough(kills: Kills): void {
+    if (this.#minimum.aborted && this.#hasHadAll(kills)) {
+      this.#enough.abort();
+    }
+  }
+
   async #killer(kills: Kills): Promise<void> {
     while (await this.#pause(100)) {
+      if (Object.keys(kills).length === 0) {
+        this.#endIfEnough(kills);
+      }
       for (const [what, tried] of random.shuffle(Object.entries(kills))) {
         await this.#pause(random.between(5_000, 15_000));
         await allServed(); // with two of three hosts away, no cluster can wake
+        this.#endIfEnough(kills); // only now, so that the clients have met the last kill
         while (await this.#pause(50)) {
           if (tried(random.pick(hosts))) {
             this.kills.push(what);
