@@ -21,12 +21,12 @@ export const quickFiles: readonly string[] = [
   "gateway/test/{copy,failover,handed-on,login,pipelined,shards,tracing}.test.ts",
   "!(gateway|operator|regress|sidecar)/test/*.test.ts",
   "operator/test/!(api-server).test.ts",
-  "lib/!(backup)/test/!(weigh).test.ts",
+  "lib/!(backup)/test/!(interrupted-jobs|weigh).test.ts",
   "services/!(materializer)/test/*.test.ts",
   "test-tools/*/test/*.test.ts",
   "lib/backup/test/!(archive-replay|replay-prepared).test.ts",
   "sidecar/test/!(real-postgres|repairs|sidecar).test.ts",
-  "sidecar/test/*/!(in-place-workspace).test.ts",
+  "sidecar/test/*/!(in-place-interrupted|in-place-workspace).test.ts",
 ];
 
 /**

@@ -151,7 +151,7 @@ const successors = {
   /** It does what the supervisor and its controller do. */
   async "a controller"(cluster) {
     const { dir, shard, shared } = cluster;
-    shared.silentEpoch = 1;
+    shared.silentEpoch = runningJob(shared.record.jobs ?? [])?.epoch;
     const [request] = readRequests(dir);
     assert.ok(request, "the command has left its request");
     await poll(() => orphanOf(dir, shard, request), { ...patience, what: "the job to need a runner" });
@@ -164,7 +164,8 @@ async function judge(cluster: SimulatedCluster, story: Story, before: Saved, row
   const { members = before.nodes.map(({ machine }) => machine.listed.id), restarts = 0 } = story;
   const { dir, shard, shared } = cluster;
   const rules = rulesIn(cluster);
-  assert.deepEqual(rules && cohortIds(rules).toSorted(), members, "the cohort");
+  const cohort = rules && cohortIds(rules).toSorted();
+  assert.deepEqual(cohort, members, `the cohort has ${cohort}`);
   assert.deepEqual(shard.file.nodes.map(({ id, adding }) => (adding ? `${id}?` : id)).sort(), members);
   assert.deepEqual(readdirSync(path.join(dir, "nodes")).sort(), members, "the nodes' directories");
   assert.deepEqual(
@@ -218,7 +219,7 @@ for (const [title, story] of Object.entries(stories)) {
 
 const seededBugs = [
   ["cluster restart", /restarts of n\d: 2 instead of 1/],
-  ["cluster upgrade", /(restarts|new sidecars) of n\d: 2 instead of 1/],
+  ["node add", /the cohort has n1,n2,n3,n4,n5/],
 ] as const;
 
 for (const [title, symptom] of seededBugs) {
