@@ -2,8 +2,8 @@
 import { createLogger, poll } from "@quorate/common";
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
 import { coordinatorId, formatRuleset, nodeId, term } from "@quorate/consensus";
+import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
-import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
 import type { NodeStatus, SidecarClient, Subscription } from "@quorate/proto";
 import t from "tap";
 import { addressProperties } from "../src/addresses.ts";

@@ -1,6 +1,6 @@
 import { createLogger, poll } from "@quorate/common";
 import { coordinatorId, defaultDetectorOptions, formatRuleset } from "@quorate/consensus";
-import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
+import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
 import t, { type Test } from "tap";
 import { addressProperties } from "../src/addresses.ts";
 import { healthOf } from "../src/http.ts";

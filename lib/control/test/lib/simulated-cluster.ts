@@ -11,7 +11,7 @@ import { PassThrough } from "node:stream";
 import { createLogger, freePortRange, poll } from "@quorate/common";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
-import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
+import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
 import { Orchestrator } from "@quorate/orchestrator/orchestrator.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { type SidecarHandlers, startSidecarServer } from "@quorate/proto";

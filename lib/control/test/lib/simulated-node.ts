@@ -4,7 +4,7 @@ import { runningRelease } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { type JobsView, runningJob } from "@quorate/config/jobs.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import { FakeNode } from "@quorate/lab/sidecars/fake-node.ts";
+import { FakeNode } from "@quorate/lab/internal/fake-node.ts";
 import { changeJobs } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { ClusterNode } from "../../src/deployment/deployment.ts";
