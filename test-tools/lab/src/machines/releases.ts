@@ -28,9 +28,16 @@ export const firstRelease: Release = {
 /** The first with machines and shards. It can't give shards to a running cluster, or recover a lost majority. */
 export const release01: Release = { commit: "c1ecebb3", version: "0.1.0", sqlVersion: "1.0", launcher };
 export const release02: Release = { commit: "0d60c136", version: "0.2.0", sqlVersion: "1.1", launcher };
-export const lastRelease: Release = release02;
+export const release03: Release = {
+  commit: "879591d1",
+  version: "0.3.0",
+  sqlVersion: "1.2",
+  launcher: "cli/bin/quorate.js",
+};
+/** The only one that runs beside this tree, and the only one that the gate builds. */
+export const lastRelease: Release = release03;
 /** The oldest comes first. */
-export const releases: readonly Release[] = [firstRelease, release01, release02];
+export const releases: readonly Release[] = [firstRelease, release01, release02, release03];
 
 export type BuiltRelease = Release & {
   /** Its files, with node_modules. */
@@ -107,9 +114,9 @@ export async function ensureRelease(release: Release): Promise<BuiltRelease> {
 async function main(): Promise<void> {
   const command = new Command("releases")
     .description("build earlier releases from git's history into the cache, for the tests of upgrades")
-    .option("--all", "also the first release, which only the long tests use")
+    .option("--all", "also those before the last release, which only the long tests use")
     .parse();
-  for (const release of command.opts()["all"] === true ? releases : releases.slice(1)) {
+  for (const release of command.opts()["all"] === true ? releases : [lastRelease]) {
     console.log((await whyNoRelease(release)) ?? (await ensureRelease(release)).root);
   }
 }
