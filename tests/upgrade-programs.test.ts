@@ -1,21 +1,25 @@
 /**
  * The programs of upgrade-programs/ give the same results before and after an upgrade. Each release stores their objects
- * and prints their addresses, and then this one starts on its data. The suite "upgrade-long" adds the first release.
+ * and prints their addresses, and then this one starts on its data. The suite "upgrade-long" adds those before the last.
  */
 import path from "node:path";
 import { poll, run, runningRelease } from "@quorate/common";
+import { compareReleases } from "@quorate/common/internal/upgrade-window.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import {
   type BuiltRelease,
   ensureRelease,
   firstRelease,
+  lastRelease,
+  release03,
   releases,
   whyNoRelease,
 } from "@quorate/lab/machines/releases.ts";
 import t, { type Test } from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 import { chosenMajor } from "../scripts/lib/postgres/release.ts";
+import { writeTiny } from "./lib/tiny-extension.ts";
 import { type KnownBreak, knownBreaks } from "./upgrade-programs/known-breaks.ts";
 import { type Client, type Outcome, readPrograms, runProgram, setUp } from "./upgrade-programs/programs.ts";
 
@@ -51,13 +55,31 @@ const onEachShard = (cluster: ShardedCluster, sql: string): Promise<unknown[][]>
     }),
   );
 
-async function start(cluster: ShardedCluster, release: BuiltRelease, hasShards: boolean): Promise<Client> {
-  const quorate = async (...words: string[]): Promise<string> => {
+type Command = (...words: string[]) => Promise<string>;
+
+function commandOf(cluster: ShardedCluster, release: BuiltRelease): Command {
+  return async (...words) => {
     const options = { env: { QUORATE_DIR: cluster.dir, QUORATE_BIN_DIR: release.bin }, timeoutMs: 600_000 };
     return (
       await run(release.node, [path.join(release.root, release.launcher), ...words], options)
     ).stdout.trim();
   };
+}
+
+/** Waits until new statements on all shards run with this value. */
+async function setCalls(cluster: ShardedCluster, quorate: Command, value: string): Promise<void> {
+  await quorate("cluster", "set", `quorate.calls=${value}`);
+  const sql = `select where current_setting('quorate.calls') <> '${value}'`;
+  await poll(async () => (await onEachShard(cluster, sql)).flat().length === 0, {
+    what: sql,
+    timeoutMs: 120_000,
+  });
+}
+
+const isWithoutCalls = ({ name }: { readonly name: string }): boolean => name.startsWith("without-calls/");
+
+async function start(cluster: ShardedCluster, release: BuiltRelease, hasShards: boolean): Promise<Client> {
+  const quorate = commandOf(cluster, release);
   const size = [...(hasShards ? ["--shards", "2"] : []), "--nodes", "1"];
   await quorate("up", ...size, "--base-port", String(cluster.basePort), "--no-backup", "--detach");
   const url = await quorate("url");
@@ -94,10 +116,18 @@ async function compare(test: Test, release: BuiltRelease, hasShards: boolean): P
   const cluster = await ShardedCluster.prepare(test, { shards: hasShards ? 2 : 1 });
   const client = await start(cluster, release, hasShards);
   const chosen = programs.filter(
-    ({ name, notOn }) => !notOn.includes(release.version) && (hasShards || !name.startsWith("sharded/")),
+    ({ name, notOn }) => !notOn.includes(release.version) && (hasShards || name.startsWith("any/")),
   );
+  if (compareReleases(release.version, release03.version) >= 0) {
+    await commandOf(cluster, release)("extension", "add", writeTiny(test, { isTrusted: true }));
+  }
+  // These come last before the upgrade, and first after it, so that the setting changes only twice.
+  const withoutCalls = chosen.filter(isWithoutCalls);
   const results = new Map<string, Outcome>();
   for (const program of chosen) {
+    if (program === withoutCalls[0]) {
+      await setCalls(cluster, commandOf(cluster, release), "off");
+    }
     const { error } = await setUp(client, program);
     const before = await runProgram(client, program);
     if (test.equal(error ?? before.error, undefined, `${program.name} works before the upgrade`)) {
@@ -108,13 +138,22 @@ async function compare(test: Test, release: BuiltRelease, hasShards: boolean): P
 
   // The first release has the same version number, but neither these sharded objects nor "cluster upgrade".
   if (release.version === "0.1.0" && hasShards) {
-    const stdout = await cluster.run("cluster", "upgrade", "--dry-run");
+    // Its way without a stop leads through release 0.3, whose dry run names them.
+    const stdout = await commandOf(cluster, await ensureRelease(release03))(
+      "cluster",
+      "upgrade",
+      "--dry-run",
+    );
     for (const object of ['trigger "guard" on', "project_title(bigint)", 'replication slot "consumer"']) {
       test.match(stdout, object, `the dry run names ${object}`);
     }
   }
   await upgrade(test, cluster);
-  for (const program of chosen) {
+  const others = chosen.filter((program) => !isWithoutCalls(program));
+  for (const program of [...withoutCalls, ...others]) {
+    if (program === others[0] && withoutCalls.length > 0) {
+      await setCalls(cluster, (...words) => cluster.run(...words), "on");
+    }
     const before = results.get(program.name);
     if (before !== undefined) {
       const after = await runProgram(client, program);
@@ -158,8 +197,9 @@ t.test("control: every change of a program's outcome is found", async (test) => 
   test.match(problemOf(good, { ...broken, output: "3\n" }, known), /before its known error/);
 });
 
-const withFirst = process.env["QUORATE_EVERY_STEP"] !== undefined && chosenMajor() === 18;
-for (const release of releases.filter((each) => each !== firstRelease || withFirst)) {
+// Each release costs a build of PostgreSQL on a new machine, so the gate has only the last one.
+const all = releases.filter((each) => each !== firstRelease || chosenMajor() === 18);
+for (const release of process.env["QUORATE_EVERY_STEP"] === undefined ? [lastRelease] : all) {
   const skip = (await whyNoRelease(release)) ?? false;
   t.test(`on the data of ${release.version} (${release.commit})`, { skip }, async (test) =>
     compare(test, await ensureRelease(release), release !== firstRelease),

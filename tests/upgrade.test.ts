@@ -1,9 +1,10 @@
 /**
  * Three machines that the last release has made, with its own PostgreSQL and SQL, get this one from npm's tarball.
- * The suite "upgrade-long" also goes back and forward again, and does the same from every earlier release.
+ * The suite "upgrade-long" also goes back and forward again, and upgrades every older release with a stop.
  */
 import path from "node:path";
 import { poll, run } from "@quorate/common";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
@@ -13,15 +14,16 @@ import {
   firstRelease,
   lastRelease,
   type Release,
-  release01,
   releases,
   whyNoRelease,
 } from "@quorate/lab/machines/releases.ts";
+import { whyNotPostgres } from "@quorate/sidecar/internal/upgrade-window.ts";
 import t, { type Test } from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 import { chosenMajor } from "../scripts/lib/postgres/release.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { currentSqlVersion } from "../scripts/lib/sql-releases.ts";
+import { LoopbackMachines } from "./lib/loopback-machines.ts";
 import { ack, nothingLost, unnoticed } from "./lib/machine-load.ts";
 import { limits, OnMachines } from "./lib/on-machines.ts";
 
@@ -114,10 +116,6 @@ const backUp: Step = async (test, on) => {
 const back: Step = async (test, on, _append, from) => {
   await Promise.all([...on.running, "laptop"].map((machine) => on.site.uninstall?.(machine)));
   await upgradeTo(test, on, await on.done("quorate --version"));
-  // The sidecar of 0.1 runs as root, and wants to own these.
-  for (const machine of from === release01 ? on.running : []) {
-    await on.done("cd /var/lib/quorate/node && chown root: . sidecar.json", machine);
-  }
   const { bin } = await ensureRelease(from);
   await unnoticed(test, on, on.running, () => on.done(`quorate cluster upgrade --bin-dir ${bin}`));
   test.same(await programsOf(on), [bin, bin, bin]);
@@ -157,13 +155,56 @@ async function upgradeMachines(test: Test, from: Release): Promise<void> {
   }
 }
 
-const withMachines = mayGoBack
-  ? releases.filter((each) => each !== firstRelease).toReversed()
-  : [lastRelease];
-for (const from of withMachines) {
-  const whyNot = (await whyNoLab()) ?? (onContainers ? undefined : await whyNoRelease(from));
-  t.test(`machines of release ${from.version}`, { skip: whyNot ?? false }, (test) =>
-    upgradeMachines(test, from),
+const whyNotLast = (await whyNoLab()) ?? (onContainers ? undefined : await whyNoRelease(lastRelease));
+t.test(`machines of release ${lastRelease.version}`, { skip: whyNotLast ?? false }, (test) =>
+  upgradeMachines(test, lastRelease),
+);
+
+const bothWays = /runs on n1.*Nothing was changed.*the release in between.*with a stop/;
+
+async function withStop(test: Test, from: Release): Promise<void> {
+  const on = await LoopbackMachines.start(test, 2, false, await ensureRelease(from));
+  await on.sql(1, "create table kept as select 'before' as what");
+  on.release = undefined;
+  for (const line of ["cluster upgrade", "cluster upgrade --dry-run", "extension add pgvector"]) {
+    test.match(await on.run(1, line), { code: 1, stderr: bothWays }, line);
+  }
+  test.match(
+    (await on.run(1, "status")).stdout,
+    `n1 runs Quorate ${from.version}, which must not run beside`,
+  );
+  test.match(await whyNotPostgres(loadSidecarConfig(on.file(1, "sidecar.json"))), bothWays);
+
+  await on.powerOff(2);
+  const config = on.text(2, "sidecar.json");
+  test.match(await on.run(2, "node run"), { code: 1, stderr: bothWays }, "a node doesn't start beside it");
+  test.equal(on.text(2, "sidecar.json"), config);
+  test.match(await on.run(1, "cluster recover --accept-loss"), { code: 1, stderr: bothWays });
+
+  await on.powerOff(1);
+  on.boot(1);
+  on.boot(2);
+  await on.until("the update", async () => (await on.sql(1, extensionsSql))[0] === currentLine);
+  test.same(await on.sql(1, "select what from kept"), ["before"]);
+}
+
+async function recoverAlone(test: Test, from: Release): Promise<void> {
+  const on = await LoopbackMachines.start(test, 2, false, await ensureRelease(from));
+  await on.sql(1, "create table kept as select 'before' as what");
+  await Promise.all([on.powerOff(1), on.powerOff(2)]);
+  on.release = undefined;
+  on.boot(1);
+  await on.until("a plan", async () => (await on.run(1, "cluster recover --dry-run")).code === 0);
+  test.match(await on.done(1, "cluster recover --accept-loss"), /commits again, with n1/);
+  await on.sql(1, "insert into kept values ('after')");
+  test.same(await on.sql(1, "select what from kept"), ["before", "after"]);
+}
+
+for (const from of releases.filter((each) => each !== firstRelease && each !== lastRelease)) {
+  const skip = ((!everything && 'only in the suite "upgrade-long"') || (await whyNoRelease(from))) ?? false;
+  t.test(`machines of release ${from.version} need a stop`, { skip }, (test) => withStop(test, from));
+  t.test(`the last machine of release ${from.version} goes on alone`, { skip }, (test) =>
+    recoverAlone(test, from),
   );
 }
 
@@ -186,6 +227,11 @@ for (const from of releases.filter((each) => each !== firstRelease)) {
     });
     cluster.reopen();
     await backsUp(test, there);
+    // The copy's data names the nodes of the original, which still run.
+    const copy = await TestCluster.prepare(test);
+    const into = ["--into", copy.dir, "--nodes", "1", "--base-port", String(copy.basePort)];
+    test.has(await quorate("restore", "latest", ...into, ...there), { code: 0 });
+    test.has(await quorate("up", "--dir", copy.dir, "--detach"), { code: 0 });
   });
 }
 

@@ -84,7 +84,7 @@ t.test("addresses, buckets, releases", async (test) => {
       ["1.2.0", "2.2.0"],
       ["0.1.0", "0.3.0"],
     ].map(workTogether),
-    [true, false, false, true],
+    [true, false, false, false],
   );
 });
 

@@ -44,7 +44,7 @@
 #define CONDITION_NEEDS_BLOCK		"quorate:needs_block"
 #define CONDITION_OTHER_PINS		"quorate:other_pins"
 
-/* Gateways of releases 0.1 and 0.2 read the DETAIL instead, so each condition that they know is also sent as one of these. */
+/* PEER(0.2): Gateways of releases 0.1 and 0.2 read the DETAIL instead, so each condition that they know is also sent as one of these. */
 #define DETAIL_NOTHING_COMMITTED	"Nothing of the request was committed."
 #define DETAIL_PARTLY_COMMITTED		"Part of the request was committed."
 #define DETAIL_OTHER_MAP_COMMITTED	"committed"

@@ -1,7 +1,7 @@
-/** During a rolling upgrade, a gateway of release 0.2 meets shards that would make calls. */
+/** During a rolling upgrade, a gateway of the last release meets shards of this one. */
 import { pathToFileURL } from "node:url";
 import { createLogger } from "@quorate/common";
-import { ensureSources, release02, whyNoRelease } from "@quorate/lab/machines/releases.ts";
+import { ensureSources, lastRelease, whyNoRelease } from "@quorate/lab/machines/releases.ts";
 import pg from "pg";
 import { test } from "tap";
 import { startShards } from "./lib/shards.ts";
@@ -9,8 +9,8 @@ import { startShards } from "./lib/shards.ts";
 const code = (head: string, body: string): string =>
   `create function ${head} language plpgsql as $$ begin ${body}; end $$`;
 
-test("a gateway of release 0.2 makes no calls", {
-  skip: (await whyNoRelease(release02)) ?? false,
+test("a gateway of the last release serves calls", {
+  skip: (await whyNoRelease(lastRelease)) ?? false,
 }, async (t) => {
   const { addresses, client } = await startShards(t);
   const app = await client();
@@ -24,8 +24,8 @@ test("a gateway of release 0.2 makes no calls", {
     create trigger signs after insert on users for each row execute function sign_up()`);
   await app.query("insert into users values (1), (2)");
 
-  const root = pathToFileURL(`${await ensureSources(release02)}/gateway/src/`);
-  const { parseConfig } = await import(new URL("config.ts", root).href);
+  const root = pathToFileURL(`${await ensureSources(lastRelease)}/gateway/src/`);
+  const { parseConfig } = await import(new URL("config/config.ts", root).href);
   const { startSingle } = await import(new URL("start.ts", root).href);
   const config = parseConfig({
     listen: { host: "127.0.0.1", port: 0 },
@@ -37,20 +37,16 @@ test("a gateway of release 0.2 makes no calls", {
   const old = new pg.Client({ host: "127.0.0.1", port: gateway.port, user: "app", database: "app" });
   await old.connect();
   t.teardown(() => old.end().then(() => gateway.close()));
-  for (const [sql, wanted] of [
-    ["select give(2, 2)", "ok"],
-    ["do $$ begin update accounts set balance = balance + 10; insert into log values (1); end $$", "ok"],
-    ["select give(2, 1)", "QR012"],
-    ["select give_all()", "QR012"],
-    ["insert into users values (3)", "QR012"],
-  ] as const) {
-    const found = await old.query(sql).then(
-      () => "ok",
-      (error: pg.DatabaseError) => error.code,
-    );
-    t.equal(found, wanted, sql);
+  for (const sql of [
+    "select give(2, 2)",
+    "do $$ begin update accounts set balance = balance + 10; insert into log values (1); end $$",
+    "select give(2, 1)",
+    "select give_all()",
+    "insert into users values (3)",
+  ]) {
+    await t.resolves(old.query(sql), sql);
   }
   await app.query("select give_all()");
   const { rows } = await old.query("select balance from accounts order by tenant");
-  t.same(rows, [{ balance: 11 }, { balance: 12 }]);
+  t.same(rows, [{ balance: 13 }, { balance: 13 }, { balance: 1 }]);
 });

@@ -50,7 +50,7 @@ export function whyNotLogins({ logins, roles }: ClusterSpec): string | undefined
 }
 
 /**
- * For gateway.json. Not before the nodes have taken it, because gateways of an earlier release refuse the section. Nor
+ * PEER(0.2): For gateway.json. Not before the nodes have taken it, because gateways of an earlier release refuse the section. Nor
  * does it name the password's file before the gateways' secret has that.
  */
 export const loginsSection = ({ spec, done }: Roster): object | undefined =>

@@ -1,4 +1,3 @@
-import { QuorateError } from "@quorate/common";
 import t from "tap";
 import { bucketAccess } from "../src/buckets.ts";
 import { BucketTrial } from "../src/shell/bucket-trial.ts";
@@ -37,6 +36,4 @@ t.test("a bucket counts only after its trial, and a failed one is tried again la
   t.same([await tried("a"), asked], ["backup: wrong key", 1]);
   failure = undefined;
   t.same([await tried("a", Number.POSITIVE_INFINITY), asked], [undefined, 2]);
-  failure = new QuorateError("rpc_protocol", "no such operation");
-  t.equal(await tried("b"), undefined, "an earlier release holds nothing up");
 });

@@ -109,7 +109,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "recover",
     what: "one machine of three goes on alone, and the lost ones come back",
-    needs: [...clusters, "earlier-release"],
+    needs: clusters,
     files: ["tests/long/{recover,recover-rules}.ts"],
     timeoutMinutes: 20,
   },
@@ -193,7 +193,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "added-extensions",
     what: "added extensions in restores, new shards, a fleet and major upgrades",
-    needs: [...bothMajors, "earlier-release"],
+    needs: bothMajors,
     files: ["tests/added-extensions/{restores,removal,shards,sources,fleet,majors}.ts"],
     timeoutMinutes: 40,
   },
@@ -440,7 +440,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "shards-first-upgraded",
     what: "the same, if release 0.1 has made them",
-    needs: [...clusters, "earlier-release"],
+    needs: [...clusters, "earlier-releases"],
     isAlone: true,
     files: ["tests/shards/first{,-machines}.ts"],
     env: { QUORATE_FROM_RELEASE: "1" },
@@ -559,7 +559,7 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "upgrade-long",
-    what: "an upgrade, back and forward again; and one from the first release",
+    what: "an upgrade, back and forward again; and upgrades with a stop from all older releases",
     needs: [...clusters, "earlier-releases"],
     files: ["tests/upgrade{,-programs}.test.ts"],
     env: { QUORATE_EVERY_STEP: "1" },

@@ -78,7 +78,9 @@ export const pooledSuites: readonly FileSuite[] = [
     name: "repository",
     what: "the rules of this repository",
     needs: [],
-    files: ["tests/{cycles,docs,first-image,gate,interfaces,programs,rooms,tidy}.test.ts"],
+    files: [
+      "tests/{cycles,docs,first-image,gate,interfaces,peers,programs,rooms,tidy,upgrade-window}.test.ts",
+    ],
   },
   {
     name: "clusters",

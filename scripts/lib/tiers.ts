@@ -12,7 +12,7 @@ export const changedTestsSeconds = 300;
 
 /** Plain `npm test`. Together they should take about seven minutes on two cores. */
 export const quickFiles: readonly string[] = [
-  "tests/{cycles,docs,first-image,gate,interfaces,rooms,tidy}.test.ts",
+  "tests/{cycles,docs,first-image,gate,interfaces,peers,rooms,tidy}.test.ts",
   "tests/{leader-killed,rest-client}.test.ts",
   "services/materializer/test/{brake,fold,import-dump,materialize,throttle}.test.ts",
   "regress/test/{cohort,failover,shard-guards,sql}.test.ts",

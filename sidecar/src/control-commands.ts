@@ -1,5 +1,5 @@
 /** The core's commands on the control socket, and the answers in the core's words. */
-import { assertNever, saysUnreadableRule } from "@quorate/common";
+import { assertNever } from "@quorate/common";
 import {
   type ControlCommand as CoreCommand,
   type ControlResult as CoreResult,
@@ -63,16 +63,8 @@ export async function sendCommand(
       const wire = { ...command, target, conninfo: conninfo(true) };
       return positionOutcome(await connection.request(wire, positionResultSchema, limits));
     }
-    case "elect": {
-      const ask = (wire: typeof command) => connection.request(wire, positionResultSchema, limits);
-      const answer = await ask(command);
-      const again = isOlder(answer, command.rule + command.joint.join());
-      return positionOutcome(
-        again
-          ? await ask({ ...command, rule: anyLife(command.rule), joint: command.joint.map(anyLife) })
-          : answer,
-      );
-    }
+    case "elect":
+      return positionOutcome(await connection.request(command, positionResultSchema, limits));
     case "ruleset": {
       const { term, rule, ruleset } = command;
       const { version, text } = ruleset;
@@ -84,12 +76,7 @@ export async function sendCommand(
         text,
         timeoutMs: positive(command.timeoutMs),
       } as const;
-      const answer = await connection.request(wire, lsnResultSchema, limits);
-      return lsnOutcome(
-        isOlder(answer, rule)
-          ? await connection.request({ ...wire, rule: anyLife(rule) }, lsnResultSchema, limits)
-          : answer,
-      );
+      return lsnOutcome(await connection.request(wire, lsnResultSchema, limits));
     }
     case "quiesce":
       return lsnOutcome(
@@ -109,19 +96,6 @@ const unknownEnd: CoreResult = {
   code: "not_consistent",
   message: "recovery hasn't found the end of the log yet",
 };
-
-/**
- * During an upgrade, an older Postgres doesn't know rules that name incarnations. It then gets the rule without them,
- * and counts any incarnation, as it always has.
- */
-function isOlder(answer: ControlResult<unknown>, rules: string): boolean {
-  const misreads = !answer.ok && answer.code === "bad_request" && saysUnreadableRule(answer.message);
-  return misreads && rules.includes("@");
-}
-
-function anyLife(rule: string): string {
-  return rule.replaceAll(/@[A-Za-z0-9._-]+/g, "");
-}
 
 /** The extension refuses a timeout of zero. */
 function positive(timeoutMs: number): number {

@@ -76,9 +76,9 @@ export type ControlStatus = SharedStatus & {
   readonly lateMs: number;
   /** What Postgres has read from its disks and written to them since its start. It is up to five seconds old. */
   readonly ioBytes?: number | undefined;
-  /** What is left of the pause of which `pauseFailover` has told. Absent: Postgres is of an earlier release. */
+  /** PEER(0.2): What is left of the pause of which `pauseFailover` has told. Absent: Postgres is of an earlier release. */
   readonly failoverPausedMs?: number | undefined;
-  /** Postgres refuses growth below this much free space. Absent: it is of an earlier release, and refuses nothing. */
+  /** PEER(0.2): Postgres refuses growth below this much free space. Absent: it is of an earlier release, and refuses nothing. */
   readonly minFreeBytes?: number | undefined;
 };
 

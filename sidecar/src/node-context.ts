@@ -12,6 +12,7 @@ import { type NodeLog, openNodeLog, openOwnLog } from "./node-log.ts";
 import type { ProcessHost } from "./process-host.ts";
 import { type TakenNode, takeNode, tokenOf } from "./take-node.ts";
 import { finishMove } from "./twin/twin-files.ts";
+import { checkUpgradeWindow } from "./upgrade-window.ts";
 
 /** What is fixed for as long as this sidecar serves the node. */
 export type NodeContext = NodeLog &
@@ -34,6 +35,10 @@ export async function openContext(file: string, processHost: ProcessHost): Promi
   const first = loadSidecarConfig(file);
   const paths = nodePaths(first.dir);
   const taken = await takeNode(first, processHost);
+  // The process that serves a fleet's host has checked this once for all its nodes.
+  if (!processHost.isShared) {
+    await checkUpgradeWindow(file, first);
+  }
   // Each of these three steps may rewrite the configuration, so it is read again after them.
   await finishMove(file, first.dir);
   await refreshCopy(file);

@@ -10,6 +10,7 @@ import { assembleParts, type NodeParts } from "./node-parts.ts";
 import { listenGrpc, listenHttp } from "./node-servers.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
 import type { ProcessHost } from "./process-host.ts";
+import { checkUpgradeWindow } from "./upgrade-window.ts";
 
 const usage = "usage: quorate sidecar --config FILE [--check]   (docs/data-root.md describes the file)";
 
@@ -125,7 +126,12 @@ export async function runSidecar(): Promise<void> {
   try {
     const { file, check } = readArguments();
     if (check) {
-      checkNodeFormats(loadSidecarConfig(file).dir);
+      const config = loadSidecarConfig(file);
+      checkNodeFormats(config.dir);
+      // A running sidecar, also one of an earlier release, asks this before it lets itself be replaced.
+      if (process.env["QUORATE_SUPERVISED"] !== undefined) {
+        await checkUpgradeWindow(file, config);
+      }
       process.exit(0);
     }
     await serveNode(file, ownProcess);

@@ -70,7 +70,7 @@ export class Watchers {
     return this.#watchers.size;
   }
 
-  /** The gateways that watch this node. Those of earlier releases take no questions. */
+  /** PEER(0.2): The gateways that watch this node. Those of earlier releases take no questions. */
   get gateways(): WatchingGateway[] {
     return [...this.#watchers.values()].flatMap(({ request: { watcher, answersAs } }): WatchingGateway[] => {
       if (answersAs) {

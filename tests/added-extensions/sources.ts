@@ -1,4 +1,4 @@
-/** Sources that need no PostgreSQL on the operator's machine, the offer of an import, and a node of an earlier release. */
+/** Sources that need no PostgreSQL on the operator's machine, and the offer of an import. */
 import { chmodSync, cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -8,7 +8,6 @@ import { makeView } from "@quorate/config/internal/bundle-view.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import { ensureRelease, release02 } from "@quorate/lab/machines/releases.ts";
 import t from "tap";
 import { makeBundle } from "../../scripts/lib/bundles/make.ts";
 import { ask } from "../lib/in-place.ts";
@@ -62,14 +61,5 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
   test.match(await on.run(1, "extension add postgis --prebuilt"), {
     code: 1,
     stderr: /has no prebuilt postgis/,
-  });
-});
-
-await t.test("a node of release 0.2 is named, and nothing changes", async (test) => {
-  const on = await LoopbackMachines.start(test, 1, false, await ensureRelease(release02));
-  on.release = undefined;
-  test.match(await on.run(1, "extension add pgvector"), {
-    code: 1,
-    stderr: /Quorate on n1 can't manage extensions.*cluster upgrade.*Nothing was changed/,
   });
 });

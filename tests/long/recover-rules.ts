@@ -1,11 +1,8 @@
 /** A recovery counts the rulesets that a node has received, and not only those that it has replayed. Then rarer cases. */
 import { runAsPostgres } from "@quorate/common";
-import { ensureRelease, release01, whyNoRelease } from "@quorate/lab/machines/releases.ts";
 import { connectControl } from "@quorate/lab/servers/control.ts";
 import t from "tap";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
-
-const skip = (await whyNoRelease(release01)) ?? false;
 
 t.test("a ruleset that needs a lost machine is still in the log", async (test) => {
   const on = await LoopbackMachines.start(test, 1, false);
@@ -56,24 +53,6 @@ t.test("the remaining node has not replayed the rules under which the others wen
   const plan = await on.done(2, "cluster recover --dry-run");
   test.match(plan, /MAY BE LOST/);
   test.notMatch(plan, /No acknowledged commit is lost/);
-});
-
-t.test("the remaining node runs release 0.1", { skip }, async (test) => {
-  const on = await LoopbackMachines.start(test, 2, false, await ensureRelease(release01));
-  await on.sql(1, "create table kept as select 'before' as what");
-  await on.powerOff(2);
-  on.release = undefined;
-  test.match(await on.run(1, "cluster recover --accept-loss"), {
-    code: 1,
-    stderr: /0\.1 can't recover a cluster, and runs on n1\. Install this release/,
-  });
-
-  await on.powerOff(1);
-  on.boot(1);
-  await on.until("a plan", async () => (await on.run(1, "cluster recover --dry-run")).code === 0);
-  test.match(await on.done(1, "cluster recover --accept-loss"), /commits again, with n1/);
-  await on.sql(1, "insert into kept values ('after')");
-  test.same(await on.sql(1, "select what from kept"), ["before", "after"]);
 });
 
 t.test("a machine is copied while its former data has the source's tablespace directory", async (test) => {

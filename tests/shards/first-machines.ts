@@ -82,15 +82,20 @@ test("machines get their first shard", async (t) => {
   if (release) {
     t.match(await at("shard", "add", "--accept-limits"), { code: 1, stderr: /cluster upgrade/ });
     machines.release = undefined;
-    for (const machine of [3, 2, 1]) {
-      await machines.powerOff(machine);
+    await Promise.all([1, 2, 3].map((machine) => machines.powerOff(machine)));
+    for (const machine of [1, 2, 3]) {
       machines.boot(machine);
-      await machines.until("a whole cluster", async () => {
-        const { nodes } = await json("status");
-        return nodes.filter(({ streaming }: { streaming: boolean }) => streaming).length >= 2;
-      });
     }
-    await machines.until("the upgrade", async () => (await at("cluster", "upgrade")).code === 0);
+    await machines.until("a whole cluster with updated extensions", async () => {
+      const { nodes } = await json("status");
+      const [version] = await machines.sql(
+        1,
+        "select extversion from pg_extension where extname = 'quorate'",
+      );
+      return (
+        version !== "1.0" && nodes.filter(({ streaming }: { streaming: boolean }) => streaming).length >= 2
+      );
+    });
   }
   await done(before, "policy", "set", "two-zones");
   const urlOfAll = (await done(before, "url")).trim();

@@ -188,7 +188,7 @@ is_of_dump(AlterRoleStmt *statement)
 	return true;
 }
 
-/* The sidecar keeps the catalog's password right, for nodes of earlier releases. */
+/* PEER(0.2): The sidecar keeps the catalog's password right, for nodes of earlier releases. */
 static bool
 keeps_password(AlterRoleStmt *statement)
 {

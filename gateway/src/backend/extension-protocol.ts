@@ -23,7 +23,7 @@ export const channels = {
 /** Sent instead of a question: the function's transaction has ended, so the other shards needn't keep its snapshots. */
 export const noMoreQuestions = "committed";
 
-/** Shards of release 0.2 have none of them. */
+/** PEER(0.2): Shards of release 0.2 have none of them. */
 export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2 } as const;
 
 /** A step of a call, see extension/src/sharding/calls/call.c. */
@@ -74,7 +74,7 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
     : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(more ?? 0) };
 }
 
-/** The SQLSTATE with which a shard of an earlier release refuses the orders "after" and "check". */
+/** PEER(0.2): The SQLSTATE with which a shard of an earlier release refuses the orders "after" and "check". */
 export const unknownOrder = "22023";
 
 const frequentHeads = [
@@ -118,7 +118,7 @@ export function errorCondition({ code, detail = "", dataType }: ErrorFields): Er
   return conditions.find((each) => dataType === `quorate:${each}`) ?? conditionInOldDetail(code, detail);
 }
 
-/** Releases 0.1 and 0.2 send only a DETAIL. */
+/** PEER(0.2): Releases 0.1 and 0.2 send only a DETAIL. */
 function conditionInOldDetail(code: string, detail: string): ErrorCondition | undefined {
   if (code === "QR010" && (detail === "committed" || detail === "raced")) {
     return detail === "raced" ? "lost_race" : "partly_committed";

@@ -51,7 +51,7 @@ export function isRevokedSince(atLogin: UserEntry, now: UserEntry | undefined): 
   return (
     now?.oid !== atLogin.oid ||
     Number(now.revocations ?? 0) > Number(atLogin.revocations ?? 0) ||
-    // A leader of an earlier release doesn't count revocations.
+    // PEER(0.2): A leader of an earlier release doesn't count revocations.
     (atLogin.method !== undefined && now.method === undefined)
   );
 }

@@ -57,7 +57,7 @@ const endedAlone: WireError = wireError("ERROR", "57P01", "the server has ended 
 
 const goOnAfter: Resume = (branch) => branch.finishAndGoOn();
 
-/** Connections to shards of an earlier release, which would otherwise log an error for each transaction. */
+/** PEER(0.2): Connections to shards of an earlier release, which would otherwise log an error for each transaction. */
 const takeNoOrders = new WeakSet<Connection>();
 
 export class Branch implements Waiter {

@@ -25,7 +25,7 @@ export type MovedWhole = Omit<MovedShardedClient, "prepared"> & {
   readonly role: string | undefined;
   /** It reads on followers what it has written. */
   readonly readsOwn: boolean;
-  /** These two are absent if an older release has packed it. */
+  /** PEER(0.2): These two are absent if an older release has packed it. */
   readonly unfinished?: readonly UnfinishedPart[];
   readonly earlierCommits?: readonly EarlierCommit[];
 };

@@ -38,9 +38,9 @@ type Greeting = {
   readonly pid: number;
   readonly generation: number;
   readonly ports: readonly Omit<OpenPort, "fd">[];
-  /** Undefined: it is of an earlier version, which keeps them for itself. */
+  /** PEER(0.2): Undefined: it is of an earlier version, which keeps them for itself. */
   readonly orders?: Orders;
-  /** 0: none. Undefined: it is of an earlier version, which doesn't say. */
+  /** PEER(0.2): 0: none. Undefined: it is of an earlier version, which doesn't say. */
   readonly metricsPort?: number;
   readonly leader?: Address | undefined;
 };

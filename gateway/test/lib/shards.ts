@@ -16,7 +16,7 @@ export type ShardsOptions = RawShardsOptions & {
 /** For tests of the guard that stops the functions which can't ask other shards. */
 export const withoutGathering = { settings: ["quorate.gather_in_functions = off", "quorate.calls = off"] };
 
-/** For tests of the rules that hold while a gateway or a shard of release 0.2 takes part. */
+/** For tests of the rules that hold while calls are switched off. */
 export const withoutCalls = { settings: ["quorate.calls = off"] };
 
 export type TestShards = RawShards & {

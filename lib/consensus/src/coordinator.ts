@@ -342,7 +342,7 @@ function endLease(work: Work): void {
 }
 
 /**
- * Sidecars of an older release don't say which life they are, and their Postgres doesn't know such rules: where one of
+ * PEER(0.1): Sidecars of an older release don't say which life they are, and their Postgres doesn't know such rules: where one of
  * them takes part, nodes are counted by their names once more, or there would be no leader in the midst of an upgrade.
  */
 function ruleToLead({ attempt }: Work, { candidate }: Plan, ruleset: Ruleset): Rule | undefined {

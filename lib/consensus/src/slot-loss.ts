@@ -38,7 +38,7 @@ export type NodeSlots = {
 
 export type SlotOfLeader = Pick<SlotReport, "name" | "kind" | "failover" | "temporary" | "invalid">;
 
-/** The status of an older release names only the failover slots. */
+/** PEER(0.1): The status of an older release names only the failover slots. */
 export function slotsInStatus({ slots = [], allSlots }: NodeSlots): readonly SlotOfLeader[] {
   return (
     allSlots ??

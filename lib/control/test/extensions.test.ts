@@ -47,9 +47,8 @@ t.test("the list names every node that may lack a bundle", async (test) => {
     { label: "n2", answer: { bundles: [{ ...listed, problem: "it is missing" }] } },
     { label: "n3", answer: { bundles: [] } },
     { label: "n4", answer: "silent" },
-    { label: "n5", answer: "earlier release" },
   ]);
-  test.same(Object.keys(merged?.problems ?? {}), ["n2", "n3", "n4", "n5"]);
+  test.same(Object.keys(merged?.problems ?? {}), ["n2", "n3", "n4"]);
 });
 
 t.test("an unfinished change names the command that finishes it", async (test) => {

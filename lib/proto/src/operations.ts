@@ -228,7 +228,7 @@ export const operations = {
   /** On the leader, if the record still has the version `from`. */
   noteSecret: [z.object({ name: z.enum(rotatable), from: z.int(), state: secretStateSchema }), nothing],
   putSecret: [z.object({ name: z.enum(rotatable), state: secretStateSchema }), nothing],
-  /** `script` repairs the built-in roles. `needsRestart`: its Postgres still takes their passwords from the catalog. */
+  /** PEER(0.3): Its commands ask this. `script` repairs the built-in roles. `needsRestart`: its Postgres still takes their passwords from the catalog. */
   ownRoles: [nothing, z.object({ script: text, needsRestart: z.boolean() })],
   issueOperator: [z.object({ name: labelSchema, days: z.int().min(1).max(3_650) }), text],
   /** It signs the logins of the web page. All nodes have the same one. */

@@ -118,9 +118,7 @@ function whyNoFirstShard({ isOpen, shards }: Roster, unable: readonly string[]):
   if (!isOpen) {
     return "they come when the cluster is ready";
   }
-  return unable.length === 0
-    ? undefined
-    : `they come when ${unable.join(", ")} answer, with an image of release 0.2 or later`;
+  return unable.length === 0 ? undefined : `they come when ${unable.join(", ")} answer`;
 }
 
 /**

@@ -16,9 +16,7 @@ export type TrialOutcome =
   | { readonly kind: "works" }
   | { readonly kind: "fails"; readonly problem: string }
   /** The trial is under way, or no leader has answered. */
-  | { readonly kind: "unknown"; readonly why?: string }
-  /** The leader runs an earlier release. */
-  | { readonly kind: "unsupported" };
+  | { readonly kind: "unknown"; readonly why?: string };
 
 export type LoginFacts = {
   /** With the wanted spec. */
@@ -78,8 +76,8 @@ function verdictOn(name: ServiceName, facts: LoginFacts): Verdict {
     return { isHeld: false };
   }
   const outcome = outcomeOf(name, wanted);
-  if (outcome.kind === "works" || outcome.kind === "unsupported") {
-    return { isHeld: false, ...(outcome.kind === "works" && { passed: printOf(wanted) }) };
+  if (outcome.kind === "works") {
+    return { isHeld: false, passed: printOf(wanted) };
   }
   const waiting = (why?: string): Verdict => ({
     isHeld: true,

@@ -1,5 +1,5 @@
 /** A running cluster's leader tries all rights in a new bucket, or of new keys, before any pod restarts for them. */
-import { codeOf, messageOf } from "@quorate/common";
+import { messageOf } from "@quorate/common";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { printOf } from "../names.ts";
 import { Trials } from "./trials.ts";
@@ -28,9 +28,7 @@ export class BucketTrial {
   #run(access: BackupAccess): Promise<string | undefined> {
     return this.#ask(access).then(
       () => undefined,
-      // A node of an earlier release can't try it.
-      (error: unknown) =>
-        codeOf(error) === "rpc_protocol" ? undefined : `backup: ${messageOf(error).slice(0, 500)}`,
+      (error: unknown) => `backup: ${messageOf(error).slice(0, 500)}`,
     );
   }
 }

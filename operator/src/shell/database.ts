@@ -172,8 +172,8 @@ export class Database {
   #certifiedFor = "";
   /** The cluster's record as each node has last described it, by host. */
   #records = new Map<string, Description["record"]>();
-  /** The nodes that reported following the topology when they were last asked. */
-  #followingTopology = new Set<string>();
+  /** The nodes that described themselves when they were last asked. */
+  #answering = new Set<string>();
   #roster: Roster | undefined;
   #rotated: { readonly versions: string; readonly values: Record<string, string> } | undefined;
 
@@ -248,17 +248,15 @@ export class Database {
       ),
     );
     const described = [...seen.values()].flatMap(({ descriptions }) => [...descriptions.values()]);
-    this.#followingTopology = new Set(
-      described.flatMap(({ node, followsTopology }) => (followsTopology ? node : [])),
-    );
+    this.#answering = new Set(described.map(({ node }) => node));
     await this.#readRotated();
     return seen;
   }
 
-  /** Nodes of an earlier release, and those that don't answer. */
+  /** The nodes of the first shard that don't answer. */
   unableToBeHome(roster: Roster | undefined): string[] {
     const nodes = roster?.shards[0]?.nodes.filter(hasPod) ?? [];
-    return nodes.map(({ id }) => id).filter((id) => !this.#followingTopology.has(id));
+    return nodes.map(({ id }) => id).filter((id) => !this.#answering.has(id));
   }
 
   /** By name, after "quorate secret rotate". Undefined: no node has told them yet. */

@@ -1,5 +1,5 @@
 /** Home's leader tries the directory and the issuer of `spec.logins`, with the code that the gateways use. */
-import { codeOf, messageOf } from "@quorate/common";
+import { messageOf } from "@quorate/common";
 import { maxTrialRoles, trialTimeoutMs } from "@quorate/config/logins-config.ts";
 import {
   type Service,
@@ -65,9 +65,7 @@ export class LoginTrial {
         ? { kind: "works" }
         : { kind: "fails", problem: result.problem.replaceAll(/\s+/g, " ").slice(0, 500) };
     } catch (error) {
-      return codeOf(error) === "rpc_protocol"
-        ? { kind: "unsupported" }
-        : { kind: "unknown", why: messageOf(error).slice(0, 500) };
+      return { kind: "unknown", why: messageOf(error).slice(0, 500) };
     }
   }
 }

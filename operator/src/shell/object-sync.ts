@@ -109,7 +109,8 @@ export class ObjectSync {
     return passwords;
   }
 
-  async objects(look: Observation): Promise<void> {
+  /** The gateways wait until the nodes are heard, because a new image must not reach them beside nodes that are too old. */
+  async objects(look: Observation, areNodesHeard: boolean): Promise<void> {
     const owned = this.#owned;
     const { roster, leaders } = look.facts;
     const files = gateways.addressFiles(owned.owner, roster);
@@ -132,7 +133,7 @@ export class ObjectSync {
         );
       }
     }
-    await this.#try("keep the gateways", () => this.#gateways(roster));
+    await this.#try("keep the gateways", () => this.#gateways(roster, areNodesHeard));
     await this.#try("label the pods", () => this.#mark(look));
   }
 
@@ -182,12 +183,12 @@ export class ObjectSync {
     }
   }
 
-  async #gateways(roster: Roster): Promise<void> {
+  async #gateways(roster: Roster, areNodesHeard: boolean): Promise<void> {
     const owned = this.#owned;
     const { owner } = owned;
     const { spec, isOpen } = roster;
     await owned.keep("Service", gateways.gatewayService(owner, spec));
-    if (!isOpen) {
+    if (!isOpen || !areNodesHeard) {
       return;
     }
     this.gateways = await owned.keep(

@@ -3,6 +3,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
+import { oldestPeer, type Ways, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { usablePart } from "../decide/accept.ts";
 import { isWait, type Step } from "../decide/facts.ts";
@@ -27,6 +28,11 @@ import { withRotated } from "./secrets.ts";
 /** Changes wake the keeper. The timer is for disks that fill, and for users' secrets. */
 const restMs = { least: 500, busy: 3_000, idle: 10_000 };
 const longestRetryMs = 300_000;
+
+const waysOf = (cluster: string): Ways => ({
+  rolling: `install the operator of ${oldestPeer.release}, and let it upgrade the cluster`,
+  stopped: `run "kubectl delete deployment,pod -l ${labels.cluster}=${cluster}"`,
+});
 
 type Failure = { readonly count: number; readonly retryAtMs: number; readonly text: string };
 
@@ -161,19 +167,27 @@ export class Reconciler {
             logins.bindPassword,
           );
     const look = await observeCluster(this.owned, this.database, { roster, keys, passwords });
-    if (!paused) {
-      await objectSync.objects(look);
+    const sights = [...look.sights.values()];
+    const isHeard = sights.every(({ isHeard, writer }) => isHeard || writer !== undefined);
+    const peers = sights.flatMap(({ statuses }) =>
+      [...statuses].map(([name, { sidecarVersion }]) => ({ name, release: sidecarVersion })),
+    );
+    // Any pod that is made or replaced now would get this release, and run beside those nodes.
+    const refusal = whyNotBeside(peers, waysOf(this.owned.owner.name));
+    if (refusal !== undefined) {
+      problems.unshift(refusal);
+    } else if (!paused) {
+      await objectSync.objects(look, isHeard);
     }
     // Pods are still made: a node starts without the secret, and only a running one can give the keys back.
     if (keys === undefined) {
       const name = nameOf(this.owned.owner, suffixes.keys);
       throw new Error(`the secret ${name} is gone. docs/kubernetes.md says how to get it back from a node`);
     }
-    const sights = [...look.sights.values()];
-    if (sights.some(({ isHeard, writer }) => !isHeard && writer === undefined)) {
+    if (!isHeard) {
       return undefined;
     }
-    const steps = paused ? [] : [...nextSteps(look.facts)];
+    const steps = paused || refusal !== undefined ? [] : [...nextSteps(look.facts)];
     await this.#step(steps, look);
     const gatewayPods = look.pods.filter(({ metadata }) => metadata?.labels?.[labels.part] === "gateway");
     return {

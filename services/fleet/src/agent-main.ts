@@ -38,6 +38,7 @@ import { letPostgresRead, writeJson } from "@quorate/control/providers/local/fil
 import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
 import { linesTo, reportByDefault, warn } from "@quorate/control/report.ts";
 import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";
+import { whyNotBesideHosts } from "@quorate/proto/internal/peer-releases.ts";
 import type { z } from "zod";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
@@ -52,6 +53,11 @@ reportByDefault(linesTo(console));
 const dir = path.resolve(process.argv[2] ?? ".");
 const paths = hostPaths(dir);
 const config = loadHostConfig(dir);
+const refusal = await whyNotBesideHosts(dir);
+if (refusal !== undefined) {
+  console.error(`quorate agent: ${refusal}`);
+  process.exit(2);
+}
 if (process.argv.includes("--check")) {
   process.exit(0);
 }

@@ -72,6 +72,7 @@ export async function runsWorkflow({ file }: Shard): Promise<boolean> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "use", {}, askTimeoutMs).catch(() => undefined),
   );
+  // PEER(0.2): Its nodes say this only in words.
   return (await Promise.all(asked)).some((use) => use?.runsWorkflow ?? workflowInOldReasons(use?.busy ?? []));
 }
 

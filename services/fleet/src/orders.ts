@@ -105,7 +105,7 @@ export type Greeting = {
   /** The shared processes of this run have started. */
   readonly isReady: boolean;
   readonly certificateEndsAtMs: number;
-  /** The edition of the host's host.json. An older agent doesn't report it. */
+  /** PEER(0.2): The edition of the host's host.json. An older agent doesn't report it. */
   readonly edition?: Edition;
   /** True if the last `configure` could not write host.json, or still hangs. */
   readonly cannotWrite?: boolean;

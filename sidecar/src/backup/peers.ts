@@ -1,9 +1,9 @@
 /** Asks the other nodes for their status, at the addresses in the applied ruleset. */
 import { readTlsFiles, type TlsFiles } from "@quorate/common";
+import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort-addresses.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
-import { z } from "zod";
 import type { Peer } from "../conninfo.ts";
 
 const askTimeoutMs = 2_000;
@@ -14,46 +14,7 @@ const askTimeoutMs = 2_000;
 const identifyTimeoutMs = 15_000;
 const checkpointTimeoutMs = 600_000;
 
-const rulesetSchema = z.object({
-  cohort: z.array(
-    z.object({
-      id: z.string(),
-      properties: z.object({ grpc: z.string().optional() }).catchall(z.unknown()).optional(),
-    }),
-  ),
-});
-
-export type PeerAddress = { readonly id: string; readonly grpc: string };
-
-/** Periodic checks ask for the same ruleset several times a second, and parsing it costs more than they do. */
-let lastParsed: { readonly text: string | undefined; readonly addresses: readonly PeerAddress[] } | undefined;
-
-/** Returns the addresses of the cohort, or none if the text is no ruleset. */
-export function peerAddresses(rulesetText: string | undefined): PeerAddress[] {
-  if (lastParsed === undefined || lastParsed.text !== rulesetText) {
-    lastParsed = { text: rulesetText, addresses: parseAddresses(rulesetText) };
-  }
-  return [...lastParsed.addresses];
-}
-
-function parseAddresses(rulesetText: string | undefined): PeerAddress[] {
-  if (rulesetText === undefined) {
-    return [];
-  }
-  let parsed: unknown;
-  try {
-    parsed = JSON.parse(rulesetText);
-  } catch {
-    return [];
-  }
-  const ruleset = rulesetSchema.safeParse(parsed);
-  if (!ruleset.success) {
-    return [];
-  }
-  return ruleset.data.cohort.flatMap(({ id, properties }) =>
-    properties?.grpc === undefined ? [] : [{ id, grpc: properties.grpc }],
-  );
-}
+export { type PeerAddress, peerAddresses };
 
 /** Runs CHECKPOINT on that node, if it is one of the peers. */
 export async function checkpointOn(peers: readonly PeerAddress[], node: string): Promise<void> {

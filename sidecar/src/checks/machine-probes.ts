@@ -1,12 +1,11 @@
 /** What the whole server needs of this machine: the directories of tablespaces, and the libraries that it preloads. */
 import { readFile } from "node:fs/promises";
 import { isAbsolute, join } from "node:path";
-import { codeOf } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
 import { peerAddresses } from "../backup/peers.ts";
 import { exists } from "./file-watch.ts";
-import { type Facts, type Failure, NotYet, type Sql } from "./probe.ts";
+import type { Facts, Failure, Sql } from "./probe.ts";
 import { refusalOf } from "./sessions.ts";
 import { readSessionLibraries } from "./setting-probes.ts";
 
@@ -58,11 +57,7 @@ async function lacksLeadersPreloads(facts: Facts, running: readonly string[]): P
   if (facts.leader() === null || address === undefined || memory.agreedInTerm === term) {
     return [];
   }
-  const { preloads } = await manage(address, "provisions", { locales: [] }, askTimeoutMs).catch(
-    (error: unknown) => {
-      throw codeOf(error) === "rpc_protocol" ? new NotYet(`${leader} has an older release`) : error;
-    },
-  );
+  const { preloads } = await manage(address, "provisions", { locales: [] }, askTimeoutMs);
   const lacking = preloads.filter((name) => !running.includes(name));
   if (lacking.length === 0) {
     memory.agreedInTerm = term;

@@ -55,5 +55,5 @@ export type Probe = {
   readonly look: (facts: Facts) => Promise<Failure | null>;
 };
 
-/** The probe can't tell, and that is to be expected: a node of an older release can't answer, say. */
+/** The probe can't tell, and that is to be expected. */
 export class NotYet extends Error {}

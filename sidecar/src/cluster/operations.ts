@@ -198,6 +198,7 @@ function describer({
       jobs: jobs.describe(),
       workflows,
       growth: growth.report,
+      // PEER(0.3): Its commands refuse a node that lacks these two flags.
       knowsGrowth: true,
       followsTopology: true,
       gatewayServesShards: pooler?.servesShards,

@@ -13,7 +13,7 @@ const pauseToleranceMs = 2_000;
 const answerMs = 2_000;
 
 function commandFor(status: NodeStatus, control: ControlStatus): ControlCommand | null {
-  // The Postgres of an earlier release knows neither command.
+  // PEER(0.2): The Postgres of an earlier release knows neither command.
   if (control.failoverPausedMs === undefined) {
     return null;
   }

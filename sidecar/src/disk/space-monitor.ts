@@ -175,7 +175,7 @@ export class DiskSpaceMonitor {
   /** Returns the minimum of free space that Postgres works with, if one is configured. */
   async #chosenMinimum(): Promise<number | undefined> {
     const { control } = this.#node;
-    // During an upgrade the leader's Postgres may be of an earlier release, and refuse nothing whatever its files say.
+    // PEER(0.2): During an upgrade the leader's Postgres may be of an earlier release, and refuse nothing whatever its files say.
     if (control?.minFreeBytes !== undefined || control?.state === "leader") {
       return control.minFreeBytes ?? 0;
     }

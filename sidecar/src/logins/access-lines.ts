@@ -133,6 +133,7 @@ export class AccessLineFiles {
         applicationName: "quorate sidecar",
         options: "-c quorate_own.trial=on",
       });
+      // PEER(0.2): Its Postgres reads another file.
       if (used !== files.hba) {
         throw refuse(
           `Postgres of ${config.node.id} still runs an earlier release: finish "quorate cluster upgrade" first`,

@@ -14,7 +14,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { nodeDirOf } from "@quorate/config/twin.ts";
 import type { ShardReply } from "@quorate/proto/shards.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
-import { isUnknownCall, type Shards } from "./other-shards.ts";
+import type { Shards } from "./other-shards.ts";
 import type { Lack, PointShards } from "./restore-point-scheduler.ts";
 
 type Backups = ShardReply<"backups">;
@@ -75,7 +75,7 @@ export class ShardLeaders implements PointShards {
       return missing === "" ? undefined : { problem, lasts: gap !== "" || newest === "" };
     } catch (error) {
       const problem = `the archive of ${shard} can't be checked: ${messageOf(error)}`;
-      return isUnknownCall(error) ? undefined : { problem, lasts: false };
+      return { problem, lasts: false };
     }
   }
 

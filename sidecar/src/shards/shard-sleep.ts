@@ -8,7 +8,7 @@ import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { ShardRequest, SleepManner, SleepStep } from "@quorate/proto/shards.ts";
 import type { Party } from "../sleep/steps.ts";
-import { isUnknownCall, type Shards } from "./other-shards.ts";
+import type { Shards } from "./other-shards.ts";
 
 /** The first steps wait for backups. During the later ones clients wait, and each party has its own limit. */
 const stepMs = 45_000;
@@ -55,8 +55,7 @@ export class ShardSleep {
   #ask(shard: string, request: Omit<ShardRequest<"sleep">, "asker">, timeoutMs: number) {
     const asker = { shard: this.#shard, identifier: "0" };
     return this.#others.ask([shard], "sleep", { ...request, asker }, timeoutMs).catch((error: unknown) => {
-      const why = isUnknownCall(error) ? "it runs an earlier release" : messageOf(error);
-      return { idleMs: Infinity, obstacles: [`the shard ${shard} can't take part (${why})`] };
+      return { idleMs: Infinity, obstacles: [`the shard ${shard} can't take part (${messageOf(error)})`] };
     });
   }
 
@@ -84,7 +83,12 @@ export class ShardSleep {
     }
     const left = (): string[] => this.#names().filter((shard) => !duty.awake.has(shard));
     const wake = async (shard: string): Promise<void> => {
-      if (await this.#others.ask([shard], "wake", {}).then(() => true, isUnknownCall)) {
+      if (
+        await this.#others.ask([shard], "wake", {}).then(
+          () => true,
+          () => false,
+        )
+      ) {
         duty.awake.add(shard);
       }
     };

@@ -7,6 +7,7 @@ import { createLogger, sleep, takePidFile, usePeerAddresses } from "@quorate/com
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { hostPaths, leaveRootOn } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
+import { whyNotBesideHosts } from "@quorate/proto/internal/peer-releases.ts";
 import { serveNode } from "../run.ts";
 import { servedIn, urgentFirst } from "./served.ts";
 import { blameNode, SharedNodes } from "./shared-nodes.ts";
@@ -27,6 +28,12 @@ if (takePidFile(paths.pidFile("sidecars")) === undefined) {
   process.exit(2);
 }
 usePeerAddresses(paths.addresses("sidecars"), "write");
+// An agent of an earlier release starts this program, too, if it has ended after a new release was installed.
+const refusal = await whyNotBesideHosts(dir);
+if (refusal !== undefined) {
+  log.fatal(refusal);
+  process.exit(2);
+}
 // A call that is made for no node names no tenant's cluster, so every sidecar refuses it.
 useClientAccess({ tls: paths.tls, cluster: "-" });
 

@@ -5,7 +5,6 @@ import { term } from "@quorate/consensus";
 import { FakeControl } from "@quorate/lab/sidecars/fake-control.ts";
 import t, { type Test } from "tap";
 import { ControlConnection, type ControlHandlers } from "../../src/control-client.ts";
-import { sendCommand } from "../../src/control-commands.ts";
 import {
   type ControlStatus,
   emptyResultSchema,
@@ -101,31 +100,6 @@ t.test(
     t.match(await connection.request(status, emptyResultSchema, limits), { ok: false, code: "disconnected" });
   },
 );
-
-t.test("an older Postgres that knows no lives gets the rule without them", async (t) => {
-  const { control, connection } = await open(t);
-  control.override = ({ id, rule }) =>
-    String(rule).includes("@")
-      ? { id, ok: false, code: "bad_request", message: '"rule" is no rule: unexpected "@"' }
-      : undefined;
-  const ruleset = { version: 3, text: "{}" };
-  const command = { term: term(7), rule: "2(n1@a-1,n2@b.B,n3)", ruleset } as const;
-  const peer = (): string => "";
-  const elected = await sendCommand(
-    connection,
-    { cmd: "elect", joint: ["1(n1@a-1)"], ...command },
-    peer,
-    limits,
-  );
-  t.match(elected.result, { ok: true });
-  t.match(control.requests.at(-1), { cmd: "elect", rule: "2(n1,n2,n3)", joint: ["1(n1)"] });
-  await sendCommand(connection, { cmd: "ruleset", timeoutMs: 1_000, ...command }, peer, limits);
-  t.match(control.requests.at(-1), { cmd: "ruleset", rule: "2(n1,n2,n3)" });
-  const sent = control.requests.length;
-  control.override = ({ id }) => ({ id, ok: false, code: "bad_request", message: "no" });
-  await sendCommand(connection, { cmd: "elect", joint: [], ...command }, peer, limits);
-  t.equal(control.requests.length, sent + 1, "for no other reason: it would count any life of a node");
-});
 
 t.test("what isn't the protocol ends the connection and says what it was", async (t) => {
   for (const line of ["rubbish", '{"event":"status","status":{"state":"new"}}', '{"id":1}']) {

@@ -207,12 +207,3 @@ t.test(
     t.has(scheduler.state, { newest: null, completeUntil: null });
   },
 );
-
-t.test("a shard of an earlier release can't tell, and its point counts", async (t) => {
-  const { scheduler, points } = schedulerWith(() => {
-    const unknown = new Error("backups: The server does not implement the method /quorate.Shards/Backups");
-    throw new Error("no leader of s2 answers for it", { cause: [unknown] });
-  });
-  await scheduler.keep(point);
-  t.equal(points.length, 1);
-});

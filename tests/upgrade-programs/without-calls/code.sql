@@ -15,7 +15,8 @@ show quorate.calls;
 begin;
 select format('select charge(%s, 10)', i) from generate_series(1, 8) i \gexec
 insert into tasks (tenant_id, id, project_id) values (1, 1, 101), (2, 2, 102), (3, 3, 103), (4, 4, 104);
-do $$ begin alter table tasks add column rank int default 7; update tenants set credit = credit + 5; end $$;
+do $$ begin alter table tasks add column rank int default 7; end $$;
+do $$ begin update tenants set credit = credit + 5; end $$;
 select id, credit from tenants order by id;
 select rank, count(*) from tasks group by rank;
 rollback;

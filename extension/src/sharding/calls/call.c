@@ -458,6 +458,7 @@ void
 shard_define_calls(void)
 {
 	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
+	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
 	DefineCustomBoolVariable("quorate_sharding.calls",
 							 "This connection's gateway runs the statements that functions hand to it.",
 							 NULL,

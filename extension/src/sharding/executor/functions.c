@@ -521,7 +521,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		GetActiveSnapshot()->speculativeToken = token;
 		if (kind == 'E')
 			return NULL;
-		/* A gateway of an earlier release may leave no transaction open in which the others keep their snapshots. */
+		/* PEER(0.2): A gateway of an earlier release may leave no transaction open in which the others keep their snapshots. */
 		if (tries + 1 == TRIES_WITH_PLANS && keeping == KEEP_FIRST && shard_gateway_has_numbers() &&
 			strcmp(TextDatumGetCString(arguments[ARGUMENT_TEXT].value), SHARING_QUERY) != 0)
 		{

@@ -434,6 +434,7 @@ check_call(ObjectAccessType access, Oid catalog, Oid function, int part, void *a
 void
 shard_define_numbers(void)
 {
+	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
 	DefineCustomBoolVariable("quorate_sharding.numbers",
 							 "This connection's gateway gets transaction ids, WAL positions and ordered ids for the shard.",
 							 NULL,

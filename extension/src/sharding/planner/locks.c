@@ -561,7 +561,7 @@ shard_skip_changed_rows(Query *rest, List *pieces)
 	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_unchanged"),
 										   PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, BOOLOID}, 2)), ObjectIdGetDatum(this_shard.schema));
 
-	/* Neither an earlier version of the extension's SQL nor an earlier gateway can answer. */
+	/* PEER(0.2): Neither an earlier version of the extension's SQL nor an earlier gateway can answer. */
 	if (OidIsValid(function) && shard_gateway_has_numbers())
 		(void) skip_changed_rows((Node *) rest, &(Skipping) {pieces, function});
 }

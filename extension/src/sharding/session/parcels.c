@@ -45,7 +45,7 @@
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 
-/* This flag is sent as if it were a setting, because an older release then ignores it. */
+/* PEER(0.2): This flag is sent as if it were a setting, because an older release then ignores it. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
 
 static bool is_in_statement = false;

@@ -92,7 +92,7 @@ static bool is_starting = false;
 /* Identifies the executor's memory of such an insert. */
 static const char relay_mark[] = "quorate relay";
 
-/* An older gateway neither sorts relays nor asks for held parcels, so our own rows take effect at once. */
+/* PEER(0.2): An older gateway neither sorts relays nor asks for held parcels, so our own rows take effect at once. */
 static bool gateway_sorts = false;
 
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
@@ -614,6 +614,7 @@ void
 shard_install_relays(void)
 {
 	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
+	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
 	DefineCustomBoolVariable("quorate_sharding.sorts",
 							 "This connection's gateway sorts the effects of row triggers by the positions of their rows.",
 							 NULL,

@@ -269,7 +269,7 @@ begin_watch(Oid table, int write, HTAB *numbers, MemoryContext memory)
 	MemoryContextRegisterResetCallback(memory, &watch->ends);
 }
 
-/* The gateway's number for the present statement with DO NOTHING.  A gateway of an older release gives none. */
+/* PEER(0.2): The gateway's number for the present statement with DO NOTHING.  A gateway of an older release gives none. */
 int
 shard_insert_number(void)
 {

@@ -57,7 +57,7 @@ shard_note_read_everywhere(void)
 	has_read_elsewhere = has_read_everywhere = true;
 }
 
-/* The transaction writes, and is about to commit.  A gateway of an earlier release can't be asked. */
+/* PEER(0.2): The transaction writes, and is about to commit.  A gateway of an earlier release can't be asked. */
 void
 shard_confirm_causes(void)
 {

@@ -227,7 +227,7 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 
 	if (keeping != KEEP_FIRST && (caller != NULL || known != NULL))
 		return RegisterSnapshotOnOwner(caller != NULL ? caller : known->snapshot, TopTransactionResourceOwner);
-	/* A gateway of release 0.1 leaves no transaction open. */
+	/* PEER(0.1): A gateway of release 0.1 leaves no transaction open. */
 	if (keeping == KEEP_AGAIN && IsTransactionBlock())
 	{
 		if (nkept == MAX_KEPT)

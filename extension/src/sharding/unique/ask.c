@@ -62,7 +62,7 @@
 /* "free" has up to 38 bytes for each of 63 other shards, four bounds and a clock. */
 #define ANSWER_BYTES		2560
 
-/* Ends the name of a seat, and tells the gateway that we can read a clock in its verdict.  Earlier releases can't. */
+/* PEER(0.2): Ends the name of a seat, and tells the gateway that we can read a clock in its verdict.  Earlier releases can't. */
 #define TAKES_CLOCK			":clock"
 
 #define LONGEST_PAUSE_MS	64
@@ -508,7 +508,7 @@ take_clock(char *answer, Purpose purpose)
 	*clock = '\0';
 }
 
-/* "taken" is followed by the entry, and by what search.c knows of that row.  An earlier release tells nothing. */
+/* PEER(0.2): "taken" is followed by the entry, and by what search.c knows of that row.  An earlier release tells nothing. */
 static bool
 is_taken_later(const char *taken, TimestampTz asked_at)
 {
@@ -729,6 +729,7 @@ shard_attach_seats(void)
 void
 shard_define_probes(void)
 {
+	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
 	DefineCustomBoolVariable("quorate_sharding.probes",
 							 "This connection's gateway asks the other shards for unique values.",
 							 NULL,

@@ -444,7 +444,7 @@ answer_to(StringInfo question, bool tells_clock)
 }
 
 /*
- * (questions): gives a line for each.  A gateway that can read a clock in the answer
+ * PEER(0.2): (questions): gives a line for each.  A gateway that can read a clock in the answer
  * ends the question with a space, which the hex decoder of earlier releases skips.
  */
 Datum

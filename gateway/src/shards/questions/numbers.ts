@@ -165,7 +165,7 @@ async function homesVersion(
   return version ?? "own";
 }
 
-/** A shard of an earlier release doesn't tell what it draws, so the value might be outdated. */
+/** PEER(0.2): A shard of an earlier release doesn't tell what it draws, so the value might be outdated. */
 async function lastValue(context: Context, _: ShardSession, sequence: string): Promise<string> {
   if (!(await allShardsServe(context.names.map, context.askShard))) {
     throw unsupported("currval() or lastval(), while a shard runs the previous release,", "Use RETURNING.");

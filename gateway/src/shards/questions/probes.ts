@@ -34,7 +34,7 @@ type Question = {
   readonly values: string;
   /** It has waited for a while, under this name. */
   readonly waiter: string;
-  /** A shard of an earlier release would misread a verdict that has a clock. */
+  /** PEER(0.2): A shard of an earlier release would misread a verdict that has a clock. */
   readonly takesClock: boolean;
 };
 
@@ -55,7 +55,7 @@ async function answerOf(
   values: string,
   member: ShardSession | undefined,
 ): Promise<ProbeAnswer> {
-  // The space asks for the shard's clock. Earlier releases skip it.
+  // PEER(0.2): The space asks for the shard's clock. Earlier releases skip it.
   return readProbeAnswer(await callAt(context, shard, member, "probe", `${values} `));
 }
 

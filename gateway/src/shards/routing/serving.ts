@@ -5,7 +5,7 @@ type AskShard = (shard: ShardName, sql: string) => Promise<readonly (readonly (s
 
 const mapsWithCalls = new WeakSet<LoadedMap>();
 
-/** A shard of an earlier release can't serve. One that doesn't answer fails only the statements that need it. */
+/** PEER(0.2): A shard of an earlier release can't serve. One that doesn't answer fails only the statements that need it. */
 export async function allShardsServe(map: LoadedMap, askShard: AskShard): Promise<boolean> {
   if (mapsWithCalls.has(map)) {
     return true;

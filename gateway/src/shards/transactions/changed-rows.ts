@@ -19,7 +19,7 @@ async function statesOn(member: ShardSession, first: number, count: number): Pro
 /** UPGRADE_MARK in extension/src/sharding/executor/pieces.c. */
 const upgradeMark = "\n/* quorate: not all shards number rows */";
 
-/** After a return to release 0.2, a shard still has the function, but not the setting, and can't run the function. */
+/** PEER(0.2): After a return to release 0.2, a shard still has the function, but not the setting, and can't run the function. */
 const numbersRowsSql =
   "SELECT pg_catalog.to_regproc('quorate.changed_rows') FROM pg_catalog.current_setting('quorate.ordered_commits', true) s WHERE s IS NOT NULL";
 

@@ -93,7 +93,7 @@ export class Reports {
   readonly changes = new Map<ShardName, string>();
   /** The rows of the last statement that each shard was forwarded, see blocks.ts. */
   readonly counts = new Map<ShardName, string>();
-  /** For each reference table that a shard has changed: a digest, and its name. An older release tells none. */
+  /** PEER(0.2): For each reference table that a shard has changed: a digest, and its name. An older release tells none. */
   readonly copies = new Map<ShardName, string[]>();
   /** Those whose probes wait until the other members are free, see probes.ts. */
   readonly postponed = new Set<ShardName>();
@@ -164,7 +164,7 @@ export class Reports {
       this.copies.set(from, rest === "" ? [] : rest.split("\n"));
     } else if (kind === "fires" || kind === "trigger") {
       const shards = this.#firings.get(rest) ?? [];
-      // A shard of release 0.2 says only "trigger".
+      // PEER(0.2): A shard of release 0.2 says only "trigger".
       this.#firings.set(rest, kind === "fires" || !shards.includes(from) ? [...shards, from] : shards);
       void (kind === "trigger" && this.#onlyOnce.add(rest));
     }

@@ -70,7 +70,7 @@ async function showsLaterCommit(
   const lacking = keepers.flatMap((keeper) => keeper.takeLacking() ?? []).join(" ");
   const checks = (lacking === "" ? [] : newcomers).map(async (shardSession) => {
     const { told, error } = await shardSession.request(query(`SET LOCAL quorate.stamp = 'check ${lacking}'`));
-    // An earlier release doesn't know the order. The client's next attempt needs no check, so it works there too.
+    // PEER(0.2): An earlier release doesn't know the order. The client's next attempt needs no check, so it works there too.
     return error === undefined || error.code === unknownOrder ? told?.late !== false : Promise.reject(error);
   });
   return (await allOf(checks)).includes(true);

@@ -59,12 +59,11 @@ async function survey(shards: readonly Deployment[]): Promise<Survey> {
   return found;
 }
 
-/** The node with the newest authority. A node of an older release would ignore what is done here. */
+/** The node with the newest authority. */
 function newestOf({ heard, away }: Survey): Heard {
   const [newest] = heard.toSorted((a, b) => compareAuthorities(b.trust, a.trust));
-  const old = away.find(({ condition }) => condition === "unknown_operation");
-  if (newest === undefined || old !== undefined) {
-    const { id, problem } = old ?? away[0] ?? {};
+  if (newest === undefined) {
+    const { id, problem } = away[0] ?? {};
     throw cliErrors.error("refused", `${id}: ${problem}. Nothing was changed`);
   }
   return newest;

@@ -109,7 +109,7 @@ async function revokeOn(shard: Shard, name: string): Promise<boolean> {
   const endSessions = `perform pg_terminate_backend(pid) from pg_stat_activity where usename = ${literal};`;
   // An open transaction of the role could hold a lock on the role's row.
   const steps = [endSessions, ...leaveGroups(role)];
-  // A leader of an earlier release doesn't do this by itself.
+  // PEER(0.2): A leader of an earlier release doesn't do this by itself.
   const lock = `if exists (select from pg_roles where rolname = ${literal} and rolcanlogin) then alter role ${role} nologin password null; ${endSessions} end if;`;
   await run(shard, atOnce([...steps, lock]));
   return true;

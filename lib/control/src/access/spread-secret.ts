@@ -45,7 +45,7 @@ export async function newestSecrets({ file }: Shard): Promise<SecretStates> {
   return Object.fromEntries(all.toSorted(([, a], [, b]) => a.version - b.version));
 }
 
-/** A node of an earlier release accepts only one value, so it would lose the others. */
+/** Only programs that were written for an earlier release call this. It refuses nodes that accept only one value. */
 export async function needCurrentNodes({ file }: Shard): Promise<void> {
   const check = async (node: ClusterNode): Promise<void> => {
     const isOld = await manage(grpcAddress(node), "ownRoles", {}, askTimeoutMs).then(
@@ -78,7 +78,6 @@ export class SharedSecret {
 
   static async open(cluster: Deployment, name: Rotatable): Promise<SharedSecret> {
     await leaderNode(cluster);
-    await needCurrentNodes(cluster);
     const record = await withLeader(cluster, (leader) => manage(grpcAddress(leader), "record", {}));
     const state = (await newestSecrets(cluster))[name];
     if (state === undefined) {

@@ -2,7 +2,7 @@
  * Tries a directory or an issuer before the cluster stores its settings. The nodes do that, because their gateways will
  * have to reach the service, and the operator's machine may not.
  */
-import { codeOf, messageOf } from "@quorate/common";
+import { messageOf } from "@quorate/common";
 import {
   type LoginTrial,
   maxTrialRoles,
@@ -30,11 +30,10 @@ async function nodesThatTry(home: Shard, shards: readonly Shard[]): Promise<Clus
 }
 
 const tryOn = (node: ClusterNode, trial: LoginTrial): Promise<TrialResult> =>
-  manage(grpcAddress(node), "tryLogins", trial, trialTimeoutMs + 10_000).catch((error: unknown) =>
-    codeOf(error) === "rpc_protocol"
-      ? { warnings: [`${node.id} runs an earlier release, so it can't test the settings`] }
-      : { problem: messageOf(error), warnings: [] },
-  );
+  manage(grpcAddress(node), "tryLogins", trial, trialTimeoutMs + 10_000).catch((error: unknown) => ({
+    problem: messageOf(error),
+    warnings: [],
+  }));
 
 /**
  * Refuses if the new settings fail on a node where the present ones work. Any other failure is only a warning, because

@@ -63,15 +63,12 @@ const ownAttemptAfterMs = 20_000;
 const askUsed = (node: ClusterNode): Promise<ReplyOf<"usedBackups">> =>
   manage(grpcAddress(node), "usedBackups", {}, askTimeoutMs);
 
-/** Of the nodes that answer. One of an earlier release would go on with its own file. */
+/** Of the nodes that answer. */
 async function answering({ file }: Shard): Promise<ClusterNode[]> {
   const asked = file.nodes.map((node) =>
     askUsed(node).then(
       () => [node],
-      (error: unknown) =>
-        codeOf(error) === "rpc_protocol"
-          ? Promise.reject(bad(`${node.id} runs an earlier release: run "quorate cluster upgrade" first`))
-          : [],
+      () => [],
     ),
   );
   return (await Promise.all(asked)).flat();

@@ -41,7 +41,7 @@ export function mergeAnswers(answers: readonly Answer[]): ListedExtension[] {
     const contents = same.find((each) => each.contents !== undefined)?.contents;
     const problems = answers.flatMap(({ label, answer }) => {
       if (typeof answer === "string") {
-        return [[label, answer === "silent" ? "it doesn't answer" : "its release of Quorate is too old"]];
+        return [[label, "it doesn't answer"]];
       }
       const own = answer.bundles.find((each) => each.sha256 === sha256);
       const problem = own === undefined ? `its settings don't list this build of ${name}` : own.problem;

@@ -1,6 +1,6 @@
 /** Tries a list of bundles on the nodes of a shard, and makes it the shard's list. */
 import { isDeepStrictEqual } from "node:util";
-import { codeOf, conditionOf, messageOf } from "@quorate/common";
+import { codeOf, messageOf } from "@quorate/common";
 import {
   bundlesIn,
   bundlesSetting,
@@ -27,7 +27,7 @@ export const listOf = async (shard: Shard): Promise<ListedBundle[]> =>
 
 export type NodeBundles = {
   readonly node: ClusterNode;
-  readonly answer: ReplyOf<"bundles"> | "silent" | "earlier release";
+  readonly answer: ReplyOf<"bundles"> | "silent";
 };
 
 export function askNodes({ file }: Shard): Promise<NodeBundles[]> {
@@ -35,9 +35,6 @@ export function askNodes({ file }: Shard): Promise<NodeBundles[]> {
     try {
       return { node, answer: await manage(grpcAddress(node), "bundles", {}, askTimeoutMs) };
     } catch (error) {
-      if (conditionOf(error) === "unknown_operation" || conditionOf(error) === "first_release") {
-        return { node, answer: "earlier release" };
-      }
       if (error instanceof RpcError) {
         return { node, answer: "silent" };
       }
@@ -63,15 +60,6 @@ export async function survey(shard: Deployment): Promise<Surveyed> {
   const all = (await askNodes(shard)).toSorted(
     (a, b) => Number(b.node === leader) - Number(a.node === leader),
   );
-  const old = all
-    .filter(({ answer }) => answer === "earlier release")
-    .map(({ node }) => nodeLabel(shard, node.id));
-  if (old.length > 0) {
-    throw cliErrors.error(
-      "refused",
-      `the release of Quorate on ${old.join(", ")} can't manage extensions. Install this release there, and run "quorate cluster upgrade". Nothing was changed`,
-    );
-  }
   const answers = all.flatMap(({ node, answer }) => (typeof answer === "string" ? [] : { node, ...answer }));
   const major = answers[0]?.major;
   if (major === undefined) {

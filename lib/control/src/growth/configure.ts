@@ -7,7 +7,6 @@ import { note, warn } from "../report.ts";
 import { becomeHome, type Consent } from "../shards/first-shard.ts";
 import { leaderOf } from "../shards/points.ts";
 import { databasesOf } from "../shards/sessions.ts";
-import { needSplitPoints } from "../shards/split-points.ts";
 import { isUnderWay, workflowName } from "./decide/facts.ts";
 import { automaticWorkflow } from "./observe.ts";
 import { permitGrowth } from "./permit.ts";
@@ -24,7 +23,6 @@ async function checkPossible(
   if (maxSizeBytes === null && maxLoad === null) {
     throw bad("automatic growth needs a limit: add --max-size or --max-load");
   }
-  await needSplitPoints(home);
   if ((await databasesOf((await leaderOf(home))[1])).length === 0) {
     throw refused(`no database is sharded yet: run "quorate database shard ${home.file.app.database}" first`);
   }

@@ -65,8 +65,6 @@ async function observeShard(
   const hindrances = [
     !isWhole({ ...picture, nodes: voters }) && `a node of ${name} doesn't work`,
     job && `"${job.command}" runs`,
-    described.some(({ jobs, knowsGrowth }) => jobs === undefined || !knowsGrowth) &&
-      `${name} is being upgraded`,
   ];
   const parts: Part[] = [];
   let isReserved = false;

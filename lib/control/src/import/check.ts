@@ -58,15 +58,6 @@ function specOf(
 export const isBlocked = ({ findings }: ImportReport): boolean =>
   findings.some(({ level }) => level === "blocks");
 
-/** A leader that knows them says what they match, or that they match nothing. */
-export const ignoresExclusions = (
-  spec: Pick<ImportSpec, "leftOut">,
-  { source, findings }: ImportReport,
-): boolean =>
-  spec.leftOut !== undefined &&
-  source !== null &&
-  !findings.some(({ topic }) => /^(left_out|unmatched)$/.test(topic));
-
 type Examined = { readonly spec: ImportSpec; readonly report: ImportReport };
 
 /** Of several hosts, the first one that answers and is no standby counts. */
@@ -94,20 +85,6 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
     mend: [...each.mend, ...commandsToAdd(each.extensions ?? [])],
   }));
   const report = { ...found, findings };
-  if (ignoresExclusions(spec, report)) {
-    throw bad(
-      "the leader runs an earlier release, which would ignore the --exclude options: finish the upgrade first",
-    );
-  }
-  if (
-    spec.inFleet === true &&
-    report.source !== null &&
-    !report.findings.some(({ topic }) => topic === "fleet")
-  ) {
-    throw bad(
-      'the leader runs an earlier release, which would import without the fleet\'s restrictions: run "quorate fleet upgrade" first',
-    );
-  }
   const { host, port, database } = spec.source;
   if (report.source !== null) {
     const { version, tables, size } = report.source;

@@ -62,7 +62,7 @@ export function gatewaysOf(home: Shard, seen: readonly Watching[]): { gateways: 
     const isUnique = places.filter((each) => each === placeOf(name)).length === 1;
     return { name, label: isUnique ? placeOf(name) : name, through: address };
   });
-  // A gateway of an earlier release doesn't say whose it is. The twins of a major upgrade run none.
+  // PEER(0.2): A gateway of an earlier release doesn't say whose it is. The twins of a major upgrade run none.
   const expected = earlier.size > 0 || home.isTwin === true ? [] : home.file.nodes;
   const missing = expected.filter(({ id, ports }) => ports.pooler !== undefined && !places.includes(id));
   return {

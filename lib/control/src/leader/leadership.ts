@@ -25,17 +25,6 @@ async function statusesOf(shard: Shard) {
   return statuses;
 }
 
-/** The orchestrator of an older release would ignore a decision, and its gateway would read from a delayed node. */
-export async function needThisRelease(shard: Shard): Promise<void> {
-  const older = (await statusesOf(shard)).filter(({ leadership }) => leadership === undefined);
-  if (older.length > 0) {
-    throw cliErrors.error(
-      "refused",
-      `the release on ${older.map(({ node }) => node).join(", ")} is too old for this: run "quorate cluster upgrade" first. Nothing was changed`,
-    );
-  }
-}
-
 /** The leader tells the other members by itself, but doesn't wait for them, and may not know the observers. */
 export async function spreadRecord({ file }: Shard): Promise<void> {
   await Promise.allSettled(
@@ -50,7 +39,6 @@ async function shardsOf(cluster: Deployment, isForAll: boolean): Promise<Deploym
 /** Before any shard is changed. */
 async function check(shards: readonly Shard[]): Promise<void> {
   for (const shard of shards) {
-    await needThisRelease(shard);
     await leaderNode(shard);
   }
 }

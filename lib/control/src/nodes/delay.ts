@@ -7,16 +7,13 @@ import { findNode, type Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, takeSightings } from "../deployment/observe.ts";
 import type { NodeSpec } from "../deployment/provider.ts";
 import { bad } from "../error-codes.ts";
-import { needThisRelease, spreadRecord } from "../leader/leadership.ts";
+import { spreadRecord } from "../leader/leadership.ts";
 import { say, warn } from "../report.ts";
 
 /** Changes nothing. */
-export async function checkNewDelay(shard: Shard, { delay = 0, observer }: NodeSpec): Promise<void> {
-  if (delay > 0) {
-    if (observer !== true) {
-      throw bad("a member may be needed to lead, so only an observer can be delayed: add --observer");
-    }
-    await needThisRelease(shard);
+export function checkNewDelay({ delay = 0, observer }: NodeSpec): void {
+  if (delay > 0 && observer !== true) {
+    throw bad("a member may be needed to lead, so only an observer can be delayed: add --observer");
   }
 }
 
@@ -35,7 +32,6 @@ export async function noteNewDelay(shard: Shard, id: string, seconds: number): P
 
 export async function setDelay(shard: Shard, id: string, seconds: number) {
   const node = findNode(shard, id);
-  await checkNewDelay(shard, { delay: seconds, observer: true });
   const reports = (await takeSightings(shard)).map((each) => ({
     id: each.id,
     report: readReport(each.status?.backup),

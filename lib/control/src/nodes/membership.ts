@@ -32,7 +32,7 @@ import {
 import { copyAgain } from "./copy-again.ts";
 import { checkNewDelay, noteNewDelay } from "./delay.ts";
 import { memberGoal } from "./member-goal.ts";
-import { checkStandbyPolicy } from "./region-checks.ts";
+import { checkShardsAreSync, standbyInText } from "./region-checks.ts";
 
 export type MemberOptions = ChangeOptions & {
   readonly purge?: boolean;
@@ -134,7 +134,7 @@ export function addNode(
 ): Promise<MemberPlan | undefined> {
   return deployment.provider.changeNodes(deployment, async (supply) => {
     const { source } = supply;
-    await checkNewDelay(supply.shard(), spec);
+    checkNewDelay(spec);
     if ("invite" in source) {
       return source.invite({ spec }, dryRun);
     }
@@ -265,6 +265,6 @@ export async function changePolicy(
   policy: string,
   options: ChangeOptions,
 ): Promise<CohortPlan | undefined> {
-  await checkStandbyPolicy(deployment, policy);
+  checkShardsAreSync(deployment, standbyInText(policy));
   return deployment.provider.changeNodes(deployment, (supply) => changeMembers(supply, { policy }, options));
 }

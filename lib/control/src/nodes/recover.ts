@@ -3,7 +3,7 @@
  * region.ts does the same for a promotion.
  */
 
-import { poll, recoveryProblemInOldWarnings } from "@quorate/common";
+import { poll } from "@quorate/common";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { adviceFor } from "../deployment/advice.ts";
@@ -127,15 +127,6 @@ export const statusesIn = async (cluster: Shard): Promise<NodeStatus[]> =>
 export async function coordinatorOf(cluster: Shard): Promise<string> {
   await wake(cluster);
   const heard = await statusesIn(cluster);
-  // Such a node could win the election. It would never finish the recovery, nor shut the lost machines out.
-  const old = heard.filter(({ sidecarVersion }) => sidecarVersion.startsWith("0.1."));
-  if (old.length > 0) {
-    throw cliErrors.error(
-      "refused",
-      `Quorate 0.1 can't recover a cluster, and runs on ${old.map(({ node }) => node).join(", ")}. ` +
-        "Install this release there, restart the service, and run the command again. Nothing was changed",
-    );
-  }
   const isMember = (id: string): boolean => findNode(cluster, id).observer !== true;
   const [best] = heard.toSorted(
     (a, b) =>
@@ -155,7 +146,7 @@ export async function awaitLeader(address: string, progress: () => number): Prom
   const said = new Set<string>();
   const isDone = async (): Promise<boolean> => {
     const described = await manage(address, "describe", {}).catch(() => undefined);
-    const problem = described?.recoveryProblem ?? recoveryProblemInOldWarnings(described?.warnings ?? []);
+    const problem = described?.recoveryProblem;
     const news = described === undefined ? [`${address} doesn't answer`] : [problem ?? []].flat();
     for (const line of news.filter((each) => !said.has(each))) {
       said.add(line);

@@ -1,5 +1,5 @@
 /** A change of the cohort doesn't wait for hours for a node that has no room for its data. */
-import { commonErrors, lackOfRoomInOldWarnings } from "@quorate/common";
+import { commonErrors } from "@quorate/common";
 import type { Shard } from "../deployment/deployment.ts";
 import { describeAll } from "../deployment/observe.ts";
 
@@ -20,10 +20,9 @@ export class RoomWatch {
       return;
     }
     this.#lookedMs = performance.now();
-    for (const { node, warnings, lackOfRoom } of await describeAll(this.#cluster)) {
-      const lack = lackOfRoom ?? lackOfRoomInOldWarnings(warnings);
-      if (lack !== undefined && reason.split(/[\s,:;()']+/).includes(node)) {
-        throw commonErrors.error("no_room", `${node} has ${lack}. Then run the same command again`);
+    for (const { node, lackOfRoom } of await describeAll(this.#cluster)) {
+      if (lackOfRoom && reason.split(/[\s,:;()']+/).includes(node)) {
+        throw commonErrors.error("no_room", `${node} has ${lackOfRoom}. Then run the same command again`);
       }
     }
   }

@@ -118,6 +118,39 @@ const isJob = ({ job }: Row, cluster: Deployment, input: Record<string, unknown>
   !isInJob() &&
   (job === true || job.when?.(cluster, input) !== false);
 
+/**
+ * These operations don't ask for the nodes' release. They let a person look at a cluster of any earlier release, back it
+ * up and keep it available until it is upgraded, and some of them must not wait for a silent node.
+ */
+export const forEveryRelease: ReadonlySet<string> = new Set([
+  "status",
+  "logs",
+  "events",
+  "history",
+  "support-bundle",
+  "doctor",
+  "sessions",
+  "locks",
+  "tables",
+  "indexes",
+  "vacuum",
+  "queries",
+  "tenants",
+  "explain",
+  "url",
+  "psql",
+  "secret",
+  "backup list",
+  "backup now",
+  "backup verify",
+  "restore",
+  "switchover",
+  "failover",
+  "node stop",
+  "node start",
+  "node kill",
+]);
+
 /** Validates, finds the cluster, refuses, runs. */
 export function performRow(
   name: string,
@@ -146,6 +179,9 @@ export function performRow(
     const finder = finders[row.scope];
     const cluster = await finder(target);
     refuse(name, row, kindOf(cluster));
+    if (!forEveryRelease.has(name)) {
+      await (await import("./upgrade-window.ts")).checkUpgradeWindow(cluster);
+    }
     await reporter.event({
       kind: "found",
       dir: filesOf(cluster).homeDir,

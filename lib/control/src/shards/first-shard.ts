@@ -63,17 +63,13 @@ async function confirm(cluster: string, growth: Growth, { acceptLimits }: Consen
 const describe = (node: ClusterNode): Promise<Description> =>
   manage(grpcAddress(node), "describe", {}, describeTimeoutMs);
 
-/** A node of an earlier release would neither know the gateways' key nor finish transactions in doubt. */
 async function checkNodes({ file }: Shard): Promise<void> {
   for (const node of file.nodes) {
-    const { followsTopology, versions } = await describe(node).catch((error: unknown) => {
+    const { versions } = await describe(node).catch((error: unknown) => {
       throw refused(`the first shard needs all nodes, but ${node.id} doesn't answer: ${messageOf(error)}`);
     });
     if (versions.postgres === null) {
       throw refused(`the first shard needs all nodes, but Postgres of ${node.id} doesn't answer`);
-    }
-    if (followsTopology !== true || !versions.sql) {
-      throw refused(`${node.id} runs an earlier release: run "quorate cluster upgrade" first`);
     }
   }
 }

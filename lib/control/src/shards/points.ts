@@ -38,15 +38,9 @@ async function reach(home: Shard, name: string): Promise<ShardLeader> {
 
 async function listInRepository(home: Shard, point: Point): Promise<void> {
   const attempt = (): Promise<unknown> =>
-    askLeader(home, "keepPoint", point).catch((error: unknown) => {
-      if (codeOf(error) !== "rpc_protocol") {
-        return codeOf(error) === "refused" ? undefined : Promise.reject(error);
-      }
-      warn(
-        "Home's leader runs an earlier release, so the backups don't list this point. Keep its name and backups.",
-      );
-      return true;
-    });
+    askLeader(home, "keepPoint", point).catch((error: unknown) =>
+      codeOf(error) === "refused" ? undefined : Promise.reject(error),
+    );
   await poll(attempt, { what: "home's leader to list the restore point", timeoutMs: listWaitMs });
 }
 

@@ -2,7 +2,6 @@
 import { cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/internal/weights.ts";
 import { percent, type Reshard, wholeSpanOf } from "@quorate/sharding/ranges.ts";
 import type { Shard } from "../deployment/deployment.ts";
-import { describeAll } from "../deployment/observe.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
@@ -13,17 +12,6 @@ import { weighLoad, weighSize } from "./weigh.ts";
 
 const watchMs = 5_000;
 
-/** Any node of home may come to run the workflow. */
-export async function needSplitPoints(home: Shard): Promise<void> {
-  const old = (await describeAll(home)).find(({ knowsGrowth }) => knowsGrowth !== true);
-  if (old !== undefined) {
-    throw cliErrors.error(
-      "refused",
-      `${old.node} runs an earlier release: run "quorate cluster upgrade" first`,
-    );
-  }
-}
-
 /** Returns undefined if the shard has no range in that database, which the caller refuses. */
 export async function splitPoints(
   home: Shard,
@@ -31,7 +19,6 @@ export async function splitPoints(
   { shard, into }: Extract<Reshard, { action: "split" }>,
   by: "size" | "load",
 ): Promise<number[] | undefined> {
-  await needSplitPoints(home);
   const layout = (await layoutsAt((await leaderOf(home))[1])).find((each) => each.database === database);
   const span = layout && wholeSpanOf(layout.ranges, shard);
   if (span === undefined) {

@@ -1,5 +1,7 @@
 /** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
 
+import { runningRelease } from "@quorate/common";
+import { isTooOld, oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { unfinishedChanges } from "../extensions/unfinished.ts";
 import { growthOf, growthWarnings } from "../growth/view.ts";
@@ -51,7 +53,10 @@ export function warningsOf(
     return [];
   }
   const joined = record.nodes.length > 0;
-  const upgradable = described.filter(({ versions }) => versions.installed !== versions.sidecar);
+  const tooOld = described.filter(({ versions }) => isTooOld(versions.sidecar));
+  const upgradable = described.filter(
+    ({ versions }) => versions.installed !== versions.sidecar && !isTooOld(versions.sidecar),
+  );
   const jobs = jobStatuses(presentJobs(described));
   const hasJob = jobs.some(({ state }) => state === "running" || state === "interrupted");
   const unfinished = hasJob ? [] : unfinishedChanges(record);
@@ -71,6 +76,10 @@ export function warningsOf(
         leaving === true &&
         !hasJob &&
         `${id} is leaving. If "quorate node remove" was interrupted, run it again.`,
+    ),
+    ...tooOld.map(
+      ({ node, versions }) =>
+        `${node} runs Quorate ${versions.sidecar}, which must not run beside ${runningRelease}. Upgrade through ${oldestPeer.release}, or with a stop (docs/upgrade.md).`,
     ),
     ...upgradable.map(
       ({ node, versions }) =>

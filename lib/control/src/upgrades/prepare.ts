@@ -3,7 +3,10 @@ import { existsSync, statSync } from "node:fs";
 import path from "node:path";
 import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
+import { waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
+import { nodesNamedIn, releasesOf } from "@quorate/proto/internal/peer-releases.ts";
+import { cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
 import {
   checkPostgresUser,
@@ -75,6 +78,12 @@ export async function followInstallation(configFile: string): Promise<void> {
     ...(backup && { backup: await withInstalledPgbackrest(backup).catch(() => backup) }),
   };
   if (JSON.stringify(next) !== JSON.stringify(written)) {
+    // The sidecar would refuse, too, but then the earlier release could no longer start with this file.
+    const peers = await releasesOf(nodesNamedIn(configFile));
+    const refusal = whyNotBeside(peers, waysOfCluster);
+    if (refusal !== undefined) {
+      throw cliErrors.error("refused", refusal);
+    }
     const text = `${JSON.stringify(next, undefined, 2)}\n`;
     writeAsOwnerOf(path.dirname(configFile), configFile, text, statSync(configFile).mode & 0o777);
   }

@@ -3,11 +3,16 @@
 import path from "node:path";
 import { messageOf, poll, refreshProgramCopy, runningRelease } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import {
+  compareReleases,
+  isTooOld,
+  waysOfCluster,
+  whyNotBeside,
+} from "@quorate/common/internal/upgrade-window.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { onLeader } from "../access/accounts.ts";
 import { type ClusterNode, type Deployment, programsOf, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
@@ -25,15 +30,11 @@ import { prepareMachine } from "./prepare.ts";
 const restartTimeoutMs = 120_000;
 const updatesTimeoutMs = 20_000;
 
-/**
- * This release works with every earlier one. It can't know later ones, so where one of those takes part, they must be at
- * most one minor version apart.
- */
+/** This release knows its oldest peer. It can't know those of later releases, which must therefore be neighbours. */
 export function workTogether(releases: readonly string[]): boolean {
+  const areKnown = releases.every((each) => !isTooOld(each) && compareReleases(each, runningRelease) <= 0);
   const numbers = releases.map((release) => release.split(".").map(Number));
   const minors = numbers.map(([, minor = 0]) => minor);
-  const [ownMajor, ownMinor = 0] = runningRelease.split(".").map(Number);
-  const areKnown = numbers.every(([major, minor = 0]) => major === ownMajor && minor <= ownMinor);
   const areNeighbours =
     new Set(numbers.map(([major]) => major)).size === 1 && Math.max(...minors) - Math.min(...minors) <= 1;
   return areKnown || areNeighbours;
@@ -60,6 +61,13 @@ async function needAll(session: CohortSession, nodes: readonly ClusterNode[]): P
 async function plan(session: CohortSession, { file }: Shard, binDir: string | undefined): Promise<Step[]> {
   const leader = leaderAmong(session.statuses())?.node;
   await needAll(session, file.nodes);
+  const peers = session
+    .statuses()
+    .map(({ node, sidecarVersion }) => ({ name: node, release: sidecarVersion }));
+  const refusal = whyNotBeside(peers, waysOfCluster);
+  if (refusal !== undefined) {
+    throw cliErrors.error("refused", refusal);
+  }
   const turn = ({ id }: ClusterNode): number => (isBroken(session, id) ? -1 : Number(id === leader));
   const steps: Step[] = [];
   for (const node of file.nodes.toSorted((a, b) => turn(a) - turn(b))) {
@@ -98,19 +106,6 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
   });
 }
 
-/** An earlier release let SQL break the replication login. A node that restarts would then lose its leader. */
-async function mendOwnRoles(cluster: Shard, { node }: Step): Promise<void> {
-  const own = await manage(grpcAddress(node), "ownRoles", {}).catch(() => undefined);
-  if (own?.needsRestart === true) {
-    await onLeader(
-      cluster,
-      own.script,
-      "postgres",
-      `${ownSession} -c event_triggers=off -c quorate.control=on`,
-    ).catch((error: unknown) => say(`the built-in roles can't be checked: ${messageOf(error)}`));
-  }
-}
-
 const aboutUpdates =
   "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
 
@@ -120,15 +115,11 @@ async function tellOfUpdates(session: CohortSession, { file }: Shard): Promise<v
   const isSettled = async (): Promise<boolean> => {
     const leader = file.nodes.find(({ id }) => id === leaderAmong(session.statuses())?.node);
     said = leader && (await manage(grpcAddress(leader), "describe", {}).catch(() => undefined));
-    // A leader that has gone back to the first releases updates nothing.
-    return said !== undefined && (said.updates === "done" || said.versions.sql === undefined);
+    return said?.updates === "done";
   };
   await poll(isSettled, { what: "the updates", timeoutMs: updatesTimeoutMs, intervalMs: 300 }).catch(
     () => undefined,
   );
-  if (said?.versions.sql === undefined && said !== undefined) {
-    return;
-  }
   say(aboutUpdates);
   say(
     said?.updates === "done"
@@ -153,7 +144,6 @@ async function upgradeNode(
   if (binDir === undefined) {
     const run = await decided(`sidecar of ${cluster.file.cluster} ${id}`, z.string(), () => step.before.run);
     await restartSidecar(session, { ...step, before: { ...step.before, run } });
-    await mendOwnRoles(cluster, step);
   }
   await manage(address, "usePostgres", { binDir, dryRun: false });
   if (!isBroken) {

@@ -4,7 +4,6 @@ import { addShadowsSql, isShardedSql } from "@quorate/sharding/internal/sharding
 import pg from "pg";
 import { type PlanFile, readPlan } from "../advisor/plan-file.ts";
 import type { Shard } from "../deployment/deployment.ts";
-import { describeAll } from "../deployment/observe.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
@@ -107,33 +106,17 @@ type Start = {
   readonly ordered?: readonly string[];
 };
 
-/** A leader of an earlier release would neither continue the workflow nor guard its tables. */
-async function checkReleases(cluster: Shard): Promise<void> {
-  const old = (await describeAll(cluster)).find(
-    ({ versions }) => versions.postgres !== null && !versions.sql,
-  );
-  if (old !== undefined) {
-    throw cliErrors.error(
-      "refused",
-      `${old.node} runs an earlier release: run "quorate cluster upgrade" first`,
-    );
-  }
-}
-
 async function start(
   cluster: Shard,
   { plan, begin, spec, movesCode, ordered = [] }: Start,
   options: TableOptions,
 ) {
   const { database = cluster.file.app.database, name = "", dryRun } = options;
-  if ((await askHome(cluster, database, isShardedSql)).length === 0) {
-    if (movesCode) {
-      throw cliErrors.error(
-        "refused",
-        `database "${database}" has no shards, and this command needs them.\n  ${wayToShards(cluster, database)}`,
-      );
-    }
-    await checkReleases(cluster);
+  if (movesCode && (await askHome(cluster, database, isShardedSql)).length === 0) {
+    throw cliErrors.error(
+      "refused",
+      `database "${database}" has no shards, and this command needs them.\n  ${wayToShards(cluster, database)}`,
+    );
   }
   // The transaction never commits.
   const [{ tables = [] } = {}] = await askHome<{ tables?: MovedTable[] }>(

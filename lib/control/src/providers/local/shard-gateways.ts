@@ -1,20 +1,15 @@
 /** The gateways of a local cluster when shards come and go. */
-import { spawn } from "node:child_process";
-import { closeSync, openSync } from "node:fs";
 import { guardedGet, poll, SecretFile } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { accessOf, type LocalShard } from "../../deployment/deployment.ts";
-import { say } from "../../report.ts";
-import { paths, shardsOf } from "./files.ts";
+import { shardsOf } from "./files.ts";
 import { tellSupervisor } from "./membership.ts";
-import { gatewayMain } from "./programs.ts";
 import { introduce } from "./shard-files.ts";
 
 type Gateway = ClusterFile["gateways"][number];
 
 const limits = { timeoutMs: 60_000, intervalMs: 100 };
 const askTimeoutMs = 5_000;
-const followMs = 10_000;
 
 /** Undefined: it doesn't answer. */
 async function metricsOf(home: LocalShard, { id, host, ports }: Gateway): Promise<string | undefined> {
@@ -43,29 +38,13 @@ export async function tellGateways(
   }
 }
 
-/**
- * Home's sidecars tell the gateways. A process of release 0.1 doesn't listen, so another one takes its clients over, and
- * the supervisor's next one takes them back.
- */
+/** Home's sidecars tell the gateways. */
 export async function serveShardsLocally(home: LocalShard): Promise<void> {
   introduce(shardsOf(home));
   for (const gateway of home.file.gateways) {
     const { id } = gateway;
     const serves = async (): Promise<boolean> =>
       /^quorate_gateway_shard_has_leader\{/m.test((await metricsOf(home, gateway)) ?? "");
-    const follows = poll(serves, { what: id, ...limits, timeoutMs: followMs }).then(
-      () => true,
-      () => false,
-    );
-    if (await follows) {
-      continue;
-    }
-    say(`a new process of the gateway ${id} takes over the clients`);
-    const log = openSync(paths.gatewayLog(home.dir, id), "a");
-    const args = [gatewayMain, "--config", paths.gatewayConfig(home.dir, id), "--take-over"];
-    const child = spawn(process.execPath, args, { detached: true, stdio: ["ignore", log, log], cwd: "/" });
-    closeSync(log);
-    child.on("error", () => undefined).unref(); // the wait reports it
     await poll(serves, { what: `the gateway ${id} to serve shards: see "quorate logs ${id}"`, ...limits });
   }
 }

@@ -71,15 +71,14 @@ export async function markLeaving(shard: Shard, { remove = [] }: MemberChange): 
 }
 
 /** Returns whether its certificates are revoked. */
-async function removeFromRecord(shard: Shard, node: ClusterNode, purge: boolean): Promise<boolean> {
+async function removeFromRecord(shard: Shard, node: ClusterNode, purge: boolean): Promise<void> {
   const { id } = node;
   if (purge) {
     await manage(grpcAddress(node), "putAside", {});
     await control(grpcAddress(node), "clear");
   }
-  const { revokedCertificates = [] } = await askLeader(shard, "markNode", { id, as: "gone" });
+  await askLeader(shard, "markNode", { id, as: "gone" });
   say(`${id} is no longer part of the cluster${purge ? "; its data is removed" : ""}.`);
-  return revokedCertificates.some(({ name }) => name === id);
 }
 
 export function machineSupply(shard: Shard): NodeSupply {
@@ -99,14 +98,12 @@ export function machineSupply(shard: Shard): NodeSupply {
     },
     begin: (change) => markLeaving(shard, change),
     async destroy(node, purge) {
-      const isRevoked = await removeFromRecord(shard, node, purge);
+      await removeFromRecord(shard, node, purge);
       say(
         `On ${node.host}, stop its service and remove its directory: that still has the cluster's secrets.`,
       );
       say(
-        isRevoked
-          ? 'Its certificates are revoked. If somebody else may get access to its disk, also run "quorate certs rotate".'
-          : `Its certificates still work, because the leader has an older release. After the upgrade, run "quorate certs revoke ${node.id}".`,
+        'Its certificates are revoked. If somebody else may get access to its disk, also run "quorate certs rotate".',
       );
     },
   };

@@ -1,0 +1,193 @@
+/**
+ * Every way to a rolling upgrade over too large a step is refused. The old nodes are stand-ins that only tell their
+ * release; the suite "upgrade-long" does the same with the real releases. The operator's test is in operator/test/.
+ */
+import { once } from "node:events";
+import {
+  chmodSync,
+  cpSync,
+  globSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from "node:fs";
+import { connect, createServer } from "node:net";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { pipeline } from "node:stream";
+import { freePortRange, run, runningRelease } from "@quorate/common";
+import { compareReleases, isTooOld, oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
+import { rulesetFile } from "@quorate/config/node-formats.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { allRows, perform } from "@quorate/control/operations/index.ts";
+import { forEveryRelease } from "@quorate/control/operations/row.ts";
+import { letPostgresRead, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
+import { lastRelease, release02 } from "@quorate/lab/machines/releases.ts";
+import { statusOf } from "@quorate/lab/samples/statuses.ts";
+import { type SidecarHandlers, serverCredentials, startSidecarServer } from "@quorate/proto";
+import { nodesKnownTo, releasesOf } from "@quorate/proto/internal/peer-releases.ts";
+import { type Test, test } from "tap";
+import { repoRoot } from "../scripts/lib/repo.ts";
+import { fixturesOf } from "./interfaces/stored.ts";
+
+const refusal = (names: string): RegExp =>
+  new RegExp(
+    `Quorate 0.2.0 runs on ${names}, .*Nothing was changed.*install 0.3 and run its.*with a stop: stop all`,
+  );
+
+function directory(t: Test): string {
+  // A short path, because a node's sockets lie below it.
+  const dir = mkdtempSync(path.join(tmpdir(), "qw-"));
+  t.teardown(() => rmSync(dir, { recursive: true }));
+  return dir;
+}
+
+async function standIn(
+  t: Test,
+  id: string,
+  port: number,
+  release: () => string | Promise<string>,
+): Promise<void> {
+  const server = await startSidecarServer(
+    { host: "127.0.0.1", port, credentials: serverCredentials(undefined), onError: () => undefined },
+    {
+      getStatus: async () => statusOf(id, { sidecarVersion: await release() }),
+    } as unknown as SidecarHandlers,
+  );
+  t.teardown(() => server.stop());
+}
+
+const contentsOf = (dir: string): string[] =>
+  globSync("**", { cwd: dir })
+    .filter((name) => statSync(path.join(dir, name)).isFile() && !/compile-cache|sidecar\.pid/.test(name))
+    .map((name) => `${name}: ${readFileSync(path.join(dir, name), "latin1")}`)
+    .sort();
+
+test("the oldest peer is the last release", async (t) => {
+  t.equal(compareReleases(oldestPeer.release, lastRelease.version), 0, "raise oldestPeer after a release");
+  t.equal(oldestPeer.sqlVersion, lastRelease.sqlVersion);
+  t.ok(workTogether([lastRelease.version, runningRelease]));
+  t.notOk(workTogether([release02.version, runningRelease]));
+  t.same(["0.1.0", "0.2.9", "0.3.0", "0.10.0", "1.0.0", ""].map(isTooOld), [
+    true,
+    true,
+    false,
+    false,
+    false,
+    false,
+  ]);
+});
+
+test("a node that hangs or is stopped is left out, and one that is slow is waited for", async (t) => {
+  const port = await freePortRange();
+  const nodes = (...offsets: number[]) =>
+    offsets.map((at) => ({ id: `n${at}`, grpc: `127.0.0.1:${port + at}` }));
+  const probed = Promise.withResolvers<string>();
+  await standIn(t, "n1", port + 1, () => runningRelease);
+  await standIn(t, "n2", port + 2, () => new Promise(() => undefined));
+  await standIn(t, "n3", port + 3, () => probed.promise);
+  t.same(await releasesOf(nodes(1, 2, 5)), [{ name: "n1", release: runningRelease }]);
+
+  // This node answers only after the second connection, by which the caller finds out that it runs.
+  let connections = 0;
+  const relay = createServer((socket) => {
+    const onward = connect(port + 3, "127.0.0.1");
+    pipeline(socket, onward, socket, () => undefined);
+    if (++connections === 2) {
+      probed.resolve("0.2.0");
+    }
+  });
+  await once(relay.listen(port + 4, "127.0.0.1"), "listening");
+  t.teardown(() => void relay.close());
+  t.same(await releasesOf(nodes(4)), [{ name: "n3", release: "0.2.0" }]);
+});
+
+test("a node finds its peers in the record and in the ruleset that an earlier release has stored", async (t) => {
+  for (const lost of ["state/record.json", "data/quorate/ruleset"]) {
+    const node = path.join(directory(t), "n1");
+    cpSync(path.join(fixturesOf(release02.commit), "nodes/n1"), node, { recursive: true });
+    rmSync(path.join(node, lost));
+    const file = path.join(node, "sidecar.json");
+    const known = nodesKnownTo(file, { ...loadSidecarConfig(file), dir: node });
+    t.same(known.map(({ id }) => id).sort(), ["n1", "n2"], `without ${lost}`);
+  }
+});
+
+async function localCluster(t: Test) {
+  const dir = directory(t);
+  const binDir = path.join(dir, "postgres/bin");
+  const plan = planCluster({ cluster: "main", binDir, nodes: 2, basePort: await freePortRange() });
+  const [, { ports } = { ports: { grpc: 0 } }] = writeCluster(dir, plan).file.nodes;
+  const file = paths.sidecarConfig(dir, "n1");
+  chmodSync(dir, 0o755);
+  letPostgresRead(loadSidecarConfig(file).tokenFile ?? "");
+  return { dir, binDir, peerPort: ports.grpc, file };
+}
+
+function startSidecar(file: string, ...more: string[]) {
+  const main = path.join(repoRoot, "sidecar/src/main.ts");
+  const options = { env: { QUORATE_SUPERVISED: "yes" }, okCodes: [0, 2], timeoutMs: 120_000 };
+  return run(process.execPath, [main, "--config", file, ...more], options);
+}
+
+test("a sidecar doesn't start beside a node that is too old", async (t) => {
+  const { dir, peerPort, file } = await localCluster(t);
+  const ruleset = rulesetFile(path.join(paths.node(dir, "n1"), "data"));
+  mkdirSync(path.dirname(ruleset), { recursive: true });
+  const cohort = [{ id: "n2", properties: { grpc: `127.0.0.1:${peerPort}` } }];
+  writeFileSync(ruleset, `${"\0".repeat(48)}n2${JSON.stringify({ cohort })}`);
+  t.has(await startSidecar(file, "--check"), { code: 0 }, "control: that node is stopped");
+  let release = "0.2.0";
+  await standIn(t, "n2", peerPort, () => release);
+  const before = contentsOf(dir);
+  t.match(await startSidecar(file), { code: 2, stderr: refusal("n2") });
+  t.same(contentsOf(dir), before, "no file has changed");
+  t.match(
+    await startSidecar(file, "--check"),
+    { code: 2, stderr: refusal("n2") },
+    "a running sidecar learns it",
+  );
+  release = lastRelease.version;
+  t.has(await startSidecar(file, "--check"), { code: 0 }, "control: it runs the last release");
+});
+
+test("nor beside such a shard, nor with the PostgreSQL of such a release", async (t) => {
+  const { binDir, peerPort, file } = await localCluster(t);
+  const control = path.join(binDir, "../share/extension/quorate.control");
+  mkdirSync(path.dirname(control), { recursive: true });
+  writeFileSync(control, `default_version = '${release02.sqlVersion}'\n`);
+  t.match(await startSidecar(file, "--check"), { code: 2, stderr: /before 0.3: set postgres.binDir/ });
+  writeFileSync(control, `default_version = '${lastRelease.sqlVersion}'\n`);
+  t.has(await startSidecar(file, "--check"), { code: 0 }, "control");
+
+  const config = loadSidecarConfig(file);
+  const shards = [{ name: "s2", sidecars: [{ id: "s2n1", host: "127.0.0.1", grpcPort: peerPort }] }] as never;
+  t.has(nodesKnownTo(file, { ...config, shardsFile: `${file}.missing`, shards })[0], {
+    grpc: `127.0.0.1:${peerPort}`,
+    access: { cluster: "s2" },
+  });
+});
+
+test("the upgrade, its dry run and other changes are refused", async (t) => {
+  const { dir, peerPort } = await localCluster(t);
+  await standIn(t, "n2", peerPort, () => "0.2.0");
+  const reporter = { event: () => undefined };
+  const before = contentsOf(dir);
+  const expected = { code: "refused", message: refusal("n2") };
+  await t.rejects(perform("cluster upgrade", { dir }, {}, reporter), expected);
+  await t.rejects(perform("cluster upgrade", { dir }, { dryRun: true }, reporter), expected);
+  await t.rejects(perform("node restart", { dir }, { id: "n2" }, reporter), expected);
+  t.same(contentsOf(dir), before);
+  t.ok(await perform("status", { dir }, {}, reporter), "the status can still be seen");
+  const rows = await allRows();
+  t.same(
+    [...forEveryRelease].filter((name) => !(name in rows)),
+    [],
+    "each exempt operation exists",
+  );
+});
