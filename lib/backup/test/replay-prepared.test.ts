@@ -12,7 +12,7 @@ import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { type ReplayTarget, replayArchive } from "../src/archive-replay.ts";
 
 const segmentBytes = 16 * 1024 ** 2;
-const server = await startPostgres({ wal_keep_size: "1GB", autovacuum: "off", max_prepared_transactions: 3 });
+const server = await startPostgres({ wal_keep_size: "1GB", autovacuum: "off", max_prepared_transactions: 4 });
 t.teardown(() => server.stop());
 const { bin } = await ensurePostgres();
 const inside = (...names: string[]): string => path.join(server.socket, ...names);
@@ -52,6 +52,9 @@ const xids = await server.sql("select array_agg(transaction) from pg_prepared_xa
 await mark("first timeline");
 await beginTimeline("immediate");
 await mark("second timeline");
+// Its replay waits for a restartpoint, which reads all prepared transactions in the checkpointer.
+await server.sql("create database copied strategy file_copy");
+await prepare("after the restartpoint");
 // The replay of a shutdown checkpoint reads all prepared transactions.
 await beginTimeline("fast");
 await mark("third timeline");
