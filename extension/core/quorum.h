@@ -82,6 +82,8 @@ typedef struct QuorumPeer
 	TimestampTz replyTime;
 } QuorumPeer;
 
+struct Port;
+
 typedef struct QuorumRoutine
 {
 	/*
@@ -110,6 +112,17 @@ typedef struct QuorumRoutine
 	 * cheap (set a latch); called in any process.
 	 */
 	void		(*changed) (void);
+
+	/*
+	 * Does this client, which has asked for physical replication, log in as
+	 * a member or an observer?  Then the module alone answers for its right
+	 * to do so, and must check it without the catalogs (quorumpeer.c).  Called
+	 * before authentication, and before shared memory may be used.
+	 */
+	bool		(*begin_peer_login) (struct Port *port);
+
+	/* The role as which such clients log in.  Called in a transaction. */
+	Oid			(*peer_role) (void);
 } QuorumRoutine;
 
 extern PGDLLIMPORT const QuorumRoutine *quorum_routine;
@@ -333,6 +346,12 @@ extern bool QuorumLeftRecovery(TimeLineID *tli, XLogRecPtr *end);
 extern void QuorumRecoveryEnded(TimeLineID tli);
 extern bool QuorumServedLog(TimeLineID *tli, XLogRecPtr *end);
 extern void QuorumChanged(void);
+
+/* Members and observers log in without the catalogs: see quorumpeer.c. */
+extern PGDLLIMPORT bool QuorumPeerLogin;
+extern bool QuorumBeginPeerLogin(struct Port *port);
+extern void QuorumSetPeerUser(void);
+extern Oid	QuorumShownUser(Oid userid);
 
 /* replication/walsender.c */
 extern XLogRecPtr WalSndOldestNeededLSN(void);

@@ -91,6 +91,7 @@ start_shmem(void)
 		quorate_shared->lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)->lock;
 		pg_atomic_init_u64(&quorate_shared->control_latch, 0);
 		SpinLockInit(&quorate_shared->refused_mutex);
+		SpinLockInit(&quorate_shared->last_error_mutex);
 		pg_atomic_init_u32(&quorate_shared->quiesced, 0);
 		pg_atomic_init_u64(&quorate_shared->quiesced_until, 0);
 		ConditionVariableInit(&quorate_shared->quiesce_cv);
@@ -141,6 +142,8 @@ static const QuorumRoutine routine = {
 	.peer_kind = peer_kind,
 	.introduce = quorate_introduce,
 	.changed = quorate_wake_control,
+	.begin_peer_login = quorate_begin_peer_login,
+	.peer_role = quorate_peer_role,
 };
 
 void
@@ -187,6 +190,7 @@ _PG_init(void)
 	quorate_install_quiesce_hooks();
 	quorate_install_read_hooks();
 	quorate_install_refused();
+	quorate_install_last_error();
 	quorate_install_lost_peers();
 	quorate_install_lock_log();
 	quorate_install_consumers();
@@ -197,6 +201,7 @@ _PG_init(void)
 	quorate_install_materialized_guards();
 	quorate_install_held_guards();
 	quorate_install_own_logins();
+	quorate_install_peers();
 	shard_install_stamps();
 	shard_install_call_stack();
 	shard_install_shipping();

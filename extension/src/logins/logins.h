@@ -8,6 +8,7 @@
  *	opting_out.c	Ends the access of a role that loses its company login.
  *	own_logins.c	Logins of the cluster's own programs, whatever SQL has changed.
  *	own_roles.c		Keeps SQL from taking away what the cluster's own logins need.
+ *	peers.c			Logins of the other nodes' walreceivers, on which every election depends.
  *	revoked.c		Refuse logins that show a revoked certificate.
  *
  *-------------------------------------------------------------------------
@@ -63,6 +64,11 @@ extern void quorate_install_own_logins(void);
 /* own_roles.c */
 extern DefElem *quorate_role_option(AlterRoleStmt *statement, const char *name);
 extern void quorate_install_own_roles(void);
+
+/* peers.c */
+extern bool quorate_begin_peer_login(struct Port *port);
+extern Oid	quorate_peer_role(void);
+extern void quorate_install_peers(void);
 
 /* revoked.c */
 extern void quorate_install_revoked(void);

@@ -45,6 +45,7 @@
 #include "libpq/sasl.h"
 #include "libpq/scram.h"
 #include "miscadmin.h"
+#include "replication/quorum.h"
 #include "replication/walsender.h"
 #include "storage/fd.h"
 #include "storage/ipc.h"
@@ -461,11 +462,12 @@ authenticate(Port *port, int status)
 			role = quorate_own_role(port->user_name);
 			check_password(port, role);
 		}
-		quorate_refuse_password(port);
+		if (!QuorumPeerLogin)
+			quorate_refuse_password(port);
 	}
 	if (next_authentication)
 		next_authentication(port, status);
-	if (status != STATUS_OK)
+	if (status != STATUS_OK || QuorumPeerLogin)
 		return;
 
 	is_own = role != NULL && !role->is_users;

@@ -14,6 +14,7 @@
  *	reads.c			May this server answer a read?
  *	staleness.c		Is this follower fresh enough for a read?
  *	refused.c		Which nodes have asked for log that this server has removed?
+ *	last_error.c	The latest error of the processes that an election needs.
  *	functions.c		SQL functions (docs/sql-interface.md).
  *	control/		The control worker, which answers the sidecar.
  *
@@ -86,6 +87,13 @@ typedef struct RefusedNode
 
 #define QUORATE_MAX_REFUSED	32
 
+/* quorum/last_error.c */
+typedef struct LastError
+{
+	uint64		at;				/* QuorumClock(), or 0: there is none */
+	char		text[1024];
+} LastError;
+
 /* Why a life doesn't count although rules name it (quorum/lives.c) */
 #define LIFE_TWO_MACHINES	1
 #define LIFE_SET_BACK		2
@@ -126,6 +134,9 @@ typedef struct QuorateShared
 
 	slock_t		refused_mutex;	/* for the next one */
 	RefusedNode refused[QUORATE_MAX_REFUSED];
+
+	slock_t		last_error_mutex;	/* for the next one */
+	LastError	last_error;
 
 	/* Quiesce, see quorum/quiesce.c */
 	pg_atomic_uint32 quiesced;	/* GATE_* of quorum/quiesce.c */
@@ -218,6 +229,10 @@ extern void quorate_note_read_level(int new_level, bool is_change);
 extern void quorate_keep_bound_over_reset(Node *statement);
 extern void quorate_check_staleness(void);
 
+/* last_error.c */
+extern void quorate_install_last_error(void);
+extern void quorate_json_last_error(StringInfo buf);
+
 /* refused.c */
 extern void quorate_install_refused(void);
 extern void quorate_json_refused(StringInfo buf);
@@ -231,6 +246,7 @@ extern void quorate_note_failover_pause(uint64 left_ms);
 extern long quorate_failover_pause_ms(void);
 
 /* control/status.c */
+extern bool quorate_reached_consistency(void);
 extern const char *quorate_state_name(const QuorumInfo *info, bool stopping);
 extern void quorate_status_json(StringInfo buf, bool stopping);
 extern void quorate_note_wakeup(uint64 due);

@@ -36,6 +36,7 @@ const coreDirectories: Readonly<Record<string, string>> = {
   "quorumcommit.c": "src/backend/replication",
   "quorumheartbeat.c": "src/backend/replication",
   "quorumlsn.c": "src/backend/replication",
+  "quorumpeer.c": "src/backend/replication",
   "quorumwait.c": "src/backend/replication",
   "xlogquorum.c": "src/backend/access/transam",
   "xlogquorumcommitted.c": "src/backend/access/transam",

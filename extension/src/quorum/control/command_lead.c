@@ -27,28 +27,6 @@
 
 /* --- elect --- */
 
-/*
- * Has recovery reached a consistent state?  A candidate must not find out
- * after its election that its data directory is no database yet.  Hot standby
- * says so in most cases, but may have to wait for a snapshot in spite of it.
- */
-static bool
-is_consistent(void)
-{
-	ControlFileData *control;
-	bool		crc_ok;
-
-	if (HotStandbyActive())
-		return true;
-	LWLockAcquire(ControlFileLock, LW_SHARED);
-	control = get_controlfile(DataDir, &crc_ok);
-	LWLockRelease(ControlFileLock);
-	return crc_ok && !control->backupEndRequired &&
-		control->backupStartPoint == InvalidXLogRecPtr &&
-		GetXLogReplayRecPtr(NULL) != InvalidXLogRecPtr &&
-		GetXLogReplayRecPtr(NULL) >= control->minRecoveryPoint;
-}
-
 /* The setting that is lower here than the log demands, or NULL */
 static const char *
 setting_too_low(int *needed)
@@ -108,7 +86,8 @@ begin_election(Operation *op)
 {
 	if (refused_while_paused(op))
 		return true;
-	if (!is_consistent())
+	/* A candidate must not find out after its election that its data is no database yet. */
+	if (!quorate_reached_consistency())
 	{
 		if (!TimestampDifferenceExceeds(op->started, GetCurrentTimestamp(),
 										CONSISTENCY_TIMEOUT_MS))

@@ -12,6 +12,7 @@
 #include "access/xlog.h"
 #include "access/xlog_internal.h"
 #include "access/xlogrecovery.h"
+#include "common/controldata_utils.h"
 #include "common/hashfn.h"
 #include "miscadmin.h"
 #include "replication/walreceiver.h"
@@ -104,10 +105,35 @@ receiver_state_name(WalRcvState state)
 	}
 }
 
+/* The status calls this "consistent". */
 static bool
-is_consistent(void)
+accepts_sessions(void)
 {
 	return !RecoveryInProgress() || HotStandbyActive();
+}
+
+/*
+ * Hot standby begins only at a consistent state, but may have to wait for a
+ * snapshot after it.  pg_control is read without its lock, whose holder may
+ * wait for a disk; a torn read has a wrong CRC.
+ */
+bool
+quorate_reached_consistency(void)
+{
+	static bool reached = false;
+	ControlFileData *control;
+	bool		crc_ok;
+
+	if (reached || accepts_sessions())
+		return true;
+	if (GetXLogReplayRecPtr(NULL) == InvalidXLogRecPtr)
+		return false;
+	control = get_controlfile(DataDir, &crc_ok);
+	reached = crc_ok && !control->backupEndRequired &&
+		control->backupStartPoint == InvalidXLogRecPtr &&
+		GetXLogReplayRecPtr(NULL) >= control->minRecoveryPoint;
+	pfree(control);
+	return reached;
 }
 
 const char *
@@ -118,7 +144,7 @@ quorate_state_name(const QuorumInfo *info, bool stopping)
 	switch (info->state)
 	{
 		case QUORUM_FENCED:
-			return is_consistent() ? "fenced" : "starting";
+			return quorate_reached_consistency() ? "fenced" : "starting";
 		case QUORUM_FOLLOWER:
 			return "follower";
 		case QUORUM_FETCHING:
@@ -450,7 +476,9 @@ quorate_status_json(StringInfo buf, bool stopping)
 					 info.term, info.fenceTerm, PostmasterPid);
 	appendStringInfo(buf, ",\"inRecovery\":%s,\"consistent\":%s",
 					 recovery ? "true" : "false",
-					 is_consistent() ? "true" : "false");
+					 accepts_sessions() ? "true" : "false");
+	if (quorate_reached_consistency() && !accepts_sessions())
+		appendStringInfoString(buf, ",\"awaitsSnapshot\":true");
 	json_age(buf, "upMs", PgStartTime);
 	quorate_json_position(buf, tli, flushed);
 	/* the leader's may be ahead of what we have, and lie within a record */
@@ -474,6 +502,7 @@ quorate_status_json(StringInfo buf, bool stopping)
 	json_receiver(buf, &info);
 	json_followers(buf);
 	quorate_json_refused(buf);
+	quorate_json_last_error(buf);
 	appendStringInfo(buf, ",\"quiesced\":%s,\"waiting\":%d}",
 					 quorate_is_quiesced() ? "true" : "false", info.nwaiting);
 }
@@ -498,7 +527,7 @@ quorate_status_signature(bool stopping)
 	appendStringInfo(&buf, "%s %u %u %s %d %d %d %s %u",
 					 quorate_state_name(&info, stopping), info.term,
 					 info.fenceTerm, info.leader,
-					 RecoveryInProgress(), is_consistent(),
+					 RecoveryInProgress(), accepts_sessions(),
 					 quorate_is_quiesced(),
 					 receiver_state_name(receiver.state), receiver.tli);
 	if (receiver.state == WALRCV_STREAMING && receiver.ageMs >= SILENCE_FROM_MS)
