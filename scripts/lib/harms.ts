@@ -17,7 +17,12 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   I5: raw("early-send", "stale-record"),
   I6: raw("anomalies-terms"),
   I7: raw("failover"),
-  I8: [...raw("conflict-wake-ups"), "tests/leader-killed.test.ts", "tests/long/torture.ts"],
+  I8: [
+    ...raw("conflict-wake-ups", "elections"),
+    "tests/way-back.test.ts",
+    "tests/leader-killed.test.ts",
+    "tests/long/torture.ts",
+  ],
   I9: raw("dropped-tail"),
   S3: ["tests/shards/kills.ts", "tests/shards/resolver-leaders.ts", "gateway/test/shard-commits.ts"],
   S4: [...gateway("snapshots", "isolation", "shard-causes"), ...raw("shard-stamps")],

@@ -76,6 +76,8 @@ export type ControlStatus = SharedStatus & {
   readonly lateMs: number;
   /** What Postgres has read from its disks and written to them since its start. It is up to five seconds old. */
   readonly ioBytes?: number | undefined;
+  readonly awaitsSnapshot?: boolean | undefined;
+  readonly lastError?: string | undefined;
   /** PEER(0.2): What is left of the pause of which `pauseFailover` has told. Absent: Postgres is of an earlier release. */
   readonly failoverPausedMs?: number | undefined;
   /** PEER(0.2): Postgres refuses growth below this much free space. Absent: it is of an earlier release, and refuses nothing. */
@@ -166,6 +168,8 @@ export const controlStatusSchema: z.ZodType<ControlStatus, unknown> = z.object({
   walWriteAgeMs: maybeMs,
   lateMs: maybeMs,
   ioBytes: z.number().optional(),
+  awaitsSnapshot: z.boolean().optional(),
+  lastError: z.string().optional(),
   failoverPausedMs: count.optional(),
   minFreeBytes: count.optional(),
 });

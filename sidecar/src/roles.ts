@@ -7,6 +7,10 @@ const silentMs = 3_000;
 const answers = ({ postgres, controlAgeMs }: NodeStatus): boolean =>
   postgres === "running" && controlAgeMs !== null && controlAgeMs < silentMs;
 
+/** Recovery has reached a consistent state, so the node can be elected, whether or not it accepts sessions yet. */
+export const hasComeUp = (status: { consistent: boolean; awaitsSnapshot?: boolean | undefined }): boolean =>
+  status.consistent || status.awaitsSnapshot === true;
+
 export function meetsRule({ node, rule }: NodeStatus, followers: readonly NodeId[]): boolean {
   const parsed = parseRule(rule ?? "");
   return parsed.ok && canFulfil(parsed.rule, new Set([node, ...followers]));

@@ -43,6 +43,7 @@ import type { PromiseStore } from "./promise-store.ts";
 import { archiveReaches } from "./recovery/archive-end.ts";
 import { eraIn } from "./recovery/recorded-era.ts";
 import { hasSuccessor } from "./restart-planner.ts";
+import { hasComeUp } from "./roles.ts";
 import { postgresArguments } from "./settings.ts";
 import { NodeSleep } from "./sleep/node-sleep.ts";
 import { nodeStatus, withLeaderEndpoint } from "./status-view.ts";
@@ -75,7 +76,7 @@ export class SidecarNode {
   readonly dataWatch: DataWatch;
   readonly pages: PageWatch;
   readonly #runner: CoreRunner;
-  readonly commands: Pick<CommandSender, "scanned">;
+  readonly commands: Pick<CommandSender, "scanned" | "send">;
   readonly supervisor: Supervisor;
   readonly watchers: Watchers;
   readonly sleep: NodeSleep;
@@ -497,7 +498,7 @@ export class SidecarNode {
         "Postgres's state",
       );
     }
-    if (status.consistent) {
+    if (hasComeUp(status)) {
       this.#options.settings?.cameUp();
     }
     this.#tellApplied(status);

@@ -127,6 +127,8 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
       ? { stalenessMs: Math.round(control.stalenessMs) }
       : {}),
     ...(parts.job !== undefined && control?.state === "leader" ? { job: parts.job } : {}),
+    ...(control?.awaitsSnapshot === true && { awaitsSnapshot: true }),
+    ...(control?.lastError !== undefined && { lastError: control.lastError.replace(/\s+/g, " ").trim() }),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.allSlots === undefined ? {} : { allSlots: parts.allSlots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),

@@ -12,6 +12,7 @@ import { ControlConnection, isNotListening } from "./control-client.ts";
 import { type ControlStatus, statusResultSchema } from "./control-protocol.ts";
 import { killLeftovers, PostgresProcess, removeStaleLocks, type StartOptions } from "./postgres-process.ts";
 import { type CrashHistory, noCrash, planRestart } from "./restart-planner.ts";
+import { hasComeUp } from "./roles.ts";
 
 export type SupervisorHandlers = {
   /** Is called synchronously when the phase or the last exit has changed, before anything else happens. */
@@ -432,7 +433,7 @@ export class Supervisor {
           if (this.#connection !== connection) {
             return;
           }
-          this.#cameUp ||= status.consistent;
+          this.#cameUp ||= hasComeUp(status);
           this.#options.handlers.status(status);
         },
         end: (reason) => this.#onControlEnd(to, connection, reason),
@@ -466,7 +467,7 @@ export class Supervisor {
       return false;
     }
     this.#connection = connection;
-    this.#cameUp ||= answer.value.status.consistent;
+    this.#cameUp ||= hasComeUp(answer.value.status);
     const problem = await this.#introduce(connection, answer.value.status);
     if (problem !== null || to !== this.#process) {
       if (problem !== null) {

@@ -305,7 +305,7 @@ export function addRevocationAndRecovery(program: Command, certs: Command): void
       "quorate cluster recover",
     ),
     "recover",
-    "continue with the remaining nodes after the quorum is permanently lost, which may lose commits",
+    "continue after the quorum is permanently lost, which may lose commits, or when elections keep failing",
     "quorate cluster recover --dry-run",
   )
     .option("--accept-loss", "accept the possible loss of commits without asking for confirmation")

@@ -78,6 +78,8 @@ export const recoverySchema = z.looseObject({
   givenUp: z.array(z.string()).optional(),
   /** Not of a promotion: the `term` of the latest era that its proposer knew of, or 0. */
   knownTerm: z.int().optional(),
+  /** If elections kept failing: the nodes whose logs the only founder must cover. */
+  witnesses: z.array(z.string()).optional(),
   /** All founders have stored it. */
   isChosen: z.boolean().optional(),
   /** A leader of the era has committed this record. */

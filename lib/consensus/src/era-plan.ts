@@ -12,14 +12,15 @@ import {
   isSameEra,
   outranks,
 } from "./era.ts";
+import { elects, revokes } from "./era-quorum.ts";
 import { eraOf } from "./era-terms.ts";
+import { failedElections, type Terms, withNewestLog } from "./era-witnesses.ts";
 import { compilePolicy, findPolicy } from "./policy.ts";
 import { regionsOf, standbyOf, standbyPolicy } from "./regions.ts";
-import { canBlock, canFulfil } from "./rule.ts";
 import { type CohortNode, cohortIds, countsUnder, type Ruleset } from "./ruleset.ts";
-import { assert, type NodeId } from "./types.ts";
+import { assert, type NodeId, type Position } from "./types.ts";
 
-type Heard = {
+type Heard = Terms & {
   readonly id: NodeId;
   /** `down`: it has data, but its Postgres can't report it. */
   readonly kind: "ready" | "down" | "empty";
@@ -27,7 +28,8 @@ type Heard = {
   /** The lives of the data that it has put aside. */
   readonly aside: readonly (string | null)[];
   readonly commits: boolean;
-  readonly promisedTerm: number;
+  /** Where its log ends, as far as its status tells. */
+  readonly position?: Position | null | undefined;
   /** The leader from which it streams now. */
   readonly hears?: NodeId | undefined;
   /** By an operator. */
@@ -55,25 +57,32 @@ export type EraPlan =
       readonly lost: readonly NodeId[];
       /** No leader could commit without a survivor, so together they have everything. */
       readonly isLossless: boolean;
+      /** With these, the only survivor is a quorum whose elections keep failing. They are in `empty`, too. */
+      readonly witnesses?: readonly NodeId[];
     };
 
-/** No leader of the ruleset can commit without one of these nodes. */
-export const revokes = ({ leaders }: Ruleset, nodes: ReadonlySet<NodeId>): boolean =>
-  [...leaders].every(([id, rule]) => nodes.has(id) || canBlock(rule, nodes));
-
-const elects = (ruleset: Ruleset, nodes: ReadonlySet<NodeId>): boolean =>
-  revokes(ruleset, nodes) &&
-  [...ruleset.leaders].some(([id, rule]) => nodes.has(id) && canFulfil(rule, nodes));
+export { revokes };
 
 const heardOf = (nodes: readonly Remnant[]): Heard[] => nodes.filter((node) => "commits" in node);
 
 const latestEra = (heard: readonly Heard[]): Era | undefined =>
   heard.reduce<Era | undefined>((most, { era }) => (era && isLaterEra(era, most) ? era : most), undefined);
 
+/** Nothing has happened in it yet, so the logs of its founder and its witnesses can still be compared. */
+const awaitsWitnesses = (era: Era | undefined): boolean =>
+  era?.witnesses !== undefined && era.stage === "proposed";
+
+/** An earlier attempt may have had a leader after all, and each node that took part in it may be that leader. */
+const coversAttempt = (era: Era | undefined, nodes: readonly Heard[]): boolean =>
+  era === undefined ||
+  !awaitsWitnesses(era) ||
+  [...cohortIds(era.first), ...(era.witnesses ?? [])].every((id) => nodes.some((node) => node.id === id));
+
 /** One that its founders will finish. Proposals that have split the founders need a higher number instead. */
 function eraUnderWay(heard: readonly Heard[]): Era | undefined {
   const latest = latestEra(heard);
   const canEnd = (era: Era): boolean =>
+    !awaitsWitnesses(era) &&
     cohortIds(era.first).every((id) => {
       const node = heard.find((each) => each.id === id);
       const agrees = isSameEra(era, node?.era) || outranks(era, node?.era);
@@ -102,8 +111,9 @@ function ofOneHistory(nodes: readonly Remnant[], { era, version, mayFound }: His
   const holders = heardOf(nodes).filter(({ kind, isStopped }) => kind !== "empty" && isStopped !== true);
   const isLeft = holders.some((node) => !isBehind(era, node) && (era.stage === "done" || mayFound(node)));
   const isOlder = (node: Heard): boolean => eraOf(node.promisedTerm) < eraOf(version);
+  const isWitness = ({ id }: Heard): boolean => awaitsWitnesses(era) && era.witnesses?.includes(id) === true;
   const isOld = (node: Heard): boolean =>
-    isLeft ? isBehind(era, node) : isOlder(node) && !holders.every(isOlder);
+    isLeft ? isBehind(era, node) && !isWitness(node) : isOlder(node) && !holders.every(isOlder);
   return nodes.map((node) =>
     "commits" in node && isOld(node) ? { ...node, kind: "empty", incarnation: null, aside: [] } : node,
   );
@@ -117,8 +127,7 @@ const counting = (nodes: readonly Heard[], ruleset: Ruleset, withAside = false):
     }),
   );
 
-/** As long as there may be a way that loses nothing. */
-function whyNoNeed(rulesets: readonly Ruleset[], heard: readonly Heard[], isFenced: boolean): EraPlan | null {
+function whyNotLeaderless(heard: readonly Heard[]): EraPlan | null {
   const leader = heard.find(({ commits }) => commits);
   if (leader !== undefined) {
     return { kind: "whole", reason: `${leader.id} leads and can commit` };
@@ -128,6 +137,38 @@ function whyNoNeed(rulesets: readonly Ruleset[], heard: readonly Heard[], isFenc
     const reason = `${follower.hears} isn't gone: ${follower.id} still streams from it. Bring its service back, or switch its machine off`;
     return { kind: "refused", reason };
   }
+  return null;
+}
+
+/** The node with the newest log goes on alone, if the ready nodes are a quorum whose elections keep failing. */
+function planAlone(
+  rulesets: readonly Ruleset[],
+  nodes: readonly Remnant[],
+  era: Era | undefined,
+): EraPlan | null {
+  const heard = heardOf(nodes);
+  const isStuck = awaitsWitnesses(era) || failedElections(heard) > 0;
+  const ready = heard.filter(({ kind }) => kind === "ready");
+  const quorum = ready.filter((node) => rulesets.some((each) => counting([node], each).size > 0));
+  const founder = withNewestLog(quorum);
+  const isQuorum = rulesets.length > 0 && rulesets.every((each) => elects(each, counting(quorum, each)));
+  if (!isStuck || !isQuorum || !coversAttempt(era, quorum) || founder === undefined || quorum.length === 1) {
+    return null;
+  }
+  const idsOf = (some: readonly Remnant[]): NodeId[] =>
+    some.flatMap(({ id }) => (id === founder.id ? [] : id));
+  return {
+    kind: "possible",
+    survivors: [founder.id],
+    witnesses: idsOf(quorum),
+    empty: idsOf(heard),
+    lost: idsOf(nodes.filter((node) => !("commits" in node))),
+    isLossless: true,
+  };
+}
+
+/** As long as there may be a way that loses nothing. */
+function whyNoNeed(rulesets: readonly Ruleset[], heard: readonly Heard[], isFenced: boolean): EraPlan | null {
   const haveQuorum = (withAside: boolean): boolean =>
     !isFenced &&
     rulesets.length > 0 &&
@@ -195,9 +236,13 @@ export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], 
     (node): Remnant =>
       "commits" in node && node.isStopped && !isCared(node) ? { id: node.id, kind: "silent" } : node,
   );
-  const noNeed = whyNoNeed(rulesets, heardOf(nodes), unsettled.length > 0);
-  if (noNeed !== null) {
-    return noNeed;
+  const mayGoAlone = region === undefined && (unsettled.length === 0 || awaitsWitnesses(era));
+  const lossless =
+    whyNotLeaderless(heardOf(nodes)) ??
+    (mayGoAlone ? planAlone(rulesets, nodes, era) : null) ??
+    whyNoNeed(rulesets, heardOf(nodes), unsettled.length > 0);
+  if (lossless !== null) {
+    return lossless;
   }
   const founders = heardOf(nodes).filter((node) => node.kind === "ready" && mayFound(node));
   const survivors = founders.map(({ id }) => id);
@@ -217,7 +262,9 @@ export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], 
     survivors,
     empty: others.filter(isThere).map(({ id }) => id),
     lost: others.filter((node) => !isThere(node)).map(({ id }) => id),
-    isLossless: [...rulesets, ...unsettled].every((each) => revokes(each, counting(founders, each))),
+    isLossless:
+      coversAttempt(era, founders) &&
+      [...rulesets, ...unsettled].every((each) => revokes(each, counting(founders, each))),
   };
 }
 
@@ -230,10 +277,12 @@ export type Proposal = {
   readonly founders: readonly CohortNode[];
   /** The highest term that is known otherwise, as from the archive. */
   readonly highestTerm?: number;
+  /** The plan's. */
+  readonly witnesses?: readonly NodeId[] | undefined;
 };
 
 /** Two that see the same founders propose the same era. */
-export function proposeEra({ rulesets, nodes, region, founders, highestTerm = 0 }: Proposal): Era {
+export function proposeEra({ rulesets, nodes, region, founders, highestTerm = 0, witnesses }: Proposal): Era {
   const heard = heardOf(nodes);
   const before = latestEra(heard);
   const members = rulesets.flatMap(({ cohort }) => cohort);
@@ -263,5 +312,6 @@ export function proposeEra({ rulesets, nodes, region, founders, highestTerm = 0 
     stage: "proposed",
     givenUp,
     ...(region === undefined && { knownTerm: before?.term ?? 0 }),
+    ...(witnesses !== undefined && { witnesses }),
   };
 }

@@ -69,6 +69,8 @@ export type Era = {
   readonly givenUp: readonly string[];
   /** Of a recovery: the number of the latest era that its proposer knew of, or 0. */
   readonly knownTerm?: number | undefined;
+  /** If there is only one founder because elections kept failing: the nodes whose logs it must cover (era-witnesses.ts). */
+  readonly witnesses?: readonly NodeId[] | undefined;
 };
 
 export const isSameEra = (a: Era, b: Era | undefined): boolean =>

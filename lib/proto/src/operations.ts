@@ -399,6 +399,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "describe",
   "record",
   "refreshRecord",
+  "fencedLog",
   "lacksSlot",
   "followerRoom",
   "checkpoint",

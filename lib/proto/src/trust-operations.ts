@@ -23,6 +23,8 @@ const recoveryPlan = z.object({
   lost: texts,
   /** Until then. */
   policy: z.string(),
+  /** If elections keep failing: the nodes whose logs the only survivor must cover. */
+  witnesses: texts.optional(),
   /** Only before it has begun. */
   loss: z
     .object({
@@ -54,6 +56,11 @@ export const trustOperations = {
 
   /** It only looks. With `region`: a promotion. */
   planRecovery: [z.object({ region: z.string().optional() }), recoveryPlan],
-  /** With `lost`: refused unless these are still the nodes that don't answer. */
-  beginRecovery: [z.object({ region: z.string().optional(), lost: texts.optional() }), recoveryPlan],
+  /** Refused unless `lost` are still the nodes that don't answer, and with `isLossless` if a commit may be lost. */
+  beginRecovery: [
+    z.object({ region: z.string().optional(), lost: texts.optional(), isLossless: z.boolean().optional() }),
+    recoveryPlan,
+  ],
+  /** The end of the node's log, and the rulesets from the applied one on. Refused unless it has stored the era of this term. */
+  fencedLog: [z.object({ term: z.int() }), z.object({ term: z.int(), lsn: z.string(), rulesets: texts })],
 } as const;

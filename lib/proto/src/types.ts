@@ -319,6 +319,10 @@ export type NodeStatus = {
   readonly warnings?: readonly NodeWarning[];
   /** On a follower, the age of its data when Postgres last reported. Absent if that isn't known. */
   readonly stalenessMs?: number;
+  /** Its data is consistent and it may be elected, but `consistent` is false, because hot standby needs a snapshot. */
+  readonly awaitsSnapshot?: true;
+  /** The latest error of the startup process or the WAL receiver in the last minute, in PostgreSQL's words. */
+  readonly lastError?: string;
   /** Absent from sidecars of older releases. */
   readonly leadership?: Leadership;
   /** On a leader: a job works on this shard, and has last begun a step or printed a line this long ago. */

@@ -8,6 +8,7 @@ import {
   type Era,
   isSameEra,
   nextEra,
+  nodeId,
   outranks,
   parseRuleset,
   type Ruleset,
@@ -23,12 +24,13 @@ export function eraIn({ recovery }: Pick<ClusterRecord, "recovery"> = {}): Era |
   if (recovery === undefined || first === undefined) {
     return undefined;
   }
-  const { term, isDone, isChosen, givenUp = [], knownTerm } = recovery;
+  const { term, isDone, isChosen, givenUp = [], knownTerm, witnesses } = recovery;
   return {
     term,
     first,
     givenUp,
     knownTerm,
+    ...(witnesses && { witnesses: witnesses.map(nodeId) }),
     stage: isDone ? "done" : isChosen === true ? "chosen" : "proposed",
   };
 }

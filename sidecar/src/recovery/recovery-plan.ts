@@ -42,8 +42,9 @@ type Surveyed = Sighted & { readonly record?: ClusterRecord | undefined };
  */
 const farTimeoutMs = 1_500;
 
-function planOf(stage: Plan["stage"], { ruleset, empty, lost, policy }: RecordedRecovery): Plan {
-  return { stage, survivors: rulesetsIn(ruleset).flatMap(cohortIds), empty, lost, policy };
+function planOf(stage: Plan["stage"], { ruleset, empty, lost, policy, witnesses }: RecordedRecovery): Plan {
+  const survivors = rulesetsIn(ruleset).flatMap(cohortIds);
+  return { stage, survivors, empty, lost, policy, ...(witnesses && { witnesses }) };
 }
 
 const rulesetsOf = (statuses: readonly NodeStatus[]): Ruleset[] =>
@@ -155,6 +156,14 @@ export async function planRecovery(planner: Planner, region: string | undefined)
     default:
       verdict satisfies never;
   }
+  const { witnesses } = verdict;
+  // PEER(0.3): its sidecar would begin the era without asking the witnesses.
+  const older = witnesses && statuses.find(({ sidecarVersion }) => sidecarVersion.startsWith("0.3."));
+  if (older !== undefined) {
+    throw refuse(
+      `${older.node} runs Quorate 0.3, which can't go on with one node of a quorum. Install this release there, restart the service, and run the command again. Nothing was changed`,
+    );
+  }
   const survivors = statuses.filter((each) => verdict.survivors.includes(each.node));
   const founders = survivors.map(({ node: id, zone, region, host, pgPort, grpcPort, incarnation }) => {
     const known = rulesets.flatMap(({ cohort }) => cohort).findLast((each) => each.id === id);
@@ -162,7 +171,7 @@ export async function planRecovery(planner: Planner, region: string | undefined)
     return withLife({ ...known, id, zone, region, properties }, null, incarnation);
   });
   const highestTerm = typeof archive === "object" ? archive.term : 0;
-  const era = proposeEra({ rulesets, nodes: remnants, region, founders, highestTerm });
+  const era = proposeEra({ rulesets, nodes: remnants, region, founders, highestTerm, witnesses });
   const standby = rulesets[0] && standbyOf(rulesets[0]);
   const recovery: RecordedRecovery = {
     by: own.node,
@@ -177,12 +186,16 @@ export async function planRecovery(planner: Planner, region: string | undefined)
     isDone: false,
     givenUp: [...era.givenUp],
     ...(era.knownTerm !== undefined && { knownTerm: era.knownTerm }),
+    ...(witnesses && { witnesses: [...witnesses] }),
     dropsSlots: !verdict.isLossless,
     judgedVersion: rulesets.at(-1)?.version ?? 0,
     ...(region !== undefined && { region }),
   };
+  // With witnesses, the rules in the rest of the log are checked before the era begins.
   const knowsRules =
-    tail !== undefined && survivors.every((each) => hasNoTail(each) || each.flushedLsn === ahead.flushedLsn);
+    witnesses !== undefined ||
+    (tail !== undefined &&
+      survivors.every((each) => hasNoTail(each) || each.flushedLsn === ahead.flushedLsn));
   const byRules = !verdict.isLossless ? "some" : knowsRules ? "none" : "none unless they have changed";
   const loss = await lossOf(config, survivors, archive, byRules);
   return { plan: { ...planOf("possible", recovery), loss }, decision: recordAfter(record, recovery) };

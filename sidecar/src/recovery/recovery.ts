@@ -6,6 +6,7 @@
 import { messageOf, sleep } from "@quorate/common";
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import { cohortIds, type Era, isChosen, isLeftBehind, isSameEra, term } from "@quorate/consensus";
+import { whyNotNewest, withNewestLog } from "@quorate/consensus/internal/era-witnesses.ts";
 import { addressesOf } from "@quorate/orchestrator/addresses.ts";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import { openSession } from "../cluster/cohort-changes.ts";
@@ -13,6 +14,7 @@ import { refuse } from "../cluster/record-store.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { eraIn } from "./recorded-era.ts";
 import { type Plan, type Planner, planRecovery } from "./recovery-plan.ts";
+import { participantsOf, readFencedLog, readLogs } from "./witnesses.ts";
 
 export type RecoveryOptions = Planner & {
   /** Makes the node refuse the certificates that its record revokes. */
@@ -50,7 +52,7 @@ export class Recovery {
     ];
   }
 
-  async #begin({ lost, region }: RequestOf<"beginRecovery">): Promise<Plan> {
+  async #begin({ lost, region, isLossless }: RequestOf<"beginRecovery">): Promise<Plan> {
     const { node, recordStore } = this.#options;
     const { plan, decision } = await planRecovery(this.#options, region);
     if (decision === undefined) {
@@ -58,6 +60,11 @@ export class Recovery {
     }
     if (lost !== undefined && plan.lost.toSorted().join() !== lost.toSorted().join()) {
       throw refuse("other nodes answer now than a moment ago: run the command again. Nothing was changed");
+    }
+    if (isLossless === true && plan.loss?.isNone !== true) {
+      throw refuse(
+        "commits may be lost now, unlike a moment ago: run the command again. Nothing was changed",
+      );
     }
     await recordStore.adopt(decision);
     const era = eraIn(decision);
@@ -74,6 +81,12 @@ export class Recovery {
       void recordStore.exchange(address);
     }
     return { ...plan, stage: "begun" };
+  }
+
+  #beginInTurn(request: RequestOf<"beginRecovery">): Promise<Plan> {
+    const begun = this.#beginning.then(() => this.#begin(request));
+    this.#beginning = begun.catch(() => undefined);
+    return begun;
   }
 
   /** Is called every second, and when the record has changed. */
@@ -116,10 +129,10 @@ export class Recovery {
     }
   }
 
-  /** Tells the other founders. Returns the era that each founder has then. */
-  async #tell({ first }: Era): Promise<Map<string, Era | undefined>> {
+  /** Tells the other founders, and the witnesses. Returns the era that each of them has then. */
+  async #tell(era: Era): Promise<Map<string, Era | undefined>> {
     const { config, recordStore } = this.#options;
-    const asked = addressesOf([first]).map(async ({ id, grpc }) => {
+    const asked = participantsOf(this.#options, era).map(async ({ id, grpc }) => {
       const record = id === config.node.id ? recordStore.record : await recordStore.exchange(grpc);
       return [id, eraIn(record)] as const;
     });
@@ -143,6 +156,18 @@ export class Recovery {
         `no agreement from ${lacking.join(", ")}. If one is gone, or two commands have met, run the command again`,
       );
     }
+    const logs = era.witnesses === undefined ? undefined : await readLogs(this.#options, era, stored);
+    const problem = logs === undefined ? null : whyNotNewest(era, logs);
+    if (problem !== null) {
+      // The plan had to guess from statuses. The operator has agreed to go on with whichever node has the newest log.
+      const { id } = this.#options.config.node;
+      if (withNewestLog(logs ?? [])?.id === id && !cohortIds(era.first).includes(id)) {
+        await this.#beginInTurn({ lost: record.recovery.lost, isLossless: true });
+        return;
+      }
+      throw new Error(`${problem}. If this lasts, run the command again`);
+    }
+    // Another command may have come meanwhile, and then this record doesn't outrank its era.
     await recordStore.adopt({
       ...record,
       version: record.version + 1,
@@ -166,10 +191,11 @@ export class Recovery {
         return;
       }
       const { region, lost, empty } = recovery;
-      const reason =
-        region === undefined
+      const recovers =
+        era.witnesses === undefined
           ? `an operator has given up ${[...lost, ...empty].join(", ")}`
-          : `an operator has promoted region ${region}`;
+          : "elections kept failing, so an operator has let the node with the newest log go on alone";
+      const reason = region === undefined ? recovers : `an operator has promoted region ${region}`;
       const startedMs = performance.now();
       const outcome = await session.shell.change({
         reason,
@@ -203,12 +229,9 @@ export class Recovery {
     });
   }
 
-  readonly handlers: Pick<OperationHandlers, "planRecovery" | "beginRecovery"> = {
+  readonly handlers: Pick<OperationHandlers, "planRecovery" | "beginRecovery" | "fencedLog"> = {
+    fencedLog: (request) => readFencedLog(this.#options, request),
     planRecovery: async ({ region }) => (await planRecovery(this.#options, region)).plan,
-    beginRecovery: (request) => {
-      const begun = this.#beginning.then(() => this.#begin(request));
-      this.#beginning = begun.catch(() => undefined);
-      return begun;
-    },
+    beginRecovery: (request) => this.#beginInTurn(request),
   };
 }

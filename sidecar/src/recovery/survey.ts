@@ -13,11 +13,12 @@ import {
   type Remnant,
   type Ruleset,
 } from "@quorate/consensus";
+import { termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
 import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
-import { followsLeader, leadsWithQuorum } from "../roles.ts";
+import { followsLeader, hasComeUp, leadsWithQuorum } from "../roles.ts";
 import type { ArchiveEnd } from "./archive-end.ts";
 
 export type Sighted = { readonly remnant: Remnant; readonly status?: NodeStatus };
@@ -49,13 +50,13 @@ async function takesConnections(host: string, port: number, timeoutMs: number): 
 }
 
 export function sightedBy(status: NodeStatus): Sighted {
-  const { node: id, postgres, consistent, state, incarnation, aside, promisedTerm } = status;
-  const isReady = postgres === "running" && (consistent || state === "leader");
+  const { node: id, postgres, state, incarnation, aside, position } = status;
+  const isReady = postgres === "running" && (hasComeUp(status) || state === "leader");
   const kind = postgres === "absent" || postgres === "cloning" ? "empty" : isReady ? "ready" : "down";
   const lives = aside.map((each) => each.incarnation);
-  const hears = (followsLeader(status) && status.leader) || undefined;
+  const hears = (followsLeader({ ...status, consistent: true }) && status.leader) || undefined;
   const role = { commits: leadsWithQuorum(status), hears, isStopped: status.operatorStopped };
-  return { status, remnant: { id, kind, incarnation, aside: lives, promisedTerm, ...role } };
+  return { status, remnant: { id, kind, incarnation, aside: lives, position, ...termsOf(status), ...role } };
 }
 
 export async function sight(

@@ -2,7 +2,7 @@
 /** npm test -- --suite sim-regions: worlds with two regions, and the seeded bugs that they must show. */
 import { spawnSync } from "node:child_process";
 import { parseArgs } from "node:util";
-import { regionBugs } from "../src/regions/bugs.ts";
+import { regionBugs, stuckSeeds } from "../src/regions/bugs.ts";
 import { seedBug } from "../src/seeded-bug.ts";
 
 const usage = `Usage: npm test -- --suite sim-regions [options]
@@ -10,7 +10,7 @@ const usage = `Usage: npm test -- --suite sim-regions [options]
 Switches, disasters and promotions of two regions, in the simulator.
 
   --seeds N    so many seeds (default 3000)
-  --from N     the first seed (default 1)
+  --from N     the first seed (default 1); from ${stuckSeeds} on, the worlds have elections that keep failing
   --story NAME only the seeds of this story, like "promote twice"
   --trace      print what happens in the world that fails
   --bug NAME   with this seeded bug
@@ -45,6 +45,7 @@ async function runWorlds(): Promise<boolean> {
     seedBug(values.bug, regionBugs);
   }
   const { runRegions, storyOf } = await import("../src/regions/region-world.ts");
+  const { runStuck } = await import("../src/regions/stuck-world.ts");
   const from = Number(values.from ?? regionBugs.find(({ name }) => name === values.bug)?.fromSeed ?? 1);
   let [worlds, eras, losses] = [0, 0, 0];
   for (let seed = from; seed < from + Number(values.seeds); seed++) {
@@ -52,7 +53,8 @@ async function runWorlds(): Promise<boolean> {
       continue;
     }
     worlds += 1;
-    const { failure, story, trace, isInEra, lostWrites } = runRegions(seed, values.trace);
+    const run = seed >= stuckSeeds ? runStuck : runRegions;
+    const { failure, story, trace, isInEra, lostWrites } = run(seed, values.trace);
     if (failure !== null) {
       process.stdout.write([...trace, `FAILED seed ${seed} (${story}): ${failure.message}\n`].join("\n"));
       return false;

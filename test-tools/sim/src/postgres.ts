@@ -50,6 +50,11 @@ export class Postgres {
   followers: Follower[] = [];
   /** Of its own log, up to where it was before it started. */
   replaying: boolean;
+  /**
+   * `sessions`: it is in one of the states of docs/elections.md, in which it accepts no session, but peers.
+   * `logins`: it refuses peers, for a reason that nobody has foreseen.
+   */
+  refuses: "sessions" | "logins" | null = null;
   /** Somebody reads, sits idle, and holds up the replay. */
   private held = false;
   /** In so many more steps it replays what has piled up meanwhile. */
@@ -100,7 +105,8 @@ export class Postgres {
   // ---- the log: appending, flushing and replaying
 
   private upMs(): number {
-    return this.state === "starting" || this.replaying ? 0 : this.host.nowMs() - this.#startedAtMs;
+    const isOpen = this.state !== "starting" && !this.replaying && this.refuses !== "sessions";
+    return isOpen ? this.host.nowMs() - this.#startedAtMs : 0;
   }
 
   private append(recordTerm: number, body: Body): LogRecord {
@@ -1149,7 +1155,7 @@ export class Postgres {
     const leads = this.leading !== null && this.state !== "candidate" && this.leading.term === hello.term;
     const serves =
       hello.purpose === "follow" ? leads : this.state === "fenced" && this.fenceTerm === hello.term;
-    if (!serves) {
+    if (!serves || this.refuses === "logins") {
       this.host.send(from, { kind: "reject", conn: hello.conn });
       return;
     }

@@ -24,12 +24,17 @@ function aheadLines(status: NodeStatus, isKnownToNodes: boolean): string[] {
 }
 
 /** `heard`: from before it began. The nodes of a local cluster don't know its observers, so the plan may lack them. */
-export function effectLines({ survivors, empty, loss }: Plan, heard: readonly NodeStatus[]): string[] {
+export function effectLines(
+  { survivors, empty, loss, witnesses }: Plan,
+  heard: readonly NodeStatus[],
+): string[] {
   if (loss === undefined) {
     return [];
   }
   const founders = heard.filter(({ node }) => survivors.includes(node));
-  const others = heard.filter(({ node, flushedLsn }) => !survivors.includes(node) && flushedLsn !== null);
+  const others = heard.filter(
+    ({ node, flushedLsn }) => !survivors.includes(node) && (flushedLsn !== null || witnesses?.includes(node)),
+  );
   const term = Math.max(0, ...founders.map((each) => each.term));
   const end = parseLsn(loss.endLsn) ?? 0n;
   const hasMore = (status: NodeStatus): boolean =>

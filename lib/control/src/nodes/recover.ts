@@ -27,11 +27,16 @@ const wakeTimeoutMs = 60_000;
 
 const moment = (iso: string): string => `${iso.slice(0, 19).replace("T", " ")} UTC`;
 
-export function lossLines({ survivors, loss }: Plan): string[] {
+export function lossLines({ survivors, loss, witnesses }: Plan): string[] {
   if (loss === undefined) {
     return [];
   }
   const names = survivors.join(", ");
+  if (witnesses !== undefined) {
+    return [
+      `No acknowledged commit is lost: ${names} leads only after its log has been compared with that of ${witnesses.join(", ")}.`,
+    ];
+  }
   if (loss.isNone) {
     return [`No acknowledged commit is lost: none was possible without ${names}.`];
   }
@@ -66,15 +71,17 @@ export function lossLines({ survivors, loss }: Plan): string[] {
 
 /** Pure. */
 export function planLines(plan: Plan, isShard: boolean): string[] {
-  const { survivors, empty, lost, loss } = plan;
+  const { survivors, empty, lost, loss, witnesses } = plan;
   return [
-    `The cluster would continue with ${survivors.join(", ")}, under the policy majority.`,
+    witnesses === undefined
+      ? `The cluster would continue with ${survivors.join(", ")}, under the policy majority.`
+      : `The elections keep failing, so the cluster would continue with ${survivors.join(", ")} alone, which has the newest log. Until another node has been copied, new commits are on one disk only.`,
     ...(lost.length === 0
       ? []
       : [
           `No answer from ${lost.join(", ")}: they are removed permanently. Make sure that these machines are powered off, and not just unreachable.`,
         ]),
-    ...(empty.length === 0
+    ...(empty.length === 0 || witnesses !== undefined
       ? []
       : [
           `No data on ${empty.join(", ")}: the data is copied again. If a volume is just not mounted, mount it instead.`,
@@ -162,6 +169,13 @@ export async function awaitLeader(address: string, progress: () => number): Prom
   });
 }
 
+async function finishedPlan(address: string, plan: Plan): Promise<Plan> {
+  const { recovery } = (await manage(address, "describe", {})).record;
+  const empty = recovery?.empty ?? plan.empty;
+  const survivors = [...plan.survivors, ...plan.empty].filter((id) => !empty.includes(id));
+  return { ...plan, survivors, empty, witnesses: recovery?.witnesses };
+}
+
 function nextSteps({ survivors, empty, lost, policy }: Plan, advice: Advice): string[] {
   const missing = 3 - survivors.length - empty.length;
   return [
@@ -222,13 +236,15 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
       await confirm(file.cluster);
     }
     await beforeLoss(cluster, others);
-    needed(await manage(address, "beginRecovery", { lost: plan.lost }));
+    needed(await manage(address, "beginRecovery", { lost: plan.lost, isLossless: plan.loss?.isNone }));
     const rest = raises ? " The sequences are only advanced if you run the command again." : "";
     say(`The recovery has begun, and continues even if this command is interrupted.${rest}`);
     betweenSteps();
   }
   await supply.abandon?.(plan.lost);
   await withProgressOf(supply.shard(), (progress) => awaitLeader(address, progress));
+  // Another node than the planned one leads if its log has turned out to be newer.
+  const done = plan.witnesses === undefined ? plan : await finishedPlan(address, plan);
   if (raises) {
     await afterLossAtHome(supply.shard(), others);
   }
@@ -241,8 +257,8 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
         "To check a unique index without the shard key, create a copy of it CONCURRENTLY.",
     );
   }
-  for (const line of nextSteps(plan, adviceFor(cluster))) {
+  for (const line of nextSteps(done, adviceFor(cluster))) {
     say(line);
   }
-  return { ...plan, stage: "done" };
+  return { ...done, stage: "done" };
 }

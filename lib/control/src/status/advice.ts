@@ -11,7 +11,7 @@ import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 import { fullDisks, lowDisks } from "./disk-advice.ts";
 import { hangingDiskLines, hangingSidecarLines, slowDiskLines } from "./disk-speed-advice.ts";
 import { pauseAlarms } from "./leadership-advice.ts";
-import { contenders } from "./no-leader.ts";
+import { contenders, failingElections } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
 import { promotionAdvice, standbyAlarms } from "./standby.ts";
@@ -278,6 +278,7 @@ export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture))
   const unconfirmed = goesOn ? [] : unconfirmedQuorum(picture);
   const stuck = goesOn || unconfirmed.length > 0 ? [] : wayOut(picture);
   return [
+    ...(goesOn ? failingElections(picture) : []),
     ...unconfirmed,
     ...stuck,
     ...(stuck[0]?.startsWith(unknownWrites) === false && isLeaderUnknown(picture)

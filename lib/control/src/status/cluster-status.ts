@@ -9,6 +9,7 @@ import {
 } from "@quorate/backup/backup-report.ts";
 import { type Condition, formatDuration } from "@quorate/common";
 import type { Check, Delays } from "@quorate/consensus";
+import { failedElections, termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
 import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { isCounted } from "@quorate/consensus/node-status.ts";
 import { formatLsn } from "@quorate/consensus/types.ts";
@@ -100,6 +101,8 @@ export type NodePicture = {
   /** While its data is made: from "backup", then "archive", or from another node. */
   readonly clone: { readonly from: string; readonly doneBytes: number; readonly totalBytes: number } | null;
   readonly lastExit: string | null;
+  /** The latest error of its startup process or its WAL receiver. Absent: none in the last minute. */
+  readonly lastError?: string;
   readonly problem: string | null;
   /** The kind of `problem`, for programs. Absent: there is no problem, or its kind has no name. */
   readonly condition?: Condition;
@@ -119,6 +122,8 @@ export type ClusterPicture = LeadershipPicture & {
     readonly leaders: Readonly<Record<string, string>>;
   } | null;
   readonly nodes: readonly NodePicture[];
+  /** Since the last leader. Absent: there is a leader, or the elections aren't known to keep failing. */
+  readonly failedElections?: number;
   /** Only under the policy standby-region. */
   readonly standby?: StandbyPicture;
   /** Null: the cluster makes no backups, or no node answers. */
@@ -141,6 +146,7 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
   const commitLsn = leader?.commitLsn ?? commits.reduce<bigint | null>(max, null);
   const nodes = sightings.map((sighting) => pictureOfNode(sighting, leader, ruleset, commitLsn));
   const standby = standbyPicture(newest?.text, leader, nodes);
+  const failed = leader === undefined ? failedElections(heard.map(termsOf)) : 0;
   return {
     cluster,
     ...(remote && { remote }),
@@ -149,6 +155,7 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
     commitLsn: lsn(commitLsn as NodeStatus["commitLsn"]),
     ruleset,
     nodes,
+    ...(failed > 0 && { failedElections: failed }),
     ...(standby && { standby }),
     backup: backupPicture(heard.map(({ node, backup }) => ({ node, report: readReport(backup) }))),
     ...leadershipPicture(heard),
@@ -254,6 +261,7 @@ function pictureOfNode(
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,
     lastExit: status?.lastExit ?? null,
+    ...(status?.lastError !== undefined && { lastError: status.lastError }),
     problem: status === undefined ? (sighting.problem ?? "its sidecar doesn't answer") : null,
     ...(sighting.condition && { condition: sighting.condition }),
   };

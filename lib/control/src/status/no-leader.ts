@@ -1,4 +1,5 @@
 /** Why no node leads: what the nodes do now. */
+import { readLastExit } from "@quorate/common";
 import { whyNoLeader } from "@quorate/consensus/internal/no-leader.ts";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
@@ -19,5 +20,21 @@ export function contenders({ leader, nodes, ruleset, remote }: ClusterPicture): 
     ...whyNoLeader(seen).map((why) => `No leader yet: ${why}.`),
     // No orchestrator elects the first leader, which writes the first ruleset.
     ...(ruleset === null && remote !== true ? [upHint] : []),
+  ];
+}
+
+/** For a cluster in which enough nodes run. The cause may be one that nobody has foreseen, so this quotes PostgreSQL. */
+export function failingElections({ failedElections, nodes }: ClusterPicture): string[] {
+  if (failedElections === undefined) {
+    return [];
+  }
+  const quotes = nodes.flatMap(({ id, lastError, lastExit }) => {
+    const said = lastError ?? readLastExit(lastExit ?? "").error;
+    return said === "" ? [] : `  PostgreSQL on ${id} says: ${said}`;
+  });
+  return [
+    `NO WRITE IS POSSIBLE: the last ${failedElections} elections have failed.`,
+    ...(quotes.length === 0 ? ['  "quorate explain" says at which step the last one failed.'] : quotes),
+    'If you can\'t remove the cause, run "quorate cluster recover", which loses no acknowledged commit. See "Elections keep failing" in docs/recover.md.',
   ];
 }

@@ -32,7 +32,7 @@ const queryFields = setOf("query lastQuery waitingQuery");
 
 /** Fields that hold a sentence of ours, which may go on with the message of another program. */
 const sentenceFields = setOf(`
-  advice alarms cause error hears how lastExit mend message msg outcome problem reason step summary text todo warnings what why
+  advice alarms cause error hears how lastError lastExit mend message msg outcome problem reason step summary text todo warnings what why
 `);
 
 /** In a log, other numbers may be values from a row. */

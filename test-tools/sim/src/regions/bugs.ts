@@ -5,7 +5,35 @@ const era = "lib/consensus/src/era.ts";
 const plan = "lib/consensus/src/era-plan.ts";
 const node = "lib/consensus/src/node.ts";
 
+/** From this seed on, the worlds are those of stuck-world.ts. */
+export const stuckSeeds = 1_000_000_000;
+
+export const stuckBugs: readonly Mutation[] = [
+  one(
+    "peers-need-sessions",
+    "a server that accepts no session refuses the other nodes, too",
+    "test-tools/sim/src/postgres.ts",
+    'this.refuses === "logins"',
+    "this.refuses !== null",
+  ),
+  one(
+    "witnesses-not-compared",
+    "a node goes on alone although a witness has a newer log",
+    "lib/consensus/src/era-witnesses.ts",
+    "if (newest !== founder) {",
+    "if (newest === undefined) {",
+  ),
+  one(
+    "witnesses-not-awaited",
+    "a node goes on alone before its witnesses are fenced",
+    "lib/consensus/src/era-witnesses.ts",
+    "if (founder === undefined || fenced.length < wanted.length) {",
+    "if (founder === undefined) {",
+  ),
+].map((bug) => ({ ...bug, fromSeed: stuckSeeds }));
+
 export const regionBugs: readonly Mutation[] = [
+  ...stuckBugs,
   one(
     "high-term-is-enough",
     "a node of the old region takes a term of an era that it doesn't know",

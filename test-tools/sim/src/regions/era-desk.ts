@@ -8,16 +8,22 @@ import {
   type Era,
   type EraPlan,
   isChosen,
+  lsn,
   type NodeId,
   type NodeView,
+  type Position,
   planEra,
   proposeEra,
   type Remnant,
   term,
   withLife,
 } from "@quorate/consensus";
+import { type FencedLog, whyNotNewest } from "@quorate/consensus/internal/era-witnesses.ts";
 import { Random } from "@quorate/lab/random.ts";
+import { type LogRecord, lastLsn, lastTerm } from "../log.ts";
 import type { Machine } from "../node-host.ts";
+import type { Postgres } from "../postgres.ts";
+import type { Disk } from "../postgres-types.ts";
 import type { World } from "../world.ts";
 
 const askMs = 120;
@@ -31,13 +37,52 @@ function commits(id: NodeId, { state, ruleset, followers }: NodeView): boolean {
   return state === "leader" && rule !== undefined && canFulfil(rule, new Set([id, ...heard]));
 }
 
-function remnantOf(id: NodeId, view: NodeView, era: Era | undefined): Remnant {
-  const { postgres, receiver, leader, promisedTerm, incarnation = null } = view;
+/** A status knows where the log ends only in some states. */
+type Sight = NodeView & { readonly ledTerm: number; readonly position: Position | null };
+
+const positionOf = ({ records, flushed }: Disk): Position => ({
+  term: term(lastTerm(records, flushed)),
+  lsn: lsn(lastLsn(records, flushed)),
+});
+
+/** The applied one, and those in the rest of the log. */
+function rulesetRecords({ disk, applied }: Postgres): LogRecord[] {
+  const all = disk.records.slice(0, disk.flushed).filter(({ body }) => body.kind === "ruleset");
+  return all.slice(
+    Math.max(
+      0,
+      all.findLastIndex(({ index }) => index < applied),
+    ),
+  );
+}
+
+function sightOf(machine: Machine): Sight {
+  const { postgres } = machine;
+  const view = machine.view();
+  const isKnown = postgres !== null && postgres.state !== "follower";
+  const ledTerm = postgres === null ? 0 : (rulesetRecords(postgres)[0]?.term ?? 0);
+  return { ...view, ledTerm, position: isKnown ? positionOf(postgres.disk) : null };
+}
+
+/** Undefined until its Postgres has been fenced by the era. */
+function fencedLogOf({ id, era, postgres }: Machine): FencedLog | undefined {
+  if (era === undefined || postgres === null || postgres.fenceTerm < era.term) {
+    return undefined;
+  }
+  const rulesets = rulesetRecords(postgres).flatMap(({ body }) =>
+    body.kind === "ruleset" ? body.ruleset : [],
+  );
+  return { id, era, rulesets, position: positionOf(postgres.disk) };
+}
+
+function remnantOf(id: NodeId, view: Sight, era: Era | undefined): Remnant {
+  const { postgres, receiver, leader, promisedTerm, ledTerm, position, incarnation = null } = view;
   const kind =
     postgres === "absent" || postgres === "cloning" ? "empty" : postgres === "running" ? "ready" : "down";
   const streams = receiver?.state === "streaming" && receiver.lastMessageAgeMs < hearsMs;
   const hears = (streams && leader) || undefined;
-  return { id, kind, incarnation, aside: [], commits: commits(id, view), promisedTerm, hears, era };
+  const log = { promisedTerm, ledTerm, position };
+  return { id, kind, incarnation, aside: [], commits: commits(id, view), ...log, hears, era };
 }
 
 export class EraDesk {
@@ -90,20 +135,20 @@ export class EraDesk {
   /** `region promote`, or without a region `cluster recover`. */
   command(at: Machine, region: string | undefined): void {
     if (at.sidecarUp) {
-      const withEras = (views: Map<NodeId, NodeView>): void =>
+      const withEras = (views: Map<NodeId, Sight>): void =>
         this.#ask(
           at,
           ({ era }) => era,
           (eras) => this.#decide(at, region, views, eras),
         );
-      this.#ask(at, (each) => each.view(), withEras);
+      this.#ask(at, sightOf, withEras);
     }
   }
 
   #decide(
     at: Machine,
     region: string | undefined,
-    views: ReadonlyMap<NodeId, NodeView>,
+    views: ReadonlyMap<NodeId, Sight>,
     eras: ReadonlyMap<NodeId, Era | undefined>,
   ): void {
     const { plan, machines } = this.#world;
@@ -129,7 +174,7 @@ export class EraDesk {
       const founders = plan.nodes
         .filter(({ id }) => verdict.survivors.includes(id))
         .map((member) => withLife(member, null, views.get(member.id)?.incarnation));
-      const era = proposeEra({ rulesets, nodes, region, founders });
+      const era = proposeEra({ rulesets, nodes, region, founders, witnesses: verdict.witnesses });
       this.#world.note(`${at.id} proposes era ${era.term} of ${verdict.survivors}`);
       this.begun.push({ ...verdict, region, term: era.term });
       this.#store(at, era);
@@ -159,15 +204,31 @@ export class EraDesk {
 
   #offer(machine: Machine, era: Era): void {
     const offer = (to: Machine): Era | undefined => {
-      this.#store(to, cohortIds(era.first).includes(to.id) ? era : undefined);
+      this.#store(to, [...cohortIds(era.first), ...(era.witnesses ?? [])].includes(to.id) ? era : undefined);
       return to.era;
     };
     this.#ask(machine, offer, (stored) => {
       for (const each of stored.values()) {
         this.#store(machine, each);
       }
-      if (isChosen(era, (id) => stored.get(id))) {
-        this.#store(machine, { ...era, stage: "chosen" });
+      const choose = (): void => this.#store(machine, { ...era, stage: "chosen" });
+      const compare = (logs: Map<NodeId, FencedLog | undefined>): void => {
+        if (
+          whyNotNewest(
+            era,
+            [...logs.values()].flatMap((log) => log ?? []),
+          ) === null
+        ) {
+          choose();
+        }
+      };
+      if (!isChosen(era, (id) => stored.get(id))) {
+        return;
+      }
+      if (era.witnesses === undefined) {
+        choose();
+      } else {
+        this.#ask(machine, fencedLogOf, compare);
       }
     });
   }

@@ -1,0 +1,69 @@
+/**
+ * The way back when a quorum has its data, but every election fails (docs/decisions/0033). The node with the newest log
+ * begins an era alone, which needs no connection between two servers. The other nodes of that quorum are its witnesses.
+ * Storing the era fences them for good, and only then are the logs compared, so no leader can commit in between.
+ */
+import { type Era, isSameEra } from "./era.ts";
+import { revokes } from "./era-quorum.ts";
+import { isOfLaterEra } from "./era-terms.ts";
+import type { RulesetText } from "./node-types.ts";
+import { cohortIds, type Ruleset } from "./ruleset.ts";
+import { comparePositions, type NodeId, type Position } from "./types.ts";
+
+/** One failure is ordinary, because two coordinators may interrupt each other. */
+const failuresUntilStuck = 2;
+
+/** `ledTerm` is the term of the newest ruleset record that the node has applied. Every leader writes one. */
+export type Terms = { readonly promisedTerm: number; readonly ledTerm?: number | undefined };
+
+export const termsOf = (status: { promisedTerm: number; ruleset: RulesetText | null }): Terms => ({
+  promisedTerm: status.promisedTerm,
+  ledTerm: status.ruleset?.recordedAt?.term,
+});
+
+/**
+ * How many elections have failed since the last leader, or 0 if they are too few to worry about. Each attempt takes a
+ * term, and the latest may still succeed.
+ */
+export function failedElections(nodes: readonly Terms[]): number {
+  const ledTerm = Math.max(0, ...nodes.map((node) => node.ledTerm ?? 0));
+  const promisedTerm = Math.max(0, ...nodes.map((node) => node.promisedTerm));
+  // The terms jump when an era begins.
+  const failed = ledTerm === 0 || isOfLaterEra(promisedTerm, ledTerm) ? 0 : promisedTerm - ledTerm - 1;
+  return failed >= failuresUntilStuck ? failed : 0;
+}
+
+type Log = { readonly id: NodeId; readonly position?: Position | null | undefined };
+
+/** The first of those whose log is newest. A log whose end isn't known comes last. */
+export function withNewestLog<Node extends Log>(nodes: readonly Node[]): Node | undefined {
+  const isNewer = ({ position: a }: Log, { position: b }: Log): boolean =>
+    a !== undefined && a !== null && (b === undefined || b === null || comparePositions(a, b) > 0);
+  return nodes.find((node) => !nodes.some((other) => isNewer(other, node)));
+}
+
+/** What a node has read from its log after it had stored the era. */
+export type FencedLog = Log & {
+  readonly position: Position;
+  readonly era: Era | undefined;
+  /** The applied one, and then those in the rest of the log. */
+  readonly rulesets: readonly Ruleset[];
+};
+
+/** Why the founder may lack an acknowledged commit, or null if it has them all. */
+export function whyNotNewest(era: Era, logs: readonly FencedLog[]): string | null {
+  const wanted = [...cohortIds(era.first), ...(era.witnesses ?? [])];
+  const fenced = wanted.flatMap((id) => logs.find((log) => log.id === id && isSameEra(era, log.era)) ?? []);
+  const [founder] = fenced;
+  if (founder === undefined || fenced.length < wanted.length) {
+    return `no answer from ${wanted.filter((id) => !fenced.some((log) => log.id === id)).join(", ")}`;
+  }
+  const newest = withNewestLog(fenced);
+  if (newest !== founder) {
+    return `${newest?.id} has a newer log than ${founder.id}`;
+  }
+  // As in an election: a ruleset is durable if the log goes on to another one.
+  return founder.rulesets.slice(-2).every((ruleset) => revokes(ruleset, new Set(wanted)))
+    ? null
+    : `${wanted.join(", ")} are no quorum of the latest rules`;
+}
