@@ -7,6 +7,7 @@ import type { Tally } from "./result.ts";
 
 /** Of each kind, because one lost transaction may cause thousands. */
 const maxComplaints = 200;
+const shownLosses = 5;
 
 export class Findings {
   /** Data are wrong, or the cluster didn't recover. More faults would only destroy the evidence. */
@@ -27,7 +28,9 @@ export class Findings {
     const all = this.#journal.state[kind];
     if (all.length < maxComplaints && !all.includes(text)) {
       all.push(text);
-      this.#say(`FAILED: ${text}`);
+      if (kind === "other" || all.length <= shownLosses) {
+        this.#say(`FAILED: ${text}`);
+      }
     }
   }
 

@@ -16,7 +16,8 @@ import { Random } from "@quorate/lab/random.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { formatEvent } from "@quorate/orchestrator/events.ts";
 import { Applications, allLoads, prepareApplications } from "./applications.ts";
-import type { Fault } from "./fault.ts";
+import { isExpected } from "./errors.ts";
+import type { Fault, Heal } from "./fault.ts";
 import { faultAt } from "./faults.ts";
 import { Findings } from "./findings.ts";
 import { Journal, journalIn } from "./journal.ts";
@@ -48,6 +49,7 @@ const wholeTimeoutMs = 90_000;
 const lastTurnTimeoutMs = 180_000;
 const calmMs = 200;
 const fewAcks = 5;
+const maxAttempts = 3;
 const faultsPerSample = 10;
 /** A load that hasn't succeeded during so many faults does nothing. */
 const maxIdleFaults = 100;
@@ -246,15 +248,31 @@ export class TortureRun {
 
   /** Returns when the fault has been healed. */
   async #inflict(fault: Fault, leader: string, random: Random, title: string): Promise<void> {
-    const followers = random.shuffle(this.#lab.ids.filter((id) => id !== leader));
     const holdMs = random.whole(...(this.#options.holdMs ?? [100, 1_000]));
-    const heal = await fault.strike({ lab: this.#lab, random, leader, followers });
+    const heal = await this.#begin(fault, leader, random);
     const mostMs = fault.mostMs ?? writableTimeoutMs;
     if (fault.survivable && !(await this.workload.acknowledges(fewAcks, mostMs))) {
       this.#findings.complain(`${title}: no write for ${mostMs} ms`);
     }
     await delay(holdMs);
     await heal();
+  }
+
+  /** A busy host may have changed the leader just now, and taken away the server or session that the fault needs. */
+  async #begin(fault: Fault, firstLeader: string, random: Random): Promise<Heal> {
+    for (let attempt = 1, leader = firstLeader; ; attempt++) {
+      const followers = random.shuffle(this.#lab.ids.filter((id) => id !== leader));
+      try {
+        return await fault.strike({ lab: this.#lab, random, leader, followers });
+      } catch (error) {
+        if (attempt === maxAttempts || !isExpected(error, ["ENOENT", "ESRCH"])) {
+          throw error;
+        }
+        this.#options.say(`"${fault.name}" is begun again after: ${messageOf(error)}`);
+      }
+      await this.#untilComplete();
+      leader = await this.#lab.leader();
+    }
   }
 
   async #recover(title: string): Promise<void> {

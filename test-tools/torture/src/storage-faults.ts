@@ -121,11 +121,16 @@ export const storageFaults: readonly Fault[] = [
     strike: async ({ lab, leader, followers }) => {
       const thaw = await hangDirectory(paths.repository(lab.open.dir));
       lab.atEnd(thaw);
-      await withClient(lab.superuser(leader), (client) => client.query("select pg_switch_wal()"));
-      // A sidecar looks at the repository when it starts.
-      lab.signal([lab.pid(first(followers))], "SIGKILL");
-      await lab.waitUntilWhole();
-      lab.signal([lab.postmaster(leader)], "SIGKILL");
+      try {
+        await withClient(lab.superuser(leader), (client) => client.query("select pg_switch_wal()"));
+        // A sidecar looks at the repository when it starts.
+        lab.signal([lab.pid(first(followers))], "SIGKILL");
+        await lab.waitUntilWhole();
+        lab.signal([lab.postmaster(leader)], "SIGKILL");
+      } catch (error) {
+        await thaw();
+        throw error;
+      }
       return thaw;
     },
   },

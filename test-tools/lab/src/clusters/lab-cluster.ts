@@ -86,6 +86,9 @@ async function labBackup(): Promise<BackupConfigInput> {
 const dampingOf = (damping: boolean): object => ({ dampFree: damping ? 2 : 1_000_000 });
 const strainOf = (heed: boolean): object => ({ mostStrainMs: heed ? undefined : 0 });
 
+const notRunning = (what: string): Error =>
+  Object.assign(new Error(`${what} does not run`), { code: "ESRCH" });
+
 function changeJson(name: string, changed: object): void {
   writeJson(name, { ...readJsonFile<object>(name), ...changed });
 }
@@ -459,7 +462,7 @@ export class LabCluster {
   pid(id: string): number {
     const pid = this.#children.get(id)?.pid;
     if (pid === undefined) {
-      throw new Error(`${id} does not run`);
+      throw notRunning(id);
     }
     return pid;
   }
@@ -472,7 +475,7 @@ export class LabCluster {
   postmaster(id: string): number {
     const pid = livePid(paths.postmasterPid(this.open.dir, id));
     if (pid === undefined) {
-      throw new Error(`Postgres of ${id} does not run`);
+      throw notRunning(`Postgres of ${id}`);
     }
     return pid;
   }
