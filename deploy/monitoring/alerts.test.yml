@@ -306,6 +306,15 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_warning{kind="statements_fail",cluster="well",instance="well"}', values: 0x39 1 0x20 }
+      - { series: 'quorate_warning{kind="writes_fail",cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateClientsFail",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_warning{kind="writers_stuck",cluster="well",instance="well"}', values: 0x39 1 0x20 }
       - { series: 'quorate_warning{kind="writers_stuck",cluster="ill",instance="ill"}', values: 1x60 }
     promql_expr_test:

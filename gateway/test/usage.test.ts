@@ -228,3 +228,26 @@ test("statements that wait in a batch are seen by every reader", async (t) => {
   }
   t.equal(JSON.stringify(batched.report()), JSON.stringify(direct.report()), "also if queries are forgotten");
 });
+
+for (const [name, messagesOf] of Object.entries(protocols)) {
+  for (const database of ["plain", "sharded"] as const) {
+    test(`a client's errors are counted once, by their SQLSTATE: ${database}, ${name}`, async (t) => {
+      const { shards, table } = await start(t);
+      const ask = await shards.login(database);
+      t.equal(reportIn(table()).outcomes?.succeeded["login"], 1);
+      shards.interfere = (sql) => (sql.startsWith("UPDATE") ? "25006" : undefined);
+      for (let round = 0; round < 4; round++) {
+        await ask(...messagesOf("SELECT n FROM t WHERE id = $1", 1));
+        await ask(...messagesOf("BEGIN"));
+        await ask(...messagesOf("UPDATE t SET n = n + 1 WHERE id = $1", 2));
+        await ask(...messagesOf("ROLLBACK"));
+      }
+      const outcomes = {
+        succeeded: { other: 4, write: 0, commit: 0, login: 0 },
+        failed: [{ kind: "write", code: "25006", count: 4 }],
+      };
+      t.same(reportIn(table()).outcomes, outcomes);
+      t.same(reportIn(table(1)).outcomes, outcomes, "a report that was lost is repeated");
+    });
+  }
+}

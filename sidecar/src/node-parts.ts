@@ -328,6 +328,7 @@ function historyOf(
     connections: () => connections.use,
     usage: () => usage.takeInterval(),
     fullPools: () => usage.fullPools,
+    clientWarnings: () => usage.clientWarnings,
     gatewayMetrics: async () => (await pooler?.metrics()) ?? "",
   });
   return { history, sampler };

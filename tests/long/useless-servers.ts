@@ -45,7 +45,7 @@ t.test("a leader whose connections are all taken isn't broken", async (t) => {
     },
     { what: "the checks to meet the full server", ...limits },
   );
-  t.match(checks[0], { name: "new_sessions", state: "ok" });
+  t.match(checks[0], { name: "new_sessions", state: "unknown" });
   t.notOk(checks.some(({ state, stops }) => state === "failed" && stops.includes("serve")));
 });
 

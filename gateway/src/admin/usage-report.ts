@@ -1,4 +1,5 @@
 /** What a worker tells a sidecar about its statements and tenants. `quorate queries` and `quorate history` show it. */
+import { addOutcomes, type ClientOutcomes } from "@quorate/proto/internal/client-outcomes.ts";
 import {
   addRunning,
   addUsages,
@@ -15,7 +16,10 @@ import { clustersOf } from "./clusters.ts";
 import type { AdminHost } from "./host.ts";
 import { runningQueries } from "./query-commands.ts";
 
-const lastReports = new WeakMap<Queries, { asker: string; number: number; usage: Usage }>();
+const lastReports = new WeakMap<
+  Queries,
+  { asker: string; number: number; usage: Usage; outcomes: ClientOutcomes }
+>();
 
 const keptMs = 8_000;
 /** It is short, because clients with a timeout give up and try again. Opening a connection takes less. */
@@ -48,13 +52,14 @@ export function fullPools(worker: AdminHost, nowMs = worker.nowMs()): FullPool[]
 export function takeUsage(worker: AdminHost, [, , asker = "", number, received]: readonly string[]): Table {
   const { queries } = worker.pools;
   const last = lastReports.get(queries);
-  const lost = last?.asker === asker && last.number > Number(received) ? [last.usage] : [];
-  const usage = trimUsage(addUsages([...lost, queries.report()]), usageLimits);
-  lastReports.set(queries, { asker, number: Number(number), usage });
+  const lost = last?.asker === asker && last.number > Number(received) ? [last] : [];
+  const usage = trimUsage(addUsages([...lost.map((each) => each.usage), queries.report()]), usageLimits);
+  const outcomes = addOutcomes([...lost.map((each) => each.outcomes), queries.outcomes.report()]);
+  lastReports.set(queries, { asker, number: Number(number), usage, outcomes });
   const running = [...runningQueries(worker)].map(([fingerprint, { count, ms }]) => {
     const { database = "", text = "" } = queries.get(fingerprint) ?? {};
     return { fingerprint, database, text, count, ms };
   });
-  const report: UsageReport = { usage, running: addRunning(running), fullPools: fullPools(worker) };
+  const report: UsageReport = { usage, running: addRunning(running), fullPools: fullPools(worker), outcomes };
   return show(["report"], [[JSON.stringify(report)]]);
 }

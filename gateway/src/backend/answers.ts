@@ -48,6 +48,10 @@ export class Answers {
     this.#instead = bytes;
   }
 
+  get instead(): Buffer | undefined {
+    return this.#instead;
+  }
+
   sendInstead(): void {
     const instead = this.#instead;
     if (instead === undefined) {

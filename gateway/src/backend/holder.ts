@@ -46,6 +46,8 @@ export interface Holder {
   completed(effect: Effect, rolledBack: boolean): void;
   /** What has this fingerprint was executed, or has failed. */
   ran(fingerprint: number, result: Result, ended: Ended): void;
+  /** It gets this error in answer to the statement with that fingerprint, or to the Parse of `parsed`. */
+  getsError?(error: Buffer, fingerprint: number, parsed: Statement | undefined): void;
   /** Its result has grown beyond this limit. True: the client gets an error in its place, and no more rows. */
   tooLarge(limit: keyof ResultLimits): boolean;
   /** A Parse or Close that had been noted was not executed: `name` stands for `statement` again. */

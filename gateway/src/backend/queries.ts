@@ -7,6 +7,7 @@
 
 import { type Usage, usageLimits } from "@quorate/proto/internal/query-usage.ts";
 import { withoutConstants } from "../facts/fingerprint.ts";
+import { kindOfStatement, Outcomes, type StatementKind } from "../stats/outcomes.ts";
 import type { Account } from "./account.ts";
 import { Bans } from "./bans.ts";
 import { Query } from "./query.ts";
@@ -23,6 +24,8 @@ const numbersOfOne = 5;
 
 export class Queries {
   readonly bans = new Bans();
+  /** Its successes are complete only after `report`, which counts the batch. */
+  readonly outcomes = new Outcomes();
   readonly #all = new Map<number, Query>();
   readonly #tenants = new Tenants();
   readonly #executing: () => Iterable<number>;
@@ -156,6 +159,9 @@ export class Queries {
     const query = this.#find(fingerprint) ?? this.#add(fingerprint, account.database);
     query.ran(ms, rows, bytes, failed);
     this.#tenants.add(account, tenant, fingerprint, ms, rows, failed);
+    if (!failed) {
+      this.outcomes.succeeded(query.kind);
+    }
     const total = this.#total;
     total.calls++;
     total.errors += failed ? 1 : 0;
@@ -182,6 +188,15 @@ export class Queries {
   /** It is empty if the query isn't known. Unlike `get`, this leaves the batch alone. */
   textOf(fingerprint: number): string {
     return this.#find(fingerprint)?.text ?? "";
+  }
+
+  /** Of a statement that has failed. One that has failed at its Parse has no fingerprint yet, but is `parsed`. */
+  kindOf(fingerprint: number, parsed?: Statement): StatementKind {
+    const known = this.#find(fingerprint)?.kind;
+    if (known !== undefined || parsed === undefined) {
+      return known ?? "other";
+    }
+    return kindOfStatement(withoutConstants(parsed.body, 0, Math.max(0, parsed.body.indexOf(0))));
   }
 
   #find(fingerprint: number): Query | undefined {

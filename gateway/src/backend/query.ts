@@ -1,6 +1,7 @@
 /** What a worker counts of one query, whatever its constants are. */
 import type { StatementUsage } from "@quorate/proto/internal/query-usage.ts";
 import { bucketCount, bucketOfMs } from "../stats/histogram.ts";
+import { kindOfStatement, type StatementKind } from "../stats/outcomes.ts";
 
 export { fingerprintName } from "@quorate/proto/internal/query-usage.ts";
 
@@ -10,6 +11,7 @@ export class Query {
   readonly fingerprint: number;
   readonly database: string;
   #text = "";
+  #kind: StatementKind = "other";
   #calls = 0;
   #errors = 0;
   #totalMs = 0;
@@ -39,6 +41,11 @@ export class Query {
 
   reads(text: string): void {
     this.#text = text;
+    this.#kind = kindOfStatement(text);
+  }
+
+  get kind(): StatementKind {
+    return this.#kind;
   }
 
   get calls(): number {

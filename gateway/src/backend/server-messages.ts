@@ -110,7 +110,12 @@ export function handleMessage(
       answers.count();
       return true;
     case be.error: {
+      const [fingerprint, parsed] = [ledger.executing, ledger.statement(0)];
       const shown = handleError(connection, bytes, start, end);
+      const told = shown ? bytes.subarray(start, end) : answers.instead;
+      if (told !== undefined) {
+        holder?.getsError?.(told, fingerprint, parsed);
+      }
       if (shown) {
         holder?.session?.trace?.own?.tells(bytes, start);
       }

@@ -157,6 +157,9 @@ export class Clients implements SessionHost {
         return;
       }
       const bytes = raw ?? errorBytes({ ...error, severity: "FATAL" });
+      if (link.whole === undefined) {
+        pool.host.queries.outcomes.notGreeted(bytes);
+      }
       link.send(bytes, 0, bytes.length);
       link.close();
     });

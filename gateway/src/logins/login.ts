@@ -71,7 +71,8 @@ export type LoginHost = {
   readonly startups: Startups;
   /** Those of the port for reads. */
   readonly readOnlyStartups: Startups;
-  loginFailed(reason: string, peer: string): void;
+  /** `told` is the error that a client has got after it had asked for a session. */
+  loginFailed(reason: string, peer: string, told?: Buffer): void;
 };
 
 const nothing: Buffer = Buffer.alloc(0);
@@ -381,14 +382,15 @@ export class Login implements LinkOwner {
   }
 
   #fail(error: Refusal): void {
-    this.#send(errorBytes(error));
-    this.#end(error.reason ?? error.message);
+    const bytes = errorBytes(error);
+    this.#send(bytes);
+    this.#end(error.reason ?? error.message, this.#request && bytes);
   }
 
-  #end(reason: string): void {
+  #end(reason: string, told?: Buffer): void {
     this.#phase = "ended";
     this.#buffer = nothing;
-    this.#host.loginFailed(reason, this.#link.peer);
+    this.#host.loginFailed(reason, this.#link.peer, told);
     this.#link.close();
   }
 

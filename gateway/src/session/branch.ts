@@ -699,6 +699,14 @@ export class Branch implements Waiter {
     }
   }
 
+  /** A sharded session may hide the error of one of its parts, so it counts for itself what its client gets. */
+  getsError(error: Buffer, fingerprint = 0, parsed?: Statement): void {
+    const { queries } = this.pool.host;
+    if (this.link.whole === undefined) {
+      queries.outcomes.failed(queries.kindOf(fingerprint, parsed), error);
+    }
+  }
+
   tooLarge(limit: keyof ResultLimits): boolean {
     return tooLarge(this, this.#server as Connection, limit);
   }

@@ -1,5 +1,6 @@
 /** One client after its login: its identity, what holds for all of its transactions, and the requests in progress. */
 
+import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -155,6 +156,9 @@ export class Session implements LinkOwner {
 
   send(bytes: Buffer): void {
     this.trace?.tells(bytes);
+    if (bytes[0] === be.error) {
+      this.branch.getsError(bytes);
+    }
     this.#link.send(bytes, 0, bytes.length);
   }
 

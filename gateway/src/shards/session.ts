@@ -88,8 +88,11 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     this.home = map.home;
     this.spec = spec;
     this.calls = new Calls(() => this.#context, shared.options.transport);
-    this.client = new Client(link, shared.options.transport, () =>
-      clients.tracer?.requestOf(this, pool.account),
+    this.client = new Client(
+      link,
+      shared.options.transport,
+      () => clients.tracer?.requestOf(this, pool.account),
+      (error) => pool.host.queries.outcomes.failed(pool.host.queries.kindOf(this.meter.last), error),
     );
     const { database, user, readOnly, own, minorVersion } = spec;
     const settings = settingsOf(new Map([...spec.settings.values].filter(([name]) => name !== aimSetting)));

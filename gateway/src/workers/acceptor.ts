@@ -334,9 +334,12 @@ export class Acceptor implements LoginHost {
     this.#worker.clients.cancel(key, done);
   }
 
-  loginFailed(reason: string, peer: string): void {
-    const { shared } = this.#worker;
+  loginFailed(reason: string, peer: string, told?: Buffer): void {
+    const { shared, pools } = this.#worker;
     shared.tally.loginFailed();
+    if (told !== undefined) {
+      pools.queries.outcomes.failed("login", told);
+    }
     shared.log("info", "a login failed", { peer, reason });
   }
 
@@ -351,6 +354,7 @@ export class Acceptor implements LoginHost {
       }
       return session;
     }
+    this.#worker.pools.queries.outcomes.succeeded("login");
     if (request.replication !== undefined) {
       const spec = shards && feedSpecOf(request);
       return spec === undefined

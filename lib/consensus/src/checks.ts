@@ -50,6 +50,11 @@ export function whyUnable(node: Node, ability: Ability): Check | undefined {
   return node?.checks?.find(({ state, stops }) => state === "failed" && stops.includes(ability));
 }
 
+/** The failure of its login, whether the server is broken or only refuses. */
+export function whyNoSessions(node: Node): Check | undefined {
+  return failedChecks(node).find(({ name }) => name === sessionsCheck);
+}
+
 /** It accepts no new session, and a restart may fix that. */
 export function needsRestart(node: Node): boolean {
   return whyUnable(node, "serve")?.cure === "restart";

@@ -9,6 +9,7 @@ export {
   isChecked,
   needsRestart,
   sessionsCheck,
+  whyNoSessions,
   whyUnable,
 } from "./checks.ts";
 export {

@@ -287,6 +287,20 @@ export const operations = {
     z.object({ locales: texts.max(1_000) }),
     z.object({ node: text, locales: texts, extensions: texts, preloads: texts }),
   ],
+  /** On the leader: the open transactions that have written in more than 64 subtransactions, the oldest first. */
+  overflowedTransactions: [
+    nothing,
+    z.array(
+      z.object({
+        pid: z.int(),
+        user: text,
+        database: text,
+        application: text,
+        xid: text,
+        beganMs: z.number(),
+      }),
+    ),
+  ],
 
   /** On the leader, from a follower whose disk has little room. It holds for some seconds. Null: it has plenty again. */
   followerRoom: [
@@ -392,6 +406,7 @@ export const observingOperations: ReadonlySet<string> = new Set<Operation>([
   "activity",
   "relations",
   "history",
+  "overflowedTransactions",
 ]);
 
 /** For every part of the cluster. All others need an operator's certificate. */
@@ -406,6 +421,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "restartTurn",
   "prepareHandOver",
   "provisions",
+  "overflowedTransactions",
   "use",
   "shedWal",
   "usedBackups",

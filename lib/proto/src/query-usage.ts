@@ -4,6 +4,7 @@
  */
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { z } from "zod";
+import { addOutcomes, outcomesSchema } from "./client-outcomes.ts";
 import { gatewayOperations } from "./gateway-questions.ts";
 
 const number = z.number();
@@ -74,6 +75,8 @@ export const usageReportSchema = z.object({
   usage: usageSchema,
   running: z.array(runningSchema),
   fullPools: z.array(fullPoolSchema).default([]),
+  /** A gateway of release 0.3 doesn't report them. */
+  outcomes: outcomesSchema.optional(),
 });
 
 const nodeUsageSchema = z.object({
@@ -301,6 +304,7 @@ export const addReports = (reports: readonly UsageReport[]): UsageReport => ({
   usage: trimUsage(addUsages(reports.map(({ usage }) => usage)), usageLimits),
   running: addRunning(reports.flatMap(({ running }) => running)),
   fullPools: reports.flatMap(({ fullPools }) => fullPools).slice(0, maxFullPools),
+  outcomes: addOutcomes(reports.flatMap(({ outcomes }) => outcomes ?? [])),
 });
 
 /** The time that this share of the calls didn't exceed, as the middle of its bucket. Undefined without calls. */

@@ -33,6 +33,8 @@ export type NodeFacts = {
   readonly claim?: ClaimFacts | undefined;
   /** By its sidecar. working: it leads, or follows closely. busy: it starts, copies or catches up. */
   readonly state: "silent" | "broken" | "busy" | "working" | "suspended";
+  /** Why its Postgres accepts no session, if its sidecar has found that. */
+  readonly refusal?: string | undefined;
   readonly disk?: { readonly totalBytes: number; readonly freeBytes: number } | undefined;
 };
 

@@ -1,6 +1,6 @@
 /** What objects of Kubernetes and answers of sidecars mean. */
 import type { V1Node, V1PersistentVolumeClaim, V1Pod, V1Toleration } from "@kubernetes/client-node";
-import type { NodePicture } from "@quorate/control/status/cluster-status.ts";
+import { acceptsSessions, type NodePicture } from "@quorate/control/status/cluster-status.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { annotations, labels } from "../names.ts";
 import type { PodOptions } from "../spec.ts";
@@ -142,7 +142,12 @@ export function nodeState(
   }
   const isClose = (leader?.commitLsn ?? 0n) - (own.flushedLsn ?? 0n) < maxLagBytes;
   const follows =
-    picture.streaming && picture.counts && picture.ignored === null && own.consistent && isClose;
+    leader !== undefined &&
+    picture.streaming &&
+    picture.counts &&
+    picture.ignored === null &&
+    acceptsSessions(own) &&
+    isClose;
   return own === leader || follows ? "working" : "busy";
 }
 

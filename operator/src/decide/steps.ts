@@ -321,7 +321,7 @@ function* waits(facts: Facts, shard: Shard): Steps {
   // The others may only wait for these.
   const causes = unwell.filter(({ id }) => ["silent", "broken"].includes(factsOf(facts, id).state));
   for (const { id } of causes.length > 0 && !facts.leaders.has(shard.name) ? causes : unwell.toReversed()) {
-    const { pod, state } = factsOf(facts, id);
+    const { pod, state, refusal } = factsOf(facts, id);
     const usual = {
       silent: shard.stage === "founding" ? "its volume is being prepared" : "it doesn't answer",
       broken: "its Postgres doesn't run",
@@ -329,7 +329,7 @@ function* waits(facts: Facts, shard: Shard): Steps {
       suspended: "it is suspended",
       working: "it works, but isn't ready yet",
     };
-    yield wait(`Waiting for ${id}: ${pod?.problem ?? usual[state]}`);
+    yield wait(`Waiting for ${id}: ${pod?.problem ?? refusal ?? usual[state]}`);
   }
 }
 

@@ -1,5 +1,7 @@
 /** Observes a cluster's objects and sidecars once, and returns them as facts for the decisions. */
+
 import type { V1Pod } from "@kubernetes/client-node";
+import { whyNoSessions } from "@quorate/consensus";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
 import { recordedLogins } from "../logins.ts";
@@ -51,6 +53,7 @@ export async function observeCluster(
         pod,
         claim: claim && claimFacts(claim, Date.now()),
         state: picture === undefined ? "silent" : nodeState(picture, sight?.statuses.get(id), sight?.writer),
+        refusal: whyNoSessions(sight?.statuses.get(id))?.reason,
         disk: sight?.descriptions.get(id)?.disk ?? fullDisk(pod),
       });
       if (found !== undefined) {

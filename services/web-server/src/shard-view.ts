@@ -12,7 +12,13 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
-import { stuckClientLines, stuckWriterLines } from "@quorate/control/internal/warning-advice.ts";
+import {
+  failingClientLines,
+  failingKindOf,
+  hasFullLockTable,
+  stuckClientLines,
+  stuckWriterLines,
+} from "@quorate/control/internal/warning-advice.ts";
 import {
   ableNodes,
   adviceOn,
@@ -95,7 +101,10 @@ export function writesOf(seen: Seen, stoppedForMs: number): Writes {
   const { picture, ruleset } = seen;
   const leader = picture.nodes.find(({ role }) => role === "leader");
   const rule = leader && ruleset?.leaders.get(nodeId(leader.id));
-  if (leader !== undefined && (leader.diskFull !== null || refusesWrites(leader.disk))) {
+  if (
+    leader !== undefined &&
+    (leader.diskFull !== null || refusesWrites(leader.disk) || hasFullLockTable(leader))
+  ) {
     return "no";
   }
   if (rule && !leader.frozen && canFulfil(rule, new Set([nodeId(leader.id), ...acknowledging(seen)]))) {
@@ -141,15 +150,20 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
   const end = parseLsn(picture.commitLsn ?? "");
   // The verdict knows more than the picture: the alarms must not contradict it.
   const alarms = hindrancesOf(picture, ["yes", "waiting", "stuck"].includes(writes) || undefined);
+  const failing = failingKindOf(picture);
+  const isExplained =
+    alarms.length > 0 || picture.nodes.some((node) => node.id === leader && hasFullLockTable(node));
   return {
     name: cluster,
     writes,
+    ...(failing && { failing }),
     margin,
     leader,
     term,
     policy: ruleset?.policy ?? null,
     alarms: [
-      ...(writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms),
+      ...failingClientLines(picture),
+      ...(writes === "no" && !isExplained ? [seen.hold ?? unexplained] : alarms),
       ...stuckWriterLines(picture),
       ...stuckClientLines(picture),
       ...pauseAlarms(picture),
@@ -160,7 +174,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
       const { id, zone, role } = node;
       const reached = node.replayDelaySeconds === undefined ? node.appliedLsn : node.flushedLsn;
       const applied = node.streaming ? parseLsn(reached ?? "") : null;
-      const works = working.has(nodeId(id)) && !node.frozen;
+      const works = working.has(nodeId(id)) && !node.frozen && node.refusesSessions !== true;
       const note = node.problem === null ? noteOf(node) : "its sidecar doesn't answer";
       return {
         id,
@@ -172,7 +186,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
         mayLead: ruleset?.leaders[id] !== undefined,
         stopped: node.operatorStopped,
         lagBytes: end === null || applied === null ? null : Math.max(0, Number(end - applied)),
-        note: note === "streaming" && !works ? "the leader doesn't hear it" : note,
+        note: note === "streaming" && !works && leader !== null ? "the leader doesn't hear it" : note,
       };
     }),
     backup: backup && backupView(backup, nowMs),

@@ -45,6 +45,8 @@ export type NodeView = {
 export type ShardView = {
   readonly name: string;
   readonly writes: Writes;
+  /** Most attempts of this sort fail at a gateway, whatever the nodes say about themselves. */
+  readonly failing?: "statements_fail" | "writes_fail" | "logins_fail";
   readonly margin: Margin | null;
   readonly leader: string | null;
   readonly term: number;

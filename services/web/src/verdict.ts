@@ -17,6 +17,13 @@ const troubles = [
   ["suspended", "good", "Suspended", "The next client of a gateway wakes it."],
 ] as const;
 
+/** Gateways serve all shards, so these titles name none. */
+const failures = {
+  statements_fail: "Statements are failing",
+  writes_fail: "Writes are failing",
+  logins_fail: "Logins are failing",
+} as const;
+
 const either = (names: readonly string[]): string =>
   new Intl.ListFormat("en", { type: "disjunction" }).format(names);
 const namesOf = (shards: readonly ShardView[]): string => shards.map(({ name }) => name).join(", ");
@@ -40,6 +47,15 @@ function marginText(shards: readonly ShardView[], spare: number): string {
 }
 
 export function verdictOf(shards: readonly ShardView[]): Verdict {
+  const failing = shards.find((shard) => shard.failing !== undefined)?.failing;
+  // "No writes" says the same, and its cause is known.
+  if (failing !== undefined && !shards.some(({ writes }) => writes === "no")) {
+    return {
+      tone: "bad",
+      title: failures[failing],
+      text: "Clients of the gateways get errors for most of them.",
+    };
+  }
   for (const [writes, tone, title, text] of troubles) {
     const those = shards.filter((shard) => shard.writes === writes);
     if (those.length > 0) {

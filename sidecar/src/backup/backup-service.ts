@@ -494,7 +494,7 @@ export class BackupService {
       this.#alarms.set("repository", {
         code: "backup_check_failed",
         message,
-        todo: "read the sidecar's log",
+        todo: "this says nothing about the backups themselves, and the node keeps trying",
       });
     }
   }

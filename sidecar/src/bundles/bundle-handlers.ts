@@ -78,7 +78,7 @@ function ownHandlers(parts: Parts): Pick<OperationHandlers, BundleOperation> {
 export function withBundleHandlers(
   parts: Parts,
   others: CoreHandlers,
-): Omit<OperationHandlers, "provisions"> {
+): Omit<OperationHandlers, "provisions" | "overflowedTransactions"> {
   const { bundles, node, recordStore } = parts;
   return {
     ...others,

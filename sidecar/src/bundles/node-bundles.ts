@@ -74,6 +74,8 @@ export class NodeBundles implements Part {
   /** The situation in which the ticker was last woken. */
   #woken = "";
   #rowsProblem: string | undefined;
+  /** Why it isn't known whether the database has the bundles. */
+  #rowsUnread: string | undefined;
   #commandUntilMs = 0;
   #restartDueSinceMs: number | undefined;
   #state: "new" | "awake" | "suspended" | "ended" = "new";
@@ -212,6 +214,9 @@ export class NodeBundles implements Part {
       : "but restarts Postgres only when the unfinished change of extensions or settings continues";
     const mend = `The node keeps trying${lacks.length > 0 ? `, ${restarts}` : ""}. If this lasts, fix the cause, or run "quorate extension update" or "quorate extension remove" (docs/extensions.md).`;
     const stops = isRolledOut ? (["lead", "read"] as const) : (["lead"] as const);
+    if (reason === "" && this.#rowsUnread !== undefined) {
+      return [...others, { name, state: "unknown", stops: [], reason: this.#rowsUnread, mend: "" }];
+    }
     return [
       ...others,
       reason === ""
@@ -301,11 +306,12 @@ export class NodeBundles implements Part {
     });
   }
 
-  /** On the leader: writes the bundles into the database, unless it has them. */
-  keepRows(bundles: readonly ListedBundle[]): Promise<void> {
+  /** On the leader: writes the bundles into the database, unless it has them. It calls `lacks` before it writes one. */
+  keepRows(bundles: readonly ListedBundle[], lacks?: () => void): Promise<void> {
     return this.inTurn(async () => {
       const present = bundles.length === 0 ? [] : await bundlesInRows(this.#query);
       for (const { sha256 } of bundles.filter((each) => !present.includes(each.sha256))) {
+        lacks?.();
         await this.supply.open(sha256);
         await putIntoRows(this.#query, this.store, sha256);
       }
@@ -323,13 +329,21 @@ export class NodeBundles implements Part {
 
   /** A new shard and the new cluster of a major upgrade begin without the rows, and a superuser may delete them. */
   async completeRows(): Promise<void> {
+    let isLacking = false;
     if (leadsWithQuorum(this.#options.node().status())) {
-      await this.keepRows(this.listed).catch((error: unknown) => {
-        this.#rowsProblem = `the database lacks a bundle, so backups lack it, too: ${messageOf(error)}`;
+      const lacks = (): void => {
+        isLacking = true;
+      };
+      await this.keepRows(this.listed, lacks).catch((error: unknown) => {
+        if (isLacking) {
+          this.#rowsProblem = `the database lacks a bundle, so backups lack it, too: ${messageOf(error)}`;
+        } else {
+          this.#rowsUnread = messageOf(error).replace(/\p{Cc}/gu, " ");
+        }
         throw error;
       });
     }
-    this.#rowsProblem = undefined;
+    this.#rowsProblem = this.#rowsUnread = undefined;
   }
 
   async #tick(): Promise<number | undefined> {

@@ -9,12 +9,12 @@ import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Check } from "@quorate/consensus";
+import { type Check, whyNoSessions } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import type { Peer } from "../conninfo.ts";
 import { followsLeader } from "../roles.ts";
 import { signatureOf } from "./file-watch.ts";
-import { type Facts, NotYet, type Probe } from "./probe.ts";
+import { type Facts, Inconclusive, NotYet, type Probe } from "./probe.ts";
 import { firstResult, type Outcome, type Result, resultAfter } from "./results.ts";
 import { openSession, superuserConfig } from "./sessions.ts";
 import { noStall, patienceMs, stallAfter } from "./stall.ts";
@@ -107,8 +107,11 @@ export class Checker {
       this.#needIn(settleMs);
     }
     const isSettled = nowMs - this.#role.sinceMs >= settleMs || nowMs - this.#next.atMs >= maxUnsettledMs;
-    const isOpen =
-      (status.consistent || this.#stall.isStalled) && status.sleep === undefined && !status.quiesced;
+    // A follower that streams looks healthy from outside, so it is checked even if it isn't open for sessions.
+    const streams = status.receiver?.state === "streaming";
+    const refuses = whyNoSessions({ checks: this.#list }) !== undefined;
+    const isUp = status.consistent || this.#stall.isStalled || streams || refuses;
+    const isOpen = isUp && status.sleep === undefined && !status.quiesced;
     if (this.#work === undefined && nowMs >= this.#next.atMs && isSettled && isOpen) {
       this.#work = this.#poll(status)
         .catch((error: unknown) => this.#options.logger.warn({ err: error }, "can't make the checks"))
@@ -164,12 +167,19 @@ export class Checker {
     await this.#withFacts(status, watched, async (facts) => {
       const patience = patienceMs(unknownAfterMs, status);
       let skipped: Outcome | undefined;
+      // A broken server may hang, and a probe that waited for it would delay its replacement.
+      let isBroken = false;
       for (const probe of this.#results.keys()) {
-        const outcome = skipped ?? (await outcomeOf(probe, facts));
+        const isMade: boolean = probe.needsNoSession === true && !isBroken;
+        const own: Outcome = skipped === undefined || isMade ? await outcomeOf(probe, facts) : skipped;
+        const outcome: Outcome = own.kind === "notMade" ? (skipped ?? own) : own;
         this.#note(probe, outcome, patience);
         if (probe.isPrerequisite === true && outcome.kind === "failed") {
           const isExpected = this.#results.get(probe)?.isSuspect === false;
           skipped = { kind: "notMade", reason: `${probe.name} fails`, isExpected };
+          isBroken = (outcome.failure.stops ?? probe.stops).includes("serve");
+        } else if (probe.isPrerequisite === true && outcome.kind === "notMade" && outcome.isExpected) {
+          skipped = outcome;
         }
       }
     });
@@ -231,6 +241,9 @@ async function outcomeOf(probe: Probe, facts: Facts): Promise<Outcome> {
     const failure = await probe.look(facts);
     return failure === null ? { kind: "ok" } : { kind: "failed", failure };
   } catch (error) {
+    if (error instanceof Inconclusive) {
+      return { kind: "inconclusive", reason: error.message };
+    }
     return { kind: "notMade", reason: messageOf(error), isExpected: error instanceof NotYet };
   }
 }

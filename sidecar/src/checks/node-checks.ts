@@ -8,6 +8,7 @@ import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { opensAppDatabase } from "./app-probe.ts";
 import { Checker } from "./checker.ts";
+import { readOverflowed } from "./overflowed-snapshot.ts";
 import { probes } from "./probes.ts";
 import { readProvisions } from "./provisions.ts";
 import { acceptsLogin } from "./session-probe.ts";
@@ -93,7 +94,7 @@ export class NodeChecks implements Part {
   /**
    * Adds the checks to the handlers. `quorate status` asks each node to describe itself, which may begin a new round.
    */
-  around(handlers: Omit<OperationHandlers, "provisions">): OperationHandlers {
+  around(handlers: Omit<OperationHandlers, "provisions" | "overflowedTransactions">): OperationHandlers {
     return {
       ...handlers,
       describe: (request, signal) => {
@@ -103,6 +104,7 @@ export class NodeChecks implements Part {
         return handlers.describe(request, signal);
       },
       provisions: ({ locales }) => readProvisions({ config: this.#node.config, paths: this.#paths }, locales),
+      overflowedTransactions: () => readOverflowed({ config: this.#node.config, paths: this.#paths }),
     };
   }
 }

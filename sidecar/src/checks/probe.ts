@@ -49,6 +49,8 @@ export type Probe = {
   readonly stops: readonly Ability[];
   /** While it fails, the later probes aren't made, because they would only blame the wrong things. */
   readonly isPrerequisite?: boolean;
+  /** It can tell something although the server refuses sessions. */
+  readonly needsNoSession?: boolean;
   /** By default a probe applies to every node. */
   readonly applies?: (config: SidecarConfig) => boolean;
   /** Returns null if all is well. It throws if it can't tell, and it must end within seconds. */
@@ -57,3 +59,6 @@ export type Probe = {
 
 /** The probe can't tell, and that is to be expected. */
 export class NotYet extends Error {}
+
+/** The probe can't tell, but what it has seen rules out its last result, so that result ends at once. */
+export class Inconclusive extends Error {}

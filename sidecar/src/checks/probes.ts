@@ -22,7 +22,7 @@ import { wraparound } from "./wraparound-probe.ts";
 export const probes: readonly Probe[] = [
   { name: sessionsCheck, stops: ["serve", "lead", "read"], isPrerequisite: true, look: newSessions },
   { name: "app_database", stops: ["serve", "lead", "read"], look: appDatabase },
-  { name: "replay", stops: ["lead", "read"], look: replay },
+  { name: "replay", stops: ["lead", "read"], needsNoSession: true, look: replay },
   { name: "replay_delay", stops: ["read"], look: replayDelay },
   { name: "limits", stops: ["lead"], look: limits },
   { name: "sidecar_login", stops: ["lead"], look: sidecarLogin },

@@ -2,7 +2,7 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type Limits, limitNames, limitsOf } from "@quorate/backup/control-file.ts";
-import { readLog } from "@quorate/common";
+import { messageOf, readLog } from "@quorate/common";
 import { formatLsn, noLsn, replayDelayOf } from "@quorate/consensus";
 import type { Facts, Failure } from "./probe.ts";
 import { stallMs } from "./stall.ts";
@@ -117,17 +117,39 @@ export function whyStalled(
   };
 }
 
+const walPageBytes = 8_192n;
+
+/**
+ * While nothing commits, a leader flushes only whole pages, so the commit LSN can rest in the middle of a record. Replay
+ * has then done all that it can, although it stands before that position.
+ */
+export function awaitsRestOfRecord(
+  { commitLsn, flushedLsn }: Pick<Facts["status"], "commitLsn" | "flushedLsn">,
+  { waitsFor }: Pick<Recovery, "waitsFor">,
+): boolean {
+  const hasAll = commitLsn !== null && flushedLsn !== null && flushedLsn >= commitLsn;
+  return hasAll && commitLsn % walPageBytes === 0n && waitsFor === "Activity/RecoveryWalStream";
+}
+
 export async function replay(facts: Facts): Promise<Failure | null> {
   const { status, isStalled, once, paths } = facts;
   const { node } = status;
-  // A stall counts even if Postgres can't be asked why.
-  const recovery = await once(readRecovery).catch((error: unknown): Recovery => {
+  const at = formatLsn(status.appliedLsn ?? noLsn);
+  const readDamage = async (): Promise<string | undefined> =>
+    damagedRecordIn((await readLog(paths.postgresLog, null).catch(() => ({ lines: [] }))).lines);
+  let recovery: Recovery;
+  try {
+    recovery = await once(readRecovery);
+  } catch (error) {
     if (!isStalled) {
       throw error;
     }
-    return { isPaused: false, waitsFor: null, delayMs: 0, oldest: null };
-  });
-  const at = formatLsn(status.appliedLsn ?? noLsn);
+    // The stall was seen without a session, so it counts. But only the log can tell its cause now.
+    const damage = await readDamage();
+    const found = whyStalled(node, at, { waitsFor: null, oldest: null }, damage);
+    const mend = damage === undefined ? `The cause couldn't be looked for: ${messageOf(error)}` : found.mend;
+    return { ...found, mend, isSure: true };
+  }
   if (recovery.isPaused) {
     const low = await once(readLowLimits);
     const how = { isSure: isStalled, stops: isStalled ? (["lead", "read"] as const) : (["lead"] as const) };
@@ -146,6 +168,8 @@ export async function replay(facts: Facts): Promise<Failure | null> {
   if (!isStalled || (recovery.waitsFor === "Timeout/RecoveryApplyDelay" && recovery.delayMs >= stallMs)) {
     return null;
   }
-  const { lines } = await readLog(paths.postgresLog, null).catch(() => ({ lines: [] }));
-  return { ...whyStalled(node, at, recovery, damagedRecordIn(lines)), isSure: true };
+  const damage = await readDamage();
+  return damage === undefined && awaitsRestOfRecord(status, recovery)
+    ? null
+    : { ...whyStalled(node, at, recovery, damage), isSure: true };
 }

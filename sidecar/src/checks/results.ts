@@ -6,7 +6,8 @@ export type Outcome =
   | { readonly kind: "ok" }
   | { readonly kind: "failed"; readonly failure: Failure }
   /** `isExpected` is set if the probe has a normal reason not to run, as during an upgrade. */
-  | { readonly kind: "notMade"; readonly reason: string; readonly isExpected: boolean };
+  | { readonly kind: "notMade"; readonly reason: string; readonly isExpected: boolean }
+  | { readonly kind: "inconclusive"; readonly reason: string };
 
 export type Result = {
   readonly check: Check;
@@ -16,7 +17,7 @@ export type Result = {
   readonly blindSinceMs: number | null;
 };
 
-const maxCharacters = 600;
+const maxCharacters = 800;
 
 /** Users choose names, and these are printed on terminals. */
 const printable = (text: string): string => text.replace(/\p{Cc}/gu, " ").slice(0, maxCharacters);
@@ -61,6 +62,11 @@ export function resultAfter(
         ? { check: before.check, isSuspect: false, blindSinceMs }
         : { ...settled({ state: "unknown", stops, reason, mend: "" }), blindSinceMs };
     }
+    case "inconclusive":
+      return {
+        ...settled({ state: "unknown", stops, reason: outcome.reason, mend: "" }),
+        blindSinceMs: nowMs,
+      };
     default:
       return outcome satisfies never;
   }

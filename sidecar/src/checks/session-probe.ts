@@ -1,13 +1,24 @@
 /**
  * Does this Postgres still accept new sessions? Open sessions and replication can continue long after it has stopped
- * doing so. A leader that fails this check is replaced, so a server that is only full or busy must pass it.
+ * doing so. Only a login that works passes this check. A leader is replaced if the failure stops "serve", so that is
+ * said only of a broken server, and never of one that is full, busy or still starting.
  */
 import { Socket } from "node:net";
 import { codeOf, messageOf, processFacts } from "@quorate/common";
 import { strainOf } from "@quorate/consensus";
+import pg from "pg";
 import { ownGatewayLogin } from "./login-probes.ts";
-import type { Facts, Failure } from "./probe.ts";
-import { isBreakage, openSession, reasonOf, superuserConfig } from "./sessions.ts";
+import { explainRefusal } from "./overflowed-snapshot.ts";
+import { type Facts, type Failure, Inconclusive, NotYet } from "./probe.ts";
+import {
+  fullMessageOf,
+  isBreakage,
+  isLockTableFull,
+  isRefusal,
+  openSession,
+  reasonOf,
+  superuserConfig,
+} from "./sessions.ts";
 
 /**
  * Describes how far one login got. `connected` means that the kernel has accepted it, and `answered` that a byte came
@@ -52,6 +63,17 @@ function failure(reason: string, node: string, restarts: boolean): Failure {
       };
 }
 
+/** The server works, but lets nobody in. Neither a failover nor a restart is known to help, so nothing is repaired. */
+function refusal(error: pg.DatabaseError, { node, leads }: Circumstances): Failure {
+  return {
+    reason: `${leads ? "the leader" : "it"} refuses sessions: ${fullMessageOf(error)}`,
+    mend: isLockTableFull(error)
+      ? 'End the session that holds the most locks. "quorate status" names it in the line LOCK TABLE FULL.'
+      : `Quorate knows no fix for this error. Look for its cause in "quorate logs --postgres ${node}".`,
+    stops: leads ? [] : ["read"],
+  };
+}
+
 /** Throws the login's error if that proves nothing about the server. */
 export function judgeLogin({ error, reached }: Login, around: Circumstances): Failure | null {
   const { node, leads, hasWorked, strainMs } = around;
@@ -66,8 +88,16 @@ export function judgeLogin({ error, reached }: Login, around: Circumstances): Fa
   if (hasWorked && isTurnedAway(error)) {
     return failure(`new connections are turned away: ${messageOf(error)}`, node, isWorthTrying);
   }
-  if (error === undefined || reached === "answered") {
+  if (error === undefined) {
     return null;
+  }
+  // After these two, other roles may still get in. The checks gateway_login and connections report them with their fixes.
+  const concernsThisRole: boolean = isRefusal(error) || codeOf(error) === "53300";
+  if (error instanceof pg.DatabaseError && !concernsThisRole) {
+    return refusal(error, around);
+  }
+  if (reached === "answered") {
+    throw new Inconclusive(`the login of this check failed: ${reasonOf(error)}`);
   }
   // Before the connection is made, the silence may be the resolver's, or that of a full queue.
   if (hasWorked && reached === "connected" && strainMs < busyMs && /timeout expired/.test(messageOf(error))) {
@@ -99,6 +129,9 @@ async function logIn(facts: Facts): Promise<Login> {
   return { error, reached: socket.bytesRead > 0 ? "answered" : isQueued ? "nothing" : reached };
 }
 
+/** A server that has just started, and has more than this to replay, refuses sessions for a normal reason. */
+const catchingUpBytes = 16n << 20n;
+
 const newMemory = (): { hasWorked: boolean } => ({ hasWorked: false });
 
 export async function newSessions(facts: Facts): Promise<Failure | null> {
@@ -111,7 +144,17 @@ export async function newSessions(facts: Facts): Promise<Failure | null> {
   const login = await logIn(facts);
   const { hasWorked } = memory;
   memory.hasWorked ||= login.error === undefined;
-  return judgeLogin(login, { node, leads: state === "leader", hasWorked, strainMs: strainOf(delays) });
+  const found = judgeLogin(login, { node, leads: state === "leader", hasWorked, strainMs: strainOf(delays) });
+  const isStarting = codeOf(login.error) === "57P03" && found?.stops !== undefined && facts.status.inRecovery;
+  if (!isStarting) {
+    return found;
+  }
+  const { appliedLsn, commitLsn } = facts.status;
+  if (!facts.isStalled && (commitLsn ?? 0n) - (appliedLsn ?? 0n) > catchingUpBytes) {
+    facts.again();
+    throw new NotYet("it is still replaying WAL, and accepts no session yet");
+  }
+  return await explainRefusal(facts, found);
 }
 
 /** An idle node uses this cheap test between its rounds. */

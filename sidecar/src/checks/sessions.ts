@@ -92,6 +92,23 @@ export function reasonOf(error: unknown): string {
   return detail === undefined ? messageOf(error) : `${error instanceof Error && error.message}: ${detail}`;
 }
 
+/** Returns all that Postgres has said, with the labels that psql uses. */
+export function fullMessageOf(error: unknown): string {
+  const { detail, hint } = error instanceof pg.DatabaseError ? error : { detail: undefined, hint: undefined };
+  const parts = [
+    messageOf(error).replace(/\.?$/, "."),
+    detail && `DETAIL: ${detail}`,
+    hint && `HINT: ${hint}`,
+  ];
+  return parts.filter(Boolean).join(" ");
+}
+
+/** The hint names the setting in every language. Other parts of shared memory run out with the same SQLSTATE. */
+export const isLockTableFull = (error: unknown): boolean =>
+  error instanceof pg.DatabaseError &&
+  error.code === "53200" &&
+  error.hint?.includes("max_locks_per_transaction") === true;
+
 /** Returns why Postgres refuses the statement, or null if it doesn't. */
 export async function refusalOf(sql: Sql, text: string, values?: readonly unknown[]): Promise<string | null> {
   try {

@@ -353,7 +353,7 @@ const notWithTwin = [
 ] as const;
 
 /** The checks and the bundles add their own operations around these. */
-export type CoreHandlers = Omit<OperationHandlers, "provisions" | BundleOperation>;
+export type CoreHandlers = Omit<OperationHandlers, "provisions" | "overflowedTransactions" | BundleOperation>;
 
 export function operationHandlers(parts: OperationParts): CoreHandlers {
   const handlers = allHandlers(parts);

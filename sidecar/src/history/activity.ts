@@ -5,7 +5,8 @@
  * name, and ends it when somebody copies the database postgres.
  */
 import pg from "pg";
-import { openSession, type Session } from "../checks/sessions.ts";
+import { isLockTableFull, openSession, type Session } from "../checks/sessions.ts";
+import { type LockHolder, lockHolderSql } from "./lock-table.ts";
 
 export const counterNames = [
   "commits",
@@ -137,21 +138,30 @@ export class ActivityReader {
     return { ...row, locks: row.hasLongWait ? await this.#ask<LockSession>(locksSql) : [] };
   }
 
+  /** Returns undefined if no session is open, because none can be opened while the lock table is full. */
+  async lockHolder(): Promise<LockHolder | undefined> {
+    return this.#session && (await this.#ask<LockHolder>("execute lock_holder"))[0];
+  }
+
   settings(): Promise<FileSetting[]> {
     return this.#ask(settingsSql);
   }
 
   async #ask<Row>(text: string): Promise<Row[]> {
-    const isNew = this.#session === undefined;
+    let isPrepared = this.#session !== undefined;
     this.#session ??= this.#open();
     const { sql } = this.#session;
     try {
-      if (isNew) {
-        await sql(`set plan_cache_mode = force_generic_plan; ${activitySql}`);
+      if (!isPrepared) {
+        await sql(`set plan_cache_mode = force_generic_plan; ${activitySql}; ${lockHolderSql}`);
+        isPrepared = true;
       }
       return await sql<Row>(text);
     } catch (error) {
-      this.close();
+      // While the lock table is full, this session is the only way to find out who has filled it.
+      if (!(isPrepared && isLockTableFull(error))) {
+        this.close();
+      }
       throw error;
     }
   }

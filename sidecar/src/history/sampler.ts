@@ -6,12 +6,13 @@ import { messageOf } from "@quorate/common";
 import { Ticker, untilBeatMs } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { whyNoSessions } from "@quorate/consensus";
 import { lagSecondsOf, type NodeStatus } from "@quorate/proto";
 import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
 import type { SampledBlocker } from "@quorate/proto/internal/history-operations.ts";
 import type { FullPool, Usage } from "@quorate/proto/internal/query-usage.ts";
 import type { Registry } from "prom-client";
-import { superuserConfig } from "../checks/sessions.ts";
+import { isLockTableFull, superuserConfig } from "../checks/sessions.ts";
 import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { type Activity, ActivityReader, type Counters, type FileSetting } from "./activity.ts";
@@ -19,6 +20,7 @@ import { longestWaitSeconds, registerActivityMetrics, type Sampled } from "./act
 import { DiskTrend } from "./disk-trend.ts";
 import { clientFigures, costsOf, type GatewayCosts } from "./gateway-costs.ts";
 import { growthOf, Interval } from "./interval.ts";
+import { lockTableWarning, withNames } from "./lock-table.ts";
 import { settingMarks } from "./marks.ts";
 import type { NodeHistory } from "./node-history.ts";
 import { blockerOf, pileUpsOf } from "./pile-ups.ts";
@@ -47,6 +49,8 @@ export type SamplerOptions = {
   /** Returns what gateways have reported to this node since the last call. */
   readonly usage: () => Usage;
   readonly fullPools: () => readonly FullPool[];
+  /** Returns what the gateways' reports say about the failures of their clients. */
+  readonly clientWarnings: () => readonly Warning[];
   /** Returns the metrics of the node's own gateway, or an empty text. */
   readonly gatewayMetrics: () => Promise<string>;
 };
@@ -75,6 +79,7 @@ export class Sampler implements Part, Sampled {
   #blockedSince: BlockedSince = new Map();
   #settings: { readonly loadedMs: number; readonly all: readonly FileSetting[] } | undefined;
   #warned: readonly Warning[] = [];
+  #lockTable: { readonly pid: number | null; readonly warning: Warning } | undefined;
   #problem = "";
   diskFullInSeconds: number | undefined;
 
@@ -97,7 +102,7 @@ export class Sampler implements Part, Sampled {
   end(): void {
     void this.#ticker.stop().then(() => this.#ticker.isStarted || this.#reader.close());
     this.#reader.close();
-    this.#last = undefined;
+    this.#last = this.#lockTable = undefined;
     this.diskFullInSeconds = undefined;
   }
 
@@ -113,7 +118,10 @@ export class Sampler implements Part, Sampled {
   }
 
   get statusWarnings(): readonly Warning[] {
+    const full = this.#lockTable;
     return [
+      ...(full !== undefined && full.pid === this.#options.node.control?.pid ? [full.warning] : []),
+      ...this.#options.clientWarnings(),
       ...(this.#current()?.warnings ?? []),
       ...poolWarning(this.#options.fullPools()),
       ...diskWarning(this.diskFullInSeconds ?? Infinity),
@@ -144,6 +152,7 @@ export class Sampler implements Part, Sampled {
     const startMs = this.#periodStartMs();
     const [isOver, status] = [startMs !== this.#period.startMs, node.status()];
     const costs = isOver ? this.#gatewayCosts(startMs - this.#period.startMs) : undefined;
+    let failure: unknown;
     try {
       this.#noteStatus(status, isOver);
       await this.#read(status);
@@ -153,7 +162,9 @@ export class Sampler implements Part, Sampled {
         node.logger.debug(`can't sample Postgres for the history: ${messageOf(error)}`);
       }
       this.#problem = messageOf(error);
+      failure = error;
     }
+    await this.#noteLockTable(status, failure);
     if (!this.#ticker.isStarted) {
       return readMs;
     }
@@ -173,7 +184,26 @@ export class Sampler implements Part, Sampled {
       });
     }
     history.flush(status);
-    return this.#untilNextMs(this.activity?.clients === 0 ? sampleMs : readMs);
+    return this.#untilNextMs(this.activity?.clients === 0 && this.#warned.length === 0 ? sampleMs : readMs);
+  }
+
+  /** A login needs more locks than a reading, so it may fail while the reading still works. */
+  async #noteLockTable(status: NodeStatus, failure: unknown): Promise<void> {
+    const refusesLogins = whyNoSessions(status)?.reason.includes("max_locks_per_transaction") === true;
+    const isFull = isLockTableFull(failure);
+    const holder =
+      isFull || refusesLogins ? await this.#reader.lockHolder().catch(() => undefined) : undefined;
+    // The check of logins notices the end a little later. By then the holder of most locks is an innocent session.
+    const isStillFull = refusesLogins && holder !== undefined && holder.locks > Number(holder.setting);
+    if (!isFull && !isStillFull) {
+      this.#lockTable = undefined;
+      return;
+    }
+    const named = holder && (await withNames(holder));
+    this.#lockTable = {
+      pid: status.pid,
+      warning: lockTableWarning(status.node, status.state === "leader", named),
+    };
   }
 
   /** Without a gateway that reports, the number of statements is unknown, and not 0. */

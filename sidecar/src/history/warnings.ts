@@ -9,6 +9,11 @@ import type { Activity, LockSession, SessionFacts } from "./activity.ts";
 import { type PileUp, waitSecondsOf } from "./pile-ups.ts";
 
 export const warningKinds = [
+  "lock_table_full",
+  "statements_fail",
+  "writes_fail",
+  "logins_fail",
+  "gateway_silent",
   "writers_stuck",
   "lock_waits",
   "clients_stuck",
@@ -23,17 +28,20 @@ const stuckMs = 8_000;
 const idleTransactionSeconds = 300;
 const longTransactionSeconds = 3_600;
 
-const timeOf = (ms: number): string => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+export const timeOf = (ms: number): string =>
+  `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 
 const quoted = (name: string): string => `"${name.replace(/\p{Cc}/gu, "?")}"`;
 
-function describe({ pid, user, database, application, state }: SessionFacts): string {
+type Named = Pick<SessionFacts, "pid" | "user" | "database" | "application"> & { readonly state?: string };
+
+export function describeSession({ pid, user, database, application, state }: Named): string {
   if (pid === 0) {
     return "a prepared transaction";
   }
   const names = Object.entries({ role: user, database, application }).filter(([, name]) => name !== "");
-  const facts = [...names.map(([what, name]) => `${what} ${quoted(name)}`), state];
-  return `process ${pid} (${facts.join(", ")})`;
+  const facts = [...names.map(([what, name]) => `${what} ${quoted(name)}`), ...(state ? [state] : [])];
+  return facts.length === 0 ? `process ${pid}` : `process ${pid} (${facts.join(", ")})`;
 }
 
 /** Applications wait for advisory locks on purpose, and so does CREATE INDEX CONCURRENTLY for older transactions. */
@@ -86,7 +94,7 @@ export function lockWarning({ sessions, pileUps, blockedSince, leads, nowMs }: L
   return [
     {
       kind: stuck === undefined ? "lock_waits" : "writers_stuck",
-      reason: `${count === 1 ? "1 session waits" : `${count} sessions wait`} for locks. Since ${timeOf(sinceMs(worst))}, the queue has been held up by ${describe(worst.head)}`,
+      reason: `${count === 1 ? "1 session waits" : `${count} sessions wait`} for locks. Since ${timeOf(sinceMs(worst))}, the queue has been held up by ${describeSession(worst.head)}`,
       advice: '"quorate locks" shows who blocks whom, and the command that ends the blocking session.',
     },
   ];
@@ -132,7 +140,7 @@ export function transactionWarning({ oldest, idlest }: Pick<Activity, "oldest" |
   return [
     {
       kind: "long_transaction",
-      reason: `${describe({ ...session, state })} has had a transaction open since ${timeOf(session.beganMs)}`,
+      reason: `${describeSession({ ...session, state })} has had a transaction open since ${timeOf(session.beganMs)}`,
       advice:
         'It keeps its locks, and may hold vacuum back on all nodes. See "quorate vacuum" and "quorate sessions".',
     },

@@ -16,13 +16,17 @@ import {
   usageLimits,
   usageReportSchema,
 } from "@quorate/proto/internal/query-usage.ts";
+import type { Warning } from "../history/warnings.ts";
 import type { Part } from "../part.ts";
 import type { Watchers } from "../watchers.ts";
+import { failureWarnings, type Spells, silenceWarning, spellsAfter } from "./failing-clients.ts";
 import { UsageSlices } from "./usage-slices.ts";
 
 const intervalMs = 5_000;
 /** A report says nothing about the present after this time. */
 const staleMs = 3 * intervalMs;
+/** A gateway that has left the questions of this time unanswered is reported. */
+const silentMs = 30_000;
 
 export type UsageCollectorOptions = {
   readonly node: string;
@@ -42,8 +46,13 @@ type Source = {
   receivedAtMs: number;
   restsUntilMs: number;
   fullPools: readonly FullPool[];
+  spells: Spells;
+  /** When it was asked the first question that it hasn't answered. */
+  owesSinceMs: number | undefined;
   asking: Promise<Outcome> | undefined;
 };
+
+const placeOf = (name: string): string => name.slice(0, name.lastIndexOf("/"));
 
 export class UsageCollector implements Part {
   readonly #options: UsageCollectorOptions;
@@ -63,6 +72,9 @@ export class UsageCollector implements Part {
   }
 
   suspend(isSuspended: boolean): void {
+    for (const source of this.#sources.values()) {
+      source.owesSinceMs = undefined;
+    }
     void (isSuspended ? this.#ticker.stop() : this.#ticker.start());
   }
 
@@ -84,6 +96,23 @@ export class UsageCollector implements Part {
     );
   }
 
+  /** For the verdict of `quorate status`. A gateway of release 0.3 reports no outcomes, so nothing is said about it. */
+  get clientWarnings(): Warning[] {
+    const nowMs = this.#nowMs();
+    const all = [...this.#sources].filter(([name]) => this.#isOwn(name));
+    const isUnique = (name: string): boolean =>
+      all.filter(([each]) => placeOf(each) === placeOf(name)).length === 1;
+    const sources = all.map(([name, source]) => ({
+      ...source,
+      label: isUnique(name) ? placeOf(name) : name,
+    }));
+    const silent = sources.filter(({ owesSinceMs = nowMs }) => nowMs - owesSinceMs >= silentMs);
+    return [
+      ...failureWarnings(new Map(sources.map(({ label, spells }) => [label, spells])), nowMs),
+      ...silenceWarning(silent.map(({ label }) => label)),
+    ];
+  }
+
   /** Asks its gateways once more, and also those that are named. Then it returns all that it has. */
   async read(also: readonly string[]): Promise<NodeUsage> {
     const names = new Set([...this.#ownGateways(), ...also]);
@@ -98,17 +127,20 @@ export class UsageCollector implements Part {
   }
 
   #ownGateways(): string[] {
-    const { node, nodes, isLeader, watchers } = this.#options;
-    const names = watchers.gateways.flatMap(({ name, answers }) => (answers ? name : []));
-    for (const [name, { asking }] of this.#sources) {
-      if (asking === undefined && !names.includes(name)) {
+    const names = this.#options.watchers.gateways.flatMap(({ name, answers }) => (answers ? name : []));
+    for (const [name, { asking, spells, receivedAtMs }] of this.#sources) {
+      // On an overloaded host a gateway may have to connect again, which must not end the finding about its clients.
+      const mayReturn = spells.some(Boolean) && this.#nowMs() - receivedAtMs < silentMs;
+      if (asking === undefined && !mayReturn && !names.includes(name)) {
         this.#sources.delete(name);
       }
     }
-    return names.filter((name) => {
-      const place = name.slice(0, name.lastIndexOf("/"));
-      return place === node || (!nodes().includes(place) && isLeader());
-    });
+    return names.filter((name) => this.#isOwn(name));
+  }
+
+  #isOwn(name: string): boolean {
+    const { node, nodes, isLeader } = this.#options;
+    return placeOf(name) === node || (!nodes().includes(placeOf(name)) && isLeader());
   }
 
   #tick(): void {
@@ -125,9 +157,12 @@ export class UsageCollector implements Part {
       receivedAtMs: this.#nowMs() - intervalMs,
       restsUntilMs: 0,
       fullPools: [],
+      spells: [],
+      owesSinceMs: undefined,
       asking: undefined,
     };
     this.#sources.set(name, source);
+    source.owesSinceMs ??= this.#nowMs();
     source.asking ??= this.#take(name, source)
       .catch((error: unknown) => ({ name, problem: messageOf(error), running: [] }))
       .finally(() => {
@@ -144,7 +179,8 @@ export class UsageCollector implements Part {
     if ("error" in answer) {
       return { name, problem: answer.error, running: [] };
     }
-    const { usage, running, fullPools } = usageReportSchema.parse(JSON.parse(String(answer.rows[0]?.[0])));
+    const report = usageReportSchema.parse(JSON.parse(String(answer.rows[0]?.[0])));
+    const { usage, running, fullPools, outcomes } = report;
     const nowMs = this.#nowMs();
     const isIdle = usage.total.calls === 0;
     if (!isIdle) {
@@ -158,7 +194,11 @@ export class UsageCollector implements Part {
     source.received = number;
     source.receivedAtMs = nowMs;
     source.fullPools = fullPools;
-    source.restsUntilMs = isIdle && fullPools.length === 0 ? nowMs + restMs - intervalMs : 0;
+    source.owesSinceMs = undefined;
+    source.spells =
+      outcomes === undefined ? [] : spellsAfter(source.spells, outcomes, { nowMs, timeOfDayMs: Date.now() });
+    const isCalm = fullPools.length === 0 && source.spells.every((spell) => spell === undefined);
+    source.restsUntilMs = isIdle && isCalm ? nowMs + restMs - intervalMs : 0;
     return { name, problem: null, running };
   }
 }

@@ -9,9 +9,10 @@ import { followerStatus } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t, { type Test } from "tap";
 import { Checker } from "../../src/checks/checker.ts";
-import { type Facts, type Failure, NotYet } from "../../src/checks/probe.ts";
+import { withCause } from "../../src/checks/overflowed-snapshot.ts";
+import { type Facts, type Failure, Inconclusive, NotYet } from "../../src/checks/probe.ts";
 import { judgeNodes } from "../../src/checks/provisions.ts";
-import { damagedRecordIn, limitsBelow, whyStalled } from "../../src/checks/replay-probes.ts";
+import { awaitsRestOfRecord, damagedRecordIn, limitsBelow, whyStalled } from "../../src/checks/replay-probes.ts";
 
 const broken: Failure = { reason: "no\n\x1b", mend: "Mend it." };
 const at = (applied: number, commit = applied) => ({ appliedLsn: lsn(applied), commitLsn: lsn(commit) });
@@ -160,4 +161,35 @@ t.test("an import needs its locales and extensions on every node", async (t) => 
     { level: "blocks", topic: "extensions", text: /n3.*vector/ },
     { level: "warns", topic: "node_unchecked" },
   ]);
+});
+
+t.test("a follower that streams is checked although it isn't open for sessions", async (t) => {
+  const { world, pass, state } = played(t);
+  world.answer = () => broken;
+  await pass(10, () => ({ consistent: false }));
+  t.equal(state(), "failed");
+  world.answer = () => {
+    throw new Inconclusive("too many clients");
+  };
+  await pass(13, () => ({ consistent: true }));
+  t.equal(state(), "unknown", "a server that answers that it is full isn't broken any more");
+});
+
+t.test("a refusal names the leader's transaction, and gives no advice if that couldn't be asked", async (t) => {
+  const refusal = { reason: "it refuses sessions: no. HINT: Close them.", mend: "" };
+  const found = { pid: 7, user: "app", database: "shop", application: "loader", xid: "812", beganMs: 0 };
+  t.match(withCause(refusal, "n1", [found]), {
+    reason: /HINT: Close them\. The cause is a transaction on n1, .* process 7 .*"loader"/,
+    mend: "where backend_xid = '812'",
+  });
+  t.match(withCause(refusal, "n1", undefined).mend, /^n1 couldn't be asked/);
+});
+
+t.test("replay that waits for the rest of a record doesn't stand still", async (t) => {
+  const awaits = (commit: number, flushed: number, waitsFor = "Activity/RecoveryWalStream"): boolean =>
+    awaitsRestOfRecord({ commitLsn: lsn(commit), flushedLsn: lsn(flushed) }, { waitsFor });
+  t.ok(awaits(16_384, 16_384));
+  t.notOk(awaits(16_400, 16_400), "the commit LSN is the end of a record");
+  t.notOk(awaits(16_384, 8_192), "committed WAL hasn't arrived");
+  t.notOk(awaits(16_384, 16_384, "IO/DataFileRead"));
 });

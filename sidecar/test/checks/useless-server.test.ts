@@ -11,25 +11,34 @@ function verdict(error: Error, reached: Login["reached"], around: Partial<Circum
   const usual = { node: "n1", leads: true, hasWorked: true, strainMs: 0 };
   try {
     const failure = judgeLogin({ error, reached }, { ...usual, ...around });
-    return failure === null ? "ok" : (failure.cure ?? "failed");
+    const isBroken = failure?.stops?.includes("serve") ?? true;
+    return failure === null ? "ok" : isBroken ? (failure.cure ?? "failed") : "refuses";
   } catch {
     return "unknown";
   }
 }
 
-t.test("a server that is full or busy, or that refuses on purpose, isn't broken", async (t) => {
-  for (const error of [
-    said("53300", "sorry, too many clients already"),
-    said("53300", "remaining connection slots are reserved for roles with the SUPERUSER attribute"),
-    said("53200", "out of shared memory"),
-    said("53100", 'could not write init file "base/5/pg_internal.init": No space left on device'),
-    said("28000", 'role "quorate_gateway" is not permitted to log in'),
-    said("58P01", 'could not access file "pgaudit": No such file or directory'),
-    new Error("timeout expired"),
-  ]) {
-    t.equal(verdict(error, "answered"), "ok", error.message);
-  }
-});
+t.test(
+  "a server that is full or busy, or that refuses on purpose, isn't broken, and doesn't pass either",
+  async (t) => {
+    for (const error of [
+      said("53200", "out of shared memory"),
+      said("53100", 'could not write init file "base/5/pg_internal.init": No space left on device'),
+      said("57P03", "the database system is not yet accepting connections"),
+    ]) {
+      t.equal(verdict(error, "answered"), "refuses", error.message);
+    }
+    for (const error of [
+      said("53300", "sorry, too many clients already"),
+      said("53300", "remaining connection slots are reserved for roles with the SUPERUSER attribute"),
+      said("28000", 'role "quorate_gateway" is not permitted to log in'),
+      said("58P01", 'could not access file "pgaudit": No such file or directory'),
+      new Error("timeout expired"),
+    ]) {
+      t.equal(verdict(error, "answered"), "unknown", error.message);
+    }
+  },
+);
 
 t.test("a broken server is restarted only where that can help", async (t) => {
   const gone = 'could not open shared memory segment "/PostgreSQL.1": No such file or directory';

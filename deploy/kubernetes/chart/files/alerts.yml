@@ -2,6 +2,16 @@
 groups:
   - name: quorate
     rules:
+      - alert: QuorateClientsFail
+        expr: max by (cluster, kind) (quorate_warning{kind=~"lock_table_full|statements_fail|writes_fail|logins_fail"}) == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Most statements, writes or logins of the clients of {{ $labels.cluster }} fail ({{ $labels.kind }})."
+          action: Run "quorate status". Its first lines give the SQLSTATE, and the cause if that is known.
+          runbook: docs/runbooks.md#quorateclientsfail
+
       - alert: QuorateNoLeader
         expr: max by (cluster) (quorate_leader) == 0 unless max by (cluster) (quorate_suspended) == 1
         for: 1m

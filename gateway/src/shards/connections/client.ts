@@ -18,6 +18,7 @@ export const brokenLength = Buffer.of(0, 0, 0, 0, 4);
 export class Client {
   readonly trace: () => RequestTrace | undefined;
   readonly #transport: Transport;
+  readonly #getsError: ((error: Buffer) => void) | undefined;
   #link: Link;
   #input = new MessageQueue();
   #wake: (() => void) | undefined;
@@ -35,7 +36,14 @@ export class Client {
   #rowBytes = 0;
   #waitsSinceMs: number | undefined;
 
-  constructor(link: Link, transport: Transport, trace: Client["trace"] = () => undefined) {
+  /** `getsError` is told of each error that is sent, and not of one that is taken back. */
+  constructor(
+    link: Link,
+    transport: Transport,
+    trace: Client["trace"] = () => undefined,
+    getsError?: (error: Buffer) => void,
+  ) {
+    this.#getsError = getsError;
     this.trace = trace;
     this.#link = link;
     this.#transport = transport;
@@ -242,6 +250,9 @@ export class Client {
     this.#held = [];
     this.#heldBytes = 0;
     for (const bytes of held) {
+      if (bytes[0] === be.error) {
+        this.#getsError?.(bytes);
+      }
       this.#link.send(bytes, 0, bytes.length);
     }
   }

@@ -30,8 +30,8 @@ type Examined = Partial<Coverage> & { readonly findings: readonly Finding[] };
 
 const severities: readonly Finding["severity"][] = ["critical", "warning", "notice"];
 
-/** Among findings of one severity, causes come before their effects. */
-const causesFirst = ["leader", "locks", "leak", "pool"];
+/** Among findings of one severity, what clients experience comes first, and then causes before their effects. */
+const causesFirst = ["clients", "leader", "locks", "leak", "pool"];
 /** The finding about a pile-up tells these, too. */
 const effectsOfPileUp = ["pool", "writers"];
 

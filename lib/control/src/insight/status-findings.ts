@@ -1,10 +1,16 @@
 /** The problems that `status` knows, as findings of `doctor`. Pure. */
 import type { statusOfShards } from "../shards/status.ts";
 import { oldPointSeconds } from "../shards/view.ts";
-import { adviceOn } from "../status/advice.ts";
+import { adviceOn, isLeaderUnknown } from "../status/advice.ts";
 import { lowDisks } from "../status/disk-advice.ts";
 import type { status } from "../status/status.ts";
-import { stuckClientLines, stuckWriterLines, warningLines } from "../status/warning-advice.ts";
+import {
+  failingClientLines,
+  isAlarm,
+  stuckClientLines,
+  stuckWriterLines,
+  warningLines,
+} from "../status/warning-advice.ts";
 import type { Finding } from "./live-types.ts";
 import { briefTime, counted } from "./remedies.ts";
 
@@ -13,8 +19,8 @@ type OfOne = Awaited<ReturnType<typeof status>>;
 type Picture = OfOne | OfShards["shards"][number];
 
 const doubtMs = 30_000;
-/** These are alarms, or the checks `connections` and `pool` tell them, and also name the client. */
-const toldOtherwise = ["writers_stuck", "clients_stuck", "clients_wait", "many_connections"];
+/** The checks `connections`, `pool` and `incomplete` tell these, and also name the client. */
+const toldOtherwise = ["clients_wait", "many_connections", "gateway_silent"];
 
 /** In the lines of `status`, a problem begins with a new heading in capitals, or after an empty line. */
 function paragraphs(lines: readonly string[]): { summary: string; cause: string | null }[] {
@@ -51,24 +57,31 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
     command: command + shard,
   });
   const away = leader === null ? [] : nodes.filter(({ id, streaming }) => id !== leader && !streaming);
+  const failing = failingClientLines(picture);
+  const noLeader = isLeaderUnknown(picture)
+    ? "No leader answers, so it is unknown whether writes work."
+    : "No leader answers, so writes wait or fail.";
   const disks = lowDisks(picture);
   const stuck = stuckWriterLines(picture);
   const starved = stuckClientLines(picture);
   const toldApart = [...disks, ...warningLines(picture)];
   const sampled = nodes.flatMap(({ id, warnings = [] }) =>
-    warnings.filter(({ kind }) => !toldOtherwise.includes(kind)).map((each) => ({ id, ...each })),
+    warnings
+      .filter(({ kind }) => !isAlarm(kind) && !toldOtherwise.includes(kind))
+      .map((each) => ({ id, ...each })),
   );
   const doubts = ("inDoubt" in picture ? (picture.inDoubt ?? []) : []).filter(
     ({ ageMs }) => ageMs >= doubtMs,
   );
   return [
+    ...paragraphs(failing).map(({ summary, cause }) => finding("critical", "clients", summary, cause)),
     ...(leader === null && !suspended
-      ? [finding("critical", "leader", "No leader answers, so writes wait or fail.", null, "quorate explain")]
+      ? [finding("critical", "leader", noLeader, null, "quorate explain")]
       : []),
     ...paragraphs(stuck).map(({ summary, cause }) => finding("critical", "writers", summary, cause)),
     ...paragraphs(starved).map(({ summary, cause }) => finding("critical", "pool", summary, cause)),
-    ...paragraphs(alarms.filter((line) => ![...stuck, ...starved].includes(line))).map(({ summary, cause }) =>
-      finding("critical", "status", summary, cause),
+    ...paragraphs(alarms.filter((line) => ![...failing, ...stuck, ...starved].includes(line))).map(
+      ({ summary, cause }) => finding("critical", "status", summary, cause),
     ),
     ...doubts
       .slice(0, 1)
@@ -80,17 +93,24 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
           why,
         ),
       ),
-    ...away.map(({ id, role, problem, lastExit, operatorStopped }) =>
+    ...away.map(({ id, role, problem, lastExit, operatorStopped, acknowledges }) =>
       finding(
         "warning",
         "node",
-        `${id} doesn't follow the leader. Its role is ${role}.`,
+        problem !== null && acknowledges === true
+          ? `The sidecar of ${id} doesn't answer, but its Postgres streams from the leader.`
+          : `${id} doesn't follow the leader. Its role is ${role}.`,
         problem ?? (operatorStopped ? "It was stopped by an operator, perhaps for maintenance." : lastExit),
         problem === null ? `quorate ${operatorStopped ? "node start" : "logs"} ${id}` : "quorate status",
       ),
     ),
-    ...(backup?.alarms ?? []).map(({ node, message, todo }) =>
-      finding("warning", "backup", `Backups on ${node}: ${message}`, todo),
+    ...(backup?.alarms ?? []).map(({ node, code, message, todo }) =>
+      finding(
+        "warning",
+        code === "backup_check_failed" ? "incomplete" : "backup",
+        `Backups on ${node}: ${message}`,
+        todo,
+      ),
     ),
     ...paragraphs(disks).map(({ summary, cause }) => finding("warning", "status", summary, cause)),
     ...sampled.map(({ id, reason, advice }) => finding("warning", "status", `On ${id}, ${reason}.`, advice)),

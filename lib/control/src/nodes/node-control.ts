@@ -19,6 +19,7 @@ import { say } from "../report.ts";
 import { isStreaming } from "../status/cluster-status.ts";
 import { leaderAmong } from "./bring-up-step.ts";
 import { withSession } from "./cohort.ts";
+import { requireSessions } from "./refusing-followers.ts";
 import { failureOf } from "./rolling.ts";
 
 /** Of time in which no node advances: a stop may take as long as its checkpoint. */
@@ -171,6 +172,9 @@ export async function nodeControl(
     try {
       const restarted = action === "restart" ? await handOverFirst(session, id) : null;
       const running = restarted ?? (await askAndWatch(session, node, action));
+      if (action === "restart") {
+        await requireSessions(session, id, running);
+      }
       await record(`${id}: ${done[action]}`, true);
       return running;
     } catch (error) {

@@ -21,13 +21,16 @@ import { type HandOverOptions, handOver } from "../leader/change-leader.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
 import { note, say } from "../report.ts";
-import { isStreaming } from "../status/cluster-status.ts";
+import { acceptsSessions, isStreaming } from "../status/cluster-status.ts";
 import { leaderAmong } from "./bring-up-step.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
+import { outlastRefusals, refusalOf, refusalsAmong } from "./refusing-followers.ts";
 import { nextRestartStep, type RestartView } from "./restart-planner.ts";
 
 /** Of time in which no node advances. */
 const streamTimeoutMs = 120_000;
+/** How often a wait for followers that refuse sessions may begin again, for example after a leader change. */
+const maxRefusals = 10;
 const restartDeadlineMs = 86_400_000;
 const tell = (line: string): void => say(`  ${line}`);
 
@@ -35,8 +38,8 @@ export type RestartPlan = { readonly steps: readonly string[] };
 
 export type RestartOptions = ChangeOptions & HandOverOptions;
 
-/** What keeps the shard from being whole. */
-function missingIn(session: CohortSession): string[] {
+/** What keeps the shard from being whole. `next` is about to restart, which may cure it, so it need only stream. */
+function missingIn(session: CohortSession, next?: NodeId): string[] {
   const leader = leaderAmong(session.statuses());
   if (leader === undefined) {
     return ["a leader"];
@@ -49,26 +52,37 @@ function missingIn(session: CohortSession): string[] {
     .filter(
       (status) =>
         !status.operatorStopped &&
-        !(isStreaming(status, leader) && status.consistent) &&
+        !(
+          isStreaming(status, leader) && (status.node === next ? status.consistent : acceptsSessions(status))
+        ) &&
         status.node !== leader.node,
     )
     .map(({ node }) => node);
 }
 
-/** Everybody streams, and has replayed enough to be elected: only then may one go down. */
-export async function whole(session: CohortSession, why: string): Promise<void> {
-  const missing = (): string[] => missingIn(session);
-  const done = await session.waitWhileAdvancing(
-    () => missing().length === 0 || undefined,
-    streamTimeoutMs,
-    tell,
-  );
-  if (done === undefined) {
-    throw cliErrors.error(
-      "refused",
-      `${why}, but ${missing().join(", ")} did not come back in time: see "quorate status", then run the command again`,
+/** Everybody streams and accepts sessions: only then may one go down. */
+export async function whole(session: CohortSession, why: string, next?: NodeId): Promise<void> {
+  const missing = (): string[] => missingIn(session, next);
+  const refusals = (): string[] =>
+    refusalsAmong(
+      session.statuses().filter(({ node, state }) => state === "leader" || missing().includes(node)),
     );
+  const look = () => (missing().length === 0 ? "whole" : refusals().length > 0 ? "refuses" : undefined);
+  for (let round = 0; round < maxRefusals; round++) {
+    const found = await session.waitWhileAdvancing(look, streamTimeoutMs, tell);
+    if (found === "whole") {
+      return;
+    }
+    if (found === undefined || !(await outlastRefusals(session, refusals, tell))) {
+      break;
+    }
   }
+  const reasons = session
+    .statuses()
+    .filter(({ node }) => missing().includes(node))
+    .flatMap((status) => refusalOf(status) ?? []);
+  const message = `${why}, but ${missing().join(", ")} did not come back in time: see "quorate status", then run the command again`;
+  throw cliErrors.error("refused", [message, ...reasons].join("\n  "));
 }
 
 /** By node. Null: none ran. A node that didn't answer is absent. */
@@ -156,7 +170,7 @@ export async function restartAll(
   const ids = idsOf(cluster, names);
   await announce(session, ids);
   // One that is starting now may have read its files already.
-  await whole(session, "a restart needs a complete cluster");
+  await whole(session, "a restart needs a complete cluster", refusingAmong(session, ids));
   await restartInTurn(session, options, restartOf(session, ids, postmastersOf(session, ids)));
 }
 
@@ -184,13 +198,20 @@ const restartOf = (session: CohortSession, ids: readonly NodeId[], before: Postm
   },
 });
 
-const viewOf = (session: CohortSession, due: readonly NodeId[]): RestartView<NodeId> => ({
-  due,
-  broken: [],
-  leader: leaderAmong(session.statuses())?.node,
-  isWhole: missingIn(session).length === 0,
-  hasSuccessor: session.observation().rulesets.some(({ leaders }) => leaders.size > 1),
-});
+const refusingAmong = (session: CohortSession, ids: readonly NodeId[]): NodeId | undefined =>
+  ids.find((id) => session.status(id)?.state !== "leader" && refusalOf(session.status(id)) !== undefined);
+
+/** A follower that refuses sessions goes first, because all others would wait for it. */
+function viewOf(session: CohortSession, due: readonly NodeId[]): RestartView<NodeId> {
+  const first = refusingAmong(session, due);
+  return {
+    due: first === undefined ? due : [first, ...due.filter((id) => id !== first)],
+    broken: [],
+    leader: leaderAmong(session.statuses())?.node,
+    isWhole: missingIn(session, first).length === 0,
+    hasSuccessor: session.observation().rulesets.some(({ leaders }) => leaders.size > 1),
+  };
+}
 
 /** Each node gets at most one turn. */
 export async function restartInTurn(
@@ -210,7 +231,7 @@ export async function restartInTurn(
       if (step.kind === "done") {
         return;
       }
-      await whole(session, `${turns.what} needs a complete cluster`);
+      await whole(session, `${turns.what} needs a complete cluster`, refusingAmong(session, due));
       continue;
     }
     const { node } = step;
@@ -219,7 +240,7 @@ export async function restartInTurn(
     await commitStep(`${turns.what} of ${node}`);
     if (!isBroken) {
       // Time has passed, so another node may be down, or this one may lead.
-      await whole(session, `${turns.what} needs a complete cluster`);
+      await whole(session, `${turns.what} needs a complete cluster`, node);
       checkJob();
       await leave(session, node, options);
     }

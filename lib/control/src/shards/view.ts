@@ -11,7 +11,7 @@ import { type ClusterPicture, formatTable, isWhole, lagOf, withVerdicts } from "
 import { lowDisks } from "../status/disk-advice.ts";
 import { contenders } from "../status/no-leader.ts";
 import { standbyLines } from "../status/standby.ts";
-import { warningLines } from "../status/warning-advice.ts";
+import { failingClientLines, warningLines } from "../status/warning-advice.ts";
 
 export type ShardPicture = {
   readonly picture: ClusterPicture;
@@ -39,11 +39,12 @@ function rowOf(shard: ShardPicture, at: number): string[] {
   );
   const none = isSuspended(picture) ? "suspended" : isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const trouble = leader === null ? none : isWhole(picture) ? [] : "nodes are missing";
+  const refusing = nodes.filter(({ refusesSessions }) => refusesSessions).map(({ id }) => id);
   return [
     cluster,
     leader ?? "-",
     answers(shard) ? String(term) : "-",
-    `${working.length} of ${nodes.length}`,
+    `${isLeaderUnknown(picture) ? "at least " : ""}${working.length} of ${nodes.length}`,
     lagOf(
       nodes
         .filter((node) => node.replayDelaySeconds === undefined)
@@ -54,6 +55,7 @@ function rowOf(shard: ShardPicture, at: number): string[] {
     [
       at === 0 ? "home" : [],
       answers(shard) ? trouble : "NO NODE ANSWERS",
+      refusing.length === 0 ? [] : `NO SESSIONS on ${refusing.join(" and ")}`,
       backup === null && answers(shard) ? "no backups" : [],
     ]
       .flat()
@@ -115,7 +117,8 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
     return all.length === 0 ? [] : [...all, ""];
   };
   return [
-    ...named(({ picture }) => alarmsOn(picture)),
+    ...named(({ picture }) => failingClientLines(picture)),
+    ...named(({ picture }) => alarmsOn(picture).slice(failingClientLines(picture).length)),
     `${shards.length} shards: ${summaryOf(shards)}`,
     "",
     ...formatTable([

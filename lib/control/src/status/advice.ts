@@ -15,7 +15,7 @@ import { contenders, failingElections } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
 import { promotionAdvice, standbyAlarms } from "./standby.ts";
-import { stuckClientLines, stuckWriterLines, warningLines } from "./warning-advice.ts";
+import { failingClientLines, stuckClientLines, stuckWriterLines, warningLines } from "./warning-advice.ts";
 
 /** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
 function isDoubted({ ignored }: NodePicture): boolean {
@@ -264,6 +264,7 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
 /** They are shown first. */
 export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
   return [
+    ...failingClientLines(picture),
     ...hindrancesOf(picture, goesOn),
     ...stuckWriterLines(picture),
     ...stuckClientLines(picture),

@@ -1,6 +1,8 @@
 /** What `status`, `explain` and the web page say about the nodes' checks. Pure. */
 import type { Ability, Check } from "@quorate/consensus";
+import { sessionsCheck } from "@quorate/consensus/internal/checks.ts";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
+import { hasFullLockTable } from "./warning-advice.ts";
 
 const consequences: Readonly<Record<Ability, string>> = {
   lead: "not fit to lead",
@@ -26,7 +28,13 @@ function alike({ nodes }: ClusterPicture, state: Check["state"], keyOf: (check: 
 }
 
 export function failedCheckLines(picture: ClusterPicture): string[] {
-  return alike(picture, "failed", (check) => JSON.stringify(check)).flatMap(
+  // The line about a full lock table has said the same, and more.
+  const nodes = picture.nodes.map((node) =>
+    hasFullLockTable(node)
+      ? { ...node, checks: (node.checks ?? []).filter(({ name }) => name !== sessionsCheck) }
+      : node,
+  );
+  return alike({ ...picture, nodes }, "failed", (check) => JSON.stringify(check)).flatMap(
     ({ ids, name, reason, mend, stops }) => {
       const so = stops.length === 0 ? "" : ` (${stops.map((each) => consequences[each]).join("; ")})`;
       return [`CHECK FAILED on ${ids}: ${name}${so}: ${reason.replace(/\.$/, "")}.`, `  ${mend}`];
@@ -36,8 +44,12 @@ export function failedCheckLines(picture: ClusterPicture): string[] {
 
 /** No alarm, but nobody should take them for passed. */
 export function unknownCheckLines(picture: ClusterPicture): string[] {
-  return alike(picture, "unknown", ({ reason }) => reason).map(
-    ({ ids, names, reason }) => `NOT CHECKED on ${ids}: ${names}: ${reason}`,
+  // One error may stop all checks of a leader but only some of its followers, so each node's names are listed first.
+  const ofNodes = picture.nodes.flatMap((node) =>
+    alike({ ...picture, nodes: [node] }, "unknown", ({ reason }) => reason),
+  );
+  return [...Map.groupBy(ofNodes, ({ names, reason }) => `${names}: ${reason}`)].map(
+    ([what, group]) => `NOT CHECKED on ${group.map(({ ids }) => ids).join(", ")}: ${what}`,
   );
 }
 

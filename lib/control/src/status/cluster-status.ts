@@ -9,6 +9,7 @@ import {
 } from "@quorate/backup/backup-report.ts";
 import { type Condition, formatDuration } from "@quorate/common";
 import type { Check, Delays } from "@quorate/consensus";
+import { whyNoSessions } from "@quorate/consensus/internal/checks.ts";
 import { failedElections, termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
 import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { isCounted } from "@quorate/consensus/node-status.ts";
@@ -54,7 +55,10 @@ export type NodePicture = {
   /** Of the node's own gateway; null: it has none. */
   readonly poolerPort: number | null;
   readonly leader: string | null;
+  /** While the leader's sidecar doesn't answer, this is the follower's own word. */
   readonly streaming: boolean;
+  /** Its Postgres runs, but lets no client in. Absent: it does, or that isn't known. */
+  readonly refusesSessions?: true;
   /** It gets heartbeats from a leader, whether or not that one answers us. */
   readonly hearsLeader: boolean;
   /** The leader has just had a reply from its Postgres, and counts it. That needs no sidecar. */
@@ -144,7 +148,13 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
   const ruleset = newest === null ? null : readRuleset(newest);
   const commits = heard.flatMap(({ commitLsn }) => (commitLsn === null ? [] : [commitLsn]));
   const commitLsn = leader?.commitLsn ?? commits.reduce<bigint | null>(max, null);
-  const nodes = sightings.map((sighting) => pictureOfNode(sighting, leader, ruleset, commitLsn));
+  const silent = sightings.flatMap(({ id, status }) => (status === undefined ? id : []));
+  const nodes = sightings.map((sighting) => {
+    const node = pictureOfNode(sighting, leader, ruleset, commitLsn);
+    // A leader that hasn't answered us may well work, and its followers know whether it does.
+    const followsSilent = leader === undefined && silent.includes(node.leader ?? "");
+    return followsSilent && node.hearsLeader && !node.frozen ? { ...node, streaming: true } : node;
+  });
   const standby = standbyPicture(newest?.text, leader, nodes);
   const failed = leader === undefined ? failedElections(heard.map(termsOf)) : 0;
   return {
@@ -234,6 +244,9 @@ function pictureOfNode(
     poolerPort: sighting.poolerPort ?? null,
     leader: status?.leader ?? null,
     streaming: isStreaming(status, leader),
+    ...(status?.postgres === "running" &&
+      status.state !== null &&
+      !acceptsSessions(status) && { refusesSessions: true }),
     hearsLeader: status?.receiver?.state === "streaming" && status.receiver.lastMessageAgeMs < frozenAfterMs,
     acknowledges: counted !== undefined,
     lagBytes,
@@ -285,6 +298,10 @@ export function isStreaming(status: NodeStatus | undefined, leader: NodeStatus |
     receiver.timeline === leader.term
   );
 }
+
+/** It is open for sessions, and hasn't found that it refuses them. */
+export const acceptsSessions = (status: NodeStatus): boolean =>
+  status.consistent && whyNoSessions(status) === undefined;
 
 function roleOf(
   status: NodeStatus | undefined,
@@ -425,9 +442,11 @@ function stateNote(node: NodePicture): string {
     return "waits until it is told which leader to follow";
   }
   if (node.role === "follower" || node.role === "observer") {
-    return node.streaming ? "streaming" : "not streaming";
+    // Scripts and people wait for the word "streaming" before they take the next node down.
+    const streams = node.refusesSessions === true ? "ACCEPTS NO SESSION, but streams" : "streaming";
+    return node.streaming ? streams : "not streaming";
   }
-  return "";
+  return node.role === "leader" && node.refusesSessions === true ? "ACCEPTS NO SESSION" : "";
 }
 
 export function formatTable(rows: readonly (readonly string[])[]): string[] {

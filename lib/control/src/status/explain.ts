@@ -26,6 +26,7 @@ import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
 import { note } from "../report.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
+import { failingClientLines } from "./warning-advice.ts";
 
 export type { Opinion };
 
@@ -81,7 +82,7 @@ export async function opinions(cluster: Shard, known?: readonly Description[]): 
 export async function explain(cluster: Deployment): Promise<Opinion[]> {
   const asked = cluster.provider.askOrchestrators?.(cluster) ?? opinions(cluster);
   const [all, picture] = await Promise.all([asked, takePicture(cluster)]);
-  [...failedCheckLines(picture), ...unknownCheckLines(picture)].forEach(note);
+  [...failingClientLines(picture), ...failedCheckLines(picture), ...unknownCheckLines(picture)].forEach(note);
   return all;
 }
 

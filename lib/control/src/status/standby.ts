@@ -42,7 +42,9 @@ export function standbyPicture(
   const others = [...regionsOf(parsed.ruleset.cohort)].filter(([region]) => region !== standby.primary);
   const regions = others.map(([region, ids]) => {
     const lags = ids.flatMap((id) => lagOf(id) ?? []).sort((a, b) => a - b);
-    const streaming = ids.filter((id) => lagOf(id) !== undefined);
+    const streaming = ids.filter((id) =>
+      leader === undefined ? nodes.some((each) => each.id === id && each.streaming) : lagOf(id) !== undefined,
+    );
     return { region, nodes: ids, streaming, lagBytes: lags[Math.floor(ids.length / 2)] ?? null };
   });
   return { ...standby, regions };
@@ -50,11 +52,18 @@ export function standbyPicture(
 
 const silentMs = 3_000;
 
-export function standbyLines({ standby }: ClusterPicture): string[] {
+export function standbyLines({ standby, leader, nodes: all }: ClusterPicture): string[] {
   const lines = (standby?.regions ?? []).map(({ region, nodes, streaming, lagBytes }) => {
     const lag = lagBytes === null ? "its lag is unknown" : `${formatBytes(lagBytes)} behind`;
     const mode = standby?.sync ? "synchronous" : "asynchronous";
-    return `standby region ${region} (${mode}): ${lag}, ${streaming.length} of ${nodes.length} nodes stream from region ${standby?.primary}`;
+    // Only the leader can speak for a node that doesn't answer.
+    const unknown =
+      leader === null ? all.filter(({ id, problem }) => nodes.includes(id) && problem !== null) : [];
+    const names = unknown.map(({ id }) => id).join(", ");
+    const known = `${unknown.length > 0 ? "at least " : ""}${streaming.length} of ${nodes.length} nodes stream from region ${standby?.primary}`;
+    const stream = unknown.length === nodes.length ? [] : [known];
+    const parts = [lag, ...stream, ...(unknown.length > 0 ? [`no answer from ${names}`] : [])];
+    return `standby region ${region} (${mode}): ${parts.join(", ")}`;
   });
   return lines.length === 0 ? [] : ["", ...lines];
 }

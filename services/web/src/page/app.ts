@@ -175,7 +175,7 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
   const doctor = useAnswer(props, "doctor", overview === undefined ? null : {});
   const isTakingWrites = lost === undefined && overview?.shards.every(({ writes }) => writes === "yes");
   const starved = useStarvedClients(props, doctor, isTakingWrites === true);
-  const { tone, title, text } = starved > 0 ? starvedVerdict(starved) : ofNodes;
+  const { tone, title, text } = starved > 0 && ofNodes.tone !== "bad" ? starvedVerdict(starved) : ofNodes;
   useEffect(() => {
     document.title = `${title} · Quorate`;
     return () => {

@@ -1,0 +1,82 @@
+/** What status, doctor and the page say first when clients fail, when a follower refuses them, and without an answer. */
+import { type Check, formatRuleset } from "@quorate/consensus";
+import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
+import { parseCohort } from "@quorate/control/status/explain.ts";
+import { followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { verdictOf } from "@quorate/web/verdict.ts";
+import t from "tap";
+import { shardView, writesOf } from "../src/shard-view.ts";
+
+type Change = Partial<NodeStatus> | "silent";
+const failed = (name: string): Check => ({
+  name,
+  state: "failed",
+  stops: ["read"],
+  reason: "no",
+  mend: "Fix it.",
+});
+const warned = (kind: string) => ({ warnings: [{ kind, reason: "why", advice: "Do this." }] });
+
+function shown(changes: Record<string, Change>, policy = "majority", cohort = "n1=a,n2=b,n3=c") {
+  const ruleset = rulesetFor(policy, parseCohort(cohort), 1);
+  const ids = ruleset.cohort.map(({ id }) => id);
+  const followers = ids.slice(1).map((id) => member(id));
+  const sightings = ids.map((id) => {
+    const usual = id === "n1" ? leaderStatus(id, { followers }) : followerStatus(id, "n1");
+    const change = changes[id];
+    const status =
+      change === "silent"
+        ? undefined
+        : { ...usual, ruleset: { version: 1, text: formatRuleset(ruleset) }, ...change };
+    return { id, zone: "", host: "", port: 0, status };
+  });
+  const picture = pictureOf("main", sightings);
+  const seen = { picture, ruleset, followers: picture.leader === null ? [] : followers, hold: null };
+  const view = shardView(seen, writesOf(seen, 0), null, 0);
+  return { text: formatPicture(picture), view, verdict: verdictOf([view]) };
+}
+
+t.test("the failures of clients come before what the nodes say about themselves", async (t) => {
+  const { text, view, verdict } = shown({ n2: { checks: [failed("replay")] }, n3: warned("writes_fail") });
+  t.match(text, /^WRITES FAIL: why\.\n {2}Do this\.\nCHECK FAILED on n2/);
+  t.equal(text.match(/WRITES FAIL/g)?.length, 1);
+  t.match(view.alarms[0], /^WRITES FAIL/);
+  t.match(verdict, { tone: "bad", title: "Writes are failing" });
+});
+
+t.test("a full lock table on the leader means that there are no writes", async (t) => {
+  const n1 = { ...warned("lock_table_full"), checks: [failed("new_sessions")] };
+  const { text, view, verdict } = shown({ n1, n2: warned("statements_fail") });
+  t.match(text, /^LOCK TABLE FULL on n1: why\.\n {2}Do this\.\nSTATEMENTS FAIL: why\.\n {2}Do this\.\n\n/);
+  t.match(text, /^n1 .*ACCEPTS NO SESSION/m);
+  t.equal(verdict.title, "No writes");
+  t.equal(view.alarms.length, 4, "and nothing else is blamed");
+});
+
+t.test("a follower that refuses sessions isn't shown as healthy", async (t) => {
+  for (const n2 of [{ checks: [failed("new_sessions")] }, { consistent: false }]) {
+    const { text, view, verdict } = shown({ n2 });
+    t.match(text, /^n2 .*ACCEPTS NO SESSION, but streams/m);
+    t.notMatch(text, /^n2 .*streaming/m);
+    t.match([view.nodes[1], verdict], [{ works: false }, { tone: "warn" }]);
+  }
+});
+
+t.test("followers aren't said not to stream because their leader hasn't answered", async (t) => {
+  const { text, view } = shown({ n1: "silent" });
+  t.notMatch(text, "not streaming");
+  t.same(
+    view.nodes.slice(1).map(({ note }) => note),
+    ["streaming", "streaming"],
+  );
+  t.match(shown({ n1: "silent", n2: { receiver: null } }).text, /^n2 .*not streaming/m, "unless they say so");
+  const regions = (changes: Record<string, Change>): string =>
+    shown(changes, "standby-region:primary=eu", "n1=eu/a,n2=eu/b,n3=eu/c,u1=us/a,u2=us/b").text;
+  t.match(regions({ n1: "silent" }), "its lag is unknown, 2 of 2 nodes stream");
+  t.match(
+    regions({ n1: "silent", u1: "silent" }),
+    "at least 1 of 2 nodes stream from region eu, no answer from u1",
+  );
+});
