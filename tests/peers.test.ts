@@ -12,8 +12,8 @@ import { repoRoot } from "../scripts/lib/repo.ts";
 const overdue: Readonly<Record<string, number>> = {
   // The two sides of the protocol between gateway and shard go together, when the sharding C is restructured. Until then,
   // nothing keeps a standalone gateway from starting beside older nodes.
-  "extension/": 22,
-  "gateway/": 25,
+  "extension/": 19,
+  "gateway/": 20,
   // These serve such a gateway.
   "lib/config/": 1,
   "operator/": 1,

@@ -23,7 +23,7 @@ export const channels = {
 /** Sent instead of a question: the function's transaction has ended, so the other shards needn't keep its snapshots. */
 export const noMoreQuestions = "committed";
 
-/** PEER(0.2): Shards of release 0.2 have none of them. */
+/** A shard may lack them, for example until its leader has updated the extension's SQL to version 1.2. */
 export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2 } as const;
 
 /** A step of a call, see extension/src/sharding/calls/call.c. */

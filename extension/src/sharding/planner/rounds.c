@@ -283,7 +283,7 @@ is_distance(Expr *expression)
 }
 
 /*
- * PEER(0.2): As in "ORDER BY embedding <-> (SELECT ...) LIMIT 5".  Earlier releases cut such a query
+ * As in "ORDER BY embedding <-> (SELECT ...) LIMIT 5".  Earlier releases cut such a query
  * differently, so this waits for version 1.2 of the extension's SQL, which they lack.
  */
 static void

@@ -91,10 +91,10 @@ typedef enum SharingMode
 	SHARING_NONE,
 	SHARING_IF_NEEDED,			/* shared, if its first query needs several shards */
 	SHARING_AT_ONCE,
-	SHARING_NEVER,				/* PEER(0.2): not before its first query.  An older gateway takes it for none. */
+	SHARING_NEVER,				/* not before its first query.  An older gateway takes it for none. */
 } SharingMode;
 
-/* PEER(0.2): A second number in that notice has these bits.  Gateways of release 0.2 ignore it. */
+/* A second number in that notice has these bits.  Some abilities need version 1.2 of the extension's SQL. */
 #define CAN_KEEP_SNAPSHOT	1	/* it takes the orders "open" and "keep" after its first query, too */
 #define CHECKS_READS		2	/* it follows the rules of serializable.c */
 

@@ -107,7 +107,7 @@ export async function relocate(context: Moving): Promise<void> {
   const tables = [...new Map(listed.map((value) => [value.toString("hex"), value])).values()]
     .map((value) => ({ depth: value.readUInt8(0), isReference: value[1] === 1, name: value.subarray(2) }))
     .sort((one, other) => one.depth - other.depth);
-  // PEER(0.2): Without rows to move, it is a definition that also works while some shards run the previous release.
+  // Without rows to move, it is a definition that also works while some shards have an earlier version of the SQL.
   const taking = tables.length > 0 ? members : reporting;
   const abilities = await allOf(taking.map((member) => member.ask(`SELECT ${knowsPoliciesSql}`)));
   if (abilities.some(([row]) => row?.[0] !== "t")) {

@@ -129,7 +129,7 @@ export async function runById(
     }
     return end;
   } catch (error) {
-    // PEER(0.2): Older shards have no shared snapshot on followers, and none in SERIALIZABLE.
+    // Before version 1.2 of the SQL, a shard has no shared snapshot on followers, and none in SERIALIZABLE.
     // Whether a row is found must not depend on the guess.
     const isRefused =
       error instanceof Failure && error.code === "0A000" && transactions.current === undefined;

@@ -139,7 +139,7 @@ type Outcome =
 
 const again: Outcome = { kind: "again" };
 
-/** PEER(0.2): Returns the request that runs the statement over those rows. A shard of an earlier release would misplan that. */
+/** Returns the request that runs the statement over those rows. A shard whose SQL is older than 1.2 would misplan that. */
 async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering: Gathering): Promise<Buffer> {
   const leader = await reply.context.transactions.enter(lead.from, routed.guards);
   if ((await leader.ask(`SELECT ${knowsPoliciesSql}`))[0]?.[0] !== "t") {

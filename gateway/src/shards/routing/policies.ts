@@ -79,7 +79,7 @@ const pinsOfPlans = new WeakMap<Planned, Pins>();
 const exempt = new WeakMap<Scope, Map<string, number>>();
 const releases = new WeakMap<Scope["map"], Map<ShardName, { knows: boolean; askedAtMs: number }>>();
 
-/** PEER(0.2): A shard of an earlier release can't answer, and would ignore the comment. */
+/** A shard whose SQL is older than version 1.2 can't answer, and would ignore the comment. */
 async function knowsPolicies(context: Context, { map }: Scope, shard: ShardName): Promise<boolean> {
   const nowMs = context.pool.host.nowMs();
   const known = releases.get(map)?.get(shard);
