@@ -78,6 +78,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 25,
   },
   {
+    name: "kept-leaders",
+    what: "a leader stays while it is only busy, a job waits, or its sidecar doesn't answer",
+    needs: clusters,
+    files: ["tests/long/{busy-leader,kept-leader}.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "asserts",
     what: "sharded tests with the extension's assertions switched on",
     needs: [...servers, "extension-asserts"],
