@@ -94,7 +94,7 @@ t.test("if no node can connect to another, the most advanced one goes on alone",
   test.match(stdout, /PostgreSQL on n\d says: .*could not connect to the primary server.*SSL error/);
   test.match(stdout, /run "quorate cluster recover"/);
 
-  const said = await done(test, cluster, "cluster", "recover", "--accept-loss");
+  const said = await done(test, cluster, "cluster", "recover");
   test.match(said, /No acknowledged commit is lost/);
   const alone = await cluster.leader();
   test.match(said, `The cluster commits again, with ${alone}.`);

@@ -261,6 +261,8 @@ test("the WAL senders of members", async (t) => {
   await leader.untilValue("select count(*) from pg_stat_replication", String(maxSenders - 1));
   const stranger = clientOf(leader, { replication: "true" });
   await t.rejects(stranger.connect(), /reserved for the other nodes/, "are kept while a member is away");
+  const observer = clientOf(leader, { replication: "true", options: "-cquorate.observer=on" });
+  await t.rejects(observer.connect(), /reserved for the other nodes/, "also from observers");
 });
 
 test("a follower whose sessions have filled the lock table replays after a restart", async (t) => {

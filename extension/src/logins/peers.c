@@ -9,7 +9,8 @@
  * the superuser on a Unix socket.  The authentication hooks of other libraries
  * don't see these logins, because they may read the catalogs.
  *
- * Other replication connections can't take the walsenders that members need.
+ * Other replication connections can't keep the walsenders that members need.
+ * They have one while they log in, because PostgreSQL assigns it before that.
  *
  * Processes: walsenders while they start; any backend that reads the activity
  * of the others.  Lock: quorate_shared->lock, shared, to copy the rule.
@@ -27,6 +28,9 @@
 
 #include "logins/logins.h"
 #include "quorum/quorum.h"
+
+#define MEMBER_OPTION	"quorate.member=on"
+#define OBSERVER_OPTION	"quorate.observer=on"
 
 static ClientAuthentication_hook_type next_authentication = NULL;
 
@@ -91,27 +95,11 @@ count_senders_of_others(void)
 	return count;
 }
 
-/* A peer logs in without a transaction, but the hashes of SCRAM need a resource owner. */
 static void
-authenticate_peer(Port *port, int status)
+keep_senders_of_members(void)
 {
-	ResourceOwner owner = ResourceOwnerCreate(NULL, "peer login");
+	int			members = count_other_members();
 
-	CurrentResourceOwner = owner;
-	next_authentication(port, status);
-	CurrentResourceOwner = NULL;
-	ResourceOwnerDelete(owner);
-}
-
-static void
-reserve_senders(Port *port, int status)
-{
-	int			members;
-
-	next_authentication(port, status);
-	if (status != STATUS_OK || !am_walsender)
-		return;
-	members = count_other_members();
 	if (count_senders_of_others() > max_wal_senders - members)
 		ereport(FATAL,
 				(errcode(ERRCODE_TOO_MANY_CONNECTIONS),
@@ -120,12 +108,32 @@ reserve_senders(Port *port, int status)
 				 errhint("End other replication connections, or raise \"max_wal_senders\".")));
 }
 
+static void
+authenticate(Port *port, int status)
+{
+	next_authentication(port, status);
+	if (status == STATUS_OK && am_walsender && !(QuorumPeerLogin && has_option(port, MEMBER_OPTION)))
+		keep_senders_of_members();
+}
+
+/* A peer logs in without a transaction, but the hashes of SCRAM need a resource owner. */
+static void
+authenticate_peer(Port *port, int status)
+{
+	ResourceOwner owner = ResourceOwnerCreate(NULL, "peer login");
+
+	CurrentResourceOwner = owner;
+	authenticate(port, status);
+	CurrentResourceOwner = NULL;
+	ResourceOwnerDelete(owner);
+}
+
 bool
 quorate_begin_peer_login(Port *port)
 {
 	bool		is_local = port->raddr.addr.ss_family == AF_UNIX;
 
-	if (!(has_option(port, "quorate.member=on") || has_option(port, "quorate.observer=on")) ||
+	if (!(has_option(port, MEMBER_OPTION) || has_option(port, OBSERVER_OPTION)) ||
 		quorate_is_at_gateway_socket(port) ||
 		strcmp(port->user_name, replication_role()) != 0 ||
 		(!is_local && quorate_own_directory[0] == '\0'))
@@ -146,5 +154,5 @@ quorate_install_peers(void)
 {
 	next_authentication = ClientAuthentication_hook;
 	Assert(next_authentication != NULL);
-	ClientAuthentication_hook = reserve_senders;
+	ClientAuthentication_hook = authenticate;
 }

@@ -28,6 +28,8 @@ type Heard = Terms & {
   /** The lives of the data that it has put aside. */
   readonly aside: readonly (string | null)[];
   readonly commits: boolean;
+  /** A failed check or a full disk may keep it from leading. */
+  readonly isUnfit?: boolean | undefined;
   /** Where its log ends, as far as its status tells. */
   readonly position?: Position | null | undefined;
   /** The leader from which it streams now. */
@@ -68,21 +70,29 @@ const heardOf = (nodes: readonly Remnant[]): Heard[] => nodes.filter((node) => "
 const latestEra = (heard: readonly Heard[]): Era | undefined =>
   heard.reduce<Era | undefined>((most, { era }) => (era && isLaterEra(era, most) ? era : most), undefined);
 
-/** Nothing has happened in it yet, so the logs of its founder and its witnesses can still be compared. */
-const awaitsWitnesses = (era: Era | undefined): boolean =>
-  era?.witnesses !== undefined && era.stage === "proposed";
+/** An era with witnesses that hasn't had a leader as far as is known. The logs of its nodes can still be compared. */
+const isOpenAttempt = (era: Era | undefined): boolean => era?.witnesses !== undefined && era.stage !== "done";
+
+/** Its logs haven't been compared, or its founder keeps failing to lead. A repeated command plans anew. */
+function isStuckAttempt(era: Era | undefined, heard: readonly Heard[]): boolean {
+  if (era === undefined || !isOpenAttempt(era)) {
+    return false;
+  }
+  const sinceEra = heard.map((node) => ({ ...node, ledTerm: Math.max(era.term, node.ledTerm ?? 0) }));
+  return era.stage === "proposed" || failedElections(sinceEra) > 0;
+}
 
 /** An earlier attempt may have had a leader after all, and each node that took part in it may be that leader. */
 const coversAttempt = (era: Era | undefined, nodes: readonly Heard[]): boolean =>
   era === undefined ||
-  !awaitsWitnesses(era) ||
+  !isOpenAttempt(era) ||
   [...cohortIds(era.first), ...(era.witnesses ?? [])].every((id) => nodes.some((node) => node.id === id));
 
 /** One that its founders will finish. Proposals that have split the founders need a higher number instead. */
 function eraUnderWay(heard: readonly Heard[]): Era | undefined {
   const latest = latestEra(heard);
   const canEnd = (era: Era): boolean =>
-    !awaitsWitnesses(era) &&
+    !isStuckAttempt(era, heard) &&
     cohortIds(era.first).every((id) => {
       const node = heard.find((each) => each.id === id);
       const agrees = isSameEra(era, node?.era) || outranks(era, node?.era);
@@ -111,7 +121,7 @@ function ofOneHistory(nodes: readonly Remnant[], { era, version, mayFound }: His
   const holders = heardOf(nodes).filter(({ kind, isStopped }) => kind !== "empty" && isStopped !== true);
   const isLeft = holders.some((node) => !isBehind(era, node) && (era.stage === "done" || mayFound(node)));
   const isOlder = (node: Heard): boolean => eraOf(node.promisedTerm) < eraOf(version);
-  const isWitness = ({ id }: Heard): boolean => awaitsWitnesses(era) && era.witnesses?.includes(id) === true;
+  const isWitness = ({ id }: Heard): boolean => isOpenAttempt(era) && era.witnesses?.includes(id) === true;
   const isOld = (node: Heard): boolean =>
     isLeft ? isBehind(era, node) && !isWitness(node) : isOlder(node) && !holders.every(isOlder);
   return nodes.map((node) =>
@@ -147,10 +157,15 @@ function planAlone(
   era: Era | undefined,
 ): EraPlan | null {
   const heard = heardOf(nodes);
-  const isStuck = awaitsWitnesses(era) || failedElections(heard) > 0;
+  const isStuck = isOpenAttempt(era) || failedElections(heard) > 0;
   const ready = heard.filter(({ kind }) => kind === "ready");
   const quorum = ready.filter((node) => rulesets.some((each) => counting([node], each).size > 0));
-  const founder = withNewestLog(quorum);
+  // Among equal logs, prefer a node that hasn't failed as a founder, is fit, and may lead under the present rules.
+  const doubt = ({ id, isUnfit }: Heard): number =>
+    4 * Number(era?.stage === "chosen" && cohortIds(era.first).includes(id)) +
+    2 * Number(isUnfit === true) +
+    Number(rulesets[0]?.leaders.has(id) !== true);
+  const founder = withNewestLog(quorum.toSorted((a, b) => doubt(a) - doubt(b)));
   const isQuorum = rulesets.length > 0 && rulesets.every((each) => elects(each, counting(quorum, each)));
   if (!isStuck || !isQuorum || !coversAttempt(era, quorum) || founder === undefined || quorum.length === 1) {
     return null;
@@ -236,7 +251,7 @@ export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], 
     (node): Remnant =>
       "commits" in node && node.isStopped && !isCared(node) ? { id: node.id, kind: "silent" } : node,
   );
-  const mayGoAlone = region === undefined && (unsettled.length === 0 || awaitsWitnesses(era));
+  const mayGoAlone = region === undefined && (unsettled.length === 0 || isOpenAttempt(era));
   const lossless =
     whyNotLeaderless(heardOf(nodes)) ??
     (mayGoAlone ? planAlone(rulesets, nodes, era) : null) ??

@@ -13,12 +13,25 @@ import { comparePositions, type NodeId, type Position } from "./types.ts";
 /** One failure is ordinary, because two coordinators may interrupt each other. */
 const failuresUntilStuck = 2;
 
-/** `ledTerm` is the term of the newest ruleset record that the node has applied. Every leader writes one. */
-export type Terms = { readonly promisedTerm: number; readonly ledTerm?: number | undefined };
+export type Terms = {
+  readonly promisedTerm: number;
+  /** The term of the newest ruleset record that the node has applied. Every leader writes one. */
+  readonly ledTerm?: number | undefined;
+  /** A quorum has confirmed its election, so it leads as soon as it has replayed its log. */
+  readonly isAboutToLead?: boolean | undefined;
+};
 
-export const termsOf = (status: { promisedTerm: number; ruleset: RulesetText | null }): Terms => ({
-  promisedTerm: status.promisedTerm,
-  ledTerm: status.ruleset?.recordedAt?.term,
+type Status = Pick<Terms, "promisedTerm"> & {
+  readonly ruleset: RulesetText | null;
+  readonly state: string | null;
+  readonly commitLsn: bigint | null;
+  readonly termStartLsn: bigint | null;
+};
+
+export const termsOf = ({ promisedTerm, ruleset, state, commitLsn, termStartLsn }: Status): Terms => ({
+  promisedTerm,
+  ledTerm: ruleset?.recordedAt?.term,
+  isAboutToLead: state === "elected" && termStartLsn !== null && (commitLsn ?? 0n) >= termStartLsn,
 });
 
 /**
@@ -30,7 +43,7 @@ export function failedElections(nodes: readonly Terms[]): number {
   const promisedTerm = Math.max(0, ...nodes.map((node) => node.promisedTerm));
   // The terms jump when an era begins.
   const failed = ledTerm === 0 || isOfLaterEra(promisedTerm, ledTerm) ? 0 : promisedTerm - ledTerm - 1;
-  return failed >= failuresUntilStuck ? failed : 0;
+  return failed >= failuresUntilStuck && !nodes.some((node) => node.isAboutToLead) ? failed : 0;
 }
 
 type Log = { readonly id: NodeId; readonly position?: Position | null | undefined };

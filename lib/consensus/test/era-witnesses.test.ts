@@ -39,10 +39,16 @@ const era: Era = proposeEra({
   founders: rules.cohort.slice(0, 1),
   witnesses: [nodeId("n2"), nodeId("n3")],
 });
+const chosen: Era = { ...era, stage: "chosen" };
 
 t.test("elections are failing from the second failure on", async (test) => {
   const after = (promisedTerm: number, ledTerm?: number) => failedElections([{ promisedTerm, ledTerm }]);
   test.same([after(4, 4), after(6, 4), after(7, 4), after(15, 4)], [0, 0, 2, 10]);
+  test.equal(
+    failedElections([{ promisedTerm: 9, ledTerm: 4, isAboutToLead: true }]),
+    0,
+    "unless one succeeds",
+  );
   test.equal(after(9), 0, "not before the first leader");
   test.equal(after(era.term + 1, 4), 0, "and not because an era has begun");
 });
@@ -84,6 +90,29 @@ for (const [name, nodes, expected] of [
     "a founder that has fallen silent may have led",
     [silent("n1"), ready("n2", { era }), ready("n3", { era })],
     { survivors: ["n2", "n3"], isLossless: false },
+  ],
+  [
+    "among equal logs, a fit node goes on",
+    [ready("n1", { isUnfit: true }), ready("n2"), ready("n3")],
+    { survivors: ["n2"] },
+  ],
+  [
+    "a founder gets some attempts",
+    [
+      ready("n1", { era: chosen, promisedTerm: era.term + 1 }),
+      ready("n2", { era: chosen }),
+      ready("n3", { era: chosen }),
+    ],
+    { kind: "begun" },
+  ],
+  [
+    "and is replaced if it can't begin a term",
+    [
+      ready("n1", { era: chosen, promisedTerm: era.term + 3 }),
+      ready("n2", { era: chosen }),
+      ready("n3", { era: chosen }),
+    ],
+    { survivors: ["n2"], witnesses: ["n1", "n3"], isLossless: true },
   ],
 ] as const) {
   t.test(name, async (test) => {

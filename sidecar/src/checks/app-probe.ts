@@ -25,9 +25,10 @@ export function judgeVisit(error: unknown, node: string, database: string): Fail
 }
 
 /** Connects as a WAL sender, which runs no login trigger, and which a suspension doesn't take for a client. */
-export async function appDatabase(facts: Facts): Promise<Failure | null> {
+async function visit(facts: Facts): Promise<Failure | null> {
   const { user, database } = facts.config.app;
-  const session = openSession({ ...superuserConfig(facts), database, replication: "database" });
+  const login = { database, replication: "database", connectionTimeoutMillis: 0 };
+  const session = openSession({ ...superuserConfig(facts), ...login });
   try {
     await session.sql(catalogsSql(user));
     return null;
@@ -36,6 +37,23 @@ export async function appDatabase(facts: Facts): Promise<Failure | null> {
   } finally {
     session.end();
   }
+}
+
+const visitTimeoutMs = 10_000;
+const noVisit = (): { current?: Promise<Failure | null> | undefined } => ({});
+
+/**
+ * A login that waits for a lock doesn't notice that its client has gone, and keeps its WAL sender. So a visit is never
+ * given up: later rounds wait for the same one.
+ */
+export async function appDatabase(facts: Facts): Promise<Failure | null> {
+  const visits = facts.kept(noVisit);
+  visits.current ??= visit(facts).finally(() => {
+    visits.current = undefined;
+  });
+  const late = Promise.withResolvers<never>();
+  const timer = setTimeout(late.reject, visitTimeoutMs, new Error("the login waits, perhaps for a lock"));
+  return await Promise.race([visits.current, late.promise]).finally(() => clearTimeout(timer));
 }
 
 /** An idle node uses this between its rounds, because a file can become unreadable without any sign. */

@@ -24,7 +24,8 @@ export function eraIn({ recovery }: Pick<ClusterRecord, "recovery"> = {}): Era |
   if (recovery === undefined || first === undefined) {
     return undefined;
   }
-  const { term, isDone, isChosen, givenUp = [], knownTerm, witnesses } = recovery;
+  const { term, isDone, givenUp = [], knownTerm, witnesses } = recovery;
+  const isChosen = witnesses === undefined ? recovery.isChosen : recovery.isCompared;
   return {
     term,
     first,

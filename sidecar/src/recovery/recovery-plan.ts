@@ -157,7 +157,7 @@ export async function planRecovery(planner: Planner, region: string | undefined)
       verdict satisfies never;
   }
   const { witnesses } = verdict;
-  // PEER(0.3): its sidecar would begin the era without asking the witnesses.
+  // PEER(0.3): its sidecar can't report its log as a witness.
   const older = witnesses && statuses.find(({ sidecarVersion }) => sidecarVersion.startsWith("0.3."));
   if (older !== undefined) {
     throw refuse(

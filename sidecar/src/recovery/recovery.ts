@@ -171,7 +171,7 @@ export class Recovery {
     await recordStore.adopt({
       ...record,
       version: record.version + 1,
-      recovery: { ...record.recovery, isChosen: true },
+      recovery: { ...record.recovery, isChosen: true, ...(logs && { isCompared: true }) },
     });
   }
 

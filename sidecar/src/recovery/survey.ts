@@ -12,6 +12,7 @@ import {
   type NodeId,
   type Remnant,
   type Ruleset,
+  whyUnable,
 } from "@quorate/consensus";
 import { termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
 import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.ts";
@@ -56,7 +57,11 @@ export function sightedBy(status: NodeStatus): Sighted {
   const lives = aside.map((each) => each.incarnation);
   const hears = (followsLeader({ ...status, consistent: true }) && status.leader) || undefined;
   const role = { commits: leadsWithQuorum(status), hears, isStopped: status.operatorStopped };
-  return { status, remnant: { id, kind, incarnation, aside: lives, position, ...termsOf(status), ...role } };
+  const isUnfit = whyUnable(status, "lead") !== undefined || status.diskFull !== null;
+  return {
+    status,
+    remnant: { id, kind, incarnation, aside: lives, position, isUnfit, ...termsOf(status), ...role },
+  };
 }
 
 export async function sight(

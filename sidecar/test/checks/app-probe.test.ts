@@ -1,7 +1,10 @@
 /** What a node concludes from a session that fails in the application's database. */
+import { once } from "node:events";
+import { createServer, type Socket } from "node:net";
 import pg from "pg";
 import t from "tap";
-import { judgeVisit } from "../../src/checks/app-probe.ts";
+import { appDatabase, judgeVisit } from "../../src/checks/app-probe.ts";
+import type { Facts } from "../../src/checks/probe.ts";
 
 function verdict(code: string, message: string, detail?: string): string {
   const error = Object.assign(new pg.DatabaseError(message, 0, "error"), { code, detail });
@@ -37,4 +40,31 @@ t.test("what a failover wouldn't cure", async (t) => {
   t.equal(verdict("53300", "sorry, too many clients already"), "unknown");
   t.equal(verdict("53000", 'could not open file "base/16384/1259": Too many open files'), "unknown");
   t.equal(verdict("57014", "canceling statement due to statement timeout"), "unknown");
+});
+
+t.test("rounds share a login that hangs, because each would keep a WAL sender", async (t) => {
+  const sockets: Socket[] = [];
+  const server = createServer((socket) => sockets.push(socket)).listen(0, "127.0.0.1");
+  t.teardown(() => void server.close());
+  await once(server, "listening");
+  let kept: unknown;
+  const facts = {
+    config: {
+      app: { user: "app", database: "app" },
+      ports: { postgres: (server.address() as { port: number }).port },
+    },
+    paths: { run: "127.0.0.1" },
+    status: { node: "n1" },
+    kept: (make: () => unknown) => (kept ??= make()),
+  } as unknown as Facts;
+
+  const first = appDatabase(facts);
+  await once(server, "connection");
+  const second = appDatabase(facts);
+  server.on("connection", (socket) => socket.destroy());
+  sockets[0]?.destroy();
+  await Promise.all([t.rejects(first), t.rejects(second)]);
+  t.equal(sockets.length, 1);
+  await t.rejects(appDatabase(facts));
+  t.equal(sockets.length, 2, "and the next round after its end logs in again");
 });

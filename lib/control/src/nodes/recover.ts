@@ -232,7 +232,8 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
   const others = await affectedShards(cluster, address, plan);
   const raises = others.length > 0 && file.shards?.[0] === file.cluster;
   if (plan.stage === "possible") {
-    if (options.acceptLoss !== true) {
+    const givesNothingUp = plan.witnesses !== undefined && plan.lost.length === 0;
+    if (options.acceptLoss !== true && !givesNothingUp) {
       await confirm(file.cluster);
     }
     await beforeLoss(cluster, others);

@@ -277,9 +277,10 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
 /** What stops the cluster or a node, and the way out. */
 export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
   const unconfirmed = goesOn ? [] : unconfirmedQuorum(picture);
+  const recovered = picture.nodes.filter(({ state }) => state !== "starting");
   const stuck = goesOn || unconfirmed.length > 0 ? [] : wayOut(picture);
   return [
-    ...(goesOn ? failingElections(picture) : []),
+    ...(canGoOn({ ...picture, nodes: recovered }) ? failingElections(picture) : []),
     ...unconfirmed,
     ...stuck,
     ...(stuck[0]?.startsWith(unknownWrites) === false && isLeaderUnknown(picture)
