@@ -68,14 +68,7 @@ t.test("a busy leader", { skip, timeout: 900_000 }, async (test) => {
   const stays = (name: string, load: (test: Test, leader: string) => Promise<void>) =>
     test.test(name, async (test) => {
       const before = await lab.waitUntilWhole(limits.timeoutMs);
-      const seen = new Set<string>();
-      const stop = lab.follow(({ nodes }) => {
-        const { delays, checks } = nodes.find(({ id }) => id === before.leader) ?? {};
-        seen.add(`${JSON.stringify(delays)}, sessions: ${checks?.[0]?.state}`);
-      });
       await test.resolves(load(test, before.leader ?? ""));
-      stop();
-      test.comment(`the leader has reported:\n${[...seen].join("\n")}`);
       await writer.writes(test, "afterwards");
       const { leader, term } = await lab.waitUntilWhole(limits.timeoutMs);
       const changes = lab.ids.flatMap((id) => lab.sidecarLog(id).match(/changing the leader: [^"]*/g) ?? []);
