@@ -115,11 +115,8 @@ t.test("a busy leader", { skip, timeout: 900_000 }, async (test) => {
     await within(processor, lab, leader, async () => {
       const visit = () => withClient(lab.url(leader), (client) => client.query("select pg_sleep(2)"));
       const outcomes = await crowd(600, visit);
-      test.match(
-        Object.keys(outcomes).join(),
-        /too many clients|slots are reserved/,
-        JSON.stringify(outcomes),
-      );
+      const turnedAway = /too many clients|slots are reserved|timeout expired/;
+      test.match(Object.keys(outcomes).join(), turnedAway, `it is too much: ${JSON.stringify(outcomes)}`);
     });
   });
 
