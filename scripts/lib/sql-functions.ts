@@ -1,7 +1,7 @@
 /** Copies new and changed functions from the topic files into the newest update scripts (sql/README.md). */
 import { globSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { type CreateFunctionStmt, parse } from "libpg-query";
+import { type CreateFunctionStmt, type ObjectWithArgs, parse, type TypeName } from "libpg-query";
 import { currentSqlVersion, extensionNames, releasedSqlVersions } from "./sql-releases.ts";
 
 const opening =
@@ -12,16 +12,32 @@ const read = (file: string): string => readFileSync(file, "utf8");
 const matching = (root: string, pattern: string): string[] =>
   globSync(path.join(root, "sql", pattern)).sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
 
+const typeOf = (type: TypeName | undefined): unknown => [
+  type?.names?.at(-1),
+  type?.arrayBounds !== undefined,
+];
+
 /** The name and the types of the arguments, by which PostgreSQL tells functions apart. */
 function signatureOf({ funcname, parameters = [] }: CreateFunctionStmt): string {
   const types = parameters
     .flatMap((each) => ("FunctionParameter" in each ? each.FunctionParameter : []))
     .filter(({ mode }) => mode !== "FUNC_PARAM_OUT" && mode !== "FUNC_PARAM_TABLE")
-    .map(({ argType }) => [argType?.names?.at(-1), argType?.arrayBounds !== undefined]);
+    .map(({ argType }) => typeOf(argType));
   return JSON.stringify([funcname, types]);
 }
 
-/** By signature: the last definition of each function and procedure in these scripts, as CREATE OR REPLACE. */
+/** Whether an ALTER FUNCTION means the function with this signature. It may leave out the arguments. */
+function isMeant({ objname, objargs = [], args_unspecified }: ObjectWithArgs, signature: string): boolean {
+  const types = objargs.map((each) => typeOf("TypeName" in each ? each.TypeName : undefined));
+  return args_unspecified === true
+    ? signature.startsWith(`[${JSON.stringify(objname)},`)
+    : signature === JSON.stringify([objname, types]);
+}
+
+/**
+ * By signature: the last definition of each function and procedure in these scripts, as CREATE OR REPLACE. That resets
+ * what ALTER FUNCTION has set, so each later statement of that kind is a part of the definition.
+ */
 async function functionsIn(scripts: readonly string[]): Promise<Map<string, string>> {
   const functions = new Map<string, string>();
   for (const script of scripts) {
@@ -29,8 +45,14 @@ async function functionsIn(scripts: readonly string[]): Promise<Map<string, stri
     const bytes = Buffer.from(`${script.replace(/^\\echo.*/gm, "")}\n;`);
     for (const { stmt, stmt_location: from = 0, stmt_len: length = 0 } of (await parse(bytes.toString()))
       .stmts ?? []) {
-      if (stmt !== undefined && "CreateFunctionStmt" in stmt) {
-        const text = bytes.toString("utf8", from, from + length);
+      const text = bytes.toString("utf8", from, from + length);
+      if (stmt !== undefined && "AlterFunctionStmt" in stmt) {
+        for (const [signature, definition] of functions) {
+          if (isMeant(stmt.AlterFunctionStmt.func ?? {}, signature)) {
+            functions.set(signature, `${definition}${text};\n`);
+          }
+        }
+      } else if (stmt !== undefined && "CreateFunctionStmt" in stmt) {
         functions.set(
           signatureOf(stmt.CreateFunctionStmt),
           `${text.replace(/^CREATE( OR REPLACE)?/i, "CREATE OR REPLACE")};\n`,

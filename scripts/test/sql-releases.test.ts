@@ -123,3 +123,29 @@ test("a new or changed function reaches the update script, between the hand-writ
   t.same(await writeUpdates(root), [], "a copy by hand isn't repeated");
   t.same(changedSqlScripts(root), []);
 });
+
+test("a copied function keeps what a later ALTER FUNCTION gives it", async (t) => {
+  const root = releasedCopy(t);
+  const topic = path.join(root, "sql/quorate/50-trial.sql");
+  const copied = (): Promise<string[]> => changedFunctions(root, "quorate");
+  const create = (signature: string, result: number): string =>
+    `CREATE OR REPLACE FUNCTION quorate.${signature} RETURNS int RETURN ${result};\n`;
+  const byName = "ALTER FUNCTION quorate.single SET work_mem = '1MB';\n";
+  const byTypes = "ALTER FUNCTION quorate.trial(integer) SECURITY DEFINER;\n";
+  const define = (result: number, later: string): string[] => {
+    const all = ["single(a int)", "trial(a int)", "trial(a int[])"].map((each) => create(each, result));
+    writeFileSync(topic, `${all.join("")}-- A comment.\n${later}`);
+    return all;
+  };
+  beginSqlVersion(root);
+  define(1, byName + byTypes);
+  await writeUpdates(root);
+  freezeSqlVersion(root);
+  beginSqlVersion(root);
+  t.same(await copied(), []);
+
+  const [single = "", number = "", array = ""] = define(2, byName + byTypes);
+  t.same(await copied(), [single + byName, number + byTypes, array]);
+  define(1, byTypes);
+  t.same(await copied(), [create("single(a int)", 1)], "a function is reset when its ALTER is removed");
+});
