@@ -1,13 +1,15 @@
-/** CI's gate covers every invariant and every harm on real servers. */
+/** CI's gate covers every invariant and every harm on real servers, and stays within its budget. */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
 import { tableOfChecks } from "../scripts/lib/checks.ts";
+import { addedSeconds, type Cost, costsPath } from "../scripts/lib/costs.ts";
 import { harms } from "../scripts/lib/harms.ts";
+import { readTable } from "../scripts/lib/ledger.ts";
 import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { filesLike } from "../scripts/lib/suites.ts";
-import { isInGate, releaseSuites, rotationFiles } from "../scripts/lib/tiers.ts";
+import { gateBudgetMinutes, isInGate, releaseSuites, rotationFiles } from "../scripts/lib/tiers.ts";
 import { besideOthersVariable } from "../scripts/lib/time-bound.ts";
 
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
@@ -77,5 +79,14 @@ test("the gate needs no tool that a machine may lack, and downloads nothing", as
     releaseSuites.filter((name) => !longSuites.some((suite) => suite.name === name)),
     [],
     "the tier release names no suite that is gone",
+  );
+});
+
+test("the committed costs of the tiers quick and gate are within their budget", async (t) => {
+  const costs = readTable<Cost>(path.join(repoRoot, costsPath));
+  const minutes = gate.reduce((sum, check) => sum + addedSeconds(check, costs), 0) / 60;
+  t.ok(
+    minutes <= gateBudgetMinutes,
+    `${minutes.toFixed(1)} of ${gateBudgetMinutes} minutes on two cores; npm test -- --list --tier quick,gate has the costs`,
   );
 });

@@ -1,4 +1,4 @@
-/** The rounded costs of the checks. They order a run, and bound the changed tests in CI. They decide no result and no tier. */
+/** The rounded costs of the checks. They order a run, and bound the gate and the changed tests in CI. They decide no tier. */
 import type { Check } from "./checks.ts";
 import type { Ledger, Table } from "./ledger.ts";
 

@@ -10,6 +10,9 @@ export const isInGate = ({ tier }: { readonly tier: Tier }): boolean => tier ===
 /** What changed tests outside the gate may add to a run of CI, by their committed costs. */
 export const changedTestsSeconds = 300;
 
+/** For the tiers quick and gate on two cores. With the changed tests, it leaves 8 of CI's 45 minutes for first builds. */
+export const gateBudgetMinutes = 32;
+
 /** Plain `npm test`. Together they should take about seven minutes on two cores. */
 export const quickFiles: readonly string[] = [
   "tests/{cycles,docs,first-image,gate,interfaces,peers,rooms,tidy}.test.ts",
