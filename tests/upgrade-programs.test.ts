@@ -1,6 +1,7 @@
 /**
  * The programs of upgrade-programs/ give the same results before and after an upgrade. Each release stores their objects
- * and prints their addresses, and then this one starts on its data. The suite "upgrade-long" adds those before the last.
+ * and prints their addresses, and then this one starts on its data. The gate takes the last release, the suite
+ * "upgrade-stopped" takes 0.2, and "upgrade-long" takes all.
  */
 import path from "node:path";
 import { poll, run, runningRelease } from "@quorate/common";
@@ -13,6 +14,7 @@ import {
   firstRelease,
   lastRelease,
   release03,
+  releaseOf,
   releases,
   whyNoRelease,
 } from "@quorate/lab/machines/releases.ts";
@@ -199,7 +201,8 @@ t.test("control: every change of a program's outcome is found", async (test) => 
 
 // Each release costs a build of PostgreSQL on a new machine, so the gate has only the last one.
 const all = releases.filter((each) => each !== firstRelease || chosenMajor() === 18);
-for (const release of process.env["QUORATE_EVERY_STEP"] === undefined ? [lastRelease] : all) {
+const only = releaseOf(process.env["QUORATE_ONLY_RELEASE"] ?? lastRelease.version);
+for (const release of process.env["QUORATE_EVERY_STEP"] === undefined ? [only] : all) {
   const skip = (await whyNoRelease(release)) ?? false;
   t.test(`on the data of ${release.version} (${release.commit})`, { skip }, async (test) =>
     compare(test, await ensureRelease(release), release !== firstRelease),

@@ -565,6 +565,14 @@ export const longSuites: readonly FileSuite[] = [
     files: ["tests/long/torture.ts"],
   },
   {
+    name: "upgrade-stopped",
+    what: "the programs on a cluster of release 0.2, before and after an upgrade with a stop",
+    needs: [...clusters, "release-0.2"],
+    files: ["tests/upgrade-programs.test.ts"],
+    env: { QUORATE_ONLY_RELEASE: "0.2.0" },
+    timeoutMinutes: 30,
+  },
+  {
     name: "upgrade-long",
     what: "an upgrade, back and forward again; and upgrades with a stop from all older releases",
     needs: [...clusters, "earlier-releases"],

@@ -37,6 +37,7 @@ const builders = {
     }
   },
   "earlier-release": () => runProgram("test-tools/lab/src/machines/releases.ts"),
+  "release-0.2": () => runProgram("test-tools/lab/src/machines/releases.ts", "--release", "0.2.0"),
   "earlier-releases": () => runProgram("test-tools/lab/src/machines/releases.ts", "--all"),
   "active-record": () => installSystemPackages({ also: ["ruby-activerecord", "ruby-pg"] }),
   "extension-headers": () =>

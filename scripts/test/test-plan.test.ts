@@ -89,3 +89,18 @@ test("paths have features, and every feature has checks", async (t) => {
   t.ok(reached.every(({ length }) => length > 0));
   t.equal(new Set(reached.flat()).size, chosen("--everything").length, "and every check has a feature");
 });
+
+test("the feature upgrades starts this release on the data of 0.2, which CI never builds", async (t) => {
+  const onOldData = chosen("--feature", "upgrades").filter(({ needs }) => needs.includes("release-0.2"));
+  t.match(onOldData, [
+    { file: "tests/upgrade-programs.test.ts", tier: "rotation", env: { QUORATE_ONLY_RELEASE: "0.2.0" } },
+  ]);
+  const free = Object.fromEntries(checks.map(({ name }) => [name, [0, 0] as const]));
+  const { taken } = changedTests(checks, ["tests/upgrade-programs.test.ts"], free);
+  t.same(
+    [...chosen("--all"), ...taken]
+      .flatMap(({ needs }) => needs)
+      .filter((need) => need === "release-0.2" || need === "earlier-releases"),
+    [],
+  );
+});

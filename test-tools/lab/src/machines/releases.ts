@@ -39,6 +39,15 @@ export const lastRelease: Release = release03;
 /** The oldest comes first. */
 export const releases: readonly Release[] = [firstRelease, release01, release02, release03];
 
+/** Of two releases with the same version, it returns the later one. */
+export function releaseOf(version: string): Release {
+  const release = releases.findLast((each) => each.version === version);
+  if (release === undefined) {
+    throw new RangeError(`no release has the version ${version}`);
+  }
+  return release;
+}
+
 export type BuiltRelease = Release & {
   /** Its files, with node_modules. */
   readonly root: string;
@@ -115,8 +124,10 @@ async function main(): Promise<void> {
   const command = new Command("releases")
     .description("build earlier releases from git's history into the cache, for the tests of upgrades")
     .option("--all", "also those before the last release, which only the long tests use")
+    .option("--release <version>", "only this one", lastRelease.version)
     .parse();
-  for (const release of command.opts()["all"] === true ? releases : [lastRelease]) {
+  const options = command.opts<{ all?: boolean; release: string }>();
+  for (const release of options.all === true ? releases : [releaseOf(options.release)]) {
     console.log((await whyNoRelease(release)) ?? (await ensureRelease(release)).root);
   }
 }
