@@ -2,6 +2,7 @@
  * Every way to a rolling upgrade over too large a step is refused. The old nodes are stand-ins that only tell their
  * release; the suite "upgrade-long" does the same with the real releases. The operator's test is in operator/test/.
  */
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import {
   chmodSync,
@@ -12,6 +13,7 @@ import {
   readFileSync,
   rmSync,
   statSync,
+  symlinkSync,
   writeFileSync,
 } from "node:fs";
 import { connect, createServer } from "node:net";
@@ -20,8 +22,10 @@ import path from "node:path";
 import { pipeline } from "node:stream";
 import { freePortRange, run, runningRelease } from "@quorate/common";
 import { compareReleases, isTooOld, oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
+import { hostPaths } from "@quorate/config/host-config.ts";
 import { rulesetFile } from "@quorate/config/node-formats.ts";
-import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { allRows, perform } from "@quorate/control/operations/index.ts";
 import { forEveryRelease } from "@quorate/control/operations/row.ts";
 import { letPostgresRead, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
@@ -30,7 +34,7 @@ import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
 import { lastRelease, release02 } from "@quorate/lab/machines/releases.ts";
 import { statusOf } from "@quorate/lab/samples/statuses.ts";
 import { type SidecarHandlers, serverCredentials, startSidecarServer } from "@quorate/proto";
-import { nodesKnownTo, releasesOf } from "@quorate/proto/internal/peer-releases.ts";
+import { nodesKnownTo, releasesOf, whyNotBesideHosts } from "@quorate/proto/internal/peer-releases.ts";
 import { type Test, test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { fixturesOf } from "./interfaces/stored.ts";
@@ -104,7 +108,15 @@ test("a node that hangs or is stopped is left out, and one that is slow is waite
   });
   await once(relay.listen(port + 4, "127.0.0.1"), "listening");
   t.teardown(() => void relay.close());
-  t.same(await releasesOf(nodes(4)), [{ name: "n3", release: "0.2.0" }]);
+  await standIn(t, "n6", port + 6, () => "0.3.0");
+  t.same(
+    new Set(await releasesOf(nodes(4, 6))),
+    new Set([
+      { name: "n6", release: "0.3.0" },
+      { name: "n3", release: "0.2.0" },
+    ]),
+    "also beside release 0.3, which has never checked its peers",
+  );
 });
 
 test("a node finds its peers in the record and in the ruleset that an earlier release has stored", async (t) => {
@@ -171,6 +183,60 @@ test("nor beside such a shard, nor with the PostgreSQL of such a release", async
     grpc: `127.0.0.1:${peerPort}`,
     access: { cluster: "s2" },
   });
+});
+
+function message(type: string, body: string): Buffer {
+  const bytes = Buffer.from(`${type}\0\0\0\0${body}`, "latin1");
+  bytes.writeInt32BE(body.length + 4, 1);
+  return bytes;
+}
+
+/** It looks like the node's running PostgreSQL, and answers every query with a version of three characters. */
+async function postgresStandIn(t: Test, { dir, ports }: SidecarConfig, version: () => string): Promise<void> {
+  const { data, run: sockets } = nodePaths(dir);
+  mkdirSync(data, { recursive: true });
+  mkdirSync(sockets, { recursive: true });
+  const postmaster = spawn("cat", { cwd: data });
+  writeFileSync(path.join(data, "postmaster.pid"), `${postmaster.pid}\n`);
+  const ready = message("Z", "I");
+  const server = createServer((socket) => {
+    socket.on("error", () => undefined);
+    socket.once("data", () => {
+      socket.write(Buffer.concat([message("R", "\0\0\0\0"), ready]));
+      socket.once("data", () => {
+        const column = message("T", `\0\x01version${"\0".repeat(19)}`);
+        const row = message("D", `\0\x01\0\0\0\x03${version()}`);
+        socket.write(Buffer.concat([column, row, message("C", "SELECT 1\0"), ready]));
+      });
+    });
+  });
+  await once(server.listen(path.join(sockets, `.s.PGSQL.${ports.postgres}`)), "listening");
+  t.teardown(() => {
+    postmaster.kill();
+    server.close();
+  });
+}
+
+test("a fleet's host is refused if only a tenant's PostgreSQL is too old", async (t) => {
+  const { file } = await localCluster(t);
+  const dir = directory(t);
+  const host = hostPaths(dir);
+  const hosts = [{ id: "n1", zone: "a", address: "127.0.0.1", port: await freePortRange(), slots: 3 }];
+  writeFileSync(host.config, JSON.stringify({ id: "n1", hosts, keeper: [{ host: "n1", slot: 0 }] }));
+  mkdirSync(host.served);
+  mkdirSync(host.node("asleep"), { recursive: true });
+  symlinkSync(path.dirname(file), host.node("shop"));
+  for (const cluster of ["asleep", "shop"]) {
+    writeFileSync(path.join(host.served, cluster), "");
+  }
+  let version = release02.sqlVersion;
+  await postgresStandIn(t, loadSidecarConfig(file), () => version);
+  t.match(
+    await whyNotBesideHosts(dir),
+    /PostgreSQL of a release before 0.3 runs on n1 for shop, .*"quorate fleet upgrade".*stop all hosts/,
+  );
+  version = lastRelease.sqlVersion;
+  t.equal(await whyNotBesideHosts(dir), undefined, "control: it is that of the last release");
 });
 
 test("the upgrade, its dry run and other changes are refused", async (t) => {

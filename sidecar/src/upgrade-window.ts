@@ -1,8 +1,6 @@
 /** Keeps a sidecar from starting beside nodes, or over a Postgres, of a release that is too old (docs/upgrade.md). */
 import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { livePid } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import {
   oldestPeer,
   tooLargeStep,
@@ -10,24 +8,14 @@ import {
   whyNotBeside,
 } from "@quorate/common/internal/upgrade-window.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
-import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
-import { nodesKnownTo, releasesOf } from "@quorate/proto/internal/peer-releases.ts";
-
-/** A Postgres that hangs must get its sidecar back soon. */
-const askPostgresMs = 1_000;
-
-/** The version of the SQL that the running library brings. The library of release 0.1 doesn't have the setting. */
-async function runningSqlVersion({ dir, ports }: SidecarConfig): Promise<string | undefined> {
-  const asked = localQuery(
-    { socketDirectory: nodePaths(dir).run, port: ports.postgres },
-    "select coalesce(current_setting('quorate.sql_version', true), '1.0') as version",
-    { applicationName: "quorate sidecar", options: ownSession },
-  ).catch(() => []);
-  const late = new Promise<[]>((resolve) => setTimeout(resolve, askPostgresMs, []).unref());
-  return (await Promise.race([asked, late]))[0]?.["version"] as string | undefined;
-}
+import {
+  isSqlTooOld,
+  nodesKnownTo,
+  postgresRunsIn,
+  releasesOf,
+  runningSqlVersion,
+} from "@quorate/proto/internal/peer-releases.ts";
 
 function installedSqlVersion(binDir: string): string | undefined {
   const cwd = path.dirname(binDir);
@@ -39,18 +27,16 @@ function installedSqlVersion(binDir: string): string | undefined {
 
 /** Looks at the Postgres that runs, or else at the one that would be started. */
 export async function whyNotPostgres(config: SidecarConfig): Promise<string | undefined> {
-  const isOld = (version: string | undefined): boolean =>
-    version !== undefined && compareSqlVersions(version, oldestPeer.sqlVersion) < 0;
   const { binDir } = config.postgres;
-  if (livePid(path.join(nodePaths(config.dir).data, "postmaster.pid")) !== undefined) {
-    return isOld(await runningSqlVersion(config))
+  if (postgresRunsIn(config.dir)) {
+    return isSqlTooOld(await runningSqlVersion(config))
       ? tooLargeStep(
           `the PostgreSQL of a release before ${oldestPeer.release} runs on ${config.node.id}`,
           waysOfCluster,
         )
       : undefined;
   }
-  return isOld(installedSqlVersion(binDir))
+  return isSqlTooOld(installedSqlVersion(binDir))
     ? `${binDir} has the PostgreSQL of a release before ${oldestPeer.release}: set postgres.binDir in sidecar.json to the directory that "quorate prepare" prints`
     : undefined;
 }

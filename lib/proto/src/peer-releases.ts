@@ -1,8 +1,17 @@
 /** Asks running nodes for their release, so that this one doesn't start or act beside one that is too old. */
 import { globSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
-import { hostPort, parseCheckedJson, SecretFile, splitHostPort } from "@quorate/common";
-import { isTooOld, type Peer, waysOfFleet, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import path from "node:path";
+import { hostPort, livePid, parseCheckedJson, SecretFile, splitHostPort } from "@quorate/common";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import {
+  compareReleases,
+  oldestPeer,
+  type Peer,
+  tooLargeStep,
+  waysOfFleet,
+  whyNotBeside,
+} from "@quorate/common/internal/upgrade-window.ts";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { hostPaths, loadHostConfig, nodesAt, registerClusterName } from "@quorate/config/host-config.ts";
 import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort-addresses.ts";
@@ -10,6 +19,7 @@ import { readRulesetFile } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
 import { type ConnectOptions, connectSidecar } from "./client.ts";
 import { type ClientAccess, clientCredentials } from "./tls.ts";
 
@@ -21,8 +31,15 @@ const silentMs = 2_000;
 const connectMs = 1_000;
 /** A node that accepts connections does run, however busy its machine is, so it gets longer. */
 const slowMs = 15_000;
-/** A node that works has already made this check, so a silent one beside it shouldn't hold up a start or a command. */
+/**
+ * A node that is newer than the oldest peer has already made this check, so a silent one beside it shouldn't hold up a
+ * start or a command. An answer of the oldest peer proves nothing, because that release runs beside older ones.
+ */
 const afterGoodAnswerMs = 300;
+/** A Postgres that hangs must get its sidecar back soon. */
+const askPostgresMs = 1_000;
+/** If a host asked all its servers at once, their answers would come too late. */
+const serversAtOnce = 8;
 
 function accepts(address: string): Promise<boolean> {
   const { host, port } = splitHostPort(address);
@@ -55,7 +72,7 @@ export async function releasesOf(nodes: readonly KnownNode[]): Promise<Peer[]> {
       const signal = AbortSignal.any([enough.signal, away.signal]);
       const { node, sidecarVersion } = await client.getStatus({ deadlineMs: slowMs, signal });
       peers.push({ name: node, release: sidecarVersion });
-      if (!isTooOld(sidecarVersion)) {
+      if (compareReleases(sidecarVersion, oldestPeer.release) > 0) {
         setTimeout(() => enough.abort(), afterGoodAnswerMs).unref();
       }
     } finally {
@@ -108,9 +125,51 @@ export function nodesNamedIn(file: string): KnownNode[] {
   }
 }
 
+export const postgresRunsIn = (nodeDir: string): boolean =>
+  livePid(path.join(nodePaths(nodeDir).data, "postmaster.pid")) !== undefined;
+
+export const isSqlTooOld = (version: string | undefined): boolean =>
+  version !== undefined && compareSqlVersions(version, oldestPeer.sqlVersion) < 0;
+
+/** The version of the SQL that the running library brings. The library of release 0.1 doesn't have the setting. */
+export async function runningSqlVersion({ dir, ports }: SidecarConfig): Promise<string | undefined> {
+  const asked = localQuery(
+    { socketDirectory: nodePaths(dir).run, port: ports.postgres },
+    "select coalesce(current_setting('quorate.sql_version', true), '1.0') as version",
+    { applicationName: "quorate sidecar", options: ownSession },
+  ).catch(() => []);
+  const late = new Promise<[]>((resolve) => setTimeout(resolve, askPostgresMs, []).unref());
+  return (await Promise.race([asked, late]))[0]?.["version"] as string | undefined;
+}
+
+/** An interrupted upgrade leaves old servers under new sidecars. A stopped server gets the host's programs instead. */
+async function whyNotServers(dir: string): Promise<string | undefined> {
+  const paths = hostPaths(dir);
+  const left = globSync("*", { cwd: paths.served }).filter((cluster) => postgresRunsIn(paths.node(cluster)));
+  const old: string[] = [];
+  const ask = async (cluster: string) => runningSqlVersion(loadSidecarConfig(paths.nodeConfig(cluster)));
+  const askInTurn = async (): Promise<void> => {
+    for (let cluster = left.pop(); cluster !== undefined; cluster = left.pop()) {
+      // One node's unusable file must not stop the host. Its sidecar says what is wrong.
+      if (isSqlTooOld(await ask(cluster).catch(() => undefined))) {
+        old.push(cluster);
+      }
+    }
+  };
+  await Promise.all(Array.from({ length: serversAtOnce }, askInTurn));
+  if (old.length === 0) {
+    return undefined;
+  }
+  const where = `${loadHostConfig(dir).id} for ${old.sort().join(", ")}`;
+  return tooLargeStep(
+    `the PostgreSQL of a release before ${oldestPeer.release} runs on ${where}`,
+    waysOfFleet,
+  );
+}
+
 /**
  * Why the programs of a fleet's host must not start now. Agents answer only operators, so one node of each host is asked
- * instead. A node has the name of its host.
+ * instead. A node has the name of its host. Each host looks at its own PostgreSQL servers.
  */
 export async function whyNotBesideHosts(dir: string): Promise<string | undefined> {
   const { hosts, keeper } = loadHostConfig(dir);
@@ -127,5 +186,5 @@ export async function whyNotBesideHosts(dir: string): Promise<string | undefined
       byHost.set(node.id, byHost.get(node.id) ?? node);
     }
   }
-  return whyNotBeside(await releasesOf([...byHost.values()]), waysOfFleet);
+  return whyNotBeside(await releasesOf([...byHost.values()]), waysOfFleet) ?? (await whyNotServers(dir));
 }
