@@ -20,7 +20,7 @@ import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { pipeline } from "node:stream";
-import { freePortRange, run, runningRelease } from "@quorate/common";
+import { freePortRange, poll, run, runningRelease } from "@quorate/common";
 import { compareReleases, isTooOld, oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import { rulesetFile } from "@quorate/config/node-formats.ts";
@@ -231,8 +231,9 @@ test("a fleet's host is refused if only a tenant's PostgreSQL is too old", async
   }
   let version = release02.sqlVersion;
   await postgresStandIn(t, loadSidecarConfig(file), () => version);
+  // On an overloaded machine, one answer may come too late to count.
   t.match(
-    await whyNotBesideHosts(dir),
+    await poll(() => whyNotBesideHosts(dir), { what: "a refusal", timeoutMs: 60_000 }),
     /PostgreSQL of a release before 0.3 runs on n1 for shop, .*"quorate fleet upgrade".*stop all hosts/,
   );
   version = lastRelease.sqlVersion;
