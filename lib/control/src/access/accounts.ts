@@ -3,7 +3,7 @@
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
 import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
@@ -19,19 +19,25 @@ import { reporter, say, shellWord, warn } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");
 
+/** The session's search path has no schema in which an application could define operators or functions. */
+export function askAsSuperuser(
+  server: LocalServer,
+  sql: string,
+  database = "postgres",
+): ReturnType<typeof localQuery> {
+  return localQuery(server, sql, {
+    database,
+    applicationName: "quorate",
+    options: `${ownSession} -c log_min_error_statement=panic -c log_statement=none`,
+  });
+}
+
 export async function onLeader(
   cluster: Shard,
   sql: string,
   database = "postgres",
-  more = "",
 ): ReturnType<typeof localQuery> {
-  return withSocketOf(await leaderNode(cluster), (server) =>
-    localQuery(server, sql, {
-      database,
-      applicationName: "quorate",
-      options: `-c log_min_error_statement=panic -c log_statement=none ${more}`,
-    }),
-  );
+  return withSocketOf(await leaderNode(cluster), (server) => askAsSuperuser(server, sql, database));
 }
 
 export function quoted(name: string): string {
@@ -96,7 +102,7 @@ async function setPassword(
   const role = quoted(name);
   const shards = await everyShard(cluster);
   const findSql = `select ${loginMethodSql("r.oid")} as method from pg_catalog.pg_roles r where rolname = ${pg.escapeLiteral(name)}`;
-  const found = await Promise.all(shards.map((shard) => onLeader(shard, findSql, "postgres", ownSession)));
+  const found = await Promise.all(shards.map((shard) => onLeader(shard, findSql)));
   const exists = found.map((rows) => rows.length > 0);
   if (exists[0] === (how === "create")) {
     const problem =
@@ -106,7 +112,7 @@ async function setPassword(
   // Home comes last, so the same command can finish an interrupted one.
   for (const [at, shard] of [...shards.entries()].reverse()) {
     const change = exists[at] === true ? `alter role ${role}` : `create role ${role} login`;
-    await onLeader(shard, `${change} password '${verifier}'`, "postgres", ownSession);
+    await onLeader(shard, `${change} password '${verifier}'`);
   }
   const method = found[0]?.[0]?.["method"];
   if (method) {

@@ -4,7 +4,6 @@
  */
 
 import { messageOf } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import {
   isPrivilegedSql,
   type LoginMethod,
@@ -22,12 +21,10 @@ import { betweenSteps } from "../interrupt.ts";
 import { say, warn } from "../report.ts";
 import { onLeader, quoted } from "./accounts.ts";
 
-const run = (shard: Shard, sql: string) => onLeader(shard, sql, "postgres", ownSession);
-
 type OptedIn = { readonly name: string; readonly method: LoginMethod; readonly isPrivileged: boolean };
 
 export async function optedInRoles(shard: Shard): Promise<OptedIn[]> {
-  const rows = await run(
+  const rows = await onLeader(
     shard,
     `select r.rolname as name, ${optInSql("r.oid")} as method, ${isPrivilegedSql("r.oid")} as "isPrivileged"
      from pg_roles r where ${optInSql("r.oid")} is not null order by 1`,
@@ -37,7 +34,7 @@ export async function optedInRoles(shard: Shard): Promise<OptedIn[]> {
 
 /** Undefined: there is no such role. */
 async function factsOf(shard: Shard, name: string) {
-  const [row] = await run(
+  const [row] = await onLeader(
     shard,
     `select ${optInSql("r.oid")} as method, ${isPrivilegedSql("r.oid")} as "isPrivileged", r.rolcanlogin as "mayLogin"
      from pg_roles r where r.rolname = ${pg.escapeLiteral(name)}`,
@@ -79,7 +76,7 @@ export async function allow(home: Shard, name: string, method: LoginMethod) {
       // Only now, so that the role always has a company login, and keeps its sessions.
       ...leaveGroups(role, method),
     ];
-    await run(shard, atOnce(steps));
+    await onLeader(shard, atOnce(steps));
     betweenSteps();
   }
   const isNew = facts[0] === undefined;
@@ -102,7 +99,7 @@ async function revokeOn(shard: Shard, name: string): Promise<boolean> {
     return false;
   }
   if (facts.isPrivileged || name === shard.file.app.user) {
-    await run(shard, atOnce(leaveGroups(role)));
+    await onLeader(shard, atOnce(leaveGroups(role)));
     return true;
   }
   const literal = pg.escapeLiteral(name);
@@ -111,7 +108,7 @@ async function revokeOn(shard: Shard, name: string): Promise<boolean> {
   const steps = [endSessions, ...leaveGroups(role)];
   // PEER(0.2): A leader of an earlier release doesn't do this by itself.
   const lock = `if exists (select from pg_roles where rolname = ${literal} and rolcanlogin) then alter role ${role} nologin password null; ${endSessions} end if;`;
-  await run(shard, atOnce([...steps, lock]));
+  await onLeader(shard, atOnce([...steps, lock]));
   return true;
 }
 
@@ -122,7 +119,7 @@ async function warnOfOtherWays(home: Shard, name: string): Promise<void> {
       `${name} can still log in if it has a password. To prevent that, run ALTER ROLE ${quoted(name)} NOLOGIN.`,
     );
   }
-  const rows = await run(
+  const rows = await onLeader(
     home,
     `select distinct r.rolname as name from pg_auth_members m
      join pg_roles r on r.oid = m.roleid join pg_roles own on own.oid = m.member

@@ -25,6 +25,10 @@ const [maxTries, pauseMs] = [20, 500];
 const tablesSql = `select relation::text from quorate.tables join pg_class c on c.oid = relation
   where kind = 'reference' and relkind = 'r' order by 1`;
 
+/** Planning a query calls the functions in the table's indexes and constraints. */
+const actAsOwnerSql =
+  "select set_config('quorate.act_as', pg_get_userbyid(relowner), true) from pg_class where oid = $1::regclass";
+
 /** A cast to text could be the owner's function. The sum doesn't depend on the order of rows. */
 const digestSql = (table: string): string => `select count(*)::float8 as rows,
   coalesce(sum(hashtextextended(format('%s', row(t.*)) collate "C", 0)), 0)::text as digest from only ${table} t`;
@@ -48,7 +52,7 @@ async function takeSnapshots(clients: readonly pg.Client[], table: string): Prom
   }
 }
 
-async function compareTable(clients: Clients, table: string): Promise<ComparedTable> {
+export async function compareTable(clients: Clients, table: string): Promise<ComparedTable> {
   for (let tries = 1; ; tries++) {
     try {
       await takeSnapshots([...clients.values()], table);
@@ -68,6 +72,7 @@ async function compareTable(clients: Clients, table: string): Promise<ComparedTa
   }
   const copies = await Promise.all(
     [...clients].map(async ([shard, client]) => {
+      await client.query(actAsOwnerSql, [table]);
       const { rows, digest } = (await client.query(digestSql(table))).rows[0];
       await client.query("commit");
       return { shard, rows: Number(rows), digest: `${rows} ${digest}` };

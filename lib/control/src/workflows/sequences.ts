@@ -38,18 +38,30 @@ const sequencesSql = `
 
 const refused = (text: string): Error => cliErrors.error("refused", text);
 
-/** Tries the choice at home, in a transaction that never commits. Returns the sequences' full names. */
+/** Only this lookup searches the schema public, where an application's functions could be taken for PostgreSQL's. */
+async function idOf(home: pg.Client, name: string): Promise<string> {
+  await home.query("set local search_path = pg_catalog, public");
+  const ids = await column(home, "select $1::pg_catalog.regclass::pg_catalog.oid", [name]);
+  await home.query("set local search_path = pg_catalog");
+  return ids.join();
+}
+
 async function checkOrdered(cluster: Shard, database: string, wanted: readonly string[]): Promise<string[]> {
   await using sessions = new Sessions();
-  const home = await sessions.open((await leaderOf(cluster))[1], database);
-  await home.query("begin; set local search_path = pg_catalog, public");
+  return await tryOrdered(await sessions.open((await leaderOf(cluster))[1], database), wanted);
+}
+
+/** Tries the choice at home, in a transaction that never commits. Returns the sequences' full names. */
+export async function tryOrdered(home: pg.Client, wanted: readonly string[]): Promise<string[]> {
+  await home.query("begin");
   if ((await column(home, "select 'yes' where to_regproc('quorate.set_ordered') is not null")).length === 0) {
     throw refused('ordered sequences need this release on all shards: run "quorate cluster upgrade" first');
   }
   const names: string[] = [];
   for (const each of wanted) {
     const sql = `select ${nameSql("$1::regclass")} from quorate.set_ordered($1::regclass, true)`;
-    const found = await column(home, sql, [each]).catch((error: unknown) => {
+    const order = async () => column(home, sql, [await idOf(home, each)]);
+    const found = await order().catch((error: unknown) => {
       const hint = error instanceof pg.DatabaseError ? (error.hint ?? "") : "";
       throw refused(`can't order ${each}: ${messageOf(error)}. ${hint}`.trim());
     });
