@@ -1,6 +1,7 @@
 /** The options of a SidecarNode, which it shares with its monitors, and the configuration that follows from them. */
 
 import type { Logger, PostgresOwner } from "@quorate/common";
+import { withoutPaused } from "@quorate/config/internal/paused-libraries.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -45,8 +46,9 @@ export type SidecarNodeOptions = {
 
 /** Settings and programs of Postgres are read at each start of it, so a restart is enough after a change. */
 export function freshConfig(options: SidecarNodeOptions, forNow: Settings = {}): SidecarConfig {
-  const config = configWithoutBundles(options, forNow);
-  return options.bundles?.apply(config) ?? config;
+  const plain = configWithoutBundles(options, forNow);
+  const config = options.bundles?.apply(plain) ?? plain;
+  return { ...config, postgres: { ...config.postgres, settings: withoutPaused(config.postgres.settings) } };
 }
 
 export function configWithoutBundles(

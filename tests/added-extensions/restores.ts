@@ -64,7 +64,9 @@ await t.test("machines come back, and are all lost", async (test) => {
 await t.test("a restore to a moment and a branch get the version of their data", async (test) => {
   const cluster = await TestCluster.start(test, { nodes: 1, backup: true, asMachines: false });
   await done(test, cluster, "backup", "now");
-  const add = ["extension", "add", writeTiny(test), "--preload", "tiny"];
+  // Only version 1 could start a background worker.
+  const onLoad = "if (MyProcPid < 0) RegisterBackgroundWorker(MyBgworkerEntry);";
+  const add = ["extension", "add", writeTiny(test, { onLoad }), "--preload", "tiny"];
   await endedAt(3, [...add, "--dir", cluster.dir]);
   test.match(
     await done(test, cluster, ...add),
@@ -76,8 +78,10 @@ await t.test("a restore to a moment and a branch get the version of their data",
   await done(test, cluster, "extension", "update", writeTiny(test, { version: 2 }));
   await archiveNow(cluster);
 
-  const earlier = await restored(test, cluster, ["--to-time", moment, "--check"]);
-  test.ok(await answers(earlier, "n1", tinyAnswerSql, 110));
+  const earlier = await restored(test, cluster, ["--to-time", moment, "--check"], /tiny is not loaded/);
+  test.ok(await answers(earlier, "n1", tinyAnswerSql, -110), "a library with a worker isn't preloaded");
+  await done(test, earlier, "cluster", "set", "--unset", "quorate_extensions.paused");
+  test.ok(await answers(earlier, "n1", tinyAnswerSql, 110), "until the operator says so");
   await earlier.down();
 
   const branch = await TestCluster.prepare(test);

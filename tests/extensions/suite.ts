@@ -98,7 +98,8 @@ t.test("extensions", async (t) => {
   await tryAll("after");
 
   await t.test("a restore from a backup that is older than the extensions", async (t) => {
-    const copy = await restored(t, cluster, ["latest", "--check"], /^pg_cron starts no jobs until .*\n$/);
+    const paused = /^Scheduled work is paused: .*pg_cron starts no jobs, pg_partman_bgw is not loaded.*\n$/;
+    const copy = await restored(t, cluster, ["latest", "--check"], paused);
     const sql = sqlAt(copy.superuser(await copy.leader()));
     t.equal(await sql("show cron.launch_active_jobs"), "off", "it starts no jobs");
     for (const [table, rows] of Object.entries({ items: 501, parts: 2, places: 901, bloated: 300 })) {

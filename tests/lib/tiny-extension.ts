@@ -21,6 +21,7 @@ type Tiny = {
 const source = (version: number, onLoad: string): string => `#include "postgres.h"
 #include "fmgr.h"
 #include "miscadmin.h"
+#include "postmaster/bgworker.h"
 
 PG_MODULE_MAGIC;
 

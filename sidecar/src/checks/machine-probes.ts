@@ -1,6 +1,7 @@
 /** What the whole server needs of this machine: the directories of tablespaces, and the libraries that it preloads. */
 import { readFile } from "node:fs/promises";
 import { isAbsolute, join } from "node:path";
+import { libraryNames } from "@quorate/config/internal/paused-libraries.ts";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
 import { peerAddresses } from "../backup/peers.ts";
@@ -8,6 +9,8 @@ import { exists } from "./file-watch.ts";
 import type { Facts, Failure, Sql } from "./probe.ts";
 import { refusalOf } from "./sessions.ts";
 import { readSessionLibraries } from "./setting-probes.ts";
+
+export { libraryNames };
 
 const askTimeoutMs = 3_000;
 
@@ -31,13 +34,6 @@ export async function whyNoLibrary(
   }
   // It may be on dynamic_library_path.
   return await refusalOf(sql, `load ${pg.escapeLiteral(name)}`);
-}
-
-export function libraryNames(setting: unknown): string[] {
-  return String(setting ?? "")
-    .split(",")
-    .map((name) => name.trim().replace(/^"(.*)"$/, "$1"))
-    .filter((name) => name !== "");
 }
 
 /** Returns the libraries that Postgres runs with, and those of its next start. */

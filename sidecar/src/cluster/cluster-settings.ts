@@ -10,6 +10,7 @@ import { limitNames, limitsIn } from "@quorate/backup/control-file.ts";
 import { codeOf, messageOf, poll, readLastExit, runAsPostgres } from "@quorate/common";
 import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { pausedSetting } from "@quorate/config/internal/paused-libraries.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
@@ -156,9 +157,14 @@ async function tryUsersLogin({ dir, ports, node }: SidecarConfig): Promise<void>
   );
 }
 
-/** A few settings of the asking session are its own. For those, the line that Postgres has accepted is shown. */
+/**
+ * A few settings of the asking session are its own. For those, the line that Postgres has accepted is shown. The list
+ * of paused libraries takes effect through shared_preload_libraries.
+ */
 const shownSql = `
-  select n.name, coalesce(s.pending_restart, false) as pending, f.error, f.sourcefile like '%.auto.conf' as altered,
+  select n.name, f.error, f.sourcefile like '%.auto.conf' as altered,
+    case n.name when '${pausedSetting}' then (select pending_restart from pg_settings where name = 'shared_preload_libraries')
+      else coalesce(s.pending_restart, false) end as pending,
     case when s.source = 'client' then coalesce(f.setting, s.boot_val) else current_setting(n.name, true) end as value
   from json_array_elements_text($1) n(name)
   left join pg_settings s on lower(s.name) = n.name

@@ -14,7 +14,6 @@ import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quora
 import { messageOf, run, syncDirectory } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
-import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { ShardCut } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -28,6 +27,7 @@ import type { BackupSource } from "./backup-source.ts";
 import { linkCheckedView, makeCheckedView, takeBundles } from "./copied-bundles.ts";
 import { giveNewIdentity, writeFirstPromise } from "./new-identity.ts";
 import { abandonedNote } from "./restore.ts";
+import { pauseScheduledWork } from "./scheduled-work.ts";
 
 export type FirstNodeRestore = {
   readonly source: BackupSource;
@@ -183,7 +183,7 @@ export async function leaveOriginal(client: ReplayClient, into: SidecarConfig): 
   await leavePublishers(client);
   const settings = await becomeOther(client, into);
   await takeBundles(client, into, settings);
-  return withoutJobs(settings, into);
+  return pauseScheduledWork(settings, into);
 }
 
 /** data.new gets its own identity, and becomes the node's data. */
@@ -226,16 +226,6 @@ async function leavePublishers(client: ReplayClient): Promise<void> {
   for (const { datname, name, slot } of subscriptions) {
     warn(`The subscription ${name} in ${datname} is disabled, and no longer uses the slot ${slot}.`);
   }
-}
-
-/** Jobs may write to other systems, beside those of the original. */
-function withoutJobs(settings: Settings, { postgres }: SidecarConfig): Settings {
-  const preloads = String({ ...postgres.settings, ...settings }["shared_preload_libraries"]);
-  if (!preloads.includes("pg_cron") && !bundlesIn(settings).some(({ name }) => name === "pg_cron")) {
-    return settings;
-  }
-  warn('pg_cron starts no jobs until you run "quorate cluster set --unset cron.launch_active_jobs".');
-  return { ...settings, "cron.launch_active_jobs": "off" };
 }
 
 /** The new cluster's passwords, and none of the old one's nodes. */
