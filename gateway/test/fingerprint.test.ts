@@ -58,7 +58,7 @@ t.test("each statement of a text counts, and so does the whole name of a setting
     "rollback; begin; select 1": "rollback; begin; select ?",
     "; begin ;; set local app.tenant_id = secret; select 1;": "begin; set local app.tenant_id = ?; select ?",
     "savepoint secret; update t set a = b": "savepoint ?; update t set a = b",
-    'set session "app".org to secret, secret': 'set session "app".org ?',
+    'set session "app".org to secret, secret': 'set session "app".org to ?',
     "set session = secret": "set session = ?",
     "set local role secret": "set local role ?",
     "set a.b = ';secret'; notify c, $$;secret$$ /* ;secret */; end": "set a.b = ?; notify ?; end",
@@ -112,6 +112,66 @@ t.test("no constant is shown", (t) => {
     if (/secret|7531902/.test(text(cut))) {
       t.fail(`${cut} is shown as ${text(cut)}`);
     }
+  }
+  t.end();
+});
+
+t.test("a value that is written as a name is a constant, too", (t) => {
+  const statements = [
+    "alter role r set app.key to @",
+    "ALTER USER ALL IN DATABASE d SET app.key = a, @",
+    "alter role set set local to @",
+    "alter role r set role @",
+    "alter database d set time zone @",
+    "alter system set app.key = @",
+    "create or replace function f(a int) returns int set a.b = 1 set app.key = @ return 1",
+    "create procedure p() language sql set app.key to @ as ''",
+    "alter routine f(int) stable set app.key to @",
+    "create table t (a int, unique (a) with (k = @)) with (toast.k = @, l = @)",
+    "alter table t add check (a > 0), alter a set (k = @)",
+    "create index on t using gist (a ops (k = @)) with (k = @)",
+    "explain (format @) create table t with (k = @) as select 1",
+    "create subscription s connection @ publication p",
+    "alter subscription s set (slot_name = @)",
+    "create text search dictionary d (template = simple, stopwords = @)",
+    "create collation c (locale = @)",
+    "create database d locale @",
+    "create extension e version @",
+    "alter extension e update to @",
+    "copy t (a) from stdin with (null @, force_null (a, @), default @)",
+    "copy (select a from t where b) to stdout (null @)",
+    "vacuum (index_cleanup @) t",
+    "create trigger g after insert on t for each row when (a = b) execute function s.f(1, @, @)",
+    // PostgreSQL refuses these, but statements that fail are listed, too.
+    "create user u with login password @",
+    "alter user mapping for u server s options (user @, set password @)",
+  ];
+  for (const statement of statements) {
+    const forms = ["secret", '"secret"', '"a"";secret"', 'U&"secret"'];
+    const shown = forms.map((value) => text(`begin; ${statement.replaceAll("@", value)}; select a`));
+    t.notMatch(shown.join("\n"), /secret/, statement);
+    t.match(shown[0], /; select a$/, "the next statement is shown");
+    t.equal(of(statement.replaceAll("@", "one")), of(statement.replaceAll("@", "two")));
+  }
+  t.equal(text('alter role r set app.key to "secret"'), "alter role r set app.key to ?");
+  t.equal(text("update t set a = true where b = FALSE"), "update t set a = ? where b = ?");
+  const shiftJis = Buffer.from("select $\x83\x7c$ secret $\x83\x7c$", "latin1");
+  t.equal(withoutConstants(shiftJis, 0, shiftJis.length), "select ?");
+  t.end();
+});
+
+t.test("names stay", (t) => {
+  for (const sql of [
+    "alter table t alter a set not null, add check (a = b and (c = d))",
+    "create table users (password text, version int, options jsonb)",
+    "create policy p on t using (owner = current_user)",
+    "create index i on t (a, lower(b)) where c is not true",
+    "copy t (a, b) from stdin",
+    "explain (select a from t where (b = c))",
+    "explain update t set a = b",
+    "vacuum (analyze) t (a, b)",
+  ]) {
+    t.equal(text(sql), sql);
   }
   t.end();
 });

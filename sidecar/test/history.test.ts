@@ -281,6 +281,18 @@ test("marks of settings and of DDL", async (t) => {
   ]);
   appendFileSync(join(directory, "ddl.taken.jsonl"), note("late"));
   t.same([await collected(), await collected(), readdirSync(directory)], [["late (u in d)"], [], []]);
+  writeFileSync(join(directory, "ddl.jsonl"), note("create table a (b char(?)) with (k = secret)"));
+  t.same(await collected(), ["create table a (b char(?)) with (k = ?) (u in d)"]);
+  const clean = [
+    "create index i on a (b) where b <> ? ?",
+    "create role r password ?",
+    "alter role r set a.b to ?",
+  ];
+  writeFileSync(join(directory, "ddl.jsonl"), clean.map(note).join(""));
+  t.same(
+    await collected(),
+    clean.map((text) => `${text} (u in d)`),
+  );
 });
 
 test("the clients of all workers are added", async (t) => {

@@ -1,10 +1,11 @@
 /**
  * What stays the same of a query that comes again and again: its text without constants, comments, spaces and the case
  * of its words. A list of constants counts as one, and so do the rows of VALUES. Names that programs make up
- * (savepoints, cursors) are constants, too.
+ * (savepoints, cursors) are constants, too, and so are values that are written like names.
  */
 import "./buffer.ts";
-import { hashStart, hashStep, skipComment, skipLine, WordSet } from "./sql-words.ts";
+import { OptionValues, verbsWithOptions } from "./option-values.ts";
+import { hashOf, hashStart, hashStep, skipComment, skipLine, WordSet } from "./sql-words.ts";
 
 /** What comes later in a text doesn't count: words, signs and constants, and how long all of them may be. */
 const maxParts = 1_000;
@@ -39,7 +40,6 @@ const slash = 0x2f;
 const star = 0x2a;
 const backslash = 0x5c;
 const semicolon = 0x3b;
-const equals = 0x3d;
 const questionMark = 0x3f;
 
 /** What follows these words is made up, or is a value. */
@@ -50,6 +50,12 @@ const setWord = new WordSet(["set"]);
 const scopeWords = new WordSet(["local", "session"]);
 /** Constants where others may stand as well: in a list, and as the first of a row. */
 const constantWords = new WordSet(["null", "default", "true", "false"]);
+/**
+ * Constants everywhere but in IS TRUE and IS NOT FALSE. Outside of lists they aren't shown, but they count for the
+ * fingerprint, because a ban of a query must hold in the next release, too.
+ */
+const booleanWords = new WordSet(["true", "false"]);
+const [isHash, notHash] = [hashOf("is"), hashOf("not")];
 
 /** Where in a statement the reading is. Of `rest`, and of what follows a setting's name, only one `?` is kept. */
 const place = { start: 0, body: 1, name: 2, afterName: 3, rest: 4 } as const;
@@ -71,7 +77,7 @@ function placeInSetting(now: number, byte: number): number {
 }
 
 /** What came last. */
-const came = { other: 0, open: 1, constant: 2, constantAndComma: 3, row: 4, rowAndComma: 5 } as const;
+const came = { other: 0, open: 1, constant: 2, constantAndComma: 3, row: 4, rowAndComma: 5, is: 6 } as const;
 
 /** Puts the parts of a text together: to a number and, if somebody wants to read it, to a text. */
 class Fold {
@@ -82,13 +88,13 @@ class Fold {
   #rowHash = 0;
   /** The open row stands behind another one. */
   #again = false;
-  readonly #reads: boolean;
+  readonly reads: boolean;
   #text = "";
   #listText = "";
   #rowText = "";
 
   constructor(reads: boolean) {
-    this.#reads = reads;
+    this.reads = reads;
   }
 
   begin(): void {
@@ -110,9 +116,13 @@ class Fold {
     return this.#last === came.open || this.#last === came.constantAndComma;
   }
 
+  get isAfterIs(): boolean {
+    return this.#last === came.is;
+  }
+
   word(hash: number): void {
     this.#hash = Math.imul(this.#hash ^ hash, 0x01000193);
-    this.#last = came.other;
+    this.#last = hash === isHash || (hash === notHash && this.#last === came.is) ? came.is : came.other;
     this.#again = false;
   }
 
@@ -123,7 +133,7 @@ class Fold {
     } else {
       this.#hash = hashStep(this.#hash, questionMark);
       this.#listHash = this.#hash;
-      if (this.#reads) {
+      if (this.reads) {
         this.show("?");
         this.#listText = this.#text;
       }
@@ -134,7 +144,7 @@ class Fold {
   sign(byte: number): void {
     const before = this.#last;
     this.#hash = hashStep(this.#hash, byte);
-    if (this.#reads) {
+    if (this.reads) {
       this.#text += String.fromCharCode(byte);
     }
     this.#last = came.other;
@@ -177,27 +187,30 @@ class Fold {
 
   /** Only for those who read it. */
   show(part: string): void {
-    if (this.#reads) {
+    if (this.reads) {
       this.#text += part;
     }
   }
 
   /** Another statement begins. The number doesn't depend on it. */
   separate(): void {
-    if (this.#reads) {
+    if (this.reads) {
       this.#text = `${this.#text.trimEnd()}; `;
     }
   }
 
-  /** One constant stands for the rest of a statement, which begins with `byte`. */
-  rest(byte: number): void {
-    this.space();
-    this.show(byte === equals ? "= " : "");
+  /** One constant stands for the rest of a statement, which begins at `at`. */
+  rest(bytes: Buffer, at: number, end: number): void {
+    if (this.reads) {
+      const first = partAt(bytes, at, end);
+      this.space();
+      this.show(first === "=" || first === "to" ? `${bytes.latin1Slice(at, at + first.length)} ` : "");
+    }
     this.constant();
   }
 
   space(): void {
-    if (this.#reads && !this.#text.endsWith(" ")) {
+    if (this.reads && !this.#text.endsWith(" ")) {
       this.#text += " ";
     }
   }
@@ -210,25 +223,26 @@ const discarded = new Fold(false);
 /** Of the statement in [start, end), without its terminating zero. */
 export function fingerprintOf(bytes: Buffer, start: number, end: number): number {
   forHash.begin();
-  look(bytes, start, end, forHash, false);
+  look(bytes, start, end, forHash);
   return forHash.hash;
 }
 
 /** The same to be read. */
 export function withoutConstants(bytes: Buffer, start: number, end: number): string {
   const fold = new Fold(true);
-  look(bytes, start, end, fold, true);
+  look(bytes, start, end, fold);
   const text = fold.text.trim();
   return text.length > longestShown ? `${text.slice(0, longestShown)} ...` : text;
 }
 
-function look(bytes: Buffer, start: number, end: number, result: Fold, reads: boolean): void {
+function look(bytes: Buffer, start: number, end: number, result: Fold): void {
   const stop = end - start > lookedAt ? start + lookedAt : end;
   let at = start;
   let fold = result;
   let now: number = place.start;
   let hasEnded = false;
   let parts = 0;
+  let options: OptionValues | undefined;
   while (at < stop) {
     const byte = bytes[at] as number;
     const kind = classes[byte];
@@ -236,6 +250,7 @@ function look(bytes: Buffer, start: number, end: number, result: Fold, reads: bo
       if (byte === semicolon) {
         fold = result;
         now = place.start;
+        options = undefined;
         hasEnded = parts > 0;
       }
       at++;
@@ -258,11 +273,12 @@ function look(bytes: Buffer, start: number, end: number, result: Fold, reads: bo
     if (now > place.body) {
       now = now === place.rest ? now : placeInSetting(now, byte);
       if (now === place.rest) {
-        result.rest(byte);
+        result.rest(bytes, at, stop);
         fold = discarded;
         now = place.body;
       }
     }
+    const meaning = options?.next(partAt(bytes, at, stop));
     if (kind === letter) {
       const from = at;
       let hash = hashStart;
@@ -275,24 +291,20 @@ function look(bytes: Buffer, start: number, end: number, result: Fold, reads: bo
         }
         hash = hashStep(hash, each);
       }
-      if (at === from + 1 && bytes[at] === quote) {
-        at = skipString(bytes, at, stop, (byte | 32) === 0x65); // E'…'; B'…', X'…', N'…'
+      if (at === from + 1 && isStringPrefix(bytes, from)) {
+        at = skipString(bytes, bytes[at] === quote ? at : at + 1, stop, (byte | 32) === 0x65);
         fold.constant();
-      } else if (
-        at === from + 1 &&
-        (byte | 32) === letterU &&
-        bytes[at] === ampersand &&
-        bytes[at + 1] === quote
-      ) {
-        at = skipString(bytes, at + 1, stop, false); // U&'…'
-        fold.constant();
-      } else if (fold.inList && constantWords.has(hash, bytes, from, at, true)) {
+      } else if (meaning === "value" || (fold.inList && constantWords.has(hash, bytes, from, at, true))) {
         fold.constant();
       } else {
-        fold.word(hash);
-        if (reads) {
-          fold.show(bytes.utf8Slice(from, at));
+        if (fold.reads) {
+          const isBoolean = !fold.isAfterIs && booleanWords.has(hash, bytes, from, at, true);
+          fold.show(isBoolean ? "?" : bytes.utf8Slice(from, at));
         }
+        fold.word(hash);
+      }
+      if (now === place.start && verbsWithOptions.has(hash, bytes, from, at, true)) {
+        options = new OptionValues(partAt(bytes, from, stop));
       }
       now = now === place.body ? now : placeAfterWord(now, hash, bytes, from, at);
     } else if (kind === digit || (byte === dot && classes[bytes[at + 1] as number] === digit)) {
@@ -305,25 +317,49 @@ function look(bytes: Buffer, start: number, end: number, result: Fold, reads: bo
       at = skipDollar(bytes, at, stop);
       fold.constant();
     } else if (byte === doubleQuote) {
-      const from = at;
-      let hash = hashStart;
-      do {
-        hash = hashStep(hash, bytes[at++] as number);
-      } while (at < stop && bytes[at] !== doubleQuote);
-      at++;
-      fold.word(hash);
-      if (reads) {
-        fold.show(bytes.utf8Slice(from, Math.min(at, stop)));
-      }
+      at = readQuotedName(bytes, at, stop, fold, meaning === "value");
       now = now === place.name ? place.afterName : now;
     } else {
       fold.sign(byte);
       at++;
     }
+    if (meaning === "setting" || meaning === "rest") {
+      now = meaning === "setting" ? place.name : place.rest;
+      options = undefined;
+    }
   }
   if (stop < end) {
     result.cut();
   }
+}
+
+/** Returns the word at `start` in lower case, or the first character of anything else. */
+function partAt(bytes: Buffer, start: number, end: number): string {
+  const after = classes[bytes[start] as number] === letter ? afterName(bytes, start, end, dollar) : start + 1;
+  return bytes.latin1Slice(start, after).toLowerCase();
+}
+
+/** The letter at `at` begins E'…', B'…', X'…', N'…' or U&'…'. */
+const isStringPrefix = (bytes: Buffer, at: number): boolean =>
+  bytes[at + 1] === quote ||
+  (((bytes[at] as number) | 32) === letterU && bytes[at + 1] === ampersand && bytes[at + 2] === quote);
+
+/** Returns the offset after its closing quote. */
+function readQuotedName(bytes: Buffer, start: number, end: number, fold: Fold, isValue: boolean): number {
+  let at = start;
+  let hash = hashStart;
+  do {
+    hash = hashStep(hash, bytes[at++] as number);
+  } while (at < end && bytes[at] !== doubleQuote);
+  if (isValue) {
+    fold.constant();
+  } else {
+    fold.word(hash);
+    if (fold.reads) {
+      fold.show(bytes.utf8Slice(start, Math.min(at + 1, end)));
+    }
+  }
+  return at + 1;
 }
 
 const isComment = (bytes: Buffer, at: number): boolean =>
@@ -373,6 +409,9 @@ function skipString(bytes: Buffer, start: number, end: number, escapes: boolean)
 /** A parameter ($1), or a text between dollars ($$…$$, $name$…$name$). */
 function skipDollar(bytes: Buffer, start: number, end: number): number {
   const at = afterName(bytes, start + 1, end);
+  if (bytes[at] !== dollar && (bytes[at - 1] as number) >= 0x80) {
+    return end; // In SJIS, BIG5 and GBK the name may go on, because a character's second byte can look like a sign.
+  }
   if (bytes[at] !== dollar || classes[bytes[start + 1] as number] === digit) {
     return at;
   }

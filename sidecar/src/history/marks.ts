@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { readLog } from "@quorate/common";
 import type { Job } from "@quorate/config/jobs.ts";
 import type { MarkRecord } from "@quorate/proto/internal/history-operations.ts";
+import { withoutConstants } from "@quorate/wire/internal/fingerprint.ts";
 import { z } from "zod";
 import type { FileSetting } from "./activity.ts";
 
@@ -24,6 +25,12 @@ function noteIn(line: string): z.infer<typeof noteSchema>[] {
 /** The sidecar maintains the cluster's record in this schema. */
 const isOwn = ({ database, text }: z.infer<typeof noteSchema>): boolean =>
   database === "postgres" && /\bquorate_cluster\b/.test(text);
+
+/** The extension removes strings and numbers, but not all values that are written like names. */
+function withoutValues(text: string): string {
+  const bytes = Buffer.from(text);
+  return withoutConstants(bytes, 0, bytes.length);
+}
 
 /** Collects the notes that Postgres appends to a file (extension/src/clients/ddl_notes.c). */
 export class DdlNotes {
@@ -54,7 +61,7 @@ export class DdlNotes {
       .map(({ at, database, user, text }) => ({
         what: "ddl",
         at,
-        text: `${text.trim()} (${user} in ${database})`,
+        text: `${withoutValues(text)} (${user} in ${database})`,
       }));
     const rest = marks.slice(maxDdlMarks);
     const more = rest
