@@ -13,8 +13,10 @@ export type Sampled = {
   readonly lagSeconds: number | undefined;
 };
 
-export const longestWaitSeconds = ({ locks }: Activity): number =>
-  locks.reduce((longest, session) => Math.max(longest, waitSecondsOf(session)), 0);
+export const longestWaitSeconds = ({ locks, unread }: Activity): number | undefined =>
+  unread.locks === undefined
+    ? locks.reduce((longest, session) => Math.max(longest, waitSecondsOf(session)), 0)
+    : undefined;
 
 /** Returns a function that adds to the counters. */
 export function registerActivityMetrics(registry: Registry, sampled: Sampled): (grown: Counters) => void {
@@ -33,7 +35,7 @@ export function registerActivityMetrics(registry: Registry, sampled: Sampled): (
         }
       },
     });
-  const ofPostgres = (name: string, help: string, read: (activity: Activity) => number): Gauge =>
+  const ofPostgres = (name: string, help: string, read: (activity: Activity) => number | undefined): Gauge =>
     gauge(name, help, () => sampled.activity && read(sampled.activity));
   ofPostgres("quorate_connections", "Connections to Postgres", (a) => a.connections);
   ofPostgres("quorate_connections_max", "Connections that ordinary roles may use", (a) => a.maxConnections);

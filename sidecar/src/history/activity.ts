@@ -5,7 +5,7 @@
  * name, and ends it when somebody copies the database postgres.
  */
 import pg from "pg";
-import { isLockTableFull, openSession, type Session } from "../checks/sessions.ts";
+import { isLockTableFull, isRefusal, openSession, reasonOf, type Session } from "../checks/sessions.ts";
 import { type LockHolder, lockHolderSql } from "./lock-table.ts";
 
 export const counterNames = [
@@ -52,7 +52,7 @@ export type Activity = {
   readonly idleInTransaction: number;
   readonly lockWaits: number;
   readonly xminAge: number;
-  readonly tempFileBytes: number;
+  readonly tempFileBytes: number | undefined;
   readonly oldest: (SessionFacts & { readonly seconds: number }) | null;
   /** The session that has been idle in its transaction for longest. */
   readonly idlest: (SessionFacts & { readonly seconds: number }) | null;
@@ -60,7 +60,20 @@ export type Activity = {
   readonly databases: Readonly<Record<string, Counters>>;
   /** It is empty unless a statement that waits is at least a second old. */
   readonly locks: readonly LockSession[];
+  /** The parts that could not be read, each with the reason. */
+  readonly unread: Unread;
 };
+
+export type Unread = Partial<Record<"sessions" | "locks" | "tempFiles" | "settings", string>>;
+
+/** Returns why a query has failed. It throws if the cause is the whole server's, such as a lost connection. */
+export function whyUnread(error: unknown): string {
+  const isTimeout = error instanceof pg.DatabaseError && error.code === "57014";
+  if (isTimeout || isRefusal(error)) {
+    return reasonOf(error);
+  }
+  throw error;
+}
 
 export type FileSetting = { readonly name: string; readonly value: string; readonly isText: boolean };
 
@@ -86,7 +99,6 @@ const activitySql = `prepare activity(name) as
     greatest(0, max(greatest(age(backend_xid), age(backend_xmin)))
         filter (where backend_type <> 'autovacuum worker' and pid not in (select pid from pg_stat_get_progress_info('VACUUM'))),
       (select max(age(xmin)) from pg_replication_slots), (select max(age(transaction)) from pg_prepared_xacts)) as "xminAge",
-    (select coalesce(sum(size), 0)::float8 from pg_ls_tmpdir()) as "tempFileBytes",
     (select to_json(s) from (select ${factsColumns}, ${secondsSince("xact_start")} as seconds from sessions
       where is_client and xact_start is not null and pid not in (select pid from pg_stat_get_progress_info('VACUUM'))
       order by xact_start limit 1) s) as oldest,
@@ -99,7 +111,21 @@ const activitySql = `prepare activity(name) as
       from pg_stat_database where datname <> 'postgres' or datname = $1) as databases
   from sessions`;
 
+/** pg_ls_tmpdir() would skip the directories in which parallel workers share their files. */
+const tempFilesSql = `with recursive entries(path, size, isdir) as (
+    select case when spcname = 'pg_default' then 'base' else
+        format('pg_tblspc/%s/PG_%s_%s', oid, current_setting('server_version_num')::int / 10000, catalog_version_no)
+      end || '/pgsql_tmp', 0::bigint, true
+    from pg_tablespace, pg_control_system() where spcname <> 'pg_global'
+    union all
+    select path || '/' || name, found.size, found.isdir
+    from (select path from entries where isdir) directories, pg_ls_dir(path, true, false) name,
+      pg_stat_file(path || '/' || name, true) found)
+  select coalesce(sum(size) filter (where not isdir), 0)::float8 as bytes from entries`;
+
 /**
+ * A statement's text has the encoding of its own database, so it is cut as bytes: text functions would fail on it.
+ *
  * pg_blocking_pids() locks the whole lock table for a moment, so it is called for a limited number of sessions. It gives
  * 0 for any prepared transaction. The oldest one stands for them, so that a series of short ones isn't taken for one.
  */
@@ -107,7 +133,8 @@ const locksSql = `with waits as materialized (
     select pid, json_build_object('type', locktype, 'mode', mode, 'seconds', ${secondsSince("waitstart")}) as wait,
       case when row_number() over (order by waitstart) <= 100 then pg_blocking_pids(pid) end as blocked_by
     from pg_locks where not granted)
-  select ${factsColumns}, left(coalesce(query, ''), 1000) as query, coalesce(${isClientSql}, false) as "isClient", wait,
+  select ${factsColumns}, substr(textsend(coalesce(query, '')), 1, 1000) as query,
+    coalesce(${isClientSql}, false) as "isClient", wait,
     blocked_by as "blockedBy"
   from pg_stat_activity left join waits using (pid)
   where wait is not null or pid in (select unnest(blocked_by) from waits)
@@ -135,7 +162,22 @@ export class ActivityReader {
     if (row === undefined) {
       throw new Error("Postgres says nothing about its sessions");
     }
-    return { ...row, locks: row.hasLongWait ? await this.#ask<LockSession>(locksSql) : [] };
+    const unread: Unread = {};
+    const part = <Row>(name: keyof Unread, text: string): Promise<Row[]> =>
+      this.#ask<Row>(text).catch((error: unknown) => {
+        unread[name] = whyUnread(error);
+        return [];
+      });
+    const locks = row.hasLongWait
+      ? await part<Omit<LockSession, "query"> & { query: Buffer }>("locks", locksSql)
+      : [];
+    const [temp] = await part<{ bytes: number }>("tempFiles", tempFilesSql);
+    return {
+      ...row,
+      locks: locks.map((each) => ({ ...each, query: each.query.toString() })),
+      tempFileBytes: temp?.bytes,
+      unread,
+    };
   }
 
   /** Returns undefined if no session is open, because none can be opened while the lock table is full. */

@@ -12,10 +12,17 @@ import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
 import type { SampledBlocker } from "@quorate/proto/internal/history-operations.ts";
 import type { FullPool, Usage } from "@quorate/proto/internal/query-usage.ts";
 import type { Registry } from "prom-client";
-import { isLockTableFull, superuserConfig } from "../checks/sessions.ts";
+import { isLockTableFull, isRefusal, reasonOf, superuserConfig } from "../checks/sessions.ts";
 import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { type Activity, ActivityReader, type Counters, type FileSetting } from "./activity.ts";
+import {
+  type Activity,
+  ActivityReader,
+  type Counters,
+  type FileSetting,
+  type Unread,
+  whyUnread,
+} from "./activity.ts";
 import { longestWaitSeconds, registerActivityMetrics, type Sampled } from "./activity-metrics.ts";
 import { DiskTrend } from "./disk-trend.ts";
 import { clientFigures, costsOf, type GatewayCosts } from "./gateway-costs.ts";
@@ -30,6 +37,7 @@ import {
   connectionWarning,
   diskWarning,
   lockWarning,
+  missingFiguresWarning,
   poolWarning,
   transactionWarning,
   type Warning,
@@ -81,6 +89,8 @@ export class Sampler implements Part, Sampled {
   #warned: readonly Warning[] = [];
   #lockTable: { readonly pid: number | null; readonly warning: Warning } | undefined;
   #problem = "";
+  /** What the last two readings lacked. A single failure is no reason for a warning. */
+  #unread: readonly [Unread, Unread] = [{}, {}];
   diskFullInSeconds: number | undefined;
 
   constructor(options: SamplerOptions) {
@@ -103,6 +113,7 @@ export class Sampler implements Part, Sampled {
     void this.#ticker.stop().then(() => this.#ticker.isStarted || this.#reader.close());
     this.#reader.close();
     this.#last = this.#lockTable = undefined;
+    this.#unread = [{}, {}];
     this.diskFullInSeconds = undefined;
   }
 
@@ -119,12 +130,14 @@ export class Sampler implements Part, Sampled {
 
   get statusWarnings(): readonly Warning[] {
     const full = this.#lockTable;
+    const [before, last] = this.#unread;
     return [
       ...(full !== undefined && full.pid === this.#options.node.control?.pid ? [full.warning] : []),
       ...this.#options.clientWarnings(),
       ...(this.#current()?.warnings ?? []),
       ...poolWarning(this.#options.fullPools()),
       ...diskWarning(this.diskFullInSeconds ?? Infinity),
+      ...missingFiguresWarning(Object.keys(before).length > 0 ? last : {}),
     ];
   }
 
@@ -153,9 +166,10 @@ export class Sampler implements Part, Sampled {
     const [isOver, status] = [startMs !== this.#period.startMs, node.status()];
     const costs = isOver ? this.#gatewayCosts(startMs - this.#period.startMs) : undefined;
     let failure: unknown;
+    let unread: Unread;
     try {
       this.#noteStatus(status, isOver);
-      await this.#read(status);
+      unread = await this.#read(status);
       this.#problem = "";
     } catch (error) {
       if (this.#problem !== messageOf(error)) {
@@ -163,11 +177,14 @@ export class Sampler implements Part, Sampled {
       }
       this.#problem = messageOf(error);
       failure = error;
+      // A server that lets nobody in has an alarm of its own.
+      unread = isRefusal(error) && whyNoSessions(status) === undefined ? { sessions: reasonOf(error) } : {};
     }
     await this.#noteLockTable(status, failure);
     if (!this.#ticker.isStarted) {
       return readMs;
     }
+    this.#unread = [this.#unread[1], unread];
     this.#announce();
     if (isOver) {
       const { interval, blockers } = this.#period;
@@ -232,10 +249,11 @@ export class Sampler implements Part, Sampled {
     }
   }
 
-  async #read(status: NodeStatus): Promise<void> {
+  /** Returns the parts that it could not read. */
+  async #read(status: NodeStatus): Promise<Unread> {
     if (status.postgres !== "running" || !status.consistent || status.sleep !== undefined) {
       this.#reader.close();
-      return;
+      return {};
     }
     const activity = await this.#reader.read();
     const [atMs, nowMs] = [performance.now(), Date.now()];
@@ -258,7 +276,10 @@ export class Sampler implements Part, Sampled {
     if (activity.startedMs !== before?.activity.startedMs) {
       this.#options.history.started(activity.startedMs);
     }
-    await this.#noteSettings(activity);
+    return this.#noteSettings(activity).then(
+      () => activity.unread,
+      (error: unknown) => ({ ...activity.unread, settings: whyUnread(error) }),
+    );
   }
 
   #noteFigures(before: Reading | undefined, { activity, atMs, status }: Reading): void {

@@ -5,7 +5,7 @@
  */
 import type { NodeWarning } from "@quorate/proto";
 import type { FullPool } from "@quorate/proto/internal/query-usage.ts";
-import type { Activity, LockSession, SessionFacts } from "./activity.ts";
+import type { Activity, LockSession, SessionFacts, Unread } from "./activity.ts";
 import { type PileUp, waitSecondsOf } from "./pile-ups.ts";
 
 export const warningKinds = [
@@ -21,6 +21,7 @@ export const warningKinds = [
   "long_transaction",
   "many_connections",
   "disk_filling",
+  "figures_missing",
 ] as const;
 export type Warning = NodeWarning & { readonly kind: (typeof warningKinds)[number] };
 
@@ -181,4 +182,26 @@ export function diskWarning(fullInSeconds: number): Warning[] {
           advice: 'Enlarge the disk, or find what grows with "quorate tables" and "quorate history".',
         },
       ];
+}
+
+const partNames: Readonly<Record<keyof Unread, string>> = {
+  sessions: "what its sessions do",
+  locks: "who waits for locks",
+  tempFiles: "the size of its temporary files",
+  settings: "its settings",
+};
+
+export function missingFiguresWarning(unread: Unread): Warning[] {
+  const parts = Object.entries(unread).map(([part, why]) => `${partNames[part as keyof Unread]}: ${why}`);
+  if (parts.length === 0) {
+    return [];
+  }
+  return [
+    {
+      kind: "figures_missing",
+      reason: `the sidecar can't read from PostgreSQL ${parts.join("; ")}`,
+      advice:
+        'The metrics and warnings that depend on this are missing, so look yourself with "quorate sessions" and "quorate locks".',
+    },
+  ];
 }

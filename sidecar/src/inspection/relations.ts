@@ -12,15 +12,21 @@ export type Measured = Omit<RelationReport, "earlierBytes"> & { readonly oid: st
  * Bloat is the size beyond what the live rows need at their average width. A row has a header of 24 bytes and an index
  * entry one of 8, both are aligned to 8 bytes, and each has a pointer of 4 bytes in its page.
  *
- * A node that has just become the leader hasn't counted the rows yet, but the catalog has the last estimate.
+ * A node doesn't count the rows that it replays. So its count is right only if it has analyzed the table since it
+ * began to lead, which is when it wrote the history file of its timeline. Otherwise the catalog has the last estimate.
  */
-const relationsSql = `with rel as materialized (
+const relationsSql = `with term as materialized (
+    select case when pg_is_in_recovery() then 'infinity' else coalesce((pg_stat_file(
+      'pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history', true)).modification, '-infinity') end as began),
+  rel as materialized (
     select c.oid, format('%I.%I', nspname, relname) as name, relkind, reltoastrelid, relfrozenxid, relam, reloptions,
       pg_relation_filepath(c.oid) as path, nspname = 'pg_toast' as is_toast,
-      case when coalesce(pg_stat_get_last_analyze_time(c.oid), pg_stat_get_last_autoanalyze_time(c.oid)) is null
-        then greatest(reltuples::float8, pg_stat_get_live_tuples(c.oid)) else pg_stat_get_live_tuples(c.oid) end as live,
+      case when analyzed >= began then pg_stat_get_live_tuples(c.oid)
+        when analyzed is not null and reltuples >= 0 then reltuples::float8
+        else greatest(reltuples::float8, pg_stat_get_live_tuples(c.oid)) end as live,
       (select option_value::int from pg_options_to_table(reloptions) where option_name = 'fillfactor') as fill
-    from pg_class c join pg_namespace n on n.oid = relnamespace
+    from pg_class c join pg_namespace n on n.oid = relnamespace, term,
+      greatest(pg_stat_get_last_analyze_time(c.oid), pg_stat_get_last_autoanalyze_time(c.oid)) analyzed
     where relkind in ('r', 'm', 't', 'i') and relpersistence <> 't' and c.oid >= 16384 and nspname !~ '^quorate(_|$)'),
   files as materialized (
     select dir || split_part(split_part(file, '.', 1), '_', 1) as path, sum(size)::float8 as bytes,
@@ -73,6 +79,10 @@ export const databasesSql = `select oid::text, datname::text as name from pg_dat
 export async function readRelations(sql: Sql, limit: number) {
   // Until the catalogs are analyzed, the planner expects a few rows. A nested loop would then take quadratic time.
   await sql("set enable_nestloop = off");
+  // Such a database may have names that aren't valid UTF-8, and the server would refuse to send the whole result.
+  await sql(
+    "select set_config('client_encoding', 'SQL_ASCII', false) where getdatabaseencoding() = 'SQL_ASCII'",
+  );
   const relations = await sql<Measured>(relationsSql, [limit]);
   const [{ since = null } = {}] = await sql<{ since: string | null }>(sinceSql);
   return { relations, countedSince: since && new Date(since).toISOString() };
