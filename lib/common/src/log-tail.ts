@@ -8,13 +8,31 @@ export type LogPiece = { readonly lines: string[]; readonly offset: number };
 
 const maxBytes = 2 << 20;
 
-/** Without an offset: the end of the log. A log that was rotated is read from its beginning. */
+/** If the last copy is older, the log has shrunk because somebody has emptied it by hand. */
+const rotatedWithinMs = 300_000;
+
+/** Without an offset, it returns the end of the log. After a rotation, it first returns what is left in the copy. */
 export async function readLog(file: string, offset: number | null): Promise<LogPiece> {
   // Most looks find nothing new, and one call shows that.
   const found = await lstat(file).catch(() => undefined);
   if (found?.isFile() === true && found.size === offset) {
     return { lines: [], offset };
   }
+  if (found !== undefined && offset !== null && offset > found.size) {
+    const copy = await lstat(`${file}.1`).catch(() => undefined);
+    if (copy?.isFile() === true && Date.now() - copy.mtimeMs < rotatedWithinMs) {
+      if (offset >= copy.size) {
+        return readPiece(file, offset - copy.size > found.size ? 0 : offset - copy.size);
+      }
+      const rest = await readPiece(`${file}.1`, offset);
+      const isAtEnd = rest.offset === copy.size || rest.offset === offset;
+      return isAtEnd ? { lines: rest.lines, offset: 0 } : rest;
+    }
+  }
+  return readPiece(file, offset !== null && offset > (found?.size ?? 0) ? 0 : offset);
+}
+
+async function readPiece(file: string, offset: number | null): Promise<LogPiece> {
   const handle = await open(file, constants.O_RDONLY | constants.O_NOFOLLOW).catch((error: unknown) => {
     if (codeOf(error) !== "ENOENT") {
       throw error;
@@ -25,8 +43,10 @@ export async function readLog(file: string, offset: number | null): Promise<LogP
   }
   try {
     const { size } = await handle.stat();
-    const wanted = offset ?? Math.max(0, size - maxBytes);
-    const from = wanted > size ? 0 : wanted;
+    const from = offset ?? Math.max(0, size - maxBytes);
+    if (from > size) {
+      return { lines: [], offset: from }; // It has just been rotated, which the next call will see.
+    }
     const { buffer } = await handle.read({
       buffer: Buffer.alloc(Math.min(maxBytes, size - from)),
       position: from,

@@ -1,18 +1,25 @@
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import {
   appendFileSync,
   closeSync,
   existsSync,
   mkdtempSync,
   openSync,
+  promises,
   readFileSync,
   rmSync,
+  statfsSync,
   statSync,
   writeSync,
 } from "node:fs";
+import { syncBuiltinESMExports } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import t from "tap";
+import { poll } from "../src/index.ts";
 import { rotateLog } from "../src/log-rotation.ts";
+import { readLog } from "../src/log-tail.ts";
 
 t.test("a log that is kept open stays bounded, and so do its copies", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "ql-"));
@@ -44,4 +51,81 @@ t.test("without copies it is only emptied", async (t) => {
   t.equal(await rotateLog(file, { maxBytes: 5, kept: 0 }), true);
   t.equal(statSync(file).size, 0);
   t.notOk(existsSync(`${file}.1`));
+});
+
+/** ext4 and XFS. */
+const canCut = [0xef53, 0x58465342].includes(statfsSync(tmpdir()).type);
+const lineOf = (number: number): string => `AUDIT: ${number} ${"x".repeat(number % 23)}`;
+const linesUpTo = (count: number): string[] => Array.from({ length: count }, (_, at) => lineOf(at));
+
+t.test("no line is lost or split while another process writes", { skip: !canCut }, async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "ql-"));
+  t.teardown(() => rmSync(directory, { recursive: true }));
+  const file = join(directory, "postgres.log");
+  const program = `let n = 0;
+    setInterval(() => {
+      for (let i = 0; i < 100; i++, n++) fs.writeSync(1, "AUDIT: " + n + " " + "x".repeat(n % 23) + "\\n");
+    }, 1);`;
+  appendFileSync(file, "\n".repeat(1 << 24));
+  const output = openSync(file, "a");
+  const writer = spawn(process.execPath, ["-e", program], { stdio: ["ignore", output, "inherit"] });
+  closeSync(output);
+  t.teardown(() => void writer.kill());
+  await poll(async () => statSync(file).size > (1 << 24) + 10_000, { what: "lines", timeoutMs: 120_000 });
+  t.equal(await rotateLog(file, { maxBytes: 1 << 24, kept: 1 }), true);
+  const { size } = statSync(file);
+  await poll(async () => statSync(file).size > size, { what: "more lines", timeoutMs: 120_000 });
+  writer.kill();
+  await once(writer, "exit");
+  const lines = [`${file}.1`, file].flatMap((name) => readFileSync(name, "utf8").match(/.+/g) ?? []);
+  t.equal(
+    lines.findIndex((line, at) => line !== lineOf(at)),
+    -1,
+  );
+});
+
+for (const [where, parent] of Object.entries({ "on a disk": tmpdir(), "in memory": "/dev/shm" })) {
+  t.test(
+    `a reader gets each line once across a rotation ${where}`,
+    { skip: !existsSync(parent) },
+    async (t) => {
+      const directory = mkdtempSync(join(parent, "ql-"));
+      t.teardown(() => rmSync(directory, { recursive: true }));
+      const lines = linesUpTo(40_001);
+      for (const seen of [30_000, 39_999, 40_000]) {
+        const file = join(directory, `${seen}.log`);
+        appendFileSync(file, `${lines.slice(0, seen).join("\n")}\n`);
+        let offset = statSync(file).size;
+        appendFileSync(
+          file,
+          lines
+            .slice(seen, -1)
+            .map((line) => `${line}\n`)
+            .join(""),
+        );
+        await rotateLog(file, { maxBytes: 100_000, kept: 1 });
+        appendFileSync(file, `${lines.at(-1)}\n`);
+        const got: string[] = [];
+        for (let look = 0; look < 3; look++) {
+          const piece = await readLog(file, offset);
+          got.push(...piece.lines);
+          offset = piece.offset;
+        }
+        t.ok(got.join() === lines.slice(seen).join(), `${got.length} lines after the first ${seen}`);
+      }
+    },
+  );
+}
+
+t.test("a log that can't be copied stays bounded, and the loss is reported", async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "ql-"));
+  t.teardown(() => rmSync(directory, { recursive: true }));
+  const file = join(directory, "a.log");
+  appendFileSync(file, "x".repeat(10));
+  const copying = t.capture(promises, "copyFile", () => Promise.reject(new Error("ENOSPC")));
+  syncBuiltinESMExports();
+  await t.rejects(rotateLog(file, { maxBytes: 5, kept: 1 }), /10 bytes .* were discarded.*ENOSPC/);
+  copying.restore();
+  syncBuiltinESMExports();
+  t.equal(statSync(file).size, 0);
 });
