@@ -9,6 +9,7 @@ import type { Place, Waiter } from "./waiters.ts";
 
 export interface HandoverHost {
   nowMs(): number;
+  changesHolder(server: Connection, client: Waiter): void;
   /** The client has gone meanwhile. */
   release(server: Connection): void;
   /** The client needs another connection. */
@@ -29,6 +30,9 @@ export class Handover {
   /** The server has the client's settings. */
   attach(server: Connection, client: Waiter): void {
     server.state.setSettings(client.settings);
+    if (server.usage.last !== client) {
+      this.#host.changesHolder(server, client);
+    }
     server.give(client, this.#host.nowMs());
   }
 

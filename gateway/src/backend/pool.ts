@@ -49,6 +49,7 @@ export class Pool implements ConnectionOwner {
     this.#usedAtMs = host.nowMs();
     this.#handover = new Handover(this.#queues, {
       nowMs: () => host.nowMs(),
+      changesHolder: (server, { link }) => host.changesHolder?.(server, this.account, link),
       release: (server) => this.release(server),
       waitAgain: (place) => {
         this.#queues.addFirst(place);

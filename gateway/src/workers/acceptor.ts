@@ -346,6 +346,13 @@ export class Acceptor implements LoginHost {
   loggedIn(link: ServerSideLink, request: Startup, proof: Proof | undefined): LinkOwner {
     const { shared, clients, config, shards } = this.#worker;
     shared.tally.connected();
+    if (config.logClients) {
+      shared.log("info", "a client logged in", {
+        peer: link.peer,
+        user: request.user,
+        database: request.database,
+      });
+    }
     if (request.database === config.admin.database) {
       const session = new AdminSession(this.#worker, link, request);
       this.#consoles.add(session);

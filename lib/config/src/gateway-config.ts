@@ -258,6 +258,8 @@ export const gatewayConfigSchema = z.strictObject({
   tracing: tracingSchema.optional(),
   rest: restConfigSchema.optional(),
   metrics: z.strictObject({ host: z.string().default("127.0.0.1"), port }).optional(),
+  /** Logs each login, and for which client each server process works, so that an audit line can be traced. */
+  logClients: z.boolean().optional(),
   log: z
     .strictObject({
       level: z.enum(["debug", "info", "warn", "error", "silent"]).default("info"),

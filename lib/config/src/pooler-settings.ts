@@ -18,6 +18,7 @@ const checked = gatewayConfigSchema
     overrides: true,
     admin: true,
     drainMs: true,
+    logClients: true,
   })
   .partial();
 
