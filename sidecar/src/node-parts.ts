@@ -255,7 +255,8 @@ async function loadCore(
   const usage = new UsageCollector({
     node: config.node.id,
     nodes: () => recordStore.record.nodes.map(({ id }) => id),
-    isLeader: () => status().state === "leader",
+    // Not by the status, which has this collector's warnings.
+    isLeader: () => node.supervisor.phase === "running" && node.control?.state === "leader",
     watchers: node.watchers,
     restMs: processHost.isShared ? 30_000 : 10_000,
   });
