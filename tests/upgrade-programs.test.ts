@@ -3,6 +3,7 @@
  * and prints their addresses, and then this one starts on its data. The gate takes the last release, the suite
  * "upgrade-stopped" takes 0.2, and "upgrade-long" takes all.
  */
+import { realpathSync } from "node:fs";
 import path from "node:path";
 import { poll, run, runningRelease } from "@quorate/common";
 import { compareReleases } from "@quorate/common/internal/upgrade-window.ts";
@@ -107,9 +108,10 @@ async function upgrade(test: Test, cluster: ShardedCluster): Promise<void> {
   });
   const { bin } = await ensurePostgres();
   const running = await onEachShard(cluster, "select setting from pg_config where name = 'BINDIR'");
+  // A node with a bundle runs among links to the build.
   test.same(
-    running.flat(),
-    cluster.names.map(() => ({ setting: bin })),
+    running.flat().map(({ setting }) => path.dirname(realpathSync(`${setting}/initdb`))),
+    cluster.names.map(() => bin),
     `PostgreSQL is that of ${runningRelease}`,
   );
 }
