@@ -21,7 +21,10 @@ const n2 = (more: Partial<NodeStatus>) => followerStatus("n2", "n1", { pid: 5, .
 
 /** No time passes in its waits. */
 const sessionOf = (...statuses: NodeStatus[]) =>
-  ({ statuses: () => statuses, waitFor: async (probe: () => unknown) => probe() }) as unknown as CohortSession;
+  ({
+    statuses: () => statuses,
+    waitFor: async (probe: () => unknown) => probe(),
+  }) as unknown as CohortSession;
 
 t.test("the wait is for refusals that can end by themselves", async (t) => {
   t.same(refusalsAmong([n1, n2({ checks: [refuses] })]), [said]);
@@ -30,7 +33,14 @@ t.test("the wait is for refusals that can end by themselves", async (t) => {
   const untilToldTwice = () => (told.length < 2 ? [said] : []);
   t.ok(await outlastRefusals(sessionOf(), untilToldTwice, (line) => told.push(line)));
   t.same(told, Array(2).fill(`waiting, while clients continue: ${said}`));
-  t.notOk(await outlastRefusals(sessionOf(), () => [said], () => undefined), "it has a bound");
+  t.notOk(
+    await outlastRefusals(
+      sessionOf(),
+      () => [said],
+      () => undefined,
+    ),
+    "it has a bound",
+  );
 });
 
 t.test("the restart of one node succeeds only if that accepts sessions", async (t) => {
@@ -41,7 +51,10 @@ t.test("the restart of one node succeeds only if that accepts sessions", async (
 });
 
 t.test("doctor puts the clients first, and reports the follower", async (t) => {
-  const statuses = [n1, n2({ checks: [refuses], warnings: [{ kind: "logins_fail", reason: "why", advice: "Do." }] })];
+  const statuses = [
+    n1,
+    n2({ checks: [refuses], warnings: [{ kind: "logins_fail", reason: "why", advice: "Do." }] }),
+  ];
   const sightings = statuses.map((status) => ({ id: status.node, zone: "", host: "", port: 0, status }));
   const seen = { ...withVerdicts(pictureOf("main", sightings)), warnings: [] };
   const findings = statusFindings(seen as unknown as Parameters<typeof statusFindings>[0]);

@@ -12,7 +12,12 @@ import { Checker } from "../../src/checks/checker.ts";
 import { withCause } from "../../src/checks/overflowed-snapshot.ts";
 import { type Facts, type Failure, Inconclusive, NotYet } from "../../src/checks/probe.ts";
 import { judgeNodes } from "../../src/checks/provisions.ts";
-import { awaitsRestOfRecord, damagedRecordIn, limitsBelow, whyStalled } from "../../src/checks/replay-probes.ts";
+import {
+  awaitsRestOfRecord,
+  damagedRecordIn,
+  limitsBelow,
+  whyStalled,
+} from "../../src/checks/replay-probes.ts";
 
 const broken: Failure = { reason: "no\n\x1b", mend: "Mend it." };
 const at = (applied: number, commit = applied) => ({ appliedLsn: lsn(applied), commitLsn: lsn(commit) });
@@ -175,15 +180,18 @@ t.test("a follower that streams is checked although it isn't open for sessions",
   t.equal(state(), "unknown", "a server that answers that it is full isn't broken any more");
 });
 
-t.test("a refusal names the leader's transaction, and gives no advice if that couldn't be asked", async (t) => {
-  const refusal = { reason: "it refuses sessions: no. HINT: Close them.", mend: "" };
-  const found = { pid: 7, user: "app", database: "shop", application: "loader", xid: "812", beganMs: 0 };
-  t.match(withCause(refusal, "n1", [found]), {
-    reason: /HINT: Close them\. The cause is a transaction on n1, .* process 7 .*"loader"/,
-    mend: "where backend_xid = '812'",
-  });
-  t.match(withCause(refusal, "n1", undefined).mend, /^n1 couldn't be asked/);
-});
+t.test(
+  "a refusal names the leader's transaction, and gives no advice if that couldn't be asked",
+  async (t) => {
+    const refusal = { reason: "it refuses sessions: no. HINT: Close them.", mend: "" };
+    const found = { pid: 7, user: "app", database: "shop", application: "loader", xid: "812", beganMs: 0 };
+    t.match(withCause(refusal, "n1", [found]), {
+      reason: /HINT: Close them\. The cause is a transaction on n1, .* process 7 .*"loader"/,
+      mend: "where backend_xid = '812'",
+    });
+    t.match(withCause(refusal, "n1", undefined).mend, /^n1 couldn't be asked/);
+  },
+);
 
 t.test("replay that waits for the rest of a record doesn't stand still", async (t) => {
   const awaits = (commit: number, flushed: number, waitsFor = "Activity/RecoveryWalStream"): boolean =>
