@@ -15,7 +15,7 @@ const refuses: Check = {
   reason: "it refuses sessions: not yet. HINT: Close it.",
   mend: "Wait.",
 };
-const said = "n2 accepts no session: not yet. HINT: Close it. Wait.";
+const said = "n2: it refuses sessions: not yet. HINT: Close it. Wait.";
 const n1 = leaderStatus("n1");
 const n2 = (more: Partial<NodeStatus>) => followerStatus("n2", "n1", { pid: 5, ...more });
 
@@ -46,7 +46,7 @@ t.test("the wait is for refusals that can end by themselves", async (t) => {
 t.test("the restart of one node succeeds only if that accepts sessions", async (t) => {
   await t.resolves(requireSessions(sessionOf(n1, n2({})), "n2", 5));
   await t.rejects(requireSessions(sessionOf(n1, n2({ checks: [refuses] })), "n2", 5), {
-    message: "n2 has restarted, but it accepts no session: not yet. HINT: Close it. Wait.",
+    message: "n2 has restarted, but it refuses sessions: not yet. HINT: Close it. Wait.",
   });
 });
 

@@ -22,10 +22,7 @@ const verdictTimeoutMs = 20_000;
 /** Returns the node's own report, with its advice. It is undefined while the node hasn't found that it refuses. */
 export function refusalOf(status: NodeStatus | undefined): string | undefined {
   const check = whyNoSessions(status);
-  return (
-    check &&
-    `${status?.node} accepts no session: ${check.reason.replace(/^it refuses sessions: |\.$/g, "")}. ${check.mend}`
-  );
+  return check && `${status?.node}: ${check.reason.replace(/\.$/, "")}. ${check.mend}`;
 }
 
 /** A broken server is left out, because waiting doesn't help it. */
@@ -70,6 +67,6 @@ export async function requireSessions(session: CohortSession, id: string, pid: n
       `${id} accepts no session yet. Take no other node down until "quorate status" shows only "streaming" for it`,
     );
   } else if (refusal !== "") {
-    throw cliErrors.error("refused", `${id} has restarted, but ${refusal.replace(id, "it")}`);
+    throw cliErrors.error("refused", `${id} has restarted, but ${refusal.slice(`${id}: `.length)}`);
   }
 }
