@@ -1,6 +1,6 @@
 /** The interfaces that only a running cluster shows: JSON fields, exit codes, HTTP routes, metrics and SQL objects. */
 import path from "node:path";
-import { poll, run } from "@quorate/common";
+import { poll, run, sendSignal } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { sourcesOf } from "./static.ts";
@@ -142,6 +142,7 @@ export class LiveLook {
       this.#add(`exit ${line}`, [String((await this.#quorate(line)).code)]);
     }
     await this.#sql();
+    await this.#statusWithSilentNode();
     const lacks = (subject: string): boolean =>
       wanted.get(subject)?.some((name) => !this.surface.get(subject)?.includes(name)) === true;
     const lookAgain = async (): Promise<boolean> => {
@@ -187,6 +188,20 @@ export class LiveLook {
       this.complaints.push(`${line}: ${stderr.trim()}`);
     }
     return code === 0;
+  }
+
+  /** Some fields of a node are there only while its sidecar doesn't answer. */
+  async #statusWithSilentNode(): Promise<void> {
+    const cluster = this.#cluster;
+    const leader = await cluster.leader();
+    const pid = cluster.sidecarPid(cluster.ids.find((id) => id !== leader) ?? leader);
+    sendSignal(pid, "SIGSTOP");
+    try {
+      await this.#json("status");
+    } finally {
+      sendSignal(pid, "SIGCONT");
+    }
+    await cluster.waitUntilWhole();
   }
 
   async #sql(): Promise<void> {
