@@ -5,7 +5,7 @@ import path from "node:path";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
 import { repoRoot } from "../../scripts/lib/repo.ts";
-import { releasedSqlVersions } from "../../scripts/lib/sql-releases.ts";
+import { currentSqlVersion, releasedSqlVersions } from "../../scripts/lib/sql-releases.ts";
 import { catalogSql } from "../lib/extension-catalog.ts";
 import { connectTo } from "../lib/shards.ts";
 
@@ -51,7 +51,8 @@ test("an updated database has the objects of a fresh one", async (t) => {
   // Each earlier version is made from the script of 1.0, and one row records that. This fails if the row is missing.
   const forgetBeginning = `with gone as (delete from quorate.first_objects where object = 1 returning 1)
     select 1 / count(*) from gone`;
-  for (const version of releasedSqlVersions(repoRoot)) {
+  const earlier = releasedSqlVersions(repoRoot).filter((version) => version !== currentSqlVersion(repoRoot));
+  for (const version of earlier) {
     const steps = [create(`version '${version}'`), update, forgetBeginning];
     t.same(differences(await catalogAfter(...steps)), [], `from ${version}`);
   }
