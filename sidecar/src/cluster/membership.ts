@@ -265,7 +265,10 @@ export class Membership implements Part {
     this.#options.removalWatch.look();
     this.recovery.look();
     this.leadership.look();
-    await this.#reconcile("found the cluster", [], () => this.#bootstrap());
+    // The elections of an unfinished founding would interrupt those of a recovery, again and again.
+    if (recordStore.record.recovery?.isDone !== false) {
+      await this.#reconcile("found the cluster", [], () => this.#bootstrap());
+    }
     await this.#reconcile(
       "read the cluster's record",
       [term, state, receiver?.state, every(refreshMs)],
