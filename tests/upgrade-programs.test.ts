@@ -110,7 +110,9 @@ async function upgrade(test: Test, cluster: ShardedCluster): Promise<void> {
   const running = await onEachShard(cluster, "select setting from pg_config where name = 'BINDIR'");
   // A node with a bundle runs among links to the build.
   test.same(
-    running.flat().map(({ setting }) => path.dirname(realpathSync(`${setting}/initdb`))),
+    (running.flat() as { setting: string }[]).map(({ setting }) =>
+      path.dirname(realpathSync(`${setting}/initdb`)),
+    ),
     cluster.names.map(() => bin),
     `PostgreSQL is that of ${runningRelease}`,
   );

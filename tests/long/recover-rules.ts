@@ -1,5 +1,5 @@
 /** A recovery counts the rulesets that a node has received, and not only those that it has replayed. Then rarer cases. */
-import { runAsPostgres } from "@quorate/common";
+import { run, runAsPostgres, writeCheckedJson } from "@quorate/common";
 import { connectControl } from "@quorate/lab/servers/control.ts";
 import t from "tap";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
@@ -30,6 +30,9 @@ t.test("a ruleset that needs a lost machine is still in the log", async (test) =
   test.match(answer, { code: "timeout" });
   control.close();
   await on.powerOff(1);
+  // And just before the cluster's founding was complete, which the sidecar therefore repeats.
+  await writeCheckedJson(on.file(1, "state/founding.json"), []);
+  await run("chown", ["--reference", on.file(1, "state"), on.file(1, "state/founding.json")]);
   on.boot(1);
   await on.until("n1 to run", async () =>
     /"role": ?"fenced"/.test((await on.run(1, "status --json")).stdout),
