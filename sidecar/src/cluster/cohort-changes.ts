@@ -58,7 +58,8 @@ export async function bootstrapCluster(session: CohortSession, first: RecordedNo
         candidate: first.id,
         ...(ruleset === null && { bootstrap: true, newRuleset: alone }),
       },
-      foundTimeoutMs,
+      // Once there are rules, a recovery may begin. The caller looks for that before each further attempt.
+      ruleset === null ? foundTimeoutMs : 0,
     );
     if (outcome.kind === "failed") {
       throw new Error(outcome.reason);
