@@ -1,5 +1,5 @@
 /** What the sampler reads from a real PostgreSQL. */
-import { readFile, writeFile } from "node:fs/promises";
+import { readFile, stat, utimes, writeFile } from "node:fs/promises";
 import { isAlive, poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
@@ -177,6 +177,16 @@ t.test("a node that leads again doesn't trust the rows that it counted earlier",
   t.has(await events(), { liveRows: 10_000 }, "as a follower");
   await postgres.sql("select pg_promote()");
   t.has(await events(), { liveRows: 10_000, bloatBytes: 0 }, "as the leader");
+  const history = `${data}/pg_wal/00000002.history`;
+  const [promoted, analyzed] = [
+    (await stat(history)).mtime,
+    Number(
+      await postgres.sql("select extract(epoch from pg_stat_get_last_analyze_time('events'::regclass))"),
+    ),
+  ];
+  await utimes(history, promoted, analyzed);
+  t.has(await events(), { liveRows: 10_000 }, "also if it began to lead in the second of the analysis");
+  await utimes(history, promoted, promoted);
   await postgres.sql(`select pg_sleep(1); analyze events; ${insert(5)} ${flush}`);
   t.has(await events(), { liveRows: 10_005 }, "its counters are right again after an analysis");
 });

@@ -14,10 +14,12 @@ export type Measured = Omit<RelationReport, "earlierBytes"> & { readonly oid: st
  *
  * A node doesn't count the rows that it replays. So its count is right only if it has analyzed the table since it
  * began to lead, which is when it wrote the history file of its timeline. Otherwise the catalog has the last estimate.
+ * pg_stat_file() rounds that time down to a second, so only an analysis after that whole second counts.
  */
 const relationsSql = `with term as materialized (
     select case when pg_is_in_recovery() then 'infinity' else coalesce((pg_stat_file(
-      'pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history', true)).modification, '-infinity') end as began),
+      'pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history', true)).modification + interval '1 s',
+      '-infinity') end as began),
   rel as materialized (
     select c.oid, format('%I.%I', nspname, relname) as name, relkind, reltoastrelid, relfrozenxid, relam, reloptions,
       pg_relation_filepath(c.oid) as path, nspname = 'pg_toast' as is_toast,
