@@ -1,13 +1,35 @@
 /**
- * The control of the anomaly tests: the same programs without the extension, n1 as primary, the others as standbys,
- * stock synchronous replication in between.
+ * Stock PostgreSQL for tests: where to find an installation, and the control of the anomaly tests. The control is the
+ * same programs without the extension, n1 as primary, the others as standbys, stock synchronous replication in between.
  */
 
+import { existsSync } from "node:fs";
+import path from "node:path";
 import { poll } from "@quorate/common";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { type Cluster, makeCluster, type Server } from "./cluster.ts";
 import type { SlowFlush } from "./slow-flush.ts";
 
 type Teardown = { readonly teardown: (fn: () => Promise<void>) => void };
+
+/**
+ * The directory with the programs of a stock PostgreSQL. QUORATE_STOCK_POSTGRES names an installation (the directory
+ * that has `bin/`). Without it, the build of the flavour `otherwise` is used. A test in the gate passes "patched",
+ * which is our server without the extension, because the gate has no time for a stock build.
+ */
+export async function stockBin(otherwise: "stock" | "patched" = "stock"): Promise<string> {
+  const installation = process.env["QUORATE_STOCK_POSTGRES"];
+  if (!installation) {
+    return (await ensurePostgres({ flavour: otherwise })).bin;
+  }
+  const bin = path.resolve(installation, "bin");
+  if (!existsSync(path.join(bin, "postgres"))) {
+    throw new Error(
+      `QUORATE_STOCK_POSTGRES must name an installation of PostgreSQL, but ${bin} has no postgres`,
+    );
+  }
+  return bin;
+}
 
 export type StockOptions = {
   readonly nodes?: number;
