@@ -1,4 +1,4 @@
-/** `npm run release`: makes all files of a release, with their checksums and a list of contents (docs/releasing.md). */
+/** `npm run release`: makes all files of a release, with their checksums and a list of contents (docs/internals/releasing.md). */
 import { mkdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";

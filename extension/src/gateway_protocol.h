@@ -3,7 +3,7 @@
  * gateway_protocol.h
  *	  The values in errors and notices by which a gateway makes decisions.
  *
- * docs/shard-protocol.md describes the protocol.  Gateways of earlier releases
+ * docs/internals/shard-protocol.md describes the protocol.  Gateways of earlier releases
  * talk to this library during a rolling upgrade, so no value in this file may
  * ever change.  extension/test/gateway-protocol.json repeats the values, and
  * both the server and the gateway are tested against that file.

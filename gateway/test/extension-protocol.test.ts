@@ -1,4 +1,4 @@
-/** The gateway's side of docs/shard-protocol.md. regress/test/gateway-protocol.test.ts has the shard's side. */
+/** The gateway's side of docs/internals/shard-protocol.md. regress/test/gateway-protocol.test.ts has the shard's side. */
 import { readFileSync } from "node:fs";
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";

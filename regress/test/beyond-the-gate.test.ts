@@ -1,5 +1,5 @@
 /**
- * What a leader without its quorum may leave behind besides data pages (docs/beyond-the-gate.md): numbers that its
+ * What a leader without its quorum may leave behind besides data pages (docs/internals/beyond-the-gate.md): numbers that its
  * successor uses again, files that no LSN guards, clients that were told something.
  */
 import { poll, sendSignal } from "@quorate/common";

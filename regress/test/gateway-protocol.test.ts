@@ -1,4 +1,4 @@
-/** The shard's side of docs/shard-protocol.md: a real server sends what the gateway's test reads. */
+/** The shard's side of docs/internals/shard-protocol.md: a real server sends what the gateway's test reads. */
 import { readFileSync } from "node:fs";
 import { poll } from "@quorate/common";
 import type pg from "pg";

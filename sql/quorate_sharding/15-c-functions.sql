@@ -155,7 +155,7 @@ LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_nested_definitions';
 CREATE FUNCTION quorate.write_again() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_write_again';
 
--- For gateways: to which key does row-level security confine this statement?  See docs/shard-protocol.md.
+-- For gateways: to which key does row-level security confine this statement?  See docs/internals/shard-protocol.md.
 CREATE FUNCTION quorate.policy_key(statement text, types oid[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_policy_key';
 

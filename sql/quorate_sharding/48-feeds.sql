@@ -1,5 +1,5 @@
 /*
- * Change feeds over all shards (docs/decisions/0040-one-change-feed.md).
+ * Change feeds over all shards (docs/internals/decisions/0040-one-change-feed.md).
  */
 
 -- At home.  "name": its slot here.  "part": its slot on each other shard.  "checkpoint": see lib/sharding/src/feed/positions.ts,

@@ -1,6 +1,6 @@
 /*
  * Moves.  services/materializer/src/shards/ calls these as a superuser, with a safe
- * search path.  See docs/decisions/0021-shadow-tables.md.
+ * search path.  See docs/internals/decisions/0021-shadow-tables.md.
  */
 
 -- A Place of services/materializer/src/shards/move.ts

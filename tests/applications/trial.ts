@@ -1,6 +1,6 @@
 /**
  * npm test -- --suite trial: real applications go through import, a new shard, plan, move, their own upgrade, killed
- * leaders and a split, and must do at each stage what they do on one PostgreSQL. docs/evidence/applications.md has the
+ * leaders and a split, and must do at each stage what they do on one PostgreSQL. docs/internals/evidence/applications.md has the
  * method, and the variables that make a run smaller.
  */
 import { mkdtemp, rm, writeFile } from "node:fs/promises";

@@ -1,4 +1,4 @@
-/** npm test -- --suite kubernetes: the operator on a real Kubernetes of four machines (docs/evidence/kubernetes.md). */
+/** npm test -- --suite kubernetes: the operator on a real Kubernetes of four machines (docs/internals/evidence/kubernetes.md). */
 import { readFileSync } from "node:fs";
 import { certify, newAuthority, newKey } from "@quorate/common";
 import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";

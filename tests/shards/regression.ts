@@ -1,6 +1,6 @@
 /**
  * PostgreSQL's regression tests on two shards and on one server, statement by statement. It fails on a difference that
- * has no class. docs/evidence/regression.md has the method, and the variables that choose files or stored answers.
+ * has no class. docs/internals/evidence/regression.md has the method, and the variables that choose files or stored answers.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -3,7 +3,7 @@
  * lives.c
  *	  Which machine streams from this server under a node's name?
  *
- * A node that lost its disk comes back as another life (docs/protocol.md), and
+ * A node that lost its disk comes back as another life (docs/internals/protocol.md), and
  * its old machine may come back, too.  A member says which life it is when it
  * connects ("quorate_peer.life"), and rules name the life of each node that
  * counts.  This file detects what names can't show:

@@ -1,5 +1,5 @@
 /**
- * Reads what the extension tells a gateway in errors and notices. docs/shard-protocol.md describes the protocol, and
+ * Reads what the extension tells a gateway in errors and notices. docs/internals/shard-protocol.md describes the protocol, and
  * extension/src/gateway_protocol.h is the other end. This is the only file of the gateway that knows the texts which
  * earlier releases send instead of a condition. Pure.
  */

@@ -1,4 +1,4 @@
-/** The rows of operations.ts for the bundles of extensions (docs/decisions/0060). */
+/** The rows of operations.ts for the bundles of extensions (docs/internals/decisions/0060). */
 import { bundleManifestSchema, bundleNameSchema } from "@quorate/config/internal/bundle.ts";
 import { listedBundleSchema, sha256Schema } from "@quorate/config/internal/bundle-list.ts";
 import { z } from "zod";

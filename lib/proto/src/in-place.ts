@@ -1,4 +1,4 @@
-/** The operations of a major upgrade in place (docs/decisions/0023). */
+/** The operations of a major upgrade in place (docs/internals/decisions/0023). */
 import { listedBundleSchema } from "@quorate/config/internal/bundle-list.ts";
 import { z } from "zod";
 

@@ -76,7 +76,7 @@ function admit(
 async function perform(call: ServerUnaryCall<Asked, Answered>, options: ManagementOptions): Promise<unknown> {
   const name = call.request.operation as Operation;
   if (!Object.hasOwn(operations, name)) {
-    // Frozen text: earlier releases read it (docs/errors-in-code.md).
+    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     const message = `this node's release has no operation ${name}: upgrade the node`;
     throw protoErrors.error("rpc_protocol", message, withCondition("unknown_operation"));
   }

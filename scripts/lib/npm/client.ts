@@ -45,6 +45,6 @@ export function reduceToClient(root: string): ReadonlySet<string> {
       remove(file);
     }
   }
-  ["extension", "sql", "../deploy", "../orchestrator", "../docs/evidence"].forEach(remove);
+  ["extension", "sql", "../deploy", "../orchestrator", "../docs/internals/evidence"].forEach(remove);
   return packages;
 }

@@ -1,4 +1,4 @@
-/** Decides whether the clone may be released: it must be a commit with a complete verdict (docs/releasing.md). */
+/** Decides whether the clone may be released: it must be a commit with a complete verdict (docs/internals/releasing.md). */
 import path from "node:path";
 import { run } from "@quorate/common";
 import { versionVariable } from "../postgres/release.ts";

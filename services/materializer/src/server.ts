@@ -119,7 +119,7 @@ async function connectAt(
     return client;
   } catch (error) {
     end();
-    // Frozen text: programs read it (docs/errors-in-code.md).
+    // Frozen text: programs read it (docs/internals/errors-in-code.md).
     throw new Error(`can't connect to ${server.name}`, { cause: error });
   }
 }

@@ -362,7 +362,7 @@ export function operationHandlers(parts: OperationParts): CoreHandlers {
     (request: never, signal: AbortSignal) =>
       parts.twin.state !== undefined || parts.config.isTwin === true
         ? Promise.reject(
-            // Frozen text: earlier releases read it (docs/errors-in-code.md).
+            // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
             refuse(
               "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)",
               "major_upgrade",

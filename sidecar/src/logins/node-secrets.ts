@@ -165,7 +165,7 @@ export class NodeSecrets {
     const { config, recordStore } = this.#options;
     return recordStore.change(({ record, invitations }) => {
       if (![from, version].includes(record.secrets?.[name]?.version ?? 0)) {
-        // Frozen text: earlier releases read it (docs/errors-in-code.md).
+        // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
         throw refuse(`somebody else has changed the secret ${name} meanwhile`, "concurrent_change");
       }
       const stage = (next && "next") ?? (former && "former");

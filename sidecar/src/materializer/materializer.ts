@@ -99,7 +99,7 @@ export class Materializer implements Part {
   }
 
   keepsAwake(): string | undefined {
-    // Frozen text: earlier releases read it (docs/errors-in-code.md).
+    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     return this.isRunning ? "a workflow runs" : undefined;
   }
 

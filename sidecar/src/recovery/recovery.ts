@@ -1,5 +1,5 @@
 /**
- * Going on without a quorum, for `cluster recover` and `region promote` (docs/decisions/0033). The operator's decision is
+ * Going on without a quorum, for `cluster recover` and `region promote` (docs/internals/decisions/0033). The operator's decision is
  * one write of this node's record, which names the new era. From then on the sidecars go on by themselves, also after a
  * restart: all founders store it, the first of them holds the election, and the new leader commits that record.
  */
@@ -36,7 +36,7 @@ export class Recovery {
   /** Why a recovery that is under way hasn't succeeded yet. */
   get problem(): string | undefined {
     const isOpen = this.#options.recordStore.record.recovery?.isDone === false;
-    // Frozen text: earlier releases read it (docs/errors-in-code.md).
+    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     return isOpen && this.#problem !== undefined
       ? `the recovery is tried again: ${this.#problem}`
       : undefined;

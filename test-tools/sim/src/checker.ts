@@ -1,4 +1,4 @@
-/** The all-seeing witness: asserts the invariants of docs/protocol.md after everything that happens. */
+/** The all-seeing witness: asserts the invariants of docs/internals/protocol.md after everything that happens. */
 
 import { canFulfil, type NodeId, type Rule } from "@quorate/consensus";
 import type { LogRecord } from "./log.ts";

@@ -1,5 +1,5 @@
 /**
- * A model of a patched Postgres with the extension, as docs/control-socket.md promises it: log, fence, grant,
+ * A model of a patched Postgres with the extension, as docs/internals/control-socket.md promises it: log, fence, grant,
  * term record, quorum, replay limit, restart. It decides nothing that the sidecar should decide.
  */
 
@@ -51,7 +51,7 @@ export class Postgres {
   /** Of its own log, up to where it was before it started. */
   replaying: boolean;
   /**
-   * `sessions`: it is in one of the states of docs/elections.md, in which it accepts no session, but peers.
+   * `sessions`: it is in one of the states of docs/internals/elections.md, in which it accepts no session, but peers.
    * `logins`: it refuses peers, for a reason that nobody has foreseen.
    */
   refuses: "sessions" | "logins" | null = null;

@@ -3,7 +3,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { driftClock, setClock } from "@quorate/lab/servers/wrong-clocks.ts";
 import { both, type Fault, first, type Heal, healAll, type Situation } from "./fault.ts";
 
-/** Leases need each clock to run at the right speed within 4.5 % (docs/protocol.md). */
+/** Leases need each clock to run at the right speed within 4.5 % (docs/internals/protocol.md). */
 const allowedDrift = 0.04;
 
 /** By ten seconds to an hour. The healing is a jump in the other direction. */

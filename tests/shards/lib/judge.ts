@@ -1,6 +1,6 @@
 /**
  * Whether two answers are the same. All that may differ is here and in bare-session.ts, which leaves out the order of
- * rows and the ids of objects. docs/evidence/shards.md lists both.
+ * rows and the ids of objects. docs/internals/evidence/shards.md lists both.
  */
 import { major } from "@quorate/lab/version.ts";
 import type { Answer } from "./bare-session.ts";

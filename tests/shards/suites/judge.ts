@@ -27,7 +27,7 @@ const usage = `Usage: npm test -- --suite judge-reads --suite NAME [options] [fi
   --details       prints the statements that were refused or excused, too
 
 It fails on a wrong answer, and on an error that is no refusal.
-docs/evidence/reads.md says how answers are compared.`;
+docs/internals/evidence/reads.md says how answers are compared.`;
 
 const { values: options, positionals: wanted } = parseArgs({
   allowPositionals: true,

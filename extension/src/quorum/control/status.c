@@ -447,7 +447,7 @@ io_bytes(void)
 	return sum;
 }
 
-/* The object "status" of docs/control-socket.md */
+/* The object "status" of docs/internals/control-socket.md */
 void
 quorate_status_json(StringInfo buf, bool stopping)
 {

@@ -20,7 +20,7 @@
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
  *
- * docs/decisions/0053-calls.md has the reasons, and docs/shard-protocol.md the messages.
+ * docs/internals/decisions/0053-calls.md has the reasons, and docs/internals/shard-protocol.md the messages.
  *
  *-------------------------------------------------------------------------
  */

@@ -5,7 +5,7 @@
  *
  * Each shard counts transactions and WAL for itself, and a client must not take
  * those numbers for the database's.  planner/substitutes.c sends the calls here.
- * See docs/decisions/0048-numbers-of-the-database.md.
+ * See docs/internals/decisions/0048-numbers-of-the-database.md.
  *
  * A substitute asks the gateway in the middle of the statement, as a probe does
  * (unique/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions:

@@ -13,7 +13,7 @@
  *	queue.c		Keep that work until the gateway takes it.
  *	steps.c		Do this shard's part of the work.
  *
- * docs/decisions/0065-far-foreign-keys.md has the reasons.
+ * docs/internals/decisions/0065-far-foreign-keys.md has the reasons.
  *
  *-------------------------------------------------------------------------
  */

@@ -14,7 +14,7 @@
  *	substitutes.c		Redirect the calls of functions that would answer for one shard alone.
  *	stored_calls.c		The same in the expressions that have no plan.
  *
- * docs/decisions/0019-every-shard-splits.md has the whole way of a statement.
+ * docs/internals/decisions/0019-every-shard-splits.md has the whole way of a statement.
  *
  *-------------------------------------------------------------------------
  */

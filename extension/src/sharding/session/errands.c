@@ -19,7 +19,7 @@
  *	"loose", "apart"	see guards/loose_links.c
  *	"copies" ...	see transaction/copies.c
  *
- * docs/shard-protocol.md lists all of them.  A gateway of an older release takes
+ * docs/internals/shard-protocol.md lists all of them.  A gateway of an older release takes
  * each for the notice "settings" (session.c), which does no harm.
  *
  * Runs in client backends of a shard.  No locks.

@@ -14,7 +14,7 @@
  *	arrival.c		Insert the packed rows, and check their constraints and policies.
  *	parted.c		Let a linked row and its parent get their new key one after the other.
  *
- * docs/decisions/0054-keys-change.md has the reasons.
+ * docs/internals/decisions/0054-keys-change.md has the reasons.
  *
  *-------------------------------------------------------------------------
  */

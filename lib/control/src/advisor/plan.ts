@@ -95,7 +95,7 @@ async function answersTo(reader: Reader, questions: readonly Question[]): Promis
 
 export async function planWith(reader: Reader, options: PlanOptions): Promise<Plan> {
   const { database } = reader;
-  // Frozen text: programs read it (docs/errors-in-code.md).
+  // Frozen text: programs read it (docs/internals/errors-in-code.md).
   say(`reading the catalogs of database "${database}"`);
   const catalog = new Catalog(await readFacts(reader));
   say(`looking for tenants in ${counted(catalog.tables.size, "table")}`);

@@ -1,4 +1,4 @@
-/** Change feeds go on when a shard comes or goes (docs/decisions/0040-one-change-feed.md). */
+/** Change feeds go on when a shard comes or goes (docs/internals/decisions/0040-one-change-feed.md). */
 
 import { poll } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";

@@ -21,7 +21,7 @@ async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
     if (wantsOtherKind(error)) {
       return false;
     }
-    // Frozen text: programs read it (docs/errors-in-code.md).
+    // Frozen text: programs read it (docs/internals/errors-in-code.md).
     throw new Error(`can't connect to ${name}`, { cause: error });
   } finally {
     void client.end().catch(() => undefined);

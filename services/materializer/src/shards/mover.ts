@@ -1,4 +1,4 @@
-/** The mover for all that moves inside a database (docs/decisions/0021-shadow-tables.md). */
+/** The mover for all that moves inside a database (docs/internals/decisions/0021-shadow-tables.md). */
 
 import { codeOf, sleep } from "@quorate/common";
 import {
