@@ -66,6 +66,7 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     followers: status.followers,
     refused: status.refused,
     ruleset,
+    ledTerm: status.ruleset?.recordedAt?.term,
     pending,
     wasLeader: status.wasLeader,
     operatorStopped: status.operatorStopped,

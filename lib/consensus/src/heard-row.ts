@@ -44,9 +44,12 @@ function witnessesOf(facts: Facts, followed: Followed): string[] {
   const isConfirmed = hearing.some(
     (id) => (nodes.get(id)?.view?.stalenessMs ?? Number.POSITIVE_INFINITY) <= 2 * facts.options.silentMs,
   );
-  // A candidate is heard before it leads, and may never get that far.
+  // A candidate is heard and confirmed before it leads, and may never get that far.
   const { leader } = facts;
-  if (!isConfirmed && leader?.standing === "establishing" && leader.term === followed.term) {
+  const hasLed =
+    (leader?.term === followed.term && leader.standing === "leads") ||
+    [...nodes.values()].some(({ view }) => view?.ledTerm === followed.term);
+  if (!hasLed) {
     return [];
   }
   // Nodes out of reach may be dead, so they count only if the leader has lately had a quorum.

@@ -32,6 +32,8 @@ export type NodeView = SlotHolder & {
   /** On a leader: nodes that asked for log which it has removed, and got a refusal. */
   readonly refused?: readonly RefusedNode[];
   readonly ruleset: Ruleset | null;
+  /** The term in which that ruleset was written. A node writes one as soon as it leads. */
+  readonly ledTerm?: number | undefined;
   /** On a leader: a ruleset whose record is in the log and not durable under the old and the new rules yet. */
   readonly pending?: Ruleset | null;
   /** Which life of the node this is; a cohort entry of another one doesn't mean it. */

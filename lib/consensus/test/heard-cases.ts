@@ -42,9 +42,17 @@ export async function heardCases(t: Test): Promise<void> {
   const dead = observation({ n2: cut, n3: cut }, { nowMs: now + options.noLeaderHoldMs });
   t.same(brief(detect(before, dead).decisions), ["no_leader changeLeader"], "no delay begins when it dies");
 
-  const candidate = lost({ ...leads, state: "elected" });
-  t.same(first({ n1: candidate, n2: { view: { stalenessMs: 100 } }, n3: {} }), heard, "it has come to lead");
-  for (const own of [candidate, lost(crashed), lost({ ...leads, promisedTerm: term(8) })]) {
+  const candidate = lost({ ...leads, state: "elected", ledTerm: 6 });
+  t.same(first({ n1: candidate, n2: {}, n3: {} }), heard, "it has come to lead");
+  const confirming: Case = { view: { stalenessMs: 100, ledTerm: 6 } };
+  for (const known of [{ n1: candidate }, {}]) {
+    t.not(
+      changedAfterMs(observation({ ...known, n2: confirming, n3: confirming }), 20_000),
+      null,
+      "a quorum has confirmed the candidate, but its replay doesn't end",
+    );
+  }
+  for (const own of [lost(crashed), lost({ ...leads, promisedTerm: term(8) })]) {
     t.not(
       changedAfterMs(observation({ n1: own, n2: {}, n3: {} }), 20_000),
       null,

@@ -42,6 +42,7 @@ export const base: NodeView = {
   receiver: { state: "streaming", timeline: term(7), lastMessageAgeMs: 10 },
   followers: [],
   ruleset: null,
+  ledTerm: 7,
   wasLeader: false,
   operatorStopped: false,
 };

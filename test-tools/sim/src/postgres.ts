@@ -65,6 +65,8 @@ export class Postgres {
   #announced = 0;
   #lookedAt = 0;
   #appliedRuleset: Ruleset | null = null;
+  /** The term of that ruleset's record. Reading `appliedRuleset` brings it up to date. */
+  #ledTerm: number | undefined;
   private electRequest: string | null = null;
   private fenceRequests: { requestId: string; term: number }[] = [];
   #heardAtMs: number | null = null;
@@ -238,9 +240,10 @@ export class Postgres {
   /** What is applied is never dropped again, so that each record is looked at once. */
   get appliedRuleset(): Ruleset | null {
     for (; this.#lookedAt < this.applied; this.#lookedAt += 1) {
-      const { body } = this.disk.records[this.#lookedAt] as LogRecord;
+      const { body, term } = this.disk.records[this.#lookedAt] as LogRecord;
       if (body.kind === "ruleset") {
         this.#appliedRuleset = body.ruleset;
+        this.#ledTerm = term;
       }
     }
     return this.#appliedRuleset;
@@ -1220,6 +1223,7 @@ export class Postgres {
       refused: [...this.#refused].map(([node, atMs]) => ({ node, ageMs: nowMs - atMs })),
       oldestLsn: leading === null ? null : lsn(lastLsn(this.disk.records, this.disk.oldest)),
       ruleset: this.appliedRuleset,
+      ledTerm: this.#ledTerm,
       pending: leading?.pending?.requestId != null ? pendingRuleset(leading.pending.record) : null,
       appliedLsn: lsn(this.appliedLsn),
       // Not known before all that it held is replayed.
