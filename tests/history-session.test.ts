@@ -33,4 +33,29 @@ t.test("the history's session doesn't keep the database postgres from being copi
       await t.resolves(samplerPid(before), "the sampler comes back");
     }
   });
+
+  await t.test("an owner's DROP DATABASE with FORCE waits for a visit of the sidecar", async (t) => {
+    const admin = cluster.superuser("n1");
+    await withClient(admin, (client) => client.query("create database visited owner app"));
+    const isDropping = `select from pg_locks where locktype = 'object' and mode = 'AccessExclusiveLock'
+      and objid = (select oid from pg_database where datname = 'visited')`;
+    let dropped: Promise<unknown> | undefined;
+    await withClient(cluster.superuser("n1", "visited"), async (visit) => {
+      dropped = withClient(cluster.url("n1"), (owner) =>
+        owner.query("drop database visited with (force)"),
+      ).then(
+        ({ command }) => command,
+        ({ code }) => code,
+      );
+      let hasEnded = false;
+      dropped.then(() => {
+        hasEnded = true;
+      });
+      await poll(async () => hasEnded || (await visit.query(isDropping)).rowCount === 1, {
+        what: "the statement to begin",
+        timeoutMs: 60_000,
+      });
+    });
+    t.equal(await dropped, "DROP");
+  });
 });
