@@ -10,6 +10,7 @@ import type { Command } from "commander";
 import { test } from "tap";
 import { z } from "zod";
 import { repoRoot } from "../scripts/lib/repo.ts";
+import { placesNamedByReleases, placesNamedIn } from "./lib/named-pages.ts";
 import { commandsOf, startPages } from "./lib/pages.ts";
 import { linesNotPrinted, stepsOf } from "./lib/transcript.ts";
 import { withCapabilities } from "./references/capabilities.ts";
@@ -61,6 +62,39 @@ test("links lead to a file, and to a heading in it", async (t) => {
   t.same(brokenLinks("docs/x.md", bad), ["#two", "nowhere.md", "../README.md#nothing"], "control");
 });
 
+test("the pages and headings that messages, alerts and comments name exist, also those of earlier releases", async (t) => {
+  const isMissing = (place: string): boolean => {
+    const [page = "", heading] = place.split("#");
+    const exists = existsSync(path.join(repoRoot, page));
+    return !exists || (heading !== undefined && !anchorsOf(read(page)).includes(anchorOf(heading)));
+  };
+  t.same(placesNamedByReleases.filter(isMissing), []);
+  // Released SQL can't be edited, and so neither can the comments in a function that it has.
+  const lines = execFileSync(
+    "git",
+    ["grep", "-hIF", "docs/", "--", ":!*.md", ":!*.sql", ":!*.test.ts", ":!tests/lib/named-pages.ts"],
+    { cwd: repoRoot, encoding: "utf8" },
+  );
+  const named = new Set(placesNamedIn(lines));
+  t.ok(named.has("docs/recover.md#Too many machines are gone") && named.size > 100, `${named.size} places`);
+  t.same([...named].filter(isMissing), []);
+  const bad =
+    'See "Lost" in docs/recover.md, docs/recover.md#one-table, docs/recover.md#two or docs/lost.md.';
+  t.same(
+    placesNamedIn(bad).filter(isMissing),
+    ["docs/recover.md#Lost", "docs/recover.md#two", "docs/lost.md"],
+    "control",
+  );
+});
+
+test("the table of contents lists every page for users", async (t) => {
+  const index = read("docs/README.md") + read("docs/internals/README.md").replaceAll("](../", "](");
+  const unlisted = pages
+    .filter((file) => /^docs\/(?!internals\/|README)/.test(file))
+    .filter((file) => !index.includes(`](${file.slice("docs/".length)}`));
+  t.same(unlisted, []);
+});
+
 test("what the pages tell to run works with any Node, not only with the pinned one", async (t) => {
   const plainNode = /(?<!npx |bin\/)\bnode [\w./-]+\.ts\b/g;
   for (const file of pages) {
@@ -92,7 +126,7 @@ function objectionTo(words: string): string | undefined {
 }
 
 test("the command line takes all commands of the start pages, also those that need Docker or Kubernetes", async (t) => {
-  const calls = startPages()
+  const calls = startPages
     .flatMap((page) => commandsOf(page))
     .flatMap((line) => /(?:^|[(;] ?|(?:sudo|npx|kubectl|exec n1) )quorate ([^<>|)]+)/.exec(line)?.[1] ?? []);
   t.ok(calls.length >= 40, `${calls.length} commands`);

@@ -51,14 +51,14 @@ const startPage: Step = async (test, on) => {
   const under = (heading: string): string[] => commandsOf("docs/start.md", heading);
   // These machines have no systemd. Without it, the commands are those of the README, which have made this cluster.
   const making = [...under("1. The first machine"), ...under("2. The other machines")]
-    .filter((line) => !line.startsWith("export AWS_"))
-    .map((line) => line.replace(" --systemd", "").replace(/--token \S+/, "--token TOKEN"));
-  test.same(making, commandsOf("README.md", "On your machines").slice(0, 2));
+    .filter((line) => line.startsWith("quorate node "))
+    .map((line) => line.replace(" --systemd", "").replace(/--token \S+ --address \S+/, "--token TOKEN"));
+  test.same(making, commandsOf("README.md", "On your machines").slice(0, 3));
 
   const [certify = "", ...own] = under("3. Your own machine");
   await on.done(certify, "m2");
   await on.copy("alice.pem", "m2", "laptop");
-  const lines = [...own, ...under("4. Applications")].join(" && ");
+  const lines = [...own, "quorate status", ...under("4. Applications")].join(" && ");
   const said = await on.done(lines.replace("10.0.1.1", on.site.address("m1")));
   test.match(said, /leader n\d.*made the role shop.*made the database.*\npostgresql:\/\/app:/s);
   test.match(await on.done("cat ca.pem"), /^-----BEGIN CERTIFICATE/);

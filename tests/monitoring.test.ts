@@ -53,7 +53,7 @@ test("each alert says what to do, has a test, and is in the docs", async (t) => 
     [],
   );
   t.same(found(read("alerts.test.yml"), /alertname="(\w+)"/g), names);
-  t.same(found(read("../../docs/monitoring.md"), /^\| `(Quorate\w+)`/gm), names);
+  t.same(found(read("../../docs/runbooks.md"), /^### (Quorate\w+)/gm).sort(), names.toSorted());
 });
 
 test("each alert of a fleet has a test, and is in the docs", async (t) => {

@@ -7,11 +7,28 @@ export type Block = { readonly language: string; readonly text: string };
 
 const read = (page: string): string => readFileSync(path.join(repoRoot, page), "utf8");
 
-/** The README, and what the table of pages lists under "Start". */
-export function startPages(): string[] {
-  const [list = ""] = /^## Start$.*?^## /ms.exec(read("docs/README.md")) ?? [];
-  return ["README.md", ...[...list.matchAll(/\]\(([\w-]+\.md)\)/g)].map(([, name]) => `docs/${name}`)];
-}
+/** The pages with which a new user sets Quorate up. */
+export const startPages: readonly string[] = [
+  "README.md",
+  ...[
+    "install",
+    "install-options",
+    "containers",
+    "start",
+    "kubernetes",
+    "import",
+    "connect",
+    "gateway",
+    "gateway-differences",
+    "follower-reads",
+    "rest",
+    "rest-differences",
+    "logins",
+    "extensions",
+    "extension-catalogue",
+    "node-local-tables",
+  ].map((name) => `docs/${name}.md`),
+];
 
 /** The blocks of code of a page, or those between this heading and the next one. */
 export function blocksOf(page: string, heading?: string): Block[] {

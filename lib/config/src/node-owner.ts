@@ -1,4 +1,4 @@
-/** Whom a node that root starts runs as (docs/production.md). Loaded before each such start, so it imports little. */
+/** Whom a node that root starts runs as (docs/security.md). Loaded before each such start, so it imports little. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, statSync } from "node:fs";
