@@ -85,6 +85,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "client-verdict",
+    what: "status, doctor and the routes say that clients get errors, although every node runs and streams",
+    needs: clusters,
+    files: ["tests/long/client-verdict.ts"],
+    timeoutMinutes: 10,
+  },
+  {
     name: "asserts",
     what: "sharded tests with the extension's assertions switched on",
     needs: [...servers, "extension-asserts"],

@@ -43,7 +43,7 @@ export function startHttp({
   const givesReads = (now: NodeStatus): boolean => follows(now) && replayDelayOf(now) === 0;
   // Clients that bypass the gateways may still get in while only the gateways' login is refused.
   const takesSessions = (now: NodeStatus): boolean =>
-    !failedChecks(now).some(({ name, stops }) => name === sessionsCheck && stops.includes("serve"));
+    !failedChecks(now).some(({ name }) => name === sessionsCheck);
   const admits = (now: NodeStatus): boolean => serves() && whyUnable(now, "login") === undefined;
   return startGuardedHttp({
     ...options,
