@@ -70,6 +70,8 @@
 #include "utils/wait_event.h"
 
 QuorumCtlData *QuorumCtl = NULL;
+QuorumSender *QuorumSenders = NULL;
+ConditionVariable *QuorumWalOnlyCv = NULL;
 
 const QuorumRoutine *quorum_routine = NULL;
 
@@ -125,6 +127,7 @@ QuorumShmemSize(void)
 	Size		size = MAXALIGN(sizeof(QuorumCtlData));
 	int			n = MaxBackends + NUM_AUXILIARY_PROCS;
 
+	size = add_size(size, mul_size(max_wal_senders, sizeof(QuorumSender)));
 	size = add_size(size, mul_size(n, sizeof(pg_atomic_uint64)));
 	size = add_size(size, mul_size(n, sizeof(TransactionId)));
 	size = add_size(size, mul_size(n, sizeof(ProcNumber)));
@@ -137,9 +140,15 @@ QuorumShmemInit(void)
 	bool		found;
 
 	QuorumCtl = ShmemInitStruct("QuorumCtl", QuorumShmemSize(), &found);
+	QuorumSenders = (QuorumSender *)
+		((char *) QuorumCtl + MAXALIGN(sizeof(QuorumCtlData)));
+	QuorumWalOnlyCv = &QuorumCtl->walOnlyCv;
 	if (!found)
 	{
-		memset(QuorumCtl, 0, sizeof(QuorumCtlData));
+		memset(QuorumCtl, 0, QuorumShmemSize());
+		LWLockInitialize(QuorumCommitLock, LWLockNewTrancheId());
+		dlist_init(&QuorumCtl->waiting);
+		ConditionVariableInit(&QuorumCtl->walOnlyCv);
 		pg_atomic_init_u64(&QuorumCtl->commitLsn, 0);
 		pg_atomic_init_u64(&QuorumCtl->replayLimit, PG_UINT64_MAX);
 		pg_atomic_init_u64(&QuorumCtl->archiveAt, PG_UINT64_MAX);
@@ -166,8 +175,7 @@ QuorumShmemInit(void)
 		SpinLockInit(&QuorumCtl->mutex);
 
 		QuorumCtl->nslots = MaxBackends + NUM_AUXILIARY_PROCS;
-		QuorumCtl->commits = (pg_atomic_uint64 *)
-			((char *) QuorumCtl + MAXALIGN(sizeof(QuorumCtlData)));
+		QuorumCtl->commits = (pg_atomic_uint64 *) (QuorumSenders + max_wal_senders);
 		QuorumCtl->latestXid = (TransactionId *)
 			(QuorumCtl->commits + QuorumCtl->nslots);
 		QuorumCtl->batch = (ProcNumber *)
@@ -175,6 +183,7 @@ QuorumShmemInit(void)
 		for (int i = 0; i < QuorumCtl->nslots; i++)
 			pg_atomic_init_u64(&QuorumCtl->commits[i], 0);
 	}
+	LWLockRegisterTranche(QuorumCommitLock->tranche, "QuorumCommit");
 }
 
 void

@@ -21,8 +21,10 @@
 #include "access/xlog_internal.h"
 #include "access/xlogreader.h"
 #include "datatype/timestamp.h"
+#include "lib/stringinfo.h"
 #include "nodes/pg_list.h"
 #include "port/atomics.h"
+#include "storage/condition_variable.h"
 #include "storage/spin.h"
 
 /*
@@ -82,6 +84,34 @@ typedef struct QuorumPeer
 	TimestampTz replyTime;
 } QuorumPeer;
 
+/*
+ * What a walsender keeps in shared memory besides its WalSnd, whose mutex
+ * protects this, too.  It lies apart, because libraries that were compiled for
+ * a PostgreSQL without our patches know the size of WalSnd.  See QuorumPeer for
+ * the fields.  A reply carries no timeline, so the positions in WalSnd are
+ * reset when another timeline is started.
+ */
+typedef struct QuorumSender
+{
+	char		name[QUORUM_NAME_LEN];
+	bool		member;
+	bool		spare;
+	TimeLineID	tli;
+	uint64		confirmed;
+	uint64		begun;
+	int			identity;
+	TransactionId catalogXmin;	/* its feedback, if it streams without slot */
+} QuorumSender;
+
+extern PGDLLIMPORT QuorumSender *QuorumSenders;
+
+/* These need replication/walsender_private.h. */
+#define QuorumSenderOf(walsnd)	(&QuorumSenders[(walsnd) - WalSndCtl->walsnds])
+#define MyQuorumSender			QuorumSenderOf(MyWalSnd)
+
+/* Like WalSndCtl->wal_flush_cv, but not signaled when only the commit LSN rises */
+extern PGDLLIMPORT ConditionVariable *QuorumWalOnlyCv;
+
 struct Port;
 
 typedef struct QuorumRoutine
@@ -123,6 +153,16 @@ typedef struct QuorumRoutine
 
 	/* The role as which such clients log in.  Called in a transaction. */
 	Oid			(*peer_role) (void);
+
+	/*
+	 * Called in the walsender of a member or an observer each time before it
+	 * sends what WAL there is from "start" on.  The module may throw an error
+	 * to refuse that.  Or it appends to "note" and returns true, and then the
+	 * client's walreceiver passes these bytes to read_note() before it writes
+	 * any of that WAL.
+	 */
+	bool		(*write_note) (XLogRecPtr start, StringInfo note);
+	void		(*read_note) (StringInfo note);
 } QuorumRoutine;
 
 extern PGDLLIMPORT const QuorumRoutine *quorum_routine;
@@ -288,13 +328,14 @@ extern void QuorumFindLogEnd(TimeLineID *tli, XLogRecPtr *lastRec, XLogRecPtr *e
 /*
  * The same in portions, for a process that has other things to do.
  * QuorumScanLog() reads about so many bytes and returns true when it has found
- * the end.  Then QuorumScanRecords() shows the records of resource manager
- * "rmid" (-1: none) beyond the position of replay.  Nothing may be added to
- * the log until QuorumEndScan(), which is to be called after an error, too.
+ * the end.  Then QuorumScanRecords() shows the records beyond the position of
+ * replay that "filter" has accepted (NULL: none).  Nothing may be added to the
+ * log until QuorumEndScan(), which is to be called after an error, too.
  */
 typedef struct QuorumLogScan QuorumLogScan;
 typedef void (*QuorumScanCallback) (XLogReaderState *record, TimeLineID tli, void *arg);
-extern QuorumLogScan *QuorumBeginScan(int rmid);
+typedef bool (*QuorumScanFilter) (XLogReaderState *record);
+extern QuorumLogScan *QuorumBeginScan(QuorumScanFilter filter);
 extern bool QuorumScanLog(QuorumLogScan *scan, uint64 bytes);
 extern void QuorumScanResult(QuorumLogScan *scan, TimeLineID *tli,
 							 XLogRecPtr *lastRec, XLogRecPtr *end);
@@ -365,6 +406,7 @@ extern XLogRecPtr XLogCheckpointRecordEnd(XLogRecPtr start);
 extern XLogRecPtr XLogLastCommittedEnd(XLogRecPtr known);
 extern TimeLineID XLogSegmentTimeLine(XLogSegNo segno, List *history);
 extern XLogRecPtr XLogForkPoint(List *history, TimeLineID tli);
+extern char *XLogMissingHistory(TimeLineID tli);
 extern void XLogRemoveTailFiles(TimeLineID tli, XLogRecPtr lastRec);
 extern void QuorumWakeArchiverAt(XLogRecPtr lsn);
 extern bool QuorumMayArchive(const char *file, bool *dead);

@@ -15,9 +15,11 @@
 #include "access/timeline.h"
 #include "access/xlogdefs.h"
 #include "access/xlogreader.h"
+#include "lib/ilist.h"
 #include "port/atomics.h"
 #include "replication/quorum.h"
 #include "storage/condition_variable.h"
+#include "storage/lwlock.h"
 #include "storage/procnumber.h"
 #include "storage/spin.h"
 
@@ -25,6 +27,17 @@
 
 typedef struct QuorumCtlData
 {
+	/*
+	 * QuorumCommitLock.  A further entry in lwlocklist.h would move all the
+	 * partition locks, whose places are compiled into other libraries.
+	 */
+	LWLockPadded commitLock;
+
+	/* those in QuorumWaitForLSN(), by waitLSN; protected by SyncRepLock */
+	dlist_head	waiting;
+
+	ConditionVariable walOnlyCv;	/* QuorumWalOnlyCv */
+
 	/* commit LSN, valid while we lead; only QuorumEvaluate advances it */
 	pg_atomic_uint64 commitLsn;
 
@@ -119,7 +132,7 @@ typedef struct QuorumCtlData
 struct QuorumLogScan
 {
 	MemoryContext cxt;
-	int			rmid;			/* whose records are noted; -1: nobody's */
+	QuorumScanFilter filter;	/* which records are noted; NULL: none */
 
 	/* where replay stood at the beginning, or where it is going to begin */
 	XLogRecPtr	startRec;
@@ -135,7 +148,7 @@ struct QuorumLogScan
 	List	   *history;
 	XLogRecPtr	lastRec;
 	XLogRecPtr	end;
-	XLogRecPtr *noted;			/* where records of "rmid" begin */
+	XLogRecPtr *noted;			/* where the noted records begin */
 	int			nnoted;
 	int			maxnoted;
 
@@ -150,6 +163,8 @@ struct QuorumLogScan
 
 extern QuorumCtlData *QuorumCtl;
 
+#define QuorumCommitLock	(&QuorumCtl->commitLock.lock)
+
 static inline QuorumState
 quorum_state(void)
 {
@@ -162,6 +177,7 @@ extern int	quorum_collect_peers(QuorumPeer *peers, int max, bool current,
 extern bool quorum_publish(void);
 
 /* quorumwait.c */
+extern void quorum_wake_waiting(XLogRecPtr lsn);
 extern void quorum_record_committed(XLogRecPtr lsn, bool files);
 pg_noreturn extern void quorum_abandon(void);
 

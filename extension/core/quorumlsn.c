@@ -33,7 +33,6 @@
 #include "postmaster/pgarch.h"
 #include "replication/quorum.h"
 #include "replication/quorum_private.h"
-#include "replication/syncrep.h"
 #include "replication/walsender.h"
 #include "replication/walsender_private.h"
 #include "storage/condition_variable.h"
@@ -129,25 +128,26 @@ quorum_collect_peers(QuorumPeer *peers, int max, bool current, TimeLineID tli)
 	for (int i = 0; i < max_wal_senders && n < max; i++)
 	{
 		WalSnd	   *w = &WalSndCtl->walsnds[i];
+		QuorumSender *q = &QuorumSenders[i];
 
 		if (w->pid == 0)
 			continue;
 		SpinLockAcquire(&w->mutex);
 		if (w->pid != 0 && w->kind == REPLICATION_KIND_PHYSICAL &&
-			(!current || (w->member && w->tli == tli &&
+			(!current || (q->member && q->tli == tli &&
 						  w->flush != InvalidXLogRecPtr)))
 		{
-			memcpy(peers[n].name, w->name, QUORUM_NAME_LEN);
-			peers[n].member = w->member;
-			peers[n].spare = w->spare;
+			memcpy(peers[n].name, q->name, QUORUM_NAME_LEN);
+			peers[n].member = q->member;
+			peers[n].spare = q->spare;
 			peers[n].pid = w->pid;
-			peers[n].tli = w->tli;
+			peers[n].tli = q->tli;
 			peers[n].write = w->write;
 			peers[n].flush = w->flush;
 			peers[n].apply = w->apply;
-			peers[n].confirmed = w->confirmed;
-			peers[n].begun = w->begun;
-			peers[n].identity = w->identity;
+			peers[n].confirmed = q->confirmed;
+			peers[n].begun = q->begun;
+			peers[n].identity = q->identity;
 			peers[n].replyTime = w->replyTime;
 			n++;
 		}
@@ -169,7 +169,7 @@ static void
 set_spare(bool spare)
 {
 	SpinLockAcquire(&MyWalSnd->mutex);
-	MyWalSnd->spare = spare;
+	MyQuorumSender->spare = spare;
 	SpinLockRelease(&MyWalSnd->mutex);
 }
 
@@ -196,7 +196,7 @@ QuorumDecideSpare(XLogRecPtr flushed, TimeOffset lag)
 {
 	static uint64 quickUntil = 0;
 	QuorumPeer	peers[QUORUM_MAX_PEERS];
-	TimeLineID	tli = MyWalSnd->tli;
+	TimeLineID	tli = MyQuorumSender->tli;
 	uint64		now = QuorumClock();
 	int			n;
 
@@ -290,10 +290,7 @@ quorum_publish(void)
 	}
 	SpinLockRelease(&QuorumCtl->mutex);
 	if (published)
-	{
-		WalSndCtl->lsn[SYNC_REP_WAIT_QUORUM] = lsn;
-		(void) SyncRepWakeQueue(false, SYNC_REP_WAIT_QUORUM);
-	}
+		quorum_wake_waiting(lsn);
 	LWLockRelease(SyncRepLock);
 
 	if (published)

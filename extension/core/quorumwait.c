@@ -11,9 +11,10 @@
  * Processes: any child of the postmaster that flushes WAL, also in a critical
  * section and while it holds LWLocks.
  *
- * Locks: the waiting queue is SyncRep's fourth, protected by SyncRepLock, which
- * is released before the process sleeps.  After a wait for a page or a file,
- * ControlFileLock is taken to advance minRecoveryPoint.
+ * Locks: the waiting queue works like those of SyncRep, and shares their lock
+ * and their fields of PGPROC.  SyncRepLock is released before the process
+ * sleeps.  After a wait for a page or a file, ControlFileLock is taken to
+ * advance minRecoveryPoint.
  *
  * Portions Copyright (c) 2026, PostgreSQL Global Development Group
  *
@@ -98,6 +99,47 @@ awaited_for_page(XLogRecPtr lsn)
 	return flushed < lsn + large ? lsn : Min(flushed, lsn + 8 * large);
 }
 
+/* Take our place in the queue, usually at its end.  Caller holds SyncRepLock. */
+static void
+begin_waiting(XLogRecPtr lsn)
+{
+	dlist_iter	iter;
+
+	MyProc->waitLSN = lsn;
+	MyProc->syncRepState = SYNC_REP_WAITING;
+	dlist_reverse_foreach(iter, &QuorumCtl->waiting)
+	{
+		if (dlist_container(PGPROC, syncRepLinks, iter.cur)->waitLSN <= lsn)
+		{
+			dlist_insert_after(iter.cur, &MyProc->syncRepLinks);
+			return;
+		}
+	}
+	dlist_push_head(&QuorumCtl->waiting, &MyProc->syncRepLinks);
+}
+
+/* The commit LSN has risen to lsn.  Caller holds SyncRepLock. */
+void
+quorum_wake_waiting(XLogRecPtr lsn)
+{
+	dlist_mutable_iter iter;
+
+	Assert(LWLockHeldByMeInMode(SyncRepLock, LW_EXCLUSIVE));
+	dlist_foreach_modify(iter, &QuorumCtl->waiting)
+	{
+		PGPROC	   *proc = dlist_container(PGPROC, syncRepLinks, iter.cur);
+
+		if (proc->waitLSN > lsn)
+			break;
+		dlist_delete_thoroughly(&proc->syncRepLinks);
+
+		/* It reads its state without the lock, and may then queue again. */
+		pg_write_barrier();
+		proc->syncRepState = SYNC_REP_WAIT_COMPLETE;
+		SetLatch(&proc->procLatch);
+	}
+}
+
 /*
  * Wait until everything up to lsn is committed by the quorum.
  *
@@ -116,7 +158,6 @@ awaited_for_page(XLogRecPtr lsn)
 void
 QuorumWaitForLSN(XLogRecPtr lsn, bool commit)
 {
-	const int	mode = SYNC_REP_WAIT_QUORUM;
 	XLogRecPtr	awaited = lsn;
 
 	if (!QuorumEnabled() || !IsUnderPostmaster)
@@ -151,9 +192,7 @@ QuorumWaitForLSN(XLogRecPtr lsn, bool commit)
 		RESUME_INTERRUPTS();
 		goto done;
 	}
-	MyProc->waitLSN = awaited;
-	MyProc->syncRepState = SYNC_REP_WAITING;
-	SyncRepQueueInsert(mode);
+	begin_waiting(awaited);
 	LWLockRelease(SyncRepLock);
 	pg_atomic_fetch_add_u32(&QuorumCtl->nwaiting, 1);
 

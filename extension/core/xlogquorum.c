@@ -21,9 +21,10 @@
  * begins a term there, xlogquorumtail.c cleans up after a dropped tail, and
  * xlogquorumcommitted.c tells which records are committed as a whole.
  *
- * Processes: the startup process, and whoever runs the code of those files.
+ * Processes: the startup process, walsenders, and whoever runs the code of
+ * those files.
  *
- * Locks: none.  Nothing here uses shared memory.
+ * Locks: none of its own.
  *
  * Portions Copyright (c) 2026, PostgreSQL Global Development Group
  *
@@ -39,6 +40,7 @@
 #include "access/timeline.h"
 #include "access/xlog.h"
 #include "access/xlog_internal.h"
+#include "access/xlogrecovery.h"
 #include "catalog/pg_control.h"
 #include "replication/quorum.h"
 #include "replication/quorum_private.h"
@@ -98,6 +100,44 @@ quorum_history_entry(List *history, TimeLineID tli)
 			return e;
 	}
 	return NULL;
+}
+
+/*
+ * A standby asks for the history of "tli", of which we have no file.  Returns
+ * what to tell it, or NULL if that timeline may yet be begun.
+ *
+ * The history of an ancestor of our timeline is a part of ours.  Any other
+ * lower number belongs to a term that has no part in the log.  Its history
+ * names no parent, so no standby ever switches to it.
+ */
+char *
+XLogMissingHistory(TimeLineID tli)
+{
+	TimeLineID	current;
+	List	   *history;
+	StringInfoData content;
+
+	if (RecoveryInProgress())
+		(void) GetXLogReplayRecPtr(&current);
+	else
+		current = GetWALInsertionTimeLine();
+	if (tli <= 1 || tli >= current)
+		return NULL;
+
+	history = readTimeLineHistory(current);
+	if (quorum_history_entry(history, tli) == NULL)
+		return pstrdup("# This timeline was skipped.\n");
+
+	initStringInfo(&content);
+	for (int i = list_length(history) - 1; i >= 0; i--)
+	{
+		TimeLineHistoryEntry *e = (TimeLineHistoryEntry *) list_nth(history, i);
+
+		if (e->tli < tli)
+			appendStringInfo(&content, "%u\t%X/%X\tbegin of a term\n",
+							 e->tli, LSN_FORMAT_ARGS(e->end));
+	}
+	return content.data;
 }
 
 /*

@@ -260,7 +260,7 @@ scan_read_timeline(QuorumLogScan *scan, uint64 bytes)
 			return true;
 		scan->lastRec = reader->ReadRecPtr;
 		scan->end = reader->EndRecPtr;
-		if (XLogRecGetRmid(reader) == scan->rmid)
+		if (scan->filter != NULL && scan->filter(reader))
 			scan_note(scan, scan->lastRec);
 	}
 	return false;
@@ -279,7 +279,7 @@ scan_was_overtaken(QuorumLogScan *scan)
 }
 
 QuorumLogScan *
-QuorumBeginScan(int rmid)
+QuorumBeginScan(QuorumScanFilter filter)
 {
 	MemoryContext cxt = AllocSetContextCreate(CurrentMemoryContext, "log end",
 											  ALLOCSET_DEFAULT_SIZES);
@@ -287,7 +287,7 @@ QuorumBeginScan(int rmid)
 	MemoryContextCallback *callback = MemoryContextAllocZero(cxt, sizeof(MemoryContextCallback));
 
 	scan->cxt = cxt;
-	scan->rmid = rmid;
+	scan->filter = filter;
 	scan->fd = -1;
 	scan->buffer = MemoryContextAlloc(cxt, SCAN_BUFFER_SIZE);
 	callback->func = quorum_scan_drop_fd;
@@ -380,7 +380,7 @@ QuorumEndScan(QuorumLogScan *scan)
 void
 QuorumFindLogEnd(TimeLineID *tli, XLogRecPtr *lastRec, XLogRecPtr *end)
 {
-	QuorumLogScan *scan = QuorumBeginScan(-1);
+	QuorumLogScan *scan = QuorumBeginScan(NULL);
 
 	(void) QuorumScanLog(scan, PG_UINT64_MAX);
 	QuorumScanResult(scan, tli, lastRec, end);

@@ -120,7 +120,7 @@ remove_relations(List *relations)
 void
 XLogRemoveTailFiles(TimeLineID tli, XLogRecPtr lastRec)
 {
-	QuorumLogScan *scan = QuorumBeginScan(-1);
+	QuorumLogScan *scan = QuorumBeginScan(NULL);
 	MemoryContext oldcxt = MemoryContextSwitchTo(scan->cxt);
 	XLogReaderState *reader;
 	char	   *errormsg;

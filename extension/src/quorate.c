@@ -5,7 +5,7 @@
  *
  * Loaded by shared_preload_libraries the library makes this server a node of
  * a cohort: it refuses to start with settings under which acknowledged data
- * could be lost, it installs the quorum routine, the resource manager and the
+ * could be lost, it installs the quorum routine, the redo of rulesets and the
  * hooks of quorum/quiesce.c, and registers the control worker.  Loaded later, by
  * CREATE EXTENSION in a server that is not (yet) part of a cohort, it offers
  * its SQL functions, which say that it is not enabled.
@@ -72,7 +72,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(quorate_timing_size());
 	RequestAddinShmemSpace(quorate_disk_room_size());
 	shard_request_stamps();
-	RequestNamedLWLockTranche(QUORATE_TRANCHE, 1);
+	RequestNamedLWLockTranche(QUORATE_TRANCHE, 2);
 }
 
 static void
@@ -88,7 +88,9 @@ start_shmem(void)
 	if (!found)
 	{
 		memset(quorate_shared, 0, shared_size());
-		quorate_shared->lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)->lock;
+		quorate_shared->lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)[0].lock;
+		quorate_shared->file_lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)[1].lock;
+		pg_atomic_init_u64(&quorate_shared->earlier_peer_at, 0);
 		pg_atomic_init_u64(&quorate_shared->control_latch, 0);
 		SpinLockInit(&quorate_shared->refused_mutex);
 		SpinLockInit(&quorate_shared->last_error_mutex);
@@ -144,6 +146,8 @@ static const QuorumRoutine routine = {
 	.changed = quorate_wake_control,
 	.begin_peer_login = quorate_begin_peer_login,
 	.peer_role = quorate_peer_role,
+	.write_note = quorate_write_note,
+	.read_note = quorate_read_note,
 };
 
 void
@@ -168,7 +172,7 @@ _PG_init(void)
 	quorate_define_sql_version();
 	quorate_claim_rmgr_id();
 	quorate_define_settings();
-	quorate_register_rmgr();
+	quorate_install_ruleset_redo();
 
 	/* Nothing below matters to a process that only prints a setting. */
 	if (IsPostmasterEnvironment && !quorate_restoring)

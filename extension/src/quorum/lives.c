@@ -144,9 +144,9 @@ find_or_add(const char *node, const char *life)
 static void
 note_acknowledged(int code, Datum arg)
 {
-	if (MyWalSnd != NULL && MyWalSnd->identity >= 0 &&
-		MyWalSnd->tli != 0 && MyWalSnd->tli == quorate_rules_term())
-		pg_atomic_monotonic_advance_u64(&quorate_shared->lives[MyWalSnd->identity].acknowledged,
+	if (MyWalSnd != NULL && MyQuorumSender->identity >= 0 &&
+		MyQuorumSender->tli != 0 && MyQuorumSender->tli == quorate_rules_term())
+		pg_atomic_monotonic_advance_u64(&quorate_shared->lives[MyQuorumSender->identity].acknowledged,
 										MyWalSnd->flush);
 }
 

@@ -3,7 +3,7 @@
  * ruleset.c
  *	  The applied ruleset: shared memory and PGDATA/quorate/ruleset.
  *
- * A ruleset is a record in the log (ruleset_rmgr.c).  Recovery starts at a
+ * A ruleset is a record in the log (ruleset_record.c).  Recovery starts at a
  * checkpoint and may not meet that record again, so the newest one that was
  * applied lies in a file, which is replaced (written aside, fsynced, renamed)
  * before the record can be forgotten: by the startup process when it redoes
@@ -14,11 +14,15 @@
  * that crash recovery meets again changes nothing.
  *
  * The file is a RulesetFile followed by the rule and the text, in the byte
- * order of the machine, like the rest of the data directory.
+ * order of the machine, like the rest of the data directory.  While the log may
+ * have a change in a stock record that isn't applied yet, the file has format 2,
+ * with an Expected before the rule.  Release 0.3 refuses that, and would
+ * otherwise skip the record (earlier_peers.c).
  *
- * Locks: quorate_shared->lock for the memory.  The file has one writer: the
- * startup process until recovery ends, the control worker from then on; the
- * postmaster reads it before either runs.
+ * Locks: quorate_shared->lock for the memory.  The file is written under
+ * quorate_shared->file_lock: by the startup process and the walreceiver until
+ * recovery ends, and by the control worker from then on.  The postmaster reads
+ * it before any of them runs.
  *
  *-------------------------------------------------------------------------
  */
@@ -40,23 +44,34 @@
 #define RULESET_TEMP	RULESET_DIR "/ruleset.tmp"
 
 #define RULESET_MAGIC	0x51525354	/* "QRST" */
-#define RULESET_FORMAT	1
+#define FORMAT_PLAIN	1
+#define FORMAT_EXPECTS	2
 
 typedef struct RulesetFile
 {
 	uint32		magic;
 	uint32		format;
 	RulesetId	id;
-	pg_crc32c	crc;			/* of all before, and of rule and text */
+	pg_crc32c	crc;			/* of all before, and of all after this struct */
 } RulesetFile;
 
+StaticAssertDecl(sizeof(RulesetFile) == 48, "earlier releases read this file");
+
+typedef struct Expected
+{
+	uint64		term;
+	uint64		version;
+} Expected;
+
 static pg_crc32c
-file_crc(const RulesetFile *header, const char *rule, const char *text)
+file_crc(const RulesetFile *header, const Expected *expected, const char *rule, const char *text)
 {
 	pg_crc32c	crc;
 
 	INIT_CRC32C(crc);
 	COMP_CRC32C(crc, header, offsetof(RulesetFile, crc));
+	if (header->format == FORMAT_EXPECTS)
+		COMP_CRC32C(crc, expected, sizeof(Expected));
 	COMP_CRC32C(crc, rule, header->id.rulelen);
 	COMP_CRC32C(crc, text, header->id.textlen);
 	FIN_CRC32C(crc);
@@ -78,20 +93,17 @@ write_all(int fd, const void *data, size_t len)
 }
 
 static void
-write_file(const RulesetId *id, const char *rule, const char *text)
+write_file(const RulesetId *id, const RulesetChange *change, const char *rule, const char *text)
 {
 	RulesetFile header;
+	Expected	expected = {.term = change->term, .version = change->version};
 	int			fd;
 
 	memset(&header, 0, sizeof(header));
 	header.magic = RULESET_MAGIC;
-	header.format = RULESET_FORMAT;
-	header.id.term = id->term;
-	header.id.version = id->version;
-	header.id.lsn = id->lsn;
-	header.id.rulelen = id->rulelen;
-	header.id.textlen = id->textlen;
-	header.crc = file_crc(&header, rule, text);
+	header.format = change->lsn == CHANGE_NOT_APPLIED ? FORMAT_EXPECTS : FORMAT_PLAIN;
+	header.id = *id;
+	header.crc = file_crc(&header, &expected, rule, text);
 
 	fd = OpenTransientFile(RULESET_TEMP, O_WRONLY | O_CREAT | O_TRUNC | PG_BINARY);
 	if (fd < 0)
@@ -99,6 +111,8 @@ write_file(const RulesetId *id, const char *rule, const char *text)
 				(errcode_for_file_access(),
 				 errmsg("could not create file \"%s\": %m", RULESET_TEMP)));
 	write_all(fd, &header, sizeof(header));
+	if (header.format == FORMAT_EXPECTS)
+		write_all(fd, &expected, sizeof(expected));
 	write_all(fd, rule, id->rulelen);
 	write_all(fd, text, id->textlen);
 	if (pg_fsync(fd) != 0)
@@ -132,6 +146,67 @@ quorate_ruleset_is_news(const RulesetId *id)
 	return id->lsn > applied.lsn;
 }
 
+/* Does it differ from the applied one?  The rule doesn't count: it is the leader's. */
+bool
+quorate_ruleset_is_change(const RulesetId *id, const char *text)
+{
+	const Ruleset *applied = &quorate_shared->applied;
+	bool		result;
+
+	LWLockAcquire(quorate_shared->lock, LW_SHARED);
+	result = id->version != applied->id.version || id->textlen != applied->id.textlen ||
+		memcmp(text, applied->text, id->textlen) != 0;
+	LWLockRelease(quorate_shared->lock);
+	return result;
+}
+
+/* Does the record of this change come after that of the other term and version? */
+static bool
+comes_after(const RulesetChange *change, uint32 term, uint64 version)
+{
+	return change->term != term ? change->term > term : change->version > version;
+}
+
+/*
+ * The log is about to get a stock record that changes the ruleset.  If that
+ * record is dropped with a tail, the ruleset of a later term takes its place.
+ */
+void
+quorate_ruleset_expect(uint32 term, uint64 version)
+{
+	const Ruleset *applied = &quorate_shared->applied;
+	RulesetChange *known = &quorate_shared->change;
+	RulesetChange change = {.term = term, .version = version, .lsn = CHANGE_NOT_APPLIED};
+
+	LWLockAcquire(quorate_shared->file_lock, LW_EXCLUSIVE);
+	if (comes_after(&change, applied->id.term, applied->id.version) &&
+		comes_after(&change, known->term, known->version))
+	{
+		write_file(&applied->id, &change, applied->rule, applied->text);
+		LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
+		*known = change;
+		LWLockRelease(quorate_shared->lock);
+	}
+	LWLockRelease(quorate_shared->file_lock);
+}
+
+/* This leader has repeated the applied ruleset in the other kind of record. */
+void
+quorate_ruleset_set_flags(uint32 flags)
+{
+	Ruleset    *applied = &quorate_shared->applied;
+	RulesetId	id;
+
+	LWLockAcquire(quorate_shared->file_lock, LW_EXCLUSIVE);
+	id = applied->id;
+	id.flags = flags;
+	write_file(&id, &quorate_shared->change, applied->rule, applied->text);
+	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
+	applied->id = id;
+	LWLockRelease(quorate_shared->lock);
+	LWLockRelease(quorate_shared->file_lock);
+}
+
 /*
  * A ruleset record is committed: make it the applied one, in the file first.
  * Returns false if a newer one was already applied.
@@ -140,20 +215,32 @@ bool
 quorate_ruleset_apply(const RulesetId *id, const char *rule, const char *text)
 {
 	Ruleset    *applied = &quorate_shared->applied;
+	RulesetId	next = *id;
+	RulesetChange change;
 
 	if (!quorate_ruleset_is_news(id))
 		return false;
 
-	write_file(id, rule, text);
+	LWLockAcquire(quorate_shared->file_lock, LW_EXCLUSIVE);
+	change = quorate_shared->change;
+	/* A change that comes from a backup or the archive wasn't expected. */
+	if (change.lsn == CHANGE_NOT_APPLIED ? !comes_after(&change, id->term, id->version) :
+		(id->flags & RULESET_STOCK) != 0 && quorate_ruleset_is_change(id, text))
+		change = (RulesetChange) {.term = id->term, .version = id->version, .lsn = id->lsn};
+	if (change.lsn != InvalidXLogRecPtr)
+		next.flags |= RULESET_STOCK_CHANGE;
+	write_file(&next, &change, rule, text);
 
 	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
-	applied->id = *id;
+	quorate_shared->change = change;
+	applied->id = next;
 	memcpy(applied->rule, rule, id->rulelen);
 	applied->rule[id->rulelen] = '\0';
 	memcpy(applied->text, text, id->textlen);
 	applied->text[id->textlen] = '\0';
 	quorate_shared->applied_count++;
 	LWLockRelease(quorate_shared->lock);
+	LWLockRelease(quorate_shared->file_lock);
 
 	quorate_wake_control();
 	return true;
@@ -198,8 +285,11 @@ quorate_ruleset_load(void)
 {
 	Ruleset    *applied = &quorate_shared->applied;
 	RulesetFile header;
+	Expected	expected = {0};
 	struct stat st;
 	char	   *contents;
+	char	   *rule;
+	size_t		before_rule;
 	int			fd;
 	ssize_t		len;
 
@@ -222,7 +312,7 @@ quorate_ruleset_load(void)
 				(errcode_for_file_access(),
 				 errmsg("could not stat file \"%s\": %m", RULESET_FILE)));
 	if (st.st_size < (off_t) sizeof(header) ||
-		st.st_size > (off_t) (sizeof(header) + RULE_MAX_TEXT + QUORATE_MAX_TEXT))
+		st.st_size > (off_t) (sizeof(header) + sizeof(expected) + RULE_MAX_TEXT + QUORATE_MAX_TEXT))
 		corrupt("its size is wrong");
 	contents = palloc(st.st_size);
 	len = read(fd, contents, st.st_size);
@@ -237,20 +327,28 @@ quorate_ruleset_load(void)
 		corrupt("it is cut off");
 	if (header.magic != RULESET_MAGIC)
 		corrupt("it does not begin as it should");
-	if (header.format != RULESET_FORMAT)
+	if (header.format != FORMAT_PLAIN && header.format != FORMAT_EXPECTS)
 		corrupt("its format is not known");
+	before_rule = sizeof(header) + (header.format == FORMAT_EXPECTS ? sizeof(expected) : 0);
 	if (header.id.rulelen > RULE_MAX_TEXT || header.id.textlen > QUORATE_MAX_TEXT ||
-		sizeof(header) + header.id.rulelen + header.id.textlen != (size_t) len)
+		before_rule + header.id.rulelen + header.id.textlen != (size_t) len)
 		corrupt("its lengths are wrong");
-	if (file_crc(&header, contents + sizeof(header),
-				 contents + sizeof(header) + header.id.rulelen) != header.crc)
+	memcpy(&expected, contents + sizeof(header), before_rule - sizeof(header));
+	rule = contents + before_rule;
+	if (file_crc(&header, &expected, rule, rule + header.id.rulelen) != header.crc)
 		corrupt("its checksum does not match");
 
 	/* Nobody else has this memory yet. */
 	applied->id = header.id;
-	memcpy(applied->rule, contents + sizeof(header), header.id.rulelen);
+	memcpy(applied->rule, rule, header.id.rulelen);
 	applied->rule[header.id.rulelen] = '\0';
-	memcpy(applied->text, contents + sizeof(header) + header.id.rulelen, header.id.textlen);
+	memcpy(applied->text, rule + header.id.rulelen, header.id.textlen);
 	applied->text[header.id.textlen] = '\0';
 	pfree(contents);
+
+	/* The file doesn't say where an applied change was, so take the latest place. */
+	if (header.format == FORMAT_EXPECTS)
+		quorate_shared->change = (RulesetChange) {expected.term, expected.version, CHANGE_NOT_APPLIED};
+	else if ((header.id.flags & RULESET_STOCK_CHANGE) != 0)
+		quorate_shared->change = (RulesetChange) {header.id.term, header.id.version, header.id.lsn};
 }

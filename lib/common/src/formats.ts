@@ -28,7 +28,7 @@ export const formats = {
   restorePoints: { version: 1, writer: "quorate" },
   promise: { version: 1, writer: "quorate" },
   life: { version: 1, writer: "quorate" },
-  rulesetFile: { version: 1, writer: "quorate" },
+  rulesetFile: { version: 2, writer: "quorate" },
   nodeMemory: { version: 1, writer: "quorate" },
   peerAddresses: { version: 1, writer: "quorate" },
   pages: { version: 1, writer: "quorate" },

@@ -21,6 +21,14 @@ export function readRulesetFile(data: string): Buffer {
   }
 }
 
+/** The rule follows the header and has no brace, so the next one begins the ruleset's text. */
+export function readRulesetText(data: string): string {
+  const bytes = readRulesetFile(data);
+  const headerBytes = bytes.length >= 8 && bytes[`readUInt32${endianness()}`](4) === 2 ? 64 : 48;
+  const start = bytes.indexOf("{", headerBytes);
+  return start < 0 ? "" : bytes.toString("utf8", start);
+}
+
 /** Postgres would call a newer one corrupt, and the node would be copied again. */
 function checkRulesetFile(data: string): void {
   const bytes = readRulesetFile(data);

@@ -15,7 +15,7 @@ import {
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { hostPaths, loadHostConfig, nodesAt, registerClusterName } from "@quorate/config/host-config.ts";
 import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort-addresses.ts";
-import { readRulesetFile } from "@quorate/config/node-formats.ts";
+import { readRulesetText } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -84,9 +84,6 @@ export async function releasesOf(nodes: readonly KnownNode[]): Promise<Peer[]> {
   return peers;
 }
 
-/** The rule follows this header and has no brace, so the next one begins the ruleset's text. */
-const rulesetHeaderBytes = 48;
-
 function recordedNodes(file: string): PeerAddress[] {
   try {
     const read = parseCheckedJson(readFileSync(file, "utf8"));
@@ -100,11 +97,10 @@ function recordedNodes(file: string): PeerAddress[] {
 /** Every node that this node's files name: itself, its cohort, observers, and the other shards. `file` is sidecar.json. */
 export function nodesKnownTo(file: string, config: SidecarConfig): KnownNode[] {
   const paths = nodePaths(config.dir);
-  const ruleset = readRulesetFile(paths.data);
   const own = [
     { id: config.node.id, grpc: hostPort(config.host, config.ports.grpc) },
     ...recordedNodes(paths.record),
-    ...peerAddresses(ruleset.subarray(ruleset.indexOf("{", rulesetHeaderBytes)).toString()),
+    ...peerAddresses(readRulesetText(paths.data)),
   ].map((node) => ({ ...node, access: config }));
   const others = new ShardList(file, config).others().flatMap(({ name, sidecars }) =>
     sidecars.map((each) => ({

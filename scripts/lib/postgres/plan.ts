@@ -148,7 +148,7 @@ export function planBuild(changes: Changes, release: PostgresRelease, variant: V
 
 /** Made by a build in the clone, or no part of what is built. */
 const notInput =
-  /\.(o|so|a|bc|gcda|gcno|log)$|^(core|patches|test|results|output_iso|tmp_check|tmp_check_iso|log)$/;
+  /\.(o|so|a|bc|gcda|gcno|log)$|^(core|patches|stock|test|results|output_iso|tmp_check|tmp_check_iso|log)$/;
 
 /** The extension's inputs: files of extension/ and sql/, as paths relative to the clone. Empty: no extension yet. */
 export function extensionInputs(root: string): string[] {

@@ -14,7 +14,7 @@ import { bundlesInRows, putIntoRows, removeOtherRows } from "@quorate/config/int
 import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
 import { makeView } from "@quorate/config/internal/bundle-view.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
-import { readRulesetFile } from "@quorate/config/node-formats.ts";
+import { readRulesetText } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { twinDir } from "@quorate/config/twin.ts";
@@ -49,10 +49,9 @@ const commandMs = 60_000;
 /** A bundle that a command has brought stays this long without being listed. */
 const stagedMs = 6 * 3_600_000;
 
-/** Before Postgres runs, the nodes of a local cluster know each other only from this file. Its text comes last. */
+/** Before Postgres runs, the nodes of a local cluster know each other only from this file. */
 function peersInRulesetFile({ dir, node }: SidecarConfig): string[] {
-  const file = readRulesetFile(nodePaths(dir).data).toString("utf8");
-  const cohort = peerAddresses(file.slice(file.indexOf('{"')));
+  const cohort = peerAddresses(readRulesetText(nodePaths(dir).data));
   return cohort.filter(({ id }) => id !== node.id).map(({ grpc }) => grpc);
 }
 

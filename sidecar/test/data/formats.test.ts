@@ -36,9 +36,11 @@ t.test("each file of a node is checked for a newer format", async (t) => {
   mkdirSync(join(root, "data/quorate"));
   const ruleset = (format: number): void =>
     writeFileSync(join(root, "data/quorate/ruleset"), new Uint32Array([0x51525354, format]));
-  ruleset(1);
-  t.doesNotThrow(() => checkNodeFormats(root));
-  ruleset(2);
+  for (const format of [1, 2]) {
+    ruleset(format);
+    t.doesNotThrow(() => checkNodeFormats(root));
+  }
+  ruleset(3);
   t.throws(() => checkNodeFormats(root), { code: "newer_format", message: "quorate/ruleset" });
 });
 

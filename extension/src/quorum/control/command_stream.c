@@ -156,10 +156,10 @@ log_stands_still(void)
 }
 
 static QuorumLogScan *
-begin_scan(int rmid)
+begin_scan(QuorumScanFilter filter)
 {
 	MemoryContext context = MemoryContextSwitchTo(TopMemoryContext);
-	QuorumLogScan *scan = QuorumBeginScan(rmid);
+	QuorumLogScan *scan = QuorumBeginScan(filter);
 
 	MemoryContextSwitchTo(context);
 	return scan;
@@ -244,7 +244,7 @@ read_ahead(void)
 	if (bytes == 0)
 		return;
 	if (scanned.scan == NULL)
-		scanned.scan = begin_scan(quorate_rmgr_id);
+		scanned.scan = begin_scan(quorate_is_ruleset_record);
 	scanned.ahead = true;
 	ended = QuorumScanLog(scanned.scan, bytes);
 	QuorumScanResult(scanned.scan, &tli, &last, &end);
@@ -277,7 +277,7 @@ scan_portion(void)
 
 	(void) scan_position();
 	if (scanned.scan == NULL)
-		scanned.scan = begin_scan(quorate_rmgr_id);
+		scanned.scan = begin_scan(quorate_is_ruleset_record);
 	if (!QuorumScanLog(scanned.scan, SCAN_PORTION))
 		return;
 	QuorumScanResult(scanned.scan, &scanned.tli, &last, &scanned.end);
@@ -325,7 +325,7 @@ log_is_as_reported(void)
 	if (recheck.end == InvalidXLogRecPtr)
 		return true;
 	if (recheck.scan == NULL)
-		recheck.scan = begin_scan(-1);
+		recheck.scan = begin_scan(NULL);
 	return false;
 }
 
@@ -449,10 +449,12 @@ execute_fence(Request *request)
 static char *
 conninfo_field(Jsonb *json)
 {
-	char	   *conninfo = string_field(json, "conninfo");
+	char	   *given = string_field(json, "conninfo");
+	char	   *conninfo = quorate_declare_notes(given);
 
 	if (strlen(conninfo) >= QUORUM_CONNINFO_LEN)
-		bad_request("\"conninfo\" has more than %d bytes", QUORUM_CONNINFO_LEN - 1);
+		bad_request("\"conninfo\" has more than %d bytes",
+					QUORUM_CONNINFO_LEN - 1 - (int) (strlen(conninfo) - strlen(given)));
 	return conninfo;
 }
 

@@ -166,7 +166,7 @@ export async function fakeReceiver(
   socketPath: string,
   name: string,
   start: { readonly lsn: string; readonly timeline: number; readonly slot?: string },
-  options = "-cquorate.member=on",
+  options = "-cquorate.member=on -cquorate_peer.notes=on",
 ): Promise<FakeReceiver> {
   const socket = connect(socketPath);
   socket.on("error", () => undefined);

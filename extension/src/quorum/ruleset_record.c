@@ -1,16 +1,19 @@
 /*-------------------------------------------------------------------------
  *
- * ruleset_rmgr.c
- *	  Resource manager "quorate": the ruleset as a record of the log.
+ * ruleset_record.c
+ *	  The ruleset as a record of the log.
  *
- * One record type.  The leader writes one in each term, right behind the term
- * record, and one for each change of the rules.  A ruleset counts from the
- * position of its record on.  So when this server is recruited, the records
- * beyond the replay limit are read, too (control/command_stream.c).  Redo never goes
- * beyond that limit, so it sees only committed ones, and applies them.
+ * The leader writes one in each term, right behind the term record, and one for
+ * each change of the rules.  A ruleset counts from the position of its record
+ * on.  So when this server is recruited, the records beyond the replay limit
+ * are read, too (control/command_stream.c).  Redo never goes beyond that limit,
+ * so it sees only committed ones, and applies them.
  *
- * rmgr_id.c knows the id.  A server cannot recover such a log without this
- * library.
+ * The "stock" record is an XLOG_NOOP whose data begins with a mark.  PostgreSQL
+ * skips it in replay and in logical decoding, so the log needs no library.  The
+ * "old" record of releases up to 0.3 has the same data without the mark, and
+ * belongs to the resource manager "quorate" (rmgr_id.c).  It is read for ever,
+ * and written only for nodes of such a release (earlier_peers.c).
  *
  * Processes: insert in the control worker, redo in the startup process, desc
  * and identify anywhere.
@@ -22,13 +25,16 @@
 #include "access/rmgr.h"
 #include "access/xlog_internal.h"
 #include "access/xloginsert.h"
-#include "utils/memutils.h"
+#include "catalog/pg_control.h"
 
 #include "quorum/quorum.h"
 
 #define XLOG_QUORATE_RULESET	0x00
 
-/* Main data of the record; the rule and the text follow, without zero byte. */
+/* With its zero byte */
+static const char mark[] = "quorate ruleset";
+
+/* Follows the mark.  The rule and the text come next, without zero byte. */
 typedef struct xl_quorate_ruleset
 {
 	uint64		version;
@@ -38,6 +44,19 @@ typedef struct xl_quorate_ruleset
 } xl_quorate_ruleset;
 
 #define SizeOfRulesetRecord	(offsetof(xl_quorate_ruleset, textlen) + sizeof(uint32))
+
+static void (*next_xlog_redo) (XLogReaderState *record);
+
+bool
+quorate_is_ruleset_record(XLogReaderState *record)
+{
+	uint8		info = XLogRecGetInfo(record) & ~XLR_INFO_MASK;
+
+	if (XLogRecGetRmid(record) == RM_XLOG_ID)
+		return info == XLOG_NOOP && XLogRecGetDataLen(record) >= sizeof(mark) &&
+			memcmp(XLogRecGetData(record), mark, sizeof(mark)) == 0;
+	return XLogRecGetRmid(record) == quorate_rmgr_id && info == XLOG_QUORATE_RULESET;
+}
 
 /*
  * Take a record apart.  The texts point into the record and aren't
@@ -50,14 +69,20 @@ quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
 					   const char **rule, const char **text)
 {
 	xl_quorate_ruleset xlrec;
+	bool		is_stock = XLogRecGetRmid(record) == RM_XLOG_ID;
+	const char *data = XLogRecGetData(record);
 	uint32		len = XLogRecGetDataLen(record);
 
-	if (XLogRecGetRmid(record) != quorate_rmgr_id ||
-		(XLogRecGetInfo(record) & ~XLR_INFO_MASK) != XLOG_QUORATE_RULESET)
+	if (!quorate_is_ruleset_record(record))
 		return false;
+	if (is_stock)
+	{
+		data += sizeof(mark);
+		len -= sizeof(mark);
+	}
 
 	if (len >= SizeOfRulesetRecord)
-		memcpy(&xlrec, XLogRecGetData(record), SizeOfRulesetRecord);
+		memcpy(&xlrec, data, SizeOfRulesetRecord);
 	if (len < SizeOfRulesetRecord ||
 		xlrec.rulelen > RULE_MAX_TEXT || xlrec.textlen > QUORATE_MAX_TEXT ||
 		len != SizeOfRulesetRecord + xlrec.rulelen + xlrec.textlen ||
@@ -68,16 +93,17 @@ quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
 						LSN_FORMAT_ARGS(record->ReadRecPtr))));
 
 	id->term = xlrec.term;
+	id->flags = is_stock ? RULESET_STOCK : 0;
 	id->version = xlrec.version;
 	id->lsn = record->EndRecPtr;
 	id->rulelen = xlrec.rulelen;
 	id->textlen = xlrec.textlen;
-	*rule = XLogRecGetData(record) + SizeOfRulesetRecord;
+	*rule = data + SizeOfRulesetRecord;
 	*text = *rule + xlrec.rulelen;
 	return true;
 }
 
-/* Write a ruleset into the log; returns the end of the record. */
+/* Write a ruleset into the log, as its flags say; returns the end of the record. */
 XLogRecPtr
 quorate_ruleset_insert(const Ruleset *ruleset)
 {
@@ -87,14 +113,18 @@ quorate_ruleset_insert(const Ruleset *ruleset)
 		.rulelen = ruleset->id.rulelen,
 		.textlen = ruleset->id.textlen,
 	};
+	bool		is_stock = (ruleset->id.flags & RULESET_STOCK) != 0;
 
 	XLogBeginInsert();
+	if (is_stock)
+		XLogRegisterData(mark, sizeof(mark));
 	XLogRegisterData(&xlrec, SizeOfRulesetRecord);
 	if (xlrec.rulelen > 0)
 		XLogRegisterData(ruleset->rule, xlrec.rulelen);
 	if (xlrec.textlen > 0)
 		XLogRegisterData(ruleset->text, xlrec.textlen);
-	return XLogInsert(quorate_rmgr_id, XLOG_QUORATE_RULESET);
+	return is_stock ? XLogInsert(RM_XLOG_ID, XLOG_NOOP) :
+		XLogInsert(quorate_rmgr_id, XLOG_QUORATE_RULESET);
 }
 
 static void
@@ -111,6 +141,14 @@ ruleset_redo(XLogReaderState *record)
 		ereport(LOG,
 				(errmsg("applied ruleset %llu of term %u",
 						(unsigned long long) id.version, id.term)));
+}
+
+static void
+xlog_redo_with_rulesets(XLogReaderState *record)
+{
+	next_xlog_redo(record);
+	if (quorate_is_ruleset_record(record))
+		ruleset_redo(record);
 }
 
 static void
@@ -142,7 +180,9 @@ static const RmgrData quorate_rmgr = {
 };
 
 void
-quorate_register_rmgr(void)
+quorate_install_ruleset_redo(void)
 {
+	next_xlog_redo = RmgrTable[RM_XLOG_ID].rm_redo;
+	RmgrTable[RM_XLOG_ID].rm_redo = xlog_redo_with_rulesets;
 	RegisterCustomRmgr(quorate_rmgr_id, &quorate_rmgr);
 }
