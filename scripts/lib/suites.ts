@@ -129,6 +129,7 @@ export const filesForOtherMajors: readonly string[] = [
   "services/materializer/test/materialize.test.ts",
   "regress/test/failover.test.ts",
   "regress/test/sql.test.ts",
+  "regress/test/stock-interface.test.ts",
   "regress/test/updates.test.ts",
   "tests/shards/differential.ts",
   "lib/backup/test/replay-prepared.test.ts",

@@ -80,6 +80,7 @@ export const rotationFiles: readonly string[] = [
 export const gateFilesOnOtherMajors: readonly string[] = [
   "regress/test/failover.test.ts",
   "regress/test/sql.test.ts",
+  "regress/test/stock-interface.test.ts",
   "regress/test/updates.test.ts",
 ];
 
