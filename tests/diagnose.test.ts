@@ -76,7 +76,10 @@ await t.test("a lock pile-up", async (t) => {
     "sizes don't wait for the lock",
   );
   await until("doctor", {}, ({ findings }) => findings[0]?.check === "locks");
-  t.match(await shown(t, "doctor"), { code: 2, stdout: /^CRITICAL .*billing at 127\.0\.0\.1/s });
+  t.match(await shown(t, "doctor"), {
+    code: 2,
+    stdout: /^CRITICAL .*billing at 127\.0\.0\.1.*\n +Run: quorate session end \w+/s,
+  });
 
   await t.rejects(ask("session cancel", { id }), /no statement to cancel/);
   t.match(await shown(t, "session", "end", id), { code: 0 });

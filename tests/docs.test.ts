@@ -162,6 +162,15 @@ test("each alert names its runbook, and each runbook has an alert", async (t) =>
   }
 });
 
+test("the alerts, the runbooks, the guide and --help begin with the same command", async (t) => {
+  const firstIn = (text: string) => /quorate [a-z]+\b(?=["`])/.exec(text)?.[0];
+  const actions = read("deploy/monitoring/alerts.yml").match(/action: .*/g) ?? [];
+  const texts = ["README", "runbooks", "diagnose", "recover"].map((page) => read(`docs/${page}.md`));
+  const help = buildProgram(() => undefined).helpInformation();
+  t.ok(actions.length > 10);
+  t.same([...new Set([...actions, ...texts, help].map(firstIn))], ["quorate doctor"]);
+});
+
 test("the command line takes the commands of the runbooks", async (t) => {
   const text = ["docs/runbooks.md", "docs/fleet-runbooks.md"].map(read).join("\n");
   const calls = new Set([...text.matchAll(/`quorate ([^`]+)`/g)].map(([, words = ""]) => words));

@@ -18,7 +18,7 @@ import { Argument, type Command, Option } from "commander";
 import { addExtensions } from "./commands/extensions.ts";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
-import { groupByTask } from "./commands/help.ts";
+import { addShortHelp, groupByTask } from "./commands/help.ts";
 import { addHistory } from "./commands/history.ts";
 import { addJobs } from "./commands/jobs.ts";
 import { addLeadership } from "./commands/leadership.ts";
@@ -75,6 +75,7 @@ export function buildProgram(exit: Exit): Command {
   addJobs(program);
   addFleet(program, exit);
   groupByTask(program);
+  addShortHelp(program);
   return program;
 }
 

@@ -9,26 +9,14 @@ import { clusterCommand, withAddressOptions } from "./commands/options.ts";
 /** Sets the exit code; a command that throws ends with 1. */
 export type Exit = (code: number) => void;
 
-/** bin/quorate.js starts them. */
-const programsHelp = `
-Programs that a service manager runs:
-  gateway --config <file>         a gateway in front of a cluster, or of any PostgreSQL
-  sidecar --config <file>         runs and monitors PostgreSQL on one node
-  orchestrator --config <file>    watches the cluster and performs failovers
-
-Examples:
-  $ quorate up --detach           start a local cluster in the background
-  $ quorate status                show the leader and the state of every node
-  $ quorate psql                  open psql on the leader
-  $ quorate switchover --to n2    make n2 the leader`;
-
 export function rootCommand(): Command {
   return withAddressOptions(new Command("quorate"))
     .version(runningRelease)
     .description("PostgreSQL that keeps every acknowledged transaction, whatever fails")
     .showSuggestionAfterError()
-    .showHelpAfterError('("quorate --help" lists the commands, and "quorate COMMAND --help" explains one)')
-    .addHelpText("after", programsHelp)
+    .showHelpAfterError(
+      '("quorate --help-all" lists the commands, and "quorate COMMAND --help" explains one)',
+    )
     .enablePositionalOptions()
     .hook("preAction", (top, action) => {
       // --at and --cert may stand before the command.

@@ -2,10 +2,11 @@
  * Every verb of the command line, by walking the tree of commands: it explains itself with an example, speaks JSON, and
  * docs/cli.md lists it. Examples use options that exist.
  */
+import { throws } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import type { Command } from "commander";
+import { type Command, CommanderError } from "commander";
 import t from "tap";
 import { buildProgram } from "../src/program.ts";
 
@@ -111,6 +112,35 @@ t.test("a renamed option has both names, and the help shows only the new one", (
   t.end();
 });
 
+/** What a new program prints for these arguments, which must end it before any command runs. */
+function answerTo(...args: string[]): string {
+  let text = "";
+  const write = (part: string) => (text += part);
+  const root = buildProgram(() => undefined).configureOutput({ writeOut: write, writeErr: write });
+  throws(() => root.exitOverride().parse(args, { from: "user" }), CommanderError);
+  return text;
+}
+
+t.test("--help has the daily commands, and --help-all has every command", async (t) => {
+  const listedIn = (help: string): string[] => help.match(/(?<=^ {2})[a-z][a-z-]*/gm) ?? [];
+  const names = program.commands.map((command) => command.name());
+  const daily = listedIn(answerTo("--help"));
+  t.equal(daily.length, 12);
+  t.equal(daily[0], "doctor");
+  t.same(
+    daily.filter((name) => !names.includes(name)),
+    [],
+  );
+  t.match(answerTo("--help"), "quorate --help-all");
+  t.equal(answerTo("help"), answerTo("--help"));
+  const all = listedIn(answerTo("--help-all"));
+  t.same(
+    names.filter((name) => !all.includes(name)),
+    [],
+  );
+  t.match(answerTo("vacum"), "Did you mean vacuum?", "a command that isn't daily is still suggested");
+});
+
 t.test("it starts the other programs, too", (t) => {
   const bin = fileURLToPath(new URL("../bin/quorate.js", import.meta.url));
   const nowhere = ["--config", "/nonexistent/x.json"];
@@ -118,7 +148,7 @@ t.test("it starts the other programs, too", (t) => {
     const { status, stderr } = spawnSync(process.execPath, [bin, name, ...nowhere], { encoding: "utf8" });
     t.equal(status, 2, `${name}: the configuration has to be changed`);
     t.match(stderr, /\/nonexistent\/x\.json/);
-    t.match(helpOf(program), new RegExp(`^ {2}${name} --config`, "m"), "the help names it");
+    t.match(answerTo("--help-all"), new RegExp(`^ {2}${name} --config`, "m"), "the help names it");
   }
   t.end();
 });

@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: "Most statements, writes or logins of the clients of {{ $labels.cluster }} fail ({{ $labels.kind }})."
-          action: Run "quorate status". Its first lines give the SQLSTATE, and the cause if that is known.
+          action: Run "quorate doctor". Its first findings give the SQLSTATE, and the cause if that is known.
           runbook: docs/runbooks.md#quorateclientsfail
 
       - alert: QuorateNoLeader
@@ -19,7 +19,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node of {{ $labels.cluster }} that answers is the leader."
-          action: Run "quorate explain". Start the nodes that it names as missing.
+          action: Run "quorate doctor". Start the nodes that it names as missing.
           runbook: docs/runbooks.md#quoratenoleader
 
       - alert: QuorateSeveralLeaders
@@ -29,7 +29,7 @@ groups:
           severity: warning
         annotations:
           summary: "Several nodes of {{ $labels.cluster }} lead. If they are of different shards, one hides the other's failures."
-          action: Give each shard its own label cluster in prometheus.yml. If it has one, run "quorate explain".
+          action: Run "quorate doctor". If it finds nothing, give each shard its own label cluster in prometheus.yml.
           runbook: docs/runbooks.md#quorateseveralleaders
 
       - alert: QuorateNoQuorum
@@ -39,7 +39,7 @@ groups:
           severity: critical
         annotations:
           summary: "Commits in {{ $labels.cluster }} wait, and none gets its quorum."
-          action: Run "quorate status". Bring back the followers that don't stream. The commits then continue.
+          action: Run "quorate doctor". Bring back the followers that don't stream. The commits then continue.
           runbook: docs/runbooks.md#quoratenoquorum
 
       - alert: QuorateClusterUnreachable
@@ -49,7 +49,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node of {{ $labels.cluster }} answers Prometheus."
-          action: Run "quorate status". If the cluster is well, check the token, the authority and the network of Prometheus.
+          action: Run "quorate doctor". If the cluster is well, check the token, the authority and the network of Prometheus.
           runbook: docs/runbooks.md#quorateclusterunreachable
 
       - alert: QuorateNodeUnreachable
@@ -59,7 +59,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
-          action: Check the machine and its service. If the machine is lost, replace the node.
+          action: Run "quorate doctor". Check the machine and its service. If the machine is lost, replace the node.
           runbook: docs/runbooks.md#quoratenodeunreachable
 
       - alert: QuoratePostgresDown
@@ -69,7 +69,7 @@ groups:
           severity: warning
         annotations:
           summary: "Postgres does not run on {{ $labels.node }}."
-          action: Run "quorate status". It shows the reason, or the progress of a copy.
+          action: Run "quorate doctor". It shows the reason, or the progress of a copy.
           runbook: docs/runbooks.md#quoratepostgresdown
 
       - alert: QuoratePostgresCrashes
@@ -78,7 +78,7 @@ groups:
           severity: warning
         annotations:
           summary: "Postgres crashes again and again on {{ $labels.node }}."
-          action: Read its log with "quorate logs". Check the kernel's log for a lack of memory.
+          action: Run "quorate doctor". Then read the node's log with "quorate logs", and check the kernel's log for a lack of memory.
           runbook: docs/runbooks.md#quoratepostgrescrashes
 
       - alert: QuorateDiskFull
@@ -87,7 +87,7 @@ groups:
           severity: critical
         annotations:
           summary: "A disk of {{ $labels.node }} is full."
-          action: Make room in the directory that "quorate status" names. Never remove files from pg_wal.
+          action: Run "quorate doctor". Make room in the directory that it names. Never remove files from pg_wal.
           runbook: docs/runbooks.md#quoratediskfull
 
       - alert: QuorateWritesRefused
@@ -97,7 +97,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.node }} refuses writes, because disks are nearly full."
-          action: Run "quorate status". Enlarge the disks, or drop or truncate a table.
+          action: Run "quorate doctor". Enlarge the disks, or drop or truncate a table.
           runbook: docs/runbooks.md#quoratewritesrefused
 
       - alert: QuorateDiskLow
@@ -107,7 +107,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.node }} has little space or few inodes left."
-          action: Run "quorate status". Enlarge the disk or remove data, before writes are refused.
+          action: Run "quorate doctor". Enlarge the disk or remove data, before writes are refused.
           runbook: docs/runbooks.md#quoratedisklow
 
       - alert: QuorateClockDiffers
@@ -118,7 +118,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clock of {{ $labels.node }} differs from that of Prometheus by {{ $value | humanizeDuration }}."
-          action: Check the time synchronization on that machine with "timedatectl". If all nodes have this alert, check that of Prometheus too.
+          action: Run "quorate doctor". Check the time synchronization on that machine with "timedatectl". If all nodes have this alert, check that of Prometheus too.
           runbook: docs/runbooks.md#quorateclockdiffers
 
       - alert: QuorateWraparoundNear
@@ -128,7 +128,7 @@ groups:
           severity: warning
         annotations:
           summary: "Vacuum is far behind on {{ $labels.node }}, so transaction ids or multixact ids will run out."
-          action: Run "quorate status". It names what holds vacuum back, and the command that ends it.
+          action: Run "quorate doctor". It names what holds vacuum back, and the command that ends it.
           runbook: docs/runbooks.md#quoratewraparoundnear
 
       - alert: QuorateWraparoundImminent
@@ -137,7 +137,7 @@ groups:
           severity: critical
         annotations:
           summary: "Less than a tenth of the transaction ids or multixact ids are left on {{ $labels.node }}."
-          action: Run "quorate status" and follow it now. Writes fail when the ids run out.
+          action: Run "quorate doctor". Follow it now. Writes fail when the ids run out.
           runbook: docs/runbooks.md#quoratewraparoundimminent
 
       - alert: QuorateBadPages
@@ -146,7 +146,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.node }} has a bad page in {{ $labels.table }} of database {{ $labels.database }}."
-          action: Run "quorate status". It says whether the node heals by itself. Check the node's disk and memory.
+          action: Run "quorate doctor". It says whether the node heals by itself. Check the node's disk and memory.
           runbook: docs/runbooks.md#quoratebadpages
 
       - alert: QuorateCheckFailed
@@ -156,7 +156,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.node }} fails the check {{ $labels.check }}, so the next leader change may fail."
-          action: Run "quorate status". It gives the reason and the command that mends it.
+          action: Run "quorate doctor". It gives the reason and the command that fixes it.
           runbook: docs/runbooks.md#quoratecheckfailed
 
       - alert: QuorateCheckUnknown
@@ -166,7 +166,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.node }} can't make its checks."
-          action: Run "quorate status". Its line NOT CHECKED says why.
+          action: Run "quorate doctor". Its finding NOT CHECKED says why.
           runbook: docs/runbooks.md#quoratecheckunknown
 
       - alert: QuorateFollowerMissing
@@ -176,7 +176,7 @@ groups:
           severity: warning
         annotations:
           summary: "A running node of {{ $labels.cluster }} does not stream from the leader."
-          action: Run "quorate explain". Check the network between that node and the leader.
+          action: Run "quorate doctor". Check the network between the node that it names and the leader.
           runbook: docs/runbooks.md#quoratefollowermissing
 
       - alert: QuorateFollowerLags
@@ -186,7 +186,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.node }} has more than 1 GB of WAL to replay."
-          action: Look for a slow disk or long queries on that node.
+          action: Run "quorate doctor". Look for a slow disk or long queries on that node.
           runbook: docs/runbooks.md#quoratefollowerlags
 
       - alert: QuorateSlotUnread
@@ -196,7 +196,7 @@ groups:
           severity: warning
         annotations:
           summary: "The slot {{ $labels.slot }} on {{ $labels.node }} has been idle for an hour, or keeps more than 1 GB of WAL."
-          action: Run "quorate status". See to the slot's consumer, or drop the slot.
+          action: Run "quorate doctor". Restart the slot's consumer, or drop the slot.
           runbook: docs/runbooks.md#quorateslotunread
 
       - alert: QuorateSlotInvalid
@@ -205,7 +205,7 @@ groups:
           severity: warning
         annotations:
           summary: "The slot {{ $labels.slot }} on {{ $labels.node }} has lost changes."
-          action: Drop the slot, and set up its consumer anew.
+          action: Run "quorate doctor". Drop the slot, and set up its consumer again.
           runbook: docs/runbooks.md#quorateslotinvalid
 
       - alert: QuorateLeaderChangesOften
@@ -214,7 +214,7 @@ groups:
           severity: warning
         annotations:
           summary: "The leader of {{ $labels.cluster }} changes again and again."
-          action: Read the reasons in "quorate events". Look for busy hosts or a bad network.
+          action: Run "quorate doctor". Then read the reasons in "quorate events". Look for busy hosts or a bad network.
           runbook: docs/runbooks.md#quorateleaderchangesoften
 
       - alert: QuorateNoOrchestrator
@@ -224,7 +224,7 @@ groups:
           severity: critical
         annotations:
           summary: "No orchestrator of {{ $labels.cluster }} answers, so a failed leader may not be replaced, and a suspended cluster can't wake."
-          action: Start the nodes that run an orchestrator, and read their logs.
+          action: Run "quorate doctor". Start the nodes that run an orchestrator, and read their logs.
           runbook: docs/runbooks.md#quoratenoorchestrator
 
       - alert: QuorateLeaderInTrouble
@@ -234,7 +234,7 @@ groups:
           severity: warning
         annotations:
           summary: "An orchestrator of {{ $labels.cluster }} reports {{ $labels.row }}."
-          action: Run "quorate explain". It says what is wrong, and why the leader stays.
+          action: Run "quorate doctor". If it finds nothing, "quorate explain" says why the leader stays.
           runbook: docs/runbooks.md#quorateleaderintrouble
 
       - alert: QuorateFailoverPaused
@@ -243,7 +243,7 @@ groups:
           severity: warning
         annotations:
           summary: "Automatic failover of {{ $labels.cluster }} is paused."
-          action: When the work is done, run "quorate leader resume-failover". Until then nothing replaces a failed leader.
+          action: Run "quorate doctor". When the work is done, run "quorate leader resume-failover". Until then nothing replaces a failed leader.
           runbook: docs/runbooks.md#quoratefailoverpaused
 
       - alert: QuorateHostTooBusy
@@ -253,7 +253,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.node }} waits long for its processors or its disk."
-          action: Move other work off that host, or use a larger one. Until then failovers take longer.
+          action: Run "quorate doctor". Move other work off that host, or use a larger one. Until then failovers take longer.
           runbook: docs/runbooks.md#quoratehosttoobusy
 
       - alert: QuorateBackupAlarm
@@ -263,7 +263,7 @@ groups:
           severity: warning
         annotations:
           summary: "The backups of {{ $labels.cluster }} report {{ $labels.code }}."
-          action: Run "quorate status". Its line ALARM says what to do.
+          action: Run "quorate doctor". Its finding about backups says what to do.
           runbook: docs/runbooks.md#quoratebackupalarm
 
       - alert: QuorateBackupDamaged
@@ -272,7 +272,7 @@ groups:
           severity: critical
         annotations:
           summary: "A backup of {{ $labels.cluster }} has found damaged pages, says {{ $labels.node }}."
-          action: Run "quorate status". Its line ALARM names node and table. The sound backups are kept.
+          action: Run "quorate doctor". It names the node and the table. The good backups are kept.
           runbook: docs/runbooks.md#quoratebackupdamaged
 
       - alert: QuorateNoBackup
@@ -282,7 +282,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.cluster }} sees no sound backup in its repository."
-          action: Run "quorate status". If no backup is running, run "quorate backup now" and read its error.
+          action: Run "quorate doctor". If it finds nothing and no backup is running, run "quorate backup now" and read its error.
           runbook: docs/runbooks.md#quoratenobackup
 
       - alert: QuorateCommitsNotRestorable
@@ -292,7 +292,7 @@ groups:
           severity: critical
         annotations:
           summary: "The repository of {{ $labels.cluster }} may lack more than 5 minutes of commits."
-          action: Run "quorate status". Repair the repository before WAL is dropped.
+          action: Run "quorate doctor". Repair the repository before WAL is dropped.
           runbook: docs/runbooks.md#quoratecommitsnotrestorable
 
       - alert: QuorateGatewayDown
@@ -302,7 +302,7 @@ groups:
           severity: warning
         annotations:
           summary: "The gateway on {{ $labels.instance }} does not answer any more."
-          action: Read its log with "quorate logs". Send clients to the other nodes meanwhile.
+          action: Run "quorate doctor". Then read the node's log with "quorate logs". Send clients to the other nodes meanwhile.
           runbook: docs/runbooks.md#quorategatewaydown
 
       - alert: QuorateClientsWait
@@ -312,7 +312,7 @@ groups:
           severity: warning
         annotations:
           summary: "Clients of {{ $labels.database }} wait for a server connection."
-          action: Look for long transactions in pg_stat_activity. If there are none, enlarge the pool or max_connections.
+          action: Run "quorate doctor". It names the client that keeps the connections. If none does, enlarge the pool or max_connections.
           runbook: docs/runbooks.md#quorateclientswait
 
       - alert: QuorateWritersStuck
@@ -322,7 +322,7 @@ groups:
           severity: critical
         annotations:
           summary: "Writers on {{ $labels.node }} wait for locks that one transaction holds."
-          action: Run "quorate locks". It shows the blocking session, and the command that ends it.
+          action: Run "quorate doctor". It shows the blocking session, and the command that ends it.
           runbook: docs/runbooks.md#quoratewritersstuck
 
       - alert: QuorateLockWaits
@@ -332,7 +332,7 @@ groups:
           severity: warning
         annotations:
           summary: "A session on {{ $labels.node }} has been waiting for a lock for minutes."
-          action: Run "quorate locks". End the blocking session, or cancel the one that waits.
+          action: Run "quorate doctor". End the blocking session, or cancel the one that waits.
           runbook: docs/runbooks.md#quoratelockwaits
 
       - alert: QuorateLongTransaction
@@ -342,7 +342,7 @@ groups:
           severity: warning
         annotations:
           summary: "A transaction on {{ $labels.node }} has been open or idle for long, and may hold vacuum back."
-          action: Run "quorate vacuum". It names the session, and the command that ends it.
+          action: Run "quorate doctor". It names the session.
           runbook: docs/runbooks.md#quoratelongtransaction
 
       - alert: QuorateConnectionsHigh
@@ -352,7 +352,7 @@ groups:
           severity: warning
         annotations:
           summary: "Clients that bypass the gateways are using up the connections of {{ $labels.node }}."
-          action: Run "quorate sessions". It shows which application has the connections.
+          action: Run "quorate doctor". If it names no client, "quorate sessions" shows which application has the connections.
           runbook: docs/runbooks.md#quorateconnectionshigh
 
       - alert: QuorateDiskFilling
@@ -362,7 +362,7 @@ groups:
           severity: warning
         annotations:
           summary: "At the present rate, {{ $labels.node }} will have no room for writes in {{ $value | humanizeDuration }}."
-          action: Enlarge the disk. "quorate tables" shows which tables grow.
+          action: Run "quorate doctor". Enlarge the disk. "quorate tables" shows which tables grow.
           runbook: docs/runbooks.md#quoratediskfilling
 
       - alert: QuorateTempFilesHigh
@@ -372,7 +372,7 @@ groups:
           severity: warning
         annotations:
           summary: "Queries on {{ $labels.node }} write large temporary files."
-          action: Run "quorate queries". Look for large sorts and joins, and for a missing index.
+          action: Run "quorate doctor". Then look for large sorts and joins in "quorate queries", and for a missing index.
           runbook: docs/runbooks.md#quoratetempfileshigh
 
       - alert: QuorateInDoubt
@@ -381,7 +381,7 @@ groups:
           severity: critical
         annotations:
           summary: "A transaction over several shards is in doubt on {{ $labels.cluster }}, and keeps its locks."
-          action: Run "quorate status". It says which shard must come back, or that you must decide.
+          action: Run "quorate doctor". It says which shard must come back, or that you must decide.
           runbook: docs/runbooks.md#quorateindoubt
 
       - alert: QuorateJobStopped
@@ -391,7 +391,7 @@ groups:
           severity: warning
         annotations:
           summary: "A planned change of {{ $labels.cluster }} has stopped before its end."
-          action: Run "quorate job list". Repeat the command, or run "quorate job cancel".
+          action: Run "quorate doctor". Repeat the command that it names, or run "quorate job cancel".
           runbook: docs/runbooks.md#quoratejobstopped
 
       - alert: QuorateGrowthNeedsAttention
@@ -401,7 +401,7 @@ groups:
           severity: warning
         annotations:
           summary: "Automatic growth of {{ $labels.cluster }} can't take its next step without you."
-          action: Run "quorate reshard auto". It says what is planned, why, and what is missing.
+          action: Run "quorate doctor". It says what is missing.
           runbook: docs/runbooks.md#quorategrowthneedsattention
 
       - alert: QuorateRestorePointOld
@@ -411,5 +411,5 @@ groups:
           severity: critical
         annotations:
           summary: "No common restore point has the commits of the last minutes on the shards of {{ $labels.cluster }}."
-          action: Run "quorate status". It names the shard that is in the way.
+          action: Run "quorate doctor". It names the shard that is in the way.
           runbook: docs/runbooks.md#quoraterestorepointold

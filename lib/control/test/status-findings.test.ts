@@ -1,10 +1,13 @@
 /** How `doctor` reports the problems that `status` knows. */
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { nodeId } from "@quorate/consensus/types.ts";
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
+import { ranked } from "../src/insight/doctor.ts";
+import type { Finding } from "../src/insight/live-types.ts";
 import { statusFindings } from "../src/insight/status-findings.ts";
-import { pictureOf } from "../src/status/cluster-status.ts";
+import { pictureOf, withVerdicts } from "../src/status/cluster-status.ts";
 import { warningsOf } from "../src/status/versions.ts";
 
 function findingsOf(...statuses: NodeStatus[]) {
@@ -12,7 +15,7 @@ function findingsOf(...statuses: NodeStatus[]) {
     "main",
     statuses.map((status) => ({ id: status.node, zone: "a", host: "127.0.0.1", port: 5501, status })),
   );
-  const seen = { ...picture, alarms: [], warnings: [] };
+  const seen = { ...withVerdicts(picture), warnings: [] };
   return statusFindings(seen as unknown as Parameters<typeof statusFindings>[0]);
 }
 
@@ -22,7 +25,38 @@ t.test("for a node that an operator has stopped, the next step is to start it", 
       ({ check }) => check === "node",
     );
   t.match(about(true), [{ cause: /stopped by an operator/, command: "quorate node start n2" }]);
+  t.equal(about(true)[0]?.remedy, "quorate node start n2");
   t.match(about(false), [{ command: "quorate logs n2" }], "control");
+});
+
+t.test("a node that is being copied says how far it is", async (t) => {
+  const clone = { from: nodeId("n1"), doneBytes: 1, totalBytes: 4 };
+  t.match(findingsOf(leaderStatus("n1"), statusOf("n2", { postgres: "cloning", clone })), [
+    { check: "node", cause: /copies from n1: .*25 %/ },
+  ]);
+});
+
+t.test("a missing leader is one finding, which says what to do", async (t) => {
+  const rule = "2(n1,n2,n3)";
+  const ruleset = { version: 1, text: JSON.stringify({ leaders: { n1: rule, n2: rule, n3: rule } }) };
+  const stopped = { ruleset, postgres: "stopped", state: null, operatorStopped: true } as const;
+  const findings = findingsOf(statusOf("n1", { ruleset }), statusOf("n2", stopped), statusOf("n3", stopped));
+  const critical = findings.filter(({ severity }) => severity === "critical");
+  t.match(critical, [{ check: "leader", summary: /^NO WRITE IS POSSIBLE/, cause: /quorate node start n2/ }]);
+  t.equal(critical.length, 1);
+});
+
+t.test("one stuck writer is one critical finding, which names its blocker", async (t) => {
+  const finding = (check: string, severity: Finding["severity"]): Finding => ({
+    check,
+    severity,
+    summary: "",
+    cause: null,
+    command: "",
+  });
+  const locks = finding("locks", "warning");
+  t.same(ranked([finding("writers", "critical"), locks]), [finding("locks", "critical")]);
+  t.same(ranked([locks]), [locks], "control");
 });
 
 t.test("a problem of several nodes has its heading once, and names them all", async (t) => {

@@ -75,6 +75,25 @@ async function examineQueries(home: Deployment, hideKeys = false): Promise<Exami
   };
 }
 
+/** Says each thing once, and puts the most urgent first. */
+export function ranked(found: readonly Finding[]): Finding[] {
+  const rank = ({ severity, check }: Finding): number =>
+    10 * severities.indexOf(severity) +
+    (causesFirst.includes(check) ? causesFirst.indexOf(check) : causesFirst.length);
+  // One writer that is stuck is critical too, and the finding about its lock says more.
+  const blocking = found.some(({ check }) => check === "writers")
+    ? found.find(({ check }) => check === "locks")
+    : undefined;
+  const all = found.map((each): Finding => (each === blocking ? { ...each, severity: "critical" } : each));
+  const hasPileUp = all.some(({ check, severity }) => check === "locks" && severity === "critical");
+  // If the sessions show a full pool too, their finding is the last one, and names the client.
+  const pool = all.findLast(({ check }) => check === "pool");
+  return all
+    .filter((each) => each.check !== "pool" || each === pool)
+    .filter(({ check }) => !(hasPileUp && effectsOfPileUp.includes(check)))
+    .sort((a, b) => rank(a) - rank(b));
+}
+
 /** It always covers all shards. A check that fails is a gap, and doesn't hide what the others have found. */
 export async function doctor(
   cluster: Deployment,
@@ -101,19 +120,9 @@ export async function doctor(
       results.flatMap(({ gaps = [] }) => gaps).map((gap) => [`${gap.kind} ${gap.name}`, gap]),
     ).values(),
   ];
-  const rank = ({ severity, check }: Finding): number =>
-    10 * severities.indexOf(severity) +
-    (causesFirst.includes(check) ? causesFirst.indexOf(check) : causesFirst.length);
-  const all = [...results.flatMap((each) => each.findings), ...gaps.map(gapFinding)];
-  const hasPileUp = all.some(({ check, severity }) => check === "locks" && severity === "critical");
-  // If the sessions show a full pool too, their finding is the last one, and names the client.
-  const pool = all.findLast(({ check }) => check === "pool");
-  const findings = all
-    .filter((each) => each.check !== "pool" || each === pool)
-    .filter(({ check }) => !(hasPileUp && effectsOfPileUp.includes(check)));
   return {
     gaps,
     suspended: results.some(({ suspended }) => suspended === true),
-    findings: findings.sort((a, b) => rank(a) - rank(b)),
+    findings: ranked([...results.flatMap((each) => each.findings), ...gaps.map(gapFinding)]),
   };
 }

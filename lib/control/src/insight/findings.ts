@@ -13,7 +13,7 @@ import type {
 } from "./live-types.ts";
 import type { QueriesResult, TenantsResult } from "./queries-types.ts";
 import type { Relations } from "./relations.ts";
-import { briefTime, counted, describeSession, whoIs } from "./remedies.ts";
+import { briefTime, counted, describeSession, remedyOf, whoIs } from "./remedies.ts";
 import { placeName } from "./snapshot.ts";
 
 const [second, minute, hour, day] = [1_000, 60_000, 3_600_000, 86_400_000];
@@ -24,15 +24,17 @@ const lastRan = (query: string | null): string => (query === null ? "" : ` Its l
 
 export function lockFindings({ trees, waitingForPool }: LocksResult): Finding[] {
   const lasting = trees.filter(({ longestWaitMs }) => longestWaitMs >= 2 * second);
-  return lasting.slice(0, maxFindings).map(({ session, holds, blocks, longestWaitMs, isDeadlock }, at) => {
+  return lasting.slice(0, maxFindings).map((tree, at) => {
+    const { session, holds, blocks, longestWaitMs, isDeadlock, advice } = tree;
     const queued = at === 0 && waitingForPool > 0 ? `, and ${waitingForPool} more for a connection` : "";
     const held = holds[0] === undefined ? "" : ` It holds a lock on ${holds[0].object}.`;
     return {
       severity: blocks >= 3 || longestWaitMs >= 30 * second ? "critical" : "warning",
       check: "locks",
       summary: `${counted(blocks, "session waits", "sessions wait")} for locks, for up to ${briefTime(longestWaitMs)}${queued}.`,
-      cause: `The ${isDeadlock ? "deadlock includes" : "root blocker is"} ${describeSession(session)}.${held}${lastRan(session.query)}`,
+      cause: `The ${isDeadlock ? "deadlock includes" : "root blocker is"} ${describeSession(session)}.${held} ${advice}${lastRan(session.query)}`,
       command: "quorate locks",
+      ...remedyOf(tree),
     };
   });
 }
@@ -154,10 +156,10 @@ export function vacuumFindings({ holders, tables }: VacuumResult): Finding[] {
   const held = holders.flatMap((holder): Finding[] => {
     const severity = severityOfHolder(holder, dead !== undefined);
     const summary = `Vacuum is held back by ${counted(holder.xidAge, "transaction")}${effect}.`;
-    const cause = `The cause is ${describeHolder(holder)}.${lastRan(holder.session?.query ?? null)}`;
+    const cause = `The cause is ${describeHolder(holder)}. ${holder.advice}${lastRan(holder.session?.query ?? null)}`;
     return severity === undefined
       ? []
-      : [{ severity, check: "vacuum", summary, cause, command: "quorate vacuum" }];
+      : [{ severity, check: "vacuum", summary, cause, command: "quorate vacuum", ...remedyOf(holder) }];
   });
   const switchedOff = tables
     .filter((table) => hasManyDead(table) && !table.autovacuum)

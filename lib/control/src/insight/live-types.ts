@@ -264,7 +264,10 @@ export type Finding = {
   readonly summary: string;
   /** Null if the summary says it all. */
   readonly cause: string | null;
+  /** The command that shows more about it. */
   readonly command: string;
+  /** The command that removes the cause, if one does and the text doesn't name it. */
+  readonly remedy?: string;
 };
 
 export type DoctorResult = Coverage & {

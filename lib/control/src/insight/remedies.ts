@@ -5,6 +5,10 @@ import type { Session } from "./live-types.ts";
 
 export type Remedy = { readonly advice: string; readonly command: string };
 
+/** For a finding. "quorate status" is the remedy of what ends by itself, and so there is nothing to run. */
+export const remedyOf = ({ command }: Remedy): { remedy?: string } =>
+  command === "quorate status" ? {} : { remedy: command };
+
 /** Two units at most, because nobody needs the seconds of three hours. */
 export function briefTime(ms: number): string {
   const seconds = Math.floor(ms / 1_000);

@@ -1,8 +1,10 @@
 /** The problems that `status` knows, as findings of `doctor`. Pure. */
 import type { statusOfShards } from "../shards/status.ts";
 import { oldPointSeconds } from "../shards/view.ts";
-import { adviceOn, isLeaderUnknown } from "../status/advice.ts";
+import { adviceOn, isLeaderUnknown, outageLines } from "../status/advice.ts";
+import { type ClusterPicture, type NodePicture, noteOf } from "../status/cluster-status.ts";
 import { lowDisks } from "../status/disk-advice.ts";
+import { contenders } from "../status/no-leader.ts";
 import type { status } from "../status/status.ts";
 import {
   failingClientLines,
@@ -16,14 +18,31 @@ import { briefTime, counted } from "./remedies.ts";
 
 type OfShards = Awaited<ReturnType<typeof statusOfShards>>;
 type OfOne = Awaited<ReturnType<typeof status>>;
-type Picture = OfOne | OfShards["shards"][number];
+type Picture = ClusterPicture & {
+  readonly suspended: boolean;
+  readonly alarms: readonly string[];
+  readonly warnings: readonly string[];
+  readonly inDoubt?: readonly { readonly ageMs: number; readonly why: string }[] | null | undefined;
+};
 
-const doubtMs = 30_000;
-/** The checks `connections`, `pool` and `incomplete` tell these, and also name the client. */
-const toldOtherwise = ["clients_wait", "many_connections", "gateway_silent"];
+type Form = {
+  /** Each finding then names its shard. */
+  readonly isShard?: boolean;
+  /** Those of the warnings that are only worth a notice. */
+  readonly minor?: readonly string[];
+  /** What stands between the lines of a cause. */
+  readonly separator?: string;
+};
+
+export const doubtMs = 30_000;
+/** The checks `locks`, `connections`, `pool` and `incomplete` tell these, and also name the client. */
+const toldOtherwise = ["lock_waits", "clients_wait", "many_connections", "gateway_silent"];
 
 /** In the lines of `status`, a problem begins with a new heading in capitals, or after an empty line. */
-function paragraphs(lines: readonly string[]): { summary: string; cause: string | null }[] {
+function paragraphsOf(
+  lines: readonly string[],
+  separator: string,
+): { summary: string; cause: string | null }[] {
   const groups: string[][] = [[]];
   const headingOf = (line = ""): string | undefined => /^[A-Z]{2,}\b[^:]*/.exec(line)?.[0];
   for (const line of lines) {
@@ -36,11 +55,23 @@ function paragraphs(lines: readonly string[]): { summary: string; cause: string 
     groups.at(-1)?.push(...(line === "" ? [] : [text.trim()]));
   }
   return groups.flatMap(([summary, ...rest]) =>
-    summary === undefined ? [] : [{ summary, cause: rest.join(" ") || null }],
+    summary === undefined ? [] : [{ summary, cause: rest.join(separator) || null }],
   );
 }
 
-function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): Finding[] {
+/** Why a node doesn't follow. This includes its note in the table of `status`, so that nobody has to look there. */
+function whyAway(node: NodePicture): string | null {
+  if (node.problem === null && node.operatorStopped) {
+    return "It was stopped by an operator, perhaps for maintenance.";
+  }
+  return node.problem ?? ([...new Set([noteOf(node), node.lastExit])].filter(Boolean).join("; ") || null);
+}
+
+export function shardFindings(
+  picture: Picture,
+  { isShard = false, minor = [], separator = " " }: Form,
+): Finding[] {
+  const paragraphs = (lines: readonly string[]) => paragraphsOf(lines, separator);
   const { cluster, leader, suspended, nodes, alarms, warnings, backup } = picture;
   const shard = isShard ? ` --shard ${cluster}` : "";
   const finding = (
@@ -58,29 +89,34 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
   });
   const away = leader === null ? [] : nodes.filter(({ id, streaming }) => id !== leader && !streaming);
   const failing = failingClientLines(picture);
-  const noLeader = isLeaderUnknown(picture)
-    ? "No leader answers, so it is unknown whether writes work."
-    : "No leader answers, so writes wait or fail.";
+  const lacksLeader = leader === null && !suspended;
+  const outage = lacksLeader ? outageLines(picture).filter((line) => alarms.includes(line)) : [];
+  // While enough nodes run, the only thing to tell is what they are waiting for.
+  const waiting = lacksLeader && outage.length === 0 ? contenders(picture) : [];
+  const noLeader = {
+    summary: isLeaderUnknown(picture)
+      ? "No leader answers, so it is unknown whether writes work."
+      : "No leader answers, so writes wait or fail.",
+    cause: waiting.join(separator) || null,
+  };
   const disks = lowDisks(picture);
   const stuck = stuckWriterLines(picture);
   const starved = stuckClientLines(picture);
-  const toldApart = [...disks, ...warningLines(picture)];
+  const toldApart = [...waiting, ...disks, ...warningLines(picture)];
   const sampled = nodes.flatMap(({ id, warnings = [] }) =>
     warnings
       .filter(({ kind }) => !isAlarm(kind) && !toldOtherwise.includes(kind))
       .map((each) => ({ id, ...each })),
   );
-  const doubts = ("inDoubt" in picture ? (picture.inDoubt ?? []) : []).filter(
-    ({ ageMs }) => ageMs >= doubtMs,
-  );
+  const doubts = (picture.inDoubt ?? []).filter(({ ageMs }) => ageMs >= doubtMs);
   return [
     ...paragraphs(failing).map(({ summary, cause }) => finding("critical", "clients", summary, cause)),
-    ...(leader === null && !suspended
-      ? [finding("critical", "leader", noLeader, null, "quorate explain")]
-      : []),
+    ...(lacksLeader && outage.length === 0 ? [noLeader] : paragraphs(outage)).map(({ summary, cause }) =>
+      finding("critical", "leader", summary, cause, "quorate explain"),
+    ),
     ...paragraphs(stuck).map(({ summary, cause }) => finding("critical", "writers", summary, cause)),
     ...paragraphs(starved).map(({ summary, cause }) => finding("critical", "pool", summary, cause)),
-    ...paragraphs(alarms.filter((line) => ![...failing, ...stuck, ...starved].includes(line))).map(
+    ...paragraphs(alarms.filter((line) => ![...failing, ...outage, ...stuck, ...starved].includes(line))).map(
       ({ summary, cause }) => finding("critical", "status", summary, cause),
     ),
     ...doubts
@@ -93,17 +129,19 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
           why,
         ),
       ),
-    ...away.map(({ id, role, problem, lastExit, operatorStopped, acknowledges }) =>
-      finding(
+    ...away.map((node): Finding => {
+      const { id, role, problem, operatorStopped, acknowledges } = node;
+      const found = finding(
         "warning",
         "node",
         problem !== null && acknowledges === true
           ? `The sidecar of ${id} doesn't answer, but its Postgres streams from the leader.`
           : `${id} doesn't follow the leader. Its role is ${role}.`,
-        problem ?? (operatorStopped ? "It was stopped by an operator, perhaps for maintenance." : lastExit),
+        whyAway(node),
         problem === null ? `quorate ${operatorStopped ? "node start" : "logs"} ${id}` : "quorate status",
-      ),
-    ),
+      );
+      return problem === null && operatorStopped ? { ...found, remedy: found.command } : found;
+    }),
     ...(backup?.alarms ?? []).map(({ node, code, message, todo }) =>
       finding(
         "warning",
@@ -124,7 +162,7 @@ function ofShard(picture: Picture, isShard: boolean, minor: readonly string[]): 
 /** `minor`: those of its warnings that are only worth a notice. */
 export function statusFindings(seen: OfOne | OfShards, minor: readonly string[] = []): Finding[] {
   if (!("shards" in seen)) {
-    return ofShard(seen, false, minor);
+    return shardFindings(seen, { minor });
   }
   const { ageSeconds = 0, problem = null } = seen.restorePoint ?? {};
   const oldPoint: Finding = {
@@ -135,7 +173,7 @@ export function statusFindings(seen: OfOne | OfShards, minor: readonly string[] 
     command: "quorate status",
   };
   return [
-    ...seen.shards.flatMap((each) => ofShard(each, true, minor)),
+    ...seen.shards.flatMap((each) => shardFindings(each, { isShard: true, minor })),
     ...(ageSeconds > oldPointSeconds ? [oldPoint] : []),
   ];
 }

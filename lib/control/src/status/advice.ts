@@ -274,8 +274,8 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
   ];
 }
 
-/** What stops the cluster or a node, and the way out. */
-export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+/** Why the nodes can't commit together, and the way out. */
+export function outageLines(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
   const unconfirmed = goesOn ? [] : unconfirmedQuorum(picture);
   const recovered = picture.nodes.filter(({ state }) => state !== "starting");
   const stuck = goesOn || unconfirmed.length > 0 ? [] : wayOut(picture);
@@ -288,6 +288,13 @@ export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture))
           "This is only what can be seen from this machine. The nodes that don't answer may still work together.",
         ]
       : []),
+  ];
+}
+
+/** What stops the cluster or a node, and the way out. */
+export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  return [
+    ...outageLines(picture, goesOn),
     ...fullDisks(picture),
     ...badPages(picture),
     ...failedCheckLines(picture),
