@@ -99,7 +99,7 @@ test("every action, failovers, and a lost quorum", needsBrowser, async (t) => {
   await run(`node stop ${other} --force`);
   await shows(page, /^No writes$/);
   await page.goto(JSON.parse(await run("web login alice --role operate --json")).links[1]);
-  await shows(page, "NO WRITE IS POSSIBLE");
+  await shows(page, /^No write is possible$/);
   await shows(page, "What the orchestrators think");
   await inspect(t, page, "no-quorum");
   await act("Start a node", one);

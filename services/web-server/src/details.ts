@@ -6,6 +6,9 @@ import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
 import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { growthOf } from "@quorate/control/internal/growth-view.ts";
+import type { Finding } from "@quorate/control/internal/live-types.ts";
+import { securityWarnings } from "@quorate/control/internal/postgres-security.ts";
+import { doubtMs } from "@quorate/control/internal/status-findings.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
@@ -84,6 +87,14 @@ async function workflowsOf(cluster: Shard, leader: string | null): Promise<Workf
   );
 }
 
+const findingOf = (severity: Finding["severity"], summary: string): Finding => ({
+  severity,
+  check: "status",
+  summary,
+  cause: null,
+  command: "quorate status",
+});
+
 export async function detailsOf(cluster: Shard, picture: ClusterPicture): Promise<ShardDetails> {
   const { leader, term } = picture;
   const asked = picture.nodes
@@ -100,14 +111,21 @@ export async function detailsOf(cluster: Shard, picture: ClusterPicture): Promis
   ]);
   const since = facts.find(({ id }) => id === leader)?.since.toISOString();
   const inDoubt = doubts?.length
-    ? [`${counted(doubts.length, "transaction")} in doubt: "quorate status" says why.`]
+    ? [`${counted(doubts.length, "transaction")} in doubt: ${doubts[0]?.why}`]
     : [];
+  const warnings = warningsOf(picture, described);
+  const isLong = (doubts ?? []).some(({ ageMs }) => ageMs >= doubtMs);
+  const minor = securityWarnings(described.map(({ versions }) => versions.postgres));
   return {
     name: picture.cluster,
     at: new Date().toISOString(),
     leading: since === undefined ? null : { term, since },
     sessions: Object.fromEntries(facts.map(({ id, sessions }) => [id, sessions])),
-    warnings: [...inDoubt, ...warningsOf(picture, described)],
+    warnings: [...inDoubt, ...warnings],
+    findings: [
+      ...inDoubt.map((line) => findingOf(isLong ? "critical" : "warning", line)),
+      ...warnings.map((line) => findingOf(minor.includes(line) ? "notice" : "warning", line)),
+    ],
     opinions: (await opinions(cluster, described)).map(({ orchestrator, answers, decisions }) => ({
       orchestrator,
       answers,

@@ -12,6 +12,9 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import type { Finding } from "@quorate/control/internal/live-types.ts";
+import { standbyAlarms } from "@quorate/control/internal/standby.ts";
+import { shardFindings } from "@quorate/control/internal/status-findings.ts";
 import {
   failingClientLines,
   failingKindOf,
@@ -127,6 +130,21 @@ export function writesOf(seen: Seen, stoppedForMs: number): Writes {
   return isLeaderUnknown({ ...picture, leader: null }) ? "unknown" : "no";
 }
 
+const gapText = (gap: string): string => `The archive has a gap at ${gap}: not every moment can be restored.`;
+
+/** A gap that is still open has an alarm. */
+function findingsOf(picture: ClusterPicture, alarms: readonly string[]): Finding[] {
+  const seen = {
+    ...picture,
+    suspended: isSuspended(picture),
+    alarms: [...alarms, ...standbyAlarms(picture)],
+    warnings: [],
+  };
+  const gap = picture.backup?.archive?.oldGap;
+  const old = { severity: "notice", check: "status", cause: null, command: "quorate status" } as const;
+  return [...shardFindings(seen, { separator: "\n" }), ...(gap ? [{ ...old, summary: gapText(gap) }] : [])];
+}
+
 function backupView(backup: BackupPicture, nowMs: number): ShardView["backup"] {
   const { count, last, restorable, alarms, archive } = backup;
   const gap = archive?.gap ?? archive?.oldGap;
@@ -135,10 +153,7 @@ function backupView(backup: BackupPicture, nowMs: number): ShardView["backup"] {
     lastAt: last?.stoppedAt ?? null,
     restorableFrom: restorable?.from ?? null,
     restorableTo: restorable?.to ?? null,
-    problems: [
-      ...alarms.map(({ message, todo }) => `${message}; ${todo}`),
-      ...(gap ? [`The archive has a gap at ${gap}: not every moment can be restored.`] : []),
-    ],
+    problems: [...alarms.map(({ message, todo }) => `${message}; ${todo}`), ...(gap ? [gapText(gap)] : [])],
     lines: formatBackupPicture({ ...backup, alarms: [] }, nowMs),
   };
 }
@@ -149,10 +164,18 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
   const working = workingOf(seen);
   const end = parseLsn(picture.commitLsn ?? "");
   // The verdict knows more than the picture: the alarms must not contradict it.
-  const alarms = hindrancesOf(picture, ["yes", "waiting", "stuck"].includes(writes) || undefined);
+  const hindrances = hindrancesOf(picture, ["yes", "waiting", "stuck"].includes(writes) || undefined);
   const failing = failingKindOf(picture);
   const isExplained =
-    alarms.length > 0 || picture.nodes.some((node) => node.id === leader && hasFullLockTable(node));
+    hindrances.length > 0 || picture.nodes.some((node) => node.id === leader && hasFullLockTable(node));
+  const alarms = [
+    ...failingClientLines(picture),
+    ...(writes === "no" && !isExplained ? [seen.hold ?? unexplained] : hindrances),
+    ...stuckWriterLines(picture),
+    ...stuckClientLines(picture),
+    ...pauseAlarms(picture),
+    ...slotAlarms(picture),
+  ];
   return {
     name: cluster,
     writes,
@@ -161,15 +184,9 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     leader,
     term,
     policy: ruleset?.policy ?? null,
-    alarms: [
-      ...failingClientLines(picture),
-      ...(writes === "no" && !isExplained ? [seen.hold ?? unexplained] : alarms),
-      ...stuckWriterLines(picture),
-      ...stuckClientLines(picture),
-      ...pauseAlarms(picture),
-      ...slotAlarms(picture),
-    ],
+    alarms,
     advice: adviceOn(picture).filter((line) => line !== ""),
+    findings: findingsOf(picture, alarms),
     nodes: picture.nodes.map((node) => {
       const { id, zone, role } = node;
       const reached = node.replayDelaySeconds === undefined ? node.appliedLsn : node.flushedLsn;
@@ -182,10 +199,12 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
         role,
         works,
         failedChecks: failedChecks(node).map(({ name }) => name),
+        ...((node.diskFull !== null || node.disk?.level === "short") && { lacksRoom: true as const }),
         address: hostPort(node.host, node.poolerPort ?? node.port),
         mayLead: ruleset?.leaders[id] !== undefined,
         stopped: node.operatorStopped,
         lagBytes: end === null || applied === null ? null : Math.max(0, Number(end - applied)),
+        ...(node.replayDelaySeconds !== undefined && { delaySeconds: node.replayDelaySeconds }),
         note: note === "streaming" && !works && leader !== null ? "the leader doesn't hear it" : note,
       };
     }),

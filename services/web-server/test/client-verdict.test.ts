@@ -1,10 +1,12 @@
 /** What status, doctor and the page say first when clients fail, when a follower refuses them, and without an answer. */
 import { type Check, formatRuleset } from "@quorate/consensus";
+import type { Finding } from "@quorate/control/internal/live-types.ts";
 import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";
 import { followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { entriesOf } from "@quorate/web/internal/findings.ts";
 import { verdictOf } from "@quorate/web/verdict.ts";
 import t from "tap";
 import { shardView, writesOf } from "../src/shard-view.ts";
@@ -53,6 +55,42 @@ t.test("a full lock table on the leader means that there are no writes", async (
   t.match(text, /^n1 .*ACCEPTS NO SESSION/m);
   t.equal(verdict.title, "No writes");
   t.equal(view.alarms.length, 4, "and nothing else is blamed");
+});
+
+t.test("the page lists each finding once, the most urgent first, and without capitals", async (t) => {
+  const delays = { processorMs: 900, diskMs: 0 };
+  const { view } = shown({
+    n1: { ...warned("writers_stuck"), delays },
+    n2: { checks: [failed("replay")], delays },
+  });
+  const titles = (doctor: readonly Finding[]) => entriesOf([view], [], doctor).map(({ title }) => title);
+  t.same(titles([]), ["Writers stuck on n1", "Check failed on n2", "Host too busy"]);
+  const locks: Finding = {
+    severity: "critical",
+    check: "locks",
+    summary: "ETL waits for locks.",
+    cause: null,
+    command: "quorate locks",
+  };
+  t.same(titles([...(view.findings ?? []), locks]), [
+    "ETL waits for locks.",
+    "Check failed on n2",
+    "Host too busy",
+  ]);
+  t.match(entriesOf([view], [], [])[1], { lines: ["Replay (gets no reads): no.", "Fix it."] });
+  t.same(
+    entriesOf([shown({}).view], [], view.findings ?? []),
+    [],
+    "what the nodes no longer say is gone at once",
+  );
+});
+
+t.test("a node whose disk is full isn't shown as healthy", async (t) => {
+  const { nodes } = shown({ n2: { diskFull: "/data" } }).view;
+  t.same(
+    nodes.map(({ lacksRoom }) => lacksRoom),
+    [undefined, true, undefined],
+  );
 });
 
 t.test("a follower that refuses sessions isn't shown as healthy", async (t) => {

@@ -1,4 +1,5 @@
 /** What the API takes and gives (docs/api.md). Its server, the page and the command line share these types. */
+import type { Finding } from "@quorate/control/internal/live-types.ts";
 
 export type Role = "look" | "operate";
 
@@ -35,10 +36,14 @@ export type NodeView = {
   readonly works: boolean;
   /** Their names. The shard's alarms say more. */
   readonly failedChecks?: readonly string[];
+  /** Its disk is full, or has less than its minimum. */
+  readonly lacksRoom?: true;
   readonly mayLead: boolean;
   readonly stopped: boolean;
-  /** Committed WAL that it has not applied. */
+  /** Committed WAL that it has not applied, or that a delayed replica has not received. */
   readonly lagBytes: number | null;
+  /** A delayed replica replays each commit so much later. */
+  readonly delaySeconds?: number;
   readonly note: string;
 };
 
@@ -53,6 +58,8 @@ export type ShardView = {
   readonly policy: string | null;
   readonly alarms: readonly string[];
   readonly advice: readonly string[];
+  /** The alarms, the advice and the problems of backups, as `doctor` reports them. A cause may have several lines. */
+  readonly findings?: readonly Finding[];
   readonly nodes: readonly NodeView[];
   readonly backup: {
     readonly count: number;
@@ -94,6 +101,8 @@ export type ShardDetails = {
   /** Of the nodes that answer. */
   readonly sessions: Readonly<Record<string, Sessions>>;
   readonly warnings: readonly string[];
+  /** The warnings, as `doctor` reports them. */
+  readonly findings?: readonly Finding[];
   readonly opinions: readonly {
     readonly orchestrator: string;
     readonly answers: boolean;

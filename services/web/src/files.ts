@@ -23,6 +23,7 @@ function load(url: string): PageFile {
 export function pageFiles(): ReadonlyMap<string, PageFile> {
   const own = [
     "client.ts",
+    "findings.ts",
     "insight.ts",
     "verdict.ts",
     ...readdirSync(new URL("page", import.meta.url)).map((name) => `page/${name}`),

@@ -3,13 +3,14 @@ import { h, render } from "preact";
 import { useCallback, useEffect, useMemo, useState } from "preact/hooks";
 import type { Overview } from "../api.ts";
 import { Client, tokenIn } from "../client.ts";
+import { type Entry, entriesOf } from "../findings.ts";
 import { type Verdict, verdictOf } from "../verdict.ts";
 import { ActionDialog, type ActionRequest, jobView } from "./action-dialog.ts";
 import { type Asked, useAnswer, type ViewProps } from "./answers.ts";
 import { Attention } from "./attention.ts";
 import { LastHour } from "./history.ts";
 import { type Live, paused, useLive } from "./live.ts";
-import { backups, growth, orchestrators, warningsOf, workflows } from "./panels.ts";
+import { backups, growth, orchestrators, workflows } from "./panels.ts";
 import { button, counted, el, link, panel, prose, sentence, time } from "./parts.ts";
 import { SignalDialog, type SignalRequest } from "./signal-dialog.ts";
 import { Timeline } from "./timeline.ts";
@@ -103,39 +104,28 @@ const staleNote = (overview: Overview | undefined) =>
     el(
       "p",
       overview && ["Below is how it was at ", time(overview.at), ". "],
-      prose('The cluster may be fine. The page keeps trying, and "quorate status" asks the nodes directly.'),
+      prose('The cluster may be fine. The page keeps trying, and "quorate doctor" asks the nodes directly.'),
     ),
   );
 
-function alarms({ shards }: Overview) {
-  const lines = shards.flatMap((shard) =>
-    shard.alarms.map((line) => el("p", shards.length > 1 && el("b", `${shard.name} `), prose(line))),
-  );
-  const isStuck = shards.some(({ writes }) => writes === "stuck");
-  return lines.length > 0 && el(".more", lines, isStuck && el("p", link("locks", "See who blocks whom")));
-}
-
 type OverviewProps = ViewProps & {
   readonly doctor: Asked<"doctor">;
+  readonly entries: readonly Entry[];
   readonly ask: (request: ActionRequest) => void;
 };
 
-function overviewOf(live: Live, overview: Overview, { doctor, ask, ...props }: OverviewProps) {
+function overviewOf(live: Live, overview: Overview, { doctor, entries, ask, ...props }: OverviewProps) {
   const { session, details = [], stories, jobs = [], lost } = live;
   const running = jobs.find(({ state }) => state === "running");
   return [
-    running && panel("Under way", jobView(running)),
-    h(Attention, {
-      asked: doctor,
-      warnings: warningsOf(overview, details),
-      isCalm: headline(live).tone === "good",
-    }),
     topology({
       overview,
       details,
       verbs: lost === undefined ? (session?.verbs ?? []) : [],
       ask,
     }),
+    running && panel("Under way", jobView(running)),
+    h(Attention, { asked: doctor, entries, isCalm: headline(live).tone === "good" }),
     h(LastHour, props),
     el(
       ".columns",
@@ -173,6 +163,8 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
     signal: session?.role === "operate" && lost === undefined ? setSignalRequest : undefined,
   };
   const doctor = useAnswer(props, "doctor", overview === undefined ? null : {});
+  const entries = entriesOf(overview?.shards ?? [], live.details ?? [], doctor.answer?.findings ?? []);
+  const isStuck = lost === undefined && overview?.shards.some(({ writes }) => writes === "stuck");
   const isTakingWrites = lost === undefined && overview?.shards.every(({ writes }) => writes === "yes");
   const starved = useStarvedClients(props, doctor, isTakingWrites === true);
   const { tone, title, text } = starved > 0 && ofNodes.tone !== "bad" ? starvedVerdict(starved) : ofNodes;
@@ -200,16 +192,17 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
         `.verdict.${tone}`,
         h("span", { class: "mark", "aria-hidden": true }, marks[tone]),
         h("div", { role: "status" }, el("h1", title), el("p", sentence(text))),
-        lost === undefined ? overview && alarms(overview) : staleNote(overview),
+        lost !== undefined && staleNote(overview),
+        isStuck && el("p.more", link("locks", "See who blocks whom")),
         starved > 0 && el("p.more", link("sessions", "See who holds the connections")),
         tone === "unsure" && overview && elsewhere(overview, token),
       ),
-      navigation(view, doctor.answer?.findings ?? []),
+      navigation(view, entries),
       overview &&
         el(
           lost === undefined ? ".stack" : ".stack.stale",
           view === undefined
-            ? overviewOf(live, overview, { ...props, doctor, ask: setRequest })
+            ? overviewOf(live, overview, { ...props, doctor, entries, ask: setRequest })
             : h(view.component, { key: view.name, ...props }),
         ),
       signalRequest && h(SignalDialog, { client, request: signalRequest, close: closeSignal }),

@@ -1,62 +1,63 @@
 /** What needs attention: the findings of `quorate doctor`, each with the way to the view that shows more. */
-import type { Finding } from "@quorate/control/internal/live-types.ts";
+import type { Gap } from "@quorate/control/internal/live-types.ts";
+import type { Entry } from "../findings.ts";
 import { type Asked, answered } from "./answers.ts";
-import { el, link, panel, prose } from "./parts.ts";
+import { el, link, panel, prose, visible } from "./parts.ts";
 import { useFirst } from "./table.ts";
 import { severityTones, viewOf } from "./views.ts";
 
-/** A summary may begin with a client's name, so its case stays as it is. */
-function findingView(finding: Finding) {
-  const { severity, summary, cause, command } = finding;
-  const view = viewOf(finding);
+/** A notice shows only its title until it is opened, so that it doesn't push anything urgent off the screen. */
+function entryView(entry: Entry) {
+  const { severity, title, lines, shard, remedy } = entry;
+  const view = viewOf(entry);
+  const head = el("b", shard && `${shard}: `, prose(title));
+  const body = [
+    ...lines.map((line) => el("p", prose(line))),
+    (remedy || view) &&
+      el(
+        "p.row",
+        view && link(view.name, `See ${view.title.toLowerCase()}`),
+        remedy && el("code", visible(remedy)),
+      ),
+  ].filter(Boolean);
   return el(
     `li.finding.${severityTones[severity]}`,
     el("span.badge", severity),
-    el(
-      "div",
-      el(
-        "p",
-        prose(summary),
-        " ",
-        view
-          ? link(view.name, `See ${view.title.toLowerCase()}`)
-          : command !== "quorate status" && el("code", command),
-      ),
-      cause && el("p.muted.small", prose(cause)),
-    ),
+    severity === "notice" && body.length > 0
+      ? el("details", el("summary", head), el(".item.small", body))
+      : el(".item", el("p", head), body.length > 0 && el(".item.small", body)),
   );
 }
 
+/** A node that is down has its own finding, so this only says what the checks have left out. */
+const gapsView = (gaps: readonly Gap[]) =>
+  el(
+    "details.small",
+    el(
+      "summary",
+      `This is incomplete: ${gaps.map(({ kind, name }) => `${kind} ${name}`).join(", ")} couldn't be examined`,
+    ),
+    gaps.map(({ name, reason }) => el("p.muted", `${name}: ${reason}`)),
+  );
+
 type Props = {
   readonly asked: Asked<"doctor">;
-  /** These come with the stream, so they are there even if the doctor doesn't answer. */
-  readonly warnings: readonly string[];
+  /** Those from the stream are there even if the doctor doesn't answer. */
+  readonly entries: readonly Entry[];
   readonly isCalm: boolean;
 };
 
-export function Attention({ asked, warnings, isCalm }: Props) {
-  const findings = asked.answer?.findings ?? [];
-  const [shown, more] = useFirst(findings, 10);
-  // The figures in a warning change between two answers, but the names of nodes don't.
-  const wordsOf = (text: string): string => text.trim().replace(/\b\d[\d,.]*/g, "");
-  const found = findings.map(({ summary, cause }) => wordsOf(`${summary} ${cause}`));
-  const others = warnings.filter((line) => !found.some((text) => text.includes(wordsOf(line))));
-  // The findings include the gaps.
+export function Attention({ asked, entries, isCalm }: Props) {
+  const [shown, more] = useFirst(entries, 10);
+  const gaps = asked.answer?.gaps ?? [];
   const withoutGaps = { ...asked, answer: asked.answer && { ...asked.answer, gaps: [] } };
-  const draw = () =>
-    findings.length > 0
-      ? [el("ul.item", shown.map(findingView)), more]
-      : el(
-          "p.muted",
-          isCalm && others.length === 0 ? "Nothing needs attention." : "The checks have found nothing else.",
-        );
+  const nothing = isCalm ? "Nothing needs attention." : "The checks have found nothing else.";
   return panel(
     "What needs attention",
-    others.length > 0 &&
-      el(
-        ".note.warn",
-        others.map((line) => el("p", prose(line))),
-      ),
-    answered(withoutGaps, draw),
+    entries.length > 0 && [el("ul.findings", shown.map(entryView)), more],
+    answered(withoutGaps, () =>
+      gaps.length > 0 ? gapsView(gaps) : entries.length === 0 && el("p.muted", nothing),
+    ),
+    el("p.muted.small", prose('In a terminal, "quorate doctor" lists the same.')),
   );
 }

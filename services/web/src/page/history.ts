@@ -94,7 +94,7 @@ function Graphs({ past, figures, momentMs, pick }: GraphsProps) {
   );
 }
 
-const overviewFigures: readonly string[] = ["commits", "statementMs", "clients", "lockWaits"];
+const overviewFigures: readonly string[] = ["commits", "errors", "statementMs", "clients", "lockWaits"];
 
 /** For the overview. A click leads to the whole history. */
 export function LastHour(props: ViewProps) {

@@ -1,14 +1,7 @@
-/** Warnings, workflows, backups, and what the orchestrators think. */
+/** Workflows, backups, and what the orchestrators think. */
 import { h } from "preact";
 import type { Overview, ShardDetails, ShardView, WorkflowView } from "../api.ts";
 import { counted, el, panel, prose, span, time } from "./parts.ts";
-
-export const warningsOf = ({ shards }: Overview, details: readonly ShardDetails[]): string[] =>
-  shards.flatMap(({ name, advice }) =>
-    [...(details.find((each) => each.name === name)?.warnings ?? []), ...advice].map((line) =>
-      shards.length > 1 ? `${name}: ${line}` : line,
-    ),
-  );
 
 function workflow({ name, kind, state, percent, progress, hasProblem, lines }: WorkflowView) {
   return h(
@@ -54,7 +47,6 @@ function backupOf({ backup, policy }: ShardView, now: string) {
   const { restorableFrom: from, restorableTo: to, lastAt, count, lines, problems } = backup;
   const age = (at: string): string => span(Date.parse(now) - Date.parse(at));
   return [
-    problems.map((problem) => el("p.note.warn", prose(problem))),
     from === null
       ? el("p", "Nothing can be restored yet.")
       : [
@@ -93,11 +85,13 @@ function opinionsOf({ opinions }: ShardDetails) {
   );
 }
 
+/** Their reasons repeat the findings, so they are shown only on request. */
 export function orchestrators(details: readonly ShardDetails[]) {
   return (
     details.length > 0 &&
-    panel(
-      "What the orchestrators think",
+    el(
+      "details.panel",
+      el("summary", el("h2", "What the orchestrators think")),
       details.map((shard) =>
         el(
           ".item",

@@ -1,6 +1,7 @@
 /** Shards are rows, and zones are columns: a lost zone is a red column. */
 import { h } from "preact";
 import type { Action, NodeView, Overview, ShardDetails, ShardView } from "../api.ts";
+import { withoutCapitals } from "../findings.ts";
 import { type ActionRequest, titles } from "./action-dialog.ts";
 import { button, bytes, counted, el, span } from "./parts.ts";
 
@@ -12,29 +13,41 @@ type Props = {
 };
 
 function stateOf(node: NodeView, shard: ShardView, details: ShardDetails | undefined, at: string): string {
+  if (node.lacksRoom) {
+    return "its disk is full";
+  }
   if (node.failedChecks?.length) {
-    return node.note;
+    return withoutCapitals(node.note);
   }
   if (node.role === "leader") {
     const since = details?.leading?.term === shard.term ? details.leading.since : undefined;
     return since === undefined ? "leads" : `has led for ${span(Date.parse(at) - Date.parse(since))}`;
   }
   if (node.works && node.lagBytes !== null) {
-    return `follows ${shard.leader}, ${node.lagBytes === 0 ? "up to date" : `${bytes(node.lagBytes)} behind`}`;
+    const behind = node.lagBytes === 0 ? [] : [`${bytes(node.lagBytes)} behind`];
+    const delay = node.delaySeconds === undefined ? [] : [`replays ${span(node.delaySeconds * 1_000)} later`];
+    return `follows ${shard.leader}, ${[...delay, ...behind].join(", ") || "up to date"}`;
   }
-  return node.note;
+  return withoutCapitals(node.note);
+}
+
+/** A card's colour is about the node itself. A leader that can't commit isn't well, but the fault may be another's. */
+function toneOf(node: NodeView, { writes }: ShardView): string {
+  if (node.role === "down" || node.role === "unknown") {
+    return "bad";
+  }
+  if (node.role !== "suspended" && (!node.works || node.lacksRoom || node.failedChecks?.length)) {
+    return "warn";
+  }
+  return node.role === "leader" && writes !== "yes" && writes !== "stuck" ? "unsure" : "good";
 }
 
 function nodeCard(node: NodeView, shard: ShardView, props: Props) {
   const details = props.details.find(({ name }) => name === shard.name);
   const sessions = node.works ? details?.sessions[node.id] : undefined;
-  const isWell =
-    node.role === "suspended" ||
-    (node.works && !node.failedChecks?.length && (node.role !== "leader" || shard.writes === "yes"));
-  const tone = node.role === "down" || node.role === "unknown" ? "bad" : isWell ? "good" : "warn";
   return h(
     "li",
-    { key: node.id, class: `node ${tone} ${node.role}`, "data-node": node.id },
+    { key: node.id, class: `node ${toneOf(node, shard)} ${node.role}`, "data-node": node.id },
     el(
       ".row",
       el("b", node.id),

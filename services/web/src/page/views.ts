@@ -1,7 +1,7 @@
 /** The views beside the overview. The address names the one that is open, so reloading and going back work. */
-import type { Finding } from "@quorate/control/internal/live-types.ts";
 import { type FunctionComponent, h } from "preact";
 import { useEffect, useState } from "preact/hooks";
+import type { Entry } from "../findings.ts";
 import type { Question } from "../insight.ts";
 import type { ViewProps } from "./answers.ts";
 import { History } from "./history.ts";
@@ -41,22 +41,27 @@ export function useView(): View | undefined {
 export const severityTones = { critical: "bad", warning: "warn", notice: "unsure" };
 
 /** The view that shows the result of the finding's command. */
-export const viewOf = ({ command }: Finding): View | undefined =>
+export const viewOf = ({ command }: Entry): View | undefined =>
   views.find(({ name }) => command.split(" ")[1] === name);
 
-/** Each view has the number of its findings, in the colour of the most urgent one, which comes first. */
-export const navigation = (current: View | undefined, findings: readonly Finding[]) =>
+/**
+ * Each view has the number of its findings, and the overview that of all but the notices. The number has the colour of
+ * the most urgent finding, which comes first.
+ */
+export const navigation = (current: View | undefined, entries: readonly Entry[]) =>
   h(
     "nav",
     { "aria-label": "Views" },
     [{ name: "overview", title: "Overview" }, ...views].map(({ name, title }) => {
-      const own = findings.filter((finding) => viewOf(finding)?.name === name);
+      const own = entries.filter((entry) =>
+        name === "overview" ? entry.severity !== "notice" : viewOf(entry)?.name === name,
+      );
       return h(
         "a",
         { href: `#${name}`, "aria-current": name === (current?.name ?? "overview") ? "page" : undefined },
         title,
         own[0] &&
-          h("span", { class: `badge ${severityTones[own[0].severity]}`, title: own[0].summary }, own.length),
+          h("span", { class: `badge ${severityTones[own[0].severity]}`, title: own[0].title }, own.length),
       );
     }),
   );
