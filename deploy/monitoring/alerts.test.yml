@@ -1,6 +1,15 @@
 # promtool test rules alerts.test.yml
 # Each alert must fire for the cluster "ill", and not for the cluster "well".
 rule_files:
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_warning{kind="statements_fail",cluster="well",instance="well"}', values: 0x39 1 0x20 }
+      - { series: 'quorate_warning{kind="writes_fail",cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateClientsFail",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
   - alerts.yml
 evaluation_interval: 1m
 tests:
@@ -301,15 +310,6 @@ tests:
       - { series: 'quorate_gateway_pool_waiting{cluster="ill",instance="ill",database="app"}', values: 4x60 }
     promql_expr_test:
       - expr: count by (cluster) (ALERTS{alertname="QuorateClientsWait",alertstate="firing"})
-        eval_time: 20m
-        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
-
-  - interval: 30s
-    input_series:
-      - { series: 'quorate_warning{kind="statements_fail",cluster="well",instance="well"}', values: 0x39 1 0x20 }
-      - { series: 'quorate_warning{kind="writes_fail",cluster="ill",instance="ill"}', values: 1x60 }
-    promql_expr_test:
-      - expr: count by (cluster) (ALERTS{alertname="QuorateClientsFail",alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
 
