@@ -1,6 +1,9 @@
 # promtool test rules alerts.test.yml
 # Each alert must fire for the cluster "ill", and not for the cluster "well".
 rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+tests:
   - interval: 30s
     input_series:
       - { series: 'quorate_warning{kind="statements_fail",cluster="well",instance="well"}', values: 0x39 1 0x20 }
@@ -10,9 +13,6 @@ rule_files:
         eval_time: 20m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
 
-  - alerts.yml
-evaluation_interval: 1m
-tests:
   - interval: 30s
     input_series:
       - { series: 'quorate_leader{cluster="well",instance="well"}', values: 1x60 }
