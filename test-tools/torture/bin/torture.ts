@@ -6,6 +6,7 @@ import { loadavg } from "node:os";
 import { messageOf } from "@quorate/common";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Command } from "commander";
+import { openElleFile } from "../src/elle-file.ts";
 import { allFaults } from "../src/faults.ts";
 import { journalIn, resultIn, stateIn } from "../src/journal.ts";
 import { isClean, reportOf, rowsOf, summaryOf, withTable } from "../src/report.ts";
@@ -23,6 +24,8 @@ type Options = {
   readonly out?: string;
   /** Where the cluster and what is known about it stay, so that the same command continues. */
   readonly dir?: string;
+  /** Where the clients' history of this run goes. */
+  readonly elle?: string;
   readonly only?: string;
   readonly except?: string;
   readonly policy: string;
@@ -60,8 +63,8 @@ async function main(options: Options): Promise<number> {
     console.error(`torture: no fault is called "${options.only}": see --list`);
     return 2;
   }
-  if (options.dir !== undefined && options.clusters > 1) {
-    console.error("torture: --dir keeps one cluster, so it can't be used with --clusters");
+  if ((options.dir ?? options.elle) !== undefined && options.clusters > 1) {
+    console.error("torture: --dir and --elle are for one cluster, so they can't be used with --clusters");
     return 2;
   }
   const why = await whyNoLab();
@@ -79,6 +82,7 @@ async function main(options: Options): Promise<number> {
       `seed ${seed}, ${nodes} nodes, ${options.faults} faults, load of the machine ${loadavg()[0]?.toFixed(1)}`,
     );
     const stopping = new AbortController();
+    const history = options.elle === undefined ? undefined : await openElleFile(options.elle);
     const result = await oneCluster(stopping, {
       ...options,
       asMachines: !options.separate,
@@ -87,7 +91,8 @@ async function main(options: Options): Promise<number> {
       count: options.faults,
       faults,
       say,
-    });
+      happened: history?.happened,
+    }).finally(() => history?.close());
     results.push(result);
     const line = JSON.stringify({ seed, nodes, ...result, rows: rowsOf(result.strikes) });
     if (options.out !== undefined) {
@@ -175,6 +180,7 @@ const command = new Command("torture")
   .option("--nodes <counts>", "sizes of the clusters, in turn: 3 or 3,5", numbers, [3])
   .option("--clusters <count>", "a series: so many clusters, each with the next seed", Number, 1)
   .option("--out <file>", "append each cluster's result to this file, a line of JSON each")
+  .option("--elle <file>", "write the appends and reads of this run to a new file, for Jepsen's Elle")
   .option("--policy <policy>", "as of quorate up", "majority")
   .option("--only <text>", "only faults whose name matches this pattern")
   .option("--except <text>", "no faults whose name matches this pattern")

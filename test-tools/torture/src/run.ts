@@ -11,7 +11,7 @@ import { longestGapMs } from "@quorate/lab/checkers/lists.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { LabCluster, type LabOptions } from "@quorate/lab/clusters/lab-cluster.ts";
 import { makeColdTable } from "@quorate/lab/clusters/spoil.ts";
-import { schema, Workload } from "@quorate/lab/load/lists.ts";
+import { type Keeper, schema, Workload } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { formatEvent } from "@quorate/orchestrator/events.ts";
@@ -37,6 +37,8 @@ export type TortureOptions = LabOptions & {
   readonly holdMs?: readonly [number, number];
   /** Tell what all components said when a gap was longer than its aim. */
   readonly stories?: boolean;
+  /** It is told each event of the clients' history. */
+  readonly happened?: Keeper["happened"];
   /** Ends the run after the present fault. */
   readonly signal?: AbortSignal;
 };
@@ -104,6 +106,7 @@ export class TortureRun {
     this.workload = new Workload(place, random, {
       firstValue: journal.firstValue,
       appended: (append) => journal.appended(append),
+      happened: options.happened,
       succeeded: (client) => this.#findings.succeeded(client),
       failed: (client, error) => this.#findings.failed(client, error),
     });

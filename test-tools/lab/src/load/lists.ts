@@ -3,6 +3,7 @@
  * they were told is the history that the checkers judge.
  */
 import pg, { type ClientConfig } from "pg";
+import type { HistoryEvent } from "../checkers/elle.ts";
 import type { Append, ListRead, SumRead } from "../checkers/lists.ts";
 import type { Random } from "../random.ts";
 import { rest } from "./pace.ts";
@@ -21,6 +22,8 @@ export type Keeper = {
   /** No earlier run has sent this value, or a higher one. */
   readonly firstValue: number;
   readonly appended: (append: Append) => void;
+  /** It is told when each append and each read of lists begins and ends. */
+  readonly happened?: ((event: HistoryEvent) => void) | undefined;
   /** They are told how each turn of a client has ended. */
   readonly succeeded: (client: string) => void;
   readonly failed: (client: string, error: unknown) => void;
@@ -202,6 +205,7 @@ abstract class Writer extends Loop {
 class Appender extends Writer {
   protected readonly name = "appends";
   acknowledged = 0;
+  #session: number | undefined;
 
   protected async write(client: pg.Client): Promise<void> {
     const value = this.workload.nextValue();
@@ -209,13 +213,20 @@ class Appender extends Writer {
     this.pendingList = list;
     const text =
       "insert into lists values ($1, array[$2::int]) on conflict (id) do update set items = lists.items || excluded.items";
+    this.#session ??= this.workload.nextSession();
+    const event = { session: this.#session, accesses: [{ list, appends: value }] };
+    const end = (outcome: Append["outcome"]): void => {
+      this.workload.keeper?.happened?.({ ...event, kind: outcome });
+      this.workload.appended({ list, value, outcome });
+    };
+    this.workload.keeper?.happened?.({ ...event, kind: "begun" });
     try {
       await client.query(text, [list, value]);
       this.acknowledged += 1;
-      this.workload.appended({ list, value, outcome: "acknowledged" });
+      end("acknowledged");
     } catch (error) {
-      const refused = notExecuted.has((error as { code?: string }).code ?? "");
-      this.workload.appended({ list, value, outcome: refused ? "refused" : "doubtful" });
+      end(notExecuted.has((error as { code?: string }).code ?? "") ? "refused" : "doubtful");
+      this.#session = undefined;
       throw error;
     }
     await rest(appendPauseMs);
@@ -309,9 +320,20 @@ class Reader extends Loop {
     const ids = this.workload.recentLists();
     const text = this.#leads && this.#turns++ % 2 === 0 ? writesNothing + readLists : readLists;
     this.pendingList = Math.min(...ids);
-    const { rows } = await client.query<{ id: number; items: number[] }>(text, [ids]);
+    const tell = (kind: HistoryEvent["kind"], lists?: ReadonlyMap<number, number[]>): void => {
+      const accesses = ids.map((list) => ({ list, reads: lists?.get(list) }));
+      this.workload.keeper?.happened?.({ session: this.#session, kind, accesses });
+    };
+    tell("begun");
+    const { rows } = await client
+      .query<{ id: number; items: number[] }>(text, [ids])
+      .catch((error: unknown) => {
+        tell("refused");
+        throw error;
+      });
     const after = this.#leads ? this.workload.outcomesUntil(beganMs) : this.#promised(beganMs);
     const found = new Map(rows.map(({ id, items }) => [id, items]));
+    tell("acknowledged", found);
     for (const list of ids) {
       const values = found.get(list) ?? [];
       this.workload.read({ node: this.#node, session: this.#session, list, values, after });
