@@ -92,6 +92,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 10,
   },
   {
+    name: "models",
+    what: "Spin explores the models of the protocol and of commits on shards, and finds their seeded bugs",
+    needs: [],
+    files: ["test-tools/models/check.ts"],
+    timeoutMinutes: 60,
+  },
+  {
     name: "asserts",
     what: "sharded tests with the extension's assertions switched on",
     needs: [...servers, "extension-asserts"],
