@@ -1,8 +1,8 @@
 /** The smallest configuration of each model, and what ties the models to the code. The suite "models" explores all. */
 import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { mutations } from "@quorate/sim/mutations.ts";
 import t from "tap";
-import { mutations } from "../../sim/src/mutations.ts";
 import { protocol, withoutTwin } from "../protocol-checks.ts";
 import { shardCommit } from "../shard-commit-checks.ts";
 import { explore, readOutcome, seededBugsOf } from "../spin.ts";
