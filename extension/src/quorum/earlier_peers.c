@@ -78,7 +78,7 @@ quorate_write_note(XLogRecPtr start, StringInfo note)
 					 errmsg("node \"%s\" runs an earlier release of Quorate, which cannot read the WAL that it lacks",
 							application_name),
 					 errdetail("The quorum rules may have changed since, in a record that release 0.3 would skip."),
-					 errhint("Upgrade that node, or give it new data with \"quorate node replace\".")));
+					 errhint("Upgrade that node.")));
 		pg_atomic_write_u64(&quorate_shared->earlier_peer_at, QuorumClock());
 		if (is_first)
 			quorate_wake_control();

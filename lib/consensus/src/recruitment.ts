@@ -161,6 +161,17 @@ export function countingRulesets(newest: Report, reports: Reports): Ruleset[] {
   return first < 0 ? rulesetsOf(newest) : distinctRulesets(newest.tailRulesets.slice(first));
 }
 
+/**
+ * PEER(0.3): A node of that release skips the ruleset records that stock PostgreSQL skips. After a copy from the
+ * archive it may have the newest log, and report superseded rules. What another node has applied counts all the same.
+ */
+function missedRulesets(newest: Report, reports: Reports): Ruleset[] {
+  const known = Math.max(...rulesetsOf(newest).map(({ version }) => version));
+  return [...reports.values()]
+    .flatMap(({ ruleset }) => (ruleset !== null && ruleset.version > known ? [ruleset] : []))
+    .sort((a, b) => a.version - b.version);
+}
+
 export type JudgeInput = {
   readonly reports: Reports;
   /** The ruleset that this leader change introduces. It is checked like those that were found. */
@@ -253,6 +264,7 @@ function judgeSet({ reports, newRuleset, wish = {} }: JudgeInput, order: RankOrd
   }
   const rulesets = distinctRulesets([
     ...countingRulesets(newest, reports),
+    ...missedRulesets(newest, reports),
     ...(newRuleset === undefined ? [] : [newRuleset]),
   ]);
   if (rulesets.length === 0) {

@@ -207,3 +207,30 @@ t.test("an empty report list and a blank cluster are refused", (t) => {
   t.same(verdict.ok ? [] : verdict.shortages, [{ kind: "no_ruleset" }]);
   t.end();
 });
+
+t.test(
+  "a newest log that has skipped a change of the rules hides no ruleset that another node has applied",
+  async (t) => {
+    const ids = ["n1", "n2", "n3", "n4", "n5"].map(nodeId);
+    const majorityOf = (cohort: readonly NodeId[], version: number): Ruleset => {
+      const rule = atLeast((cohort.length + 1) / 2, cohort.map(node));
+      return {
+        ...rulesetOf(
+          cohort,
+          cohort.map((id) => [id, rule] as const),
+        ),
+        version,
+      };
+    };
+    const [three, five] = [majorityOf(ids.slice(0, 3), 5), majorityOf(ids, 7)];
+    const copy = nodeId("copy");
+    const verdictOf = (recruited: readonly NodeId[]) => {
+      const position = { term: term(1), lsn: lsn(2) };
+      const skipped = { node: copy, position, commitLsn: lsn(0), ruleset: three, tailRulesets: [] };
+      return judge({ reports: reportsOf([five], recruited).set(copy, skipped) });
+    };
+    t.has(verdictOf(ids.slice(1, 3)), { ok: false }, "n1 can still commit with n4 and n5");
+    t.has(verdictOf(ids.slice(1, 4)), { ok: true });
+    t.equal(verdictOf(ids.slice(1, 4)).rulesets.at(-1)?.version, 7);
+  },
+);
