@@ -3,6 +3,7 @@
  * One plain server is the oracle.
  */
 import { codeOf } from "@quorate/common";
+import { Random } from "@quorate/lab/random.ts";
 import { type Test, test } from "tap";
 import { wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
@@ -173,6 +174,7 @@ test("the rows of a write on several shards", async (t) => {
       lowered: "(k int not null, mail text, is_active boolean default true)",
       amounts: "(k int not null, mail numeric unique nulls not distinct)",
       twice: "(k int not null, id int, mail text unique, primary key (k, id))",
+      pairs: "(k int not null, mail text unique, nick int unique)",
       fired: "(k int not null, mail text unique)",
       source: "(k int not null, n int, mail text)",
     });
@@ -207,6 +209,18 @@ test("the rows of a write on several shards", async (t) => {
       "insert into twice values (4, 1, 'old')",
       inWith("twice values (4, 1, 'z'), (1, 1, 'z') on conflict do nothing"),
     ]);
+    // With two indexes, a row that is skipped for one of its values leaves the other one free.
+    const random = Random.stream(1, "pairs");
+    const pair = (): string =>
+      `(${random.pick([1, 2, 4])}, '${random.pick([..."abcde"])}', ${random.pick([1, 2, 3, 4, 5, "null"])})`;
+    await same(t, ["insert into pairs values (2, 'a', 1)"]);
+    for (let round = 0; round < 12; round++) {
+      await same(t, [
+        "begin",
+        inWith(`pairs values ${Array.from({ length: 9 }, pair)} on conflict do nothing`),
+        "rollback",
+      ]);
+    }
     for (const insert of ["twice values (4, 5, 'x'), (1, 5, 'x')", "fired values (2, 'x'), (1, 'x')"]) {
       t.match(await errorsOf(inWith(`${insert} on conflict do nothing`)), /0A000/, insert);
     }

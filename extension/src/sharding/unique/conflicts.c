@@ -14,8 +14,8 @@
  *
  * Of new rows with one value, DO NOTHING keeps the first.  But with a write in WITH,
  * every shard has all new rows, and the shards write their own one after the other.
- * If one index decides, a shard skips its row when an earlier row of another shard
- * has the same value (first_rows.c).  In all other cases the result is that of one
+ * If only indexes without the key decide, a shard skips its row when another shard will
+ * insert an earlier one with the same value (first_rows.c).  In all other cases the result is that of one
  * server unless a row is skipped only because of a later one.  The answer to the
  * probe shows that, and the statement fails.
  *
