@@ -250,6 +250,19 @@ test("statistics on three shards", async (t) => {
       client.query("select from pg_locks where pid = pg_backend_pid()"),
       "a question about the own process needs no other shard",
     );
+    await client.query("select pg_advisory_lock(7)");
+    for (const from of ["pg_locks", "pg_locks join pg_stat_activity using (pid)"]) {
+      const { rowCount } = await client.query(
+        `select from ${from} where locktype = 'advisory' and objid = 7`,
+      );
+      t.equal(rowCount, 1, `nor does one about advisory locks: ${from}`);
+    }
+    await t.rejects(client.query("select from pg_locks where locktype = 'advisory' or granted"), missing);
+    await t.rejects(
+      client.query("select from pg_locks, pg_stat_activity where locktype = 'advisory'"),
+      missing,
+    );
+    await client.query("select pg_advisory_unlock(7)");
     for (const way of [
       "quorate.shard = 's1'",
       "quorate.shard = 's2'",

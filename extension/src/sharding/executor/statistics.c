@@ -48,6 +48,7 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
+#include "parser/parsetree.h"
 #include "storage/lock.h"
 #include "storage/procarray.h"
 #include "tcop/tcopprot.h"
@@ -280,13 +281,83 @@ is_about_this_server(Query *query)
 		OidIsValid(linitial_node(RangeTblEntry, query->rtable)->relid) && names_own_process(query->jointree->quals);
 }
 
+/* If the node is that column of a system view, this gives the view's place in the range table, and otherwise 0. */
+static int
+view_with(Node *node, Query *query, const char *view, const char *column)
+{
+	Var		   *var = (Var *) node;
+	Oid			relation = IsA(node, Var) && var->varlevelsup == 0 && var->varattno > 0 ? rt_fetch(var->varno, query->rtable)->relid : InvalidOid;
+
+	return OidIsValid(relation) && relation < FirstNormalObjectId && strcmp(get_rel_name(relation), view) == 0 &&
+		strcmp(get_attname(relation, var->varattno, false), column) == 0 ? var->varno : 0;
+}
+
+/* The equalities that this part of FROM and WHERE demands, each as a list of its two sides, and again the other way round */
+static List *
+equalities_in(Node *node)
+{
+	OpExpr	   *test = (OpExpr *) node;
+	List	   *found = NIL;
+
+	if (node == NULL)
+		return NIL;
+	if (IsA(node, OpExpr) && (test->opfuncid == F_TEXTEQ || test->opfuncid == F_INT4EQ))
+		return list_make2(test->args, list_make2(lsecond(test->args), linitial(test->args)));
+	foreach_ptr(Node, part, IsA(node, FromExpr) ? lcons(((FromExpr *) node)->quals, list_copy(((FromExpr *) node)->fromlist)) :
+				IsA(node, JoinExpr) ? list_make3(((JoinExpr *) node)->quals, ((JoinExpr *) node)->larg, ((JoinExpr *) node)->rarg) :
+				is_andclause(node) ? ((BoolExpr *) node)->args : NIL)
+		found = list_concat(found, equalities_in(part));
+	return found;
+}
+
+/* Only home has advisory locks.  Gives the places of pg_locks with that type, and of pg_stat_activity for their processes. */
+static Bitmapset *
+views_of_advisory_locks(Query *query)
+{
+	Bitmapset  *places = NULL;
+
+	foreach_node(List, sides, query->jointree != NULL ? equalities_in(query->jointree->quals) : NIL)
+	{
+		Const	   *type = lsecond(sides);
+		int			locks = IsA(type, Const) && !type->constisnull ? view_with(linitial(sides), query, "pg_locks", "locktype") : 0;
+
+		if (locks != 0 && strcmp(TextDatumGetCString(type->constvalue), "advisory") == 0)
+			places = bms_add_member(places, locks);
+	}
+	foreach_node(List, sides, places != NULL ? equalities_in((Node *) query->jointree) : NIL)
+	{
+		if (bms_is_member(view_with(linitial(sides), query, "pg_locks", "pid"), places) && view_with(lsecond(sides), query, "pg_stat_activity", "pid") != 0)
+			places = bms_add_member(places, castNode(Var, lsecond(sides))->varno);
+	}
+	return places;
+}
+
+static bool redirect_statistics(Node *node, void *context);
+
+static void
+redirect_query(Query *query)
+{
+	Bitmapset  *at_home = views_of_advisory_locks(query);
+
+	(void) query_tree_walker(query, redirect_statistics, NULL, QTW_IGNORE_RANGE_TABLE);
+	foreach_node(RangeTblEntry, entry, query->rtable)
+	{
+		if (!bms_is_member(foreach_current_index(entry) + 1, at_home))
+			(void) range_table_entry_walker(entry, redirect_statistics, NULL, 0);
+	}
+}
+
 static bool
 redirect_statistics(Node *node, void *context)
 {
 	if (node == NULL)
 		return false;
 	if (IsA(node, Query))
-		return !is_about_this_server((Query *) node) && query_tree_walker((Query *) node, redirect_statistics, context, 0);
+	{
+		if (!is_about_this_server((Query *) node))
+			redirect_query((Query *) node);
+		return false;
+	}
 	if (IsA(node, RangeTblFunction))
 		redirect_rows((RangeTblFunction *) node);
 	else if (IsA(node, FuncExpr))
