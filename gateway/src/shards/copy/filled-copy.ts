@@ -217,8 +217,8 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     if (shards.length === 0) {
       const loadAll = () => load(reply, dealer, text, data, toAll, loading);
       ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));
-      // The shards number the lines of the next batch from 1 again.
-      await (loading.guards !== routed.guards && runErrands(reply.context));
+      // The shards number the lines of the next batch from 1 again. Without runs, notifications would pile up.
+      await ((loading.guards !== routed.guards || way.runsSql !== undefined) && runErrands(reply.context));
     }
     for (const run of runsOf(filler, { rows, fillings }, shards)) {
       dealer.goOnWith((linesBefore) => new RowSplitter(statement, allAt(run.shard), told, linesBefore));

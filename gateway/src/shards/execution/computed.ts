@@ -239,7 +239,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
       count,
       shardSessions.home,
       routed.values?.parameters ?? [],
-      count > 1 && (await needsRuns(reply, insert.runsSql)),
+      count > 1 && (await needsRuns(reply, insert.runsSql, count)),
     );
     const run = () => runDeal(reply, deal, insert.table.kind === "reference", routed);
     const end = await (deal.pieces.length > 1 ? transactions.inParts(run) : run());

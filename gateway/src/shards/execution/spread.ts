@@ -28,6 +28,7 @@ import { confirmWithoutWritesSql, countsRows } from "../transactions/transaction
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
+import { triggersNeedOrder } from "./trigger-order.ts";
 
 export type Routed = {
   readonly scope: Scope;
@@ -70,10 +71,25 @@ async function keysFor(
     : (await draw(reply, insert.draw.sql, routed)).map(([key]) => key ?? null);
 }
 
+/** For fewer rows, the runs cost less than reading the code of the triggers. */
+const manyRows = 16;
+
 /** `sql`: see lib/sharding/src/texts/runs.ts. Home has all definitions of the transaction, and needn't join it. */
-export const needsRuns = async ({ context }: Reply, sql: string | undefined): Promise<boolean> =>
-  sql !== undefined &&
-  (await (await context.transactions.visit(context.shardSessions.home)).ask(sql)).length > 0;
+export async function needsRuns(
+  { context }: Reply,
+  sql: string | undefined,
+  rows = Number.POSITIVE_INFINITY,
+): Promise<boolean> {
+  if (sql === undefined) {
+    return false;
+  }
+  const home = await context.transactions.visit(context.shardSessions.home);
+  const [reason, other] = (await home.ask(sql)).map(([each]) => Number(each));
+  return (
+    reason !== undefined &&
+    (reason === 1 || other !== undefined || rows < manyRows || (await triggersNeedOrder(home, reason)))
+  );
+}
 
 async function dealHere(
   reply: Reply,
@@ -84,7 +100,7 @@ async function dealHere(
   const { scope, values } = routed;
   const insert = prepareInsert(reply.work.statement, scope);
   const keys = (await keysFor(reply, insert, routed)).map((drawn, at) => existing[at] ?? drawn);
-  const inRuns = await needsRuns(reply, (insert as Insert).runsSql);
+  const inRuns = await needsRuns(reply, (insert as Insert).runsSql, shards.length);
   const deal = dealRows(insert as Insert, shards, keys, values?.parameters, inRuns);
   const insteads = deal.pieces.map(({ text, parameters }) => ({
     text,

@@ -18,12 +18,12 @@ export function idOf({ schemaname, relname = "" }: RangeVar = {}): string {
   return `${quotedText([schemaname ?? [], relname].flat().map(quotedName).join("."))}::pg_catalog.regclass`;
 }
 
-/** It gives a row unless the session has switched the table's triggers off, as loaders do. */
+/** It gives the table's id unless the session has switched the table's triggers off, as loaders do. */
 export const firesSql = (relation: RangeVar | undefined): string =>
-  `SELECT 1 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
+  `SELECT ${idOf(relation)}::pg_catalog.oid::pg_catalog.int8 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
     SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = ${idOf(relation)} AND NOT tgisinternal AND tgenabled IN ('A', 'R'))`;
 
-/** It gives a row if the INSERT needs runs. Undefined: it can't. */
+/** It gives a row for each reason why the INSERT needs runs: 1 for conflicts, or the table's id for its triggers. Undefined: there is none. */
 export function runsSql(insert: InsertStmt, table: Relation): string | undefined {
   const reasons = [
     conflictsSql(insert, table) ?? [],

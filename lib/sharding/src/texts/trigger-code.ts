@@ -1,0 +1,90 @@
+/**
+ * The map says that a table's triggers need the order of its rows if they might: it can't know the present text of the
+ * functions that they call. Before a large write, the gateway reads that code. The order doesn't matter if the code only
+ * computes values, and perhaps sends one constant notification, which a transaction delivers once.
+ */
+import { quotedText, type Token, tokensOf } from "./tokens.ts";
+
+/** Its name, language, volatility and text, and "t" if it is the function of a trigger that can be deferred. */
+export type FunctionRow = readonly (string | null)[];
+
+const functionsSql = (isDeferrable: string, rest: string): string =>
+  `SELECT p.proname, CASE WHEN p.oid < 16384 THEN 'internal' ELSE l.lanname END, p.provolatile,
+    COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc), ${isDeferrable}
+  FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang ${rest}`;
+
+/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions. */
+export const triggerFunctionsSql = (table: number): string =>
+  functionsSql(
+    "g.tgdeferrable",
+    `JOIN pg_catalog.pg_trigger g ON g.tgfoid = p.oid WHERE NOT g.tgisinternal AND g.tgtype & 20 <> 0 AND (g.tgrelid = '${table}'
+      OR g.tgrelid IN (SELECT relid::pg_catalog.oid FROM pg_catalog.pg_partition_tree('${table}'::pg_catalog.oid)))`,
+  );
+
+/** All functions with these names. */
+export const namedFunctionsSql = (names: readonly string[]): string =>
+  functionsSql("false", `WHERE p.proname IN (${names.map(quotedText)})`);
+
+export type Code = { readonly calls: readonly string[]; readonly notifications: readonly string[] };
+
+const harmlessVolatile =
+  /^(random|random_normal|clock_timestamp|timeofday|gen_random_\w+|uuidv\d|uuid_generate_\w+|moddatetime|tsvector_update_trigger\w*)$/;
+
+/** Words of statements that use tables or have effects, and of messages to the client. */
+const acts =
+  /^(insert|update|delete|merge|truncate|copy|table|execute|call|do|lock|set|reset|create|alter|drop|grant|revoke|comment|analy[sz]e|refresh|reindex|cluster|listen|unlisten|fetch|move|notice|warning|info)$/;
+
+/** FROM is a part of their syntax. */
+const takesFrom = /^(extract|substring|trim|overlay)$/;
+
+function readText(text: string): Code | undefined {
+  const tokens = tokensOf(text);
+  const textOf = (some: readonly Token[]): string =>
+    some.map(({ start, end }) => text.slice(start, end)).join(" ");
+  const [calls, notifications, openers] = [[] as string[], [] as string[], [] as string[]];
+  for (const [at, token] of tokens.entries()) {
+    const { kind, value } = token;
+    const [last = "", next] = [tokens[at - 1]?.value, tokens[at + 1]?.value];
+    const readsTable = value === "from" && last !== "distinct" && !takesFrom.test(openers.at(-1) ?? "");
+    // A notification in a block with a handler is a call.
+    if (acts.test(value) || readsTable || (value === "exception" && next === "when")) {
+      return undefined;
+    }
+    if (value === "(") {
+      openers.push(last);
+    } else if (value === ")") {
+      openers.pop();
+    } else if (value === "notify" && next !== "(") {
+      notifications.push(textOf(tokens.slice(at + 1, at + (tokens[at + 2]?.value === "," ? 4 : 2))));
+    } else if (value === "pg_notify") {
+      const call = tokens.slice(at + 1, at + 6);
+      if (call.map((each) => each.value || each.kind).join("") !== "(string,string)") {
+        return undefined;
+      }
+      notifications.push(textOf(call));
+    } else if (next === "(" && (kind === "word" || kind === "name")) {
+      // PostgreSQL folds only ASCII letters.
+      const name = textOf([token]);
+      calls.push(
+        kind === "name"
+          ? name.slice(1, -1).replaceAll('""', '"')
+          : name.replace(/[A-Z]/g, (each) => each.toLowerCase()),
+      );
+    }
+  }
+  return { calls, notifications };
+}
+
+/** Undefined: the function may do something whose order shows. */
+export function readCode([name, language, volatility, text, isDeferrable]: FunctionRow): Code | undefined {
+  if (isDeferrable === "t") {
+    return undefined;
+  }
+  if (language === "plpgsql" || language === "sql") {
+    return readText(text ?? "");
+  }
+  const isHarmless = volatility !== "v" || harmlessVolatile.test(name ?? "");
+  return (language === "c" || language === "internal") && isHarmless
+    ? { calls: [], notifications: [] }
+    : undefined;
+}
