@@ -216,6 +216,7 @@ _PG_init(void)
 	shard_install_planner();
 	shard_install_policies();
 	shard_install_numbers();
+	shard_install_statement_triggers();
 	shard_install_staging();
 	shard_install_functions();
 	shard_install_probes();

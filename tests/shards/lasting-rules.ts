@@ -119,7 +119,7 @@ test("two shards with followers", async (t) => {
     "a new shard knows the triggers of release 0.1, and the parents that its rows await",
     async (t) => {
       await cluster.sql(`create function positive() returns trigger language plpgsql as
-        $$ begin if (select count(*) from added where k < 0) > 0 then raise check_violation; end if; return null; end $$;
+        $$ begin if (select min(k) from added) < 0 then raise check_violation; end if; return null; end $$;
       create trigger positive after insert on items referencing new table as added execute function positive()`);
       const load = [
         "set session_replication_role = replica",

@@ -464,7 +464,7 @@ shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional
 	old = MemoryContextSwitchTo(memory);
 	if (!call.only_reads)
 		PreventCommandIfReadOnly(CreateCommandName((Node *) own));
-	shard_check_query_of_trigger(own);
+	shard_check_query_of_trigger(own, NULL);
 	call.effect = shard_effect_of(source);
 	is_answered = describe_query(query, source, &call);
 	if (is_answered && is_lazy)

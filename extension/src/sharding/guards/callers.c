@@ -168,6 +168,8 @@ run_trigger(PG_FUNCTION_ARGS)
 			report_skipped_row(event);
 		else if (event != NULL && fired_on == ROWS_SHARDED)
 			shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
+		if (event != NULL)
+			shard_report_firing(event);
 	}
 	PG_FINALLY();
 	{

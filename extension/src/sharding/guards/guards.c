@@ -416,7 +416,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 	RTEPermissionInfo *relayed;
 
 	if (!shard_in_own_code && !shard_is_for_foreign_key(query, eflags))
-		shard_check_query_of_trigger(plan);
+		shard_check_query_of_trigger(plan, query);
 	if (shard_in_own_code || plan->permInfos == NIL)
 		return;
 	/* A cascade writes one table, unless a rule has put another statement in its place. */

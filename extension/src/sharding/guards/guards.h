@@ -166,7 +166,10 @@ extern void shard_announce_cascade(PlannedStmt *plan);
 extern Oid	shard_enter_trigger(struct TriggerData *event);
 extern Oid	shard_suspend_statement_trigger(void);
 extern void shard_leave_trigger(Oid outer);
-extern void shard_check_query_of_trigger(PlannedStmt *plan);
+extern void shard_report_firing(struct TriggerData *event);
+extern void shard_install_statement_triggers(void);
+extern void shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query);
+extern void shard_note_notification(const char *channel, const char *payload);
 extern void shard_note_effect(void);
 extern void shard_note_unknown_effect(void);
 

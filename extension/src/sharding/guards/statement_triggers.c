@@ -9,9 +9,11 @@
  * of a transition table one by one.  For an undeclared trigger the gateway gets
  *
  *	"fires" name	the client's statement may fire it on this shard
- *	"trigger" name	it has done something that is right only once per statement
+ *	"trigger" name	it has done something that may be right only once per statement
+ *	"firing" ...	what one firing had and did
  *
- * and fails the statement if both apply and the trigger fires more than once.  The
+ * and fails the statement if such a trigger fires more than once, unless its firings
+ * together do what one would (gateway/src/shards/transactions/firings.ts).  The
  * action of a foreign key runs one query for each parent row, but these queries fire
  * the child's statement triggers only once, so they count as part of the statement.
  *
@@ -32,6 +34,8 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
+#include "common/hashfn.h"
+#include "executor/executor.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parsetree.h"
@@ -39,19 +43,36 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/syscache.h"
+#include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 
+/* What a firing needs in order to be right.  Each includes the earlier ones. */
+typedef enum Need
+{
+	NEEDS_ROWS,					/* any part of the statement's rows */
+	NEEDS_KEYS,					/* all rows of its keys */
+	NEEDS_WHOLE,				/* all rows */
+	NEEDS_ONCE,					/* to be the only one, even if it has no rows */
+} Need;
+
+static const char *const need_names[] = {"rows", "keys", "whole", "once"};
+
 /* A trigger that the gateway has heard of */
 typedef struct Announced
 {
 	Oid			trigger;
+	Oid			table;
 	char	   *name;
 	List	   *commands;		/* the ids of the statements that have announced it */
 	bool		is_reported;
+	Need		need;
+	int			open_tests;		/* queries of transition tables whose results we haven't seen */
+	uint64		answers;		/* a hash of those that we have seen */
+	uint64		sent;			/* a hash of its notifications, or 0 */
 } Announced;
 
 /* How the rows of a plan depend on transition tables */
@@ -62,6 +83,12 @@ typedef enum Reading
 	READS_WHOLE,
 } Reading;
 
+typedef struct Walk
+{
+	List	   *rtable;
+	bool		has_groups;		/* it makes one row of several that have the same key */
+} Walk;
+
 /* The id of the innermost statement whose AFTER triggers are firing, or InvalidCommandId if it isn't the client's */
 CommandId	shard_finishing_command = InvalidCommandId;
 
@@ -71,6 +98,8 @@ static TimestampTz announced_at = 0;
 
 /* The announced trigger whose code is running, or InvalidOid */
 static Oid	firing = InvalidOid;
+
+static ExecutorEnd_hook_type next_ExecutorEnd = NULL;
 
 static Announced *
 find_announced(Oid trigger)
@@ -117,6 +146,7 @@ announce(Trigger *trigger, Relation table, CommandId cause)
 	{
 		own = palloc0_object(Announced);
 		own->trigger = trigger->tgoid;
+		own->table = RelationGetRelid(table);
 		own->name = psprintf("\"%s\" of \"%s\"", trigger->tgname, RelationGetRelationName(table));
 		announced = lappend(announced, own);
 	}
@@ -177,16 +207,48 @@ shard_announce_cascade(PlannedStmt *plan)
 					 &(List *) {NIL}, shard_finishing_command);
 }
 
+static Announced *
+running_trigger(void)
+{
+	return OidIsValid(firing) ? find_announced(firing) : NULL;
+}
+
+/* Returns the trigger whose code is running, or NULL. */
+static Announced *
+note_need(Need need)
+{
+	Announced  *own = running_trigger();
+
+	if (own == NULL)
+		return NULL;
+	own->need = Max(own->need, need);
+	if (!own->is_reported)
+		shard_report(psprintf("trigger %s", own->name));
+	own->is_reported = true;
+	return own;
+}
+
 /* The running code does something that must not be repeated on each shard. */
 void
 shard_note_effect(void)
 {
-	Announced  *own = OidIsValid(firing) ? find_announced(firing) : NULL;
+	(void) note_need(NEEDS_ONCE);
+}
 
-	if (own == NULL || own->is_reported)
-		return;
-	own->is_reported = true;
-	shard_report(psprintf("trigger %s", own->name));
+static uint64
+with_text(uint64 hash, const char *text)
+{
+	return hash_bytes_extended((const unsigned char *) text, strlen(text) + 1, hash);
+}
+
+/* A transaction delivers equal notifications once, so several shards may send the same ones. */
+void
+shard_note_notification(const char *channel, const char *payload)
+{
+	Announced  *own = note_need(NEEDS_ROWS);
+
+	if (own != NULL)
+		own->sent = with_text(with_text(own->sent, channel), payload != NULL ? payload : "");
 }
 
 /* The same for code whose effects we can't see */
@@ -217,6 +279,46 @@ shard_enter_trigger(TriggerData *event)
 	return outer;
 }
 
+/* A statement may give rows the keys of other shards.  They are in this shard's transition table nevertheless. */
+static bool
+has_leaving_rows(Tuplestorestate *rows, Relation table)
+{
+	TupleTableSlot *row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsMinimalTuple);
+	AttrNumber	key = shard_rows_of(RelationGetRelid(table)).key;
+	bool		found = false;
+
+	tuplestore_select_read_pointer(rows, tuplestore_alloc_read_pointer(rows, EXEC_FLAG_REWIND));
+	tuplestore_rescan(rows);
+	while (!found && tuplestore_gettupleslot(rows, true, false, row))
+	{
+		Datum		value = slot_getattr(row, key, &found);
+
+		found = found || !shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), key - 1)->atttypid);
+	}
+	ExecDropSingleTupleTableSlot(row);
+	return found;
+}
+
+/* A trigger has returned.  One without transition tables can't know that it has no rows. */
+void
+shard_report_firing(TriggerData *event)
+{
+	Announced  *own = firing == event->tg_trigger->tgoid ? running_trigger() : NULL;
+	Tuplestorestate *old = event->tg_oldtable;
+	Tuplestorestate *new = event->tg_newtable;
+	bool		has_rows;
+
+	if (own == NULL)
+		return;
+	has_rows = (old == NULL && new == NULL) ||
+		(old != NULL && tuplestore_tuple_count(old) > 0) || (new != NULL && tuplestore_tuple_count(new) > 0);
+	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
+		own->need = Max(own->need, NEEDS_WHOLE);
+	shard_report(psprintf("firing %d %s " UINT64_FORMAT " " UINT64_FORMAT " %s",
+						  has_rows, need_names[own->need], own->answers, own->sent, own->name));
+	own->answers = own->sent = 0;
+}
+
 /* A served request runs, which is no part of the trigger's code.  Returns what shard_leave_trigger() needs. */
 Oid
 shard_suspend_statement_trigger(void)
@@ -233,16 +335,16 @@ shard_leave_trigger(Oid outer)
 	firing = outer;
 }
 
-static Reading reading_of(Plan *plan, List *rtable);
+static Reading reading_of(Plan *plan, Walk *walk);
 
 static Reading
-reading_of_union(List *plans, List *rtable)
+reading_of_union(List *plans, Walk *walk)
 {
-	Reading		first = plans != NIL ? reading_of(linitial(plans), rtable) : READS_NONE;
+	Reading		first = plans != NIL ? reading_of(linitial(plans), walk) : READS_NONE;
 
 	foreach_ptr(Plan, plan, plans)
 	{
-		if (reading_of(plan, rtable) != first)
+		if (reading_of(plan, walk) != first)
 			return READS_WHOLE;
 	}
 	return first;
@@ -308,14 +410,14 @@ pairs_within_key(Join *join, List *rtable)
 }
 
 static Reading
-reading_of_join(Join *join, List *rtable)
+reading_of_join(Join *join, Walk *walk)
 {
-	Reading		outer = reading_of(outerPlan(join), rtable);
-	Reading		inner = reading_of(innerPlan(join), rtable);
+	Reading		outer = reading_of(outerPlan(join), walk);
+	Reading		inner = reading_of(innerPlan(join), walk);
 	JoinType	type = join->jointype;
 
 	if (outer == READS_EACH_ROW && inner == READS_EACH_ROW)
-		return pairs_within_key(join, rtable) ? READS_EACH_ROW : READS_WHOLE;
+		return pairs_within_key(join, walk->rtable) ? READS_EACH_ROW : READS_WHOLE;
 	if (outer == inner || outer == READS_WHOLE || inner == READS_WHOLE)
 		return Max(outer, inner);
 #if PG_VERSION_NUM >= 180000
@@ -328,8 +430,28 @@ reading_of_join(Join *join, List *rtable)
 	return READS_WHOLE;
 }
 
+/* This node makes one row of those with equal values in these columns.  Such rows are on one shard if the key is among them. */
 static Reading
-reading_of(Plan *plan, List *rtable)
+reading_of_groups(Plan *plan, int count, const AttrNumber *columns, Walk *walk)
+{
+	Reading		reading = reading_of(outerPlan(plan), walk);
+
+	for (int i = 0; reading == READS_EACH_ROW && i < count; i++)
+	{
+		Var		   *var = (Var *) get_tle_by_resno(outerPlan(plan)->targetlist, columns[i])->expr;
+		Oid			table = transition_source(var, walk->rtable);
+
+		if (table == running_trigger()->table && var->varattnosyn == shard_rows_of(table).key)
+		{
+			walk->has_groups = true;
+			return READS_EACH_ROW;
+		}
+	}
+	return reading == READS_NONE ? READS_NONE : READS_WHOLE;
+}
+
+static Reading
+reading_of(Plan *plan, Walk *walk)
 {
 	check_stack_depth();
 	if (plan == NULL)
@@ -339,24 +461,30 @@ reading_of(Plan *plan, List *rtable)
 		case T_NamedTuplestoreScan:
 			return READS_EACH_ROW;
 		case T_SubqueryScan:
-			return reading_of(((SubqueryScan *) plan)->subplan, rtable);
+			return reading_of(((SubqueryScan *) plan)->subplan, walk);
 		case T_Append:
-			return reading_of_union(((Append *) plan)->appendplans, rtable);
+			return reading_of_union(((Append *) plan)->appendplans, walk);
 		case T_MergeAppend:
-			return reading_of_union(((MergeAppend *) plan)->mergeplans, rtable);
+			return reading_of_union(((MergeAppend *) plan)->mergeplans, walk);
 		case T_NestLoop:
 		case T_MergeJoin:
 		case T_HashJoin:
-			return reading_of_join((Join *) plan, rtable);
+			return reading_of_join((Join *) plan, walk);
+		case T_Agg:
+			return reading_of_groups(plan, ((Agg *) plan)->groupingSets == NIL ? ((Agg *) plan)->numCols : 0, ((Agg *) plan)->grpColIdx, walk);
+		case T_Group:
+			return reading_of_groups(plan, ((Group *) plan)->numCols, ((Group *) plan)->grpColIdx, walk);
+		case T_Unique:
+			return reading_of_groups(plan, ((Unique *) plan)->numCols, ((Unique *) plan)->uniqColIdx, walk);
 		case T_Result:
 		case T_ProjectSet:
 		case T_Material:
 		case T_Memoize:
 		case T_Hash:
 		case T_Sort:
-			return reading_of(outerPlan(plan), rtable);
+			return reading_of(outerPlan(plan), walk);
 		default:
-			return reading_of(outerPlan(plan), rtable) == READS_NONE && reading_of(innerPlan(plan), rtable) == READS_NONE ? READS_NONE : READS_WHOLE;
+			return reading_of(outerPlan(plan), walk) == READS_NONE && reading_of(innerPlan(plan), walk) == READS_NONE ? READS_NONE : READS_WHOLE;
 	}
 }
 
@@ -376,7 +504,7 @@ transition_tables(PlannedStmt *plan)
 
 /* A join of a transition table with itself would pair rows of different shards. */
 static bool
-copies_each_row(PlannedStmt *plan, bool writes_single)
+copies_each_row(PlannedStmt *plan, bool writes_single, Walk *walk)
 {
 	List	   *names = transition_tables(plan);
 
@@ -386,26 +514,109 @@ copies_each_row(PlannedStmt *plan, bool writes_single)
 		return false;
 	foreach_ptr(Plan, subplan, plan->subplans)
 	{
-		if (reading_of(subplan, plan->rtable) != READS_NONE)
+		if (reading_of(subplan, walk) != READS_NONE)
 			return false;
 	}
-	return reading_of(outerPlan(plan->planTree), plan->rtable) == READS_EACH_ROW;
+	return reading_of(outerPlan(plan->planTree), walk) == READS_EACH_ROW;
 }
 
-/* Before a query starts.  What a trigger concludes from the result of a SELECT is unknown. */
-void
-shard_check_query_of_trigger(PlannedStmt *plan)
+/* A SELECT of a transition table.  What the trigger concludes from its result is unknown. */
+static bool
+is_test(PlannedStmt *plan)
 {
+	return plan->commandType == CMD_SELECT && !plan->hasModifyingCTE && transition_tables(plan) != NIL && !shard_is_of_first_version(firing);
+}
+
+/* Before a query starts.  "query" is NULL if it runs on other shards. */
+void
+shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
+{
+	Walk		walk = {plan->rtable};
 	bool		writes_single = false;
 
-	if (likely(!OidIsValid(firing)))
+	if (likely(running_trigger() == NULL))
+		return;
+	if (is_test(plan) && query != NULL)
+	{
+		note_need(NEEDS_ROWS)->open_tests++;
+		query->instrument_options |= INSTRUMENT_ROWS;
+	}
+	else if (is_test(plan))
+		(void) note_need(NEEDS_WHOLE);
+	if (plan->commandType == CMD_SELECT && !plan->hasModifyingCTE)
 		return;
 	foreach_int(target, plan->resultRelations)
 		writes_single |= shard_rows_of(rt_fetch(target, plan->rtable)->relid).kind == ROWS_SINGLE;
-	if (plan->commandType == CMD_SELECT && !plan->hasModifyingCTE ? transition_tables(plan) == NIL : copies_each_row(plan, writes_single))
+	if (!writes_single && shard_is_of_first_version(firing))
 		return;
-	if (writes_single)
+	if (!copies_each_row(plan, writes_single, &walk))
 		shard_note_effect();
-	else
-		shard_note_unknown_effect();
+	else if (walk.has_groups)
+		(void) note_need(NEEDS_KEYS);
+}
+
+/* As in "IF EXISTS (SELECT FROM new_rows WHERE ...)".  If all shards get the same answer, one server would get that, too. */
+static bool
+only_tests_existence(PlannedStmt *plan, Walk *walk)
+{
+	if (!IsA(plan->planTree, Result) || outerPlan(plan->planTree) != NULL)
+		return false;
+	foreach_ptr(Plan, subplan, plan->subplans)
+	{
+		Reading		reading = reading_of(subplan, walk);
+		bool		is_allowed = reading == READS_NONE;
+
+		foreach_node(SubPlan, test, plan->planTree->initPlan)
+			is_allowed |= reading == READS_EACH_ROW && test->subLinkType == EXISTS_SUBLINK && list_nth(plan->subplans, test->plan_id - 1) == subplan;
+		if (!is_allowed)
+			return false;
+	}
+	return true;
+}
+
+/* If no row passes the conditions of its scan on any shard, none would on one server. */
+static bool
+has_used_a_row(PlanState *plan, void *context)
+{
+	if (IsA(plan, NamedTuplestoreScanState))
+		return plan->instrument == NULL || plan->instrument->ntuples + plan->instrument->tuplecount > 0;
+	return planstate_tree_walker(plan, has_used_a_row, context);
+}
+
+static void
+judge_test(Announced *own, QueryDesc *query)
+{
+	Walk		walk = {query->plannedstmt->rtable};
+
+	own->open_tests--;
+	if (!only_tests_existence(query->plannedstmt, &walk))
+	{
+		own->need = Max(own->need, has_used_a_row(query->planstate, NULL) ? NEEDS_WHOLE : NEEDS_ROWS);
+		return;
+	}
+	own->need = Max(own->need, walk.has_groups ? NEEDS_KEYS : NEEDS_ROWS);
+	foreach_node(SubPlan, test, query->plannedstmt->planTree->initPlan)
+	{
+		ParamExecData *answer = test->subLinkType == EXISTS_SUBLINK ? &query->estate->es_param_exec_vals[linitial_int(test->setParam)] : NULL;
+
+		if (answer != NULL && answer->execPlan == NULL)
+			own->answers = with_text(own->answers, DatumGetBool(answer->value) ? "true" : "false");
+	}
+}
+
+static void
+end_query(QueryDesc *query)
+{
+	Announced  *own = running_trigger();
+
+	if (unlikely(own != NULL) && own->open_tests > 0 && is_test(query->plannedstmt))
+		judge_test(own, query);
+	(next_ExecutorEnd ? next_ExecutorEnd : standard_ExecutorEnd) (query);
+}
+
+void
+shard_install_statement_triggers(void)
+{
+	next_ExecutorEnd = ExecutorEnd_hook;
+	ExecutorEnd_hook = end_query;
 }

@@ -349,7 +349,7 @@ shard_notify(const char *channel, const char *payload)
 	Way			way = way_to(&this_shard.home);
 	StringInfoData parcel;
 
-	shard_note_effect();
+	shard_note_notification(channel, payload);
 	if (way == WAY_NONE && notify_by_call(channel, payload))
 		return;
 	if (way == WAY_NONE)

@@ -45,14 +45,16 @@ export async function runErrandsFor(
 
 /** One server fires a statement trigger once, with all rows in its transition tables. */
 export function checkTriggers(transaction: Transaction | undefined): void {
-  const trigger = transaction?.reports.repeatedTrigger;
+  const trigger = transaction?.reports.repeatedTrigger(
+    (shard) => transaction.memberAt(shard)?.hasNoticed === true,
+  );
   if (trigger !== undefined) {
     throw failure({
       code: "0A000",
       message: `the statement trigger ${trigger} would fire more than once, each time for a part of the rows`,
       detail:
-        "It writes, notifies or examines a transition table, so the result could differ from one server's.",
-      hint: "Use a row trigger, copy the transition table with a plain INSERT … SELECT, or write the rows of one key at a time.",
+        "It writes, sends different notifications or examines a transition table, so the result could differ from one server's.",
+      hint: "Use a row trigger, or let this one only copy the rows of its transition table, group them by the key, or test them with EXISTS. Or write the rows of one key at a time, and those that a foreign key would change first.",
     });
   }
 }

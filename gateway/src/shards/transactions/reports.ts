@@ -2,6 +2,7 @@
 import type { ShardName } from "@quorate/sharding";
 import type { BarrierStep } from "@quorate/sharding/feed.ts";
 import { failure } from "../connections/messages.ts";
+import { actAsOne, type Firing, readFiring } from "./firings.ts";
 
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
 
@@ -32,6 +33,15 @@ type RowNumbers = (row: number) => number;
  * were dealt out, it has `numbers`, and counts its own rows up to `lastRow`. Otherwise all shards count alike.
  */
 type Holder = { readonly numbers: RowNumbers | undefined; readonly lastRow: number };
+
+/** What the present statement has done with one statement trigger, see extension/src/sharding/guards/statement_triggers.c. */
+type Fired = {
+  /** The shards on which it may fire, once for each time. */
+  readonly announced: ShardName[];
+  readonly firings: Firing[];
+  /** It has done something that may be right only once. */
+  isDoubtful: boolean;
+};
 
 /** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
 const lastPosition = 2 ** 31 - 1;
@@ -121,10 +131,8 @@ export class Reports {
   #holders = new Map<ShardName, Holder>();
   #worded: string | undefined;
   #characters = 0;
-  /** The shards on which the present statement has fired each statement trigger, once for each time. */
-  #firings = new Map<string, ShardName[]>();
-  /** Those that are right only if they fire once, see extension/src/sharding/guards/statement_triggers.c. */
-  #onlyOnce = new Set<string>();
+  /** By the names of the triggers. */
+  #fired = new Map<string, Fired>();
 
   hear(from: ShardName, text: string): void {
     const [kind] = text.split(/[ \n]/, 1);
@@ -163,11 +171,20 @@ export class Reports {
     } else if (kind === "copies") {
       this.copies.set(from, rest === "" ? [] : rest.split("\n"));
     } else if (kind === "fires" || kind === "trigger") {
-      const shards = this.#firings.get(rest) ?? [];
+      const fired = this.#firedAs(rest);
       // PEER(0.2): A shard of release 0.2 says only "trigger".
-      this.#firings.set(rest, kind === "fires" || !shards.includes(from) ? [...shards, from] : shards);
-      void (kind === "trigger" && this.#onlyOnce.add(rest));
+      void ((kind === "fires" || !fired.announced.includes(from)) && fired.announced.push(from));
+      fired.isDoubtful ||= kind === "trigger";
+    } else if (kind === "firing") {
+      const [name, firing] = readFiring(from, rest);
+      this.#firedAs(name).firings.push(firing);
     }
+  }
+
+  #firedAs(name: string): Fired {
+    const fired = this.#fired.get(name) ?? { announced: [], firings: [], isDoubtful: false };
+    this.#fired.set(name, fired);
+    return fired;
   }
 
   getsRows(shard: ShardName, numbers: RowNumbers): void {
@@ -240,21 +257,24 @@ export class Reports {
   }
 
   /** One that the present statement has fired twice, although that changes its result. */
-  get repeatedTrigger(): string | undefined {
-    return [...this.#onlyOnce].find((name) => (this.#firings.get(name)?.length ?? 0) > 1);
+  repeatedTrigger(hasNoticed: (shard: ShardName) => boolean): string | undefined {
+    return [...this.#fired].find(
+      ([, { announced, firings, isDoubtful }]) =>
+        isDoubtful && announced.length > 1 && !actAsOne(announced, firings, hasNoticed),
+    )?.[0];
   }
 
   /** A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work. */
   setAside(isOwn: (work: FarWork) => boolean = () => false): () => void {
     const farWork = this.takeFarWork((work) => !isOwn(work));
-    const own = [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] as const;
+    const own = [this.#dealt, this.#worded, this.#fired] as const;
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
     const relocating = this.relocating.splice(0);
-    [this.#dealt, this.#firings, this.#onlyOnce] = [new Map(), new Map(), new Set()];
+    [this.#dealt, this.#fired] = [new Map(), new Map()];
     this.#worded = undefined;
     this.postponed.clear();
     return () => {
-      [this.#dealt, this.#worded, this.#firings, this.#onlyOnce] = own;
+      [this.#dealt, this.#worded, this.#fired] = own;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.farWork.unshift(...farWork);
@@ -282,7 +302,6 @@ export class Reports {
     this.#worded = undefined;
     this.loadedLinks.length = 0;
     this.relocating.length = 0;
-    this.#firings.clear();
-    this.#onlyOnce.clear();
+    this.#fired.clear();
   }
 }
