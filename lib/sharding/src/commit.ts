@@ -120,16 +120,17 @@ function allAnswered(state: Commit): CommitStep {
 }
 
 /**
- * Home decides if it can, because only there can a branch have what can't be prepared: temporary objects, NOTIFY.
+ * `preferred` decides if it can, because its branch may have what can't be prepared. Usually that is home, with temporary
+ * objects and NOTIFY.
  *
  * S9: what a SERIALIZABLE transaction has read must stay current until its decision. Predicate locks guard that, and
  * they survive a change of the leader only in a prepared branch. So such a branch commits like one that has written.
  */
-export function beginCommit(branches: readonly BranchState[], home: ShardName): CommitStep {
+export function beginCommit(branches: readonly BranchState[], preferred: ShardName): CommitStep {
   const writes = branches.some(({ hasId }) => hasId);
   const isDurable = ({ hasId, hasRead }: BranchState): boolean => hasId || (writes && hasRead === true);
   const writers = branches.filter(isDurable).map(({ shard }) => shard);
-  const decider = writers.includes(home) ? home : writers[0];
+  const decider = writers.includes(preferred) ? preferred : writers[0];
   const participants = writers.filter((shard) => shard !== decider);
   const phase = { kind: "preparing", failed: false } as const;
   const others = branches.filter(({ shard }) => shard !== decider);

@@ -162,7 +162,7 @@ class DistributedCommit {
     ) {
       await noteChangedRows(this.#transaction);
     }
-    this.#step = beginCommit(states, shardSessions.home);
+    this.#step = beginCommit(states, this.#preferredDecider(members));
     const { decider, participants } = this.#step.state;
     this.#takeIdSql = states.some(({ shard, hasId }) => shard === decider && !hasId)
       ? `${idSql}\n/* gateway */; `
@@ -198,6 +198,19 @@ class DistributedCommit {
       await shardSessions.disregard(shardSession);
     }
     throw outcome === "unknown" ? unknown : (this.#error ?? rolledBack("a shard was lost during its commit"));
+  }
+
+  /**
+   * A branch with a cursor WITH HOLD can't be prepared, so it must decide, also if home has joined. Only home can decide a
+   * transaction that may be a barrier for change feeds.
+   */
+  #preferredDecider(members: readonly ShardSession[]): ShardName {
+    const { marks } = this.#transaction;
+    const mayBeBarrier = marks.has("defines") || marks.has("truncates") || marks.has("hands over");
+    const holder = mayBeBarrier
+      ? undefined
+      : members.find(({ shard }) => this.#transaction.holdsCursorOn(shard));
+    return holder?.shard ?? this.#context.shardSessions.home;
   }
 
   /** As in most transactions, `#askMembers` would send nothing, and find only writers. */
