@@ -78,6 +78,16 @@ test("consumers", async (t) => {
         parseLsn(await first(lagSql, watcher)) <= (await homesEnd()),
         "monitoring compares home's positions",
       );
+      await app.query("set quorate_sharding.feed_positions = off");
+      for (const key of [1, 2]) {
+        await app.query(`begin isolation level repeatable read; select from pots where k = ${key}`);
+        t.ok(
+          parseLsn(await first("select pg_current_wal_lsn()")) <= (await homesEnd()),
+          "so can any program",
+        );
+        await app.query("commit");
+      }
+      await app.query("reset quorate_sharding.feed_positions");
     },
   );
 

@@ -36,7 +36,7 @@ test("ids and snapshots beside xmin", async (t) => {
         "select txid_current()",
         "select pg_snapshot_xmax(pg_current_snapshot())",
         "select txid_current() from events where k = 4 limit 1",
-        "select txid_snapshot_xmin(txid_current_snapshot()) from events where k = 2 limit 1",
+        "select txid_snapshot_xmin(txid_current_snapshot()), n from events where k = 2 limit 1",
       ]) {
         const bound = await first(other, fetch);
         await add();
@@ -81,6 +81,42 @@ test("ids and snapshots beside xmin", async (t) => {
           t.equal(await first(app, `select count(*) ${own} and ${condition}`, bound), "1", `${k}: ${next}`);
         }
       }
+    },
+  );
+
+  await t.test(
+    "a snapshot from the tenant's statement or transaction is a bound for its shard",
+    async (t) => {
+      for (const k of [2, 4]) {
+        for (const [snapshot, condition] of [
+          ["txid_snapshot_xmin(txid_current_snapshot())", `${version} >= $1`],
+          ["pg_snapshot_xmax(pg_current_snapshot())", "xmin::text::xid8 >= $1"],
+          ["pg_current_snapshot()", "not pg_visible_in_snapshot(xmin::text::xid8, $1)"],
+        ]) {
+          const inStatement = await first(other, `select ${snapshot} from events where k = ${k} limit 1`);
+          await app.query(`insert into events values (${k}, 7)`);
+          await other.query(`begin; select from events where k = ${k}`);
+          const inTransaction = await first(other, `select ${snapshot}`);
+          await other.query("commit");
+          await app.query(`insert into events values (${k}, 7)`);
+          const poll = (bound: unknown) =>
+            first(app, `select count(*) from events where k = ${k} and ${condition}`, bound);
+          t.same([await poll(inStatement), await poll(inTransaction)], ["2", "1"], `${k}: ${snapshot}`);
+        }
+      }
+      const fetch = () =>
+        first(app, "select txid_snapshot_xmin(txid_current_snapshot()) from events where k = 4 limit 1");
+      await fetch();
+      await other.query("begin; select txid_current()");
+      await app.query("insert into events values (4, 7)");
+      const heldBack = await fetch();
+      await other.query("rollback");
+      t.equal(
+        await first(app, `select count(*) from events where k = 4 and ${version} >= $1`, heldBack),
+        "1",
+        "an open transaction at home holds it back",
+      );
+      await app.query("delete from events where n = 7");
     },
   );
 

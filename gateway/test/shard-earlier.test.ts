@@ -1,4 +1,4 @@
-/** Helpers of declared code work where they are right, and what release 0.1 has stored keeps the rules of that release. */
+/** Helpers of declared code work where they are right, and what releases 0.1 and 0.2 have stored keeps its meaning. */
 import { codeOf } from "@quorate/common";
 import {
   dropMapSql,
@@ -88,6 +88,17 @@ test("helpers of declared code", async (t) => {
     for (let n = 1; n <= 8; n++) {
       t.equal(await outcome(client, `select title(${100 + n})`), `p${n}`, "its text has changed since");
     }
+    await client.query(`create table orgs (org int not null, id int unique); select quorate.shard_table('orgs', 'org');
+      create function has_org(o int) returns bool language sql stable as 'select exists (select from orgs where id = o)'`);
+    const declareOrg = "select quorate.shard_function('has_org(int)', 'o')";
+    t.equal(await outcome(client, declareOrg), "", "an id may always equal the key");
+    await client.query("insert into orgs values (1, 1), (2, 2)");
+    t.equal(await outcome(client, declareOrg), "", "as it does in all rows");
+    await client.query("insert into orgs values (2, 3), (1, 4)");
+    for (const id of [1, 2, 3, 4]) {
+      t.equal(await outcome(client, `select has_org(${id})`), "true", "no call relies on that");
+    }
+    t.equal(await outcome(client, declareOrg), "22023");
   });
 });
 
@@ -105,7 +116,7 @@ async function databaseOfFirstRelease(t: Test, versions: readonly string[]): Pro
   await client.query(`create table counters (k int, v int); create unlogged table cache (k int);
     select quorate.shard_table('counters', 'k'), quorate.shard_table('cache', 'k');
     create function positive() returns trigger language plpgsql as
-      $$ begin if (select count(*) from added where v < 0) > 0 then raise check_violation; end if; return null; end $$;
+      $$ begin if (select min(v) from added) < 0 then raise check_violation; end if; return null; end $$;
     create trigger positive after insert on counters referencing new table as added execute function positive();
     create function title(p int) returns text language sql stable as 'select title from projects where id = p';
     select quorate.shard_function('title(int)', 'p'); ${helper("select title from projects where id = -t")}`);
@@ -227,3 +238,87 @@ test("a shard that release 0.2 has added gives no rows to a client that hasn't a
     }
   }
 });
+
+/** The second shard is busier than home, and a transaction of home with the id of its first row has failed. */
+async function databaseOfSecondRelease(t: Test, versions: readonly string[]): Promise<void> {
+  const settings = ["wal_level = logical", "autovacuum = off"];
+  const { servers, client, onEach, updateEach } = await startShards(t, {
+    sqlVersion: "1.1",
+    role: "replication",
+    settings,
+  });
+  const app = await client();
+  const warnings: unknown[] = [];
+  app.on("notice", ({ message }) => warnings.push(message));
+  await app.query(`create table outbox (org int not null, tx bigint not null default txid_current(), body text);
+    create table versions (org int not null, n int); create schema cdc; create unlogged table cdc.cache (org int not null);
+    create table parents (org int not null, id int primary key); create table kids (org int not null, parent int references parents);
+    select quorate.shard_table(t::regclass, 'org') from unnest('{outbox,versions,cdc.cache,parents,kids}'::text[]) t`);
+  await app.query("insert into parents values (1, 1); insert into cdc.cache values (1), (2)");
+  await updateEach("create publication cdc for tables in schema cdc");
+  await app.query("select pg_create_logical_replication_slot('feed', 'pgoutput')");
+  const [home, s2] = servers;
+  await s2?.sql("do $$ begin for i in 1..200 loop perform txid_current(); commit; end loop; end $$");
+  await home?.sql("do $$ begin for i in 1..400 loop perform txid_current(); rollback; end loop; end $$");
+  await app.query("insert into outbox (org, body) values (2, 'first')");
+  // That is more than home skips in one transaction.
+  await s2?.sql(`create temp table scratch (n int); do $$ begin for i in 1..25000 loop
+    begin insert into scratch values (i); exception when division_by_zero then null; end; end loop; end $$`);
+  const last = await outcome(app, "insert into outbox (org, body) values (2, 'old') returning tx");
+  const bound = await outcome(app, "insert into versions values (2, 0) returning xmin");
+  await s2?.sql("do $$ begin for i in 1..9 loop perform txid_current(); commit; end loop; end $$");
+  await app.query("update versions set n = 1 where org = 2");
+  const statusOfOld = "select txid_status(tx) from outbox where org = 2 and body = 'old'";
+  t.equal(await outcome(app, statusOfOld), "committed", "while the update is pending");
+
+  for (const version of versions) {
+    await updateEach(`alter extension quorate_sharding update to '${version}'`);
+  }
+  await updateEach("select count(quorate.convert_table(t)) from quorate.unconverted_tables() t");
+  const isStraight = versions.length === 1;
+  const bodies = "select string_agg(body, ' ' order by tx) from outbox where org = 2";
+  t.equal(
+    await outcome(app, `select n from versions where org = 2 and xmin::text::bigint > ${bound}`),
+    "1",
+    "a stored bound for xmin holds, although its row has changed",
+  );
+  if (isStraight) {
+    await app.query(
+      "begin; select txid_current(); insert into outbox (org, body) values (2, 'early'); commit",
+    );
+    t.equal(await outcome(app, `${bodies} and txid_status(tx) = 'committed'`), "first old early");
+    await app.query("delete from outbox where org = 2 and body = 'early'");
+  }
+  t.equal(await outcome(app, `${bodies} and tx < txid_snapshot_xmin(txid_current_snapshot())`), "first old");
+  t.equal(await outcome(app, "select txid_status(tx) from outbox where body = 'old'"), "committed");
+  await app.query("insert into outbox (org, body) values (2, 'new')");
+  t.equal(await outcome(app, `${bodies} and tx > ${last}`), "new", "new ids are above the stored ones");
+  t.equal(
+    await outcome(
+      app,
+      `begin; insert into outbox (org, body) values (2, 'held');
+        declare c cursor with hold for select body from outbox where org = 2 order by tx desc; commit; fetch c`,
+    ),
+    "held",
+  );
+  t.equal(await outcome(app, "close c; select txid_status(max(tx)) from outbox where org = 2"), "committed");
+  t.equal(await outcome(app, "delete from cdc.cache returning true"), "true");
+  t.same(await onEach("select count(*)::int from pg_publication_tables"), [0, 0], "it isn't published");
+  t.same(warnings, []);
+
+  const isHomes = async (): Promise<string | undefined> =>
+    outcome(
+      app,
+      `select '${await outcome(app, "select pg_current_wal_lsn()")}' <= pg_current_wal_insert_lsn() from pg_replication_slots`,
+    );
+  t.equal(await isHomes(), String(isStraight), "the position keeps the meaning that it last had");
+  t.equal(await outcome(app, "show quorate.auto_far_keys"), isStraight ? "off" : "on");
+  const cross = "insert into kids values (2, 1) returning true";
+  t.equal(await outcome(app, cross), isStraight ? "23503" : "true", "so does a row of another key's parent");
+  await app.query("set quorate.auto_far_keys = on; set quorate_sharding.feed_positions = on");
+  t.same([await isHomes(), await outcome(app, cross)], ["false", "true"], "unless the owner says otherwise");
+}
+
+test("a database that comes straight from release 0.2", (t) => databaseOfSecondRelease(t, ["1.3"]));
+
+test("one that comes through release 0.3", (t) => databaseOfSecondRelease(t, ["1.2", "1.3"]));

@@ -1,4 +1,5 @@
 /** A statement over shards takes effect once and in its own order, or not at all. One plain server is the oracle. */
+import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
 import { wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
@@ -184,6 +185,64 @@ test("a statement takes effect once", async (t) => {
       on(deleted, "insert into tallies select k from gone"),
       ...undone("delete from shelves"),
     ]);
+
+    await same(t, ["create table owners (id int primary key)"]);
+    await direct.query("select quorate.reference_table('owners')");
+    await define(t, "create table sums (k int not null, n bigint)", "sums");
+    await same(t, [
+      "insert into owners select generate_series(1, 12); alter table books add foreign key (k) references owners on delete cascade",
+    ]);
+    const listener = await client();
+    const heard: unknown[] = [];
+    listener.on("notification", ({ payload }) => heard.push(payload));
+    await listener.query("listen books");
+    const [ofOneKey, ofAll] = ["delete from owners where id = 2", "delete from shelves"];
+    for (const body of [
+      "if exists (select from gone where id > 5) then raise 'held'; end if",
+      "if (select count(*) from gone where id > 5) > 0 then raise 'held'; end if",
+      "if exists (select from gone group by k having sum(id) > 5) then raise 'held'; end if",
+      "if exists (select from gone) then notify books; end if",
+      "perform pg_notify('books', 'gone')",
+      "insert into sums select k, sum(id) from gone group by k",
+      "insert into tallies select count(*) from gone group by k",
+    ]) {
+      const shown = "select * from sums order by 1";
+      await same(t, [on(deleted, body), ...undone(ofOneKey, shown), ...undone(ofAll, shown)]);
+    }
+    await same(t, [
+      on(deleted, "if (select count(*) from gone) > 2 then raise 'too many'; end if"),
+      ...undone(ofOneKey),
+    ]);
+    await same(
+      t,
+      [on(deleted, "if exists (select from gone where id = 2) then raise 'held'; end if"), ofOneKey],
+      1,
+    );
+    for (const [event, body, text] of [
+      [deleted, "insert into tallies select count(*) from gone", ofOneKey],
+      [deleted, counts, ofOneKey],
+      [deleted, "if not exists (select from gone) then notify books; end if", ofOneKey],
+      [deleted, "perform pg_notify('books', count(*)::text) from gone", ofOneKey],
+      [deleted, "insert into tallies select count(*) from gone group by id", ofAll],
+      [
+        deleted,
+        "if exists (select from gone where k = 1) and exists (select from gone where k = 2) then raise 'both'; end if",
+        ofAll,
+      ],
+      [
+        "after update on books referencing new table as moved",
+        "insert into tallies select count(*) from moved group by k",
+        "update books set k = 1, id = 10 * k + id, sequel = null",
+      ],
+    ] as const) {
+      await direct.query(on(event, body));
+      t.match(await errorsOf(text), /0A000.*would fire more than once/, body);
+    }
+    await direct.query(`${on(deleted, "notify books, 'gone'")}; ${ofOneKey}`);
+    await direct.query(`${ofAll}; notify books, 'end'`);
+    await poll(async () => heard.includes("end"), { what: "the notifications", timeoutMs: 60_000 });
+    t.same(heard, ["gone", "gone", "end"], "each transaction delivers it once");
+    await listener.end();
   });
 
   await t.test("each trigger of a reference table gives its notices once", async (t) => {
@@ -251,6 +310,42 @@ test("a statement takes effect once", async (t) => {
     ]);
     const faulty = ["4\t50\t0\n1\t51\t0\n2\t52\t0\n2\t999\t0\n", "4\t50\t0\n1\t51\t0\nx\t52\t0\n"];
     await same(t, [...faulty.map((data) => copy("readings from stdin", data)), ...shown], 2);
+  });
+
+  await t.test("a load isn't written in runs if its triggers only compute", async (t) => {
+    await define(
+      t,
+      "create table mails (k int not null, mail text); create table said (id serial, mail text)",
+      "mails",
+    );
+    const helper = (body: string): string =>
+      `create or replace function clean(t text) returns text language plpgsql as $$ begin ${body}; return lower(t); end $$`;
+    await same(t, [
+      `${helper("null")}; create function tidy(t text) returns text language sql return clean(trim(both from t));
+        ${trigger("cleaned", "new.mail := tidy(new.mail); return new")};
+        create trigger cleaned before insert on mails for each row execute function cleaned()`,
+    ]);
+    const rows = Array.from({ length: 20 }, (_, at) => [1 + (at % 2), `M${at}`]);
+    for (const [body, statements] of [
+      ["null", 1],
+      ["perform pg_notify('mails', 'new')", 1],
+      ["perform pg_notify('mails', t)", 10],
+      ["notify mails, 'one'; notify mails, 'other'", 10],
+      ["insert into said (mail) values (t)", 10],
+    ] as const) {
+      for (const load of [
+        copy("mails from stdin", rows.map((row) => `${row.join("\t")}\n`).join("")),
+        `insert into mails values ${rows.map(([k, mail]) => `(${k}, '${mail}')`)}`,
+      ]) {
+        await same(t, [`${helper(body)}; delete from mails`, load, "select * from mails order by 2"]);
+        t.same(
+          await onEach("select count(distinct cmin::text)::int from mails"),
+          [statements, statements, 0],
+          body,
+        );
+      }
+    }
+    await same(t, ["select array_agg(mail order by id) from said"]);
   });
 
   await t.test("FOUND is never true for a row that was skipped", async (t) => {
@@ -423,5 +518,11 @@ test("a statement takes effect once", async (t) => {
     t.same(await onEach("select count(*)::int from pg_class where relpersistence = 'u'"), [0, 0, 0]);
     t.match(await errorsOf("insert into eggs values (5)"), /23503/, "its foreign keys are as they were");
     t.equal(await value("select count(*)::int from hens join eggs using (k)"), 3);
+    await direct.query("insert into nests values (1), (2); create publication nests for table nests");
+    t.equal(
+      await errorsOf("update nests set k = k; delete from nests"),
+      "",
+      "it needs no primary key if it is published",
+    );
   });
 });

@@ -45,6 +45,7 @@ BEGIN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	PERFORM quorate.convert_table(target);
+	PERFORM quorate.make_logged(target);
 	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
 	-- Its valid foreign keys are validated again in a new place, and may be near there.
 	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent) AND r.key_name IS DISTINCT FROM coalesce(key_name, '')

@@ -111,6 +111,7 @@ CREATE VIEW quorate.unlogged_tables AS
 -- A crash or a failover empties an unlogged table on one shard, and the others would keep their rows.  So sharded tables
 -- are logged.  PostgreSQL demands that a table's parents are logged first.  They are sharded too, but may come later or
 -- refer to each other in a circle, so its foreign keys to them are hidden for that one statement.
+-- A publication of its schema or of all tables has a logged table, which then needs a replica identity for UPDATE and DELETE.
 CREATE FUNCTION quorate.make_logged(target regclass) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -126,9 +127,19 @@ BEGIN
 		string_agg(format('UPDATE pg_constraint SET confrelid = %s WHERE oid = %s;', c.confrelid, c.oid), '')
 	INTO hide, restore FROM pg_constraint c JOIN pg_class p ON p.oid = c.confrelid WHERE c.conrelid = target AND p.relpersistence = 'u';
 	PERFORM quorate.unguarded(concat(hide, format('SELECT quorate.run_as_owner(%s, %L);', target::oid, format('ALTER TABLE ONLY %s SET LOGGED', target)), restore));
+	PERFORM quorate.unguarded(format('SELECT quorate.run_as_owner(%s, %L)', target::oid, format('ALTER TABLE ONLY %s REPLICA IDENTITY FULL', target)))
+	FROM pg_class c WHERE c.oid = target AND c.relreplident = 'd' AND pg_get_replica_identity_index(target) IS NULL;
 	RAISE NOTICE 'the sharded table % is now logged', target USING DETAIL = 'Otherwise a failover of one shard would remove a part of its rows.';
 END
 $$;
+
+-- An earlier release has left these unlogged, and they stay so: as logged tables they would join a publication, whose
+-- subscribers lack them and would stop.
+CREATE FUNCTION quorate.stays_unlogged(target oid) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN EXISTS (SELECT FROM pg_publication p WHERE p.puballtables) OR EXISTS (
+	SELECT FROM pg_class c WHERE c.oid IN (SELECT target UNION SELECT a.relid FROM pg_partition_ancestors(target) a)
+		AND (c.relnamespace IN (SELECT n.pnnspid FROM pg_publication_namespace n) OR c.oid IN (SELECT r.prrelid FROM pg_publication_rel r)));
 
 -- Takes back what version 1.0 has put on a table, or its dump, and makes a sharded table logged.  The map and the digest stay as they are, so each shard does it by itself.
 CREATE FUNCTION quorate.convert_table(target regclass) RETURNS void
@@ -149,7 +160,7 @@ BEGIN
 		PERFORM quorate.update_guards(family);
 	END IF;
 	PERFORM quorate.update_defaults(ARRAY[target::oid]);
-	PERFORM quorate.make_logged(target);
+	PERFORM quorate.make_logged(target) WHERE NOT quorate.stays_unlogged(target);
 END
 $$;
 
@@ -160,5 +171,5 @@ BEGIN ATOMIC
 	SELECT c.oid::regclass FROM pg_class c JOIN quorate.user_schemas n ON n.oid = c.relnamespace
 	WHERE c.relkind IN ('r', 'p') AND c.oid IN (
 		SELECT g.relation FROM quorate.guard_constraints g WHERE NOT g.is_inherited UNION SELECT d.relation FROM quorate.changed_defaults d
-		UNION SELECT u.relation FROM quorate.unlogged_tables u);
+		UNION SELECT u.relation FROM quorate.unlogged_tables u WHERE NOT quorate.stays_unlogged(u.relation));
 END;

@@ -59,14 +59,23 @@ BEGIN
 END
 $$;
 
--- After quorate.shard_function().
+-- Whether one of the first rows here has a value in that column which differs from its key.
+CREATE FUNCTION quorate.differs_from_key(relation regclass, "column" name) RETURNS boolean
+LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_differs_from_key';
+
+-- After quorate.shard_function().  The id may always equal the key, so only a row can show that the declaration is false.
+-- Without such a row it is accepted, but doesn't count.
 CREATE FUNCTION quorate.check_argument(target regprocedure) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
 	id text := (SELECT quorate.compared_id(f.function, f.position) FROM quorate.functions f WHERE f.function = target);
 BEGIN
-	IF id IS NOT NULL THEN
+	IF id IS NULL THEN
+		RETURN;
+	END IF;
+	IF (SELECT quorate.differs_from_key(t.relation, a.attname) FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation
+		WHERE format('%s.%I', t.relation, a.attname) = id) THEN
 		RAISE invalid_parameter_value
 		USING MESSAGE = format('%s cannot be declared for that argument: it compares it with %s, which is not the key', target, id),
 			DETAIL = 'A call would go to the shard of the wrong key, and miss rows.',
@@ -87,6 +96,7 @@ $$;
 
 -- The functions and statement triggers that release 0.1 has created, see extension/src/sharding/catalog/first_version.c.
 -- The object 1 stands for the shard itself, whose address that release has printed.
+-- The object 2 says that the database keeps the defaults from before version 1.2, see catalog/earlier_rules.c there.
 CREATE TABLE quorate.first_objects (object oid PRIMARY KEY);
 
 -- These two carry the list to a new shard or another major version, where the objects have other ids.
@@ -94,6 +104,7 @@ CREATE FUNCTION quorate.export_first_objects() RETURNS jsonb
 LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp
 RETURN jsonb_build_object(
 	'shard', EXISTS (SELECT FROM quorate.first_objects f WHERE f.object = 1),
+	'defaults', EXISTS (SELECT FROM quorate.first_objects f WHERE f.object = 2),
 	'functions', ARRAY(SELECT p.oid::regprocedure::text FROM quorate.first_objects f JOIN pg_proc p ON p.oid = f.object),
 	'triggers', ARRAY(
 		SELECT format('%I ON %s', g.tgname, g.tgrelid::regclass) FROM quorate.first_objects f JOIN pg_trigger g ON g.oid = f.object));
@@ -103,6 +114,7 @@ LANGUAGE SQL SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
 	INSERT INTO quorate.first_objects
 	SELECT 1::oid WHERE objects->'shard' = 'true'
+	UNION SELECT 2::oid WHERE objects->'defaults' = 'true'
 	UNION SELECT p.oid FROM pg_proc p WHERE p.oid::regprocedure::text IN (SELECT jsonb_array_elements_text(objects->'functions'))
 	UNION SELECT g.oid FROM pg_trigger g
 	WHERE format('%I ON %s', g.tgname, g.tgrelid::regclass) IN (SELECT jsonb_array_elements_text(objects->'triggers'))

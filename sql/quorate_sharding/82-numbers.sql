@@ -58,6 +58,19 @@ RETURN (
 	FROM pg_stat_activity a, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) n (next)
 	WHERE a.backend_xid IS NOT NULL AND a.leader_pid IS NULL AND quorate.branch_of(a.pid) = branch LIMIT 1);
 
+-- At most one row, see extension/src/sharding/executor/own_ids.c.  Before version 1.2, this shard gave clients its own
+-- transaction ids, which are "below" this one.  "is_exact": the lower ids that it has given are all its own.
+CREATE TABLE quorate.own_ids (below bigint NOT NULL, is_exact boolean NOT NULL);
+
+CREATE FUNCTION quorate.read_own_ids(OUT below bigint, OUT is_exact boolean)
+LANGUAGE SQL STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	SELECT o.below, o.is_exact FROM quorate.own_ids o;
+END;
+
+CREATE FUNCTION quorate.skip_ids(up_to bigint) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_skip_ids';
+
 -- See extension/src/sharding/guards/bounds.c.
 CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid
 LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_xid';

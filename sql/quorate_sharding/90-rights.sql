@@ -39,7 +39,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.shared_pg_current_wal_lsn, quorate.shared_pg_current_wal_flush_lsn, quorate.shared_pg_current_wal_insert_lsn,
 	quorate.shared_pg_logical_emit_message(boolean, text, text, boolean), quorate.shared_pg_logical_emit_message(boolean, text, bytea, boolean),
 	quorate.shared_pg_create_logical_replication_slot, quorate.shared_pg_drop_replication_slot,
-	quorate.top_xid, quorate.export_held_snapshot, quorate.has_feeds, quorate.id_of_branch,
+	quorate.top_xid, quorate.export_held_snapshot, quorate.has_feeds, quorate.id_of_branch, quorate.read_own_ids, quorate.skip_ids,
 	quorate.given_xid, quorate.recall_number, quorate.checked_bound, quorate.add_unseen_ids, quorate.is_unchanged, quorate.changed_rows,
 	quorate.counter_over_shards, quorate.rows_over_shards, quorate.blockers_over_shards, quorate.signal_over_shards,
 	quorate.reset_over_shards, quorate.statistics, quorate.lend_snapshot,

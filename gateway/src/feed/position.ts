@@ -35,14 +35,18 @@ const hasFeeds = (context: Pick<FeedContext, "shardSessions" | "askShard">): Pro
     (error: unknown) => (asFailure(error).code === "42883" ? false : Promise.reject(error)),
   );
 
-/** The answer to a shard's question. Without a feed it is home's position. `name`: of the function that the client has called. */
+/**
+ * The answer to a shard's question. Without a feed it is home's position. `question`: the name of the function that
+ * the client has called, and "home" if it doesn't want the feed's position.
+ */
 export async function currentPosition(
   context: Pick<FeedContext, "shardSessions" | "tally" | "askShard">,
   asker: ShardSession,
-  name: string,
+  question: string,
 ): Promise<string> {
   const { home } = context.shardSessions;
-  if (await hasFeeds(context)) {
+  const [name = "", whose] = question.split(" ");
+  if (whose !== "home" && (await hasFeeds(context))) {
     return String(await positionOfFeeds(context));
   }
   const kind = /_(flush|insert)_/.exec(name)?.[0] ?? "_";

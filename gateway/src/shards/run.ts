@@ -310,7 +310,7 @@ type Routing = {
 
 /** A plan depends on the text and the map, and is cached. The route also depends on the values of the parameters. */
 async function planAndRoute(
-  context: Pick<Context, "shardSessions" | "transactions" | "names">,
+  context: Pick<Context, "shardSessions" | "transactions" | "names" | "askShard" | "checkCancel">,
   work: Work,
 ): Promise<Routing> {
   const { names, transactions } = context;

@@ -57,14 +57,21 @@ test("objects that new rules affect", async (t) => {
 
   await updateEach("alter extension quorate_sharding update to '1.1'");
   await ask(
-    `set quorate.everywhere = on; create table parents (k int, id int primary key); create table kids (k int, parent int);
+    `set quorate.everywhere = on; create table parents (k int, id int primary key, tx bigint default txid_current()); create table kids (k int, parent int);
     select quorate.shard_table('parents', 'k'), quorate.shard_table('kids', 'k'); alter table kids add foreign key (parent) references parents on delete cascade;
     create trigger emptied after delete on kids referencing old table as gone for each statement execute function guard();
     create trigger changed after update on kids for each statement execute function guard();
     create trigger emptied after delete on parents for each statement execute function guard()`,
     "app",
   );
-  t.same(await objects(), [...ofLast, 'foreign key "kids_parent_fkey" of kids', 'trigger "emptied" on kids']);
+  t.same(await objects(), [
+    ...ofLast,
+    'foreign key "kids_parent_fkey" of kids',
+    'trigger "emptied" on kids',
+    "column parents.tx",
+  ]);
+  await updateEach("alter extension quorate_sharding update to '1.2'");
+  t.same(await objects(), ["column parents.tx"]);
   await updateEach("alter extension quorate_sharding update");
   t.same(await objects(), []);
 });

@@ -8,6 +8,7 @@
  *	id_columns.c	The columns of a sharded table whose value belongs to one key.
  *	objects.c	Questions about PostgreSQL's own catalogs, and whether a table is empty.
  *	first_version.c	Recognize what was made while the extension's SQL had version 1.0.
+ *	earlier_rules.c	What a database has kept from the time before version 1.2.
  *	own_code.c	Run the extension's own SQL, which keeps the map.
  *
  * The tables, and the rules for definitions, are in sql/quorate_sharding/.
@@ -143,6 +144,16 @@ extern int64 shard_count_rows(Oid relation);
 /* first_version.c */
 extern bool shard_began_at_first_version(void);
 extern bool shard_is_of_first_version(Oid object);
+
+/* earlier_rules.c */
+typedef struct OwnIds
+{
+	uint64		below;			/* 0: this shard has never given its own ids to clients */
+	bool		is_exact;		/* it has given none of home's ids before that */
+} OwnIds;
+
+extern OwnIds shard_own_ids(void);
+extern bool shard_is_on(const char *setting, bool value);
 
 /* own_code.c */
 extern bool shard_in_own_code;

@@ -12,11 +12,15 @@
  */
 #include "quorate.h"
 
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
 #include "access/xact.h"
 #include "catalog/index.h"
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
 #include "catalog/pg_class.h"
+#include "catalog/pg_inherits.h"
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
 #include "miscadmin.h"
@@ -26,6 +30,8 @@
 #include "utils/builtins.h"
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
@@ -35,10 +41,14 @@
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
+/* So many rows are searched for one that shows a declaration to be false. */
+#define SAMPLE_ROWS		1000
+
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table_nullable);
 PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
 PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
+PG_FUNCTION_INFO_V1(quorate_sql_differs_from_key);
 PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
 PG_FUNCTION_INFO_V1(quorate_sql_order_sequence);
@@ -143,6 +153,49 @@ quorate_sql_shard_function(PG_FUNCTION_ARGS)
 	return declare(is_shard() && get_attnum(get_relname_relid("functions", this_shard.schema), "compared_id") != InvalidAttrNumber ?
 				   "SELECT quorate.set_argument($1, $2); SELECT quorate.check_argument($1)" : "SELECT quorate.set_argument($1, $2)",
 				   ProcedureRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+static char *
+text_of(HeapTuple row, TupleDesc columns, AttrNumber column)
+{
+	bool		is_null;
+	Datum		value = heap_getattr(row, column, columns, &is_null);
+	Oid			output;
+	bool		is_varlena;
+
+	getTypeOutputInfo(TupleDescAttr(columns, column - 1)->atttypid, &output, &is_varlena);
+	return is_null ? "" : OidOutputFunctionCall(output, value);
+}
+
+/* (table, column).  A query won't do, because planning it would run functions of the table's owner as a superuser. */
+Datum
+quorate_sql_differs_from_key(PG_FUNCTION_ARGS)
+{
+	int			left = SAMPLE_ROWS;
+	bool		differs = false;
+
+	foreach_oid(each, find_all_inheritors(PG_GETARG_OID(0), AccessShareLock, NULL))
+	{
+		Relation	table = table_open(each, NoLock);
+		AttrNumber	key = shard_rows_of(each).key;
+		AttrNumber	column = get_attnum(each, NameStr(*PG_GETARG_NAME(1)));
+
+		if (table->rd_rel->relkind == RELKIND_RELATION && key > 0 && column > 0)
+		{
+			SysScanDesc scan = systable_beginscan(table, InvalidOid, false, GetActiveSnapshot(), 0, NULL);
+			HeapTuple	row;
+
+			while (!differs && left-- > 0 && (row = systable_getnext(scan)) != NULL)
+			{
+				char	   *id = text_of(row, RelationGetDescr(table), column);
+
+				differs = id[0] != '\0' && strcmp(id, text_of(row, RelationGetDescr(table), key)) != 0;
+			}
+			systable_endscan(scan);
+		}
+		table_close(table, NoLock);
+	}
+	PG_RETURN_BOOL(differs);
 }
 
 Datum

@@ -14,6 +14,7 @@
  *	numbers.c		The database's transaction ids, WAL positions, slots and logical messages.
  *	copy_versions.c	The xmin of a reference table's row, for a query away from home.
  *	home_snapshots.c	pg_current_snapshot() away from home, in terms of home's ids.
+ *	own_ids.c		Let home's counter pass the transaction ids that another shard has given.
  *	sizes.c			The size of a table or a database on all shards.
  *	statistics.c	PostgreSQL's statistics views describe all shards.
  *	statistics_rows.c	The same for the views that have a row for each process, lock or statement.
@@ -138,6 +139,11 @@ extern char *shard_ask_for_number(const char *purpose, const char *text);
 /* home_snapshots.c */
 extern void shard_note_homes_id(uint64 id);
 extern Datum shard_homes_snapshot(void);
+
+/* own_ids.c */
+extern char *shard_ask_to_skip_ids(uint64 wanted, uint64 *next);
+extern void shard_let_home_reach(uint64 number);
+extern bool shard_gave_own_id(uint64 id);
 
 /* statistics.c */
 extern void shard_define_statistics(void);

@@ -11,6 +11,9 @@
  * The notes are a ring.  A note is overwritten one lap after its transaction was
  * found to have ended, and a snapshot from before then gets 40001.
  *
+ * A program may also use such a snapshot as its next bound for this shard's xmin.  So we tell
+ * guards/translations.c what its numbers stand for here.
+ *
  * A follower has no notes.  Its gateway has the shard's leader add the ids.
  *
  * Runs in client backends of a shard.  Locks: a heavyweight one for the ring.
@@ -221,6 +224,19 @@ quorate_sql_add_unseen_ids(PG_FUNCTION_ARGS)
 	PG_RETURN_TEXT_P(cstring_to_text(merged_text(&own, true, text_to_cstring(PG_GETARG_TEXT_PP(1)))));
 }
 
+static char *
+text_on_leader(Snapshot own)
+{
+	uint64		mark = shard_mark_of(own->xmin);
+	char	   *text = merged_text(own, false, mark != 0 ? shard_ask_for_number("snapshot", "") : shard_ask_to_skip_ids(0, &mark));
+	char	   *rest;
+	uint64		xmin = strtou64(text, &rest, 10);
+
+	if (mark != 0)
+		shard_note_translations(mark, own->xmin, xmin, strtou64(rest + 1, NULL, 10));
+	return text;
+}
+
 Datum
 shard_homes_snapshot(void)
 {
@@ -229,9 +245,9 @@ shard_homes_snapshot(void)
 
 	if (last.transaction != MyProc->vxid.lxid || last.statement != statement || (statement != 0 && last.snapshot != own))
 	{
+		shard_let_home_reach(shard_own_ids().below);
 		last.text = MemoryContextStrdup(TopTransactionContext, own->takenDuringRecovery ?
-										shard_ask_for_number("follower", text_for_leader(own)) :
-										merged_text(own, false, shard_ask_for_number("snapshot", "")));
+										shard_ask_for_number("follower", text_for_leader(own)) : text_on_leader(own));
 		shard_note_read_elsewhere();
 		last.transaction = MyProc->vxid.lxid;
 		last.statement = statement;

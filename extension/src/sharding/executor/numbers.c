@@ -13,13 +13,13 @@
  *	"id"		Home joins the transaction, and its id is the transaction's.
  *	"fetched"	The id that the transaction has at home, if it has one.
  *	"assigned"	Whether the transaction has written on another shard.
- *	"snapshot"	Home's snapshot, see home_snapshots.c.
+ *	"snapshot"	Home's snapshot, see home_snapshots.c.  With a number, home first skips ids, see own_ids.c.
  *	"follower"	The same on a follower, which sends its own snapshot along.
  *	"given"		What home remembers about this number, see guards/bounds.c.
  *	"leader"	What this follower's leader remembers about it.
  *	"status"	Home's pg_xact_status() of this id.
  *	"version"	The xmin of a row at home, see copy_versions.c.
- *	"position"	The change feeds' position, or else home's.
+ *	"position"	The change feeds' position, or else home's.  With "home", always home's.
  *	"slot"		Home has made or dropped this slot, and the others must follow.
  *
  * Sessions without a gateway, those that have asked for one shard, and the
@@ -66,6 +66,8 @@
 /* See lib/sharding/src/feed/shard-log.ts */
 #define REPEAT_PREFIX		"quorate repeat"
 
+#define FEED_POSITIONS_NAME	"quorate_sharding.feed_positions"
+
 /* A call that runs for each row of a statement doesn't ask each time. */
 #define POSITION_LIFE_MS	100
 
@@ -85,6 +87,7 @@ typedef struct Call
 } Call;
 
 static bool gateway_answers = false;
+static bool wants_feed_positions = true;
 
 /* The id that the gateway has given to this local transaction */
 static struct
@@ -170,9 +173,11 @@ static uint64
 transaction_id(void)
 {
 	char	   *answer;
+	bool		is_too_low;
 
 	if (known.transaction == MyProc->vxid.lxid)
 		return known.id;
+	shard_let_home_reach(shard_own_ids().below);
 	answer = shard_ask_for_number("id", IsTransactionBlock() ? "block" : can_be_repeated() ? "repeatable" : "alone");
 	if (strcmp(answer, "repeat") == 0)
 		ereport(ERROR,
@@ -188,7 +193,13 @@ transaction_id(void)
 				 errdetail("Its id is unique, but shard \"%s\" could not join the transaction at this point.", NameStr(this_shard.home)),
 				 errhint("Call pg_current_xact_id() earlier, between BEGIN and COMMIT.")));
 	known.id = strtou64(answer + strcspn(answer, " "), NULL, 10);
+	/* Home had given the id before it skipped ours.  So this transaction gets our own, as earlier ones did. */
+	is_too_low = shard_own_ids().is_exact && known.id < shard_own_ids().below;
+	if (is_too_low)
+		known.id = U64FromFullTransactionId(GetTopFullTransactionId());
 	shard_note_homes_id(known.id);
+	if (is_too_low)
+		shard_let_home_reach(known.id + 1);
 	known.transaction = MyProc->vxid.lxid;
 	return known.id;
 }
@@ -220,23 +231,42 @@ shared_id(Call *call, FunctionCallInfo fcinfo)
 }
 
 static Datum
-shared_status(FunctionCallInfo fcinfo)
+shared_status(Call *call, FunctionCallInfo fcinfo)
 {
-	char	   *answer = shard_ask_for_number("status", psprintf(UINT64_FORMAT, DatumGetUInt64(PG_GETARG_DATUM(0))));
+	uint64		id = DatumGetUInt64(PG_GETARG_DATUM(0));
+	char	   *answer;
 
+	if (shard_gave_own_id(id))
+		return call_original(call, fcinfo);
+	shard_let_home_reach(shard_own_ids().below);
+	answer = shard_ask_for_number("status", psprintf(UINT64_FORMAT, id));
 	shard_note_read_elsewhere();
 	if (strcmp(answer, "unknown") == 0)
 		PG_RETURN_NULL();
 	PG_RETURN_TEXT_P(cstring_to_text(answer));
 }
 
+static bool
+gives_feed_positions(void)
+{
+	return shard_is_on(FEED_POSITIONS_NAME, wants_feed_positions);
+}
+
+static const char *
+show_feed_positions(void)
+{
+	return gives_feed_positions() ? "on" : "off";
+}
+
 static Datum
 shared_position(Call *call, FunctionCallInfo fcinfo)
 {
+	if (this_shard.is_home && !gives_feed_positions())
+		return call_original(call, fcinfo);
 	if (call->asked_at < GetCurrentStatementStartTimestamp() || call->asked_in != GetCurrentCommandId(false) ||
 		TimestampDifferenceExceeds(call->asked_at, GetCurrentTimestamp(), POSITION_LIFE_MS))
 	{
-		char	   *answer = shard_ask_for_number("position", call->substitute->name);
+		char	   *answer = shard_ask_for_number("position", psprintf("%s%s", call->substitute->name, gives_feed_positions() ? "" : " home"));
 
 		if (strcmp(answer, "own") == 0)
 			return call_original(call, fcinfo);
@@ -333,7 +363,7 @@ quorate_sql_substitute(PG_FUNCTION_ARGS)
 		case FOR_SNAPSHOT:
 			return shard_homes_snapshot();
 		case FOR_STATUS:
-			return shared_status(fcinfo);
+			return shared_status(call, fcinfo);
 		case FOR_POSITION:
 			return shared_position(call, fcinfo);
 		case FOR_MESSAGE:
@@ -441,6 +471,12 @@ shard_define_numbers(void)
 							 &gateway_answers, false,
 							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
 							 NULL, NULL, NULL);
+	DefineCustomBoolVariable(FEED_POSITIONS_NAME,
+							 "While a change feed exists, pg_current_wal_lsn() gives the feed's position.",
+							 "Off: it gives that of the first shard.",
+							 &wants_feed_positions, true,
+							 PGC_USERSET, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE,
+							 NULL, NULL, show_feed_positions);
 }
 
 void

@@ -30,6 +30,8 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 
+#define AUTOMATIC_NAME	"quorate.auto_far_keys"
+
 PG_FUNCTION_INFO_V1(quorate_sql_may_become_far);
 PG_FUNCTION_INFO_V1(quorate_sql_far_foreign_key);
 
@@ -126,11 +128,17 @@ shard_is_in_far_key(Oid table)
 	return false;
 }
 
+static const char *
+show_automatic(void)
+{
+	return shard_is_on(AUTOMATIC_NAME, is_automatic) ? "on" : "off";
+}
+
 /* May this session make a foreign key far although nobody has asked for that? */
 bool
 shard_may_become_far(void)
 {
-	return is_automatic && shard_gateway_has_calls() && is_shard() && OidIsValid(own_table());
+	return shard_is_on(AUTOMATIC_NAME, is_automatic) && shard_gateway_has_calls() && is_shard() && OidIsValid(own_table());
 }
 
 bool
@@ -261,10 +269,10 @@ quorate_sql_far_foreign_key(PG_FUNCTION_ARGS)
 void
 shard_define_far_keys(void)
 {
-	DefineCustomBoolVariable("quorate.auto_far_keys",
+	DefineCustomBoolVariable(AUTOMATIC_NAME,
 							 "Makes a foreign key far when its tables or its rows need that.",
 							 "While it is off, such a definition or row is refused.",
 							 &is_automatic, true,
 							 PGC_USERSET, 0,
-							 NULL, NULL, NULL);
+							 NULL, NULL, show_automatic);
 }

@@ -10,13 +10,17 @@
  *
  *	- this shard remembers having given it to a client,
  *	- a row of the same key has it as its xmin,
- *	- the statement returns the bound for the next poll (versions.c), or
+ *	- the statement returns the bound for the next poll (versions.c),
+ *	- it is from the time when this shard gave its own ids (executor/own_ids.c), or
  *	- it is too low or too high to be a number of home.
  *
- * The last three need no memory, so they let a poller go on after a restart.
+ * The last four need no memory, so they let a poller go on after a restart.
  * Any of them may hold for a number of home by chance.  Therefore home remembers its
  * numbers too, and a bound is also refused if home has given it more recently than
  * this shard first gave it.  So is a lower bound that this shard hasn't reached.
+ *
+ * A number of home that this shard has handed on in a snapshot isn't refused, but replaced
+ * by the shard's own number of that moment (translations.c).
  *
  * A bound that was refused stays refused for that table and key, because evidence
  * may turn up by chance while the poller retries.  That ends when it begins again
@@ -89,6 +93,7 @@ typedef struct Call
 	Oid			type;
 	FmgrInfo	output;
 	int64		passed;
+	TransactionId instead;		/* of that number, or InvalidTransactionId */
 	int			questions;
 } Call;
 
@@ -412,7 +417,26 @@ has_row_of(TransactionId id, Oid relation, NullableDatum key)
 	return found;
 }
 
-static void
+/*
+ * A poller that returns its next bound, or a number that this shard has given too, may mean the shard's own number.
+ * Only a translation to a lower one is safe then, because it can repeat rows but not miss any.
+ */
+static TransactionId
+translation_for(TransactionId id, bool needs_evidence, bool was_given)
+{
+	TransactionId own = shard_translation_of(id);
+
+	return (own <= id ? needs_evidence || !was_given : needs_evidence && !was_given) ? own : InvalidTransactionId;
+}
+
+static bool
+is_from_before_update(TransactionId id)
+{
+	return shard_own_ids().below != 0 && TransactionIdPrecedes(id, (TransactionId) shard_own_ids().below);
+}
+
+/* Returns the number to use instead, or InvalidTransactionId. */
+static TransactionId
 check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 {
 	Call	   *call = fcinfo->flinfo->fn_extra;
@@ -425,11 +449,13 @@ check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 	TransactionId remembered;
 	bool		has_leaders_memory = !RecoveryInProgress();
 	Oid			relation = table_of(fcinfo);
+	TransactionId instead = needs_evidence || OidIsValid(relation) ?
+		translation_for(id, needs_evidence, own.given_ms != NEVER) : InvalidTransactionId;
 
 	if (was_refused(fcinfo, id))
 		refuse(fcinfo, id, text, "That number has been refused before, and the poller has not begun again from 0.");
-	if (own.is_bound)
-		return;
+	if (own.is_bound || TransactionIdIsValid(instead))
+		return instead;
 	if (is_lower && !RecoveryInProgress() && is_in_future(number))
 		refuse(fcinfo, id, text, "This shard has not reached that number.");
 	if (RecoveryInProgress() && (needs_evidence || call->questions < MOST_QUESTIONS) && ask_to_recall("leader", number, &own))
@@ -442,11 +468,12 @@ check_bound(FunctionCallInfo fcinfo, int64 number, const char *text)
 	remembered = has_answered && has_leaders_memory ? id : InvalidTransactionId;
 	if (home.given_ms < Min(own.given_ms, own.leads_ms))
 		refuse(fcinfo, remembered, text, psprintf("An earlier statement has got that id or snapshot from shard \"%s\".", NameStr(this_shard.home)));
-	if (needs_evidence && own.given_ms == NEVER && !home.is_far_ahead &&
+	if (needs_evidence && own.given_ms == NEVER && !home.is_far_ahead && !is_from_before_update(id) &&
 		!(OidIsValid(relation) && has_row_of(id, relation, fcinfo->args[4])))
 		refuse(fcinfo, remembered, text, "This shard does not remember having given that number, and no row of the key has it, so it may be that of another shard.");
 	if (has_answered || own.is_bound)
 		note(id, true);
+	return InvalidTransactionId;
 }
 
 /* (bound, is a lower one, needs evidence, table or 0, the row's key): returns the bound, which is a number or a snapshot. */
@@ -458,6 +485,7 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	char	   *rest;
 	int64		number;
 	Oid			function;
+	Oid			parameter;
 
 	/* Only the key may be null. */
 	if (PG_ARGISNULL(0) || PG_ARGISNULL(1) || PG_ARGISNULL(2) || PG_ARGISNULL(3))
@@ -482,8 +510,6 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	else if (shard_is_fetched_id(number))
 	{
 		/* The transaction got its id on this shard at the same moment as that of home. */
-		Oid			parameter;
-
 		if (is_known_bound((TransactionId) number) && (TransactionId) number != GetTopTransactionId())
 			ereport(ERROR,
 					(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
@@ -493,12 +519,18 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 		getTypeInputInfo(call->type, &function, &parameter);
 		return OidInputFunctionCall(function, psprintf("%u", GetTopTransactionId()), parameter, -1);
 	}
+	if (number != call->passed)
+		call->instead = InvalidTransactionId;
 	if (number != call->passed && number > FirstNormalTransactionId && TransactionIdIsNormal((TransactionId) number) && shard_can_ask_for_numbers())
-		check_bound(fcinfo, number, text);
+		call->instead = check_bound(fcinfo, number, text);
 	else if (number != call->passed && number <= FirstNormalTransactionId && PG_GETARG_BOOL(1))
 		forget_refusals(fcinfo);
 	call->passed = number;
-	return PG_GETARG_DATUM(0);
+	if (!TransactionIdIsValid(call->instead))
+		return PG_GETARG_DATUM(0);
+	text = strchr(text, ':') != NULL ? psprintf("%u:%u:", call->instead, call->instead) : psprintf("%u", call->instead);
+	getTypeInputInfo(call->type, &function, &parameter);
+	return OidInputFunctionCall(function, text, parameter, -1);
 }
 
 void

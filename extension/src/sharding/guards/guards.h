@@ -14,6 +14,7 @@
  *	ids.c			Refuse oid values that identify objects, because those differ between shards.
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
  *	bounds.c		Accept a bound for xmin only if there is evidence that it is this shard's number.
+ *	translations.c	What the numbers of home's snapshots stand for as bounds of this shard's xmin.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	orphans.c		Check the linked rows that were written while their foreign key was off.
  *	deleted_parents.c	Keep the id of a parent that a replica's session has deleted for its children.
@@ -192,6 +193,11 @@ extern bool shard_check_versions(Query *query, bool has_several_shards);
 extern void shard_watch_given_versions(Query *query);
 extern bool shard_tests_staged_version(Node *node, List *queries);
 extern void shard_check_whole_snapshot(Query *query, bool gives_position);
+
+/* translations.c */
+extern TransactionId shard_translation_of(TransactionId number);
+extern TransactionId shard_mark_of(TransactionId own);
+extern void shard_note_translations(TransactionId mark, TransactionId own, TransactionId xmin, TransactionId xmax);
 
 /* bounds.c */
 

@@ -12,6 +12,7 @@ import { locksAtHome } from "../execution/lock-holders.ts";
 import { allShardsServe } from "../routing/serving.ts";
 import { changedRows } from "../transactions/changed-rows.ts";
 import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
+import { skipIds } from "../transactions/own-ids.ts";
 import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
 import { type Answerer, inTime, untilPassed } from "./answerer.ts";
 
@@ -127,6 +128,12 @@ function shortened(whole = ""): string {
 const homesSnapshot = async (context: Asking): Promise<string> =>
   shortened(await valueAtHome(context, "SELECT pg_catalog.pg_current_snapshot()"));
 
+/** With a number, home first skips ids up to that, and the answer ends with how far it has come. */
+async function snapshotAfter(context: Asking, _: ShardSession, number: string): Promise<string> {
+  const next = number === "" ? undefined : await skipIds(context, BigInt(number));
+  return [await homesSnapshot(context), next ?? []].flat().join(" ");
+}
+
 /** Only the shard's leader knows which ids the transactions have that its follower doesn't see yet. */
 async function snapshotForFollower(context: Asking, asker: ShardSession, own: string): Promise<string> {
   const sql = `SELECT quorate.add_unseen_ids(${literal(own)}, ${literal(await homesSnapshot(context))})`;
@@ -192,7 +199,7 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   id: transactionId,
   assigned: hasWritten,
   fetched: fetchedId,
-  snapshot: consultingHome(homesSnapshot),
+  snapshot: consultingHome(snapshotAfter),
   follower: snapshotForFollower,
   given: (context, _, number) => recall(context, context.shardSessions.home, number),
   leader: (context, asker, number) => recall(context, asker.shard, number),

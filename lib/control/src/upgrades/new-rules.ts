@@ -44,10 +44,14 @@ const commonSql = String.raw`with recursive
 
 const usesKind = (kind: string): string => `c.oid in (select function from uses where kind = '${kind}')`;
 
+/** The database is older than version 1.2 of the SQL: see sql/updates/quorate_sharding--1.2--1.3.sql. */
+const hadOwnIdsSql = `not exists (select from pg_type first, pg_type later
+  where first.oid = 'quorate.decisions'::regtype and later.oid = to_regtype('quorate.first_objects') and first.xmin = later.xmin)`;
+
 const rules: readonly Rule[] = [
   {
     since: "1.1",
-    text: "These statement triggers keep firing once on each shard. One that is created again, or that notifies or writes a single table, fails with 0A000 unless it only copies the rows of its transition table.",
+    text: "These statement triggers keep firing once on each shard. One that is created again, or that notifies or writes a single table, fails with 0A000 if its result could differ from one server's.",
     sql: "select g.name from triggers g join code c on c.oid = g.tgfoid where g.tgtype & 1 = 0 and not c.is_declared",
   },
   {
@@ -96,7 +100,7 @@ const rules: readonly Rule[] = [
   },
   {
     since: "1.2",
-    text: "These sharded tables become logged, so that a failover can't remove a part of their rows. The upgrade's restarts empty them one shard after the other, so truncate them afterwards.",
+    text: "These sharded tables become logged, so that a failover can't remove a part of their rows. The upgrade's restarts empty them one shard after the other, so truncate them afterwards. A table that would then join a publication stays unlogged.",
     sql: "select format('unlogged table %s', t.oid::regclass) from tables t where t.kind = 'sharded' and t.relpersistence = 'u'",
   },
   {
@@ -115,7 +119,7 @@ const rules: readonly Rule[] = [
   },
   {
     since: "1.2",
-    text: "If these triggers notify or insert into a single table, INSERT and COPY write the rows in their given order, which is slower.",
+    text: "If these triggers or their functions use other tables, or send varying notifications, INSERT and COPY write the rows in their given order, which is slower.",
     sql: `select g.name from triggers g join code c on c.oid = g.tgfoid
       where g.tgtype & 1 <> 0 and g.tgtype & 20 <> 0 and (c.words && '{notify,pg_notify,execute}' or ${usesKind("single")}
         or exists (select from code h where h.provolatile = 'v' and h.oid <> c.oid and h.word = any (c.words)))`,
@@ -135,12 +139,23 @@ const rules: readonly Rule[] = [
   },
   {
     since: "1.2",
-    text: "A statement now fails with 0A000 if the action of a foreign key fires these statement triggers on several shards, unless they only copy the rows of their transition tables. To let one fire on each shard, declare its function with quorate.shard_function(function, NULL).",
+    text: "A statement now fails with 0A000 if the action of a foreign key fires these statement triggers on several shards, and the result could differ from one server's. They may copy the rows of their transition tables, group them by the key, test them with EXISTS, and send a constant notification. To let one fire on each shard, declare its function with quorate.shard_function(function, NULL).",
     sql: `select g.name from triggers g join sources c on c.oid = g.tgfoid
       where g.tgtype & 1 = 0 and not c.is_declared and exists (
         select from pg_constraint k where k.conrelid = g.tgrelid and k.contype = 'f' and (
           g.tgtype & 8 <> 0 and k.confdeltype = 'c' or
           g.tgtype & 16 <> 0 and (k.confdeltype in ('n', 'd') or k.confupdtype in ('c', 'n', 'd'))))`,
+  },
+  {
+    since: "1.3",
+    text: "These objects may have stored the transaction ids that each shard gave before release 0.3. New ids will be above those, so the first statement that asks for one waits until the first shard has skipped the ids in between.",
+    sql: String.raw`select name from (
+        select c.name, c.source from code c
+        union all
+        select format('column %s.%I', t.oid::regclass, a.attname), pg_get_expr(d.adbin, d.adrelid)
+        from tables t join pg_attrdef d on d.adrelid = t.oid join pg_attribute a on (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
+        where t.kind = 'sharded') o (name, source)
+      where source ~ '\m(txid_current|pg_current_xact_id)(_if_assigned)?\M' and ${hadOwnIdsSql}`,
   },
 ];
 

@@ -77,6 +77,7 @@ export const beganAtFirstVersionSql = `coalesce('quorate.decisions'::regclass::o
 /** In version 1.1, the order of ids tells what release 0.1 has created: see extension/src/sharding/catalog/first_version.c. */
 const firstObjectsSql = `jsonb_build_object(
   'shard', ${beganAtFirstVersionSql},
+  'defaults', true,
   'functions', array(select oid::regprocedure::text from pg_proc
     where pronamespace <> 'quorate'::regnamespace and ${isFirstSql("oid")}),
   'triggers', array(select format('%I ON %s', tgname, tgrelid::regclass) from pg_trigger
