@@ -238,7 +238,8 @@ test("a statement takes effect once", async (t) => {
       await direct.query(on(event, body));
       t.match(await errorsOf(text), /0A000.*would fire more than once/, body);
     }
-    await direct.query(`${on(deleted, "notify books, 'gone'")}; ${ofOneKey}`);
+    await direct.query(on(deleted, "notify books, 'gone'"));
+    await direct.query(ofOneKey);
     await direct.query(`${ofAll}; notify books, 'end'`);
     await poll(async () => heard.includes("end"), { what: "the notifications", timeoutMs: 60_000 });
     t.same(heard, ["gone", "gone", "end"], "each transaction delivers it once");

@@ -459,7 +459,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     void (text.startsWith("arrived ") && this.#context.transactions.current?.marks.add("hands over"));
     noteBuilt(this.#context, text);
     (this.calls.missed ?? this.#context.missed).hear(text);
-    this.#context.transactions.current?.reports.hear(shardSession.shard, text);
+    this.#context.transactions.current?.reports.hear(shardSession.shard, text, shardSession.notices);
   }
 
   wasLate(): void {

@@ -47,7 +47,7 @@ export const isProbe = (question: string): boolean => question.startsWith("probe
  * Of an open transaction. `wish`: a SharingMode in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
  * a question.
  */
-const nothingYet = () => ({ wrote: false, wish: 0, abilities: 0, hasAsked: false, hasNoticed: false });
+const nothingYet = () => ({ wrote: false, wish: 0, abilities: 0, hasAsked: false, notices: 0 });
 
 /** The client has cancelled nothing, so it must not get the server's own error for the gateway's cancel request. */
 export const lostAnswer = wireError(
@@ -161,7 +161,12 @@ export class ShardSession implements Link {
 
   /** Its client has got a notice from the present transaction, so that can't be begun again unseen. */
   get hasNoticed(): boolean {
-    return this.#transaction.hasNoticed;
+    return this.#transaction.notices > 0;
+  }
+
+  /** How many notices the present transaction has had for the client. */
+  get notices(): number {
+    return this.#transaction.notices;
   }
 
   /** Of its open transaction. */
@@ -512,7 +517,7 @@ export class ShardSession implements Link {
     ) {
       void this.#answer(noMoreQuestions);
     }
-    this.#transaction.hasNoticed ||= type === be.notice && own === undefined;
+    this.#transaction.notices += Number(type === be.notice && own === undefined);
     // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
     const isAside = type === be.notice && own?.kind !== "question" && own?.kind !== "call";
     if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {

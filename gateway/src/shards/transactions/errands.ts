@@ -45,9 +45,7 @@ export async function runErrandsFor(
 
 /** One server fires a statement trigger once, with all rows in its transition tables. */
 export function checkTriggers(transaction: Transaction | undefined): void {
-  const trigger = transaction?.reports.repeatedTrigger(
-    (shard) => transaction.memberAt(shard)?.hasNoticed === true,
-  );
+  const trigger = transaction?.reports.repeatedTrigger;
   if (trigger !== undefined) {
     throw failure({
       code: "0A000",

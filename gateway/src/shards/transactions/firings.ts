@@ -14,32 +14,27 @@ export type Firing = {
   readonly answers: string;
   /** A hash of its notifications, or "0". */
   readonly sent: string;
+  /** It has raised a notice, which may describe its transition tables. */
+  readonly hasNoticed: boolean;
 };
 
 /** `text`: the report "firing", without that word. Returns the trigger's name, too. */
-export function readFiring(shard: ShardName, text: string): [string, Firing] {
+export function readFiring(shard: ShardName, text: string): [string, Omit<Firing, "hasNoticed">] {
   const [rows, need = "", answers = "", sent = "", ...name] = text.split(" ");
   return [name.join(" "), { shard, hasRows: rows === "1", need, answers, sent }];
 }
 
 const countOf = (values: readonly string[]): number => new Set(values).size;
 
-/**
- * `announced`: the shard of each firing that was announced. `hasNoticed`: the client has got a notice from that shard,
- * which may describe the empty transition table there.
- */
-export function actAsOne(
-  announced: readonly ShardName[],
-  firings: readonly Firing[],
-  hasNoticed: (shard: ShardName) => boolean,
-): boolean {
+/** `announced`: the shard of each firing that was announced. */
+export function actAsOne(announced: readonly ShardName[], firings: readonly Firing[]): boolean {
   // A firing that isn't reported may have done anything. That is so for all firings on a shard of release 0.3.
   const isComplete = [...Map.groupBy(announced, (shard) => shard)].every(
     ([shard, { length }]) => firings.filter((each) => each.shard === shard).length >= length,
   );
   // A transaction delivers equal notifications once.
   const senders = firings.filter(({ hasRows, sent }) => hasRows || sent !== "0");
-  const tellsOfNoRows = firings.some(({ shard, hasRows }) => !hasRows && hasNoticed(shard));
+  const tellsOfNoRows = firings.some(({ hasRows, hasNoticed }) => !hasRows && hasNoticed);
   if (!isComplete || tellsOfNoRows || countOf(senders.map(({ sent }) => sent)) > 1) {
     return false;
   }

@@ -39,6 +39,8 @@ type Fired = {
   /** The shards on which it may fire, once for each time. */
   readonly announced: ShardName[];
   readonly firings: Firing[];
+  /** How many notices each shard had raised when it announced the trigger. */
+  readonly notices: Map<ShardName, number>;
   /** It has done something that may be right only once. */
   isDoubtful: boolean;
 };
@@ -134,7 +136,8 @@ export class Reports {
   /** By the names of the triggers. */
   #fired = new Map<string, Fired>();
 
-  hear(from: ShardName, text: string): void {
+  /** `notices`: how many that shard has raised in the transaction so far. */
+  hear(from: ShardName, text: string, notices = 0): void {
     const [kind] = text.split(/[ \n]/, 1);
     const rest = text.slice((kind ?? "").length + 1);
     if (kind === "set" || kind === "lock") {
@@ -174,15 +177,22 @@ export class Reports {
       const fired = this.#firedAs(rest);
       // PEER(0.2): A shard of release 0.2 says only "trigger".
       void ((kind === "fires" || !fired.announced.includes(from)) && fired.announced.push(from));
+      void (kind === "fires" && fired.notices.set(from, notices));
       fired.isDoubtful ||= kind === "trigger";
     } else if (kind === "firing") {
       const [name, firing] = readFiring(from, rest);
-      this.#firedAs(name).firings.push(firing);
+      const fired = this.#firedAs(name);
+      fired.firings.push({ ...firing, hasNoticed: notices > (fired.notices.get(from) ?? 0) });
     }
   }
 
   #firedAs(name: string): Fired {
-    const fired = this.#fired.get(name) ?? { announced: [], firings: [], isDoubtful: false };
+    const fired = this.#fired.get(name) ?? {
+      announced: [],
+      firings: [],
+      notices: new Map(),
+      isDoubtful: false,
+    };
     this.#fired.set(name, fired);
     return fired;
   }
@@ -257,10 +267,10 @@ export class Reports {
   }
 
   /** One that the present statement has fired twice, although that changes its result. */
-  repeatedTrigger(hasNoticed: (shard: ShardName) => boolean): string | undefined {
+  get repeatedTrigger(): string | undefined {
     return [...this.#fired].find(
       ([, { announced, firings, isDoubtful }]) =>
-        isDoubtful && announced.length > 1 && !actAsOne(announced, firings, hasNoticed),
+        isDoubtful && announced.length > 1 && !actAsOne(announced, firings),
     )?.[0];
   }
 
