@@ -4,6 +4,7 @@ import { runInForeground } from "../scripts/lib/foreground.ts";
 
 /** By the name of the file in this directory. */
 const benchmarks = new Map([
+  ["adopt", "the pause when a cluster takes over from stock PostgreSQL or Patroni, at several sizes"],
   ["backup", "backups and restores, beside plain pgBackRest"],
   ["bulk", "COPY, VACUUM and the like, beside stock synchronous replication"],
   ["by-id", "a row of a sharded table by its id alone, beside its key"],

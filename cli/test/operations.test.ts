@@ -12,6 +12,7 @@ const rows: Readonly<Record<string, Row>> = { ...(await allRows()), ...ofFleet }
 /** They become a node's or a host's process, or are clients of the web API. */
 const withoutRow = [
   "fleet run",
+  "node follow",
   "node init",
   "node join",
   "node rebuild",

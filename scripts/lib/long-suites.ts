@@ -48,6 +48,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "adopt",
+    what: "a cluster takes over from a running primary of stock PostgreSQL, and a node adopts a data directory",
+    needs: clusters,
+    files: ["tests/long/adopt.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "diagnose",
     what: "sessions, locks and indexes over shards, and looking at a cluster without keeping it awake",
     needs: clusters,

@@ -1,4 +1,4 @@
-/** quorate node init | join | rebuild | run: from options or variables to a running node. */
+/** quorate node init | follow | join | rebuild | run: from options or variables to a running node. */
 
 import { existsSync } from "node:fs";
 import path from "node:path";
@@ -29,6 +29,7 @@ import { type InitRequest, initNode, planFirstNode } from "@quorate/control/prov
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
 import {
   checkMachine,
+  checkNoAdoption,
   configText,
   inNewDirectory,
   listenForName,
@@ -50,6 +51,10 @@ type Texts = { readonly [name in (typeof variables)[number]]?: string | undefine
 export type MachineOptions = Texts & {
   readonly dir?: string;
   readonly single?: boolean;
+  readonly adopt?: string;
+  readonly passwordFile?: string;
+  readonly acceptLoss?: boolean;
+  readonly dryRun?: boolean;
   readonly timeline?: number;
   readonly repository?: RepositoryChoice;
   readonly observer?: boolean;
@@ -149,8 +154,43 @@ async function start(
   }
 }
 
+const adoption = () => import("@quorate/control/internal/adopt-first.ts");
+
+async function checkAdoption(source: string, options: MachineOptions): Promise<void> {
+  const { major, settings, access } = await (await adoption()).checkSource(
+    source,
+    nodeDir(options.dir),
+    options,
+  );
+  say("Nothing blocks the adoption.");
+  await reporter().event({ kind: "ready", result: { ok: true, major, settings, access } });
+}
+
+function invite({ node }: Welcome, tokens: readonly string[], { systemd }: MachineOptions): void {
+  if (tokens.length > 0) {
+    say("Within an hour, run one of these on each other machine:");
+  }
+  for (const token of tokens) {
+    say(`  quorate node join ${formatAddress(node)} --token ${token}${systemd === true ? " --systemd" : ""}`);
+  }
+}
+
+export async function follow(url: string, options: MachineOptions): Promise<void> {
+  const { followPrimary } = await import("@quorate/control/internal/adopt-others.ts");
+  const result = await followPrimary(nodeDir(options.dir), url, options);
+  say('It goes on following in the background. "quorate node init --adopt" takes over (docs/adopt.md).');
+  await reporter().event({ kind: "ready", result });
+}
+
 export async function init(given: MachineOptions): Promise<void> {
   const options = withVariables(given);
+  const { adopt: source } = options;
+  if (source === undefined && (options.dryRun ?? options.acceptLoss ?? options.passwordFile) !== undefined) {
+    throw bad("--dry-run, --accept-loss and --password-file need --adopt");
+  }
+  if (source !== undefined && options.dryRun === true) {
+    return checkAdoption(source, options);
+  }
   const { address, ...rest } = await machineFor(options);
   const { backup, appPassword, single, resourceManagerId: id } = options;
   if (address === undefined) {
@@ -182,7 +222,15 @@ export async function init(given: MachineOptions): Promise<void> {
     );
     return;
   }
-  const welcome = await endingWithDoubts(() => withChoice(options.repository, () => initNode(request)));
+  let isInvited = false;
+  const inviteEarly = (planned: Welcome): void => {
+    isInvited = true;
+    invite(planned, printed, options);
+  };
+  const welcome =
+    source === undefined
+      ? await endingWithDoubts(() => withChoice(options.repository, () => initNode(request)))
+      : await (await adoption()).initAdopting({ ...request, source, invite: inviteEarly });
   say(
     `This machine is node ${welcome.node.id} of the new cluster ${welcome.shared.cluster}. "quorate url" prints its connection string.`,
   );
@@ -194,15 +242,14 @@ export async function init(given: MachineOptions): Promise<void> {
   if (options.fromBackup !== undefined) {
     say(policyAdvice);
   }
-  say(
-    printed.length === 0
-      ? '"quorate node add" lets another machine join.'
-      : "Within an hour, run one of these on each other machine:",
-  );
-  for (const token of printed) {
+  if (isInvited) {
     say(
-      `  quorate node join ${formatAddress(welcome.node)} --token ${token}${options.systemd === true ? " --systemd" : ""}`,
+      'The databases open as soon as the other machines count towards the quorum. "quorate status" shows that.',
     );
+  } else if (printed.length === 0) {
+    say('"quorate node add" lets another machine join.');
+  } else {
+    invite(welcome, printed, options);
   }
   await start(welcome, options, printed);
 }
@@ -228,6 +275,7 @@ export async function rebuild(id: string, options: MachineOptions & Target): Pro
   const { host: address, ports } = findNode(cluster, id);
   const machine = { ...(await machineFor(options)), address, port: ports.grpc - portsFrom(0).grpc };
   await checkMachine(machine);
+  checkNoAdoption(machine.dir);
   const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
   await inNewDirectory(machine.dir, async () => {
     // As at a sidecar's first start. Data that is put here before that start is then a new life, like later.

@@ -26,14 +26,16 @@ async function setUp(
   await runAndPrint(options, () => import("./machine-options.ts").then(work).then(() => undefined));
 }
 
+const dirMeaning = `the node's directory (default: $QUORATE_DIR, or ${systemNodeDir} for root)`;
+
+const sourcePasswordOption = (): Option =>
+  new Option(
+    "--password-file <file>",
+    "a file with the password for the old primary, or - for standard input",
+  );
+
 function machineCommand(node: Command, name: string, summary: string, example: string): Command {
-  return localCommand(
-    node,
-    name,
-    summary,
-    example,
-    `the node's directory (default: $QUORATE_DIR, or ${systemNodeDir} for root)`,
-  )
+  return localCommand(node, name, summary, example, dirMeaning)
     .option("--systemd", 'run the node as the systemd service "quorate" instead of in the foreground')
     .addOption(jsonOption());
 }
@@ -60,7 +62,7 @@ function withNewNodeOptions(command: Command): Command {
     .option("--print-config", "print the configuration file, and change nothing");
 }
 
-export function addMachines(node: Command): void {
+function addFirstNode(node: Command): void {
   withNewNodeOptions(
     machineCommand(
       node,
@@ -102,7 +104,34 @@ export function addMachines(node: Command): void {
       "follow the WAL history that contains this timeline, if a recovery has left several histories",
       positiveInteger,
     )
+    .addOption(
+      new Option(
+        "--adopt <source>",
+        "take over all data of stock PostgreSQL: the URL of a running primary, or the data directory of a stopped server",
+      ).conflicts("printConfig"),
+    )
+    .addOption(sourcePasswordOption())
+    .option(
+      "--accept-loss",
+      "with --adopt: accept that unlogged tables arrive empty, and that a running primary's logical slots are lost",
+    )
+    .option("--dry-run", "with --adopt: only check whether the source can be adopted")
     .action((options) => setUp(options, ({ init }) => init(options)));
+}
+
+export function addMachines(node: Command): void {
+  addFirstNode(node);
+  localCommand(
+    node,
+    "follow",
+    'copy a running primary of stock PostgreSQL or Patroni, and follow it until "node init --adopt" takes over',
+    "quorate node follow postgresql://admin@10.0.0.1,10.0.0.2 --password-file password.txt",
+    dirMeaning,
+  )
+    .argument("<url>", "the primary, or several servers of which one is the primary, with a superuser's name")
+    .addOption(sourcePasswordOption())
+    .addOption(jsonOption())
+    .action((url: string, options) => setUp(options, ({ follow }) => follow(url, options)));
   withNewNodeOptions(
     machineCommand(
       node,

@@ -23,7 +23,6 @@
 
 #include "access/xact.h"
 #include "access/xlog.h"
-#include "catalog/pg_authid.h"
 #include "catalog/pg_database.h"
 #include "commands/dbcommands.h"
 #include "commands/defrem.h"
@@ -82,11 +81,13 @@ lock_database(const char *name, LOCKMODE mode)
 static bool
 is_visited(Oid database)
 {
+	Oid			superuser = get_role_oid(OWN_SUPERUSER, true);
+
 	for (uint32 i = 0; i < ProcGlobal->allProcCount; i++)
 	{
 		volatile PGPROC *other = &ProcGlobal->allProcs[i];
 
-		if (other->pid != 0 && other->databaseId == database && other->roleId == BOOTSTRAP_SUPERUSERID)
+		if (other->pid != 0 && other->databaseId == database && other->roleId == superuser)
 			return true;
 	}
 	return false;
@@ -115,6 +116,7 @@ quorate_make_observers_leave(Node *statement)
 {
 	LOCKMODE	mode = lock_needed_by(statement);
 	Oid			database;
+	Oid			superuser;
 
 	if (IsA(statement, DropdbStmt))
 		wait_for_visits(castNode(DropdbStmt, statement));
@@ -123,12 +125,14 @@ quorate_make_observers_leave(Node *statement)
 	database = lock_database(OWN_DATABASE, mode);
 	if (!OidIsValid(database))
 		return;
+	/* In adopted data, the first superuser may be another role. */
+	superuser = get_role_oid(OWN_SUPERUSER, true);
 	pgstat_clear_backend_activity_snapshot();
 	for (int i = 1; i <= pgstat_fetch_stat_numbackends(); i++)
 	{
 		PgBackendStatus *other = &pgstat_get_local_beentry_by_index(i)->backendStatus;
 
-		if (other->st_databaseid == database && other->st_userid == BOOTSTRAP_SUPERUSERID && other->st_procpid != MyProcPid &&
+		if (other->st_databaseid == database && other->st_userid == superuser && other->st_procpid != MyProcPid &&
 			(strcmp(other->st_appname, "quorate history") == 0 || strcmp(other->st_appname, "quorate web") == 0))
 			(void) kill(other->st_procpid, SIGTERM);
 	}

@@ -82,7 +82,7 @@ const controlTimeoutMs = 60_000;
 export const modestMemory = { shared_buffers: "256MB", huge_pages: "off" } as const;
 
 /** Everything that was in the backup and must not work here. */
-const fixedSettings: Readonly<Record<string, string>> = {
+export const isolatedSettings: Readonly<Record<string, string>> = {
   ...modestMemory,
   listen_addresses: "",
   port: String(port),
@@ -298,7 +298,7 @@ function start(
 ): ReplayServer {
   const { binDir, data, logFile, osUser, target, timeline } = options;
   const settings = {
-    ...fixedSettings,
+    ...isolatedSettings,
     ...more,
     ...targetSettings(target, timeline),
     unix_socket_directories: socketDirectorySetting(scratch),

@@ -35,6 +35,7 @@ export const formats = {
   sizes: { version: 1, writer: "quorate" },
   outdated: { version: 1, writer: "quorate" },
   founding: { version: 1, writer: "quorate" },
+  adoption: { version: 1, writer: "quorate" },
   inPlaceUpgrade: { version: 1, writer: "quorate" },
   twin: { version: 1, writer: "quorate" },
   record: { version: 1, writer: "quorate" },

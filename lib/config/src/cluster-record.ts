@@ -128,6 +128,8 @@ export const clusterRecordSchema = z.looseObject({
   /** Only at home. Settings that can't be read must not cost the rest of the record. */
   growth: recordedGrowthSchema.optional().catch(undefined),
   restore: pendingRestoreSchema.optional(),
+  /** After a takeover from a primary, its databases stay closed until the cohort has so many nodes. */
+  opensWith: z.int().min(2).optional(),
   sleep: sleepSettingsSchema.optional(),
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
   secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),
@@ -172,6 +174,11 @@ export const emptyRecord: ClusterRecord = {
 export const recordTable = "quorate_cluster.record";
 /** Beside it in a restored shard, until "quorate shard join" has joined the copies. */
 export const restoredTable = "quorate_cluster.restored";
+
+/** In the database "postgres" of a server that was closed for a takeover, and of its copies (docs/adopt.md). */
+export const closedSchema = "quorate_adoption";
+/** Undoes that closing, and drops the schema. */
+export const reopenSql = `call ${closedSchema}.reopen()`;
 
 /** Earlier releases have published these names. */
 export { type SleepSettings as SleepWish, sleepSettingsSchema as sleepWishSchema };

@@ -12,6 +12,8 @@ export type NodePaths = {
   readonly dataOutdated: string;
   /** Where the log of that ends. */
   readonly outdated: string;
+  /** The data of stock PostgreSQL on its way to becoming `data`, before the directory has a node. */
+  readonly adoption: string;
   readonly state: string;
   readonly promise: string;
   readonly incarnation: string;
@@ -72,6 +74,7 @@ export function nodePaths(root: string): NodePaths {
     dataNew: join(root, "data.new"),
     dataOutdated: join(root, "data.outdated"),
     outdated: join(state, "outdated.json"),
+    adoption: join(root, "adoption"),
     state,
     promise: join(state, "promise.json"),
     incarnation: join(state, "incarnation.json"),

@@ -3,6 +3,15 @@ import { defineErrors } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 
 export const cliErrors = defineErrors({
+  adoption_blocked: {
+    means:
+      "The check has found something that keeps a server or its data directory from being adopted. Nothing was changed.",
+    todo: "Fix what the output names, and run the command again.",
+  },
+  adoption_failed: {
+    means: "A step of an adoption has failed. The message says if the old primary may still be closed.",
+    todo: "Fix the reason, and run the command again. See docs/adopt.md.",
+  },
   bootstrap_failed: {
     means: "A new cluster did not get its first leader or not all of its nodes became voting members.",
     todo: 'Read the named node\'s log with "quorate logs ID", then run "quorate up" again: it continues where it stopped.',

@@ -20,13 +20,15 @@
 #include "quorate.h"
 
 #include "access/parallel.h"
-#include "catalog/pg_authid.h"
+#include "access/xact.h"
 #include "libpq/libpq-be.h"
 #include "miscadmin.h"
+#include "utils/acl.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
 
 #include "clients/clients.h"
+#include "logins/logins.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -42,9 +44,14 @@ static bool has_used_part = false;
 static bool
 is_own_session(void)
 {
-	return strncmp(application_name, OWN_NAME, strlen(OWN_NAME)) == 0 &&
-		GetAuthenticatedUserId() == BOOTSTRAP_SUPERUSERID &&
-		(IsParallelWorker() || (MyProcPort != NULL && MyProcPort->raddr.addr.ss_family == AF_UNIX));
+	if (strncmp(application_name, OWN_NAME, strlen(OWN_NAME)) != 0)
+		return false;
+
+	/* In adopted data, the first superuser may be another role. */
+	if (IsParallelWorker())
+		return IsTransactionState() && GetAuthenticatedUserId() == get_role_oid(OWN_SUPERUSER, true);
+	return MyProcPort != NULL && MyProcPort->raddr.addr.ss_family == AF_UNIX &&
+		MyProcPort->user_name != NULL && strcmp(MyProcPort->user_name, OWN_SUPERUSER) == 0;
 }
 
 /* A gateway lets everybody read only after its client's "SET quorate.shard". */

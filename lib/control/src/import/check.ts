@@ -14,6 +14,7 @@ import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
 import { commandsToAdd } from "../extensions/sources.ts";
 import { counted, say } from "../report.ts";
+import { sayFindings } from "./findings.ts";
 import { parseSources } from "./url.ts";
 
 export type SourceOptions = {
@@ -90,12 +91,7 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
     const { version, tables, size } = report.source;
     say(`${hostPort(host, port)}/${database}: PostgreSQL ${version}, ${counted(tables, "table")}, ${size}`);
   }
-  for (const { level, text, mend } of report.findings) {
-    say(`${level.padEnd(7)} ${text}`);
-    for (const line of mend) {
-      say(`          ${line}`);
-    }
-  }
+  sayFindings(report.findings);
   return { spec, report };
 }
 

@@ -2,18 +2,15 @@
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { createServer } from "node:https";
 import { connect } from "node:net";
 import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import {
-  certify,
   codeOf,
   formats,
   isPassword,
   messageOf,
   newAuthority,
-  newKey,
   passwordRule,
   poll,
   run,
@@ -29,6 +26,7 @@ import {
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
 import {
+  greetingSchema,
   handleOf,
   type JoinSpec,
   keyOf,
@@ -61,10 +59,11 @@ import { type NodeOrigin, originOfNode, restoreOfOthers } from "../../shards/nod
 import { choosePoint } from "../../shards/point-choice.ts";
 import { backupsInSecret, readShardsSecret, type ShardsSecret, secretFile } from "../../shards/secret.ts";
 import { postgresPrograms } from "../../upgrades/installation.ts";
+import { answerJoins } from "./greeting.ts";
 import {
   checkMachine,
+  checkNoAdoption,
   inNewDirectory,
-  listenOf,
   type Machine,
   type WithMajor,
   writeNode,
@@ -166,7 +165,7 @@ export async function checkSetting(name: string, value: Setting, major: number |
   await show();
 }
 
-async function checkRequest(request: InitRequest): Promise<void> {
+export async function checkRequest(request: InitRequest): Promise<void> {
   const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName, backupSet } = request;
   if (
     fromBackup === undefined &&
@@ -215,34 +214,19 @@ async function checkRequest(request: InitRequest): Promise<void> {
 }
 
 /** Only a machine without a node asks to join. So if all of them ask, there is no cluster yet. */
-async function awaitOthers(
-  { machine, tokens }: InitRequest,
-  { shared: { secrets } }: Welcome,
-): Promise<void> {
+async function awaitOthers({ machine, tokens }: InitRequest, welcome: Welcome): Promise<void> {
   const missing = new Set(tokens.map((token) => handleOf(keyOf(token))));
-  const key = newKey();
-  const authority = { cert: secrets.authority ?? "", key: secrets.authorityKey ?? "" };
-  const cert = await certify(
-    { name: "waiting", unit: "node", hosts: [machine.address], days: 1 },
-    key,
-    authority,
-  );
-  const server = createServer({ key, cert }, (request, response) => {
-    request.on("data", (body: Buffer) => missing.delete(/"(\w{64})"/.exec(String(body))?.[1] ?? ""));
-    request.on("end", () => response.writeHead(503).end('{"problem": "it waits for all other machines"}'));
+  const close = await answerJoins(machine, welcome, (body) => {
+    missing.delete(greetingSchema.safeParse(body).data?.handle ?? "");
+    return [503, { problem: "it waits for all other machines" }];
   });
-  await once(server.listen(portsFrom(machine.port).http, listenOf(machine)), "listening");
   say(`waiting until ${tokens.length} empty machines ask to join`);
   const what = `a machine for each token. If the cluster exists and this machine has lost its disk, use "quorate node replace"`;
-  try {
-    await poll(() => missing.size === 0, { what, timeoutMs: tokenLifeMs });
-  } finally {
-    server.close().closeAllConnections();
-  }
+  await poll(() => missing.size === 0, { what, timeoutMs: tokenLifeMs }).finally(close);
 }
 
 /** A wrong key or bucket shows now, and not as an alarm tonight. */
-async function checkRepository({ backup, ...config }: SidecarConfig): Promise<void> {
+export async function checkRepository({ backup, ...config }: SidecarConfig): Promise<void> {
   for (const section of [backup, backup && secondOf(backup)].filter((each) => each !== undefined)) {
     const what = section === backup ? "--backup" : "--backup, second repository";
     const refuse = (error: unknown): never => {
@@ -359,6 +343,7 @@ export async function writeFirstNode(request: InitRequest, welcome: Welcome): Pr
 
 export async function initNode(request: InitRequest): Promise<Welcome> {
   await checkMachine(request.machine);
+  checkNoAdoption(request.machine.dir);
   const welcome = await planFirstNode(request);
   await writeFirstNode(request, welcome);
   return welcome;

@@ -1,9 +1,6 @@
 /** quorate node join: the new machine's half of a join (lib/config/src/joining.ts). */
 
-import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
-import type { IncomingMessage } from "node:http";
-import { type RequestOptions, request } from "node:https";
 import path from "node:path";
 import {
   hostPort,
@@ -25,7 +22,6 @@ import {
   newToken,
   proofOf,
   proofSchema,
-  refusalSchema,
   type Welcome,
   welcomeSchema,
 } from "@quorate/config/joining.ts";
@@ -34,10 +30,13 @@ import { parseAddresses, portsFrom } from "../../deployment/places.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { say, warn } from "../../report.ts";
 import { printable } from "../../status/log-lines.ts";
+import { pgbackrestProgram } from "../../upgrades/installation.ts";
+import { post } from "./greeting.ts";
 import {
   checkEmpty,
   checkMachine,
   configText,
+  hasAdoption,
   inNewDirectory,
   type Machine,
   writeNode,
@@ -57,30 +56,8 @@ export type JoinOptions = {
 type Server = { readonly host: string; readonly port: number };
 
 const patienceMs = 180_000;
-const answerMs = 20_000;
 /** To home's leader, from there to a node of a new shard, and to that shard's leader. */
 const maxHops = 3;
-const maxBytes = 4 << 20;
-
-async function post(options: RequestOptions, body: object) {
-  const sent = request({ ...options, method: "POST", agent: false, signal: AbortSignal.timeout(answerMs) });
-  const [response] = (await once(sent.end(JSON.stringify(body)), "response")) as [IncomingMessage];
-  sent.on("error", () => undefined); // the response fails, too
-  const ownAddress = response.socket.localAddress ?? "";
-  let text = "";
-  for await (const chunk of response.setEncoding("utf8")) {
-    text += chunk;
-    if (text.length > maxBytes) {
-      throw new Error("its answer is too long");
-    }
-  }
-  const json: unknown = JSON.parse(text);
-  const refusal = response.statusCode === 200 ? undefined : refusalSchema.parse(json);
-  if (response.statusCode === 403) {
-    throw cliErrors.error("refused", `${options.host} refuses: ${printable(refusal?.problem ?? "")}`);
-  }
-  return { json, refusal, ownAddress };
-}
 
 async function askAt(
   first: Server,
@@ -186,18 +163,32 @@ export async function checkShared(directory: string): Promise<void> {
   }
 }
 
-export async function joinNode(options: JoinOptions): Promise<Welcome> {
-  checkEmpty(options.machine.dir);
-  const { claim, machine, planned } = await planJoin(options);
+async function checkForJoin(machine: Machine, backup: Welcome["shared"]["backup"]): Promise<void> {
   await checkMachine(machine);
-  const repository = planned.shared.backup?.["repository"] as { type: string; path: string } | undefined;
+  if (backup !== undefined) {
+    await pgbackrestProgram();
+  }
+  const repository = backup?.["repository"] as { type: string; path: string } | undefined;
   if (repository?.type === "posix") {
     await checkShared(repository.path);
   }
+}
+
+export async function joinNode(options: JoinOptions): Promise<Welcome> {
+  const { through, token, machine: given } = options;
+  checkEmpty(given.dir);
+  // "quorate node follow" has made a standby here.
+  const adoption = hasAdoption(given.dir) ? await import("./adopt/other-nodes.ts") : undefined;
+  await adoption?.awaitTakeover(given.dir, through, token, (ownAddress, backup) =>
+    checkForJoin({ ...given, address: given.address ?? ownAddress }, backup),
+  );
+  const { claim, machine, planned } = await planJoin(options);
+  await checkForJoin(machine, planned.shared.backup);
   return inNewDirectory(machine.dir, async () => {
     await writeDurable(claimFile(machine.dir), claim);
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
     await writeNode(machine, welcome, async (config, withMajor) => {
+      await adoption?.takeCopy(config, token);
       if (welcome.restores !== undefined) {
         const { origin, point: name, backupSet, cut } = welcome.restores;
         const { restoreMachine } = await import("./restore-data.ts");
@@ -208,6 +199,7 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
       }
       return welcome.record;
     });
+    await adoption?.endAdoption(machine.dir);
     await removeDurable(claimFile(machine.dir));
     const { id, zone, host } = welcome.node;
     const next =

@@ -27,7 +27,7 @@ import {
   secretFiles,
   writeSecrets,
 } from "@quorate/config/machine-files.ts";
-import { nodePaths } from "@quorate/config/node-paths.ts";
+import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";
 import { backupPortFrom, portsFrom } from "../../deployment/places.ts";
@@ -65,6 +65,8 @@ const harmless = new Set([
   "data.new",
   "data.new.replay",
   "tablespaces",
+  "adoption",
+  "bundles",
   draftName,
 ]);
 
@@ -85,11 +87,28 @@ export function checkEmpty(dir: string): void {
       `${dir} already has a node. Start it with "quorate node run", or choose another --dir`,
     );
   }
-  const other = existsSync(dir) ? readdirSync(dir).find((name) => !harmless.has(name)) : undefined;
+  // An adoption was interrupted between its last two steps. No node has run on that data.
+  const { adoption, data } = nodePaths(dir);
+  const isAdopted = (name: string): boolean =>
+    name === "data" && existsSync(adoption) && !existsSync(path.join(data, lifeFile));
+  const names = existsSync(dir) ? readdirSync(dir) : [];
+  const other = names.find((name) => !harmless.has(name) && !isAdopted(name));
   if (other !== undefined) {
     throw cliErrors.error(
       "directory_in_use",
       `${dir} is not empty (it has ${other}): choose an empty or new directory with --dir`,
+    );
+  }
+}
+
+export const hasAdoption = (dir: string): boolean => existsSync(nodePaths(dir).adoption);
+
+/** For the commands that can't use the data of an adoption. */
+export function checkNoAdoption(dir: string): void {
+  if (hasAdoption(dir)) {
+    throw cliErrors.error(
+      "directory_in_use",
+      `${dir} has the data of an unfinished adoption. Finish that with "quorate node init --adopt", or choose another --dir`,
     );
   }
 }

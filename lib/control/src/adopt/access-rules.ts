@@ -1,0 +1,82 @@
+/** The lines of a server's pg_hba.conf become the access rules of the gateways. Pure. */
+import { isIPv4 } from "node:net";
+import { isLoopback } from "@quorate/config/config-file.ts";
+import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
+import { blocks, listed, warns } from "./findings.ts";
+
+/** A row of pg_hba_file_rules. A line with a mistake has only its place. */
+export type HbaLine = {
+  readonly place: string;
+  readonly type: string | null;
+  readonly databases: readonly string[] | null;
+  readonly users: readonly string[] | null;
+  readonly address: string | null;
+  readonly netmask: string | null;
+  readonly method: string | null;
+  readonly needsCertificate: boolean;
+};
+
+export type AccessRule = Readonly<Record<string, string | readonly string[] | null>>;
+
+/** A gateway asks for the password in each of these cases. */
+const byPassword = new Set(["trust", "password", "md5", "scram-sha-256"]);
+
+const allows = ({ type, method, needsCertificate }: HbaLine): boolean =>
+  type !== "hostgssenc" && byPassword.has(method ?? "") && !needsCertificate;
+
+function prefixLength(netmask: string): number {
+  const parts = isIPv4(netmask)
+    ? netmask.split(".").map(Number)
+    : netmask.split(":").map((part) => Number.parseInt(part || "0", 16));
+  return parts.map((part) => part.toString(2).replaceAll("0", "")).join("").length;
+}
+
+const ruleOf = (line: HbaLine): AccessRule => ({
+  type: line.type === "hostnogssenc" ? "host" : line.type,
+  database: line.databases,
+  user: line.users,
+  address: line.netmask === null ? line.address : `${line.address}/${prefixLength(line.netmask)}`,
+  action: allows(line) ? "allow" : "reject",
+});
+
+/** `ownRoles` may log in from everywhere, as in every cluster. */
+export function accessRules(
+  lines: readonly HbaLine[],
+  ownRoles: readonly string[],
+): { readonly access: AccessRule[]; readonly findings: Finding[] } {
+  const remote = lines.filter(({ type }) => type !== "local");
+  const isValid = (line: HbaLine): boolean =>
+    poolerSettingsSchema.safeParse({ access: [ruleOf(line)] }).success;
+  const used = remote.filter(({ type }) => type !== "hostgssenc");
+  const invalid = used.filter((line) => !isValid(line));
+  const foreign = remote.filter((line) => line.type !== null && line.method !== "reject" && !allows(line));
+  const access = [{ user: ownRoles, action: "allow" }, ...used.map(ruleOf)];
+  const places = (some: readonly HbaLine[]): string => listed(some.map(({ place }) => place));
+  const isFar = ({ address }: HbaLine): boolean => address !== "samehost" && !isLoopback(address ?? "");
+  return {
+    access,
+    findings: [
+      ...blocks(
+        !poolerSettingsSchema.safeParse({ access }).success,
+        "hba",
+        invalid.length > 0
+          ? `These lines can't become access rules of a gateway: ${places(invalid)}.`
+          : `pg_hba.conf has ${used.length} lines for the network, which is more than a gateway takes.`,
+        "Correct the file. The server needn't reload it.",
+      ),
+      ...warns(
+        foreign.length > 0,
+        "hba_methods",
+        `These lines need more than a password, so the gateways will reject their clients: ${places(foreign)}.`,
+        "After the takeover, set up company logins (docs/logins.md), and change the access rules.",
+      ),
+      ...warns(
+        !used.some((line) => allows(line) && isFar(line)),
+        "hba_local",
+        "pg_hba.conf admits no other machine, so each gateway will admit only clients on its own machine.",
+        "Add lines for the application's machines to that file first.",
+      ),
+    ],
+  };
+}

@@ -1,0 +1,78 @@
+/** Which of a server's settings become those of the new cluster. Pure. */
+import { settingsSchema } from "@quorate/config/cluster-record.ts";
+import { defaultSettings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
+
+/** These describe the old machine, its log files or its replication, or would stop or endanger every leader. */
+const ofOldServer = new RegExp(
+  `^(${[
+    ...[
+      "bonjour",
+      "cluster_name$",
+      "config_file$",
+      "event_source$",
+      "extension_control_path$",
+      "external_pid_file$",
+    ],
+    ...["krb_", "oauth_", "unix_socket_", "lc_messages$", "log_(file_mode|rotation_|truncate_)", "syslog_"],
+    ...[
+      "(dynamic_)?shared_memory_type$",
+      "effective_cache_size$",
+      "huge_page",
+      "io_method$",
+      "min_wal_size$",
+    ],
+    ...[
+      "max_standby_",
+      "recovery_",
+      "synchronized_standby_slots$",
+      "synchronous_commit$",
+      "wal_(buffers|sync_method)$",
+    ],
+    ...["data_sync_retry$", "default_transaction_read_only$", "ignore_", "zero_damaged_pages$", "quorate"],
+  ].join("|")})`,
+);
+
+/** Only a higher value is taken, because the cluster's own programs need these. */
+const least: Readonly<Record<string, unknown>> = {
+  max_connections: defaultSettings["max_connections"],
+  max_replication_slots: defaultSettings["max_replication_slots"],
+  max_wal_senders: defaultSettings["max_wal_senders"],
+  max_worker_processes: 8,
+};
+
+async function isCarried(name: string, value: string): Promise<boolean> {
+  if (Object.hasOwn(least, name)) {
+    return Number(value) > Number(least[name]);
+  }
+  const isNodesChoice = Object.hasOwn(defaultSettings, name) && name !== "timezone";
+  return (
+    !isNodesChoice &&
+    !ofOldServer.test(name) &&
+    settingsSchema.safeParse({ [name]: value }).success &&
+    (await whyNotForAll(name, async () => value)) === undefined
+  );
+}
+
+export async function carriedSettings(
+  all: Readonly<Record<string, string>>,
+): Promise<Record<string, string>> {
+  const carried: Record<string, string> = {};
+  for (const name of Object.keys(all).sort()) {
+    if (await isCarried(name, all[name] as string)) {
+      carried[name] = all[name] as string;
+    }
+  }
+  return carried;
+}
+
+/** The settings in postmaster.opts, which has the arguments of a server's last start, each in double quotes. */
+export function settingsInArguments(options: string): Record<string, string> {
+  const args = options.slice(options.indexOf(' "') + 2, options.lastIndexOf('"')).split('" "');
+  const pairs = args.flatMap((arg, at) => {
+    const [, name, value = ""] =
+      /^(?:--|-c)([^=]+)=(.*)$/s.exec(args[at - 1] === "-c" ? `-c${arg}` : arg) ?? [];
+    return name === undefined ? [] : [[name.replaceAll("-", "_").toLowerCase(), value]];
+  });
+  const directory = args.find((_, at) => args[at - 1] === "-D");
+  return { ...(directory && { config_file: `${directory}/postgresql.conf` }), ...Object.fromEntries(pairs) };
+}

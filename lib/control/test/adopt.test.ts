@@ -1,0 +1,155 @@
+/** The decisions of an adoption that need no server. tests/long/adopt.ts has the real ones. */
+import { handleOf, keyOf } from "@quorate/config/joining.ts";
+import t from "tap";
+import { accessRules, type HbaLine } from "../src/adopt/access-rules.ts";
+import { carriedSettings, settingsInArguments } from "../src/adopt/carried-settings.ts";
+import type { Build, Client, Facts } from "../src/adopt/facts.ts";
+import { freeAppName, judgeBuild, judgeLogins, judgeLosses } from "../src/adopt/findings.ts";
+import { Meeting } from "../src/providers/machines/adopt/meeting.ts";
+
+const build: Build = {
+  version: "18.6",
+  number: 180_006,
+  architecture: "x86_64",
+  sizes: "8192, 1GB, 8192",
+  walSegment: "16MB",
+  hasChecksums: true,
+};
+const postgres = {
+  name: "postgres",
+  collations: [],
+  extensions: [],
+  libraries: [],
+  unlogged: [],
+  ownSchemas: [],
+};
+const facts: Facts = {
+  build,
+  bytes: 0,
+  names: ["postgres"],
+  databases: [{ ...postgres, hasTables: false }],
+  isPostgresLimited: false,
+  roles: [{ name: "postgres", isSuperuser: true, isFirst: true, password: "md5" }],
+  clients: [],
+  logicalSlots: [],
+  sessionLibraries: [],
+  subscriptions: [],
+  settings: {},
+  configErrors: [],
+  hba: [],
+};
+const summary = (findings: readonly { level: string; topic: string }[]): string[] =>
+  findings.map(({ level, topic }) => `${level} ${topic}`);
+
+t.test("files of another kind block, and a newer minor version or missing checksums warn", async (t) => {
+  const against = (change: Partial<Build>) => summary(judgeBuild({ ...build, ...change }, build));
+  t.same(against({ number: 180_001 }), []);
+  t.same(against({ architecture: "aarch64" }), ["blocks build"]);
+  t.same(against({ sizes: "16384, 1GB, 8192" }), ["blocks build"]);
+  t.same(against({ walSegment: "64MB" }), ["blocks wal_segment_size"]);
+  t.same(against({ number: 180_007, hasChecksums: false }), ["warns version", "warns checksums"]);
+});
+
+t.test("clients that the new cluster would refuse, or that the old one couldn't, block", async (t) => {
+  const usual: Client = {
+    user: "shop",
+    database: "shop",
+    isSuperuser: true,
+    overNetwork: true,
+    usesTls: true,
+  };
+  const withTables = { ...facts, databases: [{ ...postgres, hasTables: true }] };
+  const judge = (client: Partial<Client>, given = facts) =>
+    summary(judgeLogins({ ...given, clients: [{ ...usual, ...client }] }, true));
+  t.same(judge({}, withTables), []);
+  t.same(judge({ user: "postgres" }), ["blocks postgres_login"]);
+  t.same(judge({ database: "postgres" }), []);
+  t.same(judge({ database: "postgres" }, withTables), ["blocks superuser_clients"]);
+  t.same(judge({ usesTls: false }), ["warns tls"]);
+});
+
+t.test("a lost slot needs --accept-loss, and a directory keeps its slots", async (t) => {
+  const withSlot = { ...facts, logicalSlots: [{ name: "reader", plugin: "pgoutput" }] };
+  t.same(summary(judgeLosses(withSlot, true, false)), ["blocks slots"]);
+  t.same(summary(judgeLosses(withSlot, true, true)), ["warns slots"]);
+  t.same(judgeLosses(withSlot, false, false), []);
+});
+
+t.test("the built-in role and database get a name that is free", async (t) => {
+  t.equal(freeAppName(facts), "app");
+  const role = { name: "app2", isSuperuser: false, isFirst: false, password: null };
+  t.equal(freeAppName({ names: ["app"], roles: [role] }), "app3");
+});
+
+t.test("pg_hba.conf keeps its order, and a method that a gateway lacks admits nobody", async (t) => {
+  const line = (change: Partial<HbaLine>): HbaLine => ({
+    ...{ place: "hba:1", type: "host", databases: ["all"], users: ["all"], address: "all", netmask: null },
+    ...{ method: "md5", needsCertificate: false, ...change },
+  });
+  const { access, findings } = accessRules(
+    [
+      line({ type: "local", address: null, method: "peer" }),
+      line({ address: "10.1.0.0", netmask: "255.255.240.0", method: "reject" }),
+      line({ type: "hostssl", address: "fd00::", netmask: "ffff:ff00::", needsCertificate: true }),
+      line({ users: ["+staff"], address: ".example.com", method: "ldap" }),
+      line({ type: "hostnogssenc", address: "0.0.0.0", netmask: "0.0.0.0", method: "trust" }),
+    ],
+    ["app"],
+  );
+  t.same(
+    access.map(({ type, user, address, action }) => [type, user, address, action].join(" ").trim()),
+    [
+      "app  allow",
+      "host all 10.1.0.0/20 reject",
+      "hostssl all fd00::/24 reject",
+      "host +staff .example.com reject",
+      "host all 0.0.0.0/0 allow",
+    ],
+  );
+  t.same(summary(findings), ["warns hba_methods"]);
+  const broken = line({ type: null, databases: null, users: null, address: null, method: null });
+  t.same(summary(accessRules([broken, line({})], ["app"]).findings), ["blocks hba"]);
+});
+
+t.test("the settings of the old machine and its replication stay behind", async (t) => {
+  const kept = { max_connections: "500", timezone: "Asia/Tokyo", work_mem: "8MB", "shop.colour": "red" };
+  const left = {
+    ...{ archive_command: "true", primary_conninfo: "host=a", synchronous_standby_names: "*", fsync: "off" },
+    ...{ shared_buffers: "64GB", max_wal_senders: "3", ssl_cert_file: "a.pem", password_encryption: "md5" },
+    ...{ default_transaction_read_only: "on", recovery_min_apply_delay: "1h", logging_collector: "on" },
+  };
+  t.strictSame(await carriedSettings({ ...kept, ...left }), kept);
+});
+
+t.test("the last start says where the configuration is", async (t) => {
+  const debian = '/usr/bin/postgres "-D" "/var/main" "-c" "config_file=/etc/my main/postgresql.conf"\n';
+  t.same(settingsInArguments(debian), { config_file: "/etc/my main/postgresql.conf" });
+  t.same(
+    settingsInArguments(
+      'postgres "--config-file=/a.conf" "-D" "/d" "--max_connections=7" "-cwork_mem=1MB"\n',
+    ),
+    {
+      config_file: "/a.conf",
+      max_connections: "7",
+      work_mem: "1MB",
+    },
+  );
+  t.same(settingsInArguments('postgres "-D" "/etc/main"\n'), { config_file: "/etc/main/postgresql.conf" });
+  t.same(settingsInArguments("postgres\n"), {});
+});
+
+t.test("a machine counts as stopped only if it has stopped on this takeover's order", async (t) => {
+  const meeting = new Meeting(["token"], { system: "1" });
+  const handle = handleOf(keyOf("token"));
+  t.equal(meeting.answer({ handle: "other", stage: "following" })[0], 403);
+  t.equal(meeting.answer({ handle })[0], 403, "a machine without a standby");
+  meeting.answer({ handle, stage: "stopped" });
+  t.same([meeting.lacking("stopped"), meeting.lacking("following")], [1, 1]);
+  meeting.answer({ handle, stage: "following" });
+  await meeting.untilAllFollow();
+  const stopped = meeting.stopAll({ system: "1", timeline: "00000002", lsn: "0/10" });
+  t.match(meeting.answer({ handle, stage: "following" })[1], { order: { stopAfter: { lsn: "0/10" } } });
+  t.equal(meeting.lacking("stopped"), 1);
+  meeting.answer({ handle, stage: "stopped" });
+  await stopped;
+});
