@@ -184,6 +184,8 @@ _PG_init(void)
 	shmem_startup_hook = start_shmem;
 
 	quorate_install_restoring();
+	/* pg_upgrade and pg_amcheck work on servers that are part of no cohort, too. */
+	quorate_install_owners_code();
 
 	/* A server that only replays an archive is part of no cohort. */
 	if (quorate_restoring)

@@ -10,7 +10,8 @@
  * PostgreSQL's own subscriptions do it.  Settings that it changes are undone.
  *
  * Names and row security of queries are resolved before that, for the
- * superuser.  SET, LOCK and the control of transactions are left alone.
+ * superuser.  A query may also use the role's own tables if the role has revoked
+ * its rights on them.  SET, LOCK and the control of transactions are left alone.
  *
  * Processes: backends.  Locks: none.
  *
@@ -20,12 +21,14 @@
 
 #include "access/parallel.h"
 #include "access/xact.h"
+#include "catalog/pg_class.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "optimizer/planner.h"
 #include "tcop/utility.h"
 #include "utils/acl.h"
 #include "utils/guc.h"
+#include "utils/lsyscache.h"
 
 #include "workflows/workflows.h"
 
@@ -67,12 +70,26 @@ begin_acting(void)
 	return quorate_begin_acting(get_role_oid(act_as, false));
 }
 
+/* An owner could grant itself these rights again, so it gains nothing. */
+static void
+check_own_tables_as(Oid caller, PlannedStmt *plan)
+{
+	foreach_node(RTEPermissionInfo, use, plan->permInfos)
+	{
+		if (!OidIsValid(use->checkAsUser) && get_rel_relkind(use->relid) != RELKIND_FOREIGN_TABLE &&
+			object_ownercheck(RelationRelationId, use->relid, GetUserId()))
+			use->checkAsUser = caller;
+	}
+}
+
 static PlannedStmt *
 plan_acting(Query *query, const char *text, int options, ParamListInfo params)
 {
 	Acting		acting = begin_acting();
 	PlannedStmt *plan = next_planner(query, text, options, params);
 
+	if (OidIsValid(acting.user))
+		check_own_tables_as(acting.user, plan);
 	quorate_end_acting(acting);
 	return plan;
 }

@@ -4,6 +4,7 @@
  *	  What moves, imports, online changes and materialised tables need.
  *
  *	act_as.c				Lets a superuser read and write a table without trusting its owner.
+ *	owners_code.c			In Quorate's own sessions, the function of an ordinary role runs as that role.
  *	run_script.c			Runs what pg_dump has written, without trusting the objects' owners.
  *	locks.c					Advisory locks for the runner of workflows and for gateways.
  *	materialized.c			Takes the query of a materialised table apart.
@@ -42,6 +43,9 @@ extern void quorate_install_held_guards(void);
 
 /* materialized_guards.c */
 extern void quorate_install_materialized_guards(void);
+
+/* owners_code.c */
+extern void quorate_install_owners_code(void);
 
 /* shadows.c */
 extern bool shard_is_shadow(Oid relation);

@@ -2,12 +2,15 @@
 import { chmodSync, mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { poll } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
-import { makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { binDirectory, makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { startRawShards, startShardServer } from "@quorate/lab/servers/shards.ts";
+import pg from "pg";
 import t from "tap";
 import { askAsSuperuser } from "../src/access/accounts.ts";
 import { updateAsOwner } from "../src/extensions/update-as-owner.ts";
 import { compareTable } from "../src/shards/compare.ts";
+import { enlist } from "../src/shards/members.ts";
 import { Sessions } from "../src/shards/sessions.ts";
 import { tryOrdered } from "../src/workflows/sequences.ts";
 
@@ -140,4 +143,97 @@ t.test("the comparison of a reference table plans its query as the owner", async
   await using sessions = new Sessions();
   const clients = new Map([["s1", await sessions.open(server, "postgres")]]);
   t.match(await compareTable(clients, "public.countries"), { rows: { s1: 1 } });
+  await sql("revoke all on countries from app");
+  t.match(
+    await compareTable(clients, "public.countries"),
+    { rows: { s1: 1 } },
+    "even without its own rights",
+  );
+});
+
+t.test("in any statement of Quorate's sessions, an application's function runs as its owner", async (t) => {
+  const who = "returns text language sql as 'select current_user::text'";
+  await sql(`create role stranger login; set role app;
+    create function inlined() ${who};
+    create function with_role() ${who} set role = owners;
+    create function climbs() returns text language plpgsql as 'begin reset role; return current_user; end';
+    create function sets() returns text language sql security definer set work_mem = '5MB'
+      as $$ select set_config('search_path', 'public', false) $$;
+    create function rows() returns setof text language sql as 'select current_user::text from generate_series(1, 2)';
+    create table planned (id int check (id > alarm())); create index on planned ((id + alarm()))`);
+  const values = async (client: pg.Client, text: string): Promise<string> =>
+    (await client.query({ text, rowMode: "array" })).rows.join(" ");
+  await using sessions = new Sessions();
+  const own = await sessions.open(server, "postgres");
+  t.equal(await values(own, "select public.inlined(), public.with_role(), current_user"), "app,app,postgres");
+  t.equal(await values(own, "select public.rows(), current_user"), "app,postgres app,postgres");
+  t.equal(await values(own, "select public.sets(), current_setting('search_path')"), "public,pg_catalog");
+  await t.rejects(own.query("select public.climbs()"), { code: "42501" });
+  t.equal(await values(own, "select count(*), current_user from public.planned"), "0,postgres");
+
+  for (const [user, options, expected] of [
+    ["postgres", "", "a person's session is as on any server"],
+    ["stranger", "-c quorate_own.session=on", "another role gains nothing by the option"],
+    ["postgres", `${ownSession} -c debug_parallel_query=on`, "a parallel worker is confined, too"],
+  ] as const) {
+    const client = new pg.Client({
+      host: server.socketDirectory,
+      port: 5432,
+      database: "postgres",
+      user,
+      options,
+    });
+    await client.connect();
+    t.teardown(() => client.end());
+    await sql("alter function inlined() parallel safe");
+    const role = options.includes("parallel") ? "app" : user;
+    t.equal(await values(client, "select public.inlined()"), role, expected);
+  }
+});
+
+t.test("shard add restores the definitions without running them as the superuser", async (t) => {
+  const [{ servers }, added] = await Promise.all([
+    startRawShards(t, 1, [], { homeOrigin: "home" }),
+    startShardServer(t, { settings: [] }),
+  ]);
+  const home = { socketDirectory: servers[0]?.socketDirectory ?? "", port: 5432 };
+  const other = { socketDirectory: added.socketDirectory, port: 5432 };
+  const asApp = (text: string) =>
+    localQuery(home, `set quorate.everywhere = on; set role app; ${text}`, { database: "app" });
+  await asApp(`
+    create function alarm() returns int immutable language plpgsql as $$
+    begin
+      if current_user = 'postgres' then raise 'the code of app runs as the superuser'; end if;
+      return 1;
+    end $$;
+    create domain checked as int check (value >= alarm() and clock_timestamp() is not null);
+    create table rates (id int primary key check (id >= alarm()), codes checked[] default '{1}',
+      twice int generated always as (id + alarm()) stored);
+    create index on rates ((id + alarm())) where id >= alarm();
+    select quorate.reference_table('rates');
+    create table parts (id int references rates) partition by range ((id + alarm()));
+    create table part partition of parts for values from (1) to (9);
+    create domain spying as int check (query_to_xml('select 1', true, true, '') is not null)`);
+  await asApp("insert into rates (id) values (1)");
+  const members = {
+    home,
+    leaderOf: async (shard: string) => (shard === "s1" ? home : other),
+    binDir: await binDirectory(),
+    say: () => undefined,
+  };
+  await t.rejects(enlist(members, "s2"), {
+    code: "refused",
+    message:
+      /^In the database app, the constraint spying_check calls query_to_xml.* of the role app [^\n]*\nThen/,
+  });
+  await asApp("drop domain spying");
+  await enlist(members, "s2");
+  const read = (options: string) =>
+    localQuery(other, "select twice from public.rates", { database: "app", options });
+  t.same(await read(ownSession), [{ twice: 2 }]);
+  await t.rejects(
+    read(""),
+    /runs as the superuser/,
+    "in another session, planning alone would run that code",
+  );
 });

@@ -4,6 +4,7 @@
  */
 
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { unsafeChecksSql } from "@quorate/common/internal/unsafe-checks.ts";
 import { computedIndexesSql } from "@quorate/config/locale.ts";
 import { unfinishedWorkflowsSql } from "@quorate/proto/internal/workflow-records.ts";
 import {
@@ -143,6 +144,7 @@ export async function obstaclesIn(
     ...(workflows.length > 0 ? await ask(server, workflowsSql) : []),
     ...(await ask(server, ofClusterSql(isRunning))),
     ...(await askEach(server, ofDatabaseSql)),
+    ...(await askEach(server, unsafeChecksSql())),
     ...(keepsVersions ? [] : await askEach(server, stampedSql)),
     ...ofMaps,
   ];

@@ -22,7 +22,10 @@ export type LocalSqlOptions = {
  */
 export const readsWithoutProof = "-c quorate.read_proof=none";
 
-/** Settings for applications must not stop a backup, a restore or a repair. These options override them. */
+/**
+ * Settings for applications must not stop a backup, a restore or a repair. These options override them. With the first
+ * one, an application's function runs as its owner (extension/src/workflows/owners_code.c).
+ */
 export const ownSession = [
   "quorate_own.session=on",
   "role=none",

@@ -5,6 +5,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { unsafeChecksSql } from "@quorate/common/internal/unsafe-checks.ts";
 import { ownExtensions } from "@quorate/config/sql-versions.ts";
 import { referenceLockSql } from "@quorate/sharding/map.ts";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
@@ -22,8 +23,18 @@ const frozenIds = /^(UPDATE pg_catalog\.pg_class\nSET relfrozenxid = )'\d+', rel
 /** And the place in its log. Since PostgreSQL 17.12 a column has one as its version, and a later column needs a higher one. */
 const columnVersions = /^SELECT pg_catalog\.binary_upgrade_set_next_attribute_versions\('.*$/gm;
 
+/** A dump adds these after the rows. It has all other constraints in their tables' definitions. */
+const lateChecks = /(?<=^\d+; \d+ )\d+(?= CHECK CONSTRAINT )/gm;
+
+async function refuseUnsafeChecks(home: pg.Client, entries: string): Promise<void> {
+  const found = await column(home, unsafeChecksSql(entries.match(lateChecks)?.map(Number)));
+  if (found.length > 0) {
+    throw cliErrors.error("refused", `${found.join("\n")}\nThen run the command again`);
+  }
+}
+
 /** What comes before the rows, and what comes after them. */
-async function dumpDefinitions(way: Way, database: string): Promise<string[]> {
+async function dumpDefinitions(way: Way, database: string, home: pg.Client): Promise<string[]> {
   const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
   const [dump, list] = [path.join(dir, "dump"), path.join(dir, "list")];
   const atHome = (...words: string[]) => program(way, way.from, words, { database });
@@ -36,7 +47,9 @@ async function dumpDefinitions(way: Way, database: string): Promise<string[]> {
   try {
     const what = ["--binary-upgrade", "--schema-only", "--no-subscriptions", "--quote-all-identifiers"];
     await atHome("pg_dump", ...what, "--format=custom", `--file=${dump}`);
-    writeFileSync(list, (await atHome("pg_restore", "--list", dump)).replace(largeObjects, ""));
+    const entries = await atHome("pg_restore", "--list", dump);
+    await refuseUnsafeChecks(home, entries);
+    writeFileSync(list, entries.replace(largeObjects, ""));
     return [await section("pre-data"), await section("post-data")];
   } finally {
     rmSync(dir, { recursive: true, force: true });
@@ -150,7 +163,7 @@ async function checkVersions({ home, added }: Both, database: string, shard: str
 /** Home's transaction has added the shard to its map, and keeps definitions from changing. From here on it keeps reference tables, too. */
 export async function copyDatabase(way: Way, database: string, shard: string, both: Both): Promise<void> {
   await checkVersions(both, database, shard);
-  const [before = "", after = ""] = await dumpDefinitions(way, database);
+  const [before = "", after = ""] = await dumpDefinitions(way, database, both.home);
   const restore = (input: string) =>
     program(way, way.to, psql, { database, input, options: "-c quorate.keep_ids=on" });
   await restore(before);
