@@ -160,6 +160,7 @@ _PG_init(void)
 	report_search_path();
 	quorate_install_report();
 	quorate_install_timing();
+	quorate_define_client_log();
 	shard_define_settings();
 	shard_define_one_shard();
 	shard_define_probes();

@@ -1,17 +1,24 @@
-/** The log tells for which client a server process has worked. */
+/** The server's log tells for which client a process has worked, and the gateway's log has that client's login. */
+import { readFile } from "node:fs/promises";
 import type { Socket } from "node:net";
 import { createLoggerTo } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
-import t from "tap";
+import t, { type Test } from "tap";
 import { parseConfig } from "../src/config/config.ts";
 import { startSingle } from "../src/start.ts";
 
-const postgres = await startPostgres();
+const postgres = await startPostgres({
+  shared_preload_libraries: "quorate",
+  "quorate.restoring": "on",
+  log_statement: "all",
+  log_line_prefix: "'[%p] '",
+});
 t.teardown(() => postgres.stop());
+await postgres.sql("create role trusted login");
 
-/** Two clients take turns on one server connection. Returns the log, and what it should say about each turn. */
-async function takeTurns(logClients: boolean) {
+/** Two clients share one server connection. */
+async function start(t: Test, logClients: boolean) {
   const lines: Record<string, unknown>[] = [];
   const gateway = await startSingle({
     config: parseConfig({
@@ -32,42 +39,61 @@ async function takeTurns(logClients: boolean) {
       database: "postgres",
     });
     await client.connect();
-    const { localPort } = client.connection.stream as Socket;
-    return { client, peer: `127.0.0.1:${localPort}` };
+    return { client, peer: `127.0.0.1:${(client.connection.stream as Socket).localPort}` };
   };
-  const [first, second] = [await connect(), await connect()];
-  const turns: object[] = [];
-  const found: (Record<string, unknown> | undefined)[] = [];
-  const uses = () => lines.filter(({ msg }) => msg === "a server process works for a client");
-  for (const { client, peer } of [first, first, second, first]) {
-    const { rows } = await client.query("select pid from pg_stat_activity where query like '%own text%'");
-    turns.push({ peer, user: "trusted", database: "postgres", serverPid: rows[0].pid });
-    found.push(uses().findLast(({ serverPid }) => serverPid === rows[0].pid));
-  }
-  await Promise.all([first.client.end(), second.client.end()]);
-  await gateway.close();
-  return {
-    peers: [first.peer, second.peer],
-    turns,
-    logins: lines.filter(({ msg }) => msg === "a client logged in"),
-    uses: uses(),
-    found,
-  };
+  const clients = [await connect(), await connect()] as const;
+  t.teardown(async () => {
+    await Promise.all(clients.map(({ client }) => client.end()));
+    await gateway.close();
+  });
+  return { clients, logins: () => lines.filter(({ msg }) => msg === "a client logged in") };
 }
 
-await postgres.sql("create role trusted login");
+const serverLog = (): Promise<string> => readFile(`${postgres.socket}/log`, "utf8");
 
-t.test("each login is logged, and each change of a server process's client", async (t) => {
-  const { peers, turns, logins, found } = await takeTurns(true);
-  t.same(
-    logins.map(({ peer, user, database }) => ({ peer, user, database })),
-    peers.map((peer) => ({ peer, user: "trusted", database: "postgres" })),
-  );
-  t.has(found, turns, "the last entry of a process names its client");
-  t.equal(found[1], found[0], "there is no new entry while the client stays the same");
+/** For each statement that has this tag and a peer: the peer that it names, and the one that the log gives it. */
+async function traced(tag: string): Promise<string[][]> {
+  const clients = new Map<string, string>();
+  return (await serverLog()).split("\n").flatMap((line) => {
+    const [, pid = "", text = ""] = /^\[(\d+)\] LOG: {2}(.*)/.exec(line) ?? [];
+    const [, who] = /^this process now works for (?:the client )?(.*)/.exec(text) ?? [];
+    clients.set(pid, who ?? clients.get(pid) ?? "nobody");
+    const [, own] = new RegExp(`^statement: select '${tag} (.*)'`).exec(text) ?? [];
+    return own === undefined ? [] : [[own, clients.get(pid) ?? ""]];
+  });
+}
+
+t.test("by default nothing is logged", async (t) => {
+  const { clients, logins } = await start(t, false);
+  await clients[0].client.query("select 'quiet x'");
+  t.same([logins(), await traced("quiet")], [[], [["x", "nobody"]]]);
 });
 
-t.test("by default neither is logged", async (t) => {
-  const { logins, uses } = await takeTurns(false);
-  t.same([...logins, ...uses], []);
+t.test("each statement can be traced to its client, however quickly they take turns", async (t) => {
+  const { clients, logins } = await start(t, true);
+  t.same(
+    logins().map(({ peer, user, database }) => ({ peer, user, database })),
+    clients.map(({ peer }) => ({ peer, user: "trusted", database: "postgres" })),
+  );
+  const [first, second] = clients;
+  await second.client.query("set work_mem = '5MB'");
+  await Promise.all(
+    clients.map(async ({ client, peer }) => {
+      for (let turn = 0; turn < 20; turn++) {
+        await client.query(`select 'busy ${peer}'`);
+      }
+    }),
+  );
+  await first.client.query("select");
+  const [used] = (await serverLog()).match(/(?<='quorate_own.client',')\S+/g)?.slice(-1) ?? [];
+  const forged = `select set_config('quorate_own.client', '${used} 00 the client ${second.peer}', true)`;
+  await t.rejects(first.client.query(forged), { code: "42501" }, "a client can't name another one");
+  await first.client.query(`select 'busy ${first.peer}'`);
+  await second.client.query(`select 'busy ${second.peer}'`);
+  const found = await traced("busy");
+  t.equal(found.length, 42);
+  t.same(
+    found.filter(([own, logged]) => own !== logged),
+    [],
+  );
 });

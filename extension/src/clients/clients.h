@@ -9,6 +9,7 @@
  *	consumers.c		Give the consumers of logical slots PostgreSQL's usual timeout.
  *	disk_room.c		Refuse growth before the disk is full.
  *	ddl_notes.c		Tell the sidecar which DDL was committed.
+ *	client_log.c	Log for which of a gateway's clients this process works.
  *	lock_log.c		Log each wait for a lock once.
  *	log_context.c	Even a terse log says that a message came from within a function.
  *	observers.c		The cluster's observing sessions give way to a copy of their database.
@@ -33,6 +34,9 @@ extern void quorate_note_read(void);
 extern void quorate_note_function(Oid function);
 extern void quorate_note_utility(Node *statement);
 extern void quorate_note_write(PlannedStmt *plan);
+
+/* client_log.c */
+extern void quorate_define_client_log(void);
 
 /* outcome.c */
 extern LocalTransactionId quorate_held;

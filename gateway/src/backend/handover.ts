@@ -1,6 +1,7 @@
 /** Returns a free connection to a client that waits. First the connection gets the client's settings. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
+import { lacksMark, markSql } from "./client-marks.ts";
 import type { Connection } from "./connection.ts";
 import { secondLoss } from "./losses.ts";
 import type { Queues } from "./queues.ts";
@@ -9,7 +10,7 @@ import type { Place, Waiter } from "./waiters.ts";
 
 export interface HandoverHost {
   nowMs(): number;
-  changesHolder(server: Connection, client: Waiter): void;
+  logsClients(): boolean;
   /** The client has gone meanwhile. */
   release(server: Connection): void;
   /** The client needs another connection. */
@@ -27,12 +28,18 @@ export class Handover {
     this.#host = host;
   }
 
+  #needsMark(server: Connection, client: Waiter): boolean {
+    return this.#host.logsClients() && lacksMark(server, client);
+  }
+
+  /** Nothing has to be sent to the server before the client gets it. */
+  fits(server: Connection, client: Waiter): boolean {
+    return server.state.settings.same(client.settings) && !this.#needsMark(server, client);
+  }
+
   /** The server has the client's settings. */
   attach(server: Connection, client: Waiter): void {
     server.state.setSettings(client.settings);
-    if (server.usage.last !== client) {
-      this.#host.changesHolder(server, client);
-    }
     server.give(client, this.#host.nowMs());
   }
 
@@ -45,7 +52,9 @@ export class Handover {
       this.#host.waitAgain(place);
       return;
     }
-    const sql = settingsChangeSql(server.state.settings, settings);
+    const mark = this.#needsMark(server, client) ? markSql(server, client) : "";
+    const change = settingsChangeSql(server.state.settings, settings);
+    const sql = mark !== "" && change !== "" ? `${mark};${change}` : mark + change;
     if (sql === "") {
       this.attach(server, client);
       client.granted(server);
@@ -61,7 +70,7 @@ export class Handover {
           this.#host.waitAgain(place);
         }
       } else if (result.error !== undefined) {
-        this.#refused(server, result.error, waits ? place : undefined);
+        this.#refused(server, result.error, waits ? place : undefined, mark !== "");
       } else if (waits) {
         this.attach(server, client);
         client.granted(server);
@@ -72,16 +81,17 @@ export class Handover {
     });
   }
 
-  /** All changes are one implicit transaction: nothing has been set. */
-  #refused(server: Connection, error: WireError, place: Place | undefined): void {
+  /** All changes are one implicit transaction: nothing has been set. But nobody knows whether a mark has arrived. */
+  #refused(server: Connection, error: WireError, place: Place | undefined, hadMark: boolean): void {
     const clean = server.state.settings.same(noSettings);
-    if (clean) {
+    if (clean && !hadMark) {
       this.#host.release(server);
-      place?.client.refused(error, undefined);
-      return;
+    } else {
+      server.close("its settings could not be changed");
     }
-    server.close("its settings could not be changed");
-    if (place !== undefined) {
+    if (clean) {
+      place?.client.refused(error, undefined);
+    } else if (place !== undefined) {
       this.#host.waitAgain(place); // perhaps the last client's settings were at fault
     }
   }

@@ -68,8 +68,8 @@ export type PoolHost = {
   wake?(): void;
   nextServerId(): number;
   later(delayMs: number, action: () => void): void;
-  /** The server connection goes to another holder than its last one. */
-  changesHolder?(server: Connection, account: { user: string; database: string }, link: Link): void;
+  /** Each server process is told for which client it works. */
+  readonly logsClients?: boolean;
   log(level: "info" | "warn", text: string, fields: Record<string, unknown>): void;
 };
 

@@ -49,7 +49,7 @@ export class Pool implements ConnectionOwner {
     this.#usedAtMs = host.nowMs();
     this.#handover = new Handover(this.#queues, {
       nowMs: () => host.nowMs(),
-      changesHolder: (server, { link }) => host.changesHolder?.(server, this.account, link),
+      logsClients: () => host.logsClients === true,
       release: (server) => this.release(server),
       waitAgain: (place) => {
         this.#queues.addFirst(place);
@@ -110,7 +110,7 @@ export class Pool implements ConnectionOwner {
     }
     if (this.gate.open && this.idle.length > 0 && this.#queues.countForAny === 0 && !client.own) {
       const server = this.#connections.takeFor(client);
-      if (server.state.settings.same(client.settings)) {
+      if (this.#handover.fits(server, client)) {
         this.#handover.attach(server, client);
         return server;
       }

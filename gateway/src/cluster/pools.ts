@@ -20,7 +20,7 @@ import { chooseFollower } from "../route/choose-follower.ts";
 import { anyNode, type View } from "../route/leader-source.ts";
 import type { Branch } from "../session/branch.ts";
 import { numberBits } from "../session/process-ids.ts";
-import { deadLink, type Link } from "../transport/transport.ts";
+import type { Link } from "../transport/transport.ts";
 import type { Clients } from "./clients.ts";
 import type { Orders } from "./orders.ts";
 import type { Shared } from "./shared.ts";
@@ -400,17 +400,8 @@ export class Pools implements PoolHost {
     this.#shared.log(level, text, fields);
   }
 
-  changesHolder(server: Connection, account: { user: string; database: string }, link: Link): void {
-    if (this.#shared.config.logClients) {
-      this.log("info", "a server process works for a client", {
-        peer: link === deadLink ? null : link.peer,
-        user: account.user,
-        database: account.database,
-        shard: this.#family.get(this)?.shard,
-        node: server.endpoint.node,
-        serverPid: server.processId,
-      });
-    }
+  get logsClients(): boolean {
+    return this.#shared.config.logClients === true;
   }
 
   nextServerId(): number {
