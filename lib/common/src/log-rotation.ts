@@ -1,10 +1,11 @@
 /**
  * Bounded logs of processes that keep their file open in append mode. They may outlive whoever rotates, so the file
- * can't be replaced. Its beginning is copied, and then the file system cuts that part off in one step, which loses
- * nothing that is appended meanwhile. ext4 and XFS can do that. Elsewhere the file is emptied after the copy.
+ * can't be replaced, and emptying it would lose what is appended at that moment. So its beginning is copied, and then
+ * the file system removes only that part. ext4 and XFS cut it off, and others free its space (log-start.ts).
  */
-import { copyFile, type FileHandle, open, rename, rm, stat, truncate } from "node:fs/promises";
+import { type FileHandle, open, rename, rm, stat, truncate } from "node:fs/promises";
 import { codeOf, messageOf } from "./errors.ts";
+import { noteBytes, startOfLines, writeStart } from "./log-start.ts";
 import { run } from "./run.ts";
 import { Ticker } from "./ticker.ts";
 
@@ -43,12 +44,11 @@ async function placeToCut(copy: FileHandle): Promise<number> {
   return last;
 }
 
-/** Appends what the copy lacks. It stops after `maxBytes`, because the writer may be faster. */
-async function catchUp(log: FileHandle, copy: FileHandle, maxBytes: number): Promise<void> {
-  const { size } = await copy.stat();
+/** Appends what the copy lacks of the log's bytes from `start` to `end`. */
+async function copyOn(log: FileHandle, copy: FileHandle, start: number, end: number): Promise<void> {
   const buffer = Buffer.alloc(pieceBytes);
-  for (let at = size; at < size + maxBytes; ) {
-    const { bytesRead } = await log.read(buffer, 0, pieceBytes, at);
+  for (let at = (await copy.stat()).size; start + at < end; ) {
+    const { bytesRead } = await log.read(buffer, 0, Math.min(pieceBytes, end - start - at), start + at);
     if (bytesRead === 0) {
       return;
     }
@@ -56,42 +56,64 @@ async function catchUp(log: FileHandle, copy: FileHandle, maxBytes: number): Pro
   }
 }
 
-/** Afterwards the file goes on exactly where the copy ends. readLog() relies on that. */
+/** Returns the end of the last whole line, or of the file if its last piece has none. */
+async function endOfLines(copy: FileHandle): Promise<number> {
+  const { size } = await copy.stat();
+  const from = Math.max(0, size - pieceBytes);
+  const { buffer } = await copy.read(Buffer.alloc(size - from), 0, size - from, from);
+  return from + (buffer.lastIndexOf(newline) + 1 || buffer.length);
+}
+
+const fallocate = (file: string, mode: string, offset: number, length: number): Promise<boolean> =>
+  run("fallocate", [mode, "--offset", String(offset), "--length", String(length), "--", file], {
+    timeoutMs: cutTimeoutMs,
+  }).then(
+    () => true,
+    () => false,
+  );
+
+/** Afterwards the log's lines go on exactly where the copy ends. readLog() relies on that. */
 async function moveBeginning(file: string, to: string, maxBytes: number): Promise<void> {
-  await copyFile(file, to);
-  const copy = await open(to, "r+");
-  try {
-    const [length, { size }] = [await placeToCut(copy), await copy.stat()];
-    await copy.truncate(length);
+  await using log = await open(file, "r+");
+  const [start, { size, mode, blksize }] = [await startOfLines(log), await log.stat()];
+  await using copy = await open(to, "w+", mode);
+  await copyOn(log, copy, start, size);
+  const [blocksEnd, linesEnd] = [await placeToCut(copy), start + (await endOfLines(copy))];
+  if (start === 0) {
+    await copy.truncate(blocksEnd);
     await copy.sync();
-    const cut = ["--collapse-range", "--offset", "0", "--length", String(length), "--", file];
-    const isCut = await run("fallocate", cut, { timeoutMs: cutTimeoutMs }).then(
-      () => true,
-      // A program that has run out of time may have done its work all the same.
-      async () => (await stat(file)).size < size,
-    );
-    if (!isCut) {
-      const log = await open(file, "r+");
-      await catchUp(log, copy, size + maxBytes)
-        .then(() => log.truncate(0))
-        .finally(() => log.close());
+    // A program that has run out of time may have done its work all the same.
+    if ((await fallocate(file, "--collapse-range", 0, blocksEnd)) || (await log.stat()).size < size) {
+      return;
     }
-  } finally {
-    await copy.close();
   }
+  // Freeing a part of one block gains nothing.
+  if (linesEnd > blksize) {
+    await copyOn(log, copy, start, linesEnd);
+    await copy.truncate(linesEnd - start);
+    await copy.sync();
+    await writeStart(log, linesEnd);
+    // If this has worked before, the next rotation makes up for a failure.
+    if ((await fallocate(file, "--punch-hole", noteBytes, linesEnd - noteBytes)) || start > 0) {
+      return;
+    }
+  }
+  // The log must stay bounded even on a file system that can do neither. The writer may be faster than this copy.
+  await copyOn(log, copy, start, size + maxBytes);
+  await log.truncate(0);
+}
+
+async function bytesOfLines(file: string): Promise<number> {
+  await using log = await open(file, "r");
+  return (await log.stat()).size - (await startOfLines(log));
 }
 
 /** Returns true if it was too large. If the disk has no room for the copy, it empties the file and rejects. */
 export async function rotateLog(file: string, { maxBytes, kept }: LogBounds): Promise<boolean> {
-  const size = await stat(file).then(
-    (found) => found.size,
-    (error: unknown) => {
-      if (codeOf(error) === "ENOENT") {
-        return 0;
-      }
-      throw error;
-    },
-  );
+  // Most looks find a small file, and one call shows that.
+  const size = await stat(file)
+    .then((found) => (found.size > maxBytes ? bytesOfLines(file) : found.size))
+    .catch((error: unknown) => (codeOf(error) === "ENOENT" ? 0 : Promise.reject(error)));
   if (size <= maxBytes) {
     return false;
   }

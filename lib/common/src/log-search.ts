@@ -6,6 +6,7 @@ import { constants } from "node:fs";
 import { open } from "node:fs/promises";
 import { codeOf } from "./errors.ts";
 import { defaultLogBounds } from "./log-rotation.ts";
+import { startOfLines } from "./log-start.ts";
 
 export const logLevels = ["debug", "info", "warn", "error"] as const;
 export type LogLevel = (typeof logLevels)[number];
@@ -105,13 +106,16 @@ async function* piecesOf(file: string): AsyncGenerator<{ lines: LogLine[]; end: 
   }
   try {
     const { size } = await handle.stat();
-    for (let end = size; end > 0; ) {
-      const from = Math.max(0, end - pieceBytes);
+    const first = await startOfLines(handle);
+    // A reader that follows the log needs its end, even if a rotation has just moved all lines.
+    yield* first >= size ? [{ lines: [], end: size }] : [];
+    for (let end = size; end > first; ) {
+      const from = Math.max(first, end - pieceBytes);
       const { buffer, bytesRead } = await handle.read({ buffer: Buffer.alloc(end - from), position: from });
       // The last line may still be in the writing.
       const whole = (end === size && buffer.lastIndexOf("\n") + 1) || bytesRead;
       const piece = buffer.subarray(0, whole);
-      const start = from === 0 ? 0 : firstEntryIn(piece);
+      const start = from === first ? 0 : firstEntryIn(piece);
       const lines = piece.toString("utf8", start).split("\n");
       yield { lines: dateLines(lines.filter((line) => line !== "")), end: from + whole };
       end = from + start;

@@ -2,6 +2,7 @@
 import { constants } from "node:fs";
 import { lstat, open } from "node:fs/promises";
 import { codeOf } from "./errors.ts";
+import { startOfLines } from "./log-start.ts";
 
 /** Complete lines, and where the next read begins. */
 export type LogPiece = { readonly lines: string[]; readonly offset: number };
@@ -32,6 +33,14 @@ export async function readLog(file: string, offset: number | null): Promise<LogP
   return readPiece(file, offset !== null && offset > (found?.size ?? 0) ? 0 : offset);
 }
 
+/** The lines before `start` are at the end of the copy, unless the reader has missed more than one rotation. */
+async function readMoved(file: string, offset: number, start: number): Promise<LogPiece> {
+  const size = (await lstat(`${file}.1`).catch(() => undefined))?.size ?? 0;
+  const from = Math.max(0, size - (start - offset));
+  const rest = await readPiece(`${file}.1`, from);
+  return { lines: rest.lines, offset: rest.offset <= from ? start : start - (size - rest.offset) };
+}
+
 async function readPiece(file: string, offset: number | null): Promise<LogPiece> {
   const handle = await open(file, constants.O_RDONLY | constants.O_NOFOLLOW).catch((error: unknown) => {
     if (codeOf(error) !== "ENOENT") {
@@ -51,6 +60,10 @@ async function readPiece(file: string, offset: number | null): Promise<LogPiece>
       buffer: Buffer.alloc(Math.min(maxBytes, size - from)),
       position: from,
     });
+    const start = await startOfLines(handle);
+    if (from < start && start <= (await handle.stat()).size) {
+      return await (offset === null ? readPiece(file, start) : readMoved(file, offset, start));
+    }
     // A line that is longer than one read comes in parts.
     const end = buffer.lastIndexOf("\n") + 1 || (buffer.length === maxBytes ? maxBytes : 0);
     const lines = buffer.toString("utf8", 0, end).split("\n");
