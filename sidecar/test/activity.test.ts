@@ -162,6 +162,9 @@ t.test("a node that leads again doesn't trust the rows that it counted earlier",
     `insert into events select repeat('x', 200) from generate_series(1, ${rows});`;
   const flush = "select pg_stat_force_next_flush();";
   await postgres.sql(`create table events (body text); ${insert(100)} ${flush} analyze events`);
+  await postgres.sql(
+    `alter table events set (autovacuum_enabled = off); update events set body = body; ${flush}`,
+  );
   // A follower replays such changes without counting them.
   await postgres.sql(`set track_counts = off; ${insert(9_900)} analyze events`);
   const data = await postgres.sql("show data_directory");
@@ -174,9 +177,9 @@ t.test("a node that leads again doesn't trust the rows that it counted earlier",
     (await inDatabase("postgres", (sql) => readRelations(sql, 100))).relations.find(
       ({ name }) => name === "public.events",
     );
-  t.has(await events(), { liveRows: 10_000 }, "as a follower");
+  t.has(await events(), { liveRows: 10_000, deadRows: 0 }, "as a follower");
   await postgres.sql("select pg_promote()");
-  t.has(await events(), { liveRows: 10_000, bloatBytes: 0 }, "as the leader");
+  t.has(await events(), { liveRows: 10_000, deadRows: 0, bloatBytes: 0 }, "as the leader");
   const history = `${data}/pg_wal/00000002.history`;
   const [promoted, analyzed] = [
     (await stat(history)).mtime,
@@ -189,4 +192,6 @@ t.test("a node that leads again doesn't trust the rows that it counted earlier",
   await utimes(history, promoted, promoted);
   await postgres.sql(`select pg_sleep(1); analyze events; ${insert(5)} ${flush}`);
   t.has(await events(), { liveRows: 10_005 }, "its counters are right again after an analysis");
+  await postgres.sql(`delete from events; ${flush}`);
+  t.ok(Number((await events())?.deadRows) >= 10_005, "and so are the dead rows");
 });

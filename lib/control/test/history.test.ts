@@ -4,6 +4,7 @@ import { test } from "tap";
 import { type Answer, mergeHistory } from "../src/insight/history-merge.ts";
 import { rangeOf } from "../src/insight/history-period.ts";
 import { stepOfChange } from "../src/insight/history-series.ts";
+import { withCleanStatements } from "../src/insight/history-texts.ts";
 import type { HistoryInput } from "../src/insight/history-types.ts";
 
 const nowMs = Date.parse("2026-11-21T09:00:07Z");
@@ -147,4 +148,39 @@ test("without a moment, the largest change is chosen, but not the start of the l
   };
   t.equal(stepOfChange([figures], 10), 8);
   t.equal(stepOfChange([], 10), 5);
+});
+
+test("statements that an earlier release has stored lose their values", async (t) => {
+  const stored = (text: string, ddl: string): NodeSummary => {
+    const cost = { database: "app", calls: 1, ms: 1 };
+    const session = {
+      pid: 1,
+      user: "u",
+      database: "d",
+      application: "",
+      state: "",
+      waiting: 1,
+      waitSeconds: 1,
+    };
+    const mark = { kind: "mark", node: "n1", at: 0 } as const;
+    return summary("n1", {
+      before: side(1, [{ ...cost, text }], [{ ...cost, text: "42" }]),
+      after: side(1, [{ ...cost, text }]),
+      blockers: [{ ...session, query: text, waitingQuery: text, fromMs: 0, toMs: 1 }],
+      marks: [
+        { ...mark, what: "ddl", text: `${ddl} (app2 in shop)` },
+        { ...mark, what: "ddl", text: `3 more, ending with: ${ddl} (app2 in shop)` },
+        { ...mark, what: "leader", text: "n1 became the leader in term 3" },
+      ],
+    });
+  };
+  for (const [before, after = before] of [
+    ['alter role app set app.key to "secret"', "alter role app set app.key to ?"],
+    ["create table a (b int) with (k = secret)", "create table a (b int) with (k = ?)"],
+    ["update t set paid = true where id = ?", "update t set paid = ? where id = ?"],
+    ["select pg_sleep(?), ? from t where a is true"],
+    ["76077799"],
+  ] as [string, string?][]) {
+    t.same(withCleanStatements(stored(before, before)), stored(after, after), before);
+  }
 });

@@ -15,20 +15,30 @@ export type Measured = Omit<RelationReport, "earlierBytes"> & { readonly oid: st
  * A node doesn't count the rows that it replays. So its count is right only if it has analyzed the table since it
  * began to lead, which is when it wrote the history file of its timeline. Otherwise the catalog has the last estimate.
  * pg_stat_file() rounds that time down to a second, so only an analysis after that whole second counts.
+ *
+ * Its count of dead rows may be from an earlier term, if its counters have outlasted a restart and there was such a term.
+ * Another leader may have vacuumed those rows, unless the catalog shows that nobody ever has. So none are reported until
+ * this node has vacuumed or analyzed the table since its start.
  */
 const relationsSql = `with term as materialized (
-    select case when pg_is_in_recovery() then 'infinity' else coalesce((pg_stat_file(
-      'pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history', true)).modification + interval '1 s',
-      '-infinity') end as began),
+    select case when pg_is_in_recovery() then 'infinity'
+        else coalesce((pg_stat_file(history, true)).modification + interval '1 s', '-infinity') end as began,
+      history is null or (select stats_reset from pg_stat_archiver) < pg_postmaster_start_time()
+        and regexp_count(pg_read_file(history, true), '^[0-9]', 1, 'n') > 1 as may_have_led
+    from (select case when not pg_is_in_recovery()
+      then 'pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history' end) timeline (history)),
   rel as materialized (
     select c.oid, format('%I.%I', nspname, relname) as name, relkind, reltoastrelid, relfrozenxid, relam, reloptions,
       pg_relation_filepath(c.oid) as path, nspname = 'pg_toast' as is_toast,
       case when analyzed >= began then pg_stat_get_live_tuples(c.oid)
         when analyzed is not null and reltuples >= 0 then reltuples::float8
         else greatest(reltuples::float8, pg_stat_get_live_tuples(c.oid)) end as live,
+      case when reltuples >= 0 and coalesce(counted < pg_postmaster_start_time(), may_have_led)
+        then 0 else pg_stat_get_dead_tuples(c.oid) end as dead,
       (select option_value::int from pg_options_to_table(reloptions) where option_name = 'fillfactor') as fill
     from pg_class c join pg_namespace n on n.oid = relnamespace, term,
-      greatest(pg_stat_get_last_analyze_time(c.oid), pg_stat_get_last_autoanalyze_time(c.oid)) analyzed
+      greatest(pg_stat_get_last_analyze_time(c.oid), pg_stat_get_last_autoanalyze_time(c.oid)) analyzed,
+      greatest(analyzed, pg_stat_get_last_vacuum_time(c.oid), pg_stat_get_last_autovacuum_time(c.oid)) counted
     where relkind in ('r', 'm', 't', 'i') and relpersistence <> 't' and c.oid >= 16384 and nspname !~ '^quorate(_|$)'),
   files as materialized (
     select dir || split_part(split_part(file, '.', 1), '_', 1) as path, sum(size)::float8 as bytes,
@@ -47,7 +57,7 @@ const relationsSql = `with term as materialized (
       coalesce(i.bytes, 0) as "indexBytes",
       case when width is not null then greatest(0, t.main - size * ceil(t.live
         / greatest(1, floor((size - 24) * coalesce(t.fill, 100) / 100 / (28 + 8 * ceil(width / 8)))))) end as "bloatBytes",
-      pg_stat_get_numscans(t.oid)::float8 as scans, t.live as "liveRows", pg_stat_get_dead_tuples(t.oid)::float8 as "deadRows",
+      pg_stat_get_numscans(t.oid)::float8 as scans, t.live as "liveRows", t.dead::float8 as "deadRows",
       (pg_stat_get_tuples_inserted(t.oid) + pg_stat_get_tuples_updated(t.oid) + pg_stat_get_tuples_deleted(t.oid))::float8 as writes,
       case when vacuumed is not null then ${msSince("vacuumed")} end as "vacuumedAgoMs",
       case when t.relfrozenxid::text <> '0' then greatest(age(t.relfrozenxid), age(toast.relfrozenxid)) else 0 end as "xidAge",

@@ -10,6 +10,7 @@ import { reasonOf } from "./gateways.ts";
 import { type Answer, mergeHistory, sourcesOf } from "./history-merge.ts";
 import { rangeOf } from "./history-period.ts";
 import { stepOfChange } from "./history-series.ts";
+import { withCleanStatements } from "./history-texts.ts";
 import type { History, HistoryInput } from "./history-types.ts";
 
 type Asked = Answer & { readonly address: string; readonly condition?: Condition | undefined };
@@ -23,7 +24,8 @@ async function ask(
   range: HistoryRange,
 ): Promise<Asked> {
   try {
-    return { shard, node, address, reply: await manage(address, "history", range, timeoutMsOf(range)) };
+    const reply = await manage(address, "history", range, timeoutMsOf(range));
+    return { shard, node, address, reply: { ...reply, nodes: reply.nodes.map(withCleanStatements) } };
   } catch (error) {
     return { shard, node, address, problem: reasonOf(error), condition: conditionOf(error) };
   }
