@@ -40,6 +40,15 @@ export function packagesFor(start: string, depends: string): string[] {
   return [...found].sort();
 }
 
+/** Where distributions keep the public certificate authorities. */
+const authorityFiles = [
+  "/etc/ssl/certs/ca-certificates.crt",
+  "/etc/pki/tls/certs/ca-bundle.crt",
+  "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+  "/etc/ssl/ca-bundle.pem",
+  "/etc/ssl/cert.pem",
+];
+
 function quoted(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
@@ -62,6 +71,12 @@ export function wrapperScript(
     "self=$0",
     `if [ -L "$0" ] || [ "\${0#/}" = "$0" ]; then self=$(readlink -f -- "$0"); fi`,
     `here=\${self%/*}`,
+    "# Its OpenSSL looks for certificate authorities only where Debian has them.",
+    `if [ -z "\${SSL_CERT_FILE-}\${SSL_CERT_DIR-}" ] && [ ! -d /usr/lib/ssl/certs ]; then`,
+    `  for file in ${authorityFiles.join(" ")}; do`,
+    `    if [ -r "$file" ]; then export SSL_CERT_FILE="$file"; break; fi`,
+    "  done",
+    "fi",
     `exec ${near(loader)} --argv0 "$self" --library-path ${directories.map(near).join(":")} \\`,
     `  ${near(program)} "$@"`,
     "",

@@ -1,4 +1,4 @@
-import { chmodSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
+import { chmodSync, mkdirSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
@@ -52,4 +52,21 @@ test("the wrapper starts the program under its own name with all arguments, wher
       `--argv0|${bin}/program|--library-path|${bin}/../a:${bin}/../b'|${bin}/../p|archive-push|two words|`,
     );
   }
+});
+
+test("on another distribution, the wrapper tells OpenSSL where the certificate authorities are", async (t) => {
+  const top = t.testdir({
+    loader: '#!/bin/sh\nprintf %s "$SSL_CERT_FILE"\n',
+    etc: { pki: { tls: { certs: { "ca-bundle.crt": "" } } } },
+  });
+  const [script = "", loader = ""] = ["program", "loader"].map((name) => path.join(top, name));
+  chmodSync(loader, 0o755);
+  const text = wrapperScript(script, loader, [top], script).replace(/ \/(etc|usr)\//g, " $1/");
+  writeFileSync(script, text, { mode: 0o755 });
+  const seen = async (SSL_CERT_FILE?: string) =>
+    (await run(script, [], { cwd: top, env: { SSL_CERT_FILE, SSL_CERT_DIR: undefined } })).stdout;
+  t.equal(await seen(), "etc/pki/tls/certs/ca-bundle.crt");
+  t.equal(await seen("own.pem"), "own.pem", "the operator's choice wins");
+  mkdirSync(path.join(top, "usr/lib/ssl/certs"), { recursive: true });
+  t.equal(await seen(), "", "Debian needs nothing");
 });

@@ -6,6 +6,7 @@ import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
 import { machine, tmpdir } from "node:os";
 import path from "node:path";
+import { gzipSync } from "node:zlib";
 import { commonErrors, messageOf, run } from "@quorate/common";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { type Test, test } from "tap";
@@ -14,6 +15,7 @@ import { silent } from "../lib/progress.ts";
 import { launcherOf } from "../lib/release/archive.ts";
 import { archivedPostgres, cachedArchive, installArchive } from "../lib/release/archive-cache.ts";
 import { copyVerified, parseSource } from "../lib/release/archive-source.ts";
+import { packagesIn } from "../lib/release/debian-sources.ts";
 import { writeRelease } from "../lib/release/directory.ts";
 import { addExtensions } from "../lib/release/extensions.ts";
 import { type Manifest, mismatchOf, thisHost } from "../lib/release/manifest.ts";
@@ -225,6 +227,25 @@ test("only a commit with a complete verdict is verified", async (t) => {
     "There are uncommitted changes: scripts/test.ts, new.ts.",
   ]);
   t.not(await stateOf(clone), clean.state);
+});
+
+test("the list of contents names pgBackRest's libraries and their sources", async (t) => {
+  const place = makePlace(t);
+  const docs = path.join(place, "root/usr/share/doc");
+  fs.mkdirSync(`${docs}/libc6`, { recursive: true });
+  fs.writeFileSync(
+    `${docs}/libc6/changelog.Debian.gz`,
+    gzipSync("glibc (1:2.43-7) unstable; urgency=medium\n"),
+  );
+  fs.symlinkSync("gcc-16-base", `${docs}/libgcc-s1`);
+  const components = await packagesIn(path.join(place, "root"), "pgBackRest");
+  await writeRelease(`${place}/1.0.0`, { version: "1.0.0", commit: "abc", objections: [] }, async (out) => {
+    writeFiles(out, { "q.tar.gz": "archive" });
+    return [{ file: `${out}/q.tar.gz`, description: "It.", components }];
+  });
+  const contents = fs.readFileSync(`${place}/1.0.0/CONTENTS.md`, "utf8");
+  t.match(contents, "| libc6 (Debian, for pgBackRest) | 1:2.43-7 |");
+  t.match(contents, /## Source code.*three years.*package\/glibc\/1%3A2\.43-7\/.*package\/gcc-16\//s);
 });
 
 test("a release appears whole or not at all, and an unverified one is marked", async (t) => {

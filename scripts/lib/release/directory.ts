@@ -21,6 +21,13 @@ export type Label = {
 /** The mark is in each file's name, because files get copied without their list of contents. Pure. */
 export const unverifiedName = (name: string): string => name.replace(/\.(tar\.gz|tgz|deb)$/, ".unverified$&");
 
+const offerOfSource = [
+  "## Source code",
+  "",
+  "Some of this software is under the GNU GPL or LGPL. The packages from Debian were compiled by Debian, and their complete source is at these addresses. For three years after you have received this release, its publisher will also give you or anybody else a copy of that source, for no more than the cost of doing so. Ask where you got the release.",
+  "",
+];
+
 function contentsText(label: Label, files: readonly (Artifact & { readonly bytes: number })[]): string {
   const { version, commit, objections } = label;
   const size = (bytes: number) =>
@@ -30,6 +37,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
   const components = new Set(
     included.map(({ name, version, license = "see its files" }) => `| ${name} | ${version} | ${license} |`),
   );
+  const sources = new Set(included.flatMap(({ name, source }) => (source ? `- ${name}: <${source}>` : [])));
   const standing =
     objections.length === 0
       ? [`This release was made from commit ${commit}, on which every check has passed.`]
@@ -54,6 +62,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
     ...(components.size === 0
       ? []
       : ["", "## Included software", "", "| name | version | licence |", "|---|---|---|", ...components]),
+    ...(sources.size === 0 ? [] : ["", ...offerOfSource, ...sources]),
     "",
   ].join("\n");
 }

@@ -18,6 +18,7 @@ import { pinnedReleases } from "../postgres/release.ts";
 import { makeWrapper } from "../private-root.ts";
 import type { Progress } from "../progress.ts";
 import { repoRoot } from "../repo.ts";
+import { packagesIn } from "./debian-sources.ts";
 import { addExtensions } from "./extensions.ts";
 import { type Component, glibcVersion, type Manifest, manifestName, nativeSourcesHash } from "./manifest.ts";
 
@@ -48,13 +49,14 @@ function addNativeTransport(root: string): Promise<string> {
   return call(root, path.join(root, pinnedNode), "--input-type=commonjs", "--eval", script);
 }
 
-async function addPgbackrest(root: string): Promise<Component> {
+async function addPgbackrest(root: string): Promise<Component[]> {
   const { command, version } = await ensurePgbackrest({ privateOnly: true });
   const own = path.join(root, "pgbackrest/root");
   const unused = /^usr\/share\/(man|locale|lintian)$|^usr\/share\/doc\/[^/]+\/(?!copyright$)/;
-  await copy(path.resolve(command, "../../root"), own, (file) => !unused.test(file));
+  const unpacked = path.resolve(command, "../../root");
+  await copy(unpacked, own, (file) => !unused.test(file));
   await makeWrapper(own, path.join(root, "pgbackrest/bin/pgbackrest"), "usr/bin/pgbackrest");
-  return { name: "pgBackRest", version, license: "MIT" };
+  return [{ name: "pgBackRest", version, license: "MIT" }, ...(await packagesIn(unpacked, "pgBackRest"))];
 }
 
 async function npmPackages(): Promise<Component[]> {
@@ -84,7 +86,7 @@ export async function addInstallation(
   await copy(path.join(repoRoot, "docs"), path.join(root, "docs"));
   const components: Component[] = [
     { name: "Node", version: process.versions.node, license: "MIT" },
-    await addPgbackrest(root),
+    ...(await addPgbackrest(root)),
   ];
   const binaries: string[] = [];
   const postgres: Record<string, string> = {};

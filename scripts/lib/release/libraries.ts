@@ -6,6 +6,7 @@ import { existsSync, globSync } from "node:fs";
 import { copyFile, mkdir, realpath, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { call, copy } from "../deb-files.ts";
+import { sourceAddress } from "./debian-sources.ts";
 import type { Component } from "./manifest.ts";
 
 /**
@@ -49,9 +50,11 @@ async function addLicense(file: string, licenses: string): Promise<Component> {
   );
   await mkdir(licenses, { recursive: true });
   await copyFile(`/usr/share/doc/${name}/copyright`, path.join(licenses, name));
-  const [version = ""] =
-    (await call("/", "dpkg-query", "--show", name)).split("\n", 1)[0]?.split("\t").slice(1) ?? [];
-  return { name: `${name} (Debian)`, version };
+  const format = ["Version", "source:Package", "source:Version"].map((field) => `\${${field}}\n`).join("");
+  const [version = "", source = "", sourceVersion = ""] = (
+    await call("/", "dpkg-query", "--show", "--showformat", format, name)
+  ).split("\n");
+  return { name: `${name} (Debian)`, version, source: sourceAddress(source, sourceVersion) };
 }
 
 /** It must not read the machine's configuration, which may be missing or written for another version. */

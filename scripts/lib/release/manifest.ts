@@ -12,7 +12,10 @@ export const manifestName = "release.json";
 const componentSchema = z.object({
   name: z.string(),
   version: z.string(),
-  license: z.string().optional() /** Known faults of this version. */,
+  license: z.string().optional(),
+  /** The address of its source, for a program or library that was taken from Debian. */
+  source: z.string().optional(),
+  /** Known faults of this version. */
   warnings: z.array(z.string()).optional(),
 });
 
