@@ -10,7 +10,6 @@ import {
   parseTrust,
   readLog,
   readToEdit,
-  run,
   runningRelease,
   writeDurable,
 } from "@quorate/common";
@@ -58,6 +57,7 @@ import { askPostgres, askProgram, type SettingsOnTrial } from "./cluster-setting
 import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordStore, refuse } from "./record-store.ts";
+import { checkInstalledRelease } from "./release-check.ts";
 import { checkRewritable } from "./rewritable.ts";
 import { topologyHandlers } from "./topology-handlers.ts";
 
@@ -489,8 +489,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
           `nothing would start the sidecar of ${config.node.id} again: run it with "quorate node run"`,
         );
       }
-      // The installed release must load, and accept the configuration.
-      await run(process.execPath, [...process.argv.slice(1), "--check"], { timeoutMs: 50_000 });
+      await checkInstalledRelease(config.node.id);
       if (!dryRun && expected === thisRun) {
         setImmediate(parts.restart);
       }
