@@ -222,8 +222,15 @@ export const longSuites: readonly FileSuite[] = [
     name: "added-extensions",
     what: "added extensions in restores, new shards, a fleet and major upgrades",
     needs: bothMajors,
-    files: ["tests/added-extensions/{restores,removal,shards,sources,fleet,majors}.ts"],
+    files: ["tests/added-extensions/{layouts,restores,removal,shards,sources,fleet,majors}.ts"],
     timeoutMinutes: 40,
+  },
+  {
+    name: "sanitized-transport",
+    what: "the gateway's native transport under AddressSanitizer",
+    needs: [],
+    files: ["gateway/test/sanitized.ts"],
+    timeoutMinutes: 15,
   },
   {
     name: "fleet-bucket",
