@@ -5,7 +5,13 @@ import { judgeSuccessors } from "../src/extensions/next-major.ts";
 import { rebuildWarnings } from "../src/extensions/rebuilds.ts";
 import { commandsToAdd } from "../src/extensions/sources.ts";
 import { unfinishedChanges } from "../src/extensions/unfinished.ts";
-import { obstaclesTo, outdatedIn, type Use, usesBySettings } from "../src/extensions/uses.ts";
+import {
+  librariesToKeep,
+  obstaclesTo,
+  outdatedIn,
+  type Use,
+  usesBySettings,
+} from "../src/extensions/uses.ts";
 
 const files = (version: string, ...updatesFrom: string[]) => ({
   extensions: [{ name: "vector", version }],
@@ -38,6 +44,20 @@ t.test("a bundle is replaced only if every database can follow", async (test) =>
   test.match(obstaclesTo(files("1"), { ...files("2"), extensions: [] }, uses), [/DROP EXTENSION/]);
   test.same(outdatedIn(uses, files("2")), [{ ...uses[0], to: "2" }]);
   test.same(outdatedIn(uses, files("1")), []);
+});
+
+t.test("a library stays while a database has the version that needs it", async (test) => {
+  const old = {
+    ...files("2.1"),
+    modules: ["vector", "vector-1.9", "vector-2.1", "vector-tsl-2.1", "helper2"],
+  };
+  const kept = (...uses: Use[]): string[] => librariesToKeep(old, files("2.2"), uses);
+  test.same(kept(created("vector", "2.1"), created("citext", "1.9")), ["vector-2.1", "vector-tsl-2.1"]);
+  const libraries = ["$libdir/vector", "$libdir/helper2"];
+  test.same(kept({ kind: "extension", database: "app", name: "vector", version: "2", libraries }), [
+    "helper2",
+  ]);
+  test.same(kept(created("vector", "2.2")), []);
 });
 
 t.test("the list names every node that may lack a bundle", async (test) => {

@@ -38,8 +38,14 @@ export const bundleOperations = {
   takePrebuiltBundle: [z.object({ name: bundleNameSchema, ...programs }), sha256Schema.nullable()],
   /** The node checks and unpacks a file that it has been given. `shownAs` is its name in a refusal. */
   openBundle: [z.object({ sha256: sha256Schema, shownAs: z.string() }), contents],
-  /** The node fetches the files that it lacks from other nodes, and refuses unless its PostgreSQL can load them all. */
-  tryBundles: [z.object({ bundles: z.array(listedBundleSchema), ...programs }), z.array(contents)],
+  /**
+   * The node fetches the files that it lacks from other nodes, and refuses unless its PostgreSQL can load them all. It
+   * also creates the extensions of the bundle `create` in a throwaway database, which may add to its warnings.
+   */
+  tryBundles: [
+    z.object({ bundles: z.array(listedBundleSchema), create: sha256Schema.optional(), ...programs }),
+    z.array(contents),
+  ],
   /** After a failed trial. The file stays if the cluster's settings list it. */
   dropBundle: [z.object({ sha256: sha256Schema }), nothing],
 } as const;

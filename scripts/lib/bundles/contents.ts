@@ -1,6 +1,16 @@
 /** Collects the files of a bundle in a directory, and describes them in a manifest. */
 import { existsSync } from "node:fs";
-import { chmod, copyFile, mkdir, readdir, readFile, readlink, realpath, stat } from "node:fs/promises";
+import {
+  chmod,
+  copyFile,
+  mkdir,
+  readdir,
+  readFile,
+  readlink,
+  realpath,
+  stat,
+  writeFile,
+} from "node:fs/promises";
 import path from "node:path";
 import { commonErrors, run } from "@quorate/common";
 import {
@@ -14,6 +24,7 @@ import {
 import { z } from "zod";
 import { type CatalogueEntry, findInCatalogue } from "./catalogue.ts";
 import { type ElfFacts, readElf } from "./elf.ts";
+import { relocation } from "./relocate.ts";
 import { resolveLibraries, type Target } from "./target.ts";
 
 export const badSource = (message: string): Error => commonErrors.error("bad_bundle_source", message);
@@ -71,6 +82,8 @@ export async function collect(root: string, directories: Target["directories"], 
         );
       }
       await addFile(from, tree, name);
+      const relocate = relocation(name, directories);
+      await (relocate && writeFile(path.join(tree, name), relocate(await readFile(from))));
     }
   }
 }
@@ -161,6 +174,14 @@ export async function describe(tree: string, known: Known): Promise<BundleManife
     isModule ? (/^lib\/([^/]+)\.so$/.exec(name)?.[1] ?? []) : [],
   );
   const extensions = await extensionsIn(tree);
+  const script = (await filesBelow(path.join(tree, "share/extension"))).find((file) =>
+    /--.*\.sql$/.test(file),
+  );
+  if (extensions.length === 0 && script !== undefined) {
+    throw badSource(
+      `${known.source} has the script ${script}, but no control file for it. If that is in another package, this one must depend on it, and both files must be in one directory.`,
+    );
+  }
   const names = extensions.length > 0 ? extensions.map(({ name }) => name) : modules;
   const [main] = names.toSorted((a, b) => a.length - b.length);
   if (main === undefined) {

@@ -27,11 +27,22 @@ async function readDeb(file: string): Promise<Deb | undefined> {
   return code === 0 ? { file, name: field("Package"), version: field("Version"), depends } : undefined;
 }
 
-/** Some extensions are split, as into postgresql-18-postgis-3 and postgresql-18-postgis-3-scripts. */
+/**
+ * Whether a package that `main` depends on is a part of the same extension, and not another extension or a library. Such
+ * pairs are postgresql-18-postgis-3 with postgresql-18-postgis-3-scripts, and timescaledb-2-oss-postgresql-18 with
+ * timescaledb-2-loader-postgresql-18. Pure.
+ */
+export function isCompanion(main: string, name: string): boolean {
+  const server = /\bpostgresql-\d+\b/;
+  const firstWord = (each: string) => /[a-z\d]+/.exec(each.replace(server, "").replace(/^-pg-/, ""))?.[0];
+  const isPart = server.test(name) && /-(loader|scripts|common|data)\b/.test(name);
+  return name.startsWith(`${main}-`) || (isPart && firstWord(name) === firstWord(main));
+}
+
 async function withCompanions(main: Deb): Promise<Deb[]> {
   const directory = path.dirname(main.file);
   const debs = [main];
-  for (const name of main.depends.filter((each) => each.startsWith(`${main.name}-`))) {
+  for (const name of main.depends.filter((each) => isCompanion(main.name, each))) {
     const files = (await readdir(directory)).filter((file) => file.startsWith(name) && file.endsWith(".deb"));
     const candidates = await Promise.all(files.map((file) => readDeb(path.join(directory, file))));
     // Debian appends +b1 to a package that was only compiled again, which its scripts are not.

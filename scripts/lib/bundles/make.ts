@@ -12,7 +12,7 @@ import { copyFile, mkdir, mkdtemp, readdir, readFile, rename, rm, stat, writeFil
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { assert, codeOf, messageOf, run } from "@quorate/common";
-import { type BundleManifest, manifestFile } from "@quorate/config/internal/bundle.ts";
+import { type BundleManifest, compareVersions, manifestFile } from "@quorate/config/internal/bundle.ts";
 import { cacheRoot, makeCacheDirectory, withLock } from "../cache.ts";
 import { sha256Of } from "../postgres/source.ts";
 import { type Progress, silent } from "../progress.ts";
@@ -25,7 +25,7 @@ import {
   releasesFor,
 } from "./catalogue.ts";
 import { assertCanCompile, type Build, compile, copySource } from "./compile.ts";
-import { badSource, binariesIn, describe, type Known } from "./contents.ts";
+import { addFile, badSource, binariesIn, describe, type Known } from "./contents.ts";
 import { fromDeb } from "./from-deb.ts";
 import { ensureExtensionSource, type Source } from "./sources.ts";
 import { assertFits, glibcVersion, readTarget, type Target } from "./target.ts";
@@ -237,6 +237,36 @@ export async function withPreload(file: string, preload: readonly string[]): Pro
     const manifest = await unpack(file, tree);
     await rm(path.join(tree, manifestFile));
     return await packIntoCache(tree, { ...manifest, preload: [...preload] }, work);
+  } finally {
+    await rm(work, { recursive: true, force: true });
+  }
+}
+
+/** Makes a copy of a bundle that also has these libraries of the bundle in the file `earlier`. */
+export async function withLibraries(file: string, earlier: string, kept: readonly string[]): Promise<Bundle> {
+  const work = await mkdtemp(path.join(tmpdir(), "quorate-bundle-"));
+  try {
+    const [tree, oldTree] = [path.join(work, "tree"), path.join(work, "earlier")];
+    const [own, old] = [await unpack(file, tree), await unpack(earlier, oldTree)];
+    await rm(path.join(tree, manifestFile));
+    for (const name of kept.map((each) => `lib/${each}.so`)) {
+      await addFile(path.join(oldTree, name), tree, name);
+    }
+    const joined = (a: readonly string[], b: readonly string[]): string[] =>
+      [...new Set([...a, ...b])].sort();
+    const manifest = {
+      ...own,
+      modules: joined(own.modules, kept),
+      architecture: own.architecture ?? old.architecture,
+      glibc:
+        [own, old]
+          .flatMap(({ glibc }) => glibc ?? [])
+          .sort(compareVersions)
+          .at(-1) ?? null,
+      systemLibraries: joined(own.systemLibraries, old.systemLibraries),
+      systemPackages: joined(own.systemPackages, old.systemPackages),
+    };
+    return await packIntoCache(tree, manifest, work);
   } finally {
     await rm(work, { recursive: true, force: true });
   }

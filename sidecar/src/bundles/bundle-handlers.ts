@@ -11,8 +11,9 @@ import { findPostgres, programsOfRelease } from "../cluster/find-postgres.ts";
 import type { CoreHandlers } from "../cluster/operations.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { tryCreating } from "./creation.ts";
 import type { NodeBundles } from "./node-bundles.ts";
-import type { Programs } from "./trial.ts";
+import type { Programs } from "./scratch.ts";
 
 type Parts = { readonly bundles: NodeBundles; readonly node: SidecarNode; readonly recordStore: RecordStore };
 type Asked = { readonly major?: number | undefined; readonly binDir?: string | undefined };
@@ -64,9 +65,22 @@ function ownHandlers(parts: Parts): Pick<OperationHandlers, BundleOperation> {
       bundles.stage([sha256]);
       return bundles.inTurn(() => supply.open(sha256, shownAs));
     },
-    async tryBundles({ bundles: listed, ...asked }) {
+    async tryBundles({ bundles: listed, create, ...asked }) {
       bundles.stage(listed.map(({ sha256 }) => sha256));
-      return [...(await bundles.tryAll(listed, await programsFor(parts, asked)))];
+      const programs = await programsFor(parts, asked);
+      const ready = await bundles.tryAll(listed, programs);
+      const bundle = ready.find(({ sha256 }) => sha256 === create);
+      if (bundle === undefined) {
+        return [...ready];
+      }
+      const others = ready.filter((each) => each !== bundle);
+      const trial = { config: node.configWithoutBundles, store, programs, bundle, others };
+      const { problem, warnings } = await bundles.inTurn(() => tryCreating(trial));
+      if (problem !== undefined) {
+        throw refuse(`${node.config.node.id}: ${problem}`);
+      }
+      const all = [...bundle.warnings, ...warnings];
+      return ready.map((each) => (each === bundle ? { ...bundle, warnings: all } : each));
     },
     async dropBundle({ sha256 }) {
       await bundles.inTurn(() => bundles.tidy(sha256));

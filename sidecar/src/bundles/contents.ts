@@ -46,7 +46,7 @@ export async function readContents(
 
 /** Replication, failover and the sidecar's own sessions depend on these. */
 const ownFile =
-  /^(lib\/(quorate|plpgsql|pgoutput|libpq)[^/]*|share\/extension\/(quorate|plpgsql)[^/]*|bin\/(postgres|initdb|psql|pg_(ctl|config|basebackup|controldata|checksums|resetwal|upgrade|amcheck|dump|dumpall|restore)))$/;
+  /^(lib\/(quorate|plpgsql\.|pgoutput\.|libpq\.|libpqwalreceiver\.)[^/]*|share\/extension\/(quorate|plpgsql\.|plpgsql--)[^/]*|bin\/(postgres|initdb|psql|pg_(ctl|config|basebackup|controldata|checksums|resetwal|upgrade|amcheck|dump|dumpall|restore)))$/;
 
 /** Returns why these files can't join those of the other bundles, which are given by name. Pure. */
 export function whyFilesClash(

@@ -29,8 +29,8 @@ import type { SidecarNode } from "../sidecar-node.ts";
 import { waitsForItsTurn } from "./link-plan.ts";
 import { restartInTurn } from "./own-restart.ts";
 import { RunningView } from "./running-view.ts";
+import type { Programs } from "./scratch.ts";
 import { BundleSupply } from "./supply.ts";
-import type { Programs } from "./trial.ts";
 
 export type NodeBundlesOptions = {
   /** What sidecar.json said at the start. */
@@ -149,7 +149,10 @@ export class NodeBundles implements Part {
       const programs = this.#programs;
       const wanted = forMajor(this.listed, programs.major);
       const prepared = await this.supply.prepare(wanted, programs);
-      await rm(join(this.store.directory, "next"), { recursive: true, force: true });
+      // A server that an interrupted trial has left stops when its directory is gone.
+      for (const name of ["next", "trial"]) {
+        await rm(join(this.store.directory, name), { recursive: true, force: true });
+      }
       const { problems } = await (wanted.length === 0
         ? this.#view.remove().then(() => prepared)
         : this.#view.make(this.#options.node().configWithoutBundles, prepared));

@@ -12,8 +12,8 @@ import { z } from "zod";
 import { libraryNames } from "../checks/machine-probes.ts";
 import { settingsWith } from "./contents.ts";
 import { type LinkPlan, planLinks } from "./link-plan.ts";
+import { hasLibrary } from "./scratch.ts";
 import type { Prepared } from "./supply.ts";
-import { hasLibrary } from "./trial.ts";
 
 const linkedSchema = bundleManifestSchema
   .pick({ name: true, version: true, modules: true, preload: true, settings: true })

@@ -8,7 +8,8 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { nodeDirOf } from "@quorate/config/twin.ts";
 import { type BundleContents, manage } from "@quorate/proto/management.ts";
 import { readContents } from "./contents.ts";
-import { type Programs, whyTrialFails } from "./trial.ts";
+import type { Programs } from "./scratch.ts";
+import { whyTrialFails } from "./trial.ts";
 
 export type SupplyOptions = {
   /** Returns the configuration with the cluster's settings, without those of bundles. */

@@ -53,6 +53,11 @@ t.test("a bundle replaces neither what the cluster depends on nor another bundle
   for (const file of ["lib/quorate.so", "lib/libpq.so.5", "share/extension/quorate--1.2.sql", "bin/initdb"]) {
     test.match(whyFilesClash([file], others), /would replace/, file);
   }
+  test.match(whyFilesClash(["share/extension/plpgsql--1.0.sql"], others), /would replace/);
+  test.equal(
+    whyFilesClash(["lib/plpgsql_check.so", "share/extension/plpgsql_check.control"], others),
+    undefined,
+  );
   test.match(whyFilesClash(["lib/a.so"], others), /which a has, too/);
   test.equal(whyFilesClash(["lib/b.so", "bin/pg_repack", "share/doc/README"], others), undefined);
 });

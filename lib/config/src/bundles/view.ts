@@ -15,6 +15,12 @@ import { hasText, writeDurable } from "@quorate/common";
 const copiedPrograms = ["postgres", "pg_ctl", "pg_config"];
 const copiedFile = "copied-from";
 
+/**
+ * The view's directory `share`, as a node's PostgreSQL finds it from its data directory. It replaces the path that an
+ * extension was built with. It leads through a link so that it is no longer than Debian's, and fits into a library.
+ */
+export const sharedFilesPath = "../bundles/postgres/data";
+
 /** A target of a link, or a directory with its entries. */
 type Tree = Map<string, string | Tree>;
 
@@ -91,6 +97,7 @@ export function linkView(view: string, binDir: string, unpacked: readonly string
       overlay(tree, name, path.join(directory, name));
     }
   }
+  tree.set(path.basename(sharedFilesPath), "share");
   for (const name of copiedPrograms) {
     programs.delete(name);
   }

@@ -23,9 +23,9 @@ import { checkJob, decided, finalError, isResumed, recall, remember } from "../j
 import { addToResult, say, shellWord, showSteps, warn } from "../report.ts";
 import { checkNoUpgrade } from "../upgrades/major/clusters.ts";
 import { dropOnNodes, nodeLabel, rollOut, type Surveyed, survey, tryOnNodes } from "./rollout.ts";
-import { bringToLeader, cataloguedName, checkSource, type ForPrograms } from "./sources.ts";
+import { addLibraries, bringToLeader, cataloguedName, checkSource, type ForPrograms } from "./sources.ts";
 import { updateDatabases } from "./sql-update.ts";
-import { obstaclesTo, type Provided, usesBySettings, usesIn } from "./uses.ts";
+import { librariesToKeep, obstaclesTo, type Provided, usesBySettings, usesIn } from "./uses.ts";
 
 export type SourceOptions = {
   readonly source: string;
@@ -59,8 +59,30 @@ async function programsFor({ shard, major: own }: Surveyed, options: SourceOptio
   return { major, binDir: binDir ?? local, localBinDir: local };
 }
 
+/** The files are replaced before the databases are updated, and a sharded one is updated only later, by its user. */
+async function withLibrariesInUse(shards: Shards, bundle: BundleContents): Promise<BundleContents> {
+  const [home] = shards;
+  const present = forMajor(home.listed, home.major).find(({ name }) => name === bundle.name);
+  const old = home.contents.get(present?.sha256 ?? "");
+  if (
+    bundle.major !== home.major ||
+    old === undefined ||
+    old.modules.every((each) => bundle.modules.includes(each))
+  ) {
+    return bundle;
+  }
+  const uses = await Promise.all(shards.map(({ shard }) => usesIn(shard)));
+  const kept = librariesToKeep(old, bundle, uses.flat());
+  if (kept.length === 0) {
+    return bundle;
+  }
+  say(`keeping the libraries that databases still use: ${kept.join(", ")}`);
+  return addLibraries(home.shard, bundle, old, kept);
+}
+
 /** The job remembers the bundle, because the process that continues it may run on a machine without the source. */
-async function stage(home: Surveyed, programs: ForPrograms, options: SourceOptions): Promise<BundleContents> {
+async function stage(shards: Shards, programs: ForPrograms, options: SourceOptions): Promise<BundleContents> {
+  const [home] = shards;
   const sha256 = recall("the bundle", z.string());
   const request = sha256 === undefined ? undefined : { sha256, shownAs: options.source };
   const kept = request && (await askLeader(home.shard, "openBundle", request).catch(() => undefined));
@@ -78,10 +100,11 @@ async function stage(home: Surveyed, programs: ForPrograms, options: SourceOptio
     [...home.contents.values()]
       .flatMap((old) => (old.name === name ? old.preload : []))
       .filter((each) => modules.includes(each));
-  const bundle = await bringToLeader(home.shard, source, programs, {
+  const brought = await bringToLeader(home.shard, source, programs, {
     prebuilt: options.prebuilt === true || isElsewhere,
     preloadOf: (made) => options.preload ?? inherited(made),
   });
+  const bundle = await withLibrariesInUse(shards, brought);
   await remember("the bundle", bundle.sha256);
   betweenSteps();
   return bundle;
@@ -160,10 +183,20 @@ async function tryEverywhere(shards: Shards, bundle: BundleContents, programs: F
   const list = isSame ? home.listed : [...others, { name, major, sha256 }];
   const nodes = shards.flatMap(({ shard, nodes }) => nodes.map(({ id }) => nodeLabel(shard, id)));
   say(`trying ${name} ${version} on ${nodes.join(", ")}`);
+  const warnings = new Set(bundle.warnings);
   for (const shard of shards) {
-    await tryOnNodes(home.shard, shard, forMajor(list, major), programs).catch((error: unknown) => {
-      throw cliErrors.error("refused", `${messageOf(error)}. Nothing was changed`);
-    });
+    const created = shard === home && !isSame ? sha256 : undefined;
+    const tried = await tryOnNodes(home.shard, shard, forMajor(list, major), programs, created).catch(
+      (error: unknown) => {
+        throw cliErrors.error("refused", `${messageOf(error)}. Nothing was changed`);
+      },
+    );
+    for (const text of tried.find((each) => each.sha256 === sha256)?.warnings ?? []) {
+      warnings.add(text);
+    }
+  }
+  for (const text of warnings) {
+    warn(`warning: ${text}`);
   }
   betweenSteps();
   return list;
@@ -185,7 +218,7 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
     throw unknown(named);
   }
   const kept = verb === "add" ? home.contents.get(findPresent(named)?.sha256 ?? "") : undefined;
-  const bundle = kept ?? (await stage(home, programs, options));
+  const bundle = kept ?? (await stage(shards, programs, options));
   const { name, version, sha256 } = bundle;
   try {
     await finishPuttingBack(shards);
@@ -206,9 +239,6 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
       throw inUse(`${name} can't be replaced by version ${version}`, obstacles);
     }
     const list = await tryEverywhere(shards, bundle, programs);
-    for (const text of bundle.warnings) {
-      warn(`warning: ${text}`);
-    }
     if (options.dryRun === true) {
       const isFirst = forMajor(home.listed, home.major).length === 0;
       const loadsCode = bundle.preload.length > 0 || (present !== undefined && bundle.modules.length > 0);

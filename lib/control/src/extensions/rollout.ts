@@ -70,19 +70,25 @@ export async function survey(shard: Deployment): Promise<Surveyed> {
   return { shard, nodes: answers.map(({ node }) => node), major, listed: await listOf(shard), contents };
 }
 
-/** `bundles` are all that the nodes must be able to load together. They come from the nodes of `home`. */
+/**
+ * `bundles` are all that the nodes must be able to load together. They come from the nodes of `home`. The leader also
+ * creates the extensions of the one with the checksum `create`. Returns what the leader has found.
+ */
 export async function tryOnNodes(
   home: Shard,
   { shard, nodes }: Pick<Surveyed, "shard" | "nodes">,
   bundles: readonly ListedBundle[],
   { major, binDir }: ForPrograms,
+  create?: string,
 ): Promise<BundleContents[]> {
   for (const { sha256 } of bundles) {
     await copyBundle(home, shard, sha256);
   }
   const request = { bundles: [...bundles], major, binDir };
   const results = await Promise.allSettled(
-    nodes.map((node) => manage(grpcAddress(node), "tryBundles", request, bundleTimeoutMs)),
+    nodes.map((node, at) =>
+      manage(grpcAddress(node), "tryBundles", at === 0 ? { ...request, create } : request, bundleTimeoutMs),
+    ),
   );
   const tried = results.map((each) => {
     if (each.status === "rejected") {

@@ -1,5 +1,7 @@
 /** From what an operator has named to a bundle that the leader of each shard has among its files. */
 import { existsSync, statSync } from "node:fs";
+import { appendFile, mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
 import {
@@ -93,6 +95,19 @@ async function open(address: string, sha256: string, shownAs: string): Promise<B
   });
 }
 
+async function send(address: string, file: string, shownAs: string): Promise<BundleContents> {
+  const sha256 = await checksumOf(file);
+  await upload(address, sha256, (start) => readPiece(file, start));
+  return open(address, sha256, shownAs);
+}
+
+const readerAt =
+  (address: string, sha256: string): PieceReader =>
+  async (start) => {
+    const piece = await manage(address, "readBundle", { sha256, start });
+    return { data: Buffer.from(piece?.data ?? "", "base64"), totalBytes: piece?.totalBytes ?? 0 };
+  };
+
 export type BringOptions = {
   /** Only a bundle of the nodes' installation is taken. */
   readonly prebuilt?: boolean;
@@ -125,12 +140,7 @@ export async function bringToLeader(
   }
   const file = await makeFile(source, programs);
   address = grpcAddress(await leaderNode(home));
-  const send = async (sent: string): Promise<BundleContents> => {
-    const sha256 = await checksumOf(sent);
-    await upload(address, sha256, (start) => readPiece(sent, start));
-    return open(address, sha256, source);
-  };
-  const bundle = await send(file);
+  const bundle = await send(address, file, source);
   const preload = preloadOf?.(bundle) ?? [];
   if (preload.every((name) => bundle.preload.includes(name))) {
     return bundle;
@@ -142,7 +152,32 @@ export async function bringToLeader(
     throw bad(`--preload ${unknown}: ${bundle.name} has no such library. It has: ${has}`);
   }
   const { withPreload } = await import("../../../../scripts/lib/bundles/make.ts");
-  return send((await withPreload(file, [...new Set([...bundle.preload, ...preload])])).file);
+  return send(address, (await withPreload(file, [...new Set([...bundle.preload, ...preload])])).file, source);
+}
+
+/** Replaces `bundle` among the leader's files with a copy that also has these libraries of `old`. */
+export async function addLibraries(
+  home: Shard,
+  bundle: BundleContents,
+  old: BundleContents,
+  libraries: readonly string[],
+): Promise<BundleContents> {
+  await copyBundle(home, home, old.sha256);
+  const address = grpcAddress(await leaderNode(home));
+  const work = await mkdtemp(path.join(tmpdir(), "quorate-bundle-"));
+  const download = async ({ sha256 }: BundleContents): Promise<string> => {
+    const file = path.join(work, `${sha256}.tar.gz`);
+    await forEachPiece(readerAt(address, sha256), ({ data }) => appendFile(file, data));
+    return file;
+  };
+  try {
+    const { withLibraries } = await import("../../../../scripts/lib/bundles/make.ts");
+    const { file } = await withLibraries(await download(bundle), await download(old), libraries);
+    return await send(address, file, bundle.name);
+  } finally {
+    await rm(work, { recursive: true, force: true });
+    await manage(address, "dropBundle", { sha256: bundle.sha256 }).catch(() => undefined);
+  }
 }
 
 /** Gives the leader of `to` a bundle that a node of `from` has. The other nodes fetch it from their leader. */
@@ -156,8 +191,5 @@ export async function copyBundle(from: Shard, to: Shard, sha256: string): Promis
   const source = await Promise.any(from.file.nodes.map(grpcAddress).map(holder)).catch(() => {
     throw bad(`no node of ${from.file.cluster} has the bundle ${sha256}: see "quorate extension list"`);
   });
-  await upload(target, sha256, async (start) => {
-    const piece = await manage(source, "readBundle", { sha256, start });
-    return { data: Buffer.from(piece?.data ?? "", "base64"), totalBytes: piece?.totalBytes ?? 0 };
-  });
+  await upload(target, sha256, readerAt(source, sha256));
 }

@@ -1,6 +1,9 @@
 /**
  * ALTER EXTENSION … UPDATE in one database. An update script fires the triggers on the extension's tables and calls its
  * functions, so it must not have more rights than the roles that control those.
+ *
+ * It is always its session's first statement. After any other one, TimescaleDB has loaded the old version's library, and
+ * refuses the update.
  */
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import pg from "pg";
@@ -104,7 +107,7 @@ export async function updateAsOwner(server: LocalServer, database: string, exten
         `only a superuser may run this update, but it could then run the code of an ordinary role, which controls: ${controlled.join(", ")}. Give those objects or their functions to a superuser, or check them and run the statement yourself`,
       );
     }
-    await superuser.query(sql);
+    await (await sessions.open(server, database, superuserOptions)).query(sql);
     return;
   }
   if (owner.hasOnlyObjects) {
@@ -115,10 +118,11 @@ export async function updateAsOwner(server: LocalServer, database: string, exten
   // tables, which the update scripts of pg_partman use.
   const own = await logIn(server, database, owner.name);
   if (own === undefined) {
-    // If the library weren't loaded, SET alone would succeed and have no effect.
-    await superuser.query(
-      `begin; show quorate.act_as; set local quorate.act_as = ${pg.escapeLiteral(owner.name)}; ${sql}; commit`,
-    );
+    // If the library weren't loaded, the option would be accepted and have no effect.
+    await superuser.query("show quorate.act_as");
+    const acting = `${superuserOptions} -c quorate.act_as=${owner.name.replace(/[\s\\]/g, "\\$&")}`;
+    // The option needs a transaction block, which the second statement makes.
+    await (await sessions.open(server, database, acting)).query(`${sql}; select`);
     return;
   }
   await own.query(sql).finally(() => own.end());

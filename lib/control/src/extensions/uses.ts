@@ -5,8 +5,11 @@ import type { Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
 
+/** `libraries` are those that its functions name. */
+type Created = { readonly name: string; readonly version: string; readonly libraries?: readonly string[] };
+
 export type Use =
-  | { readonly kind: "extension"; readonly database: string; readonly name: string; readonly version: string }
+  | ({ readonly kind: "extension"; readonly database: string } & Created)
   /** `by` is a phrase, such as "the replication slot orders". */
   | { readonly kind: "library"; readonly name: string; readonly by: string }
   /** Nobody can look into it. */
@@ -15,7 +18,10 @@ export type Use =
 const databasesSql = `select datname as name, datallowconn as "isOpen" from pg_database
   where datname <> 'template0' and datconnlimit <> -2 order by 1`;
 
-const extensionsSql = "select extname as name, extversion as version from pg_extension order by 1";
+const extensionsSql = `select extname as name, extversion as version, array(
+    select distinct probin from pg_depend join pg_proc p on (p.tableoid, p.oid) = (classid, objid)
+    where (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e') and probin is not null) as libraries
+  from pg_extension e order by 1`;
 
 const functionsSql = `select probin as name, format('the function %s in the database %I', min(oid::regprocedure::text), current_database()) as by
   from pg_proc p where probin is not null and oid >= 16384
@@ -40,7 +46,7 @@ export async function usesIn(shard: Shard): Promise<Use[]> {
         uses.push({ kind: "closed", database });
         continue;
       }
-      const extensions = await ask<{ name: string; version: string }>(extensionsSql, database);
+      const extensions = await ask<Created>(extensionsSql, database);
       uses.push(...extensions.map((each) => ({ kind: "extension" as const, database, ...each })));
       libraries.push(...(await ask<{ name: string; by: string }>(functionsSql, database)));
     }
@@ -88,6 +94,18 @@ export function obstaclesTo(old: Provided, next: Files | undefined, uses: readon
       : `The database ${database} has ${name} ${version}, and the new files have no script that updates it to ${successor.version}.`;
   });
   return [...new Set(sentences)];
+}
+
+/**
+ * Returns the libraries of `old` that `next` lacks, but that a database needs until it has updated the extension. Some
+ * extensions have one for each version. Their functions name it, or a loader finds it by the version. Pure.
+ */
+export function librariesToKeep(old: Provided, next: Provided, uses: readonly Use[]): string[] {
+  const isUsed = (library: string) => (use: Use) =>
+    use.kind === "extension" &&
+    old.extensions.some(({ name }) => name === use.name) &&
+    (library.endsWith(`-${use.version}`) || use.libraries?.map(moduleOf).includes(library) === true);
+  return old.modules.filter((library) => !next.modules.includes(library) && uses.some(isUsed(library)));
 }
 
 /** Returns the extensions in databases that have another version than the bundle's default. Pure. */
