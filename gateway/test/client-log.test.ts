@@ -2,18 +2,22 @@
 import { readFile } from "node:fs/promises";
 import type { Socket } from "node:net";
 import { createLoggerTo } from "@quorate/common";
+import { binDirectory } from "@quorate/lab/servers/cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
 import { parseConfig } from "../src/config/config.ts";
 import { startSingle } from "../src/start.ts";
 
-const postgres = await startPostgres({
-  shared_preload_libraries: "quorate",
-  "quorate.restoring": "on",
-  log_statement: "all",
-  log_line_prefix: "'[%p] '",
-});
+const postgres = await startPostgres(
+  {
+    shared_preload_libraries: "quorate",
+    "quorate.restoring": "on",
+    log_statement: "all",
+    log_line_prefix: "'[%p] '",
+  },
+  await binDirectory(),
+);
 t.teardown(() => postgres.stop());
 await postgres.sql("create role trusted login");
 

@@ -166,7 +166,7 @@ t.test("a node that leads again doesn't trust the rows that it counted earlier",
     `alter table events set (autovacuum_enabled = off); update events set body = body; ${flush}`,
   );
   // A follower replays such changes without counting them.
-  await postgres.sql(`set track_counts = off; ${insert(9_900)} analyze events`);
+  await postgres.sql(`set track_counts = off; truncate events; ${insert(10_000)} analyze events`);
   const data = await postgres.sql("show data_directory");
   const pid = Number.parseInt(await readFile(`${data}/postmaster.pid`, "utf8"), 10);
   process.kill(pid, "SIGINT");
@@ -193,5 +193,5 @@ t.test("a node that leads again doesn't trust the rows that it counted earlier",
   await postgres.sql(`select pg_sleep(1); analyze events; ${insert(5)} ${flush}`);
   t.has(await events(), { liveRows: 10_005 }, "its counters are right again after an analysis");
   await postgres.sql(`delete from events; ${flush}`);
-  t.ok(Number((await events())?.deadRows) >= 10_005, "and so are the dead rows");
+  t.equal((await events())?.deadRows, 10_005, "and so are the dead rows");
 });

@@ -77,6 +77,7 @@ check_own_tables_as(Oid caller, PlannedStmt *plan)
 	foreach_node(RTEPermissionInfo, use, plan->permInfos)
 	{
 		if (!OidIsValid(use->checkAsUser) && get_rel_relkind(use->relid) != RELKIND_FOREIGN_TABLE &&
+			pg_class_aclmask(use->relid, GetUserId(), use->requiredPerms, ACLMASK_ALL) != use->requiredPerms &&
 			object_ownercheck(RelationRelationId, use->relid, GetUserId()))
 			use->checkAsUser = caller;
 	}

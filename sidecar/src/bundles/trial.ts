@@ -28,7 +28,9 @@ async function whyNotLoaded(trial: Trial): Promise<string | undefined> {
     }
   }
   // Preloading is the cheapest test, but some libraries are only for sessions, and two versions can't share a process.
-  return await scratch.withServer([], loadEach).catch((error: unknown) => scratch.reasonOf(error));
+  const loader = modules.find((name) => modules.some((each) => each.startsWith(`${name}-`)));
+  const advice = loader === undefined ? "" : `. It may need --preload ${loader}`;
+  return await scratch.withServer([], loadEach).catch((error: unknown) => scratch.reasonOf(error) + advice);
 }
 
 async function glibcVersion(config: SidecarConfig): Promise<string | undefined> {

@@ -12,7 +12,7 @@ function clean(statement: string): string {
 }
 
 /** The statement is between an optional count and its role and database. */
-const ddlParts = /^(\d+ more, ending with: )?(.*?)( \([^()]* in [^()]*\))?$/s;
+const ddlParts = /^(\d+ [a-z, ]+: )?(.*?)( \([^()]* in [^()]*\))?$/s;
 
 function cleanMark(mark: MarkRecord): MarkRecord {
   const [, count = "", statement = "", origin = ""] = ddlParts.exec(mark.text) ?? [];
