@@ -22,6 +22,7 @@ import { addShortHelp, groupByTask } from "./commands/help.ts";
 import { addHistory } from "./commands/history.ts";
 import { addJobs } from "./commands/jobs.ts";
 import { addLeadership } from "./commands/leadership.ts";
+import { addLeave } from "./commands/leave.ts";
 import { addLive } from "./commands/live.ts";
 import { addLogins } from "./commands/logins.ts";
 import { addLogs, addSupportBundle } from "./commands/logs.ts";
@@ -64,6 +65,7 @@ export function buildProgram(exit: Exit): Command {
   addOperations(program);
   addExtensions(program);
   addRegions(program);
+  addRestore(program);
   addBackups(program);
   addLogins(program);
   addRest(program);
@@ -71,6 +73,7 @@ export function buildProgram(exit: Exit): Command {
   addShards(program, exit);
   addImport(program, exit);
   addWorkflows(program, exit);
+  addLeave(program);
   addWeb(program);
   addJobs(program);
   addFleet(program, exit);
@@ -338,7 +341,7 @@ const repositoryOption = (): Option =>
     "second",
   ]);
 
-function addBackups(program: Command): void {
+function addRestore(program: Command): void {
   clusterCommand(
     program,
     "restore",
@@ -400,6 +403,9 @@ function addBackups(program: Command): void {
           : error;
       });
     });
+}
+
+function addBackups(program: Command): void {
   const backup = program
     .command("backup")
     .description("list, create, verify and configure backups (scheduled backups run automatically)")
@@ -457,5 +463,18 @@ function addBackups(program: Command): void {
     .option("--json", "print the result as a JSON object")
     .action(async (options) => {
       await run("backup verify", options, ({ message }) => console.log(message));
+    });
+  clusterCommand(
+    backup,
+    "config",
+    "print a pgbackrest.conf with the backups' keys, with which pgBackRest and stock PostgreSQL restore them",
+    "quorate backup config > pgbackrest.conf",
+  )
+    .option("--from-backup <file>", 'use the saved output of "quorate secret backup" instead of the cluster')
+    .addOption(repositoryOption())
+    .option("--json", "print the result as a JSON object")
+    .action(async (options) => {
+      const name = options.fromBackup === undefined ? "backup config" : "backup config --from-backup";
+      await run(name, options, ({ text }) => console.log(text));
     });
 }

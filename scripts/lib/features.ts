@@ -5,7 +5,7 @@
 import type { Check } from "./checks.ts";
 
 const words: Readonly<Record<string, RegExp>> = {
-  backups: /backup|backrest|restore|archive|repository|damaged-wal|histories|clouds|wrong-clock/,
+  backups: /backup|backrest|restore|archive|repository|damaged-wal|histories|clouds|wrong-clock|leave/,
   extensions: /extensions|bundles/,
   fleet: /fleet|orchestrator|suspend|sleep/,
   gateway: /gateway|pooler|wire/,

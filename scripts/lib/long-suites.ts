@@ -149,6 +149,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 15,
   },
   {
+    name: "leave",
+    what: "stock PostgreSQL takes over: by a standby, from stopped nodes, from backups, and from shards",
+    needs: clusters,
+    files: ["tests/leave/{standby,stopped,shards}.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "wrong-clock",
     what: "backups, alarms and logs after the machines' clocks were days ahead",
     needs: clusters,

@@ -24,6 +24,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
+import { accessFile, accessFileText } from "@quorate/config/internal/stock-hba.ts";
 import { checkLocale, initdbLocale } from "@quorate/config/locale.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import {
@@ -123,6 +124,7 @@ export class DataDirectory {
     await this.#put(main, withInclude(await readFile(main, "utf8")));
     await this.writeSettings(directory);
     await this.#put(join(directory, "pg_hba.conf"), pgHba(this.#config));
+    await this.#put(join(directory, accessFile), accessFileText(this.#config));
     if (existsSync(this.#paths.own)) {
       writeOwnHba(this.#config, this.#paths, this.#owner);
     }

@@ -36,6 +36,7 @@ import { type Part, PartList } from "./part.ts";
 import { PeerHosts } from "./peer-hosts.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
+import { Departure } from "./recovery/departure.ts";
 import { RemovalWatch } from "./recovery/removal-watch.ts";
 import { copiesSlots } from "./settings.ts";
 import { GrowthService } from "./shards/growth-service.ts";
@@ -217,6 +218,7 @@ async function loadCore(
     node: () => node,
     changed: removalChanged,
   });
+  const departure: Departure = new Departure(() => node, removalWatch);
   const settings = new SettingsOnTrial(() => recordStore.record);
   const bundles: NodeBundles = new NodeBundles({ config, settings, recordStore, node: () => node });
   const held = new HeldSlots({ config, paths, status, logger });
@@ -236,7 +238,7 @@ async function loadCore(
     checks: () => bundles.withCheck(checks.list),
     warnings: () => list.warnings(),
     job: () => list.job(),
-    hold: () => inPlace.hold ?? removalWatch.hold,
+    hold: () => inPlace.hold ?? removalWatch.hold ?? departure.hold,
     wakeTurn: processHost.wakeTurn,
     postgresNiceness: processHost.postgresNiceness,
     onEvent: (event) => {
@@ -267,6 +269,7 @@ async function loadCore(
     postgres,
     recordStore,
     removalWatch,
+    departure,
     settings,
     bundles,
     held,

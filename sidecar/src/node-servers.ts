@@ -4,10 +4,11 @@ import { connect } from "node:net";
 import { hostPort } from "@quorate/common";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { serverCredentials, startSidecarServer } from "@quorate/proto";
-import { addManagement, observingOperations } from "@quorate/proto/management.ts";
+import { addManagement, type OperationHandlers, observingOperations } from "@quorate/proto/management.ts";
 import { withBundleHandlers } from "./bundles/bundle-handlers.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
+import { refuse } from "./cluster/record-store.ts";
 import { startHttp } from "./http.ts";
 import type { NodeContext } from "./node-context.ts";
 import type { Controls, NodeParts } from "./node-parts.ts";
@@ -30,8 +31,17 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     gatewayWarnings: () => connections.warnings,
     restart,
   });
+  const leave: OperationHandlers["leave"] = (request) =>
+    twin.state !== undefined || config.isTwin === true || parts.inPlace.hold !== undefined
+      ? Promise.reject(
+          refuse(
+            "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)",
+            "major_upgrade",
+          ),
+        )
+      : parts.departure.take(request);
   const management = {
-    handlers: bindToNode(processHost, checks.around(withBundleHandlers(parts, operations))),
+    handlers: bindToNode(processHost, checks.around({ ...withBundleHandlers(parts, operations), leave })),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),

@@ -32,7 +32,7 @@ const tasks: Readonly<Record<string, readonly string[]>> = {
     "secret",
   ],
   "Back up and restore:": ["backup", "restore", "branch"],
-  "Move data:": ["import", "alter", "materialize", "workflow"],
+  "Move data:": ["import", "alter", "materialize", "workflow", "leave"],
   "Shards:": ["shard", "reshard", "move"],
   "Many small databases:": ["fleet"],
 };

@@ -78,7 +78,7 @@ function whyNotText(line: string): string | undefined {
 }
 
 function whyNotHba(line: string, appUser: string): string | undefined {
-  const [type, database, user, address, mask] = fieldsOf(line) ?? [];
+  const [type, , user, address, mask] = fieldsOf(line) ?? [];
   const method = methodOf(line);
   if (!types.includes(type?.words.join() ?? "")) {
     return `its type must be one of ${types.join(", ")}`;
@@ -92,9 +92,6 @@ function whyNotHba(line: string, appUser: string): string | undefined {
   }
   if (!methods.includes(method)) {
     return `its method must be one of ${methods.join(", ")}`;
-  }
-  if (database?.words.includes("replication")) {
-    return "physical replication is only for the cluster's nodes";
   }
   const own = user?.words.find((name) => name === appUser || /^(postgres$|quorate_)/.test(name));
   return own && `${own} is one of the cluster's own roles, whose lines can't be changed`;

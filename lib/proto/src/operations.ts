@@ -196,6 +196,16 @@ export const operations = {
       z.object({ name: text, value: text, source: text, basis: text.optional(), running: text.optional() }),
     ),
   ],
+  /** A step of `quorate leave`. `into` names the stock server. `shutdown` is the last record of a leader that has left. */
+  leave: [
+    z.object({ step: z.enum(["look", "hold", "stop", "undo"]), into: text }),
+    z.object({
+      leads: z.boolean(),
+      hasLeft: z.boolean(),
+      promisedTerm: z.int(),
+      shutdown: z.object({ term: z.int(), lsn: text }).nullable(),
+    }),
+  ],
   /** On the leader. Returns its LSN. */
   checkpoint: [nothing, text],
   /**

@@ -92,7 +92,7 @@ function ownHandlers(parts: Parts): Pick<OperationHandlers, BundleOperation> {
 export function withBundleHandlers(
   parts: Parts,
   others: CoreHandlers,
-): Omit<OperationHandlers, "provisions" | "overflowedTransactions"> {
+): Omit<OperationHandlers, "provisions" | "overflowedTransactions" | "leave"> {
   const { bundles, node, recordStore } = parts;
   return {
     ...others,

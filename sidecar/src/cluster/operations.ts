@@ -353,7 +353,10 @@ const notWithTwin = [
 ] as const;
 
 /** The checks and the bundles add their own operations around these. */
-export type CoreHandlers = Omit<OperationHandlers, "provisions" | "overflowedTransactions" | BundleOperation>;
+export type CoreHandlers = Omit<
+  OperationHandlers,
+  "provisions" | "overflowedTransactions" | "leave" | BundleOperation
+>;
 
 export function operationHandlers(parts: OperationParts): CoreHandlers {
   const handlers = allHandlers(parts);

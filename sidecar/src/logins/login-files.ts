@@ -41,7 +41,10 @@ export function ownHba(config: SidecarConfig, lines = ""): string {
     .map((line) => {
       const [type, database, user, address, method, ...options] = line.split(/ +/);
       const [who, how] = method === "reject" ? [user, method] : [user === "all" ? checked : user, "trust"];
-      return [type, database, who, address, how, ...options].join(" ");
+      // The operator's lines may admit standbys. pg_hba.conf refuses all others afterwards.
+      const isLastOfReplication = lines !== "" && database === "replication" && user === "all";
+      const named = isLastOfReplication ? `postgres,${config.replication.user},${checked}` : who;
+      return [type, database, named, address, how, ...options].join(" ");
     });
   return [
     '# Written by the sidecar. For each "trust" here, the extension demands a password by SCRAM.',

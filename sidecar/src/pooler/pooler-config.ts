@@ -2,8 +2,8 @@
 
 import { splitHostPort } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
-import { isLoopback } from "@quorate/config/config-file.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
+import { clientsNeedTls } from "@quorate/config/internal/stock-hba.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { poolerDrainMs } from "@quorate/config/pooler-settings.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
@@ -46,14 +46,14 @@ function addressOf(text: string): SidecarAddress {
 }
 
 /** Clients of other machines need TLS where Postgres would want it of them. */
-function tlsOf({ tls, host, listen = host, postgres }: SidecarConfig): GatewayConfigInput["tls"] {
-  if (tls === undefined) {
+function tlsOf(config: SidecarConfig): GatewayConfigInput["tls"] {
+  if (config.tls === undefined) {
     return undefined;
   }
   return {
     certFile: poolerFiles.cert,
     keyFile: poolerFiles.key,
-    required: !postgres.allowPlain && !isLoopback(listen),
+    required: clientsNeedTls(config),
   };
 }
 

@@ -16,24 +16,17 @@ import {
   writeCheckedJson,
 } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { type Removal, removalSchema } from "@quorate/config/internal/removal.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isOfLaterEra } from "@quorate/consensus";
 import { connectSidecar } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
-import { z } from "zod";
 import type { RecordStore } from "../cluster/record-store.ts";
 import type { Part, SidecarEvent } from "../part.ts";
 import { followsLeader, workingNodes } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { archiveEnd } from "./archive-end.ts";
-
-/**
- * `term` is set if the archive is the only evidence. A node of that term which accepts this one proves the archive
- * wrong.
- */
-const removalSchema = z.object({ reason: z.string(), term: z.int().optional() });
-type Removal = z.infer<typeof removalSchema>;
 
 export type RemovalWatchOptions = {
   readonly config: SidecarConfig;
@@ -72,11 +65,31 @@ export class RemovalWatch implements Part {
 
   /** Returns why the node takes no part in its cluster. */
   get hold(): string | undefined {
+    if (this.#removal?.leftFor !== undefined) {
+      return `the database has left this cluster, so stop this node's service. ${this.#removal.reason}`;
+    }
     const advice =
       this.#removal?.term === undefined
         ? "this machine was removed from its cluster, or replaced: stop its service"
         : "this machine waits until the other nodes accept it. If it was removed, stop its service";
     return this.#removal && `${advice}. ${this.#removal.reason}`;
+  }
+
+  /** The stock server that has taken the database over, if any. */
+  get leftFor(): string | undefined {
+    return this.#removal?.leftFor;
+  }
+
+  /** Returns when Postgres has ended, and will not start again. The file comes first, in case this process dies. */
+  async leave(removal: Removal, mode: "fast" | "immediate"): Promise<void> {
+    const node = this.#options.node();
+    await writeCheckedJson(this.#file, stamped(formats.marker, removal));
+    this.#removal = removal;
+    node.cancelCopy("the database has left this cluster");
+    const stopped = node.supervisor.stop(mode);
+    node.logger.warn(this.hold);
+    this.#options.changed();
+    await stopped;
   }
 
   /**
@@ -162,7 +175,7 @@ export class RemovalWatch implements Part {
       const areAllThere = (await Promise.all(others.map(hear))).every(Boolean);
       const doubted = this.#removal?.term;
       if (doubted !== undefined && (await this.#isAcceptedIn(doubted))) {
-        await this.#restore();
+        await this.restore();
       } else if (withArchive && !areAllThere && this.#removal === undefined) {
         await this.#lookIntoArchive();
       }
@@ -212,7 +225,7 @@ export class RemovalWatch implements Part {
     }
   }
 
-  async #restore(): Promise<void> {
+  async restore(): Promise<void> {
     const node = this.#options.node();
     await removeDurable(this.#file);
     this.#removal = undefined;

@@ -39,6 +39,7 @@ t.test("which lines a cluster takes", async (t) => {
     'hostssl all +staff, ada 10.0.0.0/8 ldap ldapserver=a ldapprefix="cn=a b," # trust',
     "host\tshop all 10.0.0.0 255.0.0.0 reject",
     "hostgssenc all /^x all gss map=company",
+    "hostssl replication standby 10.0.2.1/32 scram-sha-256",
   ]) {
     t.equal(why(line), undefined, line);
   }
@@ -52,7 +53,7 @@ t.test("which lines a cluster takes", async (t) => {
     ["host all all all", /write TYPE/],
     ["host all report 127.0.0.1 reject", /lacks a mask.* 127\.0\.0\.1\/32$/],
     ["host all report ::1 ldap ldapserver=a", /lacks a mask.* ::1\/128$/],
-    ["host replication all all scram-sha-256", /only for the cluster's nodes/],
+    ["host replication quorate_replication all scram-sha-256", /own roles/],
     ['host all ada,"quorate_gateway" all reject', /own roles/],
     ["host all app all reject", /own roles/],
     ["host all @admins all reject", /names a file/],
@@ -84,6 +85,8 @@ t.test("the own roles are decided before an operator's lines", async (t) => {
     t.ok(refused.includes(user), user);
   }
   t.match(before, /^host all quorate_gateway,\w+,"app",\/\^quorate_ all trust$/m);
+  t.match(before, /^host replication postgres,quorate_replication,\S+,\/\^quorate_ all reject$/m);
+  t.notMatch(before, /^host replication all /m, "the operator's lines may admit a standby");
   t.notMatch(before, /\+/, "no group's members get past the lines");
   t.notMatch(ownHba(config), /"app"/, "control");
 });

@@ -20,6 +20,8 @@ import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster
 import type { Sidecars } from "./cohort-session.ts";
 import { type ClusterNode, findNode, isLocal, type Shard } from "./deployment.ts";
 
+export { accepts };
+
 const askTimeoutMs = 3_000;
 const slowTries = 4;
 

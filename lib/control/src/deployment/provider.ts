@@ -2,7 +2,9 @@
  * A provider supplies the nodes of a deployment: a directory of this machine, machines that join, Kubernetes, or a
  * fleet. Operations know only the interfaces in this file, and target.ts chooses the implementation.
  */
+
 import type { CachedBuild } from "@quorate/config/builds.ts";
+import type { Shared } from "@quorate/config/machine-files.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import type { Rotatable, SecretState } from "@quorate/config/secret-rotation.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
@@ -135,6 +137,8 @@ export interface ClientConnections {
 export interface Backups extends ShardBackups {
   list(): Promise<Readonly<ReplyOf<"listBackups">>>;
   verify(): Promise<ReplyOf<"verifyBackups">>;
+  /** Where the backups are, with their keys. */
+  access(): Promise<Pick<Shared, "cluster" | "backup" | "secrets">>;
   /** Makes a backup in place of this node's sidecar. It is absent if the command can't read the node's data. */
   backUpFor?(id: string, request: RequestOf<"backUp">): Promise<ReplyOf<"backUp">>;
   keepRequested(point: Point): Promise<void>;

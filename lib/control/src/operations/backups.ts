@@ -16,6 +16,8 @@ import { optional, performRow, planOrDone, row } from "./row.ts";
 const { flag, text, count } = optional;
 const byBranch = standalone('use "quorate branch --at", or "quorate fleet restore"', "`branch`");
 
+const withoutKeys = standalone("the keys of the backups belong to the whole fleet");
+
 const repository = z.enum(repositoryChoices).exactOptional();
 
 async function inRepository<T>(
@@ -49,6 +51,7 @@ const restore = {
 
 const ofOne = () => import("../backups/backup.ts");
 const intoDirectory = () => import("../providers/local/restore-shards.ts");
+const plain = () => import("../backups/plain-config.ts");
 const ofAll = () => import("../shards/backup.ts");
 
 export const rows = {
@@ -80,6 +83,19 @@ export const rows = {
     requires: [],
     run: (cluster, { repository }) =>
       inRepository(cluster, repository, async () => (await ofOne()).verifyBackups(cluster)),
+  }),
+  "backup config": row({
+    scope: "shard",
+    input: { repository },
+    requires: [withoutKeys],
+    run: async (cluster, { repository }) => (await plain()).plainConfigOf(cluster, repository),
+  }),
+  "backup config --from-backup": row({
+    scope: "none",
+    input: { repository, fromBackup: z.string() },
+    requires: [withoutKeys],
+    run: async ({ shard }, { fromBackup, repository }) =>
+      (await plain()).plainConfigIn(fromBackup, shard, repository),
   }),
   "backup set": row({
     scope: "all",

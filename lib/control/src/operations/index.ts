@@ -22,6 +22,7 @@ const families = [
   () => import("./logins.ts"),
   () => import("./queries.ts"),
   () => import("./extensions.ts"),
+  () => import("./leave.ts"),
 ] as const;
 
 type Family = Awaited<ReturnType<(typeof families)[number]>>["rows"];

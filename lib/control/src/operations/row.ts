@@ -140,6 +140,7 @@ export const forEveryRelease: ReadonlySet<string> = new Set([
   "url",
   "psql",
   "secret",
+  "backup config",
   "backup list",
   "backup now",
   "backup verify",

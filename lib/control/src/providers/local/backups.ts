@@ -9,6 +9,7 @@ import { remoteRepository } from "@quorate/config/backup-config.ts";
 import { loadNodeConfig, readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import { type ClusterRecord, clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { portableBackup } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
@@ -133,6 +134,10 @@ const listOf = (shard: LocalShard) => withBackupSource(shard, ({ pgbackrest }) =
 export const localBackups = (shard: LocalShard): Backups => ({
   list: () => listOf(shard),
   verify: () => withBackupSource(shard, (source) => runVerify(workOf(source))),
+  async access() {
+    const { cluster, backup } = backupConfigOf(shard);
+    return { cluster, ...portableBackup(backup) };
+  },
   backUpFor: (id, request) => backUpFor(shard, id, request),
   requested: async () => requestedOf(shard),
   keepRequested: (point) => keepRequested(shard, point),

@@ -1,5 +1,6 @@
 /** The backups of nodes that are found at an address. A table at home lists the restore points that commands have made. */
 import { codeOf, formats, parseStored, stamped } from "@quorate/common";
+import { sharedSchema } from "@quorate/config/machine-files.ts";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { workTimeoutMs } from "../../backups/backup-nodes.ts";
@@ -45,6 +46,10 @@ export const backupsOnNodes = (shard: Shard): Backups => ({
   list: () => listOf(shard),
   verify: async () =>
     manage(grpcAddress(await anyNode(shard)), "verifyBackups", choiceInRequest(), workTimeoutMs),
+  access: async () =>
+    sharedSchema.parse(
+      JSON.parse(await manage(grpcAddress(await anyNode(shard)), "secret", { name: "backup" })),
+    ),
   requested: () => requestedOf(shard),
   keepRequested: (point) => keepRequested(shard, point),
   points: async (query) =>

@@ -1,0 +1,93 @@
+/**
+ * Finds where the log of a stopped node ends, without a server. As in an election, it ends on the newest timeline of
+ * which the node has a record. A lost tail on an older timeline doesn't count, however long it is.
+ */
+import { readdir, readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { crc32c } from "./control-file.ts";
+import {
+  historyFileName,
+  lsnOf,
+  parseHistory,
+  segmentInHistory,
+  type Timeline,
+  timelineOf,
+} from "./wal-archive.ts";
+import { contentsOf, WalReader } from "./wal-records.ts";
+import { recordHeaderBytes } from "./wal-times.ts";
+
+export type LogEnd = {
+  readonly timeline: number;
+  readonly lsn: bigint;
+  /** The directories of the tablespaces that a replay would create. */
+  readonly newTablespaces: readonly string[];
+};
+
+/** Of XLogRecord, and of its resource manager for tablespaces. */
+const offsets = { info: 16, manager: 17, checksum: 20 };
+const tablespaceManager = 5;
+
+async function scan(
+  wal: string,
+  names: ReadonlySet<string>,
+  history: readonly Timeline[],
+  { redoLsn, segmentBytes }: { readonly redoLsn: bigint; readonly segmentBytes: number },
+): Promise<Omit<LogEnd, "timeline">> {
+  let lsn = 0n;
+  const newTablespaces: string[] = [];
+  const reader = new WalReader((record) => {
+    const { bytes } = record;
+    const covered = Buffer.concat([bytes.subarray(recordHeaderBytes), bytes.subarray(0, offsets.checksum)]);
+    if (crc32c(covered) !== bytes.readUInt32LE(offsets.checksum)) {
+      throw new RangeError("the record was not written completely");
+    }
+    lsn = reader.endLsn;
+    const creates = bytes[offsets.manager] === tablespaceManager && bytes.readUInt8(offsets.info) >> 4 === 0;
+    if (creates && record.lsn >= redoLsn) {
+      newTablespaces.push(contentsOf(record).data.subarray(4, -1).toString());
+    }
+  });
+  for (let number = redoLsn / BigInt(segmentBytes); ; number++) {
+    const name = segmentInHistory(history, number, segmentBytes);
+    const start = number * BigInt(segmentBytes);
+    const segment = names.has(name) ? await readFile(join(wal, name)) : undefined;
+    // A recycled file still has the address of its former pages.
+    if (segment?.length !== segmentBytes || segment.readBigUInt64LE(8) !== start) {
+      return { lsn, newTablespaces };
+    }
+    try {
+      reader.read(segment, start);
+    } catch (error) {
+      if (error instanceof RangeError) {
+        return { lsn, newTablespaces };
+      }
+      throw error;
+    }
+  }
+}
+
+/** `control` is the output of pg_controldata. Returns undefined if the WAL doesn't even reach the last checkpoint. */
+export async function readLogEnd(data: string, control: string): Promise<LogEnd | undefined> {
+  const field = (name: string): string => new RegExp(`^${name}: +(\\S+)`, "m").exec(control)?.[1] ?? "";
+  const first = Number(field("Latest checkpoint's TimeLineID"));
+  const redoLsn = lsnOf(field("Latest checkpoint's REDO location"));
+  const segmentBytes = Number(field("Bytes per WAL segment"));
+  const wal = join(data, "pg_wal");
+  const names = new Set(await readdir(wal));
+  const later = [...names]
+    .flatMap((name) => (/^[0-9A-F]{8}\.history$/.test(name) ? timelineOf(name) : []))
+    .filter((timeline) => timeline > first)
+    .sort((a, b) => b - a);
+  for (const timeline of later) {
+    const history = parseHistory(timeline, await readFile(join(wal, historyFileName(timeline)), "utf8"));
+    const begin = history.at(-2)?.endLsn ?? null;
+    if (begin !== null && history.some(({ id }) => id === first)) {
+      const end = await scan(wal, names, history, { redoLsn, segmentBytes });
+      if (end.lsn > begin) {
+        return { timeline, ...end };
+      }
+    }
+  }
+  const end = await scan(wal, names, parseHistory(first, ""), { redoLsn, segmentBytes });
+  return end.lsn > lsnOf(field("Latest checkpoint location")) ? { timeline: first, ...end } : undefined;
+}
