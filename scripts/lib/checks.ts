@@ -10,7 +10,14 @@ import type { Job } from "./pool.ts";
 import { versionVariable } from "./postgres/release.ts";
 import { repoRoot } from "./repo.ts";
 import type { FileSuite } from "./suite.ts";
-import { commandSuites, filesForOtherMajors, filesLike, filesOf, pooledSuites } from "./suites.ts";
+import {
+  commandSuites,
+  filesForNewMinor,
+  filesForOtherMajors,
+  filesLike,
+  filesOf,
+  pooledSuites,
+} from "./suites.ts";
 import {
   gateFilesOnOtherMajors,
   gateSuites,
@@ -44,6 +51,7 @@ export const textHash = (file: string, root = repoRoot): string =>
   hash("sha1", readFileSync(path.join(root, file))).slice(0, 12);
 
 export const majorsSuite = { name: "majors", what: "a few of these files on the other major versions" };
+export const minorSuite = { name: "minor", what: "what a new minor release of PostgreSQL must pass" };
 export const timedSuite = { name: "timed", what: "the gate's files with bounds on elapsed time, each alone" };
 
 const hasTimeBound = (file: string): boolean =>
@@ -169,5 +177,11 @@ export function tableOfChecks(admitted = readTable<string>(path.join(repoRoot, a
       suites: [...(other?.suites ?? []), ...check.suites],
     });
   }
-  return [...byName.values()].flatMap(withTimedRun).map((check) => withAdmission(check, admitted));
+  const forMinor = new Set(["postgres", ...filesLike(filesForNewMinor)]);
+  const withMinor = (check: Check): Check =>
+    forMinor.has(check.name) ? { ...check, suites: [...check.suites, minorSuite.name] } : check;
+  return [...byName.values()]
+    .map(withMinor)
+    .flatMap(withTimedRun)
+    .map((check) => withAdmission(check, admitted));
 }

@@ -137,6 +137,21 @@ export const filesForOtherMajors: readonly string[] = [
   "lib/sharding/test/keys.test.ts",
 ];
 
+/**
+ * With PostgreSQL's own regression tests, these are the suite `minor` (docs/internals/releasing.md). A new minor can only
+ * break the patches, and what reads the server's files, WAL or messages.
+ */
+export const filesForNewMinor: readonly string[] = [
+  "regress/test/*.test.ts",
+  "lib/backup/test/{archive-replay,replay-prepared}.test.ts",
+  "sidecar/test/real-postgres.test.ts",
+  "gateway/test/{failover,gathering,login}.test.ts",
+  "services/materializer/test/materialize.test.ts",
+  "tests/{backup,leader-killed,logical-slots,switchover}.test.ts",
+  "tests/long/{operations,torture}.ts",
+  "tests/shards/differential.ts",
+];
+
 const program = (name: string, file: string, what: string): ProgramSuite => ({
   name,
   what,

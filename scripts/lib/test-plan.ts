@@ -2,7 +2,7 @@
 import path from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
 import { basePath, type Change, changedTests } from "./change.ts";
-import { type Check, checkOfFile, majorsSuite, timedSuite } from "./checks.ts";
+import { type Check, checkOfFile, majorsSuite, minorSuite, timedSuite } from "./checks.ts";
 import { type Costs, costOf, costsPath } from "./costs.ts";
 import { features, featuresOf, featuresOfCheck } from "./features.ts";
 import type { Ledger } from "./ledger.ts";
@@ -77,7 +77,7 @@ type Options = {
     | "saveCosts"]?: boolean;
 };
 
-const otherSuites = [...commandSuites, ...pooledSuites, majorsSuite, timedSuite];
+const otherSuites = [...commandSuites, ...pooledSuites, majorsSuite, minorSuite, timedSuite];
 
 function table(): string {
   const rows = (title: string, suites: readonly { name: string; what: string }[]) =>
