@@ -1,9 +1,10 @@
-/** The changes to PostgreSQL as one series for `git am`: first the new files, then the edits. */
+/** The changes to PostgreSQL as one series for `git am`: first the new files, then the edits. Or only the fixes. */
 import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { Command } from "commander";
-import { type CoreFile, readChanges } from "./lib/postgres/plan.ts";
+import { Command, Option } from "commander";
+import { newFile, readFixes } from "./lib/postgres/fixes.ts";
+import { readChanges } from "./lib/postgres/plan.ts";
 import { defaultRelease } from "./lib/postgres/release.ts";
 import { repoRoot } from "./lib/repo.ts";
 
@@ -18,28 +19,19 @@ const header = [
   "",
 ].join("\n");
 
-function newFile({ name, directory, content }: CoreFile): string {
-  const lines = Buffer.from(content).toString("utf8").replace(/\n$/, "").split("\n");
-  const file = `${directory}/${name}`;
-  return [
-    `diff --git a/${file} b/${file}`,
-    "new file mode 100644",
-    "--- /dev/null",
-    `+++ b/${file}`,
-    `@@ -0,0 +1,${lines.length} @@`,
-    ...lines.map((line) => `+${line}`),
-    "",
-  ].join("\n");
-}
-
 function main(): void {
   const command = new Command("upstream-series")
     .description("write the changes to PostgreSQL as patches for `git am` into an empty directory")
     .argument("<directory>")
     .option("--major <number>", "of PostgreSQL", String(defaultRelease.major))
+    .addOption(
+      new Option("--fixes", "only the fixes of PostgreSQL's own faults, which each apply alone").conflicts(
+        "major",
+      ),
+    )
     .parse();
   const [target = ""] = command.args;
-  const { major } = command.opts<{ major: string }>();
+  const { major, fixes } = command.opts<{ major: string; fixes?: boolean }>();
   const { core, patches } = readChanges(repoRoot, Number(major));
   if (patches.length === 0) {
     throw new Error(`there is no series for PostgreSQL ${major}`);
@@ -48,11 +40,14 @@ function main(): void {
   if (readdirSync(target).length > 0) {
     throw new Error(`${target} isn't empty: name another directory`);
   }
-  writeFileSync(path.join(target, "0000-new-files.patch"), header + core.map(newFile).join(""));
-  for (const { name, content } of patches) {
+  const newFiles = core.map(({ directory, name, content }) => newFile(`${directory}/${name}`, content));
+  const series = fixes
+    ? readFixes(repoRoot)
+    : [{ name: "0000-new-files.patch", content: header + newFiles.join("") }, ...patches];
+  for (const { name, content } of series) {
     writeFileSync(path.join(target, name), content);
   }
-  console.log(`${patches.length + 1} patches in ${target}: git am ${path.join(target, "*.patch")}`);
+  console.log(`${series.length} patches in ${target}: git am ${path.join(target, "*.patch")}`);
 }
 
 try {

@@ -1,4 +1,4 @@
-/** Our patches against the stock source: they keep its binary interface. */
+/** Our patches against the stock source: they keep its binary interface, and the fixes among them apply alone. */
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -6,9 +6,11 @@ import { run } from "@quorate/common";
 import { t as all, test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { cacheRoot } from "../../scripts/lib/cache.ts";
+import { patchOptions } from "../../scripts/lib/postgres/build.ts";
+import { readFixes } from "../../scripts/lib/postgres/fixes.ts";
 import { headerDifferences, interfaceDifferences } from "../../scripts/lib/postgres/interface.ts";
 import { readChanges } from "../../scripts/lib/postgres/plan.ts";
-import { pinnedRelease, tarballName } from "../../scripts/lib/postgres/release.ts";
+import { defaultRelease, pinnedRelease, tarballName } from "../../scripts/lib/postgres/release.ts";
 import { ensureSource } from "../../scripts/lib/postgres/source.ts";
 import { silent } from "../../scripts/lib/progress.ts";
 import { repoRoot } from "../../scripts/lib/repo.ts";
@@ -85,3 +87,15 @@ PG_LOCK(1, First)
     t.same(after(old, text), [], text);
   }
 });
+
+if (build.major === defaultRelease.major) {
+  test("each fix of a fault of PostgreSQL applies alone, and needs nothing of the quorum", async (t) => {
+    const fixes = readFixes(repoRoot);
+    t.ok(fixes.length >= 16);
+    for (const { name, content } of fixes) {
+      const input = Buffer.from(content).toString("utf8");
+      await t.resolves(run("patch", [...patchOptions, "--dry-run", "--batch"], { cwd: source, input }), name);
+      t.notMatch(input, /quor(um|ate)(?! engineers|\.invalid)/i, name);
+    }
+  });
+}

@@ -67,6 +67,7 @@ export const rotationFiles: readonly string[] = [
   "regress/test/{backpressure,bulk-work,conflicts,crashed-locks,deadlocks,fuzz,long-stop,member-slots}.test.ts",
   "regress/test/{postgres-faults,postmaster-killed,read-ahead,recruit-time,replay-lag,resource-manager}.test.ts",
   "regress/test/shard-{changes,corners,handlers,ranges}.test.ts",
+  "regress/test/upstream-fixes.test.ts",
   // The gateway
   "gateway/test/{after-takeover,back-pressure,changed-password,channel,console-flood,console-without-leader}.test.ts",
   "gateway/test/{imports,late-cancel,listeners,partial-messages,server-words,settings}.test.ts",
