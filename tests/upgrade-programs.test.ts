@@ -3,11 +3,8 @@
  * and prints their addresses, and then this one starts on its data. The gate takes the last release, the suite
  * "upgrade-stopped" takes 0.2, and "upgrade-long" takes all.
  */
-import { realpathSync } from "node:fs";
-import path from "node:path";
-import { poll, run, runningRelease } from "@quorate/common";
+import { poll } from "@quorate/common";
 import { compareReleases } from "@quorate/common/internal/upgrade-window.ts";
-import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import {
   type BuiltRelease,
@@ -20,11 +17,11 @@ import {
   whyNoRelease,
 } from "@quorate/lab/machines/releases.ts";
 import t, { type Test } from "tap";
-import { ensurePostgres } from "../scripts/build-postgres.ts";
 import { chosenMajor } from "../scripts/lib/postgres/release.ts";
 import { writeTiny } from "./lib/tiny-extension.ts";
+import { type Command, commandOf, onEachShard, start, upgrade } from "./upgrade-programs/clusters.ts";
 import { type KnownBreak, knownBreaks } from "./upgrade-programs/known-breaks.ts";
-import { type Client, type Outcome, readPrograms, runProgram, setUp } from "./upgrade-programs/programs.ts";
+import { type Outcome, readPrograms, runProgram, setUp } from "./upgrade-programs/programs.ts";
 
 const programs = readPrograms();
 
@@ -47,28 +44,6 @@ function problemOf(before: Outcome, after: Outcome, known: KnownBreak | undefine
     : "it gives another result before its known error";
 }
 
-const onEachShard = (cluster: ShardedCluster, sql: string): Promise<unknown[][]> =>
-  Promise.all(
-    cluster.names.map((name) => {
-      const shard = cluster.shard(name);
-      return withClient(
-        shard.superuser(shard.ids[0] ?? ""),
-        async (client) => (await client.query(sql)).rows,
-      );
-    }),
-  );
-
-type Command = (...words: string[]) => Promise<string>;
-
-function commandOf(cluster: ShardedCluster, release: BuiltRelease): Command {
-  return async (...words) => {
-    const options = { env: { QUORATE_DIR: cluster.dir, QUORATE_BIN_DIR: release.bin }, timeoutMs: 600_000 };
-    return (
-      await run(release.node, [path.join(release.root, release.launcher), ...words], options)
-    ).stdout.trim();
-  };
-}
-
 /** Waits until new statements on all shards run with this value. */
 async function setCalls(cluster: ShardedCluster, quorate: Command, value: string): Promise<void> {
   await quorate("cluster", "set", `quorate.calls=${value}`);
@@ -80,43 +55,6 @@ async function setCalls(cluster: ShardedCluster, quorate: Command, value: string
 }
 
 const isWithoutCalls = ({ name }: { readonly name: string }): boolean => name.startsWith("without-calls/");
-
-async function start(cluster: ShardedCluster, release: BuiltRelease, hasShards: boolean): Promise<Client> {
-  const quorate = commandOf(cluster, release);
-  const size = [...(hasShards ? ["--shards", "2"] : []), "--nodes", "1"];
-  await quorate("up", ...size, "--base-port", String(cluster.basePort), "--no-backup", "--detach");
-  const url = await quorate("url");
-  if (!hasShards) {
-    return { bin: release.bin, url, shardUrl: "" };
-  }
-  for (const shard of cluster.names.map((name) => cluster.shard(name))) {
-    await withClient(shard.superuser(shard.ids[0] ?? "", "postgres"), (client) =>
-      client.query("alter role app replication; grant set on parameter session_replication_role to app"),
-    );
-  }
-  return { bin: release.bin, url, shardUrl: await quorate("url", "--shard", "s2") };
-}
-
-async function upgrade(test: Test, cluster: ShardedCluster): Promise<void> {
-  await cluster.run("down");
-  await cluster.run("up", "--detach");
-  const behind = "select name from pg_available_extensions where installed_version <> default_version";
-  await poll(async () => (await onEachShard(cluster, behind)).flat().length === 0, {
-    what: "the update of the extensions",
-    timeoutMs: 300_000,
-    intervalMs: 500,
-  });
-  const { bin } = await ensurePostgres();
-  const running = await onEachShard(cluster, "select setting from pg_config where name = 'BINDIR'");
-  // A node with a bundle runs among links to the build.
-  test.same(
-    (running.flat() as { setting: string }[]).map(({ setting }) =>
-      path.dirname(realpathSync(`${setting}/initdb`)),
-    ),
-    cluster.names.map(() => bin),
-    `PostgreSQL is that of ${runningRelease}`,
-  );
-}
 
 async function compare(test: Test, release: BuiltRelease, hasShards: boolean): Promise<void> {
   const cluster = await ShardedCluster.prepare(test, { shards: hasShards ? 2 : 1 });

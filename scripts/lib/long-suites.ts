@@ -608,6 +608,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "upgrade-answers",
+    what: "random requests and regression tests on shards of the last release, and again after an upgrade",
+    needs: [...clusters, "earlier-release"],
+    files: ["tests/shards/across-upgrade.ts"],
+    timeoutMinutes: 180,
+  },
+  {
     name: "upgrade-long",
     what: "an upgrade, back and forward again; and upgrades with a stop from all older releases",
     needs: [...clusters, "earlier-releases"],

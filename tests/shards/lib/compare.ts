@@ -139,11 +139,12 @@ const repairs = new WeakMap<Databases, readonly string[]>();
 /** The next comparison makes all definitions again. */
 export const forgetDefinitions = (databases: Databases): void => void repairs.delete(databases);
 
-/** With empty tables and new sessions. Afterwards it compares the tables. */
+/** With empty tables and new sessions. Afterwards it compares the tables. `passed` hears of each request without a difference. */
 export async function firstDifference(
   databases: Databases,
   requests: readonly Request[],
   tally: Tally,
+  passed?: (at: number) => void,
 ): Promise<Difference | undefined> {
   const options = "-c search_path=shop -c app.n=1 -c TimeZone=UTC";
   const sharded = await BareSession.open({ ...databases.sharded, options });
@@ -160,6 +161,7 @@ export async function firstDifference(
       if (difference !== undefined) {
         return { ...difference, at };
       }
+      passed?.(at);
     }
     let difference: Difference | undefined;
     for (const text of ["COMMIT", ...beforeContents(sent), ...contents]) {

@@ -4,7 +4,7 @@ import { type Databases, describeRequest, firstDifference, shrink } from "./comp
 import { randomRequests } from "./random-requests.ts";
 import { newTally, statementsIn, type Tally } from "./tally.ts";
 
-const statementsPerRound = 400;
+export const statementsPerRound = 400;
 
 export type Rounds = {
   readonly firstSeed: number;

@@ -35,9 +35,9 @@ export function batchesOf(schedule: readonly string[]): string[][] {
   return starts.map((start, at) => schedule.slice(start, starts[at + 1]));
 }
 
-type Stage = { readonly databases: Databases; readonly placer: Placer; readonly regress: string };
+export type Stage = { readonly databases: Databases; readonly placer: Placer; readonly regress: string };
 
-async function record(stage: Stage, file: string, script = scriptOf(stage, file)): Promise<Recording> {
+export async function record(stage: Stage, file: string, script = scriptOf(stage, file)): Promise<Recording> {
   const recorder = new Recorder(stage.databases, stage.placer, file, script);
   const { recording } = recorder;
   await runScript(recorder, script, stage).catch((error: unknown) => {
@@ -49,6 +49,17 @@ async function record(stage: Stage, file: string, script = scriptOf(stage, file)
   return recording;
 }
 
+/** Makes what these files need of the others. */
+export async function prepare(stage: Stage, files: readonly string[]): Promise<void> {
+  const needed = new Set(["test_setup", ...files.flatMap((file) => needs[file] ?? [])]);
+  for (const file of [...needed].filter((each) => !files.includes(each))) {
+    await record(stage, file);
+  }
+  if (!files.includes("test_setup") && !files.includes("create_index")) {
+    await record(stage, "indexes", indexes);
+  }
+}
+
 /** `regress`: PostgreSQL's `src/test/regress`, built. `done`: gets each file's recording. */
 export async function runBatch(
   regress: string,
@@ -58,13 +69,7 @@ export async function runBatch(
   const left = [...files];
   const runSome = async (databases: Databases): Promise<void> => {
     const stage = { databases, placer: new Placer(), regress };
-    const needed = new Set(["test_setup", ...left.flatMap((file) => needs[file] ?? [])]);
-    for (const file of [...needed].filter((each) => !left.includes(each))) {
-      await record(stage, file);
-    }
-    if (!left.includes("test_setup") && !left.includes("create_index")) {
-      await record(stage, "indexes", indexes);
-    }
+    await prepare(stage, left);
     for (let file = left.shift(); file !== undefined; file = left.shift()) {
       const recording = await record(stage, file);
       done(recording);

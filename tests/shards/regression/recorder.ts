@@ -13,6 +13,8 @@ export type Recording = {
   readonly differences: Difference[];
   /** How many statements have got equal answers, or weren't sent. */
   readonly counts: Record<string, number>;
+  /** For the lines of the statements that have failed with the same error: its SQLSTATE. */
+  readonly sameErrors: Record<number, string>;
   /** What has become of each of the file's tables. */
   readonly places: string[];
   /** The lines of the statements that have taken more than a second, with their times. */
@@ -38,7 +40,7 @@ export class Recorder implements Runner {
   #mayHaveNewTables = false;
 
   constructor(databases: Databases, placer: Placer, file: string, script: string) {
-    this.recording = { file, differences: [], counts: {}, places: [], slowMs: {} };
+    this.recording = { file, differences: [], counts: {}, sameErrors: {}, places: [], slowMs: {} };
     this.#databases = databases;
     this.#placer = placer;
     this.#script = script;
@@ -76,6 +78,7 @@ export class Recorder implements Runner {
     const { sharded, plain } = answers;
     if (isDeepStrictEqual(sharded, plain) && !isLost(sharded)) {
       this.#count(plain.error ? "the same error" : "the same answer");
+      Object.assign(this.recording.sameErrors, plain.error && { [line]: plain.error.code });
     } else {
       this.recording.differences.push({ line, sql, ...answers });
     }
