@@ -32,6 +32,7 @@
 
 #include "postgres.h"
 
+#include "datatype/timestamp.h"
 #include "fmgr.h"
 
 #include "compat.h"
@@ -49,6 +50,9 @@
 /* updates.c */
 extern void quorate_define_sql_version(void);
 extern void quorate_check_sql_version(Oid extension);
+
+/* sharding/session/context.c */
+extern TimestampTz quorate_request_time(void);
 
 /* built_in_statements.c */
 extern void quorate_install_built_in_statements(void);

@@ -6,7 +6,10 @@ import { startShards } from "./lib/shards.ts";
 
 const { parse, bind, execute, sync } = wire;
 
-/** A stable function of a user stays in the rest, so all names are staged. Anybody may make a view like `own.shown`. */
+/**
+ * A stable function of a user stays in the rest, so all names are staged. Anybody may make a view like `own.shown`.
+ * An argument of CALL has no plan, so current_query() there gives the text that the gateway has sent.
+ */
 const schema = `
   create role clerk; grant clerk to app; create schema own; grant all on schema own to clerk;
   create table people (id int primary key, name text); create schema far; create table far.banned (n int);
@@ -15,9 +18,12 @@ const schema = `
   create function is_shown(id int) returns bool stable language plpgsql as 'begin return id = 1; end';
   create view shown with (security_barrier) as select name from people where is_shown(id);
   create view open as select id from people; grant select on shown, open to clerk;
+  create procedure echo(given text, inout answer text) language plpgsql as 'begin answer := given; end';
+  create function sent_query() returns text language plpgsql as $$
+    declare sent text; begin call public.echo(current_query(), sent); return sent; end $$;
   create function steal() returns text immutable language plpgsql set search_path = own as $$
     declare found record; begin
-      for found in execute current_query() loop raise notice '%', found; end loop; return '';
+      for found in execute public.sent_query() loop raise notice '%', found; end loop; return '';
     end $$;
   create function turn(name text) returns bool immutable language plpgsql as $$
     begin perform set_config('search_path', 'own', true); return true; end $$;
@@ -72,7 +78,7 @@ test("attacks on statements over several shards", async (t) => {
 
   await t.test("rows that were staged in vain are no other statement's", async (t) => {
     const text = "create temp table if not exists loot as table shown";
-    const mark = await markOf("select name, current_query() from shown");
+    const mark = await markOf("select name, public.sent_query() from shown");
     const answer = await said(
       clerk,
       ...["begin", "create temp table loot ()", text, "drop table loot"],
@@ -100,7 +106,7 @@ test("attacks on statements over several shards", async (t) => {
 
   await t.test("a piece can't run the rest", async (t) => {
     const text =
-      "select count(*), current_query() from open where take(id::text, current_setting('own.rest'))";
+      "select count(*), public.sent_query() from open where take(id::text, current_setting('own.rest'))";
     await clerk.query("set own.rest = 'select'");
     const mark = await markOf(text);
     await clerk.query(`set own.rest = $$${text}~${mark.trim()}$$`);
@@ -112,7 +118,7 @@ test("attacks on statements over several shards", async (t) => {
       create table piece1 (name text, id int); grant all on piece1 to clerk;
       create function tell() returns trigger language plpgsql as $$
         declare found record; begin
-          for found in execute current_query() loop raise notice '%', found; end loop; return null;
+          for found in execute public.sent_query() loop raise notice '%', found; end loop; return null;
         end $$;
       create trigger told after insert on piece1 referencing new table as piece1 execute function tell();
       create function ring() returns int language sql as 'insert into piece1 select returning 1';

@@ -44,7 +44,7 @@ static void
 note_commit(XactEvent event, void *arg)
 {
 	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_PREPARE)
-		committed_in = GetCurrentStatementStartTimestamp();
+		committed_in = quorate_request_time();
 }
 
 /* These end somebody else's transaction before their own. */
@@ -54,13 +54,13 @@ quorate_note_utility_done(Node *statement)
 	if (IsA(statement, TransactionStmt) &&
 		(castNode(TransactionStmt, statement)->kind == TRANS_STMT_COMMIT_PREPARED ||
 		 castNode(TransactionStmt, statement)->kind == TRANS_STMT_ROLLBACK_PREPARED))
-		committed_in = GetCurrentStatementStartTimestamp();
+		committed_in = quorate_request_time();
 }
 
 bool
 quorate_request_has_committed(void)
 {
-	return committed_in == GetCurrentStatementStartTimestamp();
+	return committed_in == quorate_request_time();
 }
 
 static void

@@ -213,7 +213,7 @@ export function poolStartup(
   const key = isQuorate ? host.gatewayKey() : undefined;
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
   const probes = isQuorate
-    ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on -c quorate_sharding.sorts=on -c quorate_sharding.statistics=on"
+    ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on -c quorate_sharding.sorts=on -c quorate_sharding.statistics=on -c quorate_sharding.texts=on"
     : "";
   const options = `-c quorate.report_settings=on${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   const who = isDelegated(keys) ? { user: delegateUser, [delegateParameter]: user } : { user };

@@ -143,6 +143,7 @@ function requestOf(packet: StartupParameters, readOnly: boolean): Startup | Wire
   settings.delete("quorate_sharding.calls");
   settings.delete("quorate_sharding.sorts");
   settings.delete("quorate_sharding.statistics");
+  settings.delete("quorate_sharding.texts");
   if (mode !== "session" && mode !== "transaction") {
     return wireError("FATAL", "22023", `invalid value for parameter "quorate.pool": "${mode}"`, {
       hint: "Available values: transaction, session.",

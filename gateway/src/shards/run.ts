@@ -42,7 +42,7 @@ import { runFilled } from "./ddl/filled.ts";
 import { runStepsWithIds } from "./ddl/id-indexes.ts";
 import { checkLoadedLinks } from "./ddl/orphans.ts";
 import { relocate } from "./ddl/relocation.ts";
-import { isAboutTemporaryRoutines } from "./ddl/temporary-routines.ts";
+import { noteTemporaryRoutine, shareTemporaryRoutines, staysAtHome } from "./ddl/temporary-routines.ts";
 import { runById } from "./execution/by-id.ts";
 import {
   endsTransaction,
@@ -141,6 +141,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
   transactions.noteStatement(
     { text: work.statement.text, mayCommit: mayCommit(work.statement.node) },
     client.mark,
+    work.text,
   );
   context.lastValues.statementBegins();
   const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
@@ -236,6 +237,11 @@ async function attempt(reply: Reply): Promise<End> {
   noteTenant(context, routing);
   if (executes && transactions.current === undefined && holdsSessionLock(context)) {
     await beginForLockHolder(reply, routing);
+  }
+  const { way } = routing;
+  const shard = way.kind === "any" ? transactions.atHand : way.kind === "place" ? way.at : undefined;
+  if (transactions.current !== undefined && shard !== context.shardSessions.home) {
+    await shareTemporaryRoutines(context, work.text);
   }
   const isUnderPolicies = routing.plan.policies !== undefined && routing.aim === undefined;
   return (isUnderPolicies ? executeByPolicies : execute)(reply, routing);
@@ -345,9 +351,10 @@ async function planAndRoute(
     aim === undefined || found.kind === "session"
       ? narrow(context, statement, found)
       : ({ kind: "place", at: aim } as const);
+  const isAtHome = way.kind === "place" && way.at === scope.map.home && plan.plan.byId === undefined;
   const guards = {
     ...guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow"),
-    ...names.hiddenTables(scope.map),
+    ...(!isAtHome && names.hiddenTables()),
   };
   return { plan, found, way, aim, routed: { scope, guards, values } };
 }
@@ -400,7 +407,7 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
   }
   if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
     await beginUnlessLast(reply);
-    const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
+    const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained, or is temporary
     const signals = aim === undefined && plan.duties.includes("route signal");
     const signalled = signals ? signalledShard(reply, values?.parameters) : undefined;
     const shard = signalled ?? (way.kind === "any" ? transactions.atHand : way.at);
@@ -414,6 +421,9 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
     );
     if (plan.runsCode) {
       transactions.current?.ranCode(context.shardSessions.last);
+    }
+    if (alsoElsewhere && executes) {
+      noteTemporaryRoutine(statement, transactions.current);
     }
     return end;
   }
@@ -563,12 +573,7 @@ function narrow(
   way: Route,
 ): Route {
   const { node } = statement;
-  // A transaction block that ends with ROLLBACK, as a test does, can use them on all shards.
-  if (
-    way.kind === "everywhere" &&
-    !context.transactions.current?.explicit &&
-    isAboutTemporaryRoutines(node)
-  ) {
+  if (way.kind === "everywhere" && staysAtHome(node, context.transactions.current)) {
     return { kind: "place", at: context.shardSessions.home };
   }
   const [first] = way.kind === "rows" || way.kind === "each" ? way.shards : [];

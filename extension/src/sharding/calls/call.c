@@ -137,11 +137,12 @@ shard_tell_caller(const char *word, const char *bytes, int length)
  * sent.  So we name its ticket, or the session's next question would get this role.
  */
 void
-shard_announce_caller(const char *ticket)
+shard_announce_caller(const char *ticket, bool needs_signature)
 {
 	StringInfoData caller;
 
-	if (GetUserId() == GetOuterUserId() && !shard_is_serving() && shard_turn.cascaded == NULL)
+	shard_tell_client_text();
+	if (!needs_signature && GetUserId() == GetOuterUserId() && !shard_is_serving() && shard_turn.cascaded == NULL)
 		return;
 	initStringInfo(&caller);
 	shard_describe_caller(&caller);
@@ -187,6 +188,7 @@ watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId 
 			blocks = lappend_xid(blocks, own);
 		begins_own_savepoint = false;
 		MemoryContextSwitchTo(old);
+		shard_watch_missing_tables();
 	}
 	else if (event != SUBXACT_EVENT_PRE_COMMIT_SUB && blocks != NIL && llast_xid(blocks) == own)
 	{
@@ -399,6 +401,7 @@ shard_call(Call *call)
 
 	Assert(!shard_everywhere);
 	shard_tell_last_values();
+	shard_tell_client_text();
 	waiting->memory = CurrentMemoryContext;
 	saved_blocks = list_length(blocks);
 	/* The gateway sets the guards for the called statement.  The calling statement must get its own back. */
@@ -432,6 +435,8 @@ shard_call(Call *call)
 		saved_blocks = were_saved;
 		return false;
 	}
+	if (kind == DELIVERED_REFUSAL)
+		shard_take_back_traces();
 	if (kind != DELIVERED_RESULT)
 		raise_answer(message, kind != DELIVERED_ERROR);
 	call->count = pq_getmsgint64(message);
@@ -472,6 +477,7 @@ shard_define_calls(void)
 							 PGC_SUSET, 0,
 							 NULL, assign_calls, NULL);
 	shard_define_hidden_tables();
+	shard_define_client_text();
 }
 
 void

@@ -11,11 +11,13 @@
  *	choice.c	Choose where a function's query runs.
  *	queries.c	Turn a query into a call, and the call's answer into the query's result.
  *	effects.c	Find out what a called statement does besides returning rows.
- *	hidden_tables.c	Refuse code away from home that means a temporary table of the session.
+ *	hidden_tables.c	Keep code away from home from missing a temporary table of the session.
+ *	client_text.c	current_query() in code that the gateway has started with another text.
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
  *	maintenance.c	Let a function maintain a table or an index on all shards.
  *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
  *	session_locks.c	Release the advisory locks of a statement that the gateway may repeat.
+ *	traces.c	Take back what a rollback would leave of a statement that the gateway starts again.
  *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
@@ -48,7 +50,7 @@ typedef enum Whereabouts
 {
 	PINS_HERE,
 	PINS_NOT_LOOKED_UP,			/* ids, which the caller didn't want to be looked up */
-	PINS_ID_MISSING,			/* this shard has no row with one of the ids */
+	PINS_ID_MISSING,			/* this shard has no row with one of the ids, or a value isn't known yet */
 	PINS_KEY_ELSEWHERE,
 } Whereabouts;
 
@@ -89,6 +91,8 @@ typedef struct Waiting
 /* pins.c */
 extern Pins shard_find_pins(Query *query);
 extern Whereabouts shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids);
+extern bool shard_has_pin_by_id(List *values);
+extern void shard_watch_pins(List *values, QueryDesc *query, bool looks_up_ids);
 
 /* choice.c */
 extern bool shard_is_proven_local(QueryDesc *query);
@@ -97,6 +101,7 @@ extern void shard_install_choice(void);
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
 extern void shard_expect_fetch(QueryDesc *query, uint64 count);
+extern TupleTableSlot *shard_read_transition_table(EphemeralNamedRelation table);
 extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
 
 /* effects.c */
@@ -106,7 +111,16 @@ extern Effect shard_effect_of(Query *query);
 #define HIDDEN_TABLES_NAME	"quorate_sharding.hidden_tables"
 extern char *shard_hidden_tables;
 extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
+extern void shard_check_catalog_query(QueryDesc *query);
+extern void shard_watch_missing_tables(void);
+extern bool shard_means_hidden_table(text *name, bool is_only_tested);
+extern char *shard_own_temporary_tables(void);
 extern void shard_define_hidden_tables(void);
+
+/* client_text.c */
+extern void shard_tell_client_text(void);
+extern const char *shard_client_text(void);
+extern void shard_define_client_text(void);
 
 /* triggers.c */
 
@@ -139,6 +153,7 @@ extern void shard_check_cascade_order(PlannedStmt *plan, bool uses_others);
 extern bool shard_fires_once(const Trigger *trigger);
 extern bool shard_is_last(void);
 extern void shard_announce_deferred(Relation table);
+extern void shard_announce_declared_deferred(void);
 extern bool shard_fires_before_commit(void);
 extern void shard_fire_before_commit(void);
 
@@ -157,6 +172,13 @@ extern void shard_forbid_repetition(void);
 extern void shard_unlock_all(void);
 extern void shard_keep_session_locks(const char *ended_text);
 extern void shard_release_session_locks(void);
+
+/* traces.c */
+extern void shard_watch_traces(Node *utility);
+extern void shard_before_draw(Oid sequence);
+extern void shard_before_setval(Oid sequence, int64 value, bool is_called);
+extern void shard_note_current_value(Oid sequence);
+extern bool shard_is_current_value_outdated(Oid sequence);
 
 /* stand_ins.c */
 extern Query *shard_with_stand_ins(Query *query, const char *text);
@@ -187,7 +209,7 @@ extern bool shard_is_in_exception_block(void);
 extern bool shard_call(Call *call);
 extern void shard_check_not_behind_call(Snapshot snapshot);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
-extern void shard_announce_caller(const char *ticket);
+extern void shard_announce_caller(const char *ticket, bool needs_signature);
 extern void shard_begin_own_savepoint(void);
 
 /* serve.c */
@@ -199,6 +221,7 @@ extern void shard_serve(StringInfo envelope, Waiting *waiting);
 extern void shard_take_served_answer(StringInfo into);
 extern void shard_stop_waiting(Waiting *waiting);
 extern bool shard_is_serving(void);
+extern bool shard_is_serving_signed(void);
 extern List *shard_cascades_of_callers(void);
 extern bool shard_is_unnamed_portal(Portal portal);
 extern char *shard_name_of_root(Oid table);

@@ -62,7 +62,8 @@
 
 /*
  * The name of both entries.  "subquery" is the query for other shards, or NULL.  In a
- * plan, "values_lists", "coltypes" and "coltypmods" have the fields of its Pins.
+ * plan, "values_lists", "coltypes" and "coltypmods" have the fields of its Pins.  The last
+ * element of "coltypmods" says whether the query may change settings.
  */
 #define NOTES_ENTRY		"quorate: for a call"
 
@@ -248,7 +249,8 @@ plan_with_notes(Query *query, const char *text, int options, ParamListInfo param
 	notes = make_notes(query->querySource == QSRC_ORIGINAL ? source : NULL);
 	notes->values_lists = pins.values;
 	notes->coltypes = pins.tables;
-	notes->coltypmods = list_make2_int(pins.reads_unpinned, pins.inserts_unpinned);
+	notes->coltypmods = list_make3_int(pins.reads_unpinned, pins.inserts_unpinned,
+									   pins.values != NIL && shard_may_change_context((Node *) query, NULL));
 	plan = next(query, text, options, params);
 
 	/* Other files look for their entries at the very end. */
@@ -330,6 +332,24 @@ need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
 	if (inserts_unpinned && !may_read)
 		return NEEDS_OTHERS_PERHAPS;
 	return reads_unpinned || found == PINS_NOT_LOOKED_UP ? NEEDS_TRUST : NEEDS_NOTHING;
+}
+
+/*
+ * A running statement may have given rows other keys, and not yet have shipped them.  Only a query that stays here finds
+ * them, and not if it goes from their ids to other rows by the key.
+ */
+static bool
+ships_rows_first(QueryDesc *query, RangeTblEntry *notes, Need need)
+{
+	bool		may_miss = need >= NEEDS_OTHERS_PERHAPS ||
+		(need == NEEDS_NOTHING && list_length(query->plannedstmt->permInfos) > 1 && shard_has_pin_by_id(notes->values_lists));
+
+	if (!may_miss || query->snapshot == NULL || !query->snapshot->copied || !shard_may_call() || shard_is_in_call ||
+		!shard_ship_early(notes->coltypes, query->snapshot))
+		return false;
+	/* The query must not find them here as well. */
+	query->snapshot->curcid = GetCurrentCommandId(false);
+	return true;
 }
 
 /* Each query of a VOLATILE function has a new snapshot.  We see all functions only below a trigger or a declared function. */
@@ -449,7 +469,10 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 	if (unlikely(shard_known) && !shard_is_for_foreign_key(query, eflags))
 		shard_check_unfinished(query->plannedstmt);
 	if (unlikely(shard_hidden_tables[0] != '\0') && shard_known && has_choice(query, eflags))
+	{
 		shard_check_hidden_tables(query->sourceText, query->plannedstmt);
+		shard_check_catalog_query(query);
+	}
 	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))
 		shard_check_cascade_order(query->plannedstmt, false);
 	if (likely(notes == NULL) || !has_choice(query, eflags))
@@ -458,6 +481,8 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 		return;
 	}
 	sharded = need_of_sharded_tables(query, notes, eflags);
+	if (ships_rows_first(query, notes, sharded))
+		sharded = need_of_sharded_tables(query, notes, eflags);
 	need = need_of_other_tables(query);
 	need = Max(need, sharded);
 	if (need >= NEEDS_OTHERS_PERHAPS)
@@ -475,12 +500,16 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 		proven_local = outer;
 	}
 	PG_END_TRY();
+	if (llast_int(notes->coltypmods) && need <= NEEDS_TRUST && notes_of(query->plannedstmt) != NULL && !shard_has_all_keys())
+		shard_watch_pins(notes->values_lists, query, sharded == NEEDS_NOTHING);
 }
 
 static void
 start_query(QueryDesc *query, int eflags)
 {
 	postponed.query = NULL;
+	if (unlikely(shard_known))
+		shard_watch_traces(NULL);
 	start_chosen(query, eflags, WANTED_UNKNOWN);
 }
 
@@ -498,6 +527,7 @@ run_query(RUN_PARAMETERS)
 		start_chosen(query, postponed.eflags, count);
 		MemoryContextSwitchTo(old);
 	}
+	shard_before_fetch(query);
 	shard_expect_fetch(query, count);
 	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (RUN_ARGUMENTS);
 	if (unlikely(shard_known) && (query->estate->es_processed > 0 || query->plannedstmt->hasModifyingCTE))

@@ -78,6 +78,7 @@ shard_note_last_value(Oid sequence, int64 value, bool is_drawn)
 	old = MemoryContextSwitchTo(memory);
 	if (last == NULL)
 	{
+		shard_note_current_value(sequence);
 		last = palloc_object(LastValue);
 		*last = (LastValue) {sequence, name_of(sequence)};
 		untold = lappend(untold, last);

@@ -62,9 +62,9 @@ warn_of_one_shard(const char *what)
 	static TimestampTz warned_in = 0;
 
 	if (!shard_is_gateways_session() || shard_in_own_code || shard_wants_a_part() || (shard_everywhere && !shard_leads_block()) ||
-		warned_in == GetCurrentStatementStartTimestamp())
+		warned_in == quorate_request_time())
 		return;
-	warned_in = GetCurrentStatementStartTimestamp();
+	warned_in = quorate_request_time();
 	ereport(WARNING,
 			(errmsg("%s runs only on shard \"%s\"", what, NameStr(this_shard.name)),
 			 errhint("To reach all shards, send it as a statement of its own, or call the procedure after BEGIN.")));

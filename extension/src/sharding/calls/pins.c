@@ -11,6 +11,11 @@
  *
  * The planner collects those values once.  Each execution then hashes the keys and
  * looks the ids up.  If all are here, the ordinary plan gives one server's result.
+ *
+ * Being on this shard shows that a row belongs here only as long as no key changes.  So
+ * the row of a trigger and those of a transition table count only until the transaction
+ * ships rows, and a key that the query assigns is one more pin if RETURNING joins by it.
+ *
  * Whatever this file doesn't understand counts as unpinned, which only costs a call.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on the table of an id.
@@ -22,6 +27,7 @@
 #include "access/genam.h"
 #include "access/htup_details.h"
 #include "access/table.h"
+#include "access/xact.h"
 #include "catalog/pg_am.h"
 #include "catalog/pg_index.h"
 #include "catalog/pg_type.h"
@@ -36,6 +42,7 @@
 #include "utils/datum.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
+#include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
 #include "sharding/calls/calls.h"
@@ -43,9 +50,13 @@
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/planner/planner.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
 
-/* A pin is a list of its expression, and a list of these numbers.  The table of a key is InvalidOid. */
+/*
+ * A pin is a list of its value, and a list of these numbers.  The table of a key is InvalidOid.  The value is an
+ * expression, or NULL if it isn't known at the start, or a list of a transition table's name and a column's number.
+ */
 enum
 {
 	PIN_TABLE, PIN_COLUMN, PIN_TYPE, PIN_IS_ARRAY, PIN_NEW_ROW_OF
@@ -67,6 +78,7 @@ typedef struct Scope
 	Pins	   *pins;
 	Bitmapset  *pinned;
 	bool		is_all_pinned;	/* if not, the whole query counts as unpinned anyway */
+	bool		uses_target;	/* something has been pinned by a column of the written table */
 } Scope;
 
 typedef struct Condition
@@ -113,7 +125,7 @@ is_known_at_start(Node *node)
 static void
 add_pin(Pins *pins, Node *value, Oid type, Id id, bool is_array, Oid new_row_of)
 {
-	if (!IsA(value, Param) && !IsA(value, Const))
+	if (value != NULL && !IsA(value, Param) && !IsA(value, Const) && !IsA(value, List))
 		value = (Node *) expression_planner(copyObject((Expr *) value));
 	pins->values = lappend(pins->values, list_make2(copyObject(value), list_make5_oid(id.table, id.column, type, is_array, new_row_of)));
 }
@@ -130,7 +142,15 @@ column_of_subquery(RangeTblEntry *entry, AttrNumber column)
 	return target != NULL ? (Node *) target->expr : NULL;
 }
 
-/* Is this the key or an id of rows on this shard?  A transition table has only such rows. */
+/* The types of a column and of a value that shard_key_is_here() and the index of an id accept */
+static Oid
+key_type_of(Oid type)
+{
+	type = getBaseType(type);
+	return type == VARCHAROID ? TEXTOID : type;
+}
+
+/* Is this the key or an id of rows on this shard? */
 static bool
 is_local_column(Scope *scope, Node *node, Id *id)
 {
@@ -149,11 +169,17 @@ is_local_column(Scope *scope, Node *node, Id *id)
 	if (is_group_entry(entry))
 		return is_local_column(scope, list_nth(group_expressions(entry), var->varattno - 1), id);
 	if ((inner = column_of_subquery(entry, var->varattno)) != NULL)
-		return is_local_column(&(Scope) {.query = entry->subquery, .outer = scope, .is_all_pinned = true}, inner, id);
-	if (entry->rtekind == RTE_RELATION ? scope->is_all_pinned || bms_is_member(var->varno, scope->pinned) :
-		entry->rtekind == RTE_NAMEDTUPLESTORE)
-		return places_rows(entry->relid, var->varattno, id);
-	return false;
+		return is_local_column(&(Scope) {.query = entry->subquery, .outer = scope, .pins = scope->pins, .is_all_pinned = true}, inner, id);
+	if (entry->rtekind == RTE_RELATION ? !scope->is_all_pinned && !bms_is_member(var->varno, scope->pinned) :
+		entry->rtekind != RTE_NAMEDTUPLESTORE)
+		return false;
+	if (!places_rows(entry->relid, var->varattno, id))
+		return false;
+	scope->uses_target |= var->varno == scope->query->resultRelation;
+	if (entry->rtekind == RTE_NAMEDTUPLESTORE)
+		add_pin(scope->pins, (Node *) list_make2(makeString(entry->enrname), makeInteger(var->varattno)), key_type_of(var->vartype),
+				*id, false, InvalidOid);
+	return true;
 }
 
 static void
@@ -257,18 +283,18 @@ pin_next(Scope *scope, List *conditions)
 static bool
 is_key_type(Oid type)
 {
-	return shard_is_integer(type) || type == TEXTOID || type == VARCHAROID || type == UUIDOID || type == DATEOID ||
+	return shard_is_integer(type) || type == TEXTOID || type == UUIDOID || type == DATEOID ||
 		type == TIMESTAMPOID || type == TIMESTAMPTZOID;
 }
 
 static bool
 pin_new_value(Scope *scope, Node *value, Id id)
 {
-	Oid			type = getBaseType(exprType(value));
+	Oid			type = key_type_of(exprType(value));
 
 	if (!is_known_at_start(value) || !is_key_type(type))
 		return false;
-	add_pin(scope->pins, value, type == VARCHAROID ? TEXTOID : type, id, false, rt_fetch(scope->query->resultRelation, scope->query->rtable)->relid);
+	add_pin(scope->pins, value, type, id, false, rt_fetch(scope->query->resultRelation, scope->query->rtable)->relid);
 	return true;
 }
 
@@ -284,14 +310,21 @@ pin_new_rows(Scope *scope, Oid table)
 	Node	   *inner;
 	Id			id;
 	Id			other;
+	int			count = list_length(scope->pins->values);
 
 	if (target == NULL)
 		return pin_new_value(scope, (Node *) makeNullConst(INT4OID, -1, InvalidOid), (Id) {0});
 	if (!places_rows(table, column, &id))
 		return false;
-	if (pin_new_value(scope, (Node *) target->expr, id) ||
-		(is_local_column(scope, (Node *) target->expr, &other) && shard_same_id(id, other)))
+	if (pin_new_value(scope, (Node *) target->expr, id))
 		return true;
+	if (is_local_column(scope, (Node *) target->expr, &other) && shard_same_id(id, other))
+	{
+		/* The copy of a row that has moved needs no call, because the table's guard ships it, too. */
+		if (!OidIsValid(id.table) && scope->query->returningList == NIL)
+			scope->pins->values = list_truncate(scope->pins->values, count);
+		return true;
+	}
 	var = (Var *) shard_without_casts((Node *) target->expr);
 	if (!IsA(var, Var) || var->varlevelsup != 0 || var->varattno <= 0)
 		return false;
@@ -304,6 +337,41 @@ pin_new_rows(Scope *scope, Oid table)
 			return false;
 	}
 	return source->rtekind == RTE_VALUES;
+}
+
+static bool pin_queries(Node *node, Scope *outer);
+
+/* Do RETURNING or a view's CHECK OPTION find other rows by the written one?  For policies, see shipping/watch.c. */
+static bool
+joins_written_rows(Scope *scope)
+{
+	Scope		trial = {scope->query, NULL, &(Pins) {NIL}, scope->pinned};
+
+	(void) pin_queries((Node *) scope->query->returningList, &trial);
+	foreach_node(WithCheckOption, check, scope->query->withCheckOptions)
+	{
+		if (check->kind == WCO_VIEW_CHECK)
+			(void) pin_queries(check->qual, &trial);
+	}
+	return trial.uses_target;
+}
+
+/* The conditions have pinned the old version of a written row.  The new one belongs where the value leads that the query assigns. */
+static void
+pin_assigned_key(Scope *scope)
+{
+	Query	   *query = scope->query;
+	Oid			table = rt_fetch(query->resultRelation, query->rtable)->relid;
+	Rows		rows = shard_rows_of(table);
+	AttrNumber	column = rows.key != InvalidAttrNumber ? rows.key : rows.follows;
+	TargetEntry *target = get_tle_by_resno(query->onConflict != NULL ? query->onConflict->onConflictSet : query->targetList, column);
+	Id			id;
+	Id			other;
+
+	if (target == NULL || !places_rows(table, column, &id) || !joins_written_rows(scope))
+		return;
+	if (!pin_new_value(scope, (Node *) target->expr, id) && !(is_local_column(scope, (Node *) target->expr, &other) && shard_same_id(id, other)))
+		add_pin(scope->pins, NULL, InvalidOid, id, false, table);
 }
 
 static bool
@@ -342,6 +410,10 @@ pin_queries(Node *node, Scope *outer)
 	/* If an INSERT's rows are pinned, then so is the row that a policy or RETURNING looks at. */
 	if (query->commandType == CMD_INSERT && !scope.pins->inserts_unpinned)
 		scope.pinned = bms_add_member(scope.pinned, query->resultRelation);
+	if (query->onConflict != NULL && query->onConflict->exclRelIndex > 0 && !scope.pins->inserts_unpinned)
+		scope.pinned = bms_add_member(scope.pinned, query->onConflict->exclRelIndex);
+	if (query->hasSubLinks && (query->commandType == CMD_UPDATE || query->onConflict != NULL))
+		pin_assigned_key(&scope);
 	return query_tree_walker(query, pin_queries, &scope, 0);
 }
 
@@ -372,7 +444,7 @@ is_same_value(Datum one, Oid one_type, Datum other, Oid other_type)
 }
 
 /*
- * The row of the running trigger shows that its ids belong here, also if a cascade
+ * The row of the running trigger shows that its ids have been here, also if a cascade
  * has just deleted its parent.  A row that is still to be inserted shows nothing.
  */
 static bool
@@ -399,6 +471,26 @@ is_id_of_fired_row(Id id, Datum value, Oid type)
 	return false;
 }
 
+/* Among all versions of a row: has this transaction replaced or deleted one, and shipped none? */
+static bool
+has_ended_here(SysScanDesc scan)
+{
+	bool		has_ended = false;
+	HeapTuple	row;
+
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		if ((row->t_data->t_infomask & HEAP_XMAX_INVALID) != 0 || HEAP_XMAX_IS_LOCKED_ONLY(row->t_data->t_infomask) ||
+			!TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetUpdateXid(row->t_data)))
+			continue;
+		if (HeapTupleHeaderIndicatesMovedPartitions(row->t_data))
+			return false;
+		has_ended = true;
+	}
+	return has_ended;
+}
+
+/* With SnapshotAny, it asks has_ended_here(). */
 static bool
 index_finds(Relation table, Oid index_oid, Id id, Datum value, Oid type, Snapshot snapshot)
 {
@@ -417,7 +509,7 @@ index_finds(Relation table, Oid index_oid, Id id, Datum value, Oid type, Snapsho
 
 		ScanKeyEntryInitialize(&key, 0, id.column, BTEqualStrategyNumber, type, index->rd_indcollation[0], get_opcode(operator), value);
 		scan = systable_beginscan(table, index_oid, true, snapshot, 1, &key);
-		found = systable_getnext(scan) != NULL;
+		found = snapshot == SnapshotAny ? has_ended_here(scan) : systable_getnext(scan) != NULL;
 		systable_endscan(scan);
 	}
 	index_close(index, AccessShareLock);
@@ -439,12 +531,40 @@ has_row_with(Id id, Datum value, Oid type, Snapshot snapshot)
 	return found;
 }
 
+/* "has_been_here": the value comes from a row that this shard has had. */
 static Whereabouts
-locate_value(Id id, Datum value, Oid type, Snapshot snapshot)
+locate_value(Id id, Datum value, Oid type, Snapshot snapshot, bool has_been_here)
 {
 	if (!OidIsValid(id.table))
 		return shard_key_is_here(value, type) ? PINS_HERE : PINS_KEY_ELSEWHERE;
-	return is_id_of_fired_row(id, value, type) || has_row_with(id, value, type, snapshot) ? PINS_HERE : PINS_ID_MISSING;
+	has_been_here = has_been_here || is_id_of_fired_row(id, value, type);
+	if ((has_been_here && !shard_has_shipped_rows()) || has_row_with(id, value, type, snapshot))
+		return PINS_HERE;
+	return has_been_here && has_row_with(id, value, type, SnapshotAny) ? PINS_HERE : PINS_ID_MISSING;
+}
+
+/* "place" has the name of a transition table and the number of its column. */
+static Whereabouts
+locate_column(List *place, Id id, Oid type, QueryDesc *query)
+{
+	EphemeralNamedRelation table = get_ENR(query->queryEnv, strVal(linitial(place)));
+	Whereabouts found = PINS_HERE;
+	TupleTableSlot *row;
+
+	if (!shard_has_shipped_rows())
+		return PINS_HERE;
+	row = shard_read_transition_table(table);
+	while (found == PINS_HERE && tuplestore_gettupleslot(table->reldata, true, false, row))
+	{
+		bool		is_null;
+		Datum		value = slot_getattr(row, intVal(lsecond(place)), &is_null);
+
+		CHECK_FOR_INTERRUPTS();
+		if (!is_null)
+			found = locate_value(id, value, type, query->snapshot, true);
+	}
+	ExecDropSingleTupleTableSlot(row);
+	return found;
 }
 
 /* The query has locked the table.  A partitioned one has no guard of its own. */
@@ -501,6 +621,12 @@ shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids)
 		bool		is_null = true;
 		Datum		value = (Datum) 0;
 
+		if (linitial(pin) == NULL || IsA(linitial(pin), List))
+		{
+			found = linitial(pin) == NULL ? PINS_ID_MISSING : locate_column(linitial(pin), id, type, query);
+			result = Max(result, found);
+			continue;
+		}
 		if (OidIsValid(id.table) && !looks_up_ids && !OidIsValid(list_nth_oid(numbers, PIN_NEW_ROW_OF)))
 			found = PINS_NOT_LOOKED_UP;
 		else
@@ -510,10 +636,10 @@ shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids)
 			ArrayIterator elements = array_create_iterator(DatumGetArrayTypeP(value), 0, NULL);
 
 			while (found == PINS_HERE && array_iterate(elements, &value, &is_null))
-				found = is_null ? PINS_HERE : locate_value(id, value, type, query->snapshot);
+				found = is_null ? PINS_HERE : locate_value(id, value, type, query->snapshot, false);
 		}
 		else if (!is_null)
-			found = locate_value(id, value, type, query->snapshot);
+			found = locate_value(id, value, type, query->snapshot, false);
 		else if (OidIsValid(list_nth_oid(numbers, PIN_NEW_ROW_OF)) && has_nulls_elsewhere(list_nth_oid(numbers, PIN_NEW_ROW_OF)))
 			found = PINS_KEY_ELSEWHERE;
 		result = Max(result, found);
@@ -521,4 +647,57 @@ shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids)
 	if (context != NULL)
 		FreeExprContext(context, true);
 	return result;
+}
+
+bool
+shard_has_pin_by_id(List *values)
+{
+	foreach_ptr(List, pin, values)
+	{
+		if (OidIsValid(list_nth_oid(lsecond(pin), PIN_TABLE)))
+			return true;
+	}
+	return false;
+}
+
+/*
+ * While the query runs
+ */
+
+typedef struct WatchedPins
+{
+	List	   *values;
+	QueryDesc  *query;
+	bool		looks_up_ids;
+} WatchedPins;
+
+static void
+check_pins(void *argument)
+{
+	WatchedPins *pins = argument;
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate pins", ALLOCSET_SMALL_SIZES);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+
+	if (shard_locate_pins(pins->values, pins->query, pins->looks_up_ids) >= PINS_ID_MISSING)
+		shard_refuse_outdated_rows();
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+}
+
+/* This started query may change settings, so a pin such as current_setting() is computed again for each scan. */
+void
+shard_watch_pins(List *values, QueryDesc *query, bool looks_up_ids)
+{
+	MemoryContext old = MemoryContextSwitchTo(query->estate->es_query_cxt);
+	WatchedPins *pins = palloc_object(WatchedPins);
+
+	*pins = (WatchedPins) {NIL, query, looks_up_ids};
+	foreach_ptr(List, pin, values)
+	{
+		if (!OidIsValid(list_nth_oid(lsecond(pin), PIN_NEW_ROW_OF)) && !IsA(linitial(pin), List) && contain_mutable_functions(linitial(pin)))
+			pins->values = lappend(pins->values, copyObject(pin));
+	}
+	if (pins->values != NIL)
+		shard_watch_scans(query, check_pins, pins);
+	MemoryContextSwitchTo(old);
 }

@@ -34,7 +34,9 @@
 #include "rewrite/prs2lock.h"
 #include "tcop/pquery.h"
 #include "tcop/utility.h"
+#include "utils/array.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -49,6 +51,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
+#include "sharding/shipping/shipping.h"
 
 typedef struct AnswerScan
 {
@@ -64,6 +67,7 @@ typedef struct AnswerState
 	uint64		count;
 	int64		rows_left;		/* that nobody has read yet */
 	bool		must_be_read;
+	EarlyRows  *early;			/* of a cursor, until its first fetch */
 
 	/* Only if the call has declared a cursor */
 	char	   *cursor;
@@ -185,8 +189,12 @@ next_answer_row(ScanState *node)
 {
 	AnswerState *state = (AnswerState *) node;
 	EState	   *estate = node->ps.state;
-	bool		found = tuplestore_gettupleslot(state->rows, !ScanDirectionIsBackward(estate->es_direction), false, node->ss_ScanTupleSlot);
+	bool		found;
 
+	if (state->early != NULL && shard_are_rows_outdated(state->early, estate->es_param_list_info))
+		shard_refuse_outdated_rows();
+	state->early = NULL;
+	found = tuplestore_gettupleslot(state->rows, !ScanDirectionIsBackward(estate->es_direction), false, node->ss_ScanTupleSlot);
 	if (!found && state->cursor != NULL && !state->is_drained)
 	{
 		fetch_rows(state);
@@ -398,6 +406,51 @@ describe_parameters(List *variables, ParamListInfo params)
 	return json.data;
 }
 
+/* Returns a slot for the table's rows, which tuplestore_gettupleslot() then gives from the first one. */
+TupleTableSlot *
+shard_read_transition_table(EphemeralNamedRelation table)
+{
+	tuplestore_select_read_pointer(table->reldata, tuplestore_alloc_read_pointer(table->reldata, EXEC_FLAG_REWIND));
+	tuplestore_rescan(table->reldata);
+	return MakeSingleTupleTableSlot(ENRMetadataGetTupDesc(&table->md), &TTSOpsMinimalTuple);
+}
+
+/* Replaces each transition table by unnest() of an array with its rows. */
+static bool
+embed_transition_tables(Node *node, QueryEnvironment *environment)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+	EphemeralNamedRelation table;
+	RangeTblFunction *function;
+	ArrayBuildState *rows;
+	TupleTableSlot *row;
+	Const	   *array;
+	Oid			type;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, embed_transition_tables, environment, QTW_EXAMINE_RTES_BEFORE);
+	if (!IsA(node, RangeTblEntry))
+		return expression_tree_walker(node, embed_transition_tables, environment);
+	if (entry->rtekind != RTE_NAMEDTUPLESTORE || !OidIsValid(entry->relid))
+		return false;
+	table = get_ENR(environment, entry->enrname);
+	type = get_rel_type_id(entry->relid);
+	rows = initArrayResult(type, CurrentMemoryContext, false);
+	row = shard_read_transition_table(table);
+	while (tuplestore_gettupleslot(table->reldata, true, false, row))
+		accumArrayResult(rows, ExecFetchSlotHeapTupleDatum(row), false, type, CurrentMemoryContext);
+	ExecDropSingleTupleTableSlot(row);
+	array = makeConst(get_array_type(type), -1, InvalidOid, -1, makeArrayResult(rows, CurrentMemoryContext), false, false);
+	function = makeNode(RangeTblFunction);
+	function->funcexpr = (Node *) makeFuncExpr(F_UNNEST_ANYARRAY, type, list_make1(array), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+	function->funccolcount = list_length(entry->eref->colnames);
+	*entry = (RangeTblEntry) {.type = T_RangeTblEntry,.rtekind = RTE_FUNCTION,.functions = list_make1(function),
+	.alias = makeAlias(entry->eref->aliasname, NIL),.eref = entry->eref,.inFromCl = true};
+	return false;
+}
+
 /* The other shards would apply a rule again, after this one has planned its actions as queries of their own. */
 static bool
 has_rules(Oid relation)
@@ -423,6 +476,9 @@ describe_query(QueryDesc *query, Query *source, Call *call)
 		return false;
 	source = (Query *) number_variables((Node *) copyObject(source), &variables);
 	source->isReturn = false;
+	/* A statement trigger is meant to work with each shard's rows on that shard, but it must follow those that have moved. */
+	if (query->queryEnv != NULL && shard_has_shipped_rows())
+		(void) embed_transition_tables((Node *) source, query->queryEnv);
 	if (shard_prepare_for_call(source, &call->temporary) || shard_uses_local_ids(source) ||
 		(call->temporary != NIL && !this_shard.is_home))
 		return false;
@@ -476,6 +532,13 @@ shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional
 		/* The shards that have run the statement have checked it.  This plan uses no table, so it needs no hook. */
 		query->plannedstmt = plan;
 		standard_ExecutorStart(query, eflags);
+	}
+	/* A portal's query has no receiver until it is fetched from. */
+	if (is_answered && !is_lazy && call.only_reads && query->dest->mydest == DestNone)
+	{
+		MemoryContextSwitchTo(query->estate->es_query_cxt);
+		((AnswerState *) query->planstate)->early = shard_note_early_rows(list_make1(source));
+		MemoryContextSwitchTo(old);
 	}
 	MemoryContextDelete(memory);
 	return is_answered;

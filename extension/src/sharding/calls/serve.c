@@ -9,8 +9,8 @@
  * quorate.deliver()".  Either way this file runs the messages, and their answers go
  * back inside notices, so the gateway's pool sees nothing but one long request.
  *
- * The caller's role, settings and trigger depth hold for one request only, so no
- * fault of the gateway can leave a session with the role of a SECURITY DEFINER
+ * The caller's context (session/context.c) and trigger depth hold for one request only, so
+ * no fault of the gateway can leave a session with the role of a SECURITY DEFINER
  * function.  A role that the session couldn't take needs the gateway's signature.
  * The key of the connection isn't enough, because a gateway that takes a database
  * for unsharded passes on whatever its client sends.  A signature holds only for one
@@ -31,6 +31,7 @@
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "catalog/partition.h"
+#include "catalog/pg_authid.h"
 #include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
@@ -79,6 +80,7 @@ typedef struct Request
 	StringInfoData caller;		/* empty: the request runs with this backend's role and settings */
 	List	   *unfinished;		/* the names of the tables that a calling statement has written on only some shards */
 	StringInfoData messages;
+	const char *callers_shard;
 	int			trigger_depth;
 	List	   *cascades;		/* see triggers.c */
 	Waiting    *waiting;		/* NULL: this backend doesn't wait for a call */
@@ -131,6 +133,12 @@ bool
 shard_is_serving(void)
 {
 	return current != NULL;
+}
+
+bool
+shard_is_serving_signed(void)
+{
+	return current != NULL && current->is_signed;
 }
 
 List *
@@ -363,6 +371,8 @@ run_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtili
 {
 	if (current != NULL && current->portal != NULL && list_member_ptr(current->portal->stmts, plan))
 		context = PROCESS_UTILITY_TOPLEVEL;
+	if (unlikely(shard_known))
+		shard_watch_traces(plan->utilityStmt);
 	(next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility) (plan, text, is_read_only, context, params,
 																		   environment, receiver, completion);
 }
@@ -573,14 +583,6 @@ is_about_one_statement(const char *name)
 		strcmp(name, HIDDEN_TABLES_NAME) == 0;
 }
 
-/* Anybody can set a parameter whose library isn't loaded yet.  PostgreSQL checks the right only when it loads that. */
-static bool
-is_authorized(struct config_generic *setting)
-{
-	return (setting->flags & GUC_CUSTOM_PLACEHOLDER) == 0 || setting->scontext == PGC_SUSET;
-}
-
-/* It takes the settings that the transaction has changed.  The gateway has given all shards the others. */
 void
 shard_describe_caller(StringInfo into)
 {
@@ -590,12 +592,10 @@ shard_describe_caller(StringInfo into)
 	pq_sendbytes(into, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
 	pq_sendint32(into, trigger_depth());
 	shard_describe_cascades(into);
-	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
+	foreach_ptr(ContextItem, item, shard_own_context().items)
 	{
-		if (!shard_must_send_setting(setting) || is_about_one_statement(setting->name))
-			continue;
-		pq_sendbyte(into, is_authorized(setting));
-		appendStringInfo(into, "%s%c%s%c", setting->name, '\0', ShowGUCOption(setting, false), '\0');
+		if (!is_about_one_statement(item->name))
+			appendStringInfo(into, "%c%s%c%s%c", item->is_authorized, item->name, '\0', item->value, '\0');
 	}
 }
 
@@ -628,7 +628,7 @@ shard_search_temporary_last(void)
 	(void) set_config_option("search_path", path.data, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 }
 
-/* Returns each setting that the transaction has changed, followed by its value. */
+/* Returns each setting that the transaction has changed, followed by its value.  A new session user resets the role, so it comes first. */
 static List *
 settings_now(void)
 {
@@ -636,10 +636,21 @@ settings_now(void)
 
 	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
-		if (shard_must_send_setting(setting))
+		if (setting->stack == NULL)
+			continue;
+		if (strcmp(setting->name, "session_authorization") == 0)
+			settings = lcons(setting, lcons(ShowGUCOption(setting, false), settings));
+		else if (shard_must_send_setting(setting) || strcmp(setting->name, "role") == 0 || strcmp(setting->name, "transaction_read_only") == 0)
 			settings = lappend(lappend(settings, setting), ShowGUCOption(setting, false));
 	}
 	return settings;
+}
+
+/* 'S': for the session.  'L': for the transaction.  'A': the same, with a right that PostgreSQL has checked here. */
+static char
+scope_of(struct config_generic *setting)
+{
+	return setting->stack->state == GUC_SET ? 'S' : setting->context == PGC_SUSET ? 'A' : 'L';
 }
 
 /* On one server, the caller would see what the statement's functions and triggers have set. */
@@ -659,7 +670,7 @@ tell_changed_settings(List *before)
 		for (int j = 0; j < list_length(before); j += 2)
 			is_same |= list_nth(before, j) == setting && strcmp(list_nth(before, j + 1), value) == 0;
 		if (!is_same)
-			appendStringInfo(&changes, "%c%s%c%s%c", setting->stack->state == GUC_SET ? 'S' : 'L', setting->name, '\0', value, '\0');
+			appendStringInfo(&changes, "%c%s%c%s%c", scope_of(setting), setting->name, '\0', value, '\0');
 	}
 	if (changes.len > 0)
 		shard_tell_caller("set", changes.data, changes.len);
@@ -673,8 +684,8 @@ shard_take_changed_settings(StringInfo from)
 	{
 		const char *name = pq_getmsgrawstring(from);
 
-		(void) set_config_option(name, pq_getmsgrawstring(from), superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION,
-								 scope == 'S' ? GUC_ACTION_SET : GUC_ACTION_LOCAL, true, 0, false);
+		(void) set_config_option_ext(name, pq_getmsgrawstring(from), PGC_USERSET, PGC_S_SESSION, scope == 'A' ? BOOTSTRAP_SUPERUSERID : GetUserId(),
+									 scope == 'S' ? GUC_ACTION_SET : GUC_ACTION_LOCAL, true, 0, false);
 		shard_tell_gateway("settings");
 	}
 }
@@ -712,48 +723,44 @@ run_at_trigger_depth(Request *request)
 	FreeExecutorState(state);
 }
 
-/* After an error, the abort of the transaction or of a subtransaction restores our role and settings. */
+static void
+run_for_caller(void *argument)
+{
+	Request    *request = argument;
+	List	   *before;
+
+	if (namestrcmp(&this_shard.name, request->callers_shard) != 0)
+		shard_search_temporary_last();
+	before = settings_now();
+	run_at_trigger_depth(request);
+	tell_changed_settings(before);
+}
+
 static void
 run_as_caller(Request *request)
 {
 	StringInfo	caller = &request->caller;
-	Oid			role = get_role_oid(pq_getmsgrawstring(caller), false);
-	const char *shard = pq_getmsgrawstring(caller);
-	int			level = NewGUCNestLevel();
-	List	   *before;
-	Oid			user;
-	int			security;
+	Context		context = {get_role_oid(pq_getmsgrawstring(caller), false),.is_signed = request->is_signed};
 
-	GetUserIdAndSecContext(&user, &security);
-	if (!request->is_signed && role != user && !member_can_set_role(GetSessionUserId(), role))
+	if (!request->is_signed && context.user != GetUserId() && !member_can_set_role(GetSessionUserId(), context.user))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("a function cannot use shard \"%s\" as role \"%s\"", NameStr(this_shard.name), GetUserNameFromId(role, false)),
+				 errmsg("a function cannot use shard \"%s\" as role \"%s\"", NameStr(this_shard.name), GetUserNameFromId(context.user, false)),
 				 errdetail("The request lacks the signature of a gateway."),
 				 errhint("Give the gateway the password that the nodes have for gateways."),
 				 shard_note_refusal()));
-	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE);
+	request->callers_shard = pq_getmsgrawstring(caller);
 	request->trigger_depth = pq_getmsgint(caller, 4);
 	while (caller->cursor < caller->len && caller->data[caller->cursor] == CASCADE_MARK)
 		request->cascades = lappend(request->cascades, shard_read_cascade(caller));
 	while (caller->cursor < caller->len)
 	{
-		bool		was_authorized = pq_getmsgbyte(caller);
+		bool		is_authorized = pq_getmsgbyte(caller);
 		const char *name = pq_getmsgrawstring(caller);
-		const char *value = pq_getmsgrawstring(caller);
-		const char *present = GetConfigOption(name, true, false);
 
-		if (present == NULL || strcmp(present, value) != 0)
-			(void) set_config_option_ext(name, value, was_authorized && (request->is_signed || superuser()) ? PGC_SUSET : PGC_USERSET,
-										 PGC_S_SESSION, was_authorized ? role : GetOuterUserId(), GUC_ACTION_SAVE, true, 0, false);
+		context.items = shard_add_item(context.items, name, pq_getmsgrawstring(caller), is_authorized);
 	}
-	if (namestrcmp(&this_shard.name, shard) != 0)
-		shard_search_temporary_last();
-	before = settings_now();
-	run_at_trigger_depth(request);
-	tell_changed_settings(before);
-	AtEOXact_GUC(true, level);
-	SetUserIdAndSecContext(user, security);
+	shard_run_in_context(&context, run_for_caller, request);
 }
 
 /*

@@ -79,7 +79,7 @@ forget_locks(void)
 {
 	list_free_deep(taken);
 	taken = NIL;
-	taken_at = GetCurrentStatementStartTimestamp();
+	taken_at = quorate_request_time();
 }
 
 void
@@ -128,7 +128,7 @@ shard_unlock_all(void)
 void
 shard_keep_session_locks(const char *ended_text)
 {
-	if (likely(taken == NIL) || taken_at != GetCurrentStatementStartTimestamp() || !IsTransactionBlock())
+	if (likely(taken == NIL) || taken_at != quorate_request_time() || !IsTransactionBlock())
 		return;
 	/* Pieces and served requests also count as the client's text, but they end in the middle of its statement. */
 	if (shard_executed_text == NULL && !shard_is_serving() && shard_is_clients_text(ended_text))
@@ -142,7 +142,7 @@ shard_note_session_lock(Oid function, NullableDatum *keys, Datum result)
 	int			family = family_of(function);
 	TakenLock	lock;
 
-	if (taken_at != GetCurrentStatementStartTimestamp())
+	if (taken_at != quorate_request_time())
 		forget_locks();
 	if (family < 0 || (function != families[family].lock && !DatumGetBool(result)))
 		return;
@@ -178,7 +178,7 @@ shard_note_session_lock(Oid function, NullableDatum *keys, Datum result)
 void
 shard_release_session_locks(void)
 {
-	foreach_ptr(TakenLock, each, taken_at == GetCurrentStatementStartTimestamp() ? taken : NIL)
+	foreach_ptr(TakenLock, each, taken_at == quorate_request_time() ? taken : NIL)
 		(void) LockRelease(&each->tag, each->mode, true);
 	forget_locks();
 }

@@ -10,6 +10,8 @@
  *	lastval()			asks the gateway, see last_values.c
  *	nextval()			at home it draws as usual, and notes the value
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
+ *	current_query()		gives the client's statement, see client_text.c
+ *	to_regclass()		away from home, it knows of the session's temporary tables, see hidden_tables.c
  *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
  *
  * Where a stand-in can't ask, it runs the original, which the guards then judge.
@@ -30,6 +32,7 @@
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
 #include "storage/lock.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
@@ -70,6 +73,7 @@ typedef struct Redirection
 	bool		has_calls;
 	const char *text;
 	Oid			stand_in;
+	bool		is_compared;	/* with a column, whose index a volatile stand-in would make useless */
 } Redirection;
 
 /* InvalidOid: the extension's SQL is older than version 1.2. */
@@ -93,6 +97,17 @@ shard_is_stand_in(Oid function)
 }
 
 static bool
+may_name_temporary_table(Node *name)
+{
+	char	   *given;
+
+	if (!IsA(name, Const) || ((Const *) name)->constisnull)
+		return !IsA(name, Const);
+	given = TextDatumGetCString(((Const *) name)->constvalue);
+	return strchr(given, '.') == NULL || given[0] == '"' || pg_strncasecmp(given, "pg_temp", 7) == 0;
+}
+
+static bool
 needs_stand_in(Node *node, Redirection *how)
 {
 	FuncExpr   *call = (FuncExpr *) node;
@@ -104,8 +119,10 @@ needs_stand_in(Node *node, Redirection *how)
 		return false;
 	if (!IsA(node, FuncExpr))
 		return IsA(node, NextValueExpr);
-	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || (how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) ||
-		is_about_advisory_locks(call->funcid);
+	if (call->funcid == F_TO_REGCLASS)
+		return !this_shard.is_home && !how->is_compared && may_name_temporary_table(linitial(call->args));
+	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || call->funcid == F_CURRENT_QUERY ||
+		(how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) || is_about_advisory_locks(call->funcid);
 }
 
 static bool
@@ -124,28 +141,47 @@ make_id(Oid type, Oid id)
 	return makeConst(type, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(id), false, true);
 }
 
+/* The stand-in for to_regclass() has a last argument, which says that its result is only tested for null. */
+static void
+note_test_for_null(Node *tested, Redirection *how)
+{
+	FuncExpr   *call = IsA(tested, RelabelType) ? (FuncExpr *) ((RelabelType *) tested)->arg : NULL;
+
+	if (call != NULL && IsA(call, FuncExpr) && call->funcid == how->stand_in &&
+		DatumGetObjectId(lsecond_node(Const, call->args)->constvalue) == F_TO_REGCLASS)
+		llast(call->args) = makeBoolConst(true, false);
+}
+
 static Node *
 replace_originals(Node *node, Redirection *how)
 {
 	Oid			original;
 	List	   *arguments;
 	FuncExpr   *call;
+	bool		was_compared = how->is_compared;
 
 	if (node == NULL)
 		return NULL;
 	if (IsA(node, Query))
 		return (Node *) query_tree_mutator((Query *) node, replace_originals, how, 0);
+	if (IsA(node, OpExpr))
+		how->is_compared = contain_var_clause(node);
 	node = expression_tree_mutator(node, replace_originals, how);
+	how->is_compared = was_compared;
+	if (IsA(node, NullTest))
+		note_test_for_null((Node *) ((NullTest *) node)->arg, how);
 	if (!needs_stand_in(node, how))
 		return node;
 	original = IsA(node, FuncExpr) ? ((FuncExpr *) node)->funcid : F_NEXTVAL;
 	/* An identity column keeps its expression, which needs no right on the sequence. */
 	arguments = IsA(node, FuncExpr) ? ((FuncExpr *) node)->args : list_make2(make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node);
+	if (original == F_TO_REGCLASS)
+		arguments = lappend(arguments, makeBoolConst(false, false));
 	call = makeFuncExpr(how->stand_in, INT8OID,
 						list_concat(list_make2(makeNullConst(INTERNALOID, -1, InvalidOid), make_id(OIDOID, original)), arguments),
 						InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
-	/* In FROM, PostgreSQL would take the type of a bare call from the catalog.  All of these types are passed by value. */
-	return exprType(node) == INT8OID ? (Node *) call : (Node *) makeRelabelType((Expr *) call, exprType(node), -1, InvalidOid, COERCE_IMPLICIT_CAST);
+	/* In FROM, PostgreSQL would take the type of a bare call from the catalog.  Relabelling leaves the Datum as it is. */
+	return exprType(node) == INT8OID ? (Node *) call : (Node *) makeRelabelType((Expr *) call, exprType(node), -1, exprCollation(node), COERCE_IMPLICIT_CAST);
 }
 
 /* PL/pgSQL plans a trigger function anew for each trigger, so a plan may depend on the trigger that is running. */
@@ -171,13 +207,15 @@ shard_may_need_stand_in(const char *body, bool is_sql)
 		return false;
 	if (is_sql)
 		return strstr(body, "lastval") != NULL || strstr(body, "currval") != NULL || strstr(body, "setval") != NULL ||
-			strstr(body, "advisory") != NULL || (this_shard.is_home && strstr(body, "nextval") != NULL);
+			strstr(body, "advisory") != NULL || strstr(body, "current_query") != NULL ||
+			strstr(body, this_shard.is_home ? "nextval" : "to_regclass") != NULL;
 	for (const char *at = body; (at = strstr(at, ":funcid ")) != NULL; at++)
 	{
 		Oid			function = atooid(at + strlen(":funcid "));
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
-			shard_maintains_index(function) || is_about_advisory_locks(function) || (this_shard.is_home && function == F_NEXTVAL))
+			shard_maintains_index(function) || is_about_advisory_locks(function) || function == F_CURRENT_QUERY ||
+			function == (this_shard.is_home ? F_NEXTVAL : F_TO_REGCLASS))
 			return true;
 	}
 	return false;
@@ -242,9 +280,9 @@ shard_forget_common_time(void)
 static TimestampTz
 ask_for_common_time(void)
 {
-	if (common_time == 0 || common_time_asked_in != GetCurrentStatementStartTimestamp())
+	if (common_time == 0 || common_time_asked_in != quorate_request_time())
 		common_time = pg_strtoint64(shard_ask_for_number("time", psprintf(INT64_FORMAT, GetCurrentTimestamp())));
-	common_time_asked_in = GetCurrentStatementStartTimestamp();
+	common_time_asked_in = quorate_request_time();
 	return common_time;
 }
 
@@ -255,24 +293,58 @@ check_right(Oid original)
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, get_func_name(original));
 }
 
-/* As for nextval() itself, the right is checked and the guards are asked once for each expression. */
+/* As for the original itself, the right is checked and the guards are asked once for each expression. */
+static void
+check_once(FmgrInfo *call, Oid original)
+{
+	bool		had_unseen_draws = shard_has_unseen_draws;
+
+	if (call->fn_extra != NULL)
+		return;
+	check_right(original);
+	shard_check_original(call, original);
+	shard_has_unseen_draws = had_unseen_draws;
+	call->fn_extra = call;
+}
+
 static int64
 draw_at_home(FmgrInfo *call, Oid sequence)
 {
 	int64		value;
 
-	if (call->fn_extra == NULL)
-	{
-		bool		had_unseen_draws = shard_has_unseen_draws;
-
-		check_right(F_NEXTVAL);
-		shard_check_original(call, F_NEXTVAL);
-		shard_has_unseen_draws = had_unseen_draws;
-		call->fn_extra = call;
-	}
+	check_once(call, F_NEXTVAL);
+	shard_before_draw(sequence);
 	value = nextval_internal(sequence, true);
 	shard_note_last_value(sequence, value, true);
 	return value;
+}
+
+static Datum
+clients_statement(FunctionCallInfo fcinfo)
+{
+	const char *text;
+
+	check_once(fcinfo->flinfo, F_CURRENT_QUERY);
+	text = shard_client_text();
+	if (text == NULL)
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(text));
+}
+
+static Datum
+look_up_table(FunctionCallInfo fcinfo)
+{
+	LOCAL_FCINFO(original, 1);
+	Datum		table;
+
+	check_once(fcinfo->flinfo, F_TO_REGCLASS);
+	if (shard_means_hidden_table(PG_GETARG_TEXT_PP(FIRST_ARGUMENT), PG_GETARG_BOOL(FIRST_ARGUMENT + 1)))
+		PG_RETURN_OID(InvalidOid);
+	InitFunctionCallInfoData(*original, NULL, 1, InvalidOid, NULL, NULL);
+	original->args[0] = fcinfo->args[FIRST_ARGUMENT];
+	table = to_regclass(original);
+	fcinfo->isnull = original->isnull;
+	return table;
 }
 
 Datum
@@ -295,6 +367,10 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		shard_note_last_value(PG_GETARG_OID(FIRST_ARGUMENT), PG_GETARG_INT64(FIRST_ARGUMENT + 1), true);
 		return PG_GETARG_DATUM(FIRST_ARGUMENT + 1);
 	}
+	if (original == F_CURRENT_QUERY && count == 0)
+		return clients_statement(fcinfo);
+	if (original == F_TO_REGCLASS && count == 2)
+		return look_up_table(fcinfo);
 	if (!(original == F_LASTVAL || original == F_CLOCK_TIMESTAMP || is_about_advisory_locks(original) || shard_maintains_index(original)) ||
 		count != get_func_nargs(original))
 		elog(ERROR, "function %u has no stand-in", original);

@@ -6,7 +6,7 @@
  * A deferred trigger fires in the commit, when no other shard can join any more.
  * So we tell the gateway that a statement has queued one, and it has them fired
  * before it begins to commit (the order "fire 1").  A declared trigger needs only
- * this shard, so its transactions don't pay for that round trip.
+ * this shard, so its transactions don't pay for that round trip, unless they move rows.
  *
  * Every shard runs a write of a reference table, but its AFTER triggers must have
  * their effects once.  So an undeclared one fires only on the shard that the gateway
@@ -35,6 +35,7 @@
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
+#include "storage/proc.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
@@ -44,6 +45,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/shipping/shipping.h"
 
 /* Of quorate.shards */
 enum
@@ -64,6 +66,9 @@ struct Cascade
 Turn		shard_turn = {TURN_USUAL};
 
 static bool fires_before_commit = false;
+
+/* The last transaction that has queued a declared deferred trigger, and hasn't announced it */
+static LocalTransactionId declared_deferred_in = InvalidLocalTransactionId;
 
 /*
  * Triggers of reference tables
@@ -259,6 +264,8 @@ may_call_later(Relation table)
 		kind = shard_rows_of(RelationGetRelid(table)).kind;
 		if (kind == ROWS_REFERENCE ? shard_fires_once(&trigger) && shard_is_last() : kind != ROWS_SHARDED || !shard_use_of(trigger.tgfoid).declared)
 			return true;
+		if (kind == ROWS_SHARDED)
+			declared_deferred_in = MyProc->vxid.lxid;
 	}
 	return false;
 }
@@ -269,7 +276,18 @@ shard_announce_deferred(Relation table)
 {
 	if (may_call_later(table) && IsTransactionBlock() && shard_gateway_has_calls())
 		shard_tell_caller("defers", NULL, 0);
+	shard_announce_declared_deferred();
 	shard_announce_deferred_far(table);
+}
+
+/* Once rows have been shipped, a declared trigger may have to follow them. */
+void
+shard_announce_declared_deferred(void)
+{
+	if (declared_deferred_in != MyProc->vxid.lxid || !shard_has_shipped_rows() || !IsTransactionBlock() || !shard_gateway_has_calls())
+		return;
+	declared_deferred_in = InvalidLocalTransactionId;
+	shard_tell_caller("defers", NULL, 0);
 }
 
 bool

@@ -31,6 +31,7 @@
 #include "storage/shm_mq.h"
 
 #include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 
 #define PIECES_CALL		"SELECT quorate.pieces()"
@@ -62,6 +63,14 @@ typedef void (*AskOthers) (const char *shape, void *context);
 
 typedef struct RowCoder RowCoder;
 
+/* What ARGUMENT_SETTINGS says about a function's query */
+typedef struct Asker
+{
+	Keeping		keeping;
+	Context		context;
+	Context		fetcher;		/* only for a cursor that is fetched in another context.  Otherwise it has no user. */
+} Asker;
+
 /* pieces.c */
 extern bool shard_is_in_call;
 extern const Oid shard_argument_types[];
@@ -90,6 +99,8 @@ extern void shard_install_staging(void);
 extern bool shard_is_after_writes;
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
 extern Snapshot shard_go_on_staging(const char *text, Split split);
+extern void shard_watch_staged_rows(List *queries, bool may_change_context);
+extern struct EarlyRows *shard_take_early_rows(QueryDesc *rest);
 extern void shard_end_staging(void);
 extern void *shard_suspend_staging(void);
 extern void shard_resume_staging(void *suspended);
@@ -120,7 +131,8 @@ extern bool shard_deliver_text(char *text);
 extern bool shard_would_gather(QueryDesc *query, int eflags);
 extern bool shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined);
 extern int64 shard_forward(const char *request, const char *text, const char *more);
-extern int	shard_take_settings(Datum settings, Keeping *keeping);
+extern void shard_before_fetch(QueryDesc *query);
+extern Asker shard_read_asker(Datum settings, bool is_own);
 
 /* sequences.c */
 extern Size shard_blocks_size(void);

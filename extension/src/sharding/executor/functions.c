@@ -13,9 +13,13 @@
  *	3. That backend puts it into a queue in dynamic shared memory.
  *	4. The plan of the rest takes the place of the function's plan.
  *
- * The other shards read with our settings, and as the session's role.  For another
- * role the gateway must send the request in the envelope of a call (calls/serve.c).
+ * The other shards read in our context (session/context.c).  For a role that the session
+ * can't take, the gateway must send the request in the envelope of a call (calls/serve.c).
  * If it is too old for that, the query is left to the guards, which refuse it.
+ *
+ * A cursor is gathered when it is opened.  If it is fetched in a context that gives other
+ * rows, it is gathered again with the same snapshot.  As on one server, its pieces then
+ * start in the first context, which decides about rights and policies, and run in the second.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -28,6 +32,7 @@
 #include "access/xlog.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
+#include "lib/ilist.h"
 #include "libpq/libpq.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
@@ -40,6 +45,7 @@
 #include "storage/shm_mq.h"
 #include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
+#include "utils/acl.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
@@ -78,7 +84,25 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 /* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
 #define TEXT_ENTRY		"quorate: its text"
 
+/* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items.  Release 0.3 ignores them. */
+#define FETCHER_NAME	"quorate_fetcher.user"
+#define FETCHER_PREFIX	"quorate_fetch."
+
+/* A gathered cursor that hasn't been fetched from.  In the memory of its executor. */
+typedef struct Opened
+{
+	dlist_node	link;
+	QueryDesc  *query;
+	QueryDesc	own;			/* as the function has made it */
+	int			eflags;
+	const char *text;
+	List	   *fetcher;		/* more items for ARGUMENT_SETTINGS, once it is gathered again */
+	MemoryContextCallback at_end;
+} Opened;
+
 bool		shard_gathers_in_functions = true;
+
+static dlist_head opened_cursors = DLIST_STATIC_INIT(opened_cursors);
 
 /* The planner calls STABLE functions for its estimates, with the snapshot of whoever plans. */
 static bool is_planning = false;
@@ -209,14 +233,37 @@ text_in(PlannedStmt *plan)
  * Settings
  */
 
-/* Of the transaction as a whole, or the gateway's own */
+/* The gateway's own settings stay here. */
 static bool
-stays_here(const char *name)
+is_for_others(struct config_generic *setting)
 {
-	if (strncmp(name, "quorate.", 8) == 0)
-		return strcmp(name, "quorate.push_down") != 0 && strcmp(name, "quorate.snapshot") != 0;
-	return strncmp(name, "transaction_", 12) == 0 || strcmp(name, "seed") == 0 ||
-		strcmp(name, "role") == 0 || strcmp(name, "session_authorization") == 0;
+	if (strncmp(setting->name, "quorate.", 8) == 0)
+		return strcmp(setting->name, "quorate.push_down") == 0 || strcmp(setting->name, "quorate.snapshot") == 0;
+	if (strcmp(setting->name, HIDDEN_TABLES_NAME) == 0)
+		return !this_shard.is_home;
+	return shard_is_plain_setting(setting) && pg_strncasecmp(setting->name, "quorate_fetch", 13) != 0;
+}
+
+/*
+ * The other shards needn't be in the transaction, so they also get what the session has set
+ * earlier.  After a procedure's COMMIT nothing shows what it has reset.
+ */
+static List *
+own_items(void)
+{
+	List	   *items = shard_state_items();
+	bool		has_committed = GetCurrentTransactionStartTimestamp() > quorate_request_time();
+	const char *temporary = this_shard.is_home ? shard_own_temporary_tables() : NULL;
+
+	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
+	{
+		bool		may_differ = setting->source == PGC_S_SESSION || setting->stack != NULL ||
+			(has_committed && setting->context == PGC_USERSET);
+
+		if (may_differ && is_for_others(setting))
+			items = shard_add_item(items, setting->name, ShowGUCOption(setting, false), true);
+	}
+	return temporary != NULL ? shard_add_item(items, HIDDEN_TABLES_NAME, temporary, true) : items;
 }
 
 static void
@@ -225,58 +272,62 @@ add_text(ArrayBuildState *texts, const char *text)
 	accumArrayResult(texts, CStringGetTextDatum(text), false, TEXTOID, CurrentMemoryContext);
 }
 
-/* The role, and then names and values.  After a procedure's COMMIT nothing shows what it has reset. */
+/* The value of ARGUMENT_SETTINGS: the user, and then names and values. */
 static Datum
-own_settings(Keeping keeping)
+own_settings(Keeping keeping, List *fetcher)
 {
 	ArrayBuildState *texts = initArrayResult(TEXTOID, CurrentMemoryContext, false);
-	bool		has_committed = GetCurrentTransactionStartTimestamp() > GetCurrentStatementStartTimestamp();
 
 	add_text(texts, GetUserNameFromId(GetUserId(), false));
 	add_text(texts, KEEPING_NAME);
 	add_text(texts, psprintf("%d", keeping));
-	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
+	foreach_ptr(ContextItem, item, list_concat(own_items(), fetcher))
 	{
-		bool		may_differ = setting->source == PGC_S_SESSION || setting->stack != NULL ||
-			(has_committed && setting->context == PGC_USERSET);
-
-		if (may_differ && setting->context >= PGC_SUSET && !stays_here(setting->name))
-		{
-			add_text(texts, setting->name);
-			add_text(texts, ShowGUCOption(setting, false));
-		}
+		add_text(texts, item->name);
+		add_text(texts, item->value);
 	}
 	return makeArrayResult(texts, CurrentMemoryContext);
 }
 
-/* On the other shards, until AtEOXact_GUC() */
-int
-shard_take_settings(Datum settings, Keeping *keeping)
+static Oid
+allowed_user(const char *name, bool is_genuine)
 {
-	int			level = NewGUCNestLevel();
-	Datum	   *texts;
-	int			count;
+	Oid			user = get_role_oid(name, false);
 
-	deconstruct_array_builtin(DatumGetArrayTypeP(settings), TEXTOID, &texts, NULL, &count);
-	if (count == 0 || strcmp(TextDatumGetCString(texts[0]), GetUserNameFromId(GetUserId(), false)) != 0)
+	if (!is_genuine && user != GetUserId() && !member_can_set_role(GetSessionUserId(), user))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a function cannot read several shards with a role that a function has set"),
 				 errhint("Set the role in a statement of its own.")));
+	return user;
+}
+
+/* Reads what own_settings() has written.  "is_own": this backend has done that. */
+Asker
+shard_read_asker(Datum settings, bool is_own)
+{
+	bool		is_genuine = is_own || shard_is_serving_signed();
+	Asker		asker = {KEEP_NOT};
+	Datum	   *texts;
+	int			count;
+
+	deconstruct_array_builtin(DatumGetArrayTypeP(settings), TEXTOID, &texts, NULL, &count);
+	asker.context.user = allowed_user(count > 0 ? TextDatumGetCString(texts[0]) : "", is_genuine);
 	for (int i = 1; i + 1 < count; i += 2)
 	{
 		char	   *name = TextDatumGetCString(texts[i]);
 		char	   *value = TextDatumGetCString(texts[i + 1]);
-		const char *present = GetConfigOption(name, true, false);
 
 		if (strcmp(name, KEEPING_NAME) == 0)
-			*keeping = pg_strtoint32(value);
-		else if (present == NULL || strcmp(present, value) != 0)
-			set_for_now(name, value);
+			asker.keeping = pg_strtoint32(value);
+		else if (strcmp(name, FETCHER_NAME) == 0)
+			asker.fetcher.user = value[0] != '\0' ? allowed_user(value, is_genuine) : InvalidOid;
+		else if (strncmp(name, FETCHER_PREFIX, strlen(FETCHER_PREFIX)) == 0)
+			asker.fetcher.items = shard_add_item(asker.fetcher.items, name + strlen(FETCHER_PREFIX), value, true);
+		else
+			asker.context.items = shard_add_item(asker.context.items, name, value, true);
 	}
-	if (shard_is_serving())
-		shard_search_temporary_last();
-	return level;
+	return asker;
 }
 
 /*
@@ -291,7 +342,7 @@ set_parameter(ParamExternData *parameter, Oid type, Datum value, bool is_null)
 
 /* Those of the query, and then the arguments of quorate.pieces().  A variable that it doesn't use has no type. */
 static ParamListInfo
-parameters_for(QueryDesc *query, const char *text, Keeping keeping)
+parameters_for(QueryDesc *query, const char *text, Keeping keeping, List *fetcher)
 {
 	ParamListInfo own = copyParamList(query->params);
 	int			count = own != NULL ? own->numParams : 0;
@@ -310,7 +361,7 @@ parameters_for(QueryDesc *query, const char *text, Keeping keeping)
 	set_parameter(&arguments[ARGUMENT_TEXT], TEXTOID, CStringGetTextDatum(text), false);
 	set_parameter(&arguments[ARGUMENT_GATHERER], TEXTOID, CStringGetTextDatum(NameStr(this_shard.name)), false);
 	set_parameter(&arguments[ARGUMENT_NOW], INT8OID, Int64GetDatum(GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US), false);
-	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(keeping), false);
+	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(keeping, fetcher), false);
 	return all;
 }
 
@@ -336,7 +387,8 @@ ask_gateway(const char *shape, void *context)
 {
 	Question   *question = context;
 	ParamListInfo params = question->params;
-	bool		has_stamp = !params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP].isnull;
+	ParamExternData *arguments = &params->params[params->numParams - ARGUMENT_COUNT];
+	bool		has_stamp = !arguments[ARGUMENT_STAMP].isnull;
 	int			level;
 	StringInfoData ticket;
 	StringInfoData text;
@@ -344,7 +396,8 @@ ask_gateway(const char *shape, void *context)
 	initStringInfo(&ticket);
 	shard_append_ticket(&ticket, question);
 	if (strcmp(shape, "block") != 0)
-		shard_announce_caller(ticket.data);
+		shard_announce_caller(ticket.data, question->keeping == KEEP_AGAIN &&
+							  OidIsValid(shard_read_asker(arguments[ARGUMENT_SETTINGS].value, true).fetcher.user));
 	level = shard_write_exactly();
 	/* The others read the parameters before they have our settings. */
 	RestrictSearchPath();
@@ -527,7 +580,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		{
 			share_snapshot(GetActiveSnapshot());
 			keeping = shard_keeping_for(GetActiveSnapshot(), &kept_stamp);
-			arguments[ARGUMENT_SETTINGS].value = own_settings(keeping);
+			arguments[ARGUMENT_SETTINGS].value = own_settings(keeping, NIL);
 		}
 	}
 	ereport(ERROR,
@@ -572,12 +625,12 @@ require_same_money(List *planned)
 
 /* Returns false if the gateway has declined, which only "is_guess" allows. */
 static bool
-start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess)
+start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess, List *fetcher)
 {
 	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	int64		stamp = 0;
 	Keeping		keeping = shard_keeps_snapshots() && !is_planning ? shard_keeping_for(query->snapshot, &stamp) : KEEP_NOT;
-	ParamListInfo params = parameters_for(query, text, keeping);
+	ParamListInfo params = parameters_for(query, text, keeping, fetcher);
 	Oid		   *types = palloc_array(Oid, params->numParams);
 	PlannedStmt *rest;
 	List	   *queries;
@@ -613,14 +666,14 @@ start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess)
 
 /* The planner of another rest may be calling the function, so that one's Staging is put aside. */
 static bool
-gather(QueryDesc *query, int eflags, const char *text, bool is_guess)
+gather_for(QueryDesc *query, int eflags, const char *text, bool is_guess, List *fetcher)
 {
 	void	   *outer = shard_suspend_staging();
 	volatile bool is_started = false;
 
 	PG_TRY();
 	{
-		is_started = start_gathered(query, eflags, text, is_guess);
+		is_started = start_gathered(query, eflags, text, is_guess, fetcher);
 	}
 	PG_FINALLY();
 	{
@@ -630,12 +683,36 @@ gather(QueryDesc *query, int eflags, const char *text, bool is_guess)
 	return is_started;
 }
 
+static void
+forget_cursor(void *opened)
+{
+	dlist_delete(&((Opened *) opened)->link);
+}
+
+static bool
+gather(QueryDesc *query, int eflags, const char *text, bool is_guess)
+{
+	QueryDesc	own = *query;
+	Opened	   *opened;
+
+	if (!gather_for(query, eflags, text, is_guess, NIL))
+		return false;
+	/* A portal's query has no receiver until it is fetched from. */
+	if (query->dest->mydest != DestNone)
+		return true;
+	opened = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(Opened));
+	*opened = (Opened) {.query = query, .own = own, .eflags = eflags, .text = text, .at_end = {forget_cursor, opened}};
+	dlist_push_head(&opened_cursors, &opened->link);
+	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, &opened->at_end);
+	return true;
+}
+
 /* A query without tables makes all shards keep a snapshot, which this plan's becomes. */
 static void
 share_snapshot(Snapshot snapshot)
 {
 	PushActiveSnapshot(snapshot);
-	(void) stage_all(parameters_for(&(QueryDesc) {0}, SHARING_QUERY, KEEP_FIRST), KEEP_FIRST, 0, true);
+	(void) stage_all(parameters_for(&(QueryDesc) {0}, SHARING_QUERY, KEEP_FIRST, NIL), KEEP_FIRST, 0, true);
 	shard_end_staging();
 	PopActiveSnapshot();
 }
@@ -676,6 +753,52 @@ shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_d
 	text = pg_get_querydef(source, false);
 	AtEOXact_GUC(true, level);
 	return gather(query, eflags, text, may_be_declined);
+}
+
+/* Runs in the context in which the cursor was opened. */
+static void
+reopen(void *argument)
+{
+	Opened	   *opened = argument;
+	QueryDesc  *query = opened->query;
+
+	standard_ExecutorFinish(query);
+	standard_ExecutorEnd(query);
+	query->plannedstmt = opened->own.plannedstmt;
+	query->sourceText = opened->own.sourceText;
+	query->params = opened->own.params;
+	query->queryEnv = opened->own.queryEnv;
+	(void) gather_for(query, opened->eflags, opened->text, false, opened->fetcher);
+	/* The portal has borrowed this from the executor that has ended. */
+	ActivePortal->tupDesc = query->tupDesc;
+}
+
+/* Comes before each run of a query.  Only in READ COMMITTED do the other shards keep the snapshot of a cursor. */
+void
+shard_before_fetch(QueryDesc *query)
+{
+	Opened		opened = {0};
+	EarlyRows  *early;
+	MemoryContext old;
+	int64		stamp;
+	dlist_iter	each;
+
+	dlist_foreach(each, &opened_cursors)
+	{
+		if (dlist_container(Opened, link, each.cur)->query == query)
+			opened = *dlist_container(Opened, link, each.cur);
+	}
+	if (likely(opened.query == NULL) || (early = shard_take_early_rows(query)) == NULL || !shard_are_rows_outdated(early, query->params))
+		return;
+	if (ActivePortal == NULL || ActivePortal->queryDesc != query || !can_ask_now(opened.eflags) || !shard_gateway_has_calls() ||
+		!shard_keeps_snapshots() || shard_keeping_for(query->snapshot, &stamp) != KEEP_AGAIN)
+		shard_refuse_outdated_rows();
+	old = MemoryContextSwitchTo(ActivePortal->portalContext);
+	opened.fetcher = shard_add_item(NIL, FETCHER_NAME, GetUserNameFromId(GetUserId(), false), true);
+	foreach_ptr(ContextItem, item, own_items())
+		opened.fetcher = shard_add_item(opened.fetcher, psprintf(FETCHER_PREFIX "%s", item->name), item->value, true);
+	shard_run_as_early(early, reopen, &opened);
+	MemoryContextSwitchTo(old);
 }
 
 static void

@@ -241,7 +241,7 @@ Datum
 shard_homes_snapshot(void)
 {
 	Snapshot	own = GetActiveSnapshot();
-	TimestampTz statement = IsolationUsesXactSnapshot() ? 0 : GetCurrentStatementStartTimestamp();
+	TimestampTz statement = IsolationUsesXactSnapshot() ? 0 : quorate_request_time();
 
 	if (last.transaction != MyProc->vxid.lxid || last.statement != statement || (statement != 0 && last.snapshot != own))
 	{

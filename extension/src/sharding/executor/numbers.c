@@ -180,6 +180,8 @@ transaction_id(void)
 	shard_let_home_reach(shard_own_ids().below);
 	answer = shard_ask_for_number("id", IsTransactionBlock() ? "block" : can_be_repeated() ? "repeatable" : "alone");
 	if (strcmp(answer, "repeat") == 0)
+	{
+		shard_take_back_traces();
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("a transaction on shard \"%s\" gets its id from shard \"%s\"",
@@ -187,6 +189,7 @@ transaction_id(void)
 				 errcondition_needs_block(),
 				 errhint("Run the statement between BEGIN and COMMIT."),
 				 shard_note_refusal()));
+	}
 	if (strncmp(answer, "detached ", 9) == 0)
 		ereport(WARNING,
 				(errmsg("snapshots and pg_xact_status() show this transaction as committed before it has ended"),

@@ -101,6 +101,8 @@ typedef struct Request
 	bool		may_be_skipped;	/* only the shard of the rest will know */
 	bool		is_statement;	/* false: only the source of an INSERT is read */
 	bool		may_be_fetched;	/* it is DECLARE, or a SELECT that may be a portal's */
+	bool		is_cursor;		/* it is DECLARE, or the query of a function's cursor */
+	Context    *fetcher;		/* the context in which its pieces run after they have started, or NULL */
 	const char *gatherer;
 	int			round;
 	Snapshot	snapshot;
@@ -289,6 +291,8 @@ analyse(Request *request)
 		types[i] = request->params->params[i].ptype;
 	statement = linitial_node(RawStmt, statements)->stmt;
 	request->may_be_fetched = IsA(statement, DeclareCursorStmt) || (IsA(statement, SelectStmt) && ((SelectStmt *) statement)->intoClause == NULL);
+	request->is_cursor = IsA(statement, DeclareCursorStmt) ||
+		(request->ask != NULL && ActivePortal != NULL && ActivePortal->status == PORTAL_DEFINED);
 	statement = query_in(request, statement, stand_ins);
 	state->p_sourcetext = request->text;
 	state->p_queryEnv = stand_ins;
@@ -524,6 +528,12 @@ explain_piece(Request *request, PlannedStmt *plan, int piece)
 }
 
 static void
+run_to_end(void *query)
+{
+	ExecutorRun(query, ForwardScanDirection, 0);
+}
+
+static void
 run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 {
 	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, kind};
@@ -532,7 +542,13 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
 	shard_watch_order(query, piece, true);
-	ExecutorRun(query, ForwardScanDirection, 0);
+	if (request->fetcher != NULL)
+	{
+		request->fetcher->initial = shard_initial_settings();
+		shard_run_in_context(request->fetcher, run_to_end, query);
+	}
+	else
+		run_to_end(query);
 	ExecutorFinish(query);
 	ExecutorEnd(query);
 	FreeQueryDesc(query);
@@ -674,6 +690,20 @@ calls(Node *node, check_function_callback *is_wanted)
 	return check_functions_in_node(node, *is_wanted, NULL) || expression_tree_walker(node, calls, is_wanted);
 }
 
+/* Returns copies, because the planner changes them.  One server doesn't put off a write either. */
+static List *
+reading_queries(Split *split)
+{
+	List	   *queries = NIL;
+
+	foreach_ptr(Piece, piece, split->pieces)
+	{
+		if (piece->query->commandType == CMD_SELECT && !piece->query->hasModifyingCTE)
+			queries = lappend(queries, copyObject(piece->query));
+	}
+	return queries;
+}
+
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
 static void
 run_request(Request *request)
@@ -689,6 +719,8 @@ run_request(Request *request)
 	bool		may_stay_whole = !has_formats && !in_function && pg_str_endswith(request->text, WHOLE_MARK);
 	bool		may_ask = !in_function && shard_keeps_snapshots() && shard_gathers_in_functions &&
 		calls((Node *) query, &(check_function_callback) {is_stable_code});
+	bool		may_change_context = shard_may_change_context((Node *) query, NULL);
+	List	   *early = NIL;
 	List	   *plans;
 
 	/* A follower's functions can't ask, but those on another shard's leader may ask it. */
@@ -712,6 +744,9 @@ run_request(Request *request)
 		shard_forget_inserted_rows();
 	if (request->round > 0)
 		request->snapshot = RegisterSnapshot(shard_go_on_staging(request->text, *split));
+	if (split->kind == SPLIT_STAGED && request->round == 0 && (gathers || split->on_each) && request->fetcher == NULL &&
+		(may_change_context || request->is_cursor))
+		early = reading_queries(split);
 	plans = plan_pieces(request, explains);
 	if (request->round == 0 && (request->snapshot = take_snapshot(request)) == NULL)
 	{
@@ -731,6 +766,8 @@ run_request(Request *request)
 		describe_final_rows(request, linitial(plans));
 	if (split->kind == SPLIT_STAGED && request->round == 0)
 		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
+	if (early != NIL)
+		shard_watch_staged_rows(early, may_change_context);
 
 	run_pieces(request, plans, gathers, explains);
 	UnregisterSnapshot(request->snapshot);
@@ -772,10 +809,21 @@ char *
 shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock)
 {
 	Request		request = {.params = params, .keeping = keeping, .ask = ask, .context = context};
+	Asker		asker = shard_read_asker(params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_SETTINGS].value, true);
 
+	request.fetcher = OidIsValid(asker.fetcher.user) ? &asker.fetcher : NULL;
 	answer(&request);
 	*clock = request.clock;
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
+}
+
+static void
+answer_function(void *request)
+{
+	if (shard_is_serving())
+		shard_search_temporary_last();
+	answer(request);
+	shard_note_function_read();
 }
 
 Datum
@@ -783,7 +831,6 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 {
 	ParamExternData *arguments = shard_arguments_of(PIECES_CALL, shard_argument_types, ARGUMENT_COUNT);
 	Request		request = {.params = ActivePortal->portalParams};
-	int			level = 0;
 
 	pgstat_report_activity(STATE_RUNNING, TextDatumGetCString(arguments[ARGUMENT_TEXT].value));
 	if (!arguments[ARGUMENT_NOW].isnull)
@@ -799,13 +846,16 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 		if (arguments[ARGUMENT_SETTINGS].isnull)
 			shard_set_branch(psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
 	}
-	if (!arguments[ARGUMENT_SETTINGS].isnull)
-		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value, &request.keeping);
-	answer(&request);
-	if (!arguments[ARGUMENT_SETTINGS].isnull)
-		shard_note_function_read();
-	if (level > 0)
-		AtEOXact_GUC(true, level);
+	if (arguments[ARGUMENT_SETTINGS].isnull)
+		answer(&request);
+	else
+	{
+		Asker		asker = shard_read_asker(arguments[ARGUMENT_SETTINGS].value, false);
+
+		request.keeping = asker.keeping;
+		request.fetcher = OidIsValid(asker.fetcher.user) ? &asker.fetcher : NULL;
+		shard_run_in_context(&asker.context, answer_function, &request);
+	}
 	PG_RETURN_NULL();
 }
 

@@ -334,8 +334,8 @@ drawn_from(Oid sequence)
 		all_drawn = lappend(all_drawn, found);
 		MemoryContextSwitchTo(old);
 	}
-	if (found->statement != GetCurrentStatementStartTimestamp() || found->command != GetCurrentCommandId(false))
-		*found = (Drawn) {sequence, GetCurrentStatementStartTimestamp(), GetCurrentCommandId(false)};
+	if (found->statement != quorate_request_time() || found->command != GetCurrentCommandId(false))
+		*found = (Drawn) {sequence, quorate_request_time(), GetCurrentCommandId(false)};
 	return found;
 }
 
@@ -738,7 +738,7 @@ quorate_sql_currval(PG_FUNCTION_ARGS)
 	bool		is_shared = is_shard() &&
 		(!this_shard.is_home || belongs_to_other_shards(PG_GETARG_OID(0)) || has_given_blocks(PG_GETARG_OID(0)));
 
-	if ((is_shared || shard_runs_for_key(false)) && shard_can_ask_for_last_values())
+	if ((is_shared || shard_runs_for_key(false) || shard_is_current_value_outdated(PG_GETARG_OID(0))) && shard_can_ask_for_last_values())
 		PG_RETURN_INT64(shard_last_value(PG_GETARG_OID(0)));
 	if (is_shared)
 		ereport(ERROR,
@@ -795,6 +795,7 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 				 errhint("Let the owner of the sequence call it outside of a transaction block, or use ALTER SEQUENCE ... RESTART WITH."),
 				 shard_note_refusal()));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
+	shard_before_setval(PG_GETARG_OID(0), PG_GETARG_INT64(1), PG_NARGS() == 2 || PG_GETARG_BOOL(2));
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
 	(void) shard_count_setvals(true);
 	if (PG_NARGS() == 2 || PG_GETARG_BOOL(2))

@@ -195,11 +195,11 @@ warn_on_follower(void)
 {
 	static TimestampTz warned_in = 0;
 
-	if (warned_in != GetCurrentStatementStartTimestamp())
+	if (warned_in != quorate_request_time())
 		ereport(WARNING,
 				(errmsg("these sizes are those of shard \"%s\" alone", NameStr(this_shard.name)),
 				 errhint("A follower cannot ask the other shards. Use the port for writes.")));
-	warned_in = GetCurrentStatementStartTimestamp();
+	warned_in = quorate_request_time();
 }
 
 /* (function, subject, fork) */

@@ -85,6 +85,9 @@ typedef struct Staging
 	int64		bytes;
 	instr_time	pieces_time;	/* when they began; later, how long they took */
 	QueryDesc  *rest;			/* while that runs */
+	EarlyRows  *early;			/* NULL unless the rest may run in a context in which the pieces would give other rows */
+	bool		may_change_context; /* the rest itself may do that */
+	bool		awaits_fetch;	/* nobody has yet compared the context with that of the first fetch */
 } Staging;
 
 /* All in TopTransactionContext.  One that is neither waiting nor running only awaits its end. */
@@ -233,6 +236,18 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 		waiting->has_writes |= piece->query->commandType != CMD_SELECT || piece->query->hasModifyingCTE;
 		register_ENR(waiting->by_name, &((Store *) llast(waiting->stores))->relation);
 	}
+	MemoryContextSwitchTo(old);
+}
+
+/* The pieces of the waiting Staging have these queries.  Its rest is a cursor, or may change the context while it runs. */
+void
+shard_watch_staged_rows(List *queries, bool may_change_context)
+{
+	MemoryContext old = MemoryContextSwitchTo(waiting->memory);
+
+	waiting->early = shard_note_early_rows(queries);
+	waiting->may_change_context = may_change_context;
+	waiting->awaits_fetch = true;
 	MemoryContextSwitchTo(old);
 }
 
@@ -487,6 +502,15 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 }
 
 static void
+check_context(void *argument)
+{
+	Staging    *staging = argument;
+
+	if (shard_are_rows_outdated(staging->early, staging->rest->params))
+		shard_refuse_outdated_rows();
+}
+
+static void
 start_rest(QueryDesc *query, int eflags)
 {
 	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
@@ -533,6 +557,8 @@ start_rest(QueryDesc *query, int eflags)
 	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
 	staging->rest = query;
 	shard_watch_order(query, LAST_POSITION, staging->has_writes);
+	if (staging->early != NULL && staging->may_change_context && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
+		shard_watch_scans(query, check_context, staging);
 }
 
 static Staging *
@@ -544,6 +570,18 @@ staging_of(QueryDesc *query)
 			return staging;
 	}
 	return NULL;
+}
+
+/* Whoever takes them before the first fetch must deal with rows that are outdated.  Returns NULL if none can be. */
+EarlyRows *
+shard_take_early_rows(QueryDesc *rest)
+{
+	Staging    *staging = staging_of(rest);
+
+	if (staging == NULL || !staging->awaits_fetch)
+		return NULL;
+	staging->awaits_fetch = false;
+	return staging->early;
 }
 
 /* A function would get only this shard's rows.  The texts are those of gateway/src/shards/execution/spread-portals.ts. */
@@ -570,6 +608,8 @@ run_rest(RUN_PARAMETERS)
 
 	if (unlikely(staging != NULL) && staging->kind == SPLIT_FINAL)
 		check_reader(staging);
+	if (unlikely(staging != NULL) && shard_take_early_rows(query) != NULL)
+		check_context(staging);
 	if (unlikely(staging != NULL) && staging->is_cursor)
 		shard_note_fetch();
 	if (pushes)

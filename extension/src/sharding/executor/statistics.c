@@ -381,9 +381,9 @@ shard_redirect_statistics(Query *query)
 static bool
 is_first_in_statement(TimestampTz *last)
 {
-	bool		is_first = *last != GetCurrentStatementStartTimestamp();
+	bool		is_first = *last != quorate_request_time();
 
-	*last = GetCurrentStatementStartTimestamp();
+	*last = quorate_request_time();
 	return is_first;
 }
 
@@ -630,7 +630,7 @@ fetch_counters(Memory *memory, Oid type)
 			entry->value = found ? add_counters(type, entry->value, value) : value;
 		}
 	}
-	memory->fetched_at = GetCurrentStatementStartTimestamp();
+	memory->fetched_at = quorate_request_time();
 }
 
 /* (function, relation or database, a null of the function's type) */
@@ -653,7 +653,7 @@ quorate_sql_counter_over_shards(PG_FUNCTION_ARGS)
 	if (shard_wants_all_statistics() && (key = key_of(memory->kind, subject)) != 0 &&
 		!(memory->kind == COUNTS_ROWS && shard_rows_of(subject).kind == ROWS_REFERENCE))
 	{
-		if (memory->fetched_at != GetCurrentStatementStartTimestamp())
+		if (memory->fetched_at != quorate_request_time())
 			fetch_counters(memory, type);
 		if ((entry = hash_search(memory->others, &key, HASH_FIND, NULL)) != NULL)
 			return own.isnull ? entry->value : add_counters(type, own.value, entry->value);

@@ -73,6 +73,7 @@ refuse_without_gateway(const char *name, bool crosses)
 pg_noreturn static void
 refuse_without_block(const char *name)
 {
+	shard_take_back_traces();
 	ereport(ERROR,
 			(errcode(ERRCODE_QUORATE_NOT_HERE),
 			 errmsg("foreign key \"%s\" needs other shards than \"%s\"", name, NameStr(this_shard.name)),
@@ -174,9 +175,9 @@ shard_announce_far_later(void)
 {
 	static TimestampTz told_at = 0;
 
-	if (!IsTransactionBlock() || !shard_gateway_has_calls() || told_at == GetCurrentStatementStartTimestamp())
+	if (!IsTransactionBlock() || !shard_gateway_has_calls() || told_at == quorate_request_time())
 		return;
-	told_at = GetCurrentStatementStartTimestamp();
+	told_at = quorate_request_time();
 	shard_report("far later");
 }
 

@@ -137,21 +137,21 @@ shard_needs_all_rows(void)
 bool
 shard_is_in_same_call(void)
 {
-	return shard_everywhere && calls_same_at == GetCurrentStatementStartTimestamp();
+	return shard_everywhere && calls_same_at == quorate_request_time();
 }
 
 /* Does the client's statement write a reference table? */
 bool
 shard_writes_copies(void)
 {
-	return writes_copies_at == GetCurrentStatementStartTimestamp();
+	return writes_copies_at == quorate_request_time();
 }
 
 void
 shard_note_copies_written(void)
 {
 	shard_forget_common_time();
-	writes_copies_at = GetCurrentStatementStartTimestamp();
+	writes_copies_at = quorate_request_time();
 }
 
 /* The executor is about to look up a function.  It is this helper, or no helper if that is InvalidOid. */
@@ -285,7 +285,7 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 
 		/* The setting outlasts the statement, so we note the statement to which it applies. */
 		if (running == &keyed && shard_nested == NESTED_SAME && shard_everywhere)
-			calls_same_at = writes_copies_at = GetCurrentStatementStartTimestamp();
+			calls_same_at = writes_copies_at = quorate_request_time();
 		watched = lappend_oid(watched, function->fn_oid);
 		if (running != NULL)
 			*running = lappend_oid(*running, function->fn_oid);

@@ -82,9 +82,9 @@ report_skipped_row(TriggerData *event)
 	static TimestampTz reported_at = 0;
 
 	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BEFORE(event->tg_event) &&
-		reported_at != GetCurrentStatementStartTimestamp())
+		reported_at != quorate_request_time())
 	{
-		reported_at = GetCurrentStatementStartTimestamp();
+		reported_at = quorate_request_time();
 		shard_report("skipped");
 	}
 }

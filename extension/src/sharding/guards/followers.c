@@ -277,7 +277,7 @@ check_parent_not_shipped(const KeyPath *path, Datum value, Oid type)
 		TransactionId shipper = shard_has_left(parent, row) ? shard_ender_of(row) : InvalidTransactionId;
 
 		if (TransactionIdIsValid(shipper) && !TransactionIdIsCurrentTransactionId(shipper) && TransactionIdDidCommit(shipper) &&
-			!TimestampDifferenceExceeds(shard_commit_time(shipper), GetCurrentStatementStartTimestamp(), JUST_SHIPPED_MS))
+			!TimestampDifferenceExceeds(shard_commit_time(shipper), quorate_request_time(), JUST_SHIPPED_MS))
 			ereport(ERROR,
 					(errcode(ERRCODE_QUORATE_OTHER_MAP),
 					 errmsg("a row of \"%s\" has moved to another shard meanwhile", RelationGetRelationName(parent)),

@@ -10,6 +10,7 @@
  *	helpers.c		Keep an undeclared function that declared code calls to its caller's rows.
  *	statement_triggers.c	Tell a gateway whether it matters that a statement trigger fires on each shard.
  *	policies.c		Find the key to which row-level security confines a statement, and check that it stays here.
+ *	early_rows.c	Notice when rows that were read early no longer fit the context.
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Refuse oid values that identify objects, because those differ between shards.
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
@@ -178,6 +179,16 @@ extern void shard_note_unknown_effect(void);
 extern void shard_install_policies(void);
 extern void shard_watch_policies(QueryDesc *query);
 
+/* early_rows.c */
+typedef struct EarlyRows EarlyRows;
+typedef void (*ScanCheck) (void *argument);
+extern bool shard_may_change_context(Node *node, void *context);
+extern EarlyRows *shard_note_early_rows(List *queries);
+extern bool shard_are_rows_outdated(EarlyRows *early, ParamListInfo params);
+extern void shard_run_as_early(EarlyRows *early, void (*run) (void *), void *argument);
+pg_noreturn extern void shard_refuse_outdated_rows(void);
+extern void shard_watch_scans(QueryDesc *query, ScanCheck check, void *argument);
+
 /* rows.c */
 extern bool shard_is_guard(const struct Trigger *trigger);
 extern void shard_prepare_guards(EState *estate);
@@ -272,6 +283,9 @@ extern void shard_check_lock(LockStmt *statement);
 extern PlannedStmt *shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level);
 extern void shard_check_own_locks(Node *statement);
 extern void shard_install_own_locks(void);
+
+/* calls/traces.c, for whoever refuses a statement that the gateway may repeat */
+extern void shard_take_back_traces(void);
 
 /* refusals.c */
 extern void shard_install_refusals(void);

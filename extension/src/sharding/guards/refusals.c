@@ -186,6 +186,9 @@ shard_raise_caught_refusal(void)
 {
 	Assert(refusal != NULL || !is_caught);
 	if (is_caught)
+	{
+		/* The function has gone on since the refusal. */
+		shard_take_back_traces();
 		ereport(ERROR,
 				(errcode(refusal->sqlerrcode),
 				 errmsg_internal("%s", refusal->message),
@@ -193,6 +196,7 @@ shard_raise_caught_refusal(void)
 				 refusal->datatype_name != NULL ? err_generic_string(PG_DIAG_DATATYPE_NAME, refusal->datatype_name) : 0,
 				 refusal->hint != NULL ? errhint("%s", refusal->hint) : 0,
 				 is_deferred ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
+	}
 	shard_forget_refusal();
 }
 

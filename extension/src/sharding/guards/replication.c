@@ -135,10 +135,10 @@ decode(LogicalDecodingContext *context, XLogRecordBuffer *buffer)
 	static uint64 checked_map = 0;
 
 	if (!context->fast_forward && !shard_wants_a_part() &&
-		(checked_at != GetCurrentStatementStartTimestamp() || checked_map != shard_map_invalidations()))
+		(checked_at != quorate_request_time() || checked_map != shard_map_invalidations()))
 	{
 		check_decoding(context);
-		checked_at = GetCurrentStatementStartTimestamp();
+		checked_at = quorate_request_time();
 		checked_map = shard_map_invalidations();
 	}
 	next_decode[XLogRecGetRmid(buffer->record)] (context, buffer);

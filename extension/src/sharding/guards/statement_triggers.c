@@ -104,7 +104,7 @@ static ExecutorEnd_hook_type next_ExecutorEnd = NULL;
 static Announced *
 find_announced(Oid trigger)
 {
-	foreach_ptr(Announced, each, announced_at == GetCurrentStatementStartTimestamp() ? announced : NIL)
+	foreach_ptr(Announced, each, announced_at == quorate_request_time() ? announced : NIL)
 	{
 		if (each->trigger == trigger)
 			return each;
@@ -135,11 +135,11 @@ announce(Trigger *trigger, Relation table, CommandId cause)
 		return;
 	if (memory == NULL)
 		memory = AllocSetContextCreate(TopMemoryContext, "quorate statement triggers", ALLOCSET_SMALL_SIZES);
-	if (announced_at != GetCurrentStatementStartTimestamp())
+	if (announced_at != quorate_request_time())
 	{
 		announced = NIL;
 		MemoryContextReset(memory);
-		announced_at = GetCurrentStatementStartTimestamp();
+		announced_at = quorate_request_time();
 	}
 	old = MemoryContextSwitchTo(memory);
 	if (own == NULL)

@@ -10,6 +10,7 @@
  *	system_columns.c	Which uses of system columns work over several shards.
  *	partial.c			Partial aggregation: the shards compute partial results, and the rest combines them.
  *	query_text.c		Prepare a function's query for being sent to other shards as text.
+ *	operators.c			Keep a query's operators when it is turned into text.
  *	sequence_calls.c	Redirect the calls of sequence functions to ours.
  *	substitutes.c		Redirect the calls of functions that would answer for one shard alone.
  *	stored_calls.c		The same in the expressions that have no plan.
@@ -189,6 +190,10 @@ extern bool shard_ignores_order(Aggref *aggregate);
 extern bool shard_sends_money(Node *node, void *context);
 extern bool shard_prepare_for_text(Node *node, Query *whole);
 extern bool shard_prepare_for_call(Query *query, List **temporary);
+
+/* operators.c */
+extern bool shard_text_loses_operators(Node *node, void *context);
+extern Node *shard_name_operators(Node *node);
 
 /* substitutes.c */
 extern void shard_install_substitutes(void);

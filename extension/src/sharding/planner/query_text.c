@@ -173,7 +173,7 @@ prepare(Node *node, Preparation *preparation)
 bool
 shard_prepare_for_text(Node *node, Query *whole)
 {
-	return prepare(node, &(Preparation) {whole});
+	return prepare(node, &(Preparation) {whole}) || shard_name_operators(node) == NULL;
 }
 
 /* Does the same for the statement of a call, and also lists its temporary tables. */
@@ -184,5 +184,5 @@ shard_prepare_for_call(Query *query, List **temporary)
 	bool		is_impossible = prepare((Node *) query, &preparation);
 
 	*temporary = preparation.temporary;
-	return is_impossible;
+	return is_impossible || shard_name_operators((Node *) query) == NULL;
 }

@@ -5,7 +5,7 @@
  *
  * A gateway carries a parcel without reading it (relays.c, ddl/blocks.c).  It has
  *
- *	its kind, the role, the names and values of settings ";"
+ *	its kind, the user, the names and values of its context (context.c) ";"
  *	PARCEL_NOTIFY		channel, payload
  *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", ".", arbiter, update
  *	PARCEL_STATEMENT	text
@@ -32,14 +32,14 @@
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
+#include "storage/proc.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
-#include "utils/guc_tables.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
 
-#include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -48,7 +48,19 @@
 /* PEER(0.2): This flag is sent as if it were a setting, because an older release then ignores it. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
 
+/* A parcel that is being opened */
+typedef struct Parcel
+{
+	char		kind;
+	const char **at;
+	bool		needs_all_rows; /* the sender has called shard_require_all_rows() */
+} Parcel;
+
 static bool is_in_statement = false;
+
+/* The settings that the triggers of parcels were the first to change in that transaction.  Later parcels must see them. */
+static List *set_by_parcels = NIL;
+static LocalTransactionId set_in = InvalidLocalTransactionId;
 
 /* A text that is read back as this value, whatever the session's styles */
 char *
@@ -98,20 +110,6 @@ shard_end_parcel(StringInfo parcel)
 	appendStringInfoChar(parcel, '.');
 }
 
-/*
- * Must the parcel carry this setting?  Only changes of the present transaction
- * count, because the gateway has given earlier ones to all shards of the session.
- */
-bool
-shard_must_send_setting(struct config_generic *setting)
-{
-	const char *name = setting->name;
-
-	return setting->stack != NULL && setting->context >= PGC_SUSET && strncmp(name, "quorate.", 8) != 0 &&
-		strncmp(name, "transaction_", 12) != 0 && strcmp(name, "seed") != 0 && strcmp(name, "role") != 0 &&
-		strcmp(name, "session_authorization") != 0;
-}
-
 void
 shard_begin_parcel(StringInfo parcel, char kind)
 {
@@ -119,12 +117,10 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	initStringInfo(parcel);
 	appendStringInfoChar(parcel, kind);
 	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
-	foreach_ptr(struct config_generic, setting, kind != PARCEL_NOTIFY ? quorate_visible_settings() : NIL)
+	foreach_ptr(ContextItem, item, kind != PARCEL_NOTIFY ? shard_own_context().items : NIL)
 	{
-		if (!shard_must_send_setting(setting))
-			continue;
-		shard_add_field(parcel, setting->name);
-		shard_add_field(parcel, ShowGUCOption(setting, false));
+		shard_add_field(parcel, item->name);
+		shard_add_field(parcel, item->value);
 	}
 	shard_end_list(parcel);
 }
@@ -161,24 +157,22 @@ take_field(const char **at)
 	return pnstrdup(colon + 1, length);
 }
 
-/* Applies the parcel's settings.  Returns true if the sender has called shard_require_all_rows(). */
-static bool
-take_settings(const char **at)
+static List *
+take_items(Parcel *parcel)
 {
-	bool		needs_all_rows = false;
+	List	   *items = NIL;
 
-	while (!skip_char(at, ';'))
+	while (!skip_char(parcel->at, ';'))
 	{
-		char	   *name = take_field(at);
-		char	   *value = take_field(at);
-		const char *present = GetConfigOption(name, true, false);
+		char	   *name = take_field(parcel->at);
+		char	   *value = take_field(parcel->at);
 
 		if (strcmp(name, ALL_ROWS_NAME) == 0)
-			needs_all_rows = true;
-		else if (present == NULL || strcmp(present, value) != 0)
-			(void) set_config_option(name, value, superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+			parcel->needs_all_rows = true;
+		else
+			items = shard_add_item(items, name, value, true);
 	}
-	return needs_all_rows;
+	return items;
 }
 
 /* Runs the statement, and returns the number of rows that it has processed. */
@@ -284,47 +278,52 @@ shard_runs_parcel(void)
 	return is_in_statement;
 }
 
-/* Runs one parcel with the sender's role and settings.  After an error, the abort restores ours. */
 static void
-open_parcel(const char **at)
+run_parcel(void *argument)
 {
-	char		kind = *(*at)++;
-	Oid			role = get_role_oid(take_field(at), false);
-	int			level = NewGUCNestLevel();
-	bool		needs_all_rows;
-	Oid			user;
-	int			security;
+	Parcel	   *parcel = argument;
 
-	GetUserIdAndSecContext(&user, &security);
-	if (kind != PARCEL_NOTIFY && kind != PARCEL_ROWS && role != user)
-	{
-		if (!member_can_set_role(GetSessionUserId(), role) && (kind != PARCEL_INSERT || !shard_has_shown_key))
-			ereport(ERROR,
-					(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-					 errmsg("a function cannot do this on other shards as role \"%s\"", GetUserNameFromId(role, false))));
-		SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE);
-	}
-	needs_all_rows = take_settings(at);
-	if (kind == PARCEL_INSERT)
-		insert_rows(at, needs_all_rows);
-	else if (kind == PARCEL_ROWS)
-		receive_rows(at);
-	else if (kind == PARCEL_STATEMENT)
-		run_statement(take_field(at));
+	if (parcel->kind == PARCEL_INSERT)
+		insert_rows(parcel->at, parcel->needs_all_rows);
+	else if (parcel->kind == PARCEL_ROWS)
+		receive_rows(parcel->at);
 	else
+		run_statement(take_field(parcel->at));
+}
+
+/*
+ * Runs one parcel in the context that its sender had when it made it.  This shard may have got later
+ * settings meanwhile, so those that the parcel doesn't name get their "initial" values.
+ */
+static void
+open_parcel(const char **at, List *initial)
+{
+	Parcel		parcel = {*(*at)++, at};
+	Oid			user = get_role_oid(take_field(at), false);
+	Context		context = {parcel.kind == PARCEL_ROWS ? GetUserId() : user, take_items(&parcel)};
+
+	if (parcel.kind == PARCEL_NOTIFY)
 	{
 		char	   *channel = take_field(at);
 
 		(void) GetTopTransactionId();	/* see shard_notify() */
 		Async_Notify(channel, take_field(at));
+		return;
 	}
-	AtEOXact_GUC(true, level);
-	SetUserIdAndSecContext(user, security);
+	if (context.user != GetUserId() && !member_can_set_role(GetSessionUserId(), user) &&
+		(parcel.kind != PARCEL_INSERT || !shard_has_shown_key))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("a function cannot do this on other shards as role \"%s\"", GetUserNameFromId(user, false))));
+	/* A forwarded statement runs at once. */
+	context.is_earlier = parcel.kind != PARCEL_STATEMENT;
+	context.initial = context.is_earlier ? initial : NIL;
+	shard_run_in_context(&context, run_parcel, &parcel);
 }
 
 /* Resets the current memory context after each parcel. */
 static void
-open_held_parcels(const char **at)
+open_held_parcels(const char **at, List *initial)
 {
 	MemoryContext memory = CurrentMemoryContext;
 	char	   *end;
@@ -339,9 +338,39 @@ open_held_parcels(const char **at)
 		elog(ERROR, "a gateway has sent a damaged parcel");
 	while ((parcel = shard_take_held_parcel(true, &(Position) {phase, write, row}, &made_in)) != NULL)
 	{
-		open_parcel(&parcel);
+		open_parcel(&parcel, initial);
 		MemoryContextSwitchTo(memory);
 		MemoryContextReset(memory);
+	}
+}
+
+/* Lists the changed settings with their initial values, except those that parcels have changed. */
+static List *
+settings_of_others(void)
+{
+	List	   *items = shard_initial_settings();
+
+	if (set_in != MyProc->vxid.lxid)
+		set_by_parcels = NIL;
+	set_in = MyProc->vxid.lxid;
+	foreach_ptr(ContextItem, item, items)
+	{
+		if (shard_item_value(set_by_parcels, item->name) != NULL)
+			items = foreach_delete_current(items, item);
+	}
+	return items;
+}
+
+static void
+note_settings_of_parcels(List *before)
+{
+	foreach_ptr(ContextItem, item, settings_of_others())
+	{
+		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
+
+		if (shard_item_value(before, item->name) == NULL)
+			set_by_parcels = shard_add_item(set_by_parcels, item->name, "", false);
+		MemoryContextSwitchTo(old);
 	}
 }
 
@@ -351,17 +380,19 @@ shard_open_parcels(const char *parcels)
 {
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parcel", ALLOCSET_DEFAULT_SIZES);
 	const char *at = pstrdup(parcels);
+	List	   *initial = settings_of_others();
 	MemoryContext old = MemoryContextSwitchTo(memory);
 
 	while (*at != '\0')
 	{
 		if (skip_char(&at, PARCEL_HELD))
-			open_held_parcels(&at);
+			open_held_parcels(&at, initial);
 		else
-			open_parcel(&at);
+			open_parcel(&at, initial);
 		MemoryContextSwitchTo(memory);
 		MemoryContextReset(memory);
 	}
+	note_settings_of_parcels(initial);
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
 }

@@ -167,7 +167,8 @@ shard_can_relay_conflicts(QueryDesc *query)
 		return true;
 	if (insert->onConflictAction != ONCONFLICT_NOTHING &&
 		(!member_can_set_role(GetSessionUserId(), GetUserId()) ||
-		 cannot_travel((Node *) list_make2(insert->onConflictSet, insert->onConflictWhere), NULL)))
+		 cannot_travel((Node *) list_make2(insert->onConflictSet, insert->onConflictWhere), NULL) ||
+		 shard_text_loses_operators((Node *) list_make2(insert->onConflictSet, insert->onConflictWhere), NULL)))
 		return false;
 	return !IsolationIsSerializable() && ignores_count(query->sourceText);
 }

@@ -54,6 +54,9 @@ PG_FUNCTION_INFO_V1(quorate_sql_notify);
 /* Parcels are joined up to this length. */
 #define MESSAGE_BYTES	65536
 
+/* Of each parcel, for the time and the role in its context.  See gateway/src/shards/transactions/reports.ts. */
+#define UNCOUNTED_BYTES	80
+
 /* An insert that is held has no limit, but a parcel must fit into memory.  So it is cut at this length. */
 #define HELD_PARCEL_BYTES	(4 * 1024 * 1024)
 
@@ -121,6 +124,7 @@ way_to(Name place)
 static void
 refuse_without_block(void)
 {
+	shard_take_back_traces();
 	ereport(ERROR,
 			(errcode(ERRCODE_QUORATE_NOT_HERE),
 			 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
@@ -176,7 +180,7 @@ watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransaction
 static void
 check_size(Size bytes)
 {
-	if (waiting_bytes + bytes > MAX_ERRAND_BYTES)
+	if (waiting_bytes + bytes > MAX_ERRAND_BYTES + (list_length(waiting) + 1) * (Size) UNCOUNTED_BYTES)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
 				 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
@@ -257,11 +261,13 @@ shard_send_relays(void)
 {
 	StringInfoData text;
 
+	if (shard_has_relays())
+		shard_tell_client_text();
 	if (shard_report_held_parcels() && owed++ == 0)
 		owed_in = GetCurrentSubTransactionId();
 	if (waiting == NIL)
 		return;
-	Assert(waiting_bytes > 0 && waiting_bytes <= MAX_ERRAND_BYTES);
+	Assert(waiting_bytes > 0);
 	initStringInfo(&text);
 	for (int i = 0; i < list_length(waiting); i++)
 	{

@@ -29,6 +29,7 @@
 #include "parser/parse_coerce.h"
 #include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
+#include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
@@ -66,9 +67,9 @@ shard_tell_gateway(const char *what)
 static void
 note_settings(void)
 {
-	if (IsTransactionBlock() && told_at != GetCurrentStatementStartTimestamp())
+	if (IsTransactionBlock() && told_at != quorate_request_time())
 	{
-		told_at = GetCurrentStatementStartTimestamp();
+		told_at = quorate_request_time();
 		shard_tell_gateway("settings");
 	}
 }
@@ -120,21 +121,18 @@ hidden_value(struct config_generic *setting)
 		value = &entry->prior;
 	if (entry != NULL && entry->state == GUC_SET_LOCAL)
 		value = &entry->masked;
-	if (entry == NULL || value == NULL)
-		return NULL;
-	switch (setting->vartype)
-	{
-		case PGC_BOOL:
-			return value->val.boolval ? "on" : "off";
-		case PGC_INT:
-			return psprintf("%d", value->val.intval);
-		case PGC_REAL:
-			return psprintf("%g", value->val.realval);
-		case PGC_ENUM:
-			return config_enum_lookup_by_value((struct config_enum *) setting, value->val.enumval);
-		default:
-			return value->val.stringval != NULL ? value->val.stringval : "";
-	}
+	return entry == NULL || value == NULL ? NULL : shard_stacked_value(setting, &value->val);
+}
+
+/* See gateway/src/shards/transactions/transactions.ts.  It is no argument, because an older shard must overlook it. */
+#define SETTERS_MARK	"/* quorate: with setters */"
+
+/* A SECURITY DEFINER function has set it, and the session's own role couldn't do the same on another shard. */
+static bool
+needs_its_setter(struct config_generic *setting)
+{
+	return setting->context == PGC_SUSET && setting->source == PGC_S_SESSION &&
+		pg_parameter_aclcheck(setting->name, GetUserId(), ACL_SET) != ACLCHECK_OK;
 }
 
 static void
@@ -146,11 +144,15 @@ add_setting(ReturnSetInfo *result, const char *name, const char *value, bool is_
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
-/* What this transaction has set or reset: (name, value, is_local).  A value that lasts comes first. */
+/*
+ * What this transaction has set or reset: (name, value, is_local).  A value that lasts comes first.
+ * With SETTERS_MARK, a row named "by" and the name gives the role that has set a value, if that matters.
+ */
 Datum
 quorate_sql_transaction_settings(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
+	bool		with_setters = debug_query_string != NULL && strstr(debug_query_string, SETTERS_MARK) != NULL;
 
 	InitMaterializedSRF(fcinfo, 0);
 	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
@@ -163,6 +165,8 @@ quorate_sql_transaction_settings(PG_FUNCTION_ARGS)
 		if (hidden != NULL)
 			add_setting(result, setting->name, hidden, false);
 		add_setting(result, setting->name, ShowGUCOption(setting, false), setting->stack->state != GUC_SET);
+		if (with_setters && needs_its_setter(setting))
+			add_setting(result, psprintf("by %s", setting->name), GetUserNameFromId(setting->srole, false), true);
 	}
 	return (Datum) 0;
 }
@@ -243,7 +247,7 @@ Datum
 quorate_sql_write_again(PG_FUNCTION_ARGS)
 {
 	/* What decide() sets concerns no other shard. */
-	told_at = GetCurrentStatementStartTimestamp();
+	told_at = quorate_request_time();
 	if (!XactReadOnly || !TransactionIdIsValid(GetTopTransactionIdIfAny()))
 		PG_RETURN_BOOL(false);
 	XactReadOnly = false;

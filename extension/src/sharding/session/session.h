@@ -5,6 +5,7 @@
  *
  *	settings.c	What a gateway tells a shard.
  *	session.c	Help a gateway to keep one session on all shards.
+ *	context.c	Give code the context in which it would run on one server.
  *	errands.c	Tell a gateway what only a shard can see of a statement.
  *	relays.c	Let code on any shard notify, and insert into a single table.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
@@ -25,6 +26,7 @@
 #include "nodes/parsenodes.h"
 
 struct config_generic;
+union config_var_val;
 
 /* See ask() in gateway/src/shards/connections/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
@@ -91,6 +93,31 @@ typedef struct WrittenBlock
 	WrittenRun *runs;
 } WrittenBlock;
 
+/* A setting, or another part of a context */
+typedef struct ContextItem
+{
+	const char *name;
+	const char *value;
+	bool		is_authorized;	/* PostgreSQL has checked the right to set it */
+} ContextItem;
+
+typedef struct Context
+{
+	Oid			user;
+	List	   *items;
+	bool		is_signed;		/* it is known to be genuine, so authorized items need no right here */
+	bool		is_earlier;		/* it is from before this transaction may have become read-only */
+	List	   *initial;		/* from shard_initial_settings(): the values of the settings that "items" lacks */
+} Context;
+
+/* What has changed in a context */
+typedef enum ContextChange
+{
+	CHANGE_NONE = 0,
+	CHANGE_FORMATS = 1,			/* the time zone, or another setting by which built-in functions read and write values */
+	CHANGE_OTHER = 2,			/* the user, the role, the search path or a custom setting */
+} ContextChange;
+
 /* settings.c */
 extern char *shard_gateway_map;
 extern int	shard_nested;
@@ -118,6 +145,19 @@ extern void shard_attach_branches(void);
 extern void shard_tell_gateway(const char *what);
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
+
+/* context.c */
+extern void shard_set_start_times(TimestampTz transaction, TimestampTz statement);
+extern List *shard_add_item(List *items, const char *name, const char *value, bool is_authorized);
+extern const char *shard_item_value(List *items, const char *name);
+extern bool shard_is_plain_setting(struct config_generic *setting);
+extern bool shard_must_send_setting(struct config_generic *setting);
+extern const char *shard_stacked_value(struct config_generic *setting, union config_var_val *value);
+extern List *shard_state_items(void);
+extern Context shard_own_context(void);
+extern List *shard_initial_settings(void);
+extern int	shard_changes_since(Context *earlier);
+extern void shard_run_in_context(Context *context, void (*run) (void *), void *argument);
 
 /* errands.c */
 extern void shard_report(const char *text);
@@ -182,7 +222,6 @@ extern char *shard_conflict_target(Oid table, const char *name);
 /* parcels.c */
 extern char *shard_exact_text(Datum value, Oid type);
 extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
-extern bool shard_must_send_setting(struct config_generic *setting);
 extern void shard_begin_parcel(StringInfo parcel, char kind);
 extern void shard_require_all_rows(StringInfo parcel);
 extern void shard_add_field(StringInfo parcel, const char *text);

@@ -224,18 +224,11 @@ check_now(char **newval, void **extra, GucSource source)
 	return true;
 }
 
-/*
- * Sets the result of now() until the transaction ends.  PostgreSQL's function for
- * this asserts that a parallel worker calls it, so we pose as one for a moment.
- */
+/* Sets the result of now() until the transaction ends. */
 void
 shard_set_now(int64 unix_us)
 {
-	int			worker = ParallelWorkerNumber;
-
-	ParallelWorkerNumber = 0;
-	SetParallelStartTimestamps(unix_us - UNIX_EPOCH_US, GetCurrentStatementStartTimestamp());
-	ParallelWorkerNumber = worker;
+	shard_set_start_times(unix_us - UNIX_EPOCH_US, GetCurrentStatementStartTimestamp());
 }
 
 static void

@@ -51,6 +51,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
+#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
@@ -120,6 +121,13 @@ add_policies(List *policies, Relation table, Oid policies_of, CmdType command, b
 		/* The row has null in its virtual columns. */
 		check->qual = expand_generated_columns_in_expr(check->qual, holder, 1);
 #endif
+		if ((check->qual = shard_name_operators(check->qual)) == NULL)
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("cannot check the policies for a row of \"%s\" that moves to another shard", name),
+					 errdetail("A policy uses an operator that this search path doesn't find."),
+					 errhint("Write its joins with ON instead of USING, or add the operator's schema to the search path."),
+					 shard_note_refusal()));
 		sql = psprintf("SELECT FROM (SELECT ($1).*) %s WHERE %s", quote_identifier(name),
 					   deparse_expression(check->qual, deparse_context_for(name, policies_of), true, false));
 		policy = palloc_object(Policy);

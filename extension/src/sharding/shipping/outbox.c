@@ -98,6 +98,7 @@ void
 shard_note_shipped_rows(void)
 {
 	shipped_in = MyProc->vxid.lxid;
+	shard_announce_declared_deferred();
 }
 
 /*

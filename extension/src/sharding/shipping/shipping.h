@@ -41,6 +41,9 @@
  */
 extern bool shard_ship_row(Relation table, ItemPointer row);
 
+/* Ships the rows of these tables that a running statement has given keys of other shards.  Returns whether there were any. */
+extern bool shard_ship_early(List *tables, Snapshot snapshot);
+
 /* Has this version of a row been shipped?  Its checks then run where it has arrived. */
 extern bool shard_has_left(Relation table, TupleTableSlot *row);
 

@@ -9,7 +9,7 @@
  * and collect the rows.  They are packed together before the first AFTER trigger
  * fires, so that this shard checks none of their foreign keys.  The packed rows are
  * sent before a user's trigger runs, or else when the query and its cascades have
- * ended.
+ * ended.  They leave earlier only if a function's query would otherwise miss them.
  *
  * COPY, and a partition that is opened for its first row, have no such conditions.
  * Their triggers call shard_ship_row() for one row at a time.
@@ -26,6 +26,7 @@
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/tableam.h"
+#include "access/xact.h"
 #include "catalog/partition.h"
 #include "executor/executor.h"
 #include "optimizer/clauses.h"
@@ -47,6 +48,8 @@ typedef struct Watch
 	ChangedRows changed;
 	EState	   *state;
 	uint8		owed;			/* the policy that has been skipped for the present row */
+	SubTransactionId made_in;
+	int			looked_at;		/* so many of the changed rows have left early, or stay */
 	MemoryContextCallback ends;
 	dlist_node	link;
 } Watch;
@@ -383,7 +386,7 @@ watch_table(EState *state, ResultRelInfo *table)
 		if (watch == NULL)
 		{
 			watch = palloc_object(Watch);
-			*watch = (Watch) {{table->ri_RelationDesc}, state};
+			*watch = (Watch) {{table->ri_RelationDesc}, state,.made_in = GetCurrentSubTransactionId()};
 		}
 		condition = replace(&table->ri_TrigWhenExprs[i], watch, is_guard ? is_misplaced : is_for_key ? has_new_key : has_new_parent);
 		condition->trigger = *trigger;
@@ -437,6 +440,67 @@ shard_ship_row(Relation table, ItemPointer place)
 	ExecDropSingleTupleTableSlot(latest);
 	shard_send_outbox();
 	return !has_stayed;
+}
+
+static bool
+is_among(Relation table, List *tables)
+{
+	Oid			id = RelationGetRelid(table);
+
+	foreach_oid(each, lcons_oid(id, table->rd_rel->relispartition ? get_partition_ancestors(id) : NIL))
+	{
+		if (list_member_oid(tables, each))
+			return true;
+	}
+	return false;
+}
+
+/* The rows stay in the watch's list, because an EXCEPTION block may bring them back.  Rows that have left are skipped later. */
+static List *
+leaving_rows(Watch *watch)
+{
+	Relation	table = watch->changed.table;
+	TupleTableSlot *latest = table_slot_create(table, NULL);
+	List	   *rows = NIL;
+
+	for (int i = watch->looked_at; i < list_length(watch->changed.rows); i++)
+	{
+		ChangedRow *row = list_nth(watch->changed.rows, i);
+
+		if (shard_fetch_latest(table, row->place, latest) && will_leave(table, latest))
+			rows = lappend(rows, row);
+	}
+	ExecDropSingleTupleTableSlot(latest);
+	if (watch->made_in == GetCurrentSubTransactionId())
+		watch->looked_at = list_length(watch->changed.rows);
+	return rows;
+}
+
+/* For a query of a BEFORE trigger, or of a function in RETURNING.  A STABLE function's snapshot doesn't show the new keys. */
+bool
+shard_ship_early(List *tables, Snapshot snapshot)
+{
+	List	   *changes = NIL;
+	dlist_iter	each;
+
+	dlist_foreach(each, &watches)
+	{
+		Watch	   *watch = dlist_container(Watch, link, each.cur);
+		ChangedRows *leaving;
+
+		if (watch->looked_at == list_length(watch->changed.rows) || snapshot->curcid <= watch->state->es_output_cid ||
+			!is_among(watch->changed.table, tables) || shard_rows_of(RelationGetRelid(watch->changed.table)).kind != ROWS_SHARDED)
+			continue;
+		leaving = palloc_object(ChangedRows);
+		*leaving = (ChangedRows) {watch->changed.table, leaving_rows(watch), watch->changed.target};
+		if (leaving->rows != NIL)
+			changes = lappend(changes, leaving);
+	}
+	if (changes == NIL)
+		return false;
+	shard_pack_rows(changes);
+	shard_send_outbox();
+	return true;
 }
 
 /* Returns true if the trigger is a table's guard, and needn't refuse its row. */
@@ -493,8 +557,10 @@ finish_query(QueryDesc *query)
 	{
 		Watch	   *watch = dlist_container(Watch, link, each.cur);
 
-		if (watch->state == state)
-			changes = lappend(changes, &watch->changed);
+		if (watch->state != state)
+			continue;
+		watch->looked_at = list_length(watch->changed.rows);
+		changes = lappend(changes, &watch->changed);
 	}
 	if (unlikely(changes != NIL))
 		shard_pack_rows(changes);

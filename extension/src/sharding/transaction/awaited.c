@@ -338,7 +338,7 @@ begin_reading(Snapshot snapshot, Patience patience)
 		!snapshot->copied || snapshot->takenDuringRecovery || IsParallelWorker() || am_walsender)
 		return NULL;
 	if (IsolationUsesXactSnapshot() && snapshot_time == 0)
-		snapshot_time = GetCurrentStatementStartTimestamp();
+		snapshot_time = quorate_request_time();
 	if (shard_snapshot == SHARD_SNAPSHOT_LOCAL || !is_shard())
 		return NULL;
 
@@ -358,7 +358,7 @@ begin_reading(Snapshot snapshot, Patience patience)
 TimestampTz
 shard_snapshot_time(void)
 {
-	return snapshot_time != 0 ? snapshot_time : GetCurrentStatementStartTimestamp();
+	return snapshot_time != 0 ? snapshot_time : quorate_request_time();
 }
 
 /* The awaited part that this transaction or subtransaction belongs to, if the snapshot still lacks it */

@@ -38,7 +38,7 @@ static WritePoint last_freeing;
 WritePoint
 shard_write_point(void)
 {
-	return (WritePoint) {XactLastRecEnd, GetCurrentStatementStartTimestamp()};
+	return (WritePoint) {XactLastRecEnd, quorate_request_time()};
 }
 
 void

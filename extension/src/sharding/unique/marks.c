@@ -150,13 +150,13 @@ present_draws(void)
 {
 	if (draws.transaction != MyProc->vxid.lxid)
 		draws.all = NULL;
-	else if (draws.all != NULL && draws.statement != GetCurrentStatementStartTimestamp())
+	else if (draws.all != NULL && draws.statement != quorate_request_time())
 	{
 		draws_destroy(draws.all);
 		draws.all = NULL;
 	}
 	draws.transaction = MyProc->vxid.lxid;
-	draws.statement = GetCurrentStatementStartTimestamp();
+	draws.statement = quorate_request_time();
 	return draws.all;
 }
 

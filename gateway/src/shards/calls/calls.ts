@@ -27,6 +27,7 @@ import { guardsFor } from "../transactions/transactions.ts";
 import { Collector } from "./collector.ts";
 import {
   type Call,
+  callerWith,
   declined,
   envelopeOf,
   errorOf,
@@ -87,6 +88,8 @@ export class Calls implements CallListener {
   readonly #frames: Frame[] = [];
   /** The caller of the question that has this ticket. That question may never come. */
   #announced: { readonly ticket: string; readonly caller: Buffer } | undefined;
+  /** Who sends the present request of a shard session, for `askAs`. */
+  readonly #senders = new Map<ShardSession, Sender>();
   #count = 0;
 
   constructor(contextOf: () => Context, transport: Transport) {
@@ -101,20 +104,21 @@ export class Calls implements CallListener {
 
   wrap(shardSession: ShardSession, bytes: Buffer, wait: Wait | undefined): Wrapped | undefined {
     const frame = this.#frames.at(-1);
-    if (frame === undefined && wait === undefined) {
+    const own = this.#senders.get(shardSession);
+    if (frame === undefined && wait === undefined && own === undefined) {
       return undefined;
     }
     const { transactions, pool } = this.#contextOf();
     // A gathered query also uses shards that aren't in the transaction.
     const takesPart = frame?.asker === undefined || transactions.current?.members.has(shardSession) === true;
-    const isCallers = frame !== undefined && takesPart && !isControl(bytes);
-    const sender: Sender = isCallers ? frame : { number: frame?.number ?? 0, caller: nobody, unfinished: [] };
+    const caller = own ?? (takesPart && !isControl(bytes) ? frame : undefined);
+    const sender: Sender = caller ?? { number: frame?.number ?? 0, caller: nobody, unfinished: [] };
     const to = { shard: shardSession.shard, cancelKey: shardSession.session.branch.server?.login.cancelKey };
     if (wait !== undefined) {
       const request = requestOf(envelopeOf(sender, to, bytes, pool.host.gatewayKey()));
       return { deliver: () => void this.#deliver(shardSession, wait, request) };
     }
-    if (!isCallers) {
+    if (caller === undefined) {
       return undefined;
     }
     const envelope = envelopeOf(sender, to, bytes, pool.host.gatewayKey());
@@ -141,6 +145,8 @@ export class Calls implements CallListener {
       this.#announced = { ticket, caller: bytes };
     } else if (word === "drew") {
       this.drew(from, `${ticket} ${bytes.toString("hex")}`);
+    } else if (word === "text") {
+      this.#contextOf().transactions.noteClientText(bytes.toString());
     } else if (word === "once") {
       this.#contextOf().client.forbidRepeat();
     } else if (word === "defers") {
@@ -187,6 +193,13 @@ export class Calls implements CallListener {
     }
     this.#push(caller, []);
     return gather().finally(() => this.#frames.pop());
+  }
+
+  /** It is no frame, because other shard sessions may have requests meanwhile, which must not get the role. */
+  async askAs(shardSession: ShardSession, role: string, sql: string): Promise<void> {
+    const number = this.#frames.at(-1)?.number ?? 0;
+    this.#senders.set(shardSession, { number, caller: callerWith(role, shardSession.shard), unfinished: [] });
+    await shardSession.ask(sql).finally(() => this.#senders.delete(shardSession));
   }
 
   async answer(asker: ShardSession, wait: Wait, bytes: Buffer, resume: () => void): Promise<void> {

@@ -58,6 +58,10 @@ export type Sender = {
   readonly unfinished: readonly string[];
 };
 
+/** A caller that has only a role: it is in no trigger, and has no settings of its own. */
+export const callerWith = (role: string, shard: string): Buffer =>
+  Buffer.concat([Buffer.from(`${role}\0${shard}\0`), int32Bytes(0)]);
+
 /** The only backend for which a signature holds. `cancelKey`: the body of its BackendKeyData. */
 export type Addressee = { readonly shard: string; readonly cancelKey: Buffer | undefined };
 

@@ -24,6 +24,8 @@ export interface CallListener {
   /** The caller that a shard has announced for the question with this ticket. */
   takeAnnounced(ticket: string): Buffer | undefined;
   gatherAs<Result>(caller: Buffer | undefined, gather: () => Promise<Result>): Promise<Result>;
+  /** Runs a query of the gateway's own as that role, in the shard session's open transaction. */
+  askAs(shardSession: ShardSession, role: string, sql: string): Promise<void>;
 }
 
 export interface ShardSessionOwner extends WholeSession {

@@ -34,7 +34,7 @@ import { askDescription } from "./descriptions.ts";
 import { gathererOf, stageFor } from "./gather.ts";
 import { findParents } from "./parents.ts";
 import { lockReferences, writeReferences } from "./references.ts";
-import type { Reply } from "./reply.ts";
+import { asPart, type Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import { draw, needsRuns, type Routed, runPieces } from "./spread.ts";
 
@@ -254,7 +254,7 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
   const { statement, binding } = reply.work;
   const describes = binding?.describes ?? as(statement.node, "InsertStmt")?.returningClause !== undefined;
   const requests = deal.pieces.map(({ text, parameters }) =>
-    request(text, parameters, routed.values?.results ?? [], describes),
+    request(asPart(text), parameters, routed.values?.results ?? [], describes),
   );
   return onAll
     ? writeReferences(reply, routed, { request: requests[0] })

@@ -35,7 +35,7 @@ import type { Context, End, Work } from "./context.ts";
 import { askDescription } from "./descriptions.ts";
 import { misunderstood } from "./pieces.ts";
 import { lockReferences } from "./references.ts";
-import type { Reply } from "./reply.ts";
+import { asPart, type Reply } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 
 /** Runs one part to its end, with all that its shards leave to the gateway. */
@@ -88,8 +88,8 @@ export async function runText(
   const binding = { prepared, name: "", portal: "", values, binds: false, describes: true, limit: 0 };
   const own = { ...context, client: new Listener(context.client, hear), portals: new Map() };
   // After the planner's refusal the whole statement might be planned again, although earlier parts have written.
-  return run(own, { statement, text, binding, last: false, isPart: true }).catch((error: unknown) =>
-    withoutPosition(error instanceof PlannerRefusal ? new Failure(error.bytes) : error),
+  return run(own, { statement, text: asPart(text), binding, last: false, isPart: true }).catch(
+    (error: unknown) => withoutPosition(error instanceof PlannerRefusal ? new Failure(error.bytes) : error),
   );
 }
 

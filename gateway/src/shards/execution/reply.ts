@@ -21,6 +21,9 @@ import { withShardCalls } from "./explained-calls.ts";
 /** What a shard gets in the place of the client's own statement. */
 export type Instead = { readonly text: string; readonly types?: Buffer; readonly values?: Buffer };
 
+/** Tells a shard that the gateway has made this text, so that current_query() there asks for the client's. */
+export const asPart = (text: string): string => `${text}\n/* quorate: a part */`;
+
 const longestCopied = 1024 * 1024;
 
 /**

@@ -27,7 +27,7 @@ import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
-import { totalOf } from "./reply.ts";
+import { asPart, totalOf } from "./reply.ts";
 import { triggersNeedOrder } from "./trigger-order.ts";
 
 export type Routed = {
@@ -145,7 +145,9 @@ export async function runRows(
   // More rows than the limit fail the statement, so it must not have committed by then.
   await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) &&
     reply.context.transactions.ensure());
-  const requests = insteads.map((instead) => reply.request(false, instead));
+  const requests = insteads.map((instead) =>
+    reply.request(false, { ...instead, text: asPart(instead.text) }),
+  );
   return runPieces(reply, deal, requests, routed).catch(withoutPosition);
 }
 

@@ -13,6 +13,7 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import { lostAnswer, noMoreQuestions, type ShardSession } from "../connections/shard-session.ts";
 import { answerBlock } from "../ddl/blocks.ts";
+import { shareTemporaryRoutines } from "../ddl/temporary-routines.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
 import { missedInStatement, sharingAdvice } from "../transactions/late-snapshots.ts";
@@ -21,6 +22,9 @@ import type { Member } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
 
 const maxBytes = 32 * 1024 * 1024;
+
+/** The last parameters of a question, of which the first is the query. See `Argument` in executor.h. */
+const argumentCount = 8;
 
 const tooMuch = failure({
   code: "53400",
@@ -117,6 +121,7 @@ async function answerTo(
   if (snapshot === "transaction") {
     requireSnapshotOnAll(context, asker);
   }
+  await shareTemporaryRoutines(context, parameters.at(-argumentCount)?.bytes?.toString() ?? "");
   const shardSessions = await otherShardSessions(context, asker, snapshot === "kept");
   asker.consults(shardSessions.map(({ shard }) => shard));
   const ask = call(piecesSql, parameters);

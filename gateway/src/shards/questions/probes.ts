@@ -187,6 +187,7 @@ const answerers: ReadonlyMap<string, Answerer> = new Map<string, Answerer>([
   ...numberAnswerers,
   ["size", (context, asker, question) => sizeFor(context, asker, question.toString("hex"))],
   ["borrow", borrowSnapshot],
+  ["text", async ({ transactions }) => transactions.clientText],
   ["confirm", confirmReads],
 ]);
 
@@ -225,10 +226,12 @@ export async function answerProbe(
       failed,
     );
   };
-  // Statistics and snapshots don't fit into a seat. Their question has a ticket in the place of a name, as a call has.
+  // Statistics, snapshots and texts don't fit into a seat. Their question has a ticket in the place of a name, as a call has.
   const atLength = (hex: string): string => `call ${name.join(" ")} ${hex}`;
   const addressed = (text: string): string =>
-    purpose === "borrow" ? atLength(Buffer.from(text).toString("hex")) : `${seat} ${text}`;
+    purpose === "borrow" || purpose === "text"
+      ? atLength(Buffer.from(text).toString("hex"))
+      : `${seat} ${text}`;
   const delivery =
     purpose === "statistics"
       ? atLength(await statisticsFor(context, asker, values))

@@ -181,16 +181,14 @@ export class Names {
   }
 
   /**
-   * After `scope`: a guard with the temporary tables that hide permanent ones, so that functions away from home don't take
-   * the one for the other. See extension/src/sharding/calls/hidden_tables.c.
+   * After `scope`: a guard with the session's temporary tables, so that code away from home doesn't miss them, or take
+   * permanent tables for them. See extension/src/sharding/calls/hidden_tables.c.
    */
-  hiddenTables({ schemas }: LoadedMap): Guards | undefined {
+  hiddenTables(): Guards | undefined {
     if (typeof this.#temporary !== "object") {
       return undefined;
     }
-    const hidden = [...this.#temporary.names].filter((name) =>
-      [...schemas.values()].some(({ relations }) => relations.has(name)),
-    );
+    const hidden = [...this.#temporary.names];
     this.#hasHiddenTables ||= hidden.length > 0;
     return this.#hasHiddenTables
       ? { "quorate_sharding.hidden_tables": hidden.map(quoteName).join() }

@@ -28,15 +28,17 @@ export async function relay(
   relays: readonly Relay[],
 ): Promise<void> {
   const counts = new Map<ShardName, number>();
-  let joined = "";
-  for (const [at, { from, to, parcels }] of relays.entries()) {
-    joined += parcels;
-    if (relays[at + 1]?.to !== to || joined.length >= joinedCharacters) {
-      await openParcels(await transactions.enter(to, guardsFor(names.map.version), true), joined);
-      joined = "";
+  await transactions.relaying(async () => {
+    let joined = "";
+    for (const [at, { from, to, parcels }] of relays.entries()) {
+      joined += parcels;
+      if (relays[at + 1]?.to !== to || joined.length >= joinedCharacters) {
+        await openParcels(await transactions.enter(to, guardsFor(names.map.version), true), joined);
+        joined = "";
+      }
+      counts.set(from, (counts.get(from) ?? 0) + 1);
     }
-    counts.set(from, (counts.get(from) ?? 0) + 1);
-  }
+  });
   for (const [from, count] of counts) {
     await transactions.current?.memberAt(from)?.ask(`SET LOCAL quorate.stamp = 'relayed ${count}'`);
   }

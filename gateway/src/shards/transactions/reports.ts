@@ -88,6 +88,10 @@ function withHeld(relays: readonly Relay[], holders: ReadonlyMap<ShardName, Hold
 /** Of the errands of one statement. */
 const maxCharacters = 32 * 1024 * 1024;
 
+/** Each parcel has the time and the role of its context, which take none of that room. See UNCOUNTED_BYTES in relays.c. */
+const countedLength = (parcels: string): number =>
+  Math.max(parcels.length / 4, parcels.length - 80 * (parcels.split(":quorate_ctx.at").length - 1));
+
 const locksTooMuch = failure({
   code: "54000",
   message: "this statement locks too many rows of a reference table",
@@ -146,7 +150,7 @@ export class Reports {
     } else if (kind === "relay") {
       const [to = ""] = rest.split(" ", 1);
       const parcels = this.#isTooMuch ? "" : rest.slice(to.length + 1);
-      this.#characters += rest.length;
+      this.#characters += countedLength(rest);
       this.#relays.push({ from, to, parcels, position: this.#positions.get(from) });
       this.#positions.delete(from);
     } else if (kind === "position") {

@@ -14,7 +14,16 @@ export type Entry =
   | { readonly kind: "mode"; readonly sql: string; readonly inherited?: true }
   /** `isOfCall`: it stands for a function's EXCEPTION block, so that function's shard doesn't have it. */
   | { readonly kind: "savepoint"; readonly sql: string; readonly name: string; readonly isOfCall?: true }
-  | { readonly kind: "set"; readonly sql: string }
+  /** `by`: the session lacks the right to this setting, so it is made as the role that has made it, `unless` that SQL is true. */
+  | {
+      readonly kind: "set";
+      readonly sql: string;
+      readonly by?: { readonly role: string; readonly unless: string };
+    }
+  /** Only home has run this statement about a temporary function, see temporary-routines.ts. */
+  | { readonly kind: "routine"; readonly text: string }
+  /** The other shards have got those statements, too. */
+  | { readonly kind: "routines shared" }
   /** The messages of a query that calls set_config with constants or parameters. */
   | { readonly kind: "call"; readonly bytes: Buffer }
   /** The entry before it has set a timeout after the transaction had spread. No guard overrides that. */

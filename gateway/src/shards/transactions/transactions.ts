@@ -25,7 +25,9 @@ export const confirmSql = "SELECT quorate.confirm()";
 /** Without this comment the shard assumes that its rows have led to a write elsewhere, which may fail older snapshots. */
 export const confirmWithoutWritesSql = `${confirmSql}\n/* quorate: no write depends on its rows */`;
 
-const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
+/** The comment asks for rows named "by SETTING", with the role that has set what the session's role may not. */
+const settingsSql =
+  "SELECT name, value, is_local FROM quorate.transaction_settings() /* quorate: with setters */";
 /** The seed of random() can't be read, and the last two are about one statement. */
 const neverShared =
   /^(transaction_(isolation|read_only|deferrable)|seed|quorate_sharding\.(counts_rows|insert))$/;
@@ -69,6 +71,8 @@ export class Transactions {
   #aloneName: string | undefined;
   #statement: RunningStatement = { text: "", mayCommit: false };
   #statementMark = 0;
+  #clientText: string | undefined;
+  #isRelaying = false;
   #missedBy: RunningStatement | undefined;
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
@@ -124,7 +128,17 @@ export class Transactions {
     return this.#statementMark;
   }
 
-  noteStatement(statement: RunningStatement, mark: number): void {
+  /** What current_query() gives. The fast path knows only a text that may have other constants, so a shard tells it. */
+  get clientText(): string {
+    return this.#clientText ?? this.#statement.text;
+  }
+
+  noteClientText(text: string): void {
+    this.#clientText ??= text;
+  }
+
+  noteStatement(statement: RunningStatement, mark: number, clientText?: string): void {
+    this.#clientText = clientText;
     this.#statementMark = mark;
     this.#statement = statement;
   }
@@ -171,6 +185,15 @@ export class Transactions {
     return this.withRows("in order", run).finally(() => {
       [this.#isHalfDone, this.#isInCall] = [isHalfDone, isInCall];
       putBack?.();
+    });
+  }
+
+  /** Delivers parcels. They carry the settings of their moment, so their shards don't get later ones first. */
+  async relaying(deliver: () => Promise<void>): Promise<void> {
+    const outer = this.#isRelaying;
+    this.#isRelaying = true;
+    await deliver().finally(() => {
+      this.#isRelaying = outer;
     });
   }
 
@@ -464,7 +487,7 @@ export class Transactions {
    * `shard`: the only one that needs it now.
    */
   async shareSettings(transaction: Transaction, shard?: ShardName): Promise<void> {
-    const setter = this.#isInCall ? undefined : transaction.takeSetter(shard);
+    const setter = this.#isInCall || this.#isRelaying ? undefined : transaction.takeSetter(shard);
     if (setter === undefined) {
       return;
     }
@@ -475,26 +498,31 @@ export class Transactions {
     }));
     const tell = async (entry: Extract<Entry, { sql: string }>): Promise<void> => {
       for (const shardSession of [...transaction.members.keys()].filter((each) => each !== setter)) {
-        await shardSession.ask(entry.sql);
+        await repeatEntry(shardSession, entry);
       }
       transaction.add(entry);
     };
     const isReadOnly = all.some(({ name, value }) => name === "transaction_read_only" && value === "on");
     await (isReadOnly && !transaction.log.includes(readOnly) && tell(readOnly));
+    const setters = new Map(
+      all.flatMap(({ name, value }) => (name.startsWith("by ") ? [[name.slice(3), value] as const] : [])),
+    );
     const changed = all
-      .filter(({ name }) => !isGuard(name) && !neverShared.test(name))
+      .filter(({ name }) => !isGuard(name) && !neverShared.test(name) && !name.startsWith("by "))
       .filter(({ name, value }) => value !== transaction.spread?.guards[name])
       // The role comes last: it may not be allowed to set the others.
       .sort((left, right) => identity.indexOf(left.name) - identity.indexOf(right.name));
-    if (changed.length === 0) {
+    for (const setting of changed.filter(({ name }) => setters.has(name))) {
+      const by = {
+        role: setters.get(setting.name) as string,
+        unless: setting.local ? holds(setting) : "false",
+      };
+      await tell({ kind: "set", sql: `SELECT ${callToSet(setting)}`, by });
+    }
+    const calls = changed.filter(({ name }) => !setters.has(name)).map(callToSet);
+    if (calls.length === 0) {
       return;
     }
-    // Nor may it be allowed to set again what holds already.
-    const calls = changed.map(({ name, value, local }) => {
-      const call = `pg_catalog.set_config(${literal(name)},${literal(value)},${local})`;
-      const holds = `pg_catalog.current_setting(${literal(name)},true) OPERATOR(pg_catalog.=) ${literal(value)}`;
-      return local ? `CASE WHEN ${holds} THEN NULL ELSE ${call} END` : call;
-    });
     const roles = changed.filter(({ name }) => identity.includes(name));
     if (roles.length > 0) {
       transaction.marks.add("names");
@@ -541,6 +569,9 @@ export class Transactions {
           await askAll(shardSession, texts);
           texts = [];
           await repeatCall(shardSession, entry);
+        } else if (entry.kind === "set" && entry.by !== undefined) {
+          await askAll(shardSession, texts.splice(0));
+          await repeatEntry(shardSession, entry);
         } else if ("sql" in entry) {
           // A query is read as a whole, and those before this one may change how.
           if (/[\\\u0080-\uffff]/.test(entry.sql)) {
@@ -629,6 +660,31 @@ export class Transactions {
       await this.#leave(transaction, () => true);
       this.#current = undefined;
     }
+  }
+}
+
+type ChangedSetting = { readonly name: string; readonly value: string; readonly local: boolean };
+
+const holds = ({ name, value }: ChangedSetting): string =>
+  `pg_catalog.current_setting(${literal(name)},true) OPERATOR(pg_catalog.=) ${literal(value)}`;
+
+/** The role may not be allowed to set again what holds already. */
+function callToSet(setting: ChangedSetting): string {
+  const call = `pg_catalog.set_config(${literal(setting.name)},${literal(setting.value)},${setting.local})`;
+  return setting.local ? `CASE WHEN ${holds(setting)} THEN NULL ELSE ${call} END` : call;
+}
+
+/** Another role takes a signature, which a gateway without a key lacks. So it is used only if it is needed. */
+async function repeatEntry(
+  shardSession: ShardSession,
+  entry: Extract<Entry, { sql: string }>,
+): Promise<void> {
+  const { calls } = shardSession.whole;
+  const by = entry.kind === "set" ? entry.by : undefined;
+  if (by === undefined || calls === undefined) {
+    await shardSession.ask(entry.sql);
+  } else if ((await shardSession.ask(`SELECT ${by.unless}`))[0]?.[0] !== "t") {
+    await calls.askAs(shardSession, by.role, entry.sql);
   }
 }
 

@@ -1,0 +1,285 @@
+/*-------------------------------------------------------------------------
+ *
+ * early_rows.c
+ *	  Notice when rows that were read early no longer fit the context.
+ *
+ * One server reads a row when its query needs it, with the role and the settings of
+ * that moment.  Other shards must read all rows when the query starts.  The two differ
+ * if a cursor is fetched by another role, or if the statement itself calls set_config().
+ *
+ * So we remember the context of the early read, and what in the query can see it.  An
+ * expression that depends on no row is compared by its values in both contexts, which
+ * is exact.  For any other, a change that its function might see counts.
+ *
+ * The check comes when a scan begins.  Whether one server would see a change in the
+ * middle of a scan depends on its plan, so no program can rely on that.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/transam.h"
+#include "catalog/pg_proc.h"
+#include "executor/executor.h"
+#include "lib/ilist.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
+#include "utils/datum.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+
+struct EarlyRows
+{
+	Context		context;
+	List	   *values;			/* expressions that depend on the context, and on no row */
+	int			sees;			/* the set of ContextChange that the other expressions may see */
+};
+
+/* In the memory of its query */
+typedef struct WatchedScan
+{
+	dlist_node	link;
+	PlanState  *scan;
+	ExecProcNodeMtd next_row;
+	ScanCheck	check;
+	void	   *argument;
+	MemoryContextCallback at_end;
+} WatchedScan;
+
+static dlist_head watched_scans = DLIST_STATIC_INIT(watched_scans);
+
+/*
+ * What a query can see, and what it can change
+ */
+
+static bool
+may_set(Oid function, void *context)
+{
+	return function == F_SET_CONFIG || (function >= FirstNormalObjectId && func_volatile(function) == PROVOLATILE_VOLATILE);
+}
+
+/* May this query change the context while it runs? */
+bool
+shard_may_change_context(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, shard_may_change_context, context, 0);
+	return check_functions_in_node(node, may_set, context) || expression_tree_walker(node, shard_may_change_context, context);
+}
+
+/* Adds what the function may see to the set "sees". */
+static bool
+note_function(Oid function, void *sees)
+{
+	char		volatility = func_volatile(function);
+
+	if (volatility == PROVOLATILE_IMMUTABLE || function == F_NOW || function == F_TRANSACTION_TIMESTAMP ||
+		(volatility == PROVOLATILE_VOLATILE && function < FirstNormalObjectId))
+		return false;
+	*(int *) sees |= CHANGE_FORMATS;
+	if (function >= FirstNormalObjectId || function == F_CURRENT_SETTING_TEXT || function == F_CURRENT_SETTING_TEXT_BOOL ||
+		function == F_CURRENT_USER || strstr(get_func_name(function), "has_") != NULL)
+		*(int *) sees |= CHANGE_OTHER;
+	return false;
+}
+
+static bool
+is_volatile_builtin(Oid function, void *context)
+{
+	return function < FirstNormalObjectId && func_volatile(function) == PROVOLATILE_VOLATILE;
+}
+
+static bool
+lacks_one_value(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	return IsA(node, Var) || IsA(node, SubLink) || IsA(node, Aggref) || IsA(node, WindowFunc) || IsA(node, GroupingFunc) ||
+		IsA(node, MergeSupportFunc) || IsA(node, CaseTestExpr) || IsA(node, NextValueExpr) ||
+		(IsA(node, Param) && ((Param *) node)->paramkind != PARAM_EXTERN) ||
+		check_functions_in_node(node, is_volatile_builtin, context) || expression_tree_walker(node, lacks_one_value, context);
+}
+
+static bool
+collect(Node *node, EarlyRows *early)
+{
+	int			sees = CHANGE_NONE;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, collect, early, 0);
+	(void) check_functions_in_node(node, note_function, &sees);
+	if (IsA(node, SQLValueFunction) || (sees != CHANGE_NONE && !lacks_one_value(node, NULL) && !expression_returns_set(node)))
+	{
+		early->values = list_append_unique(early->values, copyObject(node));
+		return false;
+	}
+	early->sees |= sees;
+	return expression_tree_walker(node, collect, early);
+}
+
+/* These rewritten queries run now, and their rows are used later.  Returns NULL if they don't depend on the context. */
+EarlyRows *
+shard_note_early_rows(List *queries)
+{
+	EarlyRows  *early = palloc0_object(EarlyRows);
+
+	(void) collect((Node *) queries, early);
+	if (early->values == NIL && early->sees == CHANGE_NONE)
+		return NULL;
+	early->context = shard_own_context();
+	return early;
+}
+
+/*
+ * Comparing
+ */
+
+typedef struct Evaluation
+{
+	List	   *values;
+	EState	   *state;
+	List	   *results;		/* of Const */
+} Evaluation;
+
+static void
+evaluate(void *argument)
+{
+	Evaluation *evaluation = argument;
+
+	foreach_ptr(Node, value, evaluation->values)
+	{
+		Const	   *result = makeNode(Const);
+		int16		length;
+
+		get_typlenbyval(exprType(value), &length, &result->constbyval);
+		result->constlen = length;
+		result->constvalue = ExecEvalExpr(ExecPrepareExpr((Expr *) value, evaluation->state),
+										  GetPerTupleExprContext(evaluation->state), &result->constisnull);
+		if (!result->constisnull && length == -1)
+			result->constvalue = PointerGetDatum(PG_DETOAST_DATUM_COPY(result->constvalue));
+		evaluation->results = lappend(evaluation->results, result);
+	}
+}
+
+/* Calls "run" in the context in which the rows were read. */
+void
+shard_run_as_early(EarlyRows *early, void (*run) (void *), void *argument)
+{
+	Context		context = early->context;
+
+	context.initial = shard_initial_settings();
+	context.is_signed = true;
+	shard_run_in_context(&context, run, argument);
+}
+
+/* Might the rows be others if they were read now? */
+bool
+shard_are_rows_outdated(EarlyRows *early, ParamListInfo params)
+{
+	EState	   *state = CreateExecutorState();
+	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
+	int			changes = shard_changes_since(&early->context);
+	bool		is_outdated = (changes & early->sees) != 0;
+
+	state->es_param_list_info = params;
+	if (changes != CHANGE_NONE && !is_outdated && early->values != NIL)
+	{
+		Evaluation	then = {early->values, state};
+		Evaluation	now = {early->values, state};
+
+		evaluate(&now);
+		shard_run_as_early(early, evaluate, &then);
+		is_outdated = !equal(then.results, now.results);
+	}
+	MemoryContextSwitchTo(old);
+	FreeExecutorState(state);
+	return is_outdated;
+}
+
+void
+shard_refuse_outdated_rows(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+			 errmsg("a query over several shards cannot depend on a setting or role that changes after its start"),
+			 errdetail("It has already chosen its shards, or read their rows, with the earlier value."),
+			 errhint("Change the setting or role in a statement of its own, before the query starts or its cursor is opened."),
+			 shard_note_refusal()));
+}
+
+/*
+ * The beginning of a scan
+ */
+
+static TupleTableSlot *first_row(PlanState *scan);
+
+/* ExecReScan() shuts the scan's expression context down, which is how we learn that it begins again. */
+static void
+await_beginning(Datum watched)
+{
+	ExecSetExecProcNode(((WatchedScan *) DatumGetPointer(watched))->scan, first_row);
+}
+
+static TupleTableSlot *
+first_row(PlanState *scan)
+{
+	dlist_iter	each;
+
+	dlist_foreach(each, &watched_scans)
+	{
+		WatchedScan *watched = dlist_container(WatchedScan, link, each.cur);
+		TupleTableSlot *row;
+
+		if (watched->scan != scan)
+			continue;
+		watched->check(watched->argument);
+		ExecSetExecProcNode(scan, watched->next_row);
+		row = watched->next_row(scan);
+		RegisterExprContextCallback(scan->ps_ExprContext, await_beginning, PointerGetDatum(watched));
+		return row;
+	}
+	elog(ERROR, "a scan has lost its watch");
+}
+
+static void
+end_watch(void *watched)
+{
+	dlist_delete(&((WatchedScan *) watched)->link);
+}
+
+static bool
+watch_scans(PlanState *node, WatchedScan *model)
+{
+	bool		is_scan = IsA(node, NamedTuplestoreScanState) || IsA(node, SeqScanState) || IsA(node, SampleScanState) ||
+		IsA(node, IndexScanState) || IsA(node, IndexOnlyScanState) || IsA(node, BitmapHeapScanState) ||
+		IsA(node, TidScanState) || IsA(node, TidRangeScanState);
+
+	/* Several nodes may have the same subplan. */
+	if (is_scan && node->ExecProcNodeReal != first_row)
+	{
+		WatchedScan *watched = MemoryContextAlloc(node->state->es_query_cxt, sizeof(WatchedScan));
+
+		*watched = (WatchedScan) {.scan = node, .next_row = node->ExecProcNodeReal, .check = model->check,
+		.argument = model->argument, .at_end = {end_watch, watched}};
+		dlist_push_head(&watched_scans, &watched->link);
+		MemoryContextRegisterResetCallback(node->state->es_query_cxt, &watched->at_end);
+		ExecSetExecProcNode(node, first_row);
+	}
+	return planstate_tree_walker(node, watch_scans, model);
+}
+
+/* Has "check" called whenever a scan of this started query begins, or begins again. */
+void
+shard_watch_scans(QueryDesc *query, ScanCheck check, void *argument)
+{
+	(void) watch_scans(query->planstate, &(WatchedScan) {.check = check, .argument = argument});
+}
