@@ -3,12 +3,15 @@
  */
 import { appendFileSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { loadavg } from "node:os";
+import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
+import { stockBin } from "@quorate/lab/servers/stock.ts";
 import { Command } from "commander";
 import { openElleFile } from "../src/elle-file.ts";
 import { allFaults } from "../src/faults.ts";
-import { journalIn, resultIn, stateIn } from "../src/journal.ts";
+import { judgeWithStock } from "../src/from-stock.ts";
+import { appendsIn, journalIn, resultIn, stateIn } from "../src/journal.ts";
 import { isClean, reportOf, rowsOf, summaryOf, withTable } from "../src/report.ts";
 import type { Result } from "../src/result.ts";
 import { type TortureOptions, torture } from "../src/run.ts";
@@ -38,6 +41,10 @@ type Options = {
   /** What --out or --dir of earlier runs have written; nothing is run then. */
   readonly table?: readonly string[];
   readonly page?: string;
+  /** An installation of stock PostgreSQL. */
+  readonly stock?: string;
+  readonly preload?: string;
+  readonly onlyStockRestore: boolean;
 };
 
 const exitNotPossible = 3;
@@ -51,6 +58,9 @@ async function main(options: Options): Promise<number> {
   }
   if (options.table !== undefined) {
     return tell(resultsIn(options.table), options.page);
+  }
+  if (options.onlyStockRestore) {
+    return restoreWithStock(options);
   }
   const { only, except } = options;
   const faults = allFaults.filter(
@@ -73,6 +83,7 @@ async function main(options: Options): Promise<number> {
     return exitNotPossible;
   }
   const say = options.json ? () => undefined : console.log;
+  const bin = await stockProgramsOf(options);
   const results: Result[] = [];
   for (let cluster = 0; cluster < options.clusters; cluster++) {
     const earlier = options.dir === undefined ? undefined : stateIn(journalIn(options.dir));
@@ -90,6 +101,7 @@ async function main(options: Options): Promise<number> {
       nodes,
       count: options.faults,
       faults,
+      stockBin: bin,
       say,
       happened: history?.happened,
     }).finally(() => history?.close());
@@ -110,6 +122,37 @@ async function main(options: Options): Promise<number> {
   }
   say(`\n${reportOf(results)}`);
   return results.every(isClean) ? 0 : 1;
+}
+
+const stockProgramsOf = async ({ stock }: Options): Promise<string> =>
+  stock === undefined ? stockBin() : path.resolve(stock, "bin");
+
+/** The last check of a run, by itself. It changes nothing in the run's directory. */
+async function restoreWithStock(options: Options): Promise<number> {
+  const { dir, preload } = options;
+  const state = dir === undefined ? undefined : stateIn(journalIn(dir));
+  if (dir === undefined || state?.restoredAfter !== resultIn(journalIn(dir)).strikes.length) {
+    console.error(
+      "torture: --only-stock-restore needs the --dir of a finished run, whose archive has every commit",
+    );
+    return 2;
+  }
+  const appends = appendsIn(journalIn(dir), state.valueLimit);
+  const history = { appends, reads: [], sums: [], claims: [] };
+  const cleanups: (() => Promise<void> | void)[] = [];
+  try {
+    const check = { dir, bin: await stockProgramsOf(options), preload, history, say: console.log };
+    const { lost, other } = await judgeWithStock({ teardown: (each) => cleanups.unshift(each) }, check);
+    const acknowledged = appends.filter(({ outcome }) => outcome === "acknowledged").length;
+    console.log(
+      [...lost.slice(0, 5), ...other, `${acknowledged} acknowledged appends, ${lost.length} lost`].join("\n"),
+    );
+    return lost.length + other.length === 0 ? 0 : 1;
+  } finally {
+    for (const each of cleanups) {
+      await each();
+    }
+  }
 }
 
 function resultsIn(files: readonly string[]): Result[] {
@@ -188,6 +231,12 @@ const command = new Command("torture")
   .option("--separate", "the processes of plain quorate up, with faults of orchestrators", false)
   .option("--certificates", "with --separate: mutual TLS, as after quorate certs init", false)
   .option("--stories", "what all components said when a gap was longer than its aim", false)
+  .option(
+    "--stock <directory>",
+    "the installation of stock PostgreSQL for the last restore (default: $QUORATE_STOCK_POSTGRES, or a build)",
+  )
+  .option("--preload <library>", "a library for that restore, such as quorate_old_wal")
+  .option("--only-stock-restore", "only repeat that restore, on the --dir of a finished run", false)
   .option("--json", "one line for programs", false)
   .option("--list", "print the faults", false)
   .option("--table <files...>", "one report over what --out or --dir of earlier runs have; runs nothing")

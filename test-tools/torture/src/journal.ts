@@ -54,6 +54,18 @@ export function resultIn(dir: string, state = stateIn(dir)): Result {
 type Lines = "appends" | "strikes" | "samples";
 type AppendLine = [list: number, value: number, outcome: Append["outcome"]];
 
+/** Each append with its last outcome. A value up to `lastUnnoted` that has no line is doubtful. */
+export function appendsIn(dir: string, lastUnnoted: number): Append[] {
+  const all = new Map<number, Append>();
+  for (let value = 1; value <= lastUnnoted; value++) {
+    all.set(value, { list: -1, value, outcome: "doubtful" });
+  }
+  for (const [list, value, outcome] of linesOf<AppendLine>(path.join(dir, "appends.jsonl"))) {
+    all.set(value, { list, value, outcome });
+  }
+  return [...all.values()];
+}
+
 export class Journal {
   readonly dir: string;
   readonly state: State;
@@ -114,14 +126,7 @@ export class Journal {
   /** The appends of all runs, each with its last outcome. A value that an earlier process didn't note is doubtful. */
   async appends(): Promise<Append[]> {
     await this.flush();
-    const all = new Map<number, Append>();
-    for (let value = 1; value <= this.firstValue; value++) {
-      all.set(value, { list: -1, value, outcome: "doubtful" });
-    }
-    for (const [list, value, outcome] of linesOf<AppendLine>(this.#file("appends"))) {
-      all.set(value, { list, value, outcome });
-    }
-    return [...all.values()];
+    return appendsIn(this.dir, this.firstValue);
   }
 
   async result(): Promise<Result> {

@@ -13,6 +13,7 @@ import { isExpected } from "./errors.ts";
 import { untilSessions } from "./fault.ts";
 import type { Findings } from "./findings.ts";
 import { restoreFromRepository } from "./from-repository.ts";
+import { finalOf, judgeWithStock, type StockCheck } from "./from-stock.ts";
 import type { Journal } from "./journal.ts";
 
 const leaderTimeoutMs = 60_000;
@@ -31,15 +32,6 @@ export function loggedClaims(node: string, log: string): Claim[] {
         return []; // a power cut or a full disk has cut the line short
       }
     });
-}
-
-/** These lists, or all. */
-function finalOf(node: string, superuser: ClientConfig, lists?: readonly number[]): Promise<Final> {
-  return withClient(superuser, async (client) => {
-    const text = `select id, items from lists${lists === undefined ? "" : ` where id = any('{${lists}}')`}`;
-    const { rows } = await client.query<{ id: number; items: number[] }>(text);
-    return { node, lists: new Map(rows.map(({ id, items }) => [id, items])) };
-  });
 }
 
 export class Judge {
@@ -173,6 +165,22 @@ export class Judge {
     } catch (error) {
       this.#findings.wrongData("other", `no restore from the repository: ${messageOf(error)}`);
       return 0;
+    }
+  }
+
+  /** After `repository()`, which has stopped the cluster. */
+  async repositoryWithStock(
+    test: Teardown,
+    applications: Applications | undefined,
+    stock: Pick<StockCheck, "bin" | "preload" | "say">,
+  ): Promise<void> {
+    const examine = (name: string, superuser: ClientConfig): Promise<void> =>
+      withClient(superuser, async (client) => applications?.check(client, name));
+    try {
+      const check = { ...stock, dir: this.#lab.open.dir, history: await this.#history(), examine };
+      this.#findings.verdict(await judgeWithStock(test, check));
+    } catch (error) {
+      this.#findings.wrongData("other", `no restore with stock PostgreSQL: ${messageOf(error)}`);
     }
   }
 

@@ -13,6 +13,7 @@ import { LabCluster, type LabOptions } from "@quorate/lab/clusters/lab-cluster.t
 import { makeColdTable } from "@quorate/lab/clusters/spoil.ts";
 import { type Keeper, schema, Workload } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
+import { stockBin } from "@quorate/lab/servers/stock.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { formatEvent } from "@quorate/orchestrator/events.ts";
 import { Applications, allLoads, prepareApplications } from "./applications.ts";
@@ -39,6 +40,10 @@ export type TortureOptions = LabOptions & {
   readonly stories?: boolean;
   /** It is told each event of the clients' history. */
   readonly happened?: Keeper["happened"];
+  /** The programs for the restore without Quorate. Default: those of `stockBin("patched")`. */
+  readonly stockBin?: string;
+  /** A library that this restore needs. */
+  readonly preload?: string | undefined;
   /** Ends the run after the present fault. */
   readonly signal?: AbortSignal;
 };
@@ -366,6 +371,8 @@ export class TortureRun {
   async judgeRepository(test: Teardown): Promise<Result> {
     const appends = await this.#judge.repository(test, this.#applications, this.#options.dir !== undefined);
     this.#options.say(`restored from the repository alone: ${appends} appends`);
+    const { stockBin: bin = await stockBin("patched"), preload, say } = this.#options;
+    await (this.broken || this.#judge.repositoryWithStock(test, this.#applications, { bin, preload, say }));
     return this.#journal.result();
   }
 }
