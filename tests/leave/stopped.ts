@@ -1,7 +1,7 @@
 /** npm test -- --suite leave: stock PostgreSQL takes over from backups, and from stopped nodes (docs/leave.md). */
-import { existsSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { lsnOf } from "@quorate/backup/wal-archive.ts";
+import { historyFileName, lsnOf } from "@quorate/backup/wal-archive.ts";
 import { isAlive, killTree, livePid, makePostgresTempDirectory, poll, run } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
@@ -81,8 +81,12 @@ test("a cluster that doesn't run leaves", async (t) => {
     await server.remove();
   });
 
+  const archive = path.join(cluster.dir, "backup/repository/archive/main");
+  const hasSkipped = () =>
+    readdirSync(archive).some((id) => existsSync(path.join(archive, id, historyFileName(term + 1))));
+  await poll(hasSkipped, { what: "the history file of the skipped term", ...patience });
   const restored = await StockServer.prepare(t, bin);
-  await restored.restore({ conf, options: [elsewhere(restored)] });
+  await restored.restore({ conf, options: [elsewhere(restored)], usesLatest: true });
   refuses(
     t,
     await leave(t, restored, "--restored"),
@@ -138,7 +142,7 @@ test("a cluster that doesn't run leaves", async (t) => {
     t.same(await plainConf(t, cluster), conf, "and so does the stopped cluster");
     t.equal((await leave(t, restored, "--restored")).code, 0);
     await restored.start();
-    t.same(await lacking(restored, archived), [], "the rows beyond the skipped timeline are there");
+    t.same(await lacking(restored, archived), [], "the latest timeline is found beyond the skipped one");
     await checkStock(t, restored, password, "6MB");
     await restored.remove();
   });

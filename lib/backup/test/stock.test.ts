@@ -4,7 +4,8 @@ import t from "tap";
 import { crc32c } from "../src/control-file.ts";
 import { readLogEnd } from "../src/log-end.ts";
 import { plainConf } from "../src/plain-conf.ts";
-import { historyFileName, segmentName } from "../src/wal-archive.ts";
+import { numbersBelow } from "../src/skipped-timelines.ts";
+import { historyFileName, parseHistory, segmentName } from "../src/wal-archive.ts";
 
 const secrets = {
   cipherKey: "cipher\n",
@@ -63,6 +64,17 @@ t.test("the plain configuration names each kind of repository, with its keys", a
     () => linesOf({ ...azure, keyFile: "secrets/second.secret" }),
     /secondKeySecret, which is missing/,
   );
+});
+
+t.test("the numbers below a timeline end at the gap before an era", async (t) => {
+  const numbers = (...ids: number[]) =>
+    numbersBelow(ids.map((id) => ({ id, endLsn: null }))).map(({ id, isSkipped }) => (isSkipped ? -id : id));
+  t.same(numbers(1), []);
+  t.same(numbers(1, 2), []);
+  t.same(numbers(1, 3, 6), [-5, -4, 3, -2]);
+  t.same(numbers(1, 3, 700_001), []);
+  t.same(numbers(1, 3, 700_001, 700_003), [-700_002]);
+  t.same(numbersBelow(parseHistory(5, "")), [], "a history whose file is missing");
 });
 
 const segmentBytes = 8_192;

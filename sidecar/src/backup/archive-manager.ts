@@ -9,7 +9,7 @@ import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { BackupPaths, LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { emptyListing, type RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { isSound } from "@quorate/backup/retention.ts";
-import { defaultSegmentBytes, lsnOf } from "@quorate/backup/wal-archive.ts";
+import { defaultSegmentBytes, lsnOf, timelineOf } from "@quorate/backup/wal-archive.ts";
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
 import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
@@ -40,6 +40,7 @@ import { notWoken, wakeStep } from "./archiver-wake.ts";
 import { ConflictWatch } from "./conflict-watch.ts";
 import { lacksUpgrade } from "./repository-view.ts";
 import { Restorable } from "./restorable.ts";
+import { archiveSkippedHistories } from "./skipped-histories.ts";
 import type { WalQueue } from "./wal-queue.ts";
 
 export type ArchiveManagerOptions = {
@@ -378,6 +379,15 @@ export class ArchiveManager {
       );
       await this.#wakeArchiver();
     }
+    await archiveSkippedHistories({
+      pgbackrest,
+      dataDirectory: postgres.dataDirectory,
+      scratch: this.#options.paths.root,
+      owner,
+      history,
+      archived: found.listing.histories,
+      since: timelineOf((oldestWhole ?? newest).walStart),
+    }).catch((error: unknown) => logger.warn({ err: error }, "backups: could not archive a history file"));
     const [first] = lost;
     if (first === undefined) {
       alarms.clear("gap");

@@ -15,6 +15,8 @@ export type StockRestore = {
   readonly conf: { readonly stanza: string; readonly text: string };
   /** More options for `pgbackrest restore`. */
   readonly options?: readonly string[];
+  /** Leave out --target-timeline, as somebody would who hasn't read the manual. */
+  readonly usesLatest?: boolean;
 };
 
 export class StockServer {
@@ -105,7 +107,7 @@ export class StockServer {
   }
 
   /** Restores the files. The server replays the archive when it starts. */
-  async restore({ conf, options = [] }: StockRestore): Promise<void> {
+  async restore({ conf, options = [], usesLatest = false }: StockRestore): Promise<void> {
     const file = path.join(this.dir, "pgbackrest.conf");
     await writeFile(file, conf.text, { mode: 0o644 });
     const { command } = await ensurePgbackrest();
@@ -114,11 +116,12 @@ export class StockServer {
     const last = [...(await pgbackrest("info")).matchAll(/wal archive min\/max.*\/([0-9A-F]{8})/g)].at(
       -1,
     )?.[1];
+    const timeline = usesLatest ? [] : [`--target-timeline=0x${last}`];
     // Other tests restore stanzas of the same name at the same time.
     await pgbackrest(
       `--pg1-path=${this.data}`,
       `--lock-path=${this.dir}/lock`,
-      `--target-timeline=0x${last}`,
+      ...timeline,
       ...options,
       "restore",
     );
