@@ -93,7 +93,7 @@ export const pooledSuites: readonly FileSuite[] = [
     what: "several real shards",
     needs: clusters,
     files: [
-      "tests/shards/!(add|bank|first|first-machines|import|machines|materialize|regression|resolver|resolver-leaders|snapshots|unattended|unique|workflows).ts",
+      "tests/shards/!(across-upgrade|add|bank|first|first-machines|import|machines|materialize|regression|resolver|resolver-leaders|snapshots|unattended|unique|workflows).ts",
       "gateway/test/shard-!(*.test|partman).ts",
     ],
   },
