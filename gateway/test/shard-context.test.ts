@@ -593,3 +593,22 @@ await t.test("a transaction that makes, uses and drops a temporary function comm
     "select sum(pg_temp.twice(total)), pg_temp.gone() from orders",
   ]);
 });
+
+await t.test("a setval() that has failed is not taken back", async (t) => {
+  await same(t, [
+    "create sequence guarded; select setval('guarded', 100); grant usage on guarded to visitor",
+    fn(
+      "rewinds() returns void",
+      `begin
+        begin perform setval('guarded', 101); exception when insufficient_privilege then null; end;
+        perform nextval('guarded'); update accounts set total = 1 where k = 2; end`,
+    ),
+    "set role visitor",
+    "select rewinds()",
+    "reset role",
+  ]);
+  const client = await twins.client();
+  const { rows } = await client.query("select last_value::int from guarded");
+  await client.end();
+  t.same(rows, [{ last_value: 102 }], "each of the two attempts has drawn a value of its own");
+});

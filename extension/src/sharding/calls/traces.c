@@ -16,8 +16,8 @@
  * A value that was drawn from a permanent sequence is not given back, because other
  * sessions draw from it too.  Advisory locks are left to session_locks.c.
  *
- * Runs in client backends of a shard.  Locks: ShareRowExclusiveLock on a sequence
- * that is restored, if that is free.
+ * Runs in client backends of a shard.  Locks: the RowExclusiveLock that setval() is about
+ * to take, and ShareRowExclusiveLock on a sequence that is restored, if that is free.
  *
  *-------------------------------------------------------------------------
  */
@@ -28,15 +28,18 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/pg_authid.h"
+#include "catalog/pg_sequence.h"
 #include "commands/prepare.h"
 #include "commands/sequence.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "storage/proc.h"
+#include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
+#include "utils/syscache.h"
 
 #include "sharding/calls/calls.h"
 #include "sharding/guards/guards.h"
@@ -227,10 +230,28 @@ note_change(Oid sequence)
 	return changed;
 }
 
+/* These are the lock and the checks of PostgreSQL's do_setval(). */
+static bool
+can_set(Oid sequence, int64 value)
+{
+	HeapTuple	row;
+	bool		is_in_range;
+
+	LockRelationOid(sequence, RowExclusiveLock);
+	row = SearchSysCache1(SEQRELID, ObjectIdGetDatum(sequence));
+	if (row == NULL)
+		return false;
+	is_in_range = value >= ((Form_pg_sequence) GETSTRUCT(row))->seqmin && value <= ((Form_pg_sequence) GETSTRUCT(row))->seqmax;
+	ReleaseSysCache(row);
+	return is_in_range && pg_class_aclcheck(sequence, GetUserId(), ACL_UPDATE) == ACLCHECK_OK && !IsInParallelMode() &&
+		(!XactReadOnly || get_rel_persistence(sequence) == RELPERSISTENCE_TEMP);
+}
+
+/* A call that will fail must leave no note: its error may be caught, and the superuser would then take back others' draws. */
 void
 shard_before_setval(Oid sequence, int64 value, bool is_called)
 {
-	ChangedSequence *changed = note_change(sequence);
+	ChangedSequence *changed = is_noting() && can_set(sequence, value) ? note_change(sequence) : NULL;
 
 	if (changed != NULL)
 		changed->set = (SequenceState) {value, is_called};
