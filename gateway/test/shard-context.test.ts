@@ -612,3 +612,36 @@ await t.test("a setval() that has failed is not taken back", async (t) => {
   await client.end();
   t.same(rows, [{ last_value: 102 }], "each of the two attempts has drawn a value of its own");
 });
+
+await t.test("a definer's cursor calls functions as often as one server does", async (t) => {
+  const fetches = (columns: string) => [
+    "set local role visitor",
+    `select opens(1, $$${columns}$$)`,
+    "fetch all from c",
+  ];
+  await same(t, [
+    fn(
+      "opens(place int, list text) returns void",
+      "declare c refcursor := 'c'; begin open c for execute format('select %s from orgs where k = 2', list); end",
+      "security definer",
+    ),
+    "create table accesses (what text); grant all on accesses to visitor",
+    fn("log_access(what text) returns int", "begin insert into accesses values (what); return 1; end"),
+    fn("loud(name text) returns text", "begin return upper(name); end"),
+    "create function loud_sql(text) returns text language sql as 'select upper($1)'",
+    fn("signed(name text) returns text", "begin return name || current_user; end"),
+    "create function wrapped(name text) returns text return signed(name)",
+    fn("tagged(name text) returns text", "begin return name || current_setting('app.tag', true); end"),
+  ]);
+  // A declared function opens its cursor by a call, so the other shard computes all columns at once.
+  await onShards(t, "select quorate.shard_function('opens(int, text)', 'place')");
+  await briefly(t, [...fetches("k, log_access('report')"), "table accesses"]);
+  for (const columns of ["loud(name)", "loud_sql(name)", "loud('x')", "tagged(name)", "tagged('x')"]) {
+    await briefly(t, fetches(columns));
+  }
+  for (const columns of ["signed(name)", "signed('x')", "wrapped(name)", "tagged(name)"]) {
+    await onShards(t, `begin; ${fetches(columns).slice(0, -1).join("; ")}; set local app.tag = 'late'`);
+    t.match(await errorsOf("fetch all from c"), /C0A000/, `${columns} has seen another role or setting`);
+    await onShards(t, "rollback");
+  }
+});

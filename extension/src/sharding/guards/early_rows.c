@@ -9,26 +9,41 @@
  *
  * So we remember the context of the early read, and what in the query can see it.  An
  * expression that depends on no row is compared by its values in both contexts, which
- * is exact.  For any other, a change that its function might see counts.
+ * is exact.  For any other, a change that its function might see counts.  A volatile
+ * function is never run for a comparison, because it may write.  What an application's
+ * function might see is judged by the words of its body.
  *
  * The check comes when a scan begins.  Whether one server would see a change in the
  * middle of a scan depends on its plan, so no program can rely on that.
  *
- * Runs in client backends of a shard.  No locks.
+ * Runs in client backends of a shard.  Locks: AccessShareLock on pg_class, and on the
+ * tables of a BEGIN ATOMIC body that is read.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
 #include "access/transam.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_collation.h"
+#include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
 #include "executor/executor.h"
 #include "lib/ilist.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
+#include "parser/scansup.h"
+#include "utils/builtins.h"
+#include "utils/catcache.h"
 #include "utils/datum.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+#include "utils/syscache.h"
 
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -38,6 +53,7 @@ struct EarlyRows
 	Context		context;
 	List	   *values;			/* expressions that depend on the context, and on no row */
 	int			sees;			/* the set of ContextChange that the other expressions may see */
+	List	   *functions;		/* the application's functions in those, whose bodies may see more */
 };
 
 /* In the memory of its query */
@@ -84,16 +100,26 @@ note_function(Oid function, void *sees)
 		(volatility == PROVOLATILE_VOLATILE && function < FirstNormalObjectId))
 		return false;
 	*(int *) sees |= CHANGE_FORMATS;
-	if (function >= FirstNormalObjectId || function == F_CURRENT_SETTING_TEXT || function == F_CURRENT_SETTING_TEXT_BOOL ||
-		function == F_CURRENT_USER || strstr(get_func_name(function), "has_") != NULL)
+	if (function == F_CURRENT_SETTING_TEXT || function == F_CURRENT_SETTING_TEXT_BOOL || function == F_CURRENT_USER ||
+		(function < FirstNormalObjectId && strstr(get_func_name(function), "has_") != NULL))
 		*(int *) sees |= CHANGE_OTHER;
 	return false;
 }
 
 static bool
-is_volatile_builtin(Oid function, void *context)
+note_body(Oid function, void *argument)
 {
-	return function < FirstNormalObjectId && func_volatile(function) == PROVOLATILE_VOLATILE;
+	EarlyRows  *early = argument;
+
+	if (function >= FirstNormalObjectId && func_volatile(function) != PROVOLATILE_IMMUTABLE)
+		early->functions = list_append_unique_oid(early->functions, function);
+	return false;
+}
+
+static bool
+is_volatile(Oid function, void *context)
+{
+	return func_volatile(function) == PROVOLATILE_VOLATILE;
 }
 
 static bool
@@ -104,7 +130,7 @@ lacks_one_value(Node *node, void *context)
 	return IsA(node, Var) || IsA(node, SubLink) || IsA(node, Aggref) || IsA(node, WindowFunc) || IsA(node, GroupingFunc) ||
 		IsA(node, MergeSupportFunc) || IsA(node, CaseTestExpr) || IsA(node, NextValueExpr) ||
 		(IsA(node, Param) && ((Param *) node)->paramkind != PARAM_EXTERN) ||
-		check_functions_in_node(node, is_volatile_builtin, context) || expression_tree_walker(node, lacks_one_value, context);
+		check_functions_in_node(node, is_volatile, context) || expression_tree_walker(node, lacks_one_value, context);
 }
 
 static bool
@@ -123,6 +149,7 @@ collect(Node *node, EarlyRows *early)
 		return false;
 	}
 	early->sees |= sees;
+	(void) check_functions_in_node(node, note_body, early);
 	return expression_tree_walker(node, collect, early);
 }
 
@@ -136,6 +163,131 @@ shard_note_early_rows(List *queries)
 	if (early->values == NIL && early->sees == CHANGE_NONE)
 		return NULL;
 	early->context = shard_own_context();
+	return early;
+}
+
+/*
+ * The bodies of functions
+ *
+ * Only running a body tells what its names mean.  So a word counts as every object of that
+ * name, also in a comment.  Code that only an operator, a default or a trigger calls is missed.
+ */
+
+/* Returns NULL if we can't read its language. */
+static char *
+body_of(Oid function)
+{
+	HeapTuple	row = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(function));
+	Oid			language = row != NULL ? ((Form_pg_proc) GETSTRUCT(row))->prolang : InvalidOid;
+
+	if (row == NULL || (language != SQLlanguageId && strcmp(get_language_name(language, false), "plpgsql") != 0))
+		return NULL;
+	return TextDatumGetCString(heap_attisnull(row, Anum_pg_proc_prosqlbody, NULL) ?
+							   SysCacheGetAttrNotNull(PROCOID, row, Anum_pg_proc_prosrc) :
+							   DirectFunctionCall1(pg_get_function_sqlbody, ObjectIdGetDatum(function)));
+}
+
+static bool
+names_view_or_policy(const char *word)
+{
+	Relation	catalog = table_open(RelationRelationId, AccessShareLock);
+	bool		found = false;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	ScanKeyInit(&key, Anum_pg_class_relname, BTEqualStrategyNumber, F_NAMEEQ, CStringGetDatum(word));
+	scan = systable_beginscan(catalog, ClassNameNspIndexId, true, NULL, 1, &key);
+	while (!found && (row = systable_getnext(scan)) != NULL)
+		found = ((Form_pg_class) GETSTRUCT(row))->relrowsecurity || ((Form_pg_class) GETSTRUCT(row))->relkind == RELKIND_VIEW;
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return found;
+}
+
+static size_t
+word_length(const char *text)
+{
+	size_t		length = 0;
+
+	while (isalnum((unsigned char) text[length]) || text[length] == '_' || IS_HIGHBIT_SET(text[length]))
+		length++;
+	return length;
+}
+
+/* Of the text after "current_setting".  Returns an equal call if that names a custom setting by a constant, and else NULL. */
+static FuncExpr *
+call_of_setting(const char *arguments)
+{
+	const char *end;
+	char	   *name;
+
+	if (strncmp(arguments, "('", 2) != 0 || (end = strchr(arguments + 2, '\'')) == NULL)
+		return NULL;
+	name = pnstrdup(arguments + 2, end - arguments - 2);
+	end += strncmp(end, "'::text", 7) == 0 ? 7 : 1;
+	if (strchr(name, '.') == NULL || (*end != ',' && *end != ')'))
+		return NULL;
+	return makeFuncExpr(F_CURRENT_SETTING_TEXT_BOOL, TEXTOID,
+						list_make2(makeConst(TEXTOID, -1, DEFAULT_COLLATION_OID, -1, CStringGetTextDatum(name), false, false),
+								   makeBoolConst(true, false)),
+						DEFAULT_COLLATION_OID, DEFAULT_COLLATION_OID, COERCE_EXPLICIT_CALL);
+}
+
+/* "rest": the text after the word. */
+static void
+note_word(const char *word, const char *rest, EarlyRows *early)
+{
+	static const char *const keywords[] = {"current_user", "current_role", "user", "session_user", "current_schema", "execute", "show"};
+	FuncExpr   *setting = strcmp(word, "current_setting") == 0 ? call_of_setting(rest) : NULL;
+	CatCList   *functions;
+
+	if (setting != NULL)
+	{
+		early->values = list_append_unique(early->values, setting);
+		return;
+	}
+	for (int i = 0; i < lengthof(keywords); i++)
+		early->sees |= strcmp(word, keywords[i]) == 0 ? CHANGE_OTHER : CHANGE_NONE;
+	early->sees |= names_view_or_policy(word) ? CHANGE_OTHER : CHANGE_NONE;
+	if (rest[strspn(rest, "\" \t\r\n")] != '(')
+		return;
+	functions = SearchSysCacheList1(PROCNAMEARGSNSP, CStringGetDatum(word));
+	for (int i = 0; i < functions->n_members; i++)
+	{
+		Oid			function = ((Form_pg_proc) GETSTRUCT(&functions->members[i]->tuple))->oid;
+
+		(void) note_function(function, &early->sees);
+		(void) note_body(function, early);
+	}
+	ReleaseSysCacheList(functions);
+}
+
+/* Returns a copy that includes what the bodies may see.  Their words add to the list of functions while we go through it. */
+static EarlyRows *
+with_bodies(EarlyRows *noted)
+{
+	EarlyRows  *early = palloc_object(EarlyRows);
+
+	*early = (EarlyRows) {noted->context, list_copy(noted->values), noted->sees, list_copy(noted->functions)};
+	for (int i = 0; i < list_length(early->functions) && (early->sees & CHANGE_OTHER) == 0; i++)
+	{
+		const char *body = body_of(list_nth_oid(early->functions, i));
+		size_t		length;
+
+		early->sees |= body == NULL ? CHANGE_OTHER : CHANGE_NONE;
+		for (const char *at = body; at != NULL && *at != '\0'; at += Max(length, 1))
+		{
+			char	   *word;
+
+			CHECK_FOR_INTERRUPTS();
+			if ((length = word_length(at)) == 0)
+				continue;
+			word = at > body && at[-1] == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
+			truncate_identifier(word, length, false);
+			note_word(word, at + length, early);
+		}
+	}
 	return early;
 }
 
@@ -188,8 +340,11 @@ shard_are_rows_outdated(EarlyRows *early, ParamListInfo params)
 	EState	   *state = CreateExecutorState();
 	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
 	int			changes = shard_changes_since(&early->context);
-	bool		is_outdated = (changes & early->sees) != 0;
+	bool		is_outdated;
 
+	if ((changes & CHANGE_OTHER) != 0)
+		early = with_bodies(early);
+	is_outdated = (changes & early->sees) != 0;
 	state->es_param_list_info = params;
 	if (changes != CHANGE_NONE && !is_outdated && early->values != NIL)
 	{
