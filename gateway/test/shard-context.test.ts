@@ -645,3 +645,24 @@ await t.test("a definer's cursor calls functions as often as one server does", a
     await onShards(t, "rollback");
   }
 });
+
+await t.test("a statement trigger doesn't set a value from a part of its rows", async (t) => {
+  await sharded(t, "notes", "k int, id int");
+  await same(t, ["insert into notes values (1, 1), (1, 2), (2, 3)"]);
+  const event = "after delete on notes referencing old table as gone for each statement";
+  for (const body of [
+    "perform set_config('app.n', (select count(*) from gone)::text, true)",
+    "if not exists (select from gone) then set local app.n = 0; end if",
+  ]) {
+    const counts = trigger(event, `begin ${body}; return null; end`);
+    await onShards(t, `begin; ${counts}`);
+    t.match(await errorsOf("delete from notes where id < 3"), /C0A000/, body);
+    await onShards(t, "rollback");
+    await briefly(t, [counts, "set local app.n = 9", "delete from notes where k = 1", "show app.n"]);
+  }
+  await briefly(t, [
+    trigger(event, "begin perform set_config('app.n', '7', true); return null; end"),
+    "delete from notes where id < 3",
+    "show app.n",
+  ]);
+});

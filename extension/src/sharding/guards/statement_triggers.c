@@ -30,7 +30,9 @@
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/xact.h"
+#include "catalog/objectaccess.h"
 #include "catalog/pg_index.h"
+#include "catalog/pg_parameter_acl.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
@@ -39,6 +41,8 @@
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parsetree.h"
+#include "storage/proc.h"
+#include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -70,6 +74,7 @@ typedef struct Announced
 	List	   *commands;		/* the ids of the statements that have announced it */
 	bool		is_reported;
 	Need		need;
+	bool		has_tested;		/* it has run a SELECT of a transition table */
 	int			open_tests;		/* queries of transition tables whose results we haven't seen */
 	uint64		answers;		/* a hash of those that we have seen */
 	uint64		sent;			/* a hash of its notifications, or 0 */
@@ -99,7 +104,15 @@ static TimestampTz announced_at = 0;
 /* The announced trigger whose code is running, or InvalidOid */
 static Oid	firing = InvalidOid;
 
+/*
+ * The last transaction in which an announced trigger has changed a setting.  PL/pgSQL
+ * prepares a call of set_config() only once in a transaction, so we don't see later ones.
+ */
+static LocalTransactionId has_set_in = InvalidLocalTransactionId;
+
 static ExecutorEnd_hook_type next_ExecutorEnd = NULL;
+static object_access_hook_type next_access = NULL;
+static object_access_hook_type_str next_access_by_name = NULL;
 
 static Announced *
 find_announced(Oid trigger)
@@ -314,6 +327,9 @@ shard_report_firing(TriggerData *event)
 		(old != NULL && tuplestore_tuple_count(old) > 0) || (new != NULL && tuplestore_tuple_count(new) > 0);
 	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
 		own->need = Max(own->need, NEEDS_WHOLE);
+	/* The value may come from this shard's rows, or from their absence, and any shard's value may become that of all. */
+	if (own->has_tested && has_set_in == MyProc->vxid.lxid)
+		own->need = NEEDS_ONCE;
 	shard_report(psprintf("firing %d %s " UINT64_FORMAT " " UINT64_FORMAT " %s",
 						  has_rows, need_names[own->need], own->answers, own->sent, own->name));
 	own->answers = own->sent = 0;
@@ -536,6 +552,7 @@ shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
 
 	if (likely(running_trigger() == NULL))
 		return;
+	running_trigger()->has_tested |= is_test(plan);
 	if (is_test(plan) && query != NULL)
 	{
 		note_need(NEEDS_ROWS)->open_tests++;
@@ -614,9 +631,32 @@ end_query(QueryDesc *query)
 	(next_ExecutorEnd ? next_ExecutorEnd : standard_ExecutorEnd) (query);
 }
 
+static void
+note_set_config(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
+{
+	if (unlikely(OidIsValid(firing)) && access == OAT_FUNCTION_EXECUTE && object == F_SET_CONFIG && !shard_in_own_code)
+		has_set_in = MyProc->vxid.lxid;
+	if (next_access != NULL)
+		next_access(access, catalog, object, part, arg);
+}
+
+/* SET and RESET come here. */
+static void
+note_set(ObjectAccessType access, Oid catalog, const char *name, int part, void *arg)
+{
+	if (unlikely(OidIsValid(firing)) && access == OAT_POST_ALTER && catalog == ParameterAclRelationId && !shard_in_own_code)
+		has_set_in = MyProc->vxid.lxid;
+	if (next_access_by_name != NULL)
+		next_access_by_name(access, catalog, name, part, arg);
+}
+
 void
 shard_install_statement_triggers(void)
 {
+	next_access = object_access_hook;
+	object_access_hook = note_set_config;
+	next_access_by_name = object_access_hook_str;
+	object_access_hook_str = note_set;
 	next_ExecutorEnd = ExecutorEnd_hook;
 	ExecutorEnd_hook = end_query;
 }
