@@ -666,3 +666,58 @@ await t.test("a statement trigger doesn't set a value from a part of its rows", 
     "show app.n",
   ]);
 });
+
+await t.test("a cursor WITH HOLD that has ended doesn't choose who decides the commit", async (t) => {
+  const declares = "declare held cursor with hold for select name from orgs where k = 2";
+  for (const steps of [
+    [declares, "fetch all held", "close held"],
+    [declares, "close all"],
+    ["savepoint s", declares, "rollback to s"],
+  ]) {
+    await same(t, ["begin", ...steps, "update accounts set total = 1 where k = 2", "notify done", "commit"]);
+  }
+  await same(t, [
+    "begin",
+    declares,
+    "update accounts set total = 2 where k in (1, 2)",
+    "commit",
+    "fetch all held",
+    "close held",
+  ]);
+});
+
+await t.test("a temporary function is the same on all shards, whoever uses it", async (t) => {
+  const who = fn("pg_temp.who(int) returns name", "begin return current_user; end", "security definer");
+  const asks = "select pg_temp.who(k) from accounts where k = 2";
+  for (const change of [
+    "set local role visitor",
+    "select set_config('role', 'visitor', true)",
+    "do $$ begin set local role visitor; end $$",
+  ]) {
+    await briefly(t, [who, change, asks]);
+  }
+  await briefly(t, ["set local role visitor", who, "reset role", asks]);
+  await briefly(t, [
+    "set local timezone = 'Asia/Tokyo'",
+    "create function pg_temp.noon(int) returns timestamptz return timestamptz '2026-01-01 12:00'",
+    "set local timezone = 'UTC'",
+    "select pg_temp.noon(k) from accounts where k = 2",
+  ]);
+  await same(t, [
+    trigger("before update on notes for each row", "begin new.id := pg_temp.hook(); return new; end"),
+  ]);
+  await briefly(t, [
+    "create function pg_temp.hook() returns int language sql as 'select 7'",
+    "update notes set id = 0 where k = 2 returning id",
+  ]);
+  await same(t, [`drop function trigger_${triggers} cascade`]);
+  await same(t, [
+    "begin",
+    who,
+    "select pg_temp.who(1)",
+    "drop function pg_temp.who",
+    "set local role visitor",
+    "update accounts set total = 1 where k = 2",
+    "commit",
+  ]);
+});

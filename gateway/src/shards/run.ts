@@ -42,7 +42,12 @@ import { runFilled } from "./ddl/filled.ts";
 import { runStepsWithIds } from "./ddl/id-indexes.ts";
 import { checkLoadedLinks } from "./ddl/orphans.ts";
 import { relocate } from "./ddl/relocation.ts";
-import { noteTemporaryRoutine, shareTemporaryRoutines, staysAtHome } from "./ddl/temporary-routines.ts";
+import {
+  noteTemporaryRoutine,
+  shareBeforeOtherWork,
+  shareTemporaryRoutines,
+  staysAtHome,
+} from "./ddl/temporary-routines.ts";
 import { runById } from "./execution/by-id.ts";
 import {
   endsTransaction,
@@ -218,6 +223,9 @@ async function attempt(reply: Reply): Promise<End> {
   }
   if (executedBy(node) !== undefined) {
     return executes ? attemptExecute(reply) : keep(reply, binding);
+  }
+  if (transactions.current?.marks.has("routines") === true) {
+    await shareBeforeOtherWork(context, statement);
   }
   if (isCommand(node)) {
     if (!executes) {

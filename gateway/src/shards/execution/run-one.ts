@@ -55,7 +55,7 @@ export async function runOne(
   }
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
-    void (holds && transaction?.declaresHeld(shardSession));
+    void (holds && transaction?.declaresHeld(shardSession, cursor.portalname ?? ""));
     portals.set(cursorName(cursor.portalname), {
       kind: "bound",
       shardSession,

@@ -107,6 +107,12 @@ const send = (
     hear: (each) => void (each[0] === be.notice && client.send(each)),
   });
 
+/** Only the shard knows, because CLOSE, a rollback to a savepoint and a function can all end a cursor. */
+async function hasHeldCursor(shardSession: ShardSession, names: readonly string[]): Promise<boolean> {
+  const open = await shardSession.ask("SELECT name FROM pg_catalog.pg_cursors WHERE is_holdable", true);
+  return open.some(([name]) => names.includes(name ?? ""));
+}
+
 /** The whole digest costs as much as the schema is large. It decides only if the quick ones aren't equal. */
 async function compareDefinitions(members: readonly ShardSession[], allHaveQuick: boolean): Promise<void> {
   const digests = (name: string) =>
@@ -153,6 +159,11 @@ class DistributedCommit {
   async run(): Promise<void> {
     const { shardSessions } = this.#context;
     const members = [...this.#transaction.members.keys()];
+    for (const [shardSession, member] of this.#transaction.members) {
+      if (member.holds !== undefined && !(await hasHeldCursor(shardSession, member.holds))) {
+        delete member.holds;
+      }
+    }
     const states = this.#needsNoQuestion(members)
       ? members.map(({ shard }) => ({ shard, hasId: true }))
       : await this.#askMembers(members);

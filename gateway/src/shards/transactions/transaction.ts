@@ -21,7 +21,12 @@ export type Entry =
       readonly by?: { readonly role: string; readonly unless: string };
     }
   /** Only home has run this statement about a temporary function, see temporary-routines.ts. */
-  | { readonly kind: "routine"; readonly text: string }
+  | {
+      readonly kind: "routine";
+      readonly text: string;
+      readonly creates: readonly string[];
+      readonly drops: readonly string[];
+    }
   /** The other shards have got those statements, too. */
   | { readonly kind: "routines shared" }
   /** The messages of a query that calls set_config with constants or parameters. */
@@ -44,8 +49,8 @@ export type Member = {
   id?: string;
   /** It keeps snapshots that the functions of a cursor may ask for again, so it stays even if it hasn't worked. */
   keeps?: true;
-  /** It has declared a cursor WITH HOLD. */
-  holds?: true;
+  /** The cursors WITH HOLD that it has declared. They may have ended since. */
+  holds?: readonly string[];
   /** As far as they are known to be in effect. */
   guards: Guards;
 };
@@ -65,6 +70,8 @@ export type Mark =
   /** It has the snapshot of a new change feed. */
   | "imports"
   | "notifies"
+  /** It has defined a temporary function, so each statement must pass temporary-routines.ts. */
+  | "routines"
   /** It has written a reference table. */
   | "copies"
   /** It has kept all other writers of reference tables out. */
@@ -273,16 +280,16 @@ export class Transaction {
     return (this.#deferring?.shards.length ?? 0) > 1 ? "by shard" : "in order";
   }
 
-  declaresHeld(shardSession: ShardSession): void {
+  declaresHeld(shardSession: ShardSession, name: string): void {
     const member = this.members.get(shardSession);
     if (member !== undefined) {
-      member.holds = true;
+      member.holds = [...(member.holds ?? []).filter((each) => each !== name), name];
     }
   }
 
   holdsCursorOn(shard: ShardName): boolean {
     return [...this.members].some(
-      ([shardSession, { holds }]) => shardSession.shard === shard && holds === true,
+      ([shardSession, { holds }]) => shardSession.shard === shard && holds !== undefined,
     );
   }
 
