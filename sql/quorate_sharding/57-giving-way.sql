@@ -27,7 +27,7 @@ AS $$
 BEGIN
 	PERFORM pg_stat_clear_snapshot();
 	PERFORM pg_terminate_backend(a.pid) FROM pg_stat_activity a
-	WHERE a.datname = current_database() AND a.usesysid = 10 AND a.application_name ^@ 'quorate materializer';
+	WHERE a.datname = current_database() AND a.usename = 'postgres' AND a.application_name ^@ 'quorate materializer';
 END
 $$;
 
@@ -39,7 +39,7 @@ BEGIN
 	IF EXISTS (SELECT FROM quorate.moves m WHERE m.plan ? 'givesWay') THEN
 		PERFORM pg_stat_clear_snapshot();
 		PERFORM pg_terminate_backend(a.pid, 2000) FROM pg_stat_activity a
-		WHERE a.datname = current_database() AND a.usesysid = 10 AND a.application_name ~ '^quorate materializer(?!.* switch )' AND a.pid IN (
+		WHERE a.datname = current_database() AND a.usename = 'postgres' AND a.application_name ~ '^quorate materializer(?!.* switch )' AND a.pid IN (
 			SELECT l.pid FROM pg_locks l JOIN quorate.held h ON h.relation = l.relation
 			WHERE h.relation = target OR target IN (SELECT pg_partition_ancestors(h.relation)));
 	END IF;

@@ -155,6 +155,30 @@ BEGIN ATOMIC
 	ON CONFLICT DO NOTHING;
 END;
 
+CREATE OR REPLACE FUNCTION quorate.end_workflow_sessions() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = error
+AS $$
+BEGIN
+	PERFORM pg_stat_clear_snapshot();
+	PERFORM pg_terminate_backend(a.pid) FROM pg_stat_activity a
+	WHERE a.datname = current_database() AND a.usename = 'postgres' AND a.application_name ^@ 'quorate materializer';
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.interrupt_reading(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = error
+AS $$
+BEGIN
+	IF EXISTS (SELECT FROM quorate.moves m WHERE m.plan ? 'givesWay') THEN
+		PERFORM pg_stat_clear_snapshot();
+		PERFORM pg_terminate_backend(a.pid, 2000) FROM pg_stat_activity a
+		WHERE a.datname = current_database() AND a.usename = 'postgres' AND a.application_name ~ '^quorate materializer(?!.* switch )' AND a.pid IN (
+			SELECT l.pid FROM pg_locks l JOIN quorate.held h ON h.relation = l.relation
+			WHERE h.relation = target OR target IN (SELECT pg_partition_ancestors(h.relation)));
+	END IF;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION quorate.plan_alter("table" text, changes text[], back text[], one_way boolean) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '200ms' SET deadlock_timeout = '10ms'
 SET DateStyle = ISO SET IntervalStyle = postgres

@@ -154,6 +154,42 @@ await t.test("a running primary", async (t) => {
     await old.sql("drop subscription feed");
   });
 
+  await t.test("no code of an ordinary role runs as the superuser", async (t) => {
+    const [name] = await old.sql(
+      "select application_name from pg_stat_replication where application_name ^@ 'quorate'",
+    );
+    await old.sql(
+      `create schema quorate_adoption authorization shop; set role shop;
+       comment on schema quorate_adoption is '${name}';
+       create procedure quorate_adoption.reopen() language sql as 'alter role shop superuser';
+       create domain quorate_adoption.bool as boolean check (false);
+       reset role; alter database postgres set search_path = quorate_adoption, pg_catalog`,
+    );
+    const { output } = await on.run(1, ["node", "follow", old.url()]);
+    t.match(output, /^blocks .*the schema quorate_adoption/m);
+    t.same(await old.sql("select rolsuper from pg_roles where rolname = 'shop'"), [false]);
+    await old.sql("alter database postgres reset search_path; drop schema quorate_adoption cascade");
+  });
+
+  await t.test("a role postgres that is created after the check doesn't become the superuser", async (t) => {
+    const late = on.start(1, [...init, "--single", "--no-start"], {
+      QUORATE_TEST_END_AT_STEP: "1",
+      QUORATE_TEST_FREEZE: "1",
+    });
+    await late.says(/the pause begins/);
+    await on.until("the command to stop", async () =>
+      /^State:\sT/m.test(readFileSync(`/proc/${late.child.pid}/status`, "utf8")),
+    );
+    await old.sql("begin read write; create role postgres; commit");
+    const [lsn] = await old.sql("select pg_current_wal_flush_lsn()::text");
+    const replayed = `select 1 from pg_stat_replication where replay_lsn >= '${lsn}'`;
+    await on.until("the standby", async () => (await old.sql(replayed)).length > 0);
+    late.child.kill("SIGCONT");
+    t.equal(await late.ended, 1);
+    t.match(late.output, /created the role postgres since the check. The old primary is open/);
+    await old.sql("drop role postgres");
+  });
+
   await t.test("a takeover that fails after the promotion reopens the primary", async (t) => {
     await old.sql("alter database template0 rename to hidden");
     const failed = await on.run(1, [...init, "--single"]);

@@ -177,6 +177,8 @@ export const restoredTable = "quorate_cluster.restored";
 
 /** In the database "postgres" of a server that was closed for a takeover, and of its copies (docs/adopt.md). */
 export const closedSchema = "quorate_adoption";
+/** Finds that schema. An ordinary role could create one of that name, and its procedure must never run as a superuser. */
+export const closedSchemaSql = `select n.oid from pg_namespace n join pg_roles r on r.oid = nspowner where nspname = '${closedSchema}' and rolsuper`;
 /** Undoes that closing, and drops the schema. */
 export const reopenSql = `call ${closedSchema}.reopen()`;
 

@@ -1,10 +1,21 @@
 /** The decisions of an adoption that need no server. tests/long/adopt.ts has the real ones. */
+import { globSync, readFileSync, rmSync, symlinkSync } from "node:fs";
+import path from "node:path";
 import { handleOf, keyOf } from "@quorate/config/joining.ts";
 import t from "tap";
 import { accessRules, type HbaLine } from "../src/adopt/access-rules.ts";
 import { carriedSettings, settingsInArguments } from "../src/adopt/carried-settings.ts";
+import { checkLinks } from "../src/adopt/directory.ts";
 import type { Build, Client, Facts } from "../src/adopt/facts.ts";
-import { freeAppName, judgeBuild, judgeLogins, judgeLosses } from "../src/adopt/findings.ts";
+import {
+  freeAppName,
+  judgeBuild,
+  judgeLogins,
+  judgeLosses,
+  judgeNames,
+  judgeStandbyNames,
+} from "../src/adopt/findings.ts";
+import { Workspace } from "../src/adopt/workspace.ts";
 import { Meeting } from "../src/providers/machines/adopt/meeting.ts";
 
 const build: Build = {
@@ -29,6 +40,7 @@ const facts: Facts = {
   names: ["postgres"],
   databases: [{ ...postgres, hasTables: false }],
   isPostgresLimited: false,
+  isClosed: false,
   roles: [{ name: "postgres", isSuperuser: true, isFirst: true, password: "md5" }],
   clients: [],
   logicalSlots: [],
@@ -73,6 +85,55 @@ t.test("a lost slot needs --accept-loss, and a directory keeps its slots", async
   t.same(summary(judgeLosses(withSlot, true, false)), ["blocks slots"]);
   t.same(summary(judgeLosses(withSlot, true, true)), ["warns slots"]);
   t.same(judgeLosses(withSlot, false, false), []);
+});
+
+t.test("only a superuser's schema counts as a closing, which the operator is told to undo", async (t) => {
+  const databases = [{ ...postgres, hasTables: false, ownSchemas: ["quorate_adoption"] }];
+  t.same(summary(judgeNames({ ...facts, databases })), ["blocks names"]);
+  t.same(summary(judgeNames({ ...facts, databases, isClosed: true })), ["blocks closed"]);
+});
+
+t.test("a primary that would take the new machines for synchronous standbys blocks", async (t) => {
+  const judge = (names: string) =>
+    summary(judgeStandbyNames({ ...facts, settings: { synchronous_standby_names: names } }));
+  t.same(judgeStandbyNames(facts), []);
+  t.same(judge("ANY 1 (a, b)"), []);
+  t.same(judge("*"), ["blocks synchronous_standbys"]);
+  t.same(judge("FIRST 2 (a, *)"), ["blocks synchronous_standbys"]);
+});
+
+t.test("tablespaces that no adoption has made are never taken for those of a copy", async (t) => {
+  const dir = t.testdir({ theirs: { tablespaces: { fast: {} } }, ours: { tablespaces: {} } });
+  await t.rejects(new Workspace(path.join(dir, "theirs")).openForStandby(), /it has tablespaces/);
+  const ours = new Workspace(path.join(dir, "ours"));
+  const state = await ours.openForStandby();
+  await ours.save(state);
+  symlinkSync(dir, path.join(ours.tablespaces, "pg_16384"));
+  t.equal((await ours.openForStandby()).name, state.name);
+});
+
+t.test("a directory isn't moved if that would break the link to a tablespace", async (t) => {
+  const dir = t.testdir({ main: { pg_wal: {}, pg_tblspc: {}, inner: {} }, main2: {} });
+  const link = path.join(dir, "main/pg_tblspc/16384");
+  const check = (target: string) => (): void => {
+    rmSync(link, { force: true });
+    symlinkSync(target, link);
+    checkLinks(path.join(dir, "main"));
+  };
+  symlinkSync("main", path.join(dir, "alias"));
+  t.doesNotThrow(check(path.join(dir, "main2")));
+  t.throws(check("../../main2"), /relative link/);
+  t.throws(check(path.join(dir, "main/inner")), /would move with the data directory/);
+  t.throws(check(path.join(dir, "alias/inner")), /would move with the data directory/);
+});
+
+t.test("the extensions' SQL doesn't look for our sessions among those of the first superuser", async (t) => {
+  const files = globSync(path.join(import.meta.dirname, "../../../sql/quorate*/*.sql"));
+  t.ok(files.length > 0);
+  t.same(
+    files.filter((file) => /usesysid = 10\b/.test(readFileSync(file, "utf8"))),
+    [],
+  );
 });
 
 t.test("the built-in role and database get a name that is free", async (t) => {

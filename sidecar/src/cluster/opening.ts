@@ -4,7 +4,7 @@
  */
 import type { Logger } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { closedSchema, reopenSql } from "@quorate/config/cluster-record.ts";
+import { closedSchemaSql, reopenSql } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
@@ -18,9 +18,6 @@ const patienceMs = 30_000;
 /** Pure. `waitedMs` counts from the moment at which the cohort had two nodes. */
 export const mayOpen = (members: number, wanted: number, waitedMs: number): boolean =>
   members >= wanted || (members >= 2 && waitedMs > patienceMs);
-
-/** Once the databases are open, another role could create a schema of that name. */
-const isClosedSql = `select from pg_namespace join pg_roles r on r.oid = nspowner where nspname = '${closedSchema}' and rolsuper`;
 
 export class Opening {
   readonly #config: SidecarConfig;
@@ -55,7 +52,7 @@ export class Opening {
     const nowMs = performance.now();
     this.#twoSinceMs = members < 2 ? undefined : (this.#twoSinceMs ?? nowMs);
     // An operator or an earlier leader may have opened them.
-    if ((await this.#sql(isClosedSql)).length > 0) {
+    if ((await this.#sql(closedSchemaSql)).length > 0) {
       if (!mayOpen(members, opensWith, nowMs - (this.#twoSinceMs ?? nowMs))) {
         return false;
       }

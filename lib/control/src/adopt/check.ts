@@ -9,7 +9,15 @@ import { postgresPrograms } from "../upgrades/installation.ts";
 import { accessRules } from "./access-rules.ts";
 import { carriedSettings } from "./carried-settings.ts";
 import { type Facts, readFacts } from "./facts.ts";
-import { blocks, freeAppName, judgeLogins, judgeLosses, judgeNames, listed } from "./findings.ts";
+import {
+  blocks,
+  freeAppName,
+  judgeLogins,
+  judgeLosses,
+  judgeNames,
+  judgeStandbyNames,
+  listed,
+} from "./findings.ts";
 import { blocked, type Primary } from "./primary.ts";
 import { tryHere } from "./trial.ts";
 
@@ -52,6 +60,7 @@ export async function check(
     ...trial.findings,
     ...judgeNames(facts),
     ...judgeLogins(facts, isRunning),
+    ...(isRunning ? judgeStandbyNames(facts) : []),
     ...rules.findings,
     ...blocks(
       configErrors.length > 0,

@@ -4,7 +4,7 @@
  * inherits the closing, and undoes it there with the procedure that the same commit has created.
  */
 import { poll } from "@quorate/common";
-import { closedSchema, reopenSql } from "@quorate/config/cluster-record.ts";
+import { closedSchema, closedSchemaSql, reopenSql } from "@quorate/config/cluster-record.ts";
 import { quoteLiteral } from "@quorate/wire/internal/quote.ts";
 import { warn } from "../report.ts";
 import { listed } from "./findings.ts";
@@ -114,10 +114,7 @@ export async function reopenPrimary({ logins, name }: State): Promise<boolean> {
      where application_name = $1 and backend_type = 'client backend' and pid <> pg_backend_pid()`,
     [name, stepTimeoutMs],
   );
-  const found = await sql.list(
-    "select 1 from pg_namespace where nspname = $1 and obj_description(oid, 'pg_namespace') = $2",
-    [closedSchema, name],
-  );
+  const found = await sql.list(`${closedSchemaSql} and obj_description(n.oid, 'pg_namespace') = $1`, [name]);
   if (found.length > 0) {
     await sql.query("set synchronous_commit = local");
     await sql.query(reopenSql);

@@ -7,6 +7,7 @@ import { readSecret } from "@quorate/config/config-file.ts";
 import { resourceManagerFile } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
+import { listed } from "./findings.ts";
 import { longWorkMs, type PrivateServer, writeForPostgres } from "./private-server.ts";
 import type { Sql } from "./sql.ts";
 
@@ -22,6 +23,19 @@ export async function replaceConfiguration(data: string): Promise<void> {
       );
       await writeForPostgres(file, emptyFile);
     }
+  }
+}
+
+const takenSql = `select 'the role ' || rolname from pg_roles
+    where rolname ^@ 'quorate_' or rolname = $1 or rolname = 'postgres' and not rolsuper
+  union all select 'the database ' || datname from pg_database where datname in ('quorate', $2)
+  union all select 'the schema ' || nspname from pg_namespace where nspname in ('quorate', 'quorate_cluster')`;
+
+/** A primary runs on after the check. Whoever has created one of our roles since then would get its rights. */
+export async function checkNamesFree(sql: Sql, { app }: SidecarConfig): Promise<void> {
+  const taken = await sql.list(takenSql, [app.user, app.database]);
+  if (taken.length > 0) {
+    throw new Error(`somebody has created ${listed(taken)} since the check`);
   }
 }
 

@@ -1,5 +1,13 @@
 /** The data directory of a stopped server becomes the first node's. It is renamed, so its size doesn't matter. */
-import { existsSync, lstatSync, readFileSync, readlinkSync, realpathSync, statSync } from "node:fs";
+import {
+  existsSync,
+  lstatSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  realpathSync,
+  statSync,
+} from "node:fs";
 import { rename, rm } from "node:fs/promises";
 import path from "node:path";
 import { livePid, makePostgresTempDirectory, messageOf, postgresUser, syncDirectory } from "@quorate/common";
@@ -23,6 +31,27 @@ export type CheckedDirectory = NonNullable<State["directory"]>;
 const keepsWal = { wal_keep_size: "1TB" };
 
 const superuserSql = `select encode(${bytesOf("rolname")}, 'hex') as name from pg_authid where rolsuper and rolcanlogin order by oid limit 1`;
+
+/** The links to the WAL and to the tablespaces must still lead there when `data`, a real path, has been renamed. */
+export function checkLinks(data: string): void {
+  const spaces = readdirSync(path.join(data, "pg_tblspc")).map((name) => path.join("pg_tblspc", name));
+  const files = ["pg_wal", ...spaces].map((name) => path.join(data, name));
+  for (const link of files.filter((file) => lstatSync(file).isSymbolicLink())) {
+    const target = readlinkSync(link);
+    if (!path.isAbsolute(target)) {
+      throw blocked(
+        `${link} is a relative link, which would break when the directory moves: make it absolute`,
+      );
+    }
+    if (
+      [target, existsSync(link) ? realpathSync(link) : ""].some((each) => `${each}/`.startsWith(`${data}/`))
+    ) {
+      throw blocked(
+        `${link} leads to ${target}, which would move with the data directory. Move that elsewhere and correct the link, or start the server and give its URL`,
+      );
+    }
+  }
+}
 
 /** Returns its major version. */
 async function checkFiles(data: string, nodeDir: string): Promise<number> {
@@ -51,10 +80,7 @@ async function checkFiles(data: string, nodeDir: string): Promise<number> {
   if (statSync(data).uid !== uid) {
     throw blocked(`${data} must belong to the user who will run the node (id ${uid}): use "chown -R"`);
   }
-  const wal = path.join(data, "pg_wal");
-  if (lstatSync(wal).isSymbolicLink() && !path.isAbsolute(readlinkSync(wal))) {
-    throw blocked(`${wal} is a relative link, which would break when the directory moves: make it absolute`);
-  }
+  checkLinks(data);
   let target = nodeDir;
   while (!existsSync(target)) {
     target = path.dirname(target);

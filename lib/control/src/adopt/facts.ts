@@ -1,6 +1,6 @@
 /** Reads what decides whether a server can be adopted, and what the new cluster takes from it. It changes nothing. */
 import { messageOf } from "@quorate/common";
-import { closedSchema } from "@quorate/config/cluster-record.ts";
+import { closedSchema, closedSchemaSql } from "@quorate/config/cluster-record.ts";
 import { libraryNames } from "@quorate/config/internal/paused-libraries.ts";
 import type { HbaLine } from "./access-rules.ts";
 import { blocked, namePrefix } from "./primary.ts";
@@ -62,6 +62,8 @@ export type Facts = {
   /** Those that accept connections. */
   readonly databases: readonly Database[];
   readonly isPostgresLimited: boolean;
+  /** By a takeover. */
+  readonly isClosed: boolean;
   readonly roles: readonly Role[];
   readonly clients: readonly Client[];
   readonly logicalSlots: readonly { readonly name: string; readonly plugin: string }[];
@@ -162,6 +164,7 @@ export async function readFacts(sql: Sql, given?: Readonly<Record<string, string
     names: all.map(({ name }) => String(name)),
     databases,
     isPostgresLimited: all.some(({ name, limit }) => String(name) === "postgres" && limit !== -1),
+    isClosed: (await sql.list(closedSchemaSql)).length > 0,
     roles: await sql.query(rolesSql),
     clients: given === undefined ? await sql.query(clientsSql) : [],
     logicalSlots: await sql.query(

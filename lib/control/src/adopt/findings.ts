@@ -1,5 +1,4 @@
 /** What the check of an adoption finds in a server's facts alone. Pure. */
-import { closedSchema } from "@quorate/config/cluster-record.ts";
 import type { Finding } from "@quorate/config/internal/import-spec.ts";
 import type { Build, Facts } from "./facts.ts";
 
@@ -58,9 +57,9 @@ export function freeAppName({ roles, names }: Pick<Facts, "roles" | "names">): s
   return candidates.find((name) => !taken.has(name)) as string;
 }
 
-export function judgeNames({ names, databases, roles, isPostgresLimited }: Facts): Finding[] {
+export function judgeNames({ names, databases, roles, isPostgresLimited, isClosed }: Facts): Finding[] {
   const schemas = databases.find(({ name }) => name === "postgres")?.ownSchemas ?? [];
-  if (schemas.includes(closedSchema)) {
+  if (isClosed) {
     return blocks(
       true,
       "closed",
@@ -153,6 +152,16 @@ export function judgeLogins({ roles, clients, databases }: Facts, isRunning: boo
       `These roles are connected by the Unix socket, and will have to use the network: ${users(local)}.`,
     ),
   ];
+}
+
+/** A standby of the adoption would count as a synchronous one, although the old cluster can't promote it. */
+export function judgeStandbyNames({ settings }: Facts): Finding[] {
+  return blocks(
+    settings["synchronous_standby_names"]?.includes("*") === true,
+    "synchronous_standbys",
+    "Its synchronous_standby_names has a *, so the new machines would acknowledge commits in place of its own standbys. A failover before the takeover could lose those commits.",
+    "Name its standbys in that setting, and reload the configuration.",
+  );
 }
 
 export function judgeLosses(facts: Facts, isRunning: boolean, acceptsLoss: boolean): Finding[] {

@@ -33,8 +33,9 @@ export function checkMajor(major: number, where: string): void {
 
 type Identity = { readonly version: number; readonly isStandby: boolean; readonly isSuperuser: boolean };
 
+/** The database's owner chooses the search path. So the types are keywords, which always mean those of pg_catalog. */
 const identitySql = `select pg_catalog.current_setting('server_version_num')::int as version,
-  pg_catalog.pg_is_in_recovery() as "isStandby", pg_catalog.current_setting('is_superuser')::bool as "isSuperuser"`;
+  pg_catalog.pg_is_in_recovery() as "isStandby", pg_catalog.current_setting('is_superuser')::boolean as "isSuperuser"`;
 
 /** The result logs in as the URL says, without settings that need a superuser or a recent version. */
 async function identify(login: Login, name: string): Promise<Identity & { readonly plain: Sql }> {

@@ -1,6 +1,6 @@
 /** The directory `adoption` of a machine that is no node yet. It is removed when the node has its files. */
 import { randomBytes } from "node:crypto";
-import { existsSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import { chmod, chown, mkdir, rename, rm } from "node:fs/promises";
 import path from "node:path";
 import {
@@ -64,6 +64,13 @@ export class Workspace {
       throw cliErrors.error(
         "adoption_failed",
         `${this.#stateFile} is missing or damaged. If ${this.moved} exists, it is your data directory: move it back. Then empty ${this.dir}`,
+      );
+    }
+    // `discardCopy` removes that directory, and the old server may keep its own tablespaces under this name.
+    if (read.kind !== "ok" && existsSync(this.tablespaces) && readdirSync(this.tablespaces).length > 0) {
+      throw cliErrors.error(
+        "directory_in_use",
+        `${this.dir} is not empty (it has tablespaces): choose an empty or new directory with --dir`,
       );
     }
     const state: State =

@@ -9,7 +9,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { checkPrimary, type Plan } from "../../../adopt/check.ts";
 import { closePrimary, reopenPrimary, stepTimeoutMs } from "../../../adopt/closing.ts";
-import { addOwnObjects, finishFirst } from "../../../adopt/conversion.ts";
+import { addOwnObjects, checkNamesFree, finishFirst } from "../../../adopt/conversion.ts";
 import { checkDirectory, takeDirectory } from "../../../adopt/directory.ts";
 import { findPrimary, namePrefix, type Primary, positionOf } from "../../../adopt/primary.ts";
 import { longWorkMs, makePostgresDirectory } from "../../../adopt/private-server.ts";
@@ -195,6 +195,7 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     betweenSteps();
     await standby.replay(lsn, stepTimeoutMs);
     say(`This machine has every commit of ${primary.address}, up to ${lsn}.`);
+    await checkNamesFree(standby.server.sql, config);
     await promote(standby);
     await addOwnObjects(standby.server.sql, config);
     if (others === 0) {
