@@ -126,7 +126,8 @@ export class Membership implements Part {
   /** `quorate status` shows these. */
   get warnings(): string[] {
     return [
-      ...this.#opening.warnings,
+      // A follower's copy of the record may be from before the opening.
+      ...(this.#options.node.status().state === "leader" ? this.#opening.warnings : []),
       ...this.#joining,
       ...this.recovery.warnings,
       ...this.leadership.warnings,

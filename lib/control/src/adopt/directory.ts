@@ -13,6 +13,7 @@ import path from "node:path";
 import { livePid, makePostgresTempDirectory, messageOf, postgresUser, syncDirectory } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
+import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
@@ -195,6 +196,11 @@ export async function takeDirectory(
   try {
     await server.start(keepsWal);
     await addOwnObjects(server.sql, config);
+  } catch (error) {
+    throw cliErrors.error(
+      "adoption_failed",
+      `the data can't be converted: ${messageOf(error)}. It is now in ${workspace.moved}. Run the command again, or move that directory back to ${from} and start the old server. It may have got the cluster's roles, and lost its physical replication slots`,
+    );
   } finally {
     await server.stop();
   }

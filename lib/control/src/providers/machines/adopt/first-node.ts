@@ -7,7 +7,7 @@ import { keyOf, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { checkPrimary, type Plan } from "../../../adopt/check.ts";
+import { checkLossesAgain, checkPrimary, type Plan } from "../../../adopt/check.ts";
 import { closePrimary, reopenPrimary, stepTimeoutMs } from "../../../adopt/closing.ts";
 import { addOwnObjects, checkNamesFree, finishFirst } from "../../../adopt/conversion.ts";
 import { checkDirectory, takeDirectory } from "../../../adopt/directory.ts";
@@ -188,6 +188,7 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
       standby,
       held.use(new Meeting(request.tokens, { system, backup })),
     );
+    await checkLossesAgain(primary, request.acceptLoss === true);
     held.use(ignoreSignals());
     closing = standby;
     say(`closing ${primary.address}: the pause begins`);
