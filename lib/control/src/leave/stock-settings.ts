@@ -91,6 +91,8 @@ export function stockHba(own: readonly string[], gateway: readonly string[]): st
     "local all all trust",
     "local replication all trust",
     "host all postgres all reject",
+    "# A standby still has the cluster's own roles, for which the nodes demand more than a password.",
+    "host all quorate_control,quorate_gateway,quorate_replication,quorate_upgrade all reject",
     ...(own.length === 0 ? [] : ["", "# The lines that were added to the nodes' pg_hba.conf.", ...own]),
     "",
     "# The access rules of the gateway.",
