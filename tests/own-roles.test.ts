@@ -81,6 +81,20 @@ await t.test("app has two passwords until the old one is retired, and gains noth
   test.same([await tryAs("app", old), await tryAs("app", fresh)], [wrong, allowed]);
 });
 
+await t.test("a role that may replicate can't pass for a node", async (test) => {
+  await ask(cluster, "n1", "create role standby login replication");
+  const outcomeWith = (options: string): Promise<string> => {
+    const login = { ...cluster.superuser("n1"), user: "standby", replication: "true", options };
+    return withClient(login, (client) => client.query("IDENTIFY_SYSTEM")).then(
+      () => "",
+      ({ code }) => String(code),
+    );
+  };
+  test.equal(await outcomeWith(""), "");
+  test.equal(await outcomeWith("-cquorate.member=on"), "42501");
+  test.equal(await outcomeWith("--quorate.OBSERVER=1"), "42501");
+});
+
 await t.test("a superuser's acts", (test) => performAll(test, cluster, acts["roles and rights"] ?? []));
 
 await t.test("own roles need their password, although their lines say trust", async (test) => {

@@ -67,6 +67,7 @@ extern void quorate_install_own_roles(void);
 
 /* peers.c */
 extern bool quorate_begin_peer_login(struct Port *port);
+extern bool quorate_may_be_peer(void);
 extern Oid	quorate_peer_role(void);
 extern void quorate_install_peers(void);
 

@@ -34,6 +34,9 @@
 
 static ClientAuthentication_hook_type next_authentication = NULL;
 
+/* This walsender's client is an outside standby or consumer. */
+static bool is_outsider = false;
+
 static bool
 has_option(const Port *port, const char *option)
 {
@@ -112,6 +115,8 @@ static void
 authenticate(Port *port, int status)
 {
 	next_authentication(port, status);
+	is_outsider = am_walsender && !QuorumPeerLogin && quorate_own_directory[0] != '\0' &&
+		strcmp(port->user_name, replication_role()) != 0 && strcmp(port->user_name, OWN_SUPERUSER) != 0;
 	if (status == STATUS_OK && am_walsender && !(QuorumPeerLogin && has_option(port, MEMBER_OPTION)))
 		keep_senders_of_members();
 }
@@ -140,6 +145,13 @@ quorate_begin_peer_login(Port *port)
 		return false;
 	ClientAuthentication_hook = authenticate_peer;
 	return true;
+}
+
+/* An outsider that called itself a member could acknowledge WAL in the name of a node. */
+bool
+quorate_may_be_peer(void)
+{
+	return !is_outsider;
 }
 
 Oid

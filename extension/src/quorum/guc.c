@@ -22,6 +22,7 @@
 #include "utils/varlena.h"
 
 #include "backup/backup.h"
+#include "logins/logins.h"
 #include "quorum/quorum.h"
 
 char	   *quorate_node_id = NULL;
@@ -52,6 +53,16 @@ check_life(char **newval, void **extra, GucSource source)
 	return false;
 }
 
+static bool
+check_peer(bool *is_peer, void **extra, GucSource source)
+{
+	if (!*is_peer || quorate_may_be_peer())
+		return true;
+	GUC_check_errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
+	GUC_check_errmsg("only the cluster's own replication role can stream as a member or an observer");
+	return false;
+}
+
 void
 quorate_define_settings(void)
 {
@@ -78,13 +89,13 @@ quorate_define_settings(void)
 							 "Set by a walreceiver in the options of its connection. Members get all WAL, others only what is committed.",
 							 &quorate_member, false,
 							 PGC_BACKEND, GUC_NOT_IN_SAMPLE,
-							 NULL, NULL, NULL);
+							 check_peer, NULL, NULL);
 	DefineCustomBoolVariable("quorate.observer",
 							 "The client of this connection is an observer of the cohort.",
 							 "Set by a walreceiver in the options of its connection. Observers get only committed WAL, and are told how far it is committed.",
 							 &quorate_observer, false,
 							 PGC_BACKEND, GUC_NOT_IN_SAMPLE,
-							 NULL, NULL, NULL);
+							 check_peer, NULL, NULL);
 	/* Its own prefix: a server that doesn't know the setting accepts it, too. */
 	DefineCustomStringVariable("quorate_peer.life",
 							   "Incarnation of the node that opened this connection.",
