@@ -3,7 +3,8 @@
  * files and their questions to each other are real. Postgres, pg_upgrade and the clock are not.
  * tests/in-place/interrupted.ts has real cases.
  */
-import { cpSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { PassThrough } from "node:stream";
 import { createLogger, poll } from "@quorate/common";
@@ -45,6 +46,10 @@ let nowMs = 0;
 performance.now = () => nowMs;
 UpgradeWorkspace.prototype.upgrade = async () => ({});
 UpgradeWorkspace.prototype.finish = async () => undefined;
+
+/** The participants of a node's earlier starts may still write, so their files stay until the process ends. */
+const root = mkdtempSync(join(tmpdir(), "quorate-in-place-"));
+process.once("exit", () => rmSync(root, { recursive: true, force: true, maxRetries: 10 }));
 
 function writeData(directory: string, major: number): void {
   mkdirSync(join(directory, "global"), { recursive: true });
@@ -189,7 +194,7 @@ const faults: Record<string, (nodes: readonly Node[]) => Promise<unknown>> = {
 
 for (const [title, fault] of Object.entries(faults)) {
   await t.test(`the command dies ${title}`, async (test) => {
-    const dir = test.testdir();
+    const dir = join(root, title);
     const clusters: Node[][] = [];
     for (let count = 1; count <= requests.length; count++) {
       const nodes = await nodesAfter(test, join(dir, String(count)), count);
@@ -205,7 +210,7 @@ for (const [title, fault] of Object.entries(faults)) {
 }
 
 await t.test("control: a node that forgets its vote in a restart keeps the old version", async (test) => {
-  const nodes = await nodesAfter(test, test.testdir(), decisionAt);
+  const nodes = await nodesAfter(test, join(root, "control"), decisionAt);
   const [leader, , forgetful] = nodes as [Node, Node, Node];
   const { stored } = upgradePaths(forgetful.dir);
   const vote = await settleUpgrade(stored, { dir: forgetful.dir, host: "" });
