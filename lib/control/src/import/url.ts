@@ -41,7 +41,7 @@ function parametersOf(url: string): Map<string, string> {
   }
   for (const [name, value] of parameters) {
     if (!(Object.hasOwn(variables, name) || ignored.test(name) || usual.includes(`${name}=${value}`))) {
-      throw bad(`the URL's parameter ${name} is not supported: leave it out`);
+      throw bad(`Quorate can't use the URL's parameter ${name}: leave it out`);
     }
   }
   return parameters;
