@@ -1,5 +1,5 @@
 /** The decisions of an adoption that need no server. tests/long/adopt.ts has the real ones. */
-import { globSync, readFileSync, rmSync, symlinkSync } from "node:fs";
+import { globSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import path from "node:path";
 import { handleOf, keyOf } from "@quorate/config/joining.ts";
 import t from "tap";
@@ -16,6 +16,7 @@ import {
   judgeStandbyNames,
 } from "../src/adopt/findings.ts";
 import { Workspace } from "../src/adopt/workspace.ts";
+import { parseSources } from "../src/import/url.ts";
 import { Meeting } from "../src/providers/machines/adopt/meeting.ts";
 
 const build: Build = {
@@ -110,6 +111,26 @@ t.test("tablespaces that no adoption has made are never taken for those of a cop
   await ours.save(state);
   symlinkSync(dir, path.join(ours.tablespaces, "pg_16384"));
   t.equal((await ours.openForStandby()).name, state.name);
+});
+
+t.test("the old primary's password is on disk only beside a standby", async (t) => {
+  const workspace = new Workspace(t.testdir());
+  const logins = parseSources("postgresql://admin:sesame@127.0.0.1", undefined, {}, { takesSocket: true });
+  const hasPassword = (): boolean =>
+    readdirSync(workspace.dir, { recursive: true, withFileTypes: true })
+      .filter((each) => each.isFile())
+      .some(({ parentPath, name }) => readFileSync(path.join(parentPath, name), "utf8").includes("sesame"));
+  await workspace.save({ ...(await workspace.open()), logins });
+  t.notMatch(await workspace.conninfoWithoutPassword(logins), /sesame/);
+  t.notOk(hasPassword(), "during the copy");
+  for (const end of [() => workspace.discardCopy(), () => workspace.install(workspace.copy)]) {
+    mkdirSync(workspace.copy);
+    await workspace.keepLogins(logins);
+    t.ok(hasPassword());
+    t.equal((await workspace.open()).logins[0]?.secret.password, "sesame");
+    await end();
+    t.notOk(hasPassword());
+  }
 });
 
 t.test("a directory isn't moved if that would break the link to a tablespace", async (t) => {

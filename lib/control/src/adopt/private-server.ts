@@ -64,10 +64,9 @@ export async function runProgram(
   options: RunOptions = {},
 ): Promise<string> {
   const unset = Object.fromEntries(Object.keys(process.env).map((name) => [name, undefined]));
-  const given = { cwd: "/", timeoutMs: longWorkMs, env: { ...unset, ...cleanEnvironment() } };
-  const { timeoutMs: _, ...unbounded } = given;
-  const usual = options.idleTimeoutMs === undefined ? given : unbounded;
-  return (await runAsPostgres(path.join(binDir, program), args, { ...usual, ...options })).stdout;
+  const env = { ...unset, ...cleanEnvironment(), ...options.env };
+  const usual = { cwd: "/", ...(options.idleTimeoutMs === undefined && { timeoutMs: longWorkMs }) };
+  return (await runAsPostgres(path.join(binDir, program), args, { ...usual, ...options, env })).stdout;
 }
 
 /** Returns a function that says a line, but at most every ten seconds, and not in the first ten. */

@@ -8,7 +8,7 @@ import { cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
 import { replaceConfiguration } from "./conversion.ts";
-import { type Login, type Primary, positionOf, writeConninfo } from "./primary.ts";
+import { type Login, type Primary, positionOf } from "./primary.ts";
 import {
   longWorkMs,
   makePostgresDirectory,
@@ -61,14 +61,13 @@ export class Standby {
     }
     await workspace.save({ ...state, stoppedFor: undefined });
     await makePostgresDirectory(workspace.run);
-    const conninfo = await writeConninfo(state.logins, workspace.run);
     // It keeps the WAL from the end of the copy until the standby has a slot of its own.
     const slot = state.name;
     await primary.sql.query("select pg_create_physical_replication_slot($1, true, true)", [slot]);
-    const follows = workspace.hasCopy && (await standby.#resume(conninfo));
+    const follows = workspace.hasCopy && (await standby.#resume());
     if (!follows) {
-      await standby.#copy(conninfo, bytes);
-      await standby.#stream(conninfo);
+      await standby.#copy(bytes);
+      await standby.#stream();
     }
     await primary.sql.query("select pg_drop_replication_slot($1)", [slot]);
     return standby;
@@ -84,9 +83,9 @@ export class Standby {
     }
   }
 
-  async #resume(conninfo: string): Promise<boolean> {
+  async #resume(): Promise<boolean> {
     try {
-      await this.#stream(conninfo);
+      await this.#stream();
       return true;
     } catch (error) {
       if (!(error instanceof CopyLost)) {
@@ -97,7 +96,7 @@ export class Standby {
     }
   }
 
-  async #copy(conninfo: string, bytes: number): Promise<void> {
+  async #copy(bytes: number): Promise<void> {
     const [workspace, { address, sql }] = [this.#workspace, this.#primary];
     await workspace.discardCopy();
     await makePostgresDirectory(workspace.copy);
@@ -105,6 +104,8 @@ export class Standby {
     const tablespaces = await sql.query<{ oid: number; place: string }>(
       "select oid, place from pg_tablespace, pg_tablespace_location(oid) place where place like '/%'",
     );
+    const { logins } = this.#state;
+    const conninfo = await workspace.conninfoWithoutPassword(logins);
     const escaped = (place: string): string => place.replaceAll("=", "\\=");
     const args = [
       ...[`--pgdata=${workspace.copy}`, `--dbname=${conninfo}`, "--wal-method=stream", "--checkpoint=fast"],
@@ -131,6 +132,7 @@ export class Standby {
     try {
       await withinRoom({ what: "the copy", directory: workspace.dir, bytes }, undefined, (signal) =>
         runProgram(this.server.place.binDir, "pg_basebackup", args, {
+          env: { PGPASSWORD: logins[0]?.secret.password || undefined },
           idleTimeoutMs: silentCopyMs,
           maxOutputBytes: 16_384,
           signal,
@@ -153,7 +155,8 @@ export class Standby {
     await writeForPostgres(path.join(workspace.copy, "standby.signal"), "");
   }
 
-  async #stream(conninfo: string): Promise<void> {
+  async #stream(): Promise<void> {
+    const conninfo = await this.#workspace.keepLogins(this.#state.logins);
     const limits = await this.#primary.sql.row<Limits>(
       `select ${limitNames.map((name) => `current_setting('${name}')::int as ${name}`).join(", ")}`,
     );

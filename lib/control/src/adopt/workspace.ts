@@ -18,21 +18,22 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { planSchema } from "./check.ts";
-import { namePrefix } from "./primary.ts";
+import { type Login, namePrefix, writeConninfo } from "./primary.ts";
 import { stopServer } from "./private-server.ts";
 
 const stateSchema = z.object({
   /** The application_name of this machine's standby and sessions at the primary. */
   name: z.string(),
-  /** One for each host of the URL. */
-  logins: z.array(importSpecSchema.pick({ source: true, secret: true })).default([]),
   /** The handle of a join token. The standby was stopped for that takeover, before the primary was closed. */
   stoppedFor: z.string().optional(),
   /** A data directory that has passed the check. */
   directory: z.object({ from: z.string(), superuser: z.string(), plan: planSchema }).optional(),
 });
 
-export type State = z.infer<typeof stateSchema>;
+const loginsSchema = z.object({ logins: z.array(importSpecSchema.pick({ source: true, secret: true })) });
+
+/** It has a login for each host of the URL, or none if this machine has no standby. */
+export type State = z.infer<typeof stateSchema> & { readonly logins: Login[] };
 
 export class Workspace {
   readonly dir: string;
@@ -44,6 +45,9 @@ export class Workspace {
   readonly run: string;
   readonly tablespaces: string;
   readonly #stateFile: string;
+  /** All secrets of the old primary. It has the password only while `copy` is a standby, which must be able to log in. */
+  readonly #secrets: string;
+  readonly #loginsFile: string;
 
   /** `dir` is the node's directory. */
   constructor(dir: string) {
@@ -54,6 +58,8 @@ export class Workspace {
     this.run = path.join(this.#root, "run");
     this.tablespaces = path.join(this.dir, "tablespaces");
     this.#stateFile = path.join(this.#root, "state.json");
+    this.#secrets = path.join(this.#root, "login");
+    this.#loginsFile = path.join(this.#secrets, "logins.json");
   }
 
   /** Call it with the node's directory locked. Data that an interrupted command has put in place comes back. */
@@ -73,10 +79,11 @@ export class Workspace {
         `${this.dir} is not empty (it has tablespaces): choose an empty or new directory with --dir`,
       );
     }
-    const state: State =
-      read.kind === "ok"
-        ? read.value
-        : { name: `${namePrefix}_${randomBytes(6).toString("hex")}`, logins: [] };
+    const kept = await readStored(formats.adoption, loginsSchema, this.#loginsFile);
+    const state: State = {
+      ...(read.kind === "ok" ? read.value : { name: `${namePrefix}_${randomBytes(6).toString("hex")}` }),
+      logins: kept.kind === "ok" ? kept.value.logins : [],
+    };
     if (existsSync(data)) {
       await rename(data, state.directory === undefined ? this.copy : this.moved);
     }
@@ -95,9 +102,31 @@ export class Workspace {
     return state;
   }
 
-  async save(state: State): Promise<void> {
+  async save({ logins: _, ...state }: State): Promise<void> {
     await makeDirectoryDurable(this.#root, 0o755);
     await writeCheckedJson(this.#stateFile, stamped(formats.adoption, state));
+  }
+
+  /** Returns a connection string for the standby. `node join` finds the logins here, too. */
+  async keepLogins(logins: readonly Login[]): Promise<string> {
+    await makeDirectoryDurable(this.#secrets, 0o755);
+    await writeCheckedJson(this.#loginsFile, stamped(formats.adoption, { logins }));
+    return writeConninfo(logins, this.#secrets);
+  }
+
+  /** Returns a connection string for a program that gets the password from its environment. */
+  async conninfoWithoutPassword(logins: readonly Login[]): Promise<string> {
+    await makeDirectoryDurable(this.#secrets, 0o755);
+    const without = logins.map(({ source, secret }) => ({ source, secret: { ...secret, password: "" } }));
+    return writeConninfo(without, this.#secrets);
+  }
+
+  /** It comes before each step after which the copy is no standby, because the command may be killed right after that. */
+  async forgetLogins(): Promise<void> {
+    if (existsSync(this.#secrets)) {
+      await rm(this.#secrets, { recursive: true, force: true });
+      await syncDirectory(this.#root);
+    }
   }
 
   get hasCopy(): boolean {
@@ -115,6 +144,7 @@ export class Workspace {
   }
 
   async discardCopy(): Promise<void> {
+    await this.forgetLogins();
     await stopServer(this.copy, "SIGQUIT");
     await removeDurable(path.join(this.copy, "standby.signal"));
     for (const directory of [this.copy, this.tablespaces]) {
@@ -124,6 +154,7 @@ export class Workspace {
 
   /** The directory becomes the node's data. */
   async install(directory: string): Promise<void> {
+    await this.forgetLogins();
     await rename(directory, nodePaths(this.dir).data);
     await syncDirectory(this.#root);
     await syncDirectory(this.dir);

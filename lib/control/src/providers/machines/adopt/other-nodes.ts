@@ -68,6 +68,12 @@ export async function awaitTakeover(
     { system, backup, stopAfter }: Order,
     ownAddress: string,
   ): Promise<void> => {
+    if (state.logins.length === 0) {
+      throw cliErrors.error(
+        "adoption_failed",
+        'this machine has no standby of the old primary. Run "quorate node follow URL" here, then this command again',
+      );
+    }
     await prepare(ownAddress, backup);
     using primary = await findPrimary(state.logins, state.name);
     const position = await positionOf(primary);
@@ -108,5 +114,5 @@ export async function takeCopy(config: SidecarConfig, token: string): Promise<vo
   await workspace.install(workspace.copy);
 }
 
-/** When the node has its files. It also removes the password of the old primary. */
+/** When the node has its files. */
 export const endAdoption = (dir: string): Promise<void> => new Workspace(dir).remove();
