@@ -20,6 +20,7 @@ import { NodeBundles } from "./bundles/node-bundles.ts";
 import { NodeChecks } from "./checks/node-checks.ts";
 import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import { Membership } from "./cluster/membership.ts";
+import { Opening, openingSql } from "./cluster/opening.ts";
 import { RecordStore } from "./cluster/record-store.ts";
 import { ExtensionUpdater } from "./extensions/extension-updater.ts";
 import { NodeHistory } from "./history/node-history.ts";
@@ -167,6 +168,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     sampler,
     inPlace,
     membership,
+    openingOf(context, core),
     slots,
     suspender,
     inspector,
@@ -179,7 +181,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     jobs,
     growth,
     pooler,
-    backup && backupPart(backup, node),
+    backup && backupPart(backup, core),
   );
   processHost.atEnd(() => {
     shutdown.abort();
@@ -338,6 +340,14 @@ function historyOf(
   return { history, sampler };
 }
 
+function openingOf(
+  { config, logger }: NodeContext,
+  { node, status, postgres, recordStore }: Core,
+): Opening | undefined {
+  const isLeader = (): boolean => node.control?.state === "leader";
+  return config.machine && new Opening({ recordStore, status, isLeader, sql: openingSql(postgres), logger });
+}
+
 function slotSyncOf(
   { config, paths, owner, logger }: NodeContext,
   { node, status }: Core,
@@ -350,12 +360,13 @@ function slotSyncOf(
 }
 
 /** The backups exist before the node does, because a new node may be restored from them. So they meet it only here. */
-function backupPart(backup: NodeBackups, node: SidecarNode): Part {
+function backupPart(backup: NodeBackups, { node, recordStore }: Core): Part {
   return {
     start: () =>
       backup.start({
         status: () => node.status(),
         changed: () => node.watchers.publish(),
+        isHeld: () => recordStore.record.opensWith !== undefined,
         record: (event) => node.events.append(event),
         foundDamage: ({ files }) => {
           for (const { path } of files) {

@@ -18,7 +18,7 @@ import { shardFindings } from "@quorate/control/internal/status-findings.ts";
 import {
   failingClientLines,
   failingKindOf,
-  hasFullLockTable,
+  isRefusingClients,
   stuckClientLines,
   stuckWriterLines,
 } from "@quorate/control/internal/warning-advice.ts";
@@ -106,7 +106,7 @@ export function writesOf(seen: Seen, stoppedForMs: number): Writes {
   const rule = leader && ruleset?.leaders.get(nodeId(leader.id));
   if (
     leader !== undefined &&
-    (leader.diskFull !== null || refusesWrites(leader.disk) || hasFullLockTable(leader))
+    (leader.diskFull !== null || refusesWrites(leader.disk) || isRefusingClients(leader))
   ) {
     return "no";
   }
@@ -167,7 +167,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
   const hindrances = hindrancesOf(picture, ["yes", "waiting", "stuck"].includes(writes) || undefined);
   const failing = failingKindOf(picture);
   const isExplained =
-    hindrances.length > 0 || picture.nodes.some((node) => node.id === leader && hasFullLockTable(node));
+    hindrances.length > 0 || picture.nodes.some((node) => node.id === leader && isRefusingClients(node));
   const alarms = [
     ...failingClientLines(picture),
     ...(writes === "no" && !isExplained ? [seen.hold ?? unexplained] : hindrances),

@@ -57,6 +57,16 @@ t.test("a full lock table on the leader means that there are no writes", async (
   t.equal(view.alarms.length, 4, "and nothing else is blamed");
 });
 
+t.test(
+  "adopted databases that are still closed are an alarm, even before a client has tried them",
+  async (t) => {
+    const { text, view, verdict } = shown({ n1: warned("databases_closed") });
+    t.match(text, /^DATABASES CLOSED on n1: why/);
+    t.equal(view.alarms.length, 2);
+    t.match(verdict, { tone: "bad", title: "No writes" });
+  },
+);
+
 t.test("the page lists each finding once, the most urgent first, and without capitals", async (t) => {
   const delays = { processorMs: 900, diskMs: 0 };
   const { view } = shown({

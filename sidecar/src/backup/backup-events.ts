@@ -14,6 +14,8 @@ import type { Peers } from "./peers.ts";
 export type BackupHost = {
   readonly status: () => NodeStatus;
   readonly changed: () => void;
+  /** Returns true while no backup may begin, because it would prolong the pause of a takeover. */
+  readonly isHeld?: () => boolean;
   /** Keeps a line of the audit trail. */
   readonly record: (event: string) => Promise<void>;
   /** Is called once for each backup that found damaged pages on this node, and again after a restart. */

@@ -411,7 +411,7 @@ export class BackupService {
       return;
     }
     this.#duties.judge(nowMs);
-    if (this.#runner.isFree(nowMs)) {
+    if (this.#runner.isFree(nowMs) && this.#host?.isHeld?.() !== true) {
       await this.#duties.decide(status, nowMs);
     }
   }

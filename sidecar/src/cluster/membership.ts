@@ -39,7 +39,6 @@ import { LimitSync } from "../tuning/limit-sync.ts";
 import { orchestrating } from "./admission.ts";
 import { askPostgres, showSettings } from "./cluster-settings.ts";
 import { admitToCohort, bootstrapCluster, openSession, pendingMembers, rulesetOf } from "./cohort-changes.ts";
-import { Opening } from "./opening.ts";
 import type { RecordStore } from "./record-store.ts";
 
 export type MembershipOptions = {
@@ -58,7 +57,7 @@ export type MembershipOptions = {
 
 const pollMs = 1_000;
 /** Applications are waiting while adopted databases are closed. */
-const openingPollMs = 250;
+const openingPollMs = 100;
 const refreshMs = 60_000;
 /** The settings are loaded again at this interval, because the sizes of WAL follow the free space. */
 const resizeMs = 3_600_000;
@@ -77,7 +76,6 @@ export class Membership implements Part {
   readonly #done = new Map<string, string>();
   readonly #failures = new Map<string, string>();
   readonly #limits: LimitSync;
-  readonly #opening: Opening;
   #joining: readonly string[] = [];
   #session: CohortSession | undefined;
   #running: ReturnType<typeof makeOrchestrator> | undefined;
@@ -95,7 +93,6 @@ export class Membership implements Part {
   constructor(options: MembershipOptions) {
     this.#options = options;
     this.#limits = new LimitSync(options.node);
-    this.#opening = new Opening(options.config, options.recordStore, options.node.logger);
     this.policies = knownPolicies(options.config.orchestrator?.policies ?? []);
     this.#founding = existsSync(options.paths.founding);
     this.trust = new CertificateManager(options.config, options.recordStore);
@@ -126,8 +123,6 @@ export class Membership implements Part {
   /** `quorate status` shows these. */
   get warnings(): string[] {
     return [
-      // A follower's copy of the record may be from before the opening.
-      ...(this.#options.node.status().state === "leader" ? this.#opening.warnings : []),
       ...this.#joining,
       ...this.recovery.warnings,
       ...this.leadership.warnings,
@@ -163,7 +158,9 @@ export class Membership implements Part {
     if (this.#isPaused) {
       return refreshMs;
     }
-    return this.#opening.isDue && node.status().state === "leader" ? openingPollMs : undefined;
+    return recordStore.record.opensWith !== undefined && node.status().state === "leader"
+      ? openingPollMs
+      : undefined;
   }
 
   end(): void {
@@ -305,7 +302,6 @@ export class Membership implements Part {
       await this.#reconcile("admit nodes", [version, state, ruleset?.version], () =>
         this.#admitNodes(status),
       );
-      await this.#reconcile("open the adopted databases", [version], () => this.#opening.look(node.status()));
     }
     await this.#keepTrust(status);
     await this.#reconcile("take the cluster's backup settings", [version], async () =>

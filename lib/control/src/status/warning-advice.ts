@@ -2,15 +2,19 @@
 import type { ClusterPicture } from "./cluster-status.ts";
 
 const lockTableFull = "lock_table_full";
+const databasesClosed = "databases_closed";
 /** The gateways have seen most attempts of their clients fail. The broadest kind comes first. */
 const failingKinds = ["statements_fail", "writes_fail", "logins_fail"] as const;
 
 const isStuck = (kind: string): boolean => kind === "writers_stuck";
 const isStarved = (kind: string): boolean => kind === "clients_stuck";
 
+/** The node has found the cause itself, so it needs no failing client. */
+const refusesClients = (kind: string): boolean => kind === lockTableFull || kind === databasesClosed;
+
 /** These warnings are alarms, and are not repeated among the others. */
 export const isAlarm = (kind: string): boolean =>
-  isStuck(kind) || isStarved(kind) || kind === lockTableFull || failingKinds.some((each) => each === kind);
+  isStuck(kind) || isStarved(kind) || refusesClients(kind) || failingKinds.some((each) => each === kind);
 
 /** The heading is made from the kind, so the warnings of a later release are shown too. */
 const headingOf = (kind: string): string => kind.replaceAll("_", " ").toUpperCase();
@@ -26,6 +30,9 @@ function linesOf(nodes: ClusterPicture["nodes"], isWanted: (kind: string) => boo
 export const hasFullLockTable = ({ warnings = [] }: ClusterPicture["nodes"][number]): boolean =>
   warnings.some(({ kind }) => kind === lockTableFull);
 
+export const isRefusingClients = ({ warnings = [] }: ClusterPicture["nodes"][number]): boolean =>
+  warnings.some(({ kind }) => refusesClients(kind));
+
 /** Returns the broadest way in which clients fail, if they do. */
 export const failingKindOf = ({ nodes }: ClusterPicture): (typeof failingKinds)[number] | undefined =>
   failingKinds.find((wanted) => nodes.some(({ warnings }) => warnings?.some(({ kind }) => kind === wanted)));
@@ -39,7 +46,7 @@ export function failingClientLines({ nodes, leader }: ClusterPicture): string[] 
   const all = nodes.flatMap(({ warnings = [] }) => warnings);
   const failing = failingKinds.flatMap((wanted) => all.filter(({ kind }) => kind === wanted));
   return [
-    ...linesOf(leaderFirst, (kind) => kind === lockTableFull),
+    ...linesOf(leaderFirst, refusesClients),
     ...failing.map(({ kind, reason }) => `${headingOf(kind)}: ${reason}.`),
     ...failing.slice(0, 1).map(({ advice }) => `  ${advice}`),
   ];
