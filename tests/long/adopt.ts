@@ -1,7 +1,7 @@
 /** docs/adopt.md: a cluster takes over from a running primary, and a node adopts a stopped server's directory. */
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { messageOf, runAsPostgres } from "@quorate/common";
+import { messageOf, run, runAsPostgres } from "@quorate/common";
 import { NewMachines, OldServer, valuesOf } from "@quorate/lab/internal/adoption.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
@@ -11,6 +11,12 @@ const bin = await stockBin("patched");
 const oddName = `Läden "alt"; x`;
 const refusal = (url: string, sql = "select 1"): Promise<string> =>
   valuesOf(url, sql).then(() => "", messageOf);
+
+/** Returns the files of an adoption, outside its copy of the data, that have the old superuser's password. */
+async function filesWithPassword(on: NewMachines, machine: number): Promise<string> {
+  const args = ["-rlE", "--exclude-dir=copy", '[:"]secret("}|$)|: "secret"', on.file(machine, "adoption")];
+  return (await run("grep", args, { okCodes: [0, 1] })).stdout;
+}
 
 /** What logical replication couldn't bring along, on timeline 2, with settings that no node could start with. */
 async function fill(old: OldServer): Promise<void> {
@@ -146,6 +152,7 @@ await t.test("a running primary", async (t) => {
     const again = await on.done(1, ["node", "follow", old.url()]);
     t.match(again, /It is open again/);
     t.notMatch(again, /copying/, "the copy is kept");
+    t.match(await filesWithPassword(on, 1), /pgpass/, "the standby needs the password");
     t.equal(await refusal(shopThere), "");
     t.same(await old.sql("select count(*)::int from pg_db_role_setting"), [0]);
     t.match((await on.run(1, ["node", "init", ...on.place(1)])).output, /unfinished adoption/);
@@ -196,6 +203,7 @@ await t.test("a running primary", async (t) => {
     t.match(failed.output, /the takeover has failed: .*template0.* The old primary is open/);
     t.equal(await refusal(shopThere), "");
     t.notOk(existsSync(on.file(1, "sidecar.json")));
+    t.equal(await filesWithPassword(on, 1), "");
     await old.sql("alter database hidden rename to template0");
   });
 
@@ -204,7 +212,7 @@ await t.test("a running primary", async (t) => {
   t.teardown(() => load.stop());
   load.start();
 
-  await t.test("the databases stay closed until the other nodes count", async (t) => {
+  await t.test("the databases stay closed until a second node counts", async (t) => {
     t.comment(
       (await Promise.all([2, 3].map((machine) => on.done(machine, ["node", "follow", old.url()]))))[0],
     );
@@ -218,13 +226,18 @@ await t.test("a running primary", async (t) => {
     );
     t.match(first.output, /^copying /m, "the promoted copy is not used again");
     t.match(await on.sql(1, "select 1", "shop").catch(messageOf), /not currently accepting connections/);
-    t.match((await on.run(1, ["status"])).output, /THE ADOPTED DATABASES ARE CLOSED/);
+    const closed = await on.run(1, ["status", "--check"]);
+    t.comment(closed.output);
+    t.equal(closed.code, 1);
+    t.match(closed.output, /^DATABASES CLOSED on n1/m);
     urls = [2, 3].map((machine) => on.url(machine, "shop:shop", "shop"));
     await load.stop();
-    const nodes = [2, 3].map((machine) => on.start(machine, ["node", "run"]));
-    await first.says(/the pause is over/);
+    const second = on.start(2, ["node", "run"]);
+    await first.says(/"members":2.*the pause is over/);
     load.start();
     await load.ackAfter();
+    const nodes = [second, on.start(3, ["node", "run"])];
+    await on.untilWhole();
     t.notMatch(nodes.map(({ output }) => output).join(), /copying the data directory/);
     t.notOk([1, 2, 3].some((machine) => existsSync(on.file(machine, "adoption"))));
     await checkContents(t, on, 1);
@@ -242,10 +255,7 @@ await t.test("a running primary", async (t) => {
   });
 
   await t.test("every acknowledged row survives the loss of the leader, and is in the backups", async (t) => {
-    await on.until("three nodes and a backup", async () => {
-      const { output } = await on.run(1, ["status"]);
-      return output.match(/ follower .*streaming/g)?.length === 2 && /^backup: full/m.test(output);
-    });
+    await on.until("a backup", async () => /^backup: full/m.test((await on.run(1, ["status"])).output));
     const status = await on.run(1, ["status"]);
     t.equal(status.code, 0, status.output);
     t.notMatch(status.output, /CLOSED/);

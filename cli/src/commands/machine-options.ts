@@ -244,7 +244,7 @@ export async function init(given: MachineOptions): Promise<void> {
   }
   if (isInvited) {
     say(
-      'The databases open as soon as the other machines count towards the quorum. "quorate status" shows that.',
+      'The databases open as soon as a second machine counts towards the quorum. "quorate status" shows that.',
     );
   } else if (printed.length === 0) {
     say('"quorate node add" lets another machine join.');
@@ -264,7 +264,7 @@ export async function join(through: string, given: MachineOptions): Promise<void
   if (options.printConfig === true) {
     process.stdout.write((await planJoin(request)).text);
   } else {
-    await start(await joinNode(request), options, []);
+    await start(await joinNode({ ...request, systemd: options.systemd }), options, []);
   }
 }
 

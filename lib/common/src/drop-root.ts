@@ -37,8 +37,10 @@ export function exec(command: readonly string[], env: NodeJS.ProcessEnv = proces
   throw new Error(`could not start ${command[0]}`);
 }
 
-/** Root replaces this process by a command of the installation, run by `user`. Paths in it must be absolute. */
-export function execAs(user: OsUser, command: readonly string[]): never {
+export type Launch = { readonly command: readonly string[]; readonly env: NodeJS.ProcessEnv };
+
+/** How root has `user` run a command of the installation. Paths in it must be absolute. */
+export function launchAs(user: OsUser, command: readonly string[]): Launch {
   const groups = findOsUser(user.name) === undefined ? "--clear-groups" : "--init-groups";
   // The kernel forgets the signal for the parent's death when the user changes.
   const setpriv = [
@@ -58,9 +60,14 @@ export function execAs(user: OsUser, command: readonly string[]): never {
     NODE_COMPILE_CACHE: compileCacheOf(user),
     TMPDIR: canRead(user, process.env["TMPDIR"] ?? "") ? process.env["TMPDIR"] : undefined,
   };
-  const relocated = command.map(readableProgram(user));
+  return { command: [...setpriv, ...command.map(readableProgram(user))], env };
+}
+
+/** Root replaces this process by such a command. */
+export function execAs(user: OsUser, command: readonly string[]): never {
+  const launch = launchAs(user, command);
   process.chdir("/");
-  return exec([...setpriv, ...relocated], env);
+  return exec(launch.command, launch.env);
 }
 
 /** This program again, as `user` and with these arguments. */

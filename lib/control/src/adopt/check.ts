@@ -101,11 +101,15 @@ export async function checkPrimary({ address, sql }: Primary, acceptsLoss: boole
   return check(await readFacts(sql), { where: address, isRunning: true, acceptsLoss, more });
 }
 
-/** The copy may have taken hours, so the primary may have got logical slots or unlogged rows since the check. */
-export async function checkLossesAgain({ address, sql }: Primary, acceptsLoss: boolean): Promise<void> {
-  const found = judgeLosses(await readFacts(sql), true, acceptsLoss).filter(
-    ({ level }) => level === "blocks",
-  );
+/** The copy may have taken hours, so the primary may have got slots, unlogged rows, roles or clients since the check. */
+export async function checkAgain({ address, sql }: Primary, acceptsLoss: boolean): Promise<void> {
+  const facts = await readFacts(sql);
+  const found = [
+    ...judgeNames(facts),
+    ...judgeLogins(facts, true),
+    ...judgeStandbyNames(facts),
+    ...judgeLosses(facts, true, acceptsLoss),
+  ].filter(({ level }) => level === "blocks");
   if (found.length > 0) {
     sayFindings(found);
     throw blocked(`${address} has changed since the check: fix what is listed above. It is still open`);

@@ -26,6 +26,7 @@ export class AppendClient {
   readonly #urls: () => readonly string[];
   readonly #table: string;
   readonly #pauseMs: number;
+  readonly #connectAgainMs: number;
   #nextId: number;
   #running = false;
   #loop: Promise<void> | undefined;
@@ -33,7 +34,11 @@ export class AppendClient {
   #waiters: { afterMs: number; resolve: (ack: Ack) => void }[] = [];
 
   /** `urls`: of all nodes there are at the time. Clients that share a table need `firstId`s that are far apart. */
-  constructor(urls: () => readonly string[], { table = "append_log", pauseMs = 0, firstId = 1 } = {}) {
+  constructor(
+    urls: () => readonly string[],
+    { table = "append_log", pauseMs = 0, firstId = 1, connectAgainMs = usualConnectAgainMs } = {},
+  ) {
+    this.#connectAgainMs = connectAgainMs;
     this.#urls = urls;
     this.#table = table;
     this.#pauseMs = pauseMs;
@@ -128,7 +133,7 @@ export class AppendClient {
   async #findWriter(): Promise<pg.Client | undefined> {
     let over = false;
     const isOver = (): boolean => over || !this.#running;
-    const attempts = this.#urls().map((url) => becomesWriter(url, isOver));
+    const attempts = this.#urls().map((url) => becomesWriter(url, isOver, this.#connectAgainMs));
     const winner = await Promise.any(attempts).catch(() => undefined);
     over = true;
     for (const attempt of attempts) {
@@ -140,9 +145,9 @@ export class AppendClient {
 
 const askAgainMs = 5;
 /** A server that is starting refuses each attempt with a process of its own: asked too often it takes longer. */
-const connectAgainMs = 25;
+const usualConnectAgainMs = 25;
 
-async function becomesWriter(url: string, isOver: () => boolean): Promise<pg.Client> {
+async function becomesWriter(url: string, isOver: () => boolean, connectAgainMs: number): Promise<pg.Client> {
   while (!isOver()) {
     const client = await connectWriter(url, isOver).catch(() => undefined);
     if (client !== undefined) {

@@ -208,6 +208,17 @@ export class NewMachines {
     return poll(() => holds().catch(() => false), { what, ...patience, seen });
   }
 
+  /** Returns when all three nodes count towards the quorum, and both followers stream. */
+  async untilWhole(): Promise<void> {
+    await this.until("three members", async () => {
+      const { ruleset, nodes } = JSON.parse(await this.done(1, ["status", "--json"])) as {
+        ruleset: { cohort: string[] };
+        nodes: { streaming: boolean }[];
+      };
+      return ruleset.cohort.length === 3 && nodes.filter(({ streaming }) => streaming).length >= 2;
+    });
+  }
+
   async powerOff(machine: number): Promise<void> {
     const running = this.#commands.filter((each) => each.machine === machine && each.service.runs);
     const pids = [

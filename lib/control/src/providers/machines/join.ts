@@ -41,6 +41,7 @@ import {
   type Machine,
   writeNode,
 } from "./node-files.ts";
+import { rehearseStart } from "./rehearsal.ts";
 
 export type JoinOptions = {
   /** Nodes of the cluster. */
@@ -51,11 +52,15 @@ export type JoinOptions = {
   readonly machine: Omit<Machine, "address"> & { readonly address?: string | undefined };
   /** All nodes of the cluster are on this machine. */
   readonly isLocal?: boolean;
+  readonly systemd?: boolean | undefined;
 };
 
 type Server = { readonly host: string; readonly port: number };
 
 const patienceMs = 180_000;
+const askAgainMs = 500;
+/** Applications are waiting during a takeover. */
+const askAgainInPauseMs = 100;
 /** To home's leader, from there to a node of a new shard, and to that shard's leader. */
 const maxHops = 3;
 
@@ -122,7 +127,7 @@ async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRu
         said.add(line);
       }
     }
-    await sleep(500);
+    await sleep(hasAdoption(options.machine.dir) ? askAgainInPauseMs : askAgainMs);
   }
   throw cliErrors.error(
     "node_unreachable",
@@ -132,10 +137,13 @@ async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRu
 
 const claimFile = (dir: string): string => path.join(nodePaths(dir).state, "claim");
 
+function claimIn(dir: string): string {
+  return existsSync(claimFile(dir)) ? readFileSync(claimFile(dir), "utf8") : newToken();
+}
+
 /** Changes nothing, and the token stays valid. */
 export async function planJoin(options: JoinOptions) {
-  const file = claimFile(options.machine.dir);
-  const claim = existsSync(file) ? readFileSync(file, "utf8") : newToken();
+  const claim = claimIn(options.machine.dir);
   const planned = await ask(options, { claim, dryRun: true });
   const machine = { ...options.machine, address: planned.node.host };
   return { claim, machine, planned, text: await configText(machine, planned) };
@@ -174,16 +182,30 @@ async function checkForJoin(machine: Machine, backup: Welcome["shared"]["backup"
   }
 }
 
+type Checked = { readonly claim: string; readonly machine: Machine };
+
+async function checkWithLeader(options: JoinOptions): Promise<Checked> {
+  const { claim, machine, planned } = await planJoin(options);
+  await checkForJoin(machine, planned.shared.backup);
+  return { claim, machine };
+}
+
 export async function joinNode(options: JoinOptions): Promise<Welcome> {
   const { through, token, machine: given } = options;
   checkEmpty(given.dir);
   // "quorate node follow" has made a standby here.
   const adoption = hasAdoption(given.dir) ? await import("./adopt/other-nodes.ts") : undefined;
-  await adoption?.awaitTakeover(given.dir, through, token, (ownAddress, backup) =>
-    checkForJoin({ ...given, address: given.address ?? ownAddress }, backup),
-  );
-  const { claim, machine, planned } = await planJoin(options);
-  await checkForJoin(machine, planned.shared.backup);
+  // What is done before the pause of a takeover isn't repeated during it.
+  let checked: Checked | undefined;
+  await adoption?.awaitTakeover(given.dir, through, token, async (ownAddress, backup) => {
+    const machine = { ...given, address: given.address ?? ownAddress };
+    await checkForJoin(machine, backup);
+    if (checked === undefined) {
+      await rehearseStart(given.dir, options.systemd === true);
+    }
+    checked = { claim: claimIn(given.dir), machine };
+  });
+  const { claim, machine } = checked ?? (await checkWithLeader(options));
   return inNewDirectory(machine.dir, async () => {
     await writeDurable(claimFile(machine.dir), claim);
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });

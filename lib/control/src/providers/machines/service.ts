@@ -6,7 +6,6 @@ import { poll, run } from "@quorate/common";
 import { exec, execAs } from "@quorate/common/drop-root.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { handOverNode } from "@quorate/config/node-owner.ts";
-import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { takePicture } from "../../deployment/observe.ts";
 import { systemNodeDir } from "../../deployment/places.ts";
@@ -17,6 +16,7 @@ import { hindrancesOf } from "../../status/advice.ts";
 import type { NodePicture } from "../../status/cluster-status.ts";
 import { isRoot } from "../../upgrades/installation.ts";
 import { sidecarMain } from "../local/programs.ts";
+import { ownEnvironment } from "./rehearsal.ts";
 
 const startTimeoutMs = 120_000;
 
@@ -38,7 +38,7 @@ export async function runInForeground(dir: string): Promise<void> {
     execAs(await handOverNode(file), command);
   }
   process.chdir("/");
-  exec(command, { NODE_COMPILE_CACHE: nodePaths(dir).compileCache, ...process.env });
+  exec(command, ownEnvironment(dir));
 }
 
 /** From then on, no part of the node runs as root. */

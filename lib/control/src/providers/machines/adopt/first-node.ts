@@ -7,7 +7,7 @@ import { keyOf, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { checkLossesAgain, checkPrimary, type Plan } from "../../../adopt/check.ts";
+import { checkAgain, checkPrimary, type Plan } from "../../../adopt/check.ts";
 import { closePrimary, reopenPrimary, stepTimeoutMs } from "../../../adopt/closing.ts";
 import { addOwnObjects, checkNamesFree, finishFirst } from "../../../adopt/conversion.ts";
 import { checkDirectory, takeDirectory } from "../../../adopt/directory.ts";
@@ -23,6 +23,7 @@ import { say } from "../../../report.ts";
 import { checkPostgresUser } from "../../../upgrades/installation.ts";
 import { checkRepository, checkRequest, type InitRequest, planFirstNode } from "../init.ts";
 import { checkMachine, inNewDirectory, writeNode } from "../node-files.ts";
+import { rehearseStart } from "../rehearsal.ts";
 import { Meeting, type Order } from "./meeting.ts";
 import { beginStandby, loginsOf, type SourceOptions } from "./other-nodes.ts";
 
@@ -30,9 +31,13 @@ export type AdoptRequest = InitRequest &
   SourceOptions & {
     /** A URL, or a data directory. */
     readonly source: string;
+    readonly systemd?: boolean | undefined;
     /** Tells the operator how the other machines join. A takeover needs them before this command ends. */
     readonly invite: (welcome: Welcome) => void;
   };
+
+/** Two nodes keep every commit on two disks, so applications needn't wait for a third. */
+const opensWithNodes = 2;
 
 /** All that could have a password counts as a connection string, so that no message repeats it. */
 const isUrl = (source: string): boolean => /^\w+:\/\/|^\w+ *=/.test(source);
@@ -100,7 +105,7 @@ async function adoptDirectory(request: AdoptRequest, workspace: Workspace): Prom
   );
 }
 
-/** Makes a checkpoint on the primary and on all standbys, so that the pause has little to write and to replay. */
+/** Does all that can precede the pause. It ends with a checkpoint everywhere, so that little is left to write and to replay. */
 async function gather(
   request: AdoptRequest,
   welcome: Welcome,
@@ -108,12 +113,16 @@ async function gather(
   standby: Standby,
   meeting: Meeting,
 ) {
+  await rehearseStart(request.machine.dir, request.systemd === true);
   if (request.tokens.length > 0) {
     await meeting.listen(request.machine, welcome);
     request.invite(welcome);
     await meeting.untilAllFollow();
   }
   say(`making a checkpoint on ${primary.address}`);
+  await primary.sql.query("checkpoint", [], longWorkMs);
+  await checkAgain(primary, request.acceptLoss === true);
+  // The other nodes replay all WAL since the start of the last checkpoint, and the first one may have taken minutes.
   await primary.sql.query("checkpoint", [], longWorkMs);
   const position = await positionOf(primary);
   await standby.replay(position.lsn);
@@ -188,7 +197,6 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
       standby,
       held.use(new Meeting(request.tokens, { system, backup })),
     );
-    await checkLossesAgain(primary, request.acceptLoss === true);
     held.use(ignoreSignals());
     closing = standby;
     say(`closing ${primary.address}: the pause begins`);
@@ -197,6 +205,7 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     await standby.replay(lsn, stepTimeoutMs);
     say(`This machine has every commit of ${primary.address}, up to ${lsn}.`);
     await checkNamesFree(standby.server.sql, config);
+    await workspace.forgetLogins();
     await promote(standby);
     await addOwnObjects(standby.server.sql, config);
     if (others === 0) {
@@ -207,7 +216,7 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     return timeline;
   };
   try {
-    return await writeAdopted(request, plan, others === 0 ? undefined : others + 1, takeOver);
+    return await writeAdopted(request, plan, others === 0 ? undefined : opensWithNodes, takeOver);
   } catch (error) {
     const isNode = existsSync(path.join(workspace.dir, machineFiles.config));
     return closing === undefined || isNode ? Promise.reject(error) : await undo(state, closing, error);
