@@ -152,7 +152,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "leave",
     what: "stock PostgreSQL takes over: by a standby, from stopped nodes, from backups, and from shards",
     needs: clusters,
-    files: ["tests/leave/{standby,stopped,shards}.ts"],
+    files: ["tests/leave/{standby,stopped,replay,shards}.ts"],
     timeoutMinutes: 20,
   },
   {

@@ -39,7 +39,8 @@ export async function startCluster(t: Test): Promise<TestCluster> {
     'create database "other db" owner app',
     "create database closed",
     `create role "night shift" login password 'night'; create role quorate_login_ldap;
-     create role ada login in role quorate_login_ldap;
+     create role ada login in role quorate_login_ldap; alter role ada password 'unused';
+     create role boss login in role quorate_login_ldap, pg_read_server_files; alter role boss password 'counts';
      alter role app set quorate.read_timeout = '6s'; alter role app set lock_timeout = '77s';
      alter database app set quorate.staleness_timeout = '6s';
      create table acknowledged (id int primary key); alter table acknowledged owner to app;
@@ -154,6 +155,7 @@ export async function checkStock(
     [],
   );
   t.notMatch(readFileSync(`${server.data}/postgresql.auto.conf`, "utf8"), /primary_conninfo|restore_command/);
+  t.notMatch(readFileSync(`${server.data}/pg_hba.conf`, "utf8"), /quorate_/);
   t.same(await server.column("select convert_from(lo_get(4711), 'UTF8')"), ["large"]);
   t.same(await server.column("show archive_mode"), ["off"], "it never writes into the cluster's archive");
   const logIn = (user: string, secret: string, database: string) =>
@@ -164,6 +166,8 @@ export async function checkStock(
     });
   t.equal(await logIn("app", password, "other db"), `${workMem} 77s`, "the password and the settings");
   await t.rejects(logIn("app", "wrong", "app"), /password authentication failed/);
+  await t.rejects(logIn("ada", "unused", "app"), /password authentication failed/);
+  await t.resolves(logIn("boss", "counts", "app"), "a privileged role has no company login");
   await t.rejects(logIn("night shift", "night", "app"), /pg_hba.conf rejects/);
   await t.rejects(logIn("app", password, "postgres"), /no pg_hba.conf entry/);
 }

@@ -1,10 +1,11 @@
 /** npm test -- --suite leave: a stock standby follows 20 leader changes under load, and then takes over (docs/leave.md). */
-import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import path from "node:path";
 import { poll } from "@quorate/common";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done } from "@quorate/lab/clusters/cluster.ts";
 import { StockServer } from "@quorate/lab/internal/stock-server.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -70,6 +71,10 @@ test("a running cluster leaves by a stock standby", async (t) => {
     t.pass(`${ids.length} rows after ${after}`);
   };
   await follows("its start");
+  const logIn = (user: string, password: string) =>
+    withClient({ host: "127.0.0.1", port: standby.port, user, password, database: "app" }, async () => true);
+  await t.resolves(logIn("app", cluster.secret("app.password")));
+  await t.rejects(logIn("ada", "unused"), /pg_hba.conf rejects/, "the password of a company login");
   for (let change = 1; change <= changes; change++) {
     const { leader, term } = await cluster.waitUntilWhole(patience.timeoutMs);
     const how = change % 5 === 0 ? "a switchover" : change % 3 === 0 ? "a failed election" : "a crash";
@@ -102,11 +107,15 @@ test("a running cluster leaves by a stock standby", async (t) => {
   // A command has died after the leader's shutdown, and the standby lacks the last commits.
   await standby.column("select pg_wal_replay_pause()");
   await writer.progress();
-  const into = `${hostname()}:${standby.data}`;
+  writeFileSync(path.join(standby.data, "quorate.attempt"), "id 1");
+  const killed = { into: `${hostname()}:${standby.data} (id)`, attempt: 1 };
   const leader = cluster.node(await cluster.leader());
-  await Promise.all(nodes.map((node) => manage(grpcAddress(node), "leave", { step: "hold", into })));
-  await manage(grpcAddress(leader), "leave", { step: "stop", into });
-  await t.rejects(manage(grpcAddress(leader), "leave", { step: "hold", into: "elsewhere" }), /already given/);
+  await Promise.all(nodes.map((node) => manage(grpcAddress(node), "leave", { step: "hold", ...killed })));
+  await manage(grpcAddress(leader), "leave", { step: "stop", ...killed });
+  await t.rejects(
+    manage(grpcAddress(leader), "leave", { step: "hold", into: "elsewhere", attempt: 1 }),
+    /already given/,
+  );
   refuses(
     t,
     await leave(t, standby, ...at),
@@ -118,9 +127,19 @@ test("a running cluster leaves by a stock standby", async (t) => {
   await follows("the cluster has continued");
   await cluster.waitUntilWhole(patience.timeoutMs);
 
-  const left = await leave(t, standby, ...at);
-  t.equal(left.code, 0);
-  t.match(left.stderr, /company logins.*: ada\./);
+  // A command has died just before the promotion, and somebody has gone back to the cluster.
+  const released = path.join(standby.data, "quorate.released");
+  writeFileSync(released, "");
+  refuses(t, await leave(t, standby, ...at), /was started again on n1, n2, n3/, "a cluster that runs again");
+  rmSync(released);
+
+  const runs = await Promise.all([leave(t, standby, ...at), leave(t, standby, ...at)]);
+  const [left, second] = runs.toSorted((a, b) => a.code - b.code);
+  t.equal(left?.code, 0);
+  t.match(left?.stderr, /company logins.*: ada\./);
+  t.match(second?.stderr, /another "quorate leave" is working/, "two commands at once");
+  await t.rejects(manage(grpcAddress(leader), "leave", { step: "undo", ...killed }), /has ended/);
+  await t.resolves(logIn("boss", "counts"), "the standby's own lines are gone");
   await writer.stop();
   t.same(
     await lacking(standby, writer.acknowledged),

@@ -49,7 +49,6 @@ test("a cluster that doesn't run leaves", async (t) => {
   const moment = await asSuperuser(cluster, "select clock_timestamp()::text");
   await asSuperuser(cluster, "insert into acknowledged values (-1)");
   await done(t, cluster, "cluster", "set", "work_mem=6MB");
-  const archived = [...writer.acknowledged, -1];
   await archiveNow(cluster);
 
   await t.test("pgBackRest and stock PostgreSQL restore to a moment", async (t) => {
@@ -124,6 +123,7 @@ test("a cluster that doesn't run leaves", async (t) => {
   await done(t, cluster, "leader", "resume-failover");
   await Promise.all(others.map((id) => done(t, cluster, "node", "start", id)));
   await cluster.waitForLeader((id) => id !== first, patience.timeoutMs);
+  await archiveNow(cluster);
   await asSuperuser(cluster, "insert into acknowledged values (-3)");
 
   // A power cut: the supervisor goes first, so that nothing starts again.
@@ -142,7 +142,7 @@ test("a cluster that doesn't run leaves", async (t) => {
     t.same(await plainConf(t, cluster), conf, "and so does the stopped cluster");
     t.equal((await leave(t, restored, "--restored")).code, 0);
     await restored.start();
-    t.same(await lacking(restored, archived), [], "the latest timeline is found beyond the skipped one");
+    t.same(await lacking(restored, [...writer.acknowledged, -1, -2]), [-2], "every archived row");
     await checkStock(t, restored, password, "6MB");
     await restored.remove();
   });

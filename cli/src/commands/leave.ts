@@ -29,7 +29,7 @@ export function addLeave(program: Command): void {
       new Option(
         "--restored",
         "for a lost cluster: convert the directory that pgBackRest has restored",
-      ).conflicts(["acceptLoss", "dryRun"]),
+      ).conflicts("dryRun"),
     )
     .option(
       "--access <file>",
@@ -37,7 +37,7 @@ export function addLeave(program: Command): void {
     )
     .option(
       "--accept-loss",
-      "with --from-nodes: go on although the directories of some voting nodes are missing",
+      "go on although the directories of some voting nodes are missing (--from-nodes), or the archive can't be replayed to its end (--restored)",
     )
     .option("--dry-run", "make all checks, and change nothing")
     .addOption(jsonOption())

@@ -361,7 +361,7 @@ export function reasonIn(log: string): string {
   const reasons = lines.filter(
     (line) =>
       /\b(FATAL|PANIC|ERROR|DETAIL|HINT):/.test(line) &&
-      !/the database system is (?:starting up|shutting down|not (?:yet )?accepting connections)|Consistent recovery state has not been yet reached|Recovery snapshot is not yet ready/.test(
+      !/the database system is (?:starting up|shutting down|not (?:yet )?accepting connections)|Consistent recovery state has not been yet reached|Recovery snapshot is not yet ready|Hot standby mode is disabled/.test(
         line,
       ),
   );

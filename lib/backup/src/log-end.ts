@@ -13,7 +13,7 @@ import {
   type Timeline,
   timelineOf,
 } from "./wal-archive.ts";
-import { contentsOf, WalReader } from "./wal-records.ts";
+import { contentsOf, fileAt, WalReader } from "./wal-records.ts";
 import { recordHeaderBytes } from "./wal-times.ts";
 
 export type LogEnd = {
@@ -21,11 +21,16 @@ export type LogEnd = {
   readonly lsn: bigint;
   /** The directories of the tablespaces that a replay would create. */
   readonly newTablespaces: readonly string[];
+  /** The relations that a replay would create, as "tablespace/database/file number". */
+  readonly newRelations: readonly string[];
 };
 
-/** Of XLogRecord, and of its resource manager for tablespaces. */
+/** Of XLogRecord, and of its resource managers for files and for tablespaces. */
 const offsets = { info: 16, manager: 17, checksum: 20 };
+const storageManager = 2;
 const tablespaceManager = 5;
+/** A relation begins with its main fork, or with its init fork if it is unlogged. */
+const firstForks = [0, 3];
 
 async function scan(
   wal: string,
@@ -35,6 +40,7 @@ async function scan(
 ): Promise<Omit<LogEnd, "timeline">> {
   let lsn = 0n;
   const newTablespaces: string[] = [];
+  const newRelations: string[] = [];
   const reader = new WalReader((record) => {
     const { bytes } = record;
     const covered = Buffer.concat([bytes.subarray(recordHeaderBytes), bytes.subarray(0, offsets.checksum)]);
@@ -42,9 +48,14 @@ async function scan(
       throw new RangeError("the record was not written completely");
     }
     lsn = reader.endLsn;
-    const creates = bytes[offsets.manager] === tablespaceManager && bytes.readUInt8(offsets.info) >> 4 === 0;
-    if (creates && record.lsn >= redoLsn) {
+    const [manager, operation] = [bytes[offsets.manager], bytes.readUInt8(offsets.info) >> 4];
+    if (record.lsn >= redoLsn && manager === tablespaceManager && operation === 0) {
       newTablespaces.push(contentsOf(record).data.subarray(4, -1).toString());
+    } else if (record.lsn >= redoLsn && manager === storageManager && operation === 1) {
+      const { data } = contentsOf(record);
+      if (firstForks.includes(data.readUInt32LE(12))) {
+        newRelations.push(`${data.readUInt32LE(0)}/${fileAt(data, 0)}`);
+      }
     }
   });
   for (let number = redoLsn / BigInt(segmentBytes); ; number++) {
@@ -53,13 +64,13 @@ async function scan(
     const segment = names.has(name) ? await readFile(join(wal, name)) : undefined;
     // A recycled file still has the address of its former pages.
     if (segment?.length !== segmentBytes || segment.readBigUInt64LE(8) !== start) {
-      return { lsn, newTablespaces };
+      return { lsn, newTablespaces, newRelations };
     }
     try {
       reader.read(segment, start);
     } catch (error) {
       if (error instanceof RangeError) {
-        return { lsn, newTablespaces };
+        return { lsn, newTablespaces, newRelations };
       }
       throw error;
     }

@@ -107,7 +107,11 @@ Latest checkpoint's REDO location: 0/2028
 Latest checkpoint's TimeLineID: 2
 Bytes per WAL segment: ${segmentBytes}`;
   const endsAt = async (timeline: number, records: number, title: string) =>
-    t.same(await readLogEnd(data, control), { timeline, lsn: endAfter(records), newTablespaces: [] }, title);
+    t.same(
+      await readLogEnd(data, control),
+      { timeline, lsn: endAfter(records), newTablespaces: [], newRelations: [] },
+      title,
+    );
 
   t.equal(await readLogEnd(data, control), undefined, "no WAL");
   putSegment(2, segmentWith(9));

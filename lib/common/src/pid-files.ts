@@ -15,21 +15,38 @@ const takenExitCode = 75;
 
 const pidIn = (text: string): number => Number(text.split("\n")[0]);
 
-/** Returns what removes the file at an orderly end. Undefined: another process has it, perhaps in another container. */
-export function takePidFile(file: string): (() => void) | undefined {
-  needLinux(`locking ${file}`);
-  const { O_RDWR, O_CREAT, O_NOFOLLOW } = fs.constants;
-  const fd = fs.openSync(file, O_RDWR | O_CREAT | O_NOFOLLOW, 0o600); // whoever can read it can lock it
+/** Returns false if another process has the lock. */
+function lockOrClose(fd: number, file: string): boolean {
   // Node has no flock(). The lock belongs to the open file, so it stays with us when this program has ended.
   const flock = spawnSync("flock", ["--nonblock", `--conflict-exit-code=${takenExitCode}`, "3"], {
     stdio: ["ignore", "ignore", "pipe", fd],
   });
   if (flock.status !== 0) {
     fs.closeSync(fd);
-    if (flock.status === takenExitCode) {
-      return undefined;
+    if (flock.status !== takenExitCode) {
+      throw commonErrors.error(
+        "command_failed",
+        `can't lock ${file}: ${flock.error?.message ?? flock.stderr}`,
+      );
     }
-    throw commonErrors.error("command_failed", `can't lock ${file}: ${flock.error?.message ?? flock.stderr}`);
+  }
+  return flock.status === 0;
+}
+
+/** A lock that leaves no file behind. Undefined: another process has it. */
+export function lockDirectory(directory: string): Disposable | undefined {
+  needLinux(`locking ${directory}`);
+  const fd = fs.openSync(directory, "r");
+  return lockOrClose(fd, directory) ? { [Symbol.dispose]: () => fs.closeSync(fd) } : undefined;
+}
+
+/** Returns what removes the file at an orderly end. Undefined: another process has it, perhaps in another container. */
+export function takePidFile(file: string): (() => void) | undefined {
+  needLinux(`locking ${file}`);
+  const { O_RDWR, O_CREAT, O_NOFOLLOW } = fs.constants;
+  const fd = fs.openSync(file, O_RDWR | O_CREAT | O_NOFOLLOW, 0o600); // whoever can read it can lock it
+  if (!lockOrClose(fd, file)) {
+    return undefined;
   }
   if (!isSameFile(`/proc/self/fd/${fd}`, file)) {
     fs.closeSync(fd); // its last owner has just removed it

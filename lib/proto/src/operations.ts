@@ -196,9 +196,12 @@ export const operations = {
       z.object({ name: text, value: text, source: text, basis: text.optional(), running: text.optional() }),
     ),
   ],
-  /** A step of `quorate leave`. `into` names the stock server. `shutdown` is the last record of a leader that has left. */
+  /**
+   * A step of `quorate leave`. `into` names the stock server, and `attempt` counts the commands for it. `shutdown` is
+   * the last record of a leader that has left.
+   */
   leave: [
-    z.object({ step: z.enum(["look", "hold", "stop", "undo"]), into: text }),
+    z.object({ step: z.enum(["look", "hold", "stop", "undo"]), into: text, attempt: z.int() }),
     z.object({
       leads: z.boolean(),
       hasLeft: z.boolean(),

@@ -17,6 +17,9 @@ export class Departure {
   readonly #node: () => SidecarNode;
   readonly #removalWatch: RemovalWatch;
   #held: { readonly into: string; readonly untilMs: number } | undefined;
+  /** Earlier attempts have ended, but their requests may still arrive. None of those outlives this process. */
+  #current: { readonly into: string; readonly attempt: number } | undefined;
+  #lastStep: Promise<unknown> = Promise.resolve();
 
   constructor(node: () => SidecarNode, removalWatch: RemovalWatch) {
     this.#node = node;
@@ -33,12 +36,37 @@ export class Departure {
     return into && `"quorate leave" is handing the database over to ${into}`;
   }
 
-  async take({ step, into }: RequestOf<"leave">): Promise<ReplyOf<"leave">> {
-    const node = this.#node();
-    const other = this.#removalWatch.leftFor ?? this.#heldFor ?? into;
-    if (other !== into) {
-      throw refuse(`${node.config.node.id} has already given the database to the server in ${other}`);
+  /** One step at a time, so that an "undo" can't finish after a later "stop". */
+  take(request: RequestOf<"leave">): Promise<ReplyOf<"leave">> {
+    const reply = this.#lastStep.then(() => this.#takeNow(request));
+    this.#lastStep = reply.catch(() => undefined);
+    return reply;
+  }
+
+  #admit({ step, into, attempt }: RequestOf<"leave">, id: string): void {
+    const { leftFor, hold } = this.#removalWatch;
+    // An "undo" would revive a node that was removed for another reason.
+    if (leftFor === undefined && hold !== undefined) {
+      throw refuse(hold);
     }
+    const other = leftFor ?? this.#heldFor ?? into;
+    if (other !== into) {
+      throw refuse(
+        `${id} has already given the database to the server in ${other}. If that server is gone, see "Go back" in docs/leave.md`,
+      );
+    }
+    if (step !== "look") {
+      if (this.#current?.into === into && attempt < this.#current.attempt) {
+        throw refuse(`this request is from a "quorate leave" that has ended`);
+      }
+      this.#current = { into, attempt: step === "undo" ? attempt + 1 : attempt };
+    }
+  }
+
+  async #takeNow(request: RequestOf<"leave">): Promise<ReplyOf<"leave">> {
+    const { step, into } = request;
+    const node = this.#node();
+    this.#admit(request, node.config.node.id);
     const leads = node.control?.state === "leader";
     if (step === "hold") {
       this.#held = { into, untilMs: performance.now() + holdMs };

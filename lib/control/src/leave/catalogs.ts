@@ -1,7 +1,7 @@
 /** Finds what keeps a database from leaving, and removes Quorate's objects from the catalogs of a stock server. */
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { recordTable, settingsSchema } from "@quorate/config/cluster-record.ts";
-import { loginGroupOf, loginMethods } from "@quorate/config/login-roles.ts";
+import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import pg from "pg";
 import { counted, say, warn } from "../report.ts";
@@ -11,9 +11,7 @@ const ourSchemas = "('quorate', 'quorate_cluster')";
 const ourRoles = `select oid from pg_roles
   where rolname ~ '^quorate_(control|replication|gateway|monitor|upgrade|(login|former|rotating)_.+)$'`;
 const ourSetting = "'^quorate\\w*\\.'";
-const companyRoles = `select member from pg_auth_members join pg_roles g on g.oid = roleid
-  where g.rolname = any ('{${loginMethods.map(loginGroupOf)}}') and grantor = 10 and not admin_option
-    and member in (select oid from pg_roles where not rolsuper and not rolreplication)`;
+const companyRoles = `select r.oid as member from pg_roles r where ${loginMethodSql("r.oid")} is not null`;
 const isMember =
   "exists (select from pg_depend e where (e.classid, e.objid, e.deptype) = (d.classid, d.objid, 'e'))";
 
@@ -81,9 +79,10 @@ const cleanDatabaseSql = `
     loop execute step; end loop;
   end $$`;
 
-/** A password didn't count while its role had a company login, so it must not begin to count now. */
+const removePasswordsSql = `update pg_authid set rolpassword = null
+  where rolpassword is not null and oid in (${ourRoles} union ${companyRoles})`;
+
 const cleanServerSql = `
-  update pg_authid set rolpassword = null where rolpassword is not null and oid in (${companyRoles});
   update pg_db_role_setting set setconfig = array(select each from unnest(setconfig) each where each !~* ${ourSetting})
     where exists (select from unnest(setconfig) each where each ~* ${ourSetting});
   delete from pg_db_role_setting where cardinality(setconfig) = 0;
@@ -137,7 +136,12 @@ export async function recordedSettings(server: LocalServer): Promise<Settings> {
   return settingsSchema.parse(row?.["settings"] ?? {});
 }
 
-/** It can be repeated after an interruption, and applications may work meanwhile. */
+/** The cluster has refused these passwords, so they must not begin to count now. */
+export async function removeUnusedPasswords(server: LocalServer): Promise<void> {
+  await askStock(server, removePasswordsSql);
+}
+
+/** Comes after `removeUnusedPasswords()`. It can be repeated after an interruption, and applications may work meanwhile. */
 export async function cleanCatalogs(server: LocalServer): Promise<void> {
   const databases = await askStock(server, databasesSql);
   for (const { datname, datallowconn } of databases) {

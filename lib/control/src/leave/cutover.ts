@@ -2,7 +2,11 @@
  * quorate leave, for a running cluster: a stock standby takes over. The leader shuts down cleanly, so its last record is
  * a checkpoint. The standby is promoted only when it has replayed that record, and when all nodes have stopped for good
  * without having voted in a later term. Until then, any failure lets the cluster continue.
+ *
+ * Nothing may start the nodes again beside a promoted standby. So a node obeys only the standby for which it has stopped,
+ * one command at a time works on a standby, and a node refuses late requests of that standby's earlier commands.
  */
+import { randomUUID } from "node:crypto";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
@@ -11,13 +15,16 @@ import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takeSightings } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
 import { done, say, warn } from "../report.ts";
-import { askStock, checkCatalogs, cleanCatalogs } from "./catalogs.ts";
+import { askStock, checkCatalogs, cleanCatalogs, removeUnusedPasswords } from "./catalogs.ts";
 import { refused, StockDirectory, type StockRequest } from "./stock-directory.ts";
+import { withoutStandbyLines } from "./stock-settings.ts";
 
 type Answer = ReplyOf<"leave"> & { readonly node: ClusterNode };
 
 /** In the standby's directory, from when the nodes have stopped until the catalogs are clean. */
 const releasedFile = "quorate.released";
+/** In the standby's directory: its random id, and the number of the last attempt to take over. */
+const attemptFile = "quorate.attempt";
 const askTimeoutMs = 30_000;
 /** A checkpoint may have to write all buffers. */
 const checkpointTimeoutMs = 3_600_000;
@@ -27,6 +34,7 @@ const replayTimeoutMs = 20_000;
 /** quorate leave --standby */
 export async function prepareStandby(cluster: Shard, request: StockRequest) {
   const stock = new StockDirectory(request);
+  using _lock = stock.lock();
   await stock.checkUnconverted();
   const conninfo = /^primary_conninfo\b.*/m.exec(stock.read("postgresql.auto.conf"))?.[0];
   // Another copy of a node may have WAL that no quorum has.
@@ -122,13 +130,23 @@ async function catchUp(cluster: Shard, server: LocalServer): Promise<ClusterNode
   return leader;
 }
 
+type Attempt = Omit<RequestOf<"leave">, "step">;
+
+/** The caller has the lock. */
+async function nextAttempt(stock: StockDirectory, isDry: boolean): Promise<Attempt> {
+  const [id = randomUUID(), last = "0"] = stock.has(attemptFile) ? stock.read(attemptFile).split(" ") : [];
+  const attempt = Number(last) + 1;
+  await (isDry || stock.write(attemptFile, `${id} ${attempt}`));
+  return { into: stock.place(id), attempt };
+}
+
 class Nodes {
   readonly #all: readonly ClusterNode[];
-  readonly #into: string;
+  readonly #attempt: Attempt;
 
-  constructor(cluster: Shard, into: string) {
+  constructor(cluster: Shard, attempt: Attempt) {
     this.#all = cluster.file.nodes;
-    this.#into = into;
+    this.#attempt = attempt;
   }
 
   /** Waits for every answer before it fails, so that no step overtakes another one. */
@@ -140,7 +158,7 @@ class Nodes {
     const failures: string[] = [];
     const answers = await Promise.all(
       nodes.map((node) =>
-        manage(grpcAddress(node), "leave", { step, into: this.#into }, timeoutMs).then(
+        manage(grpcAddress(node), "leave", { step, ...this.#attempt }, timeoutMs).then(
           (answer) => [{ ...answer, node }],
           (error: unknown) => {
             failures.push(`${node.id}: ${messageOf(error)}`);
@@ -183,18 +201,30 @@ async function stopNodes(
   say(`All nodes have stopped for good. The standby has the last record of ${last.id}, at ${last.lsn}.`);
 }
 
+/** The promotion may have begun, so nothing is undone any more. But somebody may have gone back to the cluster. */
+async function checkStillStopped(nodes: Nodes, stock: StockDirectory): Promise<void> {
+  const back = (await nodes.take("look")).filter(({ hasLeft }) => !hasLeft).map(({ node }) => node.id);
+  if (back.length > 0) {
+    throw refused(
+      `the cluster was started again on ${back.join(", ")}, after it had stopped for the server in ${stock.data}: discard that server, and make a new standby`,
+    );
+  }
+}
+
 export async function cutOver(
   findCluster: () => Promise<Shard>,
   request: StockRequest & { dryRun?: boolean | undefined },
 ) {
   const stock = new StockDirectory(request);
   const server = serverIn(stock);
+  using _lock = stock.lock();
   const isDry = request.dryRun === true;
+  const isPrimary = async () => (await askStock(server, "select where not pg_is_in_recovery()")).length > 0;
   let beganMs: number | undefined;
   if (!stock.has(releasedFile)) {
     await checkStandby(server, stock);
     const cluster = await findCluster();
-    const nodes = new Nodes(cluster, stock.place);
+    const nodes = new Nodes(cluster, await nextAttempt(stock, isDry));
     const before = await nodes.take("look");
     const isContinued = before.some(({ hasLeft }) => hasLeft) && !before.some(({ leads }) => leads);
     const leader = isContinued ? undefined : await catchUp(cluster, server);
@@ -208,6 +238,8 @@ export async function cutOver(
         );
         throw refused(`${messageOf(error)}. ${outcome}`);
       }));
+  } else if (!(await isPrimary())) {
+    await checkStillStopped(new Nodes(await findCluster(), await nextAttempt(stock, isDry)), stock);
   }
   if (isDry) {
     say("The standby can take over. Nothing has been changed.");
@@ -215,8 +247,10 @@ export async function cutOver(
   }
   await stock.write(releasedFile, "");
   await askStock(server, "select pg_promote(false) where pg_is_in_recovery()");
-  const isPrimary = async () => (await askStock(server, "select where not pg_is_in_recovery()")).length > 0;
   await poll(isPrimary, { what: "the standby's promotion", timeoutMs: checkpointTimeoutMs, intervalMs: 20 });
+  await removeUnusedPasswords(server);
+  await stock.write("pg_hba.conf", withoutStandbyLines(stock.read("pg_hba.conf")));
+  await askStock(server, "select pg_reload_conf()");
   const pauseMs = beganMs === undefined ? null : Math.round(performance.now() - beganMs);
   const after = pauseMs === null ? "" : `, after a pause of ${(pauseMs / 1000).toFixed(1)} s`;
   say(`Stock PostgreSQL takes writes on port ${server.port}${after}. Point your applications at it.`);

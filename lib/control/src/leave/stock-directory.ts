@@ -6,6 +6,7 @@ import path from "node:path";
 import { limitsIn } from "@quorate/backup/control-file.ts";
 import {
   livePid,
+  lockDirectory,
   messageOf,
   type PostgresOwner,
   postgresUser,
@@ -83,9 +84,21 @@ export class StockDirectory {
     }
   }
 
-  /** Tells this server from others, for the nodes' messages. */
-  get place(): string {
-    return `${hostname()}:${this.data}`;
+  /** Tells this server from others, for the nodes. `id` is random, because two machines may have the same name. */
+  place(id: string): string {
+    return `${hostname()}:${this.data} (${id})`;
+  }
+
+  /** One command at a time works on a directory. The kernel ends the lock if the command is killed. */
+  lock(): Disposable {
+    if (!existsSync(this.data)) {
+      throw bad(`${this.data} is not a data directory of PostgreSQL, or you may not read it`);
+    }
+    const lock = lockDirectory(this.data);
+    if (lock === undefined) {
+      throw refused(`another "quorate leave" is working on ${this.data}: wait until it has ended`);
+    }
+    return lock;
   }
 
   program(name: string): string {
@@ -115,6 +128,13 @@ export class StockDirectory {
   async run(name: string, args: readonly string[], timeoutMs = programTimeoutMs): Promise<string> {
     const options = { cwd: "/", env: { LC_ALL: "C" }, timeoutMs };
     return (await runAsPostgres(this.program(name), args, options)).stdout.trim();
+  }
+
+  /** The value that the configuration files give it. */
+  setting(name: string): Promise<string> {
+    return this.run("postgres", ["-D", this.data, "-C", name]).catch((error: unknown) =>
+      Promise.reject(refused(`PostgreSQL refuses the settings in ${this.data}: ${messageOf(error)}`)),
+    );
   }
 
   /** `data` is this directory or the one that it will be copied from. */
@@ -172,17 +192,14 @@ export class StockDirectory {
       limits: limitsIn(await this.run("pg_controldata", ["-D", this.data])),
       hasCertificate,
     });
-    await this.write("pg_hba.conf", stockHba(own, rules));
+    await this.write("pg_hba.conf", stockHba(own, rules, this.has("standby.signal")));
     await this.write(
       "postgresql.auto.conf",
       withoutNodeSettings(this.read("postgresql.auto.conf"), from.kept),
     );
     await this.write("postgresql.conf", postgresqlConf);
     // A file that postgresql.conf includes could name the data of a node.
-    const named = await this.run("postgres", ["-D", this.data, "-C", "data_directory"]).catch(
-      (error: unknown) =>
-        Promise.reject(refused(`PostgreSQL refuses the settings in ${this.data}: ${messageOf(error)}`)),
-    );
+    const named = await this.setting("data_directory");
     if (realPath(named) !== this.data) {
       throw refused(
         `a file that ${this.file("postgresql.conf")} includes sets data_directory to ${named}: remove that line`,

@@ -1,6 +1,7 @@
 /** The configuration files of the stock server, made from those of a node. Pure. */
 import type { Limits } from "@quorate/backup/control-file.ts";
 import { libraryNames, moduleName } from "@quorate/config/internal/paused-libraries.ts";
+import { loginGroupOf, loginMethods } from "@quorate/config/login-roles.ts";
 import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
 import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 
@@ -84,15 +85,27 @@ export function stockPostgresqlConf({
   ].join("\n");
 }
 
+/** A standby can't change its roles, so it still has passwords that the cluster refuses. */
+const standbyLines = [
+  "# Until the takeover: the passwords of the cluster's own roles, and of roles with a company login, don't count.",
+  "host all quorate_control,quorate_gateway,quorate_replication,quorate_upgrade,/^quorate_former_ all reject",
+  `host all ${loginMethods.map((method) => `+${loginGroupOf(method)}`)} all reject`,
+];
+
+export const withoutStandbyLines = (hba: string): string =>
+  hba
+    .split("\n")
+    .filter((line) => !standbyLines.includes(line))
+    .join("\n");
+
 /** `own` has the lines of `quorate login rules`, and `gateway` the gateway's access rules. */
-export function stockHba(own: readonly string[], gateway: readonly string[]): string {
+export function stockHba(own: readonly string[], gateway: readonly string[], isStandby: boolean): string {
   return [
     "# The socket is closed to other users (unix_socket_permissions). The superuser can log in only there.",
     "local all all trust",
     "local replication all trust",
     "host all postgres all reject",
-    "# A standby still has the cluster's own roles, for which the nodes demand more than a password.",
-    "host all quorate_control,quorate_gateway,quorate_replication,quorate_upgrade all reject",
+    ...(isStandby ? standbyLines : []),
     ...(own.length === 0 ? [] : ["", "# The lines that were added to the nodes' pg_hba.conf.", ...own]),
     "",
     "# The access rules of the gateway.",

@@ -20,14 +20,21 @@ import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort
 import { readRulesetText } from "@quorate/config/node-formats.ts";
 import pg from "pg";
 import { accepts } from "../deployment/observe.ts";
-import { bad } from "../error-codes.ts";
-import { done, say } from "../report.ts";
-import { askStock, checkCatalogs, cleanCatalogs, recordedSettings } from "./catalogs.ts";
-import { refused, StockDirectory, type StockRequest } from "./stock-directory.ts";
+import { say } from "../report.ts";
+import {
+  askStock,
+  checkCatalogs,
+  cleanCatalogs,
+  recordedSettings,
+  removeUnusedPasswords,
+} from "./catalogs.ts";
+import { refused, type StockDirectory } from "./stock-directory.ts";
 import { otherLibraries, withSettings } from "./stock-settings.ts";
 
 /** It lets stock PostgreSQL replay the WAL of releases up to 0.3 (extension/stock/). */
 const oldWalModule = "quorate_old_wal";
+/** In the copy, from when its replay has got far enough until the conversion ends. */
+export const replayedFile = "quorate.replayed";
 const port = 5432;
 const reportEveryMs = 10_000;
 /** A replay takes as long as it advances. One record may copy a whole database. */
@@ -89,17 +96,17 @@ async function privateSettings(
   };
 }
 
-function whyEnded(log: string): Error {
+function whyEnded(log: string, otherwise = ""): Error {
   const advice = /resource manager with ID \d+ not registered/.test(log)
     ? `. WAL of Quorate 0.3 or earlier needs the module ${oldWalModule} in the stock installation (docs/leave.md)`
-    : "";
+    : otherwise;
   return refused(`stock PostgreSQL has ended: ${reasonIn(log)}${advice}`);
 }
 
 /** Runs `work` when the server has left recovery, and then shuts it down. */
 async function withPrivateServer(
   stock: StockDirectory,
-  recovery: Readonly<Record<string, string>>,
+  { recovery, advice }: Pick<Conversion, "recovery" | "advice">,
   work: (server: LocalServer) => Promise<void>,
 ): Promise<void> {
   const scratch = await makePostgresTempDirectory("quorate-leave-");
@@ -120,7 +127,7 @@ async function withPrivateServer(
   let [reportedMs, isPromoted] = [performance.now(), !stock.has("standby.signal")];
   const isOpen = async (): Promise<boolean> => {
     if ((child.exitCode ?? child.signalCode) !== null) {
-      throw whyEnded(log());
+      throw whyEnded(log(), advice && `. ${advice}`);
     }
     if (performance.now() - reportedMs > reportEveryMs) {
       reportedMs = performance.now();
@@ -160,6 +167,8 @@ async function withPrivateServer(
 export type Conversion = {
   /** Settings for the replay. */
   readonly recovery: Readonly<Record<string, string>>;
+  /** What to do if the replay fails. */
+  readonly advice?: string;
   /** The replay must get at least this far. */
   readonly endLsn?: bigint;
   /** The lines of `quorate login rules`. */
@@ -169,12 +178,10 @@ export type Conversion = {
   readonly isFromBackup?: boolean;
 };
 
-export async function convert(
-  stock: StockDirectory,
-  { recovery, endLsn = 0n, lines, isFromBackup, ...from }: Conversion,
-) {
+export async function convert(stock: StockDirectory, conversion: Conversion) {
+  const { endLsn = 0n, lines, isFromBackup, rules } = conversion;
   say(`Stock PostgreSQL replays the WAL in ${stock.data}.`);
-  await withPrivateServer(stock, recovery, async (server) => {
+  await withPrivateServer(stock, conversion, async (server) => {
     const [row] = await askStock(
       server,
       "select pg_last_wal_replay_lsn()::text as lsn, pg_last_xact_replay_timestamp() as at",
@@ -184,6 +191,7 @@ export async function convert(
         `the replay has ended at ${row?.["lsn"]}, although the node's log goes on to ${lsnText(endLsn)}`,
       );
     }
+    await stock.write(replayedFile, "");
     if (row?.["at"] instanceof Date) {
       say(`The last replayed commit is from ${row["at"].toISOString()}.`);
     }
@@ -197,28 +205,11 @@ export async function convert(
         withSettings(stock.read("quorate.conf"), await recordedSettings(server)),
       );
     }
+    await removeUnusedPasswords(server);
     await cleanCatalogs(server);
   });
   await replaceEndOfAutoConf(stock.data, restoreHeading, []);
-  await stock.configure(lines, from);
+  await stock.configure(lines, rules && { rules });
   await stock.removeOurFiles();
   say(`${stock.data} is a stock data directory now. Start it with:\n  ${stock.startCommand}`);
-}
-
-/** quorate leave --restored */
-export async function leaveFromBackup(request: StockRequest) {
-  const stock = new StockDirectory(request);
-  await stock.checkUnconverted();
-  // Any other copy of a node could lack commits, or have some that the cluster has dropped.
-  if (!stock.read("postgresql.auto.conf").includes(restoreHeading)) {
-    throw bad(
-      `pgBackRest has not restored ${stock.data}. For the directories of stopped nodes, use --from-nodes`,
-    );
-  }
-  await checkNoneRuns(
-    cohortIn(stock.data),
-    "Leave a running cluster by a standby, or stop it first (docs/leave.md)",
-  );
-  await convert(stock, { recovery: {}, lines: [], isFromBackup: true });
-  return done({ data: stock.data });
 }

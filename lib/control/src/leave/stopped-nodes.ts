@@ -3,13 +3,15 @@
  * of an election (docs/internals/protocol.md), so the copy has every acknowledged commit. Its tail may also have commits
  * whose clients never got an answer.
  */
+import { randomUUID } from "node:crypto";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
-import { chmod, chown, mkdir, readdir, rm, symlink } from "node:fs/promises";
+import { chmod, chown, link, mkdir, readdir, rm, symlink } from "node:fs/promises";
 import path from "node:path";
 import { targetSettings } from "@quorate/backup/archive-replay.ts";
 import { type LogEnd, readLogEnd } from "@quorate/backup/internal/log-end.ts";
 import { lsnText } from "@quorate/backup/wal-archive.ts";
 import {
+  codeOf,
   formats,
   livePid,
   readStored,
@@ -27,6 +29,7 @@ import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { bad } from "../error-codes.ts";
 import { done, say, warn } from "../report.ts";
+import { removeTailLeftovers } from "./dropped-tail.ts";
 import { realPath, refused, StockDirectory, type StockRequest } from "./stock-directory.ts";
 import { checkNoneRuns, cohortIn, convert } from "./stopped-copy.ts";
 
@@ -36,7 +39,13 @@ export type NodesRequest = StockRequest & {
   readonly dryRun?: boolean | undefined;
 };
 
-type StoppedNode = { readonly id: string; readonly config: SidecarConfig; readonly paths: NodePaths };
+type StoppedNode = {
+  readonly id: string;
+  readonly config: SidecarConfig;
+  readonly paths: NodePaths;
+  /** The cluster has gone on without it. */
+  readonly isRemoved: boolean;
+};
 type Candidate = StoppedNode & {
   readonly end: LogEnd;
   readonly identifier: string;
@@ -46,7 +55,7 @@ type Candidate = StoppedNode & {
 const copyTimeoutMs = 7 * 86_400_000;
 const reportEveryMs = 10_000;
 
-async function openNode(dir: string, stock: StockDirectory): Promise<StoppedNode> {
+async function openNode(dir: string, into: string): Promise<StoppedNode> {
   const file = path.join(dir, machineFiles.config);
   if (!existsSync(file)) {
     throw bad(
@@ -62,12 +71,12 @@ async function openNode(dir: string, stock: StockDirectory): Promise<StoppedNode
   }
   const removal = await readStored(formats.marker, removalSchema, paths.removed);
   const leftFor = removal.kind === "ok" ? removal.value.leftFor : undefined;
-  if (leftFor !== undefined && leftFor !== stock.place) {
+  if (leftFor !== undefined && leftFor !== into) {
     throw refused(
       `${id} has already given the database to the server in ${leftFor}, which may have newer commits. If that server is gone, delete ${paths.removed}`,
     );
   }
-  return { id, config, paths };
+  return { id, config, paths, isRemoved: removal.kind === "ok" && leftFor === undefined };
 }
 
 async function examine(node: StoppedNode, stock: StockDirectory): Promise<Candidate[]> {
@@ -116,7 +125,7 @@ async function choose(
   const cohort = cohortIn(newest.paths.data);
   await checkNoneRuns(cohort, "Stop all nodes first, or leave by a standby (docs/leave.md)");
   const missing = cohort.filter(({ id }) => !candidates.some((each) => each.id === id)).map(({ id }) => id);
-  if (missing.length > 0 || cohort.length === 0) {
+  if (missing.length > 0 || cohort.length === 0 || newest.isRemoved) {
     const doubt = `${missing.join(", ") || "other nodes"} may have commits that these nodes lack`;
     if (!acceptsLoss) {
       throw refused(
@@ -139,7 +148,11 @@ async function choose(
 }
 
 /** Links are followed, so that the copy shares no file with the node. Tablespaces go into a directory beside it. */
-async function copyData({ id, paths }: Candidate, stock: StockDirectory, tablespaces: string): Promise<void> {
+async function copyData(
+  { id, paths, end }: Candidate,
+  stock: StockDirectory,
+  tablespaces: string,
+): Promise<void> {
   const { owner } = stock;
   const makeDirectory = async (directory: string): Promise<void> => {
     await mkdir(directory, { recursive: true });
@@ -168,6 +181,7 @@ async function copyData({ id, paths }: Candidate, stock: StockDirectory, tablesp
       await symlink(path.join(tablespaces, name), stock.file(`pg_tblspc/${name}`));
     }
     await rm(stock.file("postmaster.pid"), { force: true });
+    await removeTailLeftovers(stock, end.newRelations);
     await stock.write("standby.signal", "");
     await stock.run("initdb", ["--sync-only", `--pgdata=${stock.data}`], copyTimeoutMs);
   } finally {
@@ -175,14 +189,33 @@ async function copyData({ id, paths }: Candidate, stock: StockDirectory, tablesp
   }
 }
 
+/** Returns false if the node has a marker already. Of two commands, only one can create it. */
+async function mark({ paths }: StoppedNode, into: string): Promise<boolean> {
+  const draft = `${paths.removed}.${randomUUID()}.tmp`;
+  // The sidecar may run as another user, who must be able to read the file.
+  await writeCheckedJson(draft, stamped(formats.marker, removalByLeaving(into)), { mode: 0o644 });
+  try {
+    return await link(draft, paths.removed).then(
+      () => true,
+      (error: unknown) => (codeOf(error) === "EEXIST" ? false : Promise.reject(error)),
+    );
+  } finally {
+    await removeDurable(draft);
+  }
+}
+
 export async function leaveFromNodes(request: NodesRequest) {
   const stock = new StockDirectory(request);
+  const into = stock.place(randomUUID());
   const tablespaces = `${stock.data}.tablespaces`;
-  const inUse = [stock.data, tablespaces].find((each) => existsSync(each) && readdirSync(each).length > 0);
-  if (inUse !== undefined) {
-    throw bad(`${inUse} is not empty: choose a new or an empty directory`);
-  }
-  const nodes = await Promise.all(request.fromNodes.map((dir) => openNode(dir, stock)));
+  const checkEmpty = (): void => {
+    const inUse = [stock.data, tablespaces].find((each) => existsSync(each) && readdirSync(each).length > 0);
+    if (inUse !== undefined) {
+      throw bad(`${inUse} is not empty: choose a new or an empty directory`);
+    }
+  };
+  checkEmpty();
+  const nodes = await Promise.all(request.fromNodes.map((dir) => openNode(dir, into)));
   const newest = await choose(nodes, stock, request.acceptLoss === true);
   const { timeline, lsn } = newest.end;
   const result = { data: stock.data, node: newest.id, term: timeline, lsn: lsnText(lsn) };
@@ -190,17 +223,22 @@ export async function leaveFromNodes(request: NodesRequest) {
     say("Nothing has been changed.");
     return result;
   }
-  const unmarked = nodes.filter(({ paths }) => !existsSync(paths.removed));
+  await mkdir(stock.data, { recursive: true });
+  using _lock = stock.lock();
+  checkEmpty();
+  const marked: StoppedNode[] = [];
   const linesFile = path.join(newest.paths.own, "hba-lines.conf");
   try {
-    for (const { paths } of unmarked) {
-      // The sidecar may run as another user, who must be able to read the file.
-      await writeCheckedJson(paths.removed, stamped(formats.marker, removalByLeaving(stock.place)), {
-        mode: 0o644,
-      });
+    // In one order, so that one of two commands gets all nodes.
+    for (const node of nodes.toSorted((a, b) => (a.id < b.id ? -1 : 1))) {
+      if (await mark(node, into)) {
+        marked.push(node);
+      } else {
+        await openNode(node.paths.root, into);
+      }
     }
     // A node that has started since the first look has not seen the file.
-    await Promise.all(request.fromNodes.map((dir) => openNode(dir, stock)));
+    await Promise.all(request.fromNodes.map((dir) => openNode(dir, into)));
     await copyData(newest, stock, tablespaces);
     await convert(stock, {
       recovery: { ...targetSettings({ kind: "latest" }, timeline), restore_command: "" },
@@ -215,7 +253,7 @@ export async function leaveFromNodes(request: NodesRequest) {
         await rm(path.join(directory, name), { recursive: true, force: true });
       }
     }
-    await Promise.all(unmarked.map(({ paths }) => removeDurable(paths.removed)));
+    await Promise.all(marked.map(({ paths }) => removeDurable(paths.removed)));
     throw error;
   }
   say(`${nodes.map(({ id }) => id).join(", ")} keep their data, but no longer start PostgreSQL.`);

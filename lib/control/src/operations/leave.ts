@@ -50,8 +50,8 @@ export const rows = {
   "leave --restored": row({
     isOnThisMachine: true,
     scope: "none",
-    input: { ...stock, restored: z.literal(true), access: text },
+    input: { ...stock, restored: z.literal(true), access: text, acceptLoss: flag },
     requires,
-    run: async (_, input) => (await import("../leave/stopped-copy.ts")).leaveFromBackup(input),
+    run: async (_, input) => (await import("../leave/restored.ts")).leaveFromBackup(input),
   }),
 };
