@@ -106,6 +106,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 60,
   },
   {
+    name: "conformance",
+    what: "the suite models, a torture run that the model must allow, and controls that it must refuse; needs root",
+    needs: clusters,
+    files: ["test-tools/models/check.ts", "tests/long/conformance.ts"],
+    timeoutMinutes: 90,
+  },
+  {
     name: "asserts",
     what: "sharded tests with the extension's assertions switched on",
     needs: [...servers, "extension-asserts"],

@@ -42,11 +42,13 @@ function macrosOf({ rulesets, terms, records, more }: Bounds): Macros {
     SIZE: records,
     ATTEMPTS: terms.length,
     "TERM_OF(a)": choice("a", terms),
+    LAST_TERM: Math.max(...terms),
     RULESETS: rulesets.length,
     "NEED(r, l)": table(([need]) => need),
     "NODES(r, l)": table(([, nodes]) => nodes.reduce((set, node) => set | (1 << node), 0)),
     INTRODUCED: 0,
     DISKS: 0,
+    DETAILS: 0,
     ...more,
   };
 }
@@ -61,6 +63,7 @@ const bounds = {
   "three elections": { rulesets: [majority], terms: [2, 3, 4], records: 3 },
   "rival coordinators": { rulesets: [majority], terms: [2, 2, 3], records: 2 },
   "pages and flushes": { rulesets: [majority], terms: [2, 3], records: 2, more: { DISKS: 1 } },
+  "late writes": { rulesets: [majority], terms: [2, 3], records: 2, more: { DETAILS: 1 } },
   "separate quorums": { rulesets: [sides], terms: [2, 2, 3], records: 2 },
   "a quorum without its leader": { rulesets: [remote], terms: [2, 3], records: 3 },
   "to separate quorums": { rulesets: [majority, sides], terms: [2, 3], records: 3 },

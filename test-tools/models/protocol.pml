@@ -6,15 +6,20 @@
  *
  * protocol-checks.ts sets the bounds and the rules with these macros:
  *
- *   N, SIZE          the number of nodes (3 or 4), and of records in a log
+ *   N, SIZE          the number of nodes (3 to 5), and of records in a log
  *   ATTEMPTS         how many elections are begun. TERM_OF(a) is the term of attempt a; two may have the same
+ *   LAST_TERM        the highest of those terms
  *   RULESETS         how many rulesets there are. Ruleset 0 is in force at first, and node 0 leads term 1
  *   INTRODUCED       the ruleset that the first attempt introduces, or 0
  *   NODES(r, l)      In ruleset r, the rule of leader l is "NEED(r, l) of the set NODES(r, l)".
  *   NEED(r, l)       It is 0 if l may not lead.
  *   DISKS            1: nodes write data pages, and followers flush later than they write. 0: neither, for fewer states
+ *   DETAILS          1: a leader has several unflushed records, and writes on after it was fenced. A node hears of
+ *                    commits without getting a record. 0: none of these, for fewer states
  *   LOST             if defined, this node may lose its disk. Node N - 1 is then its next incarnation
  *   LIVENESS         if defined, I8 and I9 are checked
+ *
+ * conformance.pml includes this file with RECORDED defined, and takes its actions in the order of a real run.
  *
  * SEEDED(x) is true only while the checker is run with the seeded bug x, so read it as false.
  */
@@ -23,7 +28,7 @@
 /* A set of nodes or of rulesets is a bit mask. */
 #define BIT(i)          (1 << (i))
 #define HAS(set, i)     (((set) >> (i)) & 1)
-#define COUNT(set)      (HAS(set, 0) + HAS(set, 1) + HAS(set, 2) + HAS(set, 3))
+#define COUNT(set)      (HAS(set, 0) + HAS(set, 1) + HAS(set, 2) + HAS(set, 3) + HAS(set, 4))
 #define ALL             (BIT(N) - 1)
 #define FULFILS(set, r, l)  (NEED(r, l) > 0 && COUNT((set) & NODES(r, l)) >= NEED(r, l))
 
@@ -41,9 +46,10 @@ byte page[N];                       /* the highest LSN whose effects are in a da
 bool is_lost;                       /* the disk of node LOST is gone */
 
 /* What each node has in memory. */
-bool unflushed[N];                  /* its last record isn't on the disk yet */
+byte unflushed[N];                  /* how many of its last records aren't on the disk yet */
 byte commit[N];                     /* the commit LSN that it knows, and has applied */
 byte leads[N];                      /* the term in which it leads, or 0 */
+byte led[N];                        /* the term in which it admitted clients before it was fenced */
 byte rules[N];                      /* the rulesets that a leader must satisfy */
 byte acked[N * N];                  /* for a leader, what each follower has acknowledged beyond the commit LSN */
 
@@ -59,7 +65,8 @@ typedef Attempt {
 Attempt attempt[ATTEMPTS];
 
 /* Only the checks use these. */
-byte committed[SIZE], committed_size, led_terms = BIT(1);
+byte committed[SIZE], committed_size;
+bool was_led[LAST_TERM + 1];
 hidden byte I1, I2, I3, I4, I5, I6, I7;
 #define CHECK(invariant, holds)  invariant = (holds); assert(invariant)
 
@@ -69,7 +76,7 @@ hidden byte i, j, r, lsn, set, needed, holds, written;
 #define LOG(n, at)      log[(n) * SIZE + (at) - 1]
 #define LAST(n)         (size[n] > 0 -> LOG(n, size[n]) : RECORD(1))
 #define FLUSHED(n)      (size[n] - unflushed[n])
-#define POSITION(n)     ((SEEDED(tail_by_lsn) -> 0 : TERM(LAST(n)) * 8) + (SEEDED(tail_by_term) -> 0 : size[n]))
+#define POSITION(n)     ((SEEDED(tail_by_lsn) -> 0 : TERM(LAST(n)) * (SIZE + 1)) + (SEEDED(tail_by_term) -> 0 : size[n]))
 #define IS_PREFIX(n, l) (size[n] == 0 || (size[n] <= size[l] && LOG(n, size[n]) == LOG(l, size[n])))
 /* Because of I5, two logs that agree in one record agree in all before it. */
 #define HAS_COMMITS(n)  (committed_size == 0 || \
@@ -77,7 +84,15 @@ hidden byte i, j, r, lsn, set, needed, holds, written;
 #define COMMIT_TERM     (committed_size > 0 -> TERM(committed[committed_size - 1]) : 1)
 
 /* Without pages and changes of the rules, nothing depends on what a follower has applied. */
-#define APPLIES         (DISKS || RULESETS > 1)
+#define APPLIES         (DISKS || DETAILS || RULESETS > 1)
+#define ESTABLISHED(n)  (leads[n] > 0 && (commit[n] > 0 -> TERM(LOG(n, commit[n])) : 1) == leads[n])
+
+/* Comparisons of logs begin after this LSN. A real log is long, so they begin at the last record that is applied. */
+#ifdef RECORDED
+#define SETTLED(n)      (commit[n] > 0 -> commit[n] - 1 : 0)
+#else
+#define SETTLED(n)      0
+#endif
 
 #ifdef LOST
 #define EXISTING        (ALL - BIT((is_lost -> LOST : N - 1)))
@@ -107,9 +122,9 @@ hidden byte i, j, r, lsn, set, needed, holds, written;
 inline append(n) {
   size[n]++;
   LOG(n, size[n]) = written;
-  unflushed[n] = leads[n] > 0 || DISKS;
+  unflushed[n] = (leads[n] > 0 -> unflushed[n] + 1 : DISKS);
   for (i : 0 .. N - 1) {
-    for (j : 1 .. size[n]) {
+    for (j : SETTLED(n) + 1 .. size[n]) {
       CHECK(I5, size[i] < size[n] || LOG(i, size[n]) != LAST(n) || LOG(i, j) == LOG(n, j))
     }
   }
@@ -118,14 +133,14 @@ inline append(n) {
 inline truncate(n, end) {
   CHECK(I3, commit[n] <= end && page[n] <= end);
   do
-  :: size[n] > end -> LOG(n, size[n]) = 0; size[n]--; unflushed[n] = false
+  :: size[n] > end -> LOG(n, size[n]) = 0; size[n]--; unflushed[n] = 0
   :: else -> break
   od
 }
 
 /* Drops the tail that the source lacks, and copies one record. extension/patches/18/0003-*.patch */
 inline copy(n, source) {
-  lsn = 0;
+  lsn = SETTLED(n);
   do
   :: lsn < size[n] && lsn < size[source] && LOG(n, lsn + 1) == LOG(source, lsn + 1) -> lsn++
   :: else -> break
@@ -141,6 +156,7 @@ inline copy(n, source) {
 }
 
 inline stop_leading(n) {
+  led[n] = (DETAILS && ESTABLISHED(n) -> leads[n] : led[n]);
   leads[n] = 0;
   commit[n] = commit[n] * APPLIES;
   rules[n] = 0;
@@ -158,12 +174,12 @@ inline satisfy(l) {
 }
 
 inline publish(l) {
-  commit[l] = lsn;
   for (i : 0 .. N - 1) { acked[l * N + i] = (acked[l * N + i] > lsn -> acked[l * N + i] : 0) }
-  for (i : 1 .. lsn) {
+  for (i : SETTLED(l) + 1 .. lsn) {
     CHECK(I2, i > committed_size || committed[i - 1] == LOG(l, i));
     committed[i - 1] = LOG(l, i)
   }
+  commit[l] = lsn;
   committed_size = (lsn > committed_size -> lsn : committed_size);
   for (i : 0 .. N - 1) { CHECK(I2, leads[i] <= COMMIT_TERM || HAS_COMMITS(i)) }
   if
@@ -200,9 +216,8 @@ inline advance(l) {
   }
 }
 
-#define ESTABLISHED(n)  (leads[n] > 0 && (commit[n] > 0 -> TERM(LOG(n, commit[n])) : 1) == leads[n])
 #define ADMITS(n)       ((ESTABLISHED(n) || SEEDED(admits_before_establishment)) && COUNT(rules[n]) == 1)
-#define MAY_WRITE       (!unflushed[me] && HAS_ROOM(me, leads[me]))
+#define MAY_WRITE       ((DETAILS || !unflushed[me]) && HAS_ROOM(me, leads[me]))
 
 /* A client's transaction. Followers may get its record before the leader has flushed it. extension/core/quorumcommit.c */
 inline Write() {
@@ -215,8 +230,16 @@ inline Write() {
 /* extension/core/quorumlsn.c */
 inline Flush() {
   leads[me] > 0 && unflushed[me] ->
-  unflushed[me] = false;
+  unflushed[me]--;
   advance(me)
+}
+
+/* A fenced leader's backends may flush more than it has reported, and a restart may find more. None of it commits. */
+inline WriteLate() {
+  EXISTS(me) && leads[me] == 0 && led[me] == TERM(LAST(me)) && size[me] < SIZE ->
+  written = RECORD(led[me]);
+  append(me);
+  unflushed[me] = 0
 }
 
 /*
@@ -258,6 +281,14 @@ inline Receive(l) {
   copy(me, l);
   commit[me] = (LEARNS(l) > commit[me] -> LEARNS(l) : commit[me]);
   CHECK(I3, commit[me] == 0 || LOG(me, commit[me]) == committed[commit[me] - 1])
+}
+
+/* The node applies one more of its records, which another one knows to be committed. extension/core/quorumlsn.c */
+inline Hear(source) {
+  leads[me] == 0 && commit[me] < commit[source] && commit[me] < FLUSHED(me) &&
+  LOG(me, commit[me] + 1) == LOG(source, commit[me] + 1) ->
+  commit[me]++;
+  CHECK(I3, LOG(me, commit[me]) == committed[commit[me] - 1])
 }
 
 /* extension/core/quorumlsn.c */
@@ -338,18 +369,18 @@ inline Recruit(a) {
 
 /* A candidate copies the newest log from a node that has reported it. lib/consensus/src/fetch-source.ts */
 inline Fetch(source) {
-  IS_CANDIDATE && POSITION(me) < MINE.newest && promised_to[source] == promised_to[me] &&
-  POSITION(source) == MINE.newest ->
+  IS_CANDIDATE && POSITION(me) < POSITION(source) && promised_to[source] == promised_to[me] &&
+  POSITION(source) >= MINE.newest ->
   copy(me, source);
-  unflushed[me] = false
+  unflushed[me] = 0
 }
 
 /* The candidate begins the term with its term record. extension/core/xlogquorumterm.c */
 inline Elect() {
-  IS_CANDIDATE && (POSITION(me) == MINE.newest || SEEDED(no_propagation)) && HAS_ROOM(me, promise[me]) ->
-  CHECK(I1, !HAS(led_terms, promise[me]));
+  IS_CANDIDATE && (POSITION(me) >= MINE.newest || SEEDED(no_propagation)) && HAS_ROOM(me, promise[me]) ->
+  CHECK(I1, !was_led[promise[me]]);
   CHECK(I2, promise[me] <= COMMIT_TERM || HAS_COMMITS(me));
-  led_terms = led_terms | BIT(promise[me]);
+  was_led[promise[me]] = true;
   leads[me] = promise[me];
   rules[me] = (SEEDED(no_joint_rules) -> LAST_RULES(promised_to[me] - 1) : COUNTING(promised_to[me] - 1));
   MINE.votes = 0; MINE.newest = 0; MINE.last = 0; MINE.before_last = 0; MINE.applied = 0; MINE.candidates = 0;
@@ -358,7 +389,7 @@ inline Elect() {
   for (i : 0 .. N - 1) { promised_to[i] = (promised_to[i] == j -> 0 : promised_to[i]) }
   written = RECORD(leads[me]);
   append(me);
-  unflushed[me] = false;
+  unflushed[me] = 0;
   advance(me)
 }
 
@@ -396,6 +427,14 @@ inline LoseDisk() {
 }
 #endif
 
+/* Node 0 leads term 1 under ruleset 0. */
+inline begin() {
+  leads[0] = 1;
+  was_led[1] = true;
+  rules[0] = BIT(0)
+}
+
+#ifndef RECORDED
 #define STEP(action)    d_step { action; skip }
 #define WITH(n)         :: STEP(Receive(n)) :: STEP(Acknowledge(n)) :: STEP(Fetch(n)) :: STEP(Recruit(n))
 
@@ -409,6 +448,9 @@ proctype node(byte me) {
 #if DISKS
   :: STEP(WritePage())
 #endif
+#if DETAILS
+  :: STEP(WriteLate()) :: STEP(Hear(0)) :: STEP(Hear(1)) :: STEP(Hear(2))
+#endif
 #ifdef LOST
   :: STEP(LoseDisk())
 #endif
@@ -417,14 +459,14 @@ proctype node(byte me) {
 
 init {
   atomic {
-    leads[0] = 1;
-    rules[0] = BIT(0);
+    begin();
     run node(0); run node(1); run node(2);
 #if N > 3
     run node(3)
 #endif
   }
 }
+#endif
 
 #ifdef LIVENESS
 /* The only fairness is that the cluster doesn't stand still while a step is possible. */

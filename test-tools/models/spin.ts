@@ -1,5 +1,5 @@
 /** Explores all states of a model with Spin, and says what it found. */
-import { copyFile, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
@@ -28,11 +28,19 @@ export type Outcome = {
   readonly violated: string | null;
 };
 
-const timeoutMs = 60 * 60_000;
+export const timeoutMs = 60 * 60_000;
+
+const textOf = (model: string): Promise<string> => readFile(path.join(import.meta.dirname, model), "utf8");
+
+/** The model, and those that it includes. */
+async function modelsIn(model: string): Promise<string[]> {
+  const included = (await textOf(model)).matchAll(/^#include "(.+\.pml)"/gm);
+  return [model, ...[...included].map(([, name = ""]) => name)];
+}
 
 /** Promela's names have underscores where those of the simulator's bugs have hyphens. */
 export async function seededBugsOf(model: string): Promise<string[]> {
-  const text = await readFile(path.join(import.meta.dirname, model), "utf8");
+  const text = (await Promise.all((await modelsIn(model)).map(textOf))).join("");
   const names = [...text.matchAll(/SEEDED\((\w{2,})\)/g)].map(([, name = ""]) => name.replaceAll("_", "-"));
   return [...new Set(names)];
 }
@@ -64,22 +72,48 @@ export function readOutcome(output: string): Outcome {
   return { states, violated: null };
 }
 
-/** The search stores whole states, not their hashes, and skips none by partial order reduction. */
-export async function explore(exploration: Exploration): Promise<Outcome> {
+/**
+ * A model that includes another one chooses among its actions within a d_step. There Spin 6.5 blocks at the guard of an
+ * inline, where it should try the next option. It has no such fault with the same text in a macro.
+ */
+const withActionsAsMacros = (text: string): string =>
+  text.replaceAll(
+    /^inline ([A-Z]\w*\(\w*\)) \{(\n.*?)\n\}/gms,
+    (_, name: string, body: string) => `#define ${name} ${body.replaceAll("\n", " \\\n")}`,
+  );
+
+/** Compiles the model with these options of the compiler, and calls `use` with the directory of the program `pan`. */
+export async function withVerifier<T>(
+  exploration: Exploration,
+  options: readonly string[],
+  use: (cwd: string) => Promise<T>,
+): Promise<T> {
   const cwd = await mkdtemp(path.join(tmpdir(), "quorate-model-"));
   try {
-    const { model, macros, bug } = exploration;
-    await copyFile(path.join(import.meta.dirname, model), path.join(cwd, model));
+    for (const model of await modelsIn(exploration.model)) {
+      const text = await textOf(model);
+      await writeFile(path.join(cwd, model), model === exploration.model ? text : withActionsAsMacros(text));
+    }
     await writeFile(path.join(cwd, "bounds.h"), await headerOf(exploration));
-    await run("spin", ["-a", model], { cwd, timeoutMs });
-    const isLiveness = "LIVENESS" in macros;
-    // A bug is usually found sooner than the optimizer would have finished.
-    const options = [bug === undefined ? "-O1" : "-O0", "-DNOREDUCE", isLiveness ? "-DNOFAIR" : "-DSAFETY"];
-    await run("cc", ["-w", ...options, "-DMEMLIM=12000", "-o", "pan", "pan.c"], { cwd, timeoutMs });
-    // A model stops when it reaches its bounds, so -E accepts every end state.
-    const search = ["-E", "-n", "-w22", "-m100000", ...(isLiveness ? ["-a"] : [])];
-    return readOutcome((await run(path.join(cwd, "pan"), search, { cwd, timeoutMs })).stdout);
+    await run("spin", ["-a", exploration.model], { cwd, timeoutMs });
+    await run("cc", ["-w", ...options, "-DNOREDUCE", "-DMEMLIM=12000", "-o", "pan", "pan.c"], {
+      cwd,
+      timeoutMs,
+    });
+    return await use(cwd);
   } finally {
     await rm(cwd, { recursive: true, force: true });
   }
+}
+
+/** The search stores whole states, not their hashes, and skips none by partial order reduction. */
+export function explore(exploration: Exploration): Promise<Outcome> {
+  const isLiveness = "LIVENESS" in exploration.macros;
+  // A bug is usually found sooner than the optimizer would have finished.
+  const options = [exploration.bug === undefined ? "-O1" : "-O0", isLiveness ? "-DNOFAIR" : "-DSAFETY"];
+  // A model stops when it reaches its bounds, so -E accepts every end state.
+  const search = ["-E", "-n", "-w22", "-m100000", ...(isLiveness ? ["-a"] : [])];
+  return withVerifier(exploration, options, async (cwd) =>
+    readOutcome((await run(path.join(cwd, "pan"), search, { cwd, timeoutMs })).stdout),
+  );
 }

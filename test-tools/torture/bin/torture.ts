@@ -102,6 +102,7 @@ async function main(options: Options): Promise<number> {
       count: options.faults,
       faults,
       stockBin: bin,
+      checksModel: true,
       say,
       happened: history?.happened,
     }).finally(() => history?.close());

@@ -1,5 +1,5 @@
 /** One cluster, many faults: strikes, waits, heals, waits, judges. */
-import { writeFile } from "node:fs/promises";
+import { readFile, writeFile } from "node:fs/promises";
 import { loadavg } from "node:os";
 import path from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
@@ -16,6 +16,8 @@ import { Random } from "@quorate/lab/random.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { formatEvent } from "@quorate/orchestrator/events.ts";
+import { conform, describeConformance, whyNotCheckable } from "../../models/conformance.ts";
+import { parseTrace } from "../../models/trace.ts";
 import { Applications, allLoads, prepareApplications } from "./applications.ts";
 import { isExpected } from "./errors.ts";
 import type { Fault, Heal } from "./fault.ts";
@@ -44,6 +46,8 @@ export type TortureOptions = LabOptions & {
   readonly stockBin?: string;
   /** A library that this restore needs. */
   readonly preload?: string | undefined;
+  /** At the end, Spin checks the nodes' recorded steps against the model of the protocol. */
+  readonly checksModel?: boolean;
   /** Ends the run after the present fault. */
   readonly signal?: AbortSignal;
 };
@@ -68,6 +72,7 @@ export async function torture(test: Teardown, options: TortureOptions): Promise<
     fullBackups: "*/5 * * * *",
     settings: { max_prepared_transactions: "10" },
     ownClocks: true,
+    traced: true,
   });
   const run = new TortureRun(lab, options, new Random(options.seed));
   test.teardown(() => run.end());
@@ -75,8 +80,14 @@ export async function torture(test: Teardown, options: TortureOptions): Promise<
   while (run.strikes < options.count && !run.broken && options.signal?.aborted !== true) {
     await run.strikeNext();
   }
-  const result = await run.judge();
-  return run.broken || run.strikes < options.count ? result : run.judgeRepository(test);
+  await run.judge();
+  if (!run.broken && run.strikes >= options.count) {
+    await run.judgeRepository(test);
+  }
+  if (options.checksModel === true) {
+    await run.judgeSteps();
+  }
+  return run.result();
 }
 
 /** A node that was set back counts again in a new term, which the cluster must begin by itself. */
@@ -166,6 +177,7 @@ export class TortureRun {
       });
     }
     await this.#untilComplete();
+    lab.trace?.note(await lab.leader(), "begin");
     if (applications) {
       // Otherwise the first faults would meet an idle cluster.
       const hasBegun = (): boolean => this.#findings.lastSuccess(checkpoints.name) !== undefined;
@@ -367,12 +379,32 @@ export class TortureRun {
     return this.#journal.result();
   }
 
+  result(): Promise<Result> {
+    return this.#journal.result();
+  }
+
+  /** Adds the first step of a node that the model of the protocol doesn't allow. */
+  async judgeSteps(): Promise<void> {
+    const { trace, ids, open } = this.#lab;
+    const why = await whyNotCheckable(ids.length, open.file.policy);
+    if (why !== undefined || trace === undefined) {
+      this.#options.say(`NOT CHECKED against the model: ${why ?? "the run was not recorded"}`);
+      return;
+    }
+    for (const verdict of await conform([parseTrace(await readFile(trace.file, "utf8"))], ids)) {
+      if (verdict.refused === null) {
+        this.#options.say(describeConformance(verdict));
+      } else {
+        this.#findings.complain(verdict.refused);
+      }
+    }
+  }
+
   /** Adds what a restore lacks. The cluster is stopped afterwards. */
-  async judgeRepository(test: Teardown): Promise<Result> {
+  async judgeRepository(test: Teardown): Promise<void> {
     const appends = await this.#judge.repository(test, this.#applications, this.#options.dir !== undefined);
     this.#options.say(`restored from the repository alone: ${appends} appends`);
     const { stockBin: bin = await stockBin("patched"), preload, say } = this.#options;
     await (this.broken || this.#judge.repositoryWithStock(test, this.#applications, { bin, preload, say }));
-    return this.#journal.result();
   }
 }

@@ -56,6 +56,7 @@ export async function spoilWal(lab: LabCluster, leader: string, id: string): Pro
     const file = path.join(paths.node(lab.open.dir, id), "data", "pg_wal", row?.file_name ?? "");
     // Postgres writes its last page again and again, from memory.
     await client.query("select pg_logical_emit_message(true, 'torture', repeat('x', 20000))");
+    lab.trace?.note(id, "spoil");
     flipBytes(file, row?.file_offset ?? 0);
     await client.query("select pg_switch_wal()");
   });

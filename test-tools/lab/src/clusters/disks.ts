@@ -40,6 +40,7 @@ export async function setBack(
   await meanwhile();
   const powerOn = await lab.powerOff(id);
   renameSync(copy, lab.image(id));
+  lab.trace?.note(id, "spoil");
   return powerOn;
 }
 

@@ -55,6 +55,7 @@ import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { mountImage } from "../servers/disk.ts";
+import { startTrace, type Trace, wantedTrace } from "../servers/trace.ts";
 import { machineClock, setClock, wrongClocksEnvironment } from "../servers/wrong-clocks.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";
@@ -116,6 +117,8 @@ export type LabOptions = {
   readonly settings?: Readonly<Record<string, string>>;
   /** Each machine gets a clock of its own, which a test can make wrong (`clockOf`). */
   readonly ownClocks?: boolean;
+  /** The nodes' steps in the protocol are recorded (`trace`). */
+  readonly traced?: boolean;
   /** The cluster stays in this directory. If it is there already, it is started as it was left. */
   readonly dir?: string;
 };
@@ -158,6 +161,7 @@ function takeDirectory(test: Teardown, dir: string): Kept | undefined {
 export class LabCluster {
   open: LocalShard;
   readonly net: NetLab;
+  trace: Trace | undefined;
   readonly #children = new Map<string, ChildRunner>();
   readonly #ends: (() => Promise<void>)[] = [];
   readonly #log: ReturnType<typeof createLogger>;
@@ -212,6 +216,10 @@ export class LabCluster {
     });
     if (options.ownClocks === true) {
       await cluster.#makeClocks();
+    }
+    const traceFile = wantedTrace() ?? (options.traced === true ? path.join(dir, "trace") : undefined);
+    if (traceFile !== undefined) {
+      cluster.trace = await startTrace(traceFile, dir, plan.binDir);
     }
     await (kept === undefined ? cluster.#make(options) : cluster.#resume(kept));
     await (options.observers === undefined ? cluster.waitUntilWhole() : undefined);
@@ -452,7 +460,8 @@ export class LabCluster {
   #keep(id: string, args: readonly string[], logFile: string): void {
     const library = this.ids.includes(id) ? this.#clockLibrary : undefined;
     const clock = library === undefined ? [] : machineClock(library, this.clockOf(id));
-    const spec = { name: id, args, logFile, through: [...this.net.on(id), ...clock] };
+    const traced = Object.entries(this.trace?.environmentOf(id, library) ?? {}).map((each) => each.join("="));
+    const spec = { name: id, args, logFile, through: [...this.net.on(id), ...clock, "env", ...traced] };
     const child = new ChildRunner(spec, { log: this.#log, fatalCodes: new Set([2]) });
     this.#children.set(id, child);
     child.start();

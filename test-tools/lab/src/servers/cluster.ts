@@ -23,6 +23,7 @@ import type { Variant } from "../../../../scripts/lib/postgres/plan.ts";
 import { type Control, connectControl, type Response, type Status } from "./control.ts";
 import { type Disk, makeDisk } from "./disk.ts";
 import { type SlowFlush, slowFlushEnvironment } from "./slow-flush.ts";
+import { startTrace, type Trace, wantedTrace } from "./trace.ts";
 
 /** QUORATE_TEST_BIN: use that installation, which must have the extension, instead of the cached build. */
 export async function binDirectory(variant: Variant = "release"): Promise<string> {
@@ -86,7 +87,13 @@ function configuration(dir: string, id: string, settings: readonly string[]): st
 type Keep = (connection: Control | pg.Client) => void;
 
 /** A server's methods that use its control socket. */
-function controlAccess(id: string, controlSocket: string, keep: Keep, throwIfStopped: () => void) {
+function controlAccess(
+  id: string,
+  controlSocket: string,
+  keep: Keep,
+  throwIfStopped: () => void,
+  trace?: Trace,
+) {
   const access = {
     async control(): Promise<Control> {
       const control = await poll(
@@ -102,6 +109,10 @@ function controlAccess(id: string, controlSocket: string, keep: Keep, throwIfSto
 
     /** One request on a connection of its own. */
     async ask(body: { readonly [key: string]: unknown }): Promise<Response> {
+      if (body["cmd"] === "fence" || body["cmd"] === "follow") {
+        // The test stands in for the sidecar, which would store a promise now.
+        trace?.note(id, "promise", Number(body["term"]));
+      }
       const control = await access.control();
       try {
         return await control.request(body);
@@ -213,13 +224,21 @@ function childAccess(id: string, postmaster: () => number) {
   };
 }
 
-function makeServer(bin: string, dir: string, id: string, environment: NodeJS.ProcessEnv, disk?: Disk) {
+function makeServer(
+  bin: string,
+  dir: string,
+  id: string,
+  environment: NodeJS.ProcessEnv,
+  disk?: Disk,
+  trace?: Trace,
+) {
   const data = disk === undefined ? path.join(dir, `${id}.data`) : path.join(disk.directory, "data");
   const socketDirectory = path.join(dir, id);
   const controlSocket = path.join(dir, `${id}.ctl`);
   const logFile = path.join(dir, `${id}.log`);
   const holdFile = path.join(dir, `${id}.hold`);
-  const env = { ...process.env, ...environment, QUORATE_FLUSH_HOLD: holdFile };
+  const traced = trace?.environmentOf(id, environment["LD_PRELOAD"]);
+  const env = { ...process.env, ...environment, ...traced, QUORATE_FLUSH_HOLD: holdFile };
   let pid: number | undefined;
   let exit: Promise<number> = Promise.resolve(0);
   let connections: (Control | pg.Client)[] = [];
@@ -329,7 +348,7 @@ function makeServer(bin: string, dir: string, id: string, environment: NodeJS.Pr
     },
 
     ...childAccess(id, (): number => server.pid()),
-    ...controlAccess(id, controlSocket, keep, throwIfStopped),
+    ...controlAccess(id, controlSocket, keep, throwIfStopped, trace),
     ...sqlAccess(id, socketDirectory, keep),
 
     async dispose() {
@@ -366,11 +385,13 @@ export async function makeCluster(options: ClusterOptions) {
   const dir = await makePostgresTempDirectory("qrt-");
   const ids = Array.from({ length: options.nodes }, (_, i) => `n${i + 1}`);
   const environment = options.flush === undefined ? {} : await slowFlushEnvironment(dir, options.flush);
+  const traceFile = wantedTrace();
+  const trace = traceFile === undefined ? undefined : await startTrace(traceFile, dir, bin);
   const servers: Server[] = [];
   for (const id of ids) {
     await runAsPostgres("mkdir", ["-m", "700", path.join(dir, id)]);
     const disk = options.disks === true ? await makeDisk(dir, id) : undefined;
-    const server = makeServer(bin, dir, id, environment, disk);
+    const server = makeServer(bin, dir, id, environment, disk, trace);
     await makeDataDirectory(bin, server.data, options.origin);
     await server.configure(configuration(dir, id, options.settings ?? []));
     await disk?.sync();
@@ -414,6 +435,7 @@ export async function makeCluster(options: ClusterOptions) {
         `leads term ${term}`,
         ({ state, ruleset }) => state === "leader" && ruleset?.version === term,
       );
+      trace?.note(leader, "begin");
     },
 
     async follow(id: string, leader: string, term: number) {
