@@ -12,7 +12,8 @@ import { conform, describeConformance } from "../../test-tools/models/conformanc
 import { parseTrace } from "../../test-tools/models/trace.ts";
 
 const why = await whyNoLab();
-const needed = why === undefined ? {} : { skip: why };
+/** tap writes into the options of a test, so each one gets its own. */
+const needed = (): { skip?: string } => (why === undefined ? {} : { skip: why });
 const options = { cwd: path.resolve(import.meta.dirname, "../.."), timeoutMs: 30 * 60_000 };
 
 const allowed = /^the model allows/;
@@ -29,7 +30,7 @@ const cases: readonly (readonly [file: string, title: string, verdict: RegExp])[
 ];
 
 for (const [file, title, expected] of cases) {
-  t.test(`${file}, "${title}"`, needed, async (test) => {
+  t.test(`${file}, "${title}"`, needed(), async (test) => {
     const dir = await mkdtemp(path.join(tmpdir(), "quorate-trace-"));
     test.teardown(() => rm(dir, { recursive: true, force: true }));
     // PostgreSQL's own user opens the trace.
@@ -45,7 +46,7 @@ for (const [file, title, expected] of cases) {
   });
 }
 
-t.test("the model allows a fresh torture run", needed, async (test) => {
+t.test("the model allows a fresh torture run", needed(), async (test) => {
   const { stdout } = await run(
     process.execPath,
     ["test-tools/torture/bin/torture.ts", "--faults", "10"],

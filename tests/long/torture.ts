@@ -18,7 +18,8 @@ const why = await whyNoLab();
 if (why !== undefined) {
   t.comment(`not run: ${why}`);
 }
-const needed = why === undefined ? {} : { skip: why };
+/** tap writes into the options of a test, so each one gets its own. */
+const needed = (): { skip?: string } => (why === undefined ? {} : { skip: why });
 const seed = 1;
 const few = [
   "cut only replication from the leader",
@@ -27,7 +28,7 @@ const few = [
   "the leader's disk hangs",
 ];
 
-t.test("faults of network, machine, disk and power lose nothing", needed, async (test) => {
+t.test("faults of network, machine, disk and power lose nothing", needed(), async (test) => {
   const faults = allFaults.filter(({ name }) => few.includes(name));
   test.equal(faults.length, few.length);
   const say = (line: string): void => test.comment(line);
@@ -66,7 +67,7 @@ async function command(socket: string, request: object): Promise<void> {
 
 t.test(
   "control: a leader that nobody was recruited for loses data, and the checkers see it",
-  needed,
+  needed(),
   async (test) => {
     const random = new Random(seed);
     const lab = await LabCluster.start(test);
