@@ -619,7 +619,16 @@ export const longSuites: readonly FileSuite[] = [
     what: "random requests and regression tests on shards of the last release, and again after an upgrade",
     needs: [...clusters, "earlier-release"],
     files: ["tests/shards/across-upgrade.ts"],
-    timeoutMinutes: 180,
+    timeoutMinutes: 30,
+  },
+  {
+    name: "upgrade-answers-long",
+    what: "40,000 random statements and all regression tests, before and after an upgrade",
+    needs: [...clusters, "earlier-release"],
+    isCampaign: true,
+    files: ["tests/shards/across-upgrade.ts"],
+    env: { QUORATE_STATEMENTS: "40000", QUORATE_REGRESSION_FILES: "all" },
+    timeoutMinutes: day,
   },
   {
     name: "upgrade-long",

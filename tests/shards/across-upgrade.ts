@@ -29,7 +29,7 @@ await loadModule();
 
 const setting = (name: string, usual: string): string => process.env[`QUORATE_${name}`] ?? usual;
 const regress = path.join((await ensurePostgres()).sourceTree, "src/test/regress");
-const wanted = setting("REGRESSION_FILES", "txid xid insert_conflict triggers update merge").split(/[ ,]+/);
+const wanted = setting("REGRESSION_FILES", "txid insert_conflict update portals").split(/[ ,]+/);
 const schedule = scheduleOf({ regress });
 const files = schedule.filter(
   (file) => file !== "test_setup" && (wanted.includes(file) || wanted.includes("all")),
