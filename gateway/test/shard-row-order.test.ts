@@ -2,7 +2,7 @@
  * Writes whose rows no trigger of ours can follow one by one: COPY, partitions, a write in WITH, and a replica's session.
  * One plain server is the oracle.
  */
-import { codeOf } from "@quorate/common";
+import { codeOf, poll } from "@quorate/common";
 import { Random } from "@quorate/lab/random.ts";
 import { type Test, test } from "tap";
 import { wire } from "./lib/raw-client.ts";
@@ -225,6 +225,25 @@ test("the rows of a write on several shards", async (t) => {
       t.match(await errorsOf(inWith(`${insert} on conflict do nothing`)), /0A000/, insert);
     }
     t.same(await onEach("select count(*)::int from twice where mail = 'x'"), [0, 0, 0], "nothing stays");
+  });
+
+  await t.test("a row isn't skipped for an earlier one that loses a race", async (t) => {
+    const [writer, rival] = [await client(), await client()];
+    t.teardown(() => Promise.all([writer.end(), rival.end()]));
+    // s1 skips its row for the second one. Then s3 waits at the first, and the second loses its other value.
+    const race = async (rows: string): Promise<unknown> => {
+      await rival.query("delete from pairs");
+      await rival.query("begin; insert into pairs values (4, 'first', 7)");
+      const insert = `insert into pairs values (4, 'first', 7), (4, 'x', 1), ${rows} on conflict do nothing`;
+      const write = () => writer.query(`with i as (${insert} returning k, nick) select * from i`);
+      const outcome = write().catch((error) => (codeOf(error) === "40001" ? write() : Promise.reject(error)));
+      const waiters = "select count(*)::int from pg_locks where not granted and locktype = 'transactionid'";
+      await poll(async () => (await onEach(waiters)).at(-1) === 1, { what: "the wait", timeoutMs: 60_000 });
+      await rival.query("insert into pairs values (4, 'other', 1); commit");
+      return (await outcome).rows;
+    };
+    t.same(await race("(1, 'x', 2)"), [{ k: 1, nick: 2 }]);
+    t.same(await race("(1, 'x', 2), (4, 'x', 3)"), [{ k: 1, nick: 2 }], "nor does a later row get its value");
   });
 
   await t.test("a row of an earlier statement doesn't count as a later row", async (t) => {

@@ -101,7 +101,7 @@ typedef struct WaitersRows
 	WaitersRow	all[FLEXIBLE_ARRAY_MEMBER];
 } WaitersRows;
 
-static const char *const purposes[] = {"written", "after-all", "now", "unwritten", "built", "stray"};
+static const char *const purposes[] = {"written", "after-all", "last-of-all", "now", "unwritten", "built", "stray"};
 
 static Seat *seats = NULL;		/* by proc number */
 static bool gateway_answers = false;

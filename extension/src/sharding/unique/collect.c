@@ -76,6 +76,7 @@ typedef struct Postponed
 {
 	SubTransactionId made_in;
 	WritePoint	made_at;
+	bool		is_expected;	/* its value is not one that this shard has written, see shard_expect_value() */
 	int			file;
 	off_t		offset;
 	int			lengths[3];
@@ -114,6 +115,7 @@ postpone(Batch *batch)
 	}
 	place->made_in = GetCurrentSubTransactionId();
 	place->made_at = shard_write_point();
+	place->is_expected = batch_groups(batch)->skipped_row > 0;
 	BufFileTell(postponed_file, &place->file, &place->offset);
 	for (int i = 0; i < lengthof(parts); i++)
 	{
@@ -127,7 +129,23 @@ postpone(Batch *batch)
 const WritePoint *
 shard_first_postponed(void)
 {
-	return postponed != NIL ? &((Postponed *) linitial(postponed))->made_at : NULL;
+	foreach_ptr(Postponed, place, postponed)
+	{
+		if (!place->is_expected)
+			return &place->made_at;
+	}
+	return NULL;
+}
+
+/* A gateway repeats the statement if it can. */
+pg_noreturn static void
+refuse_lost_race(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_OTHER_MAP),
+			 errmsg("another shard has taken a unique value meanwhile"),
+			 quorate_request_has_committed() ? errcondition_committed() : errcondition_lost_race(),
+			 shard_note_refusal()));
 }
 
 pg_noreturn static void
@@ -139,14 +157,40 @@ refuse(Batch *batch, int entry)
 	if (batch->is_awaited || !ItemPointerIsValid(&batch_entries(batch)[entry].row))
 		shard_raise_other_key(shard_values_of_entry(batch, entry, values, nulls), values, nulls);
 
-	/* The value was free before the row was written.  A gateway repeats the statement if it can. */
+	/* The value was free before the row was written. */
 	if (batch_groups(batch)[batch_entries(batch)[entry].group].skips_conflicts)
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_OTHER_MAP),
-				 errmsg("another shard has taken a unique value meanwhile"),
-				 quorate_request_has_committed() ? errcondition_committed() : errcondition_lost_race(),
-				 shard_note_refusal()));
+		refuse_lost_race();
 	shard_raise_duplicate(shard_values_of_entry(batch, entry, values, nulls), values, nulls, false);
+}
+
+/* DO NOTHING has skipped a row, because another shard is yet to insert an earlier one with the reader's value. */
+void
+shard_expect_value(IndexReader *reader, int skipped_write, int64 skipped_row)
+{
+	Batch	   *batch = shard_new_batch();
+	ItemPointerData no_row;
+	ProbeGroup *group;
+
+	/* An invalid place would stand for an awaited parent. */
+	ItemPointerSet(&no_row, InvalidBlockNumber, FirstOffsetNumber);
+	group = shard_add_to_batch(batch, reader, &no_row);
+	group->skipped_write = skipped_write;
+	group->skipped_row = skipped_row;
+	/* PEER(0.3): Such a gateway answers at once, which tells nothing. */
+	if (shard_probe(batch, PROBE_LAST) == POSTPONED)
+		postpone(batch);
+}
+
+/* Now that all shards have written, the expected value must belong to a row that comes before the skipped one. */
+static void
+check_expected(Batch *batch)
+{
+	ProbeGroup *group = batch_groups(batch);
+
+	if (shard_probe(batch, PROBE_NOW) == ALL_FREE || batch->is_awaited ||
+		(batch->taken_by_row > group->skipped_row && batch->taken_by_write == group->skipped_write))
+		refuse_lost_race();
+	shard_empty_batch(batch);
 }
 
 static void
@@ -196,7 +240,10 @@ check_postponed(void)
 			BufFileReadExact(postponed_file, parts[i]->data, place->lengths[i]);
 			parts[i]->len = place->lengths[i];
 		}
-		check_batch(batch, PROBE_NOW);
+		if (place->is_expected)
+			check_expected(batch);
+		else
+			check_batch(batch, PROBE_NOW);
 	}
 	postponed = NIL;
 	if (postponed_file != NULL)

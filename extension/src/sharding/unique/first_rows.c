@@ -8,6 +8,8 @@
  * An own row is skipped if an earlier row of another shard with one of its values is
  * "pending": all its values are still free, and no pending row before it has one of them.
  * That shard will then insert it.  A row that has been inserted is found as any other is.
+ * With several indexes, a concurrent transaction may take another of its values first.  So
+ * after the statement we check that it has been inserted (collect.c).
  *
  * So we do it only if all indexes that decide can be probed, and no trigger can change or
  * skip a row.  An index on a column that draws its value doesn't count.  If such a value
@@ -37,6 +39,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
 /* One value of an index */
@@ -162,6 +165,14 @@ add_row(FirstRows *rows, TupleTableSlot *slot, bool is_own)
 	return row;
 }
 
+static IndexReader *
+reader_with(Decider *decider, Value *value)
+{
+	memcpy(decider->reader->values, value->values, decider->reader->index.count * sizeof(Datum));
+	memcpy(decider->reader->nulls, value->nulls, decider->reader->index.count * sizeof(bool));
+	return decider->reader;
+}
+
 /* Whether a shard has one of the row's values */
 static bool
 is_taken(FirstRows *rows, NewRow *row)
@@ -170,14 +181,13 @@ is_taken(FirstRows *rows, NewRow *row)
 
 	for (int i = 0; i < rows->ndeciders; i++)
 	{
-		IndexReader *reader = rows->deciders[i].reader;
+		IndexReader *reader;
 		TransactionId holder;
 		Presence	here;
 
 		if (row->values[i] == NULL)
 			continue;
-		memcpy(reader->values, row->values[i]->values, reader->index.count * sizeof(Datum));
-		memcpy(reader->nulls, row->values[i]->nulls, reader->index.count * sizeof(bool));
+		reader = reader_with(&rows->deciders[i], row->values[i]);
 		here = shard_find_value(rows->insert->resultRelInfo->ri_RelationDesc, &reader->index, reader->values, reader->nulls, rows->found, &holder);
 		ExecClearTuple(rows->found);
 		if (here != VALUE_FREE)
@@ -230,9 +240,13 @@ shard_is_first_row(FirstRows *rows, TupleTableSlot *slot)
 	for (int i = 0; i < rows->ndeciders; i++)
 	{
 		NewRow	   *rival = pending_before(rows, row->values[i], row);
+		Position	position = shard_position_in_insert(rows->insert);
 
-		if (rival != NULL && !rival->is_own)
-			return false;
+		if (rival == NULL || rival->is_own)
+			continue;
+		if (rows->ndeciders > 1)
+			shard_expect_value(reader_with(&rows->deciders[i], row->values[i]), position.write, position.row);
+		return false;
 	}
 	return true;
 }

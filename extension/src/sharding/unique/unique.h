@@ -77,6 +77,8 @@ typedef struct ProbeGroup
 	bool		skips_conflicts;	/* by ON CONFLICT DO NOTHING */
 	uint64		unknown_mark;	/* see marks.c */
 	int64		drawn;			/* a value that was drawn for it */
+	int			skipped_write;	/* for PROBE_LAST: the position of the row that was skipped */
+	int64		skipped_row;	/* for this value.  Otherwise the row is 0. */
 } ProbeGroup;
 
 typedef struct ProbeEntry
@@ -111,6 +113,7 @@ typedef enum Purpose
 {
 	PROBE_WRITTEN,				/* it may be postponed if other shards are busy */
 	PROBE_AFTER_ALL,			/* it waits for the statement's other shards */
+	PROBE_LAST,					/* it is always postponed */
 	PROBE_NOW,					/* it can't be postponed */
 	PROBE_UNWRITTEN,			/* for ON CONFLICT DO NOTHING */
 	PROBE_BUILT,				/* only on shards that have built the index */
@@ -161,6 +164,7 @@ pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *v
 /* collect.c */
 extern void shard_install_probes(void);
 extern const WritePoint *shard_first_postponed(void);
+extern void shard_expect_value(IndexReader *reader, int skipped_write, int64 skipped_row);
 extern void shard_collect_awaited(IndexReader *reader);
 extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row);
 

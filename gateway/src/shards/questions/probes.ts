@@ -26,7 +26,7 @@ import { numberAnswerers } from "./numbers.ts";
 import { statisticsFor } from "./statistics.ts";
 
 /** As `Purpose` in extension/src/sharding/unique/unique.h. */
-type Purpose = "written" | "after-all" | "now" | "unwritten" | "built" | "stray";
+type Purpose = "written" | "after-all" | "last-of-all" | "now" | "unwritten" | "built" | "stray";
 
 type Question = {
   readonly purpose: Purpose;
@@ -99,6 +99,7 @@ function mustPostpone(
   const isEverywhere = transaction.members.get(asker)?.guards["quorate.everywhere"] === "on";
   const isInCommit = transaction.phase === "ending" && others.length > 0;
   return (
+    purpose === "last-of-all" ||
     others.some(({ isBusy }) => isBusy) ||
     (purpose === "after-all" && (transactions.isHalfDone || isEverywhere)) ||
     (isInCommit && purpose !== "now")
