@@ -139,15 +139,27 @@ await t.test("triggers and functions find a row that has just moved", async (t) 
   for (const story of stories) {
     await briefly(t, [...story, ...orderState]);
   }
-  const upsert = (k: string) =>
-    `do $$ declare s text; begin insert into orders values (1, 1) on conflict (id) do update set k = ${k}
-      returning (select name from orgs where orgs.k = orders.k) into s; assert s = 'a'; end $$`;
-  await briefly(t, [upsert("excluded.k")]);
-  t.match(
-    await errorsOf(upsert("2")),
-    /C0A000/,
-    "as for a client, an upsert can't join the row that it moves",
-  );
+  const name = "select name from orgs where orgs.k = orders.k";
+  const upsert = (id: number, k: string, returned = name) =>
+    `do $$ declare s text; begin insert into orders values (1, ${id}) on conflict (id) do update set k = ${k}
+      returning (${returned}) into s; insert into log (what) values (s); end $$`;
+  for (const sql of [
+    upsert(1, "excluded.k"),
+    upsert(1, "greatest(excluded.k, orders.k)"),
+    upsert(9, "2"),
+    upsert(1, "2", "select sum(amount) from lines where order_id = orders.id"),
+  ]) {
+    await briefly(t, [sql, ...orderState]);
+  }
+  t.match(await errorsOf(upsert(1, "2")), /C0A000/, "an upsert can't join a row by the key that moves it");
+  await same(t, ["create table parted (k int, id int, primary key (k, id)) partition by range (id)"]);
+  await onShards(t, "select quorate.shard_table('parted', 'k')");
+  await same(t, ["create table part partition of parted default", "insert into parted values (1, 1)"]);
+  const inPartition = (id: number) =>
+    `do $$ declare s text; begin insert into parted values (1, ${id}) on conflict (k, id) do update set k = 2
+      returning (select name from orgs where orgs.k = parted.k) into s; assert s is not null; end $$`;
+  await briefly(t, [inPartition(2)]);
+  t.match(await errorsOf(inPartition(1)), /C0A000/, "nor in a partition");
 });
 
 await t.test("a deferred check finds the rows that have moved since", async (t) => {
@@ -440,13 +452,23 @@ await t.test("a stored body keeps its operators", async (t) => {
     ...keys.map((k) => `update accounts set total = probe(k, 'ann@example.com') where k = ${k}`),
     "table addresses order by 1",
   ]);
-  await onShards(t, stored("select count(*) from people join (select mail as email) m using (email)"));
-  t.match(
-    await errorsOf("select probe(1, 'ann@example.com')"),
-    /CQR012/,
-    "no text names the operator of USING",
-  );
-  await onShards(t, "drop function probe");
+  const mails = "(select mail as email, t as n) m";
+  for (const query of [
+    `select count(*)::text from people join ${mails} using (email)`,
+    `select string_agg(concat(email, k, n), ',' order by k) from people natural full join ${mails}`,
+    `select string_agg(email || n || j.k, ',' order by j.k) from (people left join ${mails} using (email)) j`,
+    `select max((select count(*) from addresses a join ${mails} using (email) where a.email = u.email and a.k >= people.k))::text
+      from people full join ${mails} using (email) as u`,
+    `select email::text || count(*) from people full join ${mails} using (email) join addresses using (email, k) group by email`,
+  ]) {
+    await briefly(t, [stored(query, "text"), ...probes]);
+  }
+  await briefly(t, [
+    stored(
+      `delete from people where k in (select k from people join ${mails} using (email) where k = t) returning 1`,
+    ),
+    ...probes,
+  ]);
 });
 
 await t.test("a statement doesn't use rows that were read before it changed their setting", async (t) => {
@@ -643,6 +665,47 @@ await t.test("a definer's cursor calls functions as often as one server does", a
     await onShards(t, `begin; ${fetches(columns).slice(0, -1).join("; ")}; set local app.tag = 'late'`);
     t.match(await errorsOf("fetch all from c"), /C0A000/, `${columns} has seen another role or setting`);
     await onShards(t, "rollback");
+  }
+});
+
+await t.test("a cursor is refused only for a change that its query can see", async (t) => {
+  await sharded(t, "visits", "k int, at timestamptz default '2026-01-01 20:00+00', note text default 'n'");
+  await same(t, [
+    "insert into visits values (1), (2), (4)",
+    "alter table visits enable row level security, force row level security",
+    "create view words as select 'w'::text as word",
+    "create view tags as select current_setting('app.tag', true) as word",
+    "create schema elsewhere; create view elsewhere.words as select 'other'::text as word",
+    fn("worded(n text) returns text", "begin return n || (select word from words); end", "stable"),
+    fn("viewed(n text) returns text", "begin return n || (select word from tags); end", "stable"),
+    fn("dated(n text) returns text", "begin return n || to_timestamp(0); end", "stable"),
+    "grant select on words, tags to visitor",
+  ]);
+  const changes = {
+    zone: "set local timezone = 'Asia/Tokyo'",
+    tag: "set local app.tag = 'late'",
+    other: "set local app.unrelated = 1",
+    role: "set local role visitor",
+    path: "set local search_path = elsewhere, public",
+  };
+  for (const [column, ...seen] of [
+    ["concat(note, k)"],
+    ["loud(note)"],
+    ["signed(note)", "role"],
+    ["worded(note)", "path"],
+    ["viewed(note)", "tag"],
+    ["dated(note)", "zone"],
+    ["concat(note, at)", "zone"],
+  ]) {
+    const declares = `create policy sees on visits using (length(${column}) > 0);
+      declare c no scroll cursor for select k from visits order by k`;
+    for (const [name, change] of Object.entries(changes).filter(([name]) => seen.includes(name))) {
+      await onShards(t, `begin; ${declares}; ${change}`);
+      t.match(await errorsOf("fetch all from c"), /C0A000/, `${column} sees the ${name}`);
+      await onShards(t, "rollback");
+    }
+    const unseen = Object.entries(changes).flatMap(([name, change]) => (seen.includes(name) ? [] : change));
+    await briefly(t, [declares, ...unseen, "fetch all from c"]);
   }
 });
 

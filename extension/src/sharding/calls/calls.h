@@ -43,6 +43,7 @@ typedef struct Pins
 	List	   *tables;			/* the OIDs of all sharded tables that it has looked at */
 	bool		reads_unpinned;
 	bool		inserts_unpinned;
+	bool		needs_rows_to_stay; /* it is an upsert that joins its rows by a key that it assigns */
 } Pins;
 
 /* Where the values of a query's pins lead.  A later one outweighs the earlier ones. */

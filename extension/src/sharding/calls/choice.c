@@ -249,7 +249,7 @@ plan_with_notes(Query *query, const char *text, int options, ParamListInfo param
 	notes = make_notes(query->querySource == QSRC_ORIGINAL ? source : NULL);
 	notes->values_lists = pins.values;
 	notes->coltypes = pins.tables;
-	notes->coltypmods = list_make3_int(pins.reads_unpinned, pins.inserts_unpinned,
+	notes->coltypmods = list_make4_int(pins.reads_unpinned, pins.inserts_unpinned, pins.needs_rows_to_stay,
 									   pins.values != NIL && shard_may_change_context((Node *) query, NULL));
 	plan = next(query, text, options, params);
 
@@ -500,6 +500,8 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 		proven_local = outer;
 	}
 	PG_END_TRY();
+	if (lthird_int(notes->coltypmods) && notes_of(query->plannedstmt) != NULL)
+		shard_require_rows_to_stay(query->estate);
 	if (llast_int(notes->coltypmods) && need <= NEEDS_TRUST && notes_of(query->plannedstmt) != NULL && !shard_has_all_keys())
 		shard_watch_pins(notes->values_lists, query, sharded == NEEDS_NOTHING);
 }

@@ -14,7 +14,8 @@
  *
  * Being on this shard shows that a row belongs here only as long as no key changes.  So
  * the row of a trigger and those of a transition table count only until the transaction
- * ships rows, and a key that the query assigns is one more pin if RETURNING joins by it.
+ * ships rows, and a key that an UPDATE assigns is one more pin if RETURNING joins by it.
+ * A gateway can't run such an upsert, so that runs here, and fails if a row does leave.
  *
  * Whatever this file doesn't understand counts as unpinned, which only costs a call.
  *
@@ -78,7 +79,7 @@ typedef struct Scope
 	Pins	   *pins;
 	Bitmapset  *pinned;
 	bool		is_all_pinned;	/* if not, the whole query counts as unpinned anyway */
-	bool		uses_target;	/* something has been pinned by a column of the written table */
+	bool		uses_target;	/* something has been pinned by a column of the written table that may change */
 } Scope;
 
 typedef struct Condition
@@ -175,7 +176,8 @@ is_local_column(Scope *scope, Node *node, Id *id)
 		return false;
 	if (!places_rows(entry->relid, var->varattno, id))
 		return false;
-	scope->uses_target |= var->varno == scope->query->resultRelation;
+	scope->uses_target |= var->varno == scope->query->resultRelation &&
+		(scope->query->onConflict == NULL || get_tle_by_resno(scope->query->onConflict->onConflictSet, var->varattno) != NULL);
 	if (entry->rtekind == RTE_NAMEDTUPLESTORE)
 		add_pin(scope->pins, (Node *) list_make2(makeString(entry->enrname), makeInteger(var->varattno)), key_type_of(var->vartype),
 				*id, false, InvalidOid);
@@ -370,7 +372,9 @@ pin_assigned_key(Scope *scope)
 
 	if (target == NULL || !places_rows(table, column, &id) || !joins_written_rows(scope))
 		return;
-	if (!pin_new_value(scope, (Node *) target->expr, id) && !(is_local_column(scope, (Node *) target->expr, &other) && shard_same_id(id, other)))
+	if (query->onConflict != NULL)
+		scope->pins->needs_rows_to_stay = true;
+	else if (!pin_new_value(scope, (Node *) target->expr, id) && !(is_local_column(scope, (Node *) target->expr, &other) && shard_same_id(id, other)))
 		add_pin(scope->pins, NULL, InvalidOid, id, false, table);
 }
 

@@ -11,39 +11,44 @@
  * expression that depends on no row is compared by its values in both contexts, which
  * is exact.  For any other, a change that its function might see counts.  A volatile
  * function is never run for a comparison, because it may write.  What an application's
- * function might see is judged by the words of its body.
+ * function might see is judged by the words of its definition.
  *
  * The check comes when a scan begins.  Whether one server would see a change in the
  * middle of a scan depends on its plan, so no program can rely on that.
  *
- * Runs in client backends of a shard.  Locks: AccessShareLock on pg_class, and on the
- * tables of a BEGIN ATOMIC body that is read.
+ * Runs in client backends of a shard.  Locks: AccessShareLock on the tables and views that
+ * a function names, once the context has changed.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
-#include "access/genam.h"
 #include "access/htup_details.h"
-#include "access/table.h"
+#include "access/relation.h"
 #include "access/transam.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_collation.h"
 #include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "lib/ilist.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
+#include "parser/parse_coerce.h"
 #include "parser/scansup.h"
+#include "rewrite/rowsecurity.h"
 #include "utils/builtins.h"
 #include "utils/catcache.h"
 #include "utils/datum.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/ruleutils.h"
 #include "utils/syscache.h"
+#include "utils/typcache.h"
 
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -54,6 +59,7 @@ struct EarlyRows
 	List	   *values;			/* expressions that depend on the context, and on no row */
 	int			sees;			/* the set of ContextChange that the other expressions may see */
 	List	   *functions;		/* the application's functions in those, whose bodies may see more */
+	List	   *relations;		/* the tables and views that those bodies name */
 };
 
 /* In the memory of its query */
@@ -90,29 +96,83 @@ shard_may_change_context(Node *node, void *context)
 	return check_functions_in_node(node, may_set, context) || expression_tree_walker(node, shard_may_change_context, context);
 }
 
-/* Adds what the function may see to the set "sees". */
 static bool
-note_function(Oid function, void *sees)
+may_see_context(Oid function, void *context)
 {
 	char		volatility = func_volatile(function);
 
-	if (volatility == PROVOLATILE_IMMUTABLE || function == F_NOW || function == F_TRANSACTION_TIMESTAMP ||
-		(volatility == PROVOLATILE_VOLATILE && function < FirstNormalObjectId))
-		return false;
-	*(int *) sees |= CHANGE_FORMATS;
-	if (function == F_CURRENT_SETTING_TEXT || function == F_CURRENT_SETTING_TEXT_BOOL || function == F_CURRENT_USER ||
-		(function < FirstNormalObjectId && strstr(get_func_name(function), "has_") != NULL))
-		*(int *) sees |= CHANGE_OTHER;
-	return false;
+	return volatility != PROVOLATILE_IMMUTABLE && function != F_NOW && function != F_TRANSACTION_TIMESTAMP &&
+		(volatility != PROVOLATILE_VOLATILE || function >= FirstNormalObjectId);
 }
 
+/* Might a setting change how such a value is read, written or converted? */
 static bool
-note_body(Oid function, void *argument)
+has_format(Oid type)
+{
+	TupleDesc	fields;
+	bool		has = false;
+
+	check_stack_depth();
+	type = getBaseType(type);
+	if (type_is_array(type))
+		return has_format(get_element_type(type));
+	if (get_typtype(type) != TYPTYPE_COMPOSITE)
+		return !list_member_oid(list_make5_oid(BOOLOID, INT2OID, INT4OID, INT8OID, NUMERICOID), type) &&
+			!list_member_oid(list_make5_oid(UUIDOID, JSONOID, JSONBOID, UNKNOWNOID, VOIDOID), type) &&
+			TypeCategory(type) != TYPCATEGORY_STRING && TypeCategory(type) != TYPCATEGORY_ENUM;
+	fields = lookup_rowtype_tupdesc_copy(type, -1);
+	for (int i = 0; i < fields->natts; i++)
+		has |= !TupleDescAttr(fields, i)->attisdropped && has_format(TupleDescAttr(fields, i)->atttypid);
+	return has;
+}
+
+/* Might an operand or the result of this call have a format? */
+static bool
+handles_formats(Node *call)
+{
+	if (IsA(call, CoerceViaIO))
+		return has_format(exprType(call)) || has_format(exprType((Node *) ((CoerceViaIO *) call)->arg));
+	if (!IsA(call, FuncExpr) && !IsA(call, OpExpr))
+		return true;
+	foreach_ptr(Node, operand, IsA(call, FuncExpr) ? ((FuncExpr *) call)->args : ((OpExpr *) call)->args)
+	{
+		if (has_format(exprType(operand)))
+			return true;
+	}
+	return has_format(exprType(call));
+}
+
+/* Such a built-in function, as concat() is, depends on settings only through the types that it gets. */
+static bool
+takes_any_type(Oid function)
+{
+	Oid		   *types;
+	int			count;
+
+	(void) get_func_signature(function, &types, &count);
+	while (count > 0 && get_typtype(types[count - 1]) != TYPTYPE_PSEUDO)
+		count--;
+	return count > 0;
+}
+
+/* Notes what the function may see, whichever values it gets. */
+static bool
+note_function(Oid function, void *argument)
 {
 	EarlyRows  *early = argument;
 
-	if (function >= FirstNormalObjectId && func_volatile(function) != PROVOLATILE_IMMUTABLE)
+	if (!may_see_context(function, NULL))
+		return false;
+	if (function >= FirstNormalObjectId)
 		early->functions = list_append_unique_oid(early->functions, function);
+	else if (function == F_CURRENT_SETTING_TEXT || function == F_CURRENT_SETTING_TEXT_BOOL)
+		early->sees |= CHANGE_ANY;
+	else if (function == F_CURRENT_USER)
+		early->sees |= CHANGE_ROLE;
+	else if (strstr(get_func_name(function), "has_") != NULL)
+		early->sees |= CHANGE_ROLE | CHANGE_PATH;
+	else if (!takes_any_type(function))
+		early->sees |= CHANGE_FORMATS;
 	return false;
 }
 
@@ -136,20 +196,20 @@ lacks_one_value(Node *node, void *context)
 static bool
 collect(Node *node, EarlyRows *early)
 {
-	int			sees = CHANGE_NONE;
+	bool		may_see;
 
 	if (node == NULL)
 		return false;
 	if (IsA(node, Query))
 		return query_tree_walker((Query *) node, collect, early, 0);
-	(void) check_functions_in_node(node, note_function, &sees);
-	if (IsA(node, SQLValueFunction) || (sees != CHANGE_NONE && !lacks_one_value(node, NULL) && !expression_returns_set(node)))
+	may_see = check_functions_in_node(node, may_see_context, NULL);
+	if (IsA(node, SQLValueFunction) || (may_see && !lacks_one_value(node, NULL) && !expression_returns_set(node)))
 	{
 		early->values = list_append_unique(early->values, copyObject(node));
 		return false;
 	}
-	early->sees |= sees;
-	(void) check_functions_in_node(node, note_body, early);
+	early->sees |= may_see && handles_formats(node) ? CHANGE_FORMATS : CHANGE_NONE;
+	(void) check_functions_in_node(node, note_function, early);
 	return expression_tree_walker(node, collect, early);
 }
 
@@ -160,7 +220,7 @@ shard_note_early_rows(List *queries)
 	EarlyRows  *early = palloc0_object(EarlyRows);
 
 	(void) collect((Node *) queries, early);
-	if (early->values == NIL && early->sees == CHANGE_NONE)
+	if (early->values == NIL && early->functions == NIL && early->sees == CHANGE_NONE)
 		return NULL;
 	early->context = shard_own_context();
 	return early;
@@ -173,36 +233,16 @@ shard_note_early_rows(List *queries)
  * name, also in a comment.  Code that only an operator, a default or a trigger calls is missed.
  */
 
-/* Returns NULL if we can't read its language. */
+/* With its arguments and its result.  Returns NULL if we can't read its language. */
 static char *
-body_of(Oid function)
+definition_of(Oid function)
 {
 	HeapTuple	row = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(function));
 	Oid			language = row != NULL ? ((Form_pg_proc) GETSTRUCT(row))->prolang : InvalidOid;
 
 	if (row == NULL || (language != SQLlanguageId && strcmp(get_language_name(language, false), "plpgsql") != 0))
 		return NULL;
-	return TextDatumGetCString(heap_attisnull(row, Anum_pg_proc_prosqlbody, NULL) ?
-							   SysCacheGetAttrNotNull(PROCOID, row, Anum_pg_proc_prosrc) :
-							   DirectFunctionCall1(pg_get_function_sqlbody, ObjectIdGetDatum(function)));
-}
-
-static bool
-names_view_or_policy(const char *word)
-{
-	Relation	catalog = table_open(RelationRelationId, AccessShareLock);
-	bool		found = false;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
-
-	ScanKeyInit(&key, Anum_pg_class_relname, BTEqualStrategyNumber, F_NAMEEQ, CStringGetDatum(word));
-	scan = systable_beginscan(catalog, ClassNameNspIndexId, true, NULL, 1, &key);
-	while (!found && (row = systable_getnext(scan)) != NULL)
-		found = ((Form_pg_class) GETSTRUCT(row))->relrowsecurity || ((Form_pg_class) GETSTRUCT(row))->relkind == RELKIND_VIEW;
-	systable_endscan(scan);
-	table_close(catalog, AccessShareLock);
-	return found;
+	return TextDatumGetCString(DirectFunctionCall1(pg_get_functiondef, ObjectIdGetDatum(function)));
 }
 
 static size_t
@@ -213,6 +253,12 @@ word_length(const char *text)
 	while (isalnum((unsigned char) text[length]) || text[length] == '_' || IS_HIGHBIT_SET(text[length]))
 		length++;
 	return length;
+}
+
+static Const *
+make_text(const char *text)
+{
+	return makeConst(TEXTOID, -1, DEFAULT_COLLATION_OID, -1, CStringGetTextDatum(text), false, false);
 }
 
 /* Of the text after "current_setting".  Returns an equal call if that names a custom setting by a constant, and else NULL. */
@@ -228,17 +274,80 @@ call_of_setting(const char *arguments)
 	end += strncmp(end, "'::text", 7) == 0 ? 7 : 1;
 	if (strchr(name, '.') == NULL || (*end != ',' && *end != ')'))
 		return NULL;
-	return makeFuncExpr(F_CURRENT_SETTING_TEXT_BOOL, TEXTOID,
-						list_make2(makeConst(TEXTOID, -1, DEFAULT_COLLATION_OID, -1, CStringGetTextDatum(name), false, false),
-								   makeBoolConst(true, false)),
+	return makeFuncExpr(F_CURRENT_SETTING_TEXT_BOOL, TEXTOID, list_make2(make_text(name), makeBoolConst(true, false)),
 						DEFAULT_COLLATION_OID, DEFAULT_COLLATION_OID, COERCE_EXPLICIT_CALL);
+}
+
+static void note_text(const char *text, bool uses_path, EarlyRows *early);
+
+/* A view sees what its query sees.  A table sees what its policies see, and the role chooses those. */
+static void
+note_relation(Oid id, EarlyRows *early)
+{
+	Relation	relation = list_member_oid(early->relations, id) ? NULL : try_relation_open(id, AccessShareLock);
+	List	   *texts = NIL;
+
+	if (relation == NULL)
+		return;
+	early->relations = lappend_oid(early->relations, id);
+	early->sees |= has_format(relation->rd_rel->reltype) ? CHANGE_FORMATS : CHANGE_NONE;
+	early->sees |= relation->rd_rel->relrowsecurity ? CHANGE_ROLE : CHANGE_NONE;
+	if (relation->rd_rel->relkind == RELKIND_VIEW)
+		texts = list_make1(TextDatumGetCString(DirectFunctionCall1(pg_get_viewdef, ObjectIdGetDatum(id))));
+	if (relation->rd_rsdesc != NULL)
+	{
+		List	   *conditions = NIL;
+
+		/* Writing the text may rebuild the relation's policies. */
+		foreach_ptr(RowSecurityPolicy, policy, relation->rd_rsdesc->policies)
+			conditions = lappend(conditions, copyObject(policy->qual));
+		foreach_ptr(Node, condition, conditions)
+			texts = lappend(texts, deparse_expression(condition, deparse_context_for(get_rel_name(id), id), false, false));
+	}
+	relation_close(relation, AccessShareLock);
+	foreach_ptr(char, text, texts)
+		note_text(text, false, early);
+}
+
+/* Each table and view is also a type.  "uses_path": the caller's search path chooses among those of this name. */
+static void
+note_types(const char *word, bool uses_path, EarlyRows *early)
+{
+	CatCList   *types = SearchSysCacheList1(TYPENAMENSP, CStringGetDatum(word));
+
+	if (uses_path && types->n_members > 1)
+		early->values = list_append_unique(early->values, makeFuncExpr(F_TO_REGTYPE, REGTYPEOID, list_make1(make_text(psprintf("\"%s\"", word))),
+																	   InvalidOid, DEFAULT_COLLATION_OID, COERCE_EXPLICIT_CALL));
+	for (int i = 0; i < types->n_members; i++)
+	{
+		Form_pg_type type = (Form_pg_type) GETSTRUCT(&types->members[i]->tuple);
+
+		if (OidIsValid(type->typrelid))
+			note_relation(type->typrelid, early);
+		else if (type->typtype != TYPTYPE_PSEUDO && has_format(type->oid))
+			early->sees |= CHANGE_FORMATS;
+	}
+	ReleaseSysCacheList(types);
+}
+
+static int
+seen_by_keyword(const char *word)
+{
+	char	   *spaced = psprintf(" %s ", word);
+
+	if (strstr(" current_user current_role user session_user ", spaced) != NULL)
+		return CHANGE_ROLE;
+	if (strstr(" current_date current_time current_timestamp localtime localtimestamp zone float double real ", spaced) != NULL)
+		return CHANGE_FORMATS;
+	if (strcmp(word, "current_schema") == 0)
+		return CHANGE_ROLE | CHANGE_PATH;
+	return strstr(" execute show ", spaced) != NULL ? CHANGE_ANY : CHANGE_NONE;
 }
 
 /* "rest": the text after the word. */
 static void
-note_word(const char *word, const char *rest, EarlyRows *early)
+note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 {
-	static const char *const keywords[] = {"current_user", "current_role", "user", "session_user", "current_schema", "execute", "show"};
 	FuncExpr   *setting = strcmp(word, "current_setting") == 0 ? call_of_setting(rest) : NULL;
 	CatCList   *functions;
 
@@ -247,46 +356,57 @@ note_word(const char *word, const char *rest, EarlyRows *early)
 		early->values = list_append_unique(early->values, setting);
 		return;
 	}
-	for (int i = 0; i < lengthof(keywords); i++)
-		early->sees |= strcmp(word, keywords[i]) == 0 ? CHANGE_OTHER : CHANGE_NONE;
-	early->sees |= names_view_or_policy(word) ? CHANGE_OTHER : CHANGE_NONE;
+	early->sees |= seen_by_keyword(word);
+	note_types(word, uses_path, early);
 	if (rest[strspn(rest, "\" \t\r\n")] != '(')
 		return;
 	functions = SearchSysCacheList1(PROCNAMEARGSNSP, CStringGetDatum(word));
 	for (int i = 0; i < functions->n_members; i++)
 	{
-		Oid			function = ((Form_pg_proc) GETSTRUCT(&functions->members[i]->tuple))->oid;
+		Form_pg_proc function = (Form_pg_proc) GETSTRUCT(&functions->members[i]->tuple);
 
-		(void) note_function(function, &early->sees);
-		(void) note_body(function, early);
+		(void) note_function(function->oid, early);
+		if (get_typtype(function->prorettype) != TYPTYPE_PSEUDO && has_format(function->prorettype))
+			early->sees |= CHANGE_FORMATS;
 	}
 	ReleaseSysCacheList(functions);
 }
 
+static void
+note_text(const char *text, bool uses_path, EarlyRows *early)
+{
+	size_t		length;
+
+	check_stack_depth();
+	for (const char *at = text; *at != '\0'; at += Max(length, 1))
+	{
+		char		before = at > text ? at[-1] : ' ';
+		char	   *word;
+
+		CHECK_FOR_INTERRUPTS();
+		if ((length = word_length(at)) == 0)
+			continue;
+		word = before == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
+		truncate_identifier(word, length, false);
+		note_word(word, at + length, uses_path && before != '.', early);
+	}
+}
+
 /* Returns a copy that includes what the bodies may see.  Their words add to the list of functions while we go through it. */
 static EarlyRows *
-with_bodies(EarlyRows *noted)
+with_bodies(EarlyRows *noted, int changes)
 {
 	EarlyRows  *early = palloc_object(EarlyRows);
 
 	*early = (EarlyRows) {noted->context, list_copy(noted->values), noted->sees, list_copy(noted->functions)};
-	for (int i = 0; i < list_length(early->functions) && (early->sees & CHANGE_OTHER) == 0; i++)
+	for (int i = 0; i < list_length(early->functions) && (early->sees & changes) == 0; i++)
 	{
-		const char *body = body_of(list_nth_oid(early->functions, i));
-		size_t		length;
+		const char *text = definition_of(list_nth_oid(early->functions, i));
 
-		early->sees |= body == NULL ? CHANGE_OTHER : CHANGE_NONE;
-		for (const char *at = body; at != NULL && *at != '\0'; at += Max(length, 1))
-		{
-			char	   *word;
-
-			CHECK_FOR_INTERRUPTS();
-			if ((length = word_length(at)) == 0)
-				continue;
-			word = at > body && at[-1] == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
-			truncate_identifier(word, length, false);
-			note_word(word, at + length, early);
-		}
+		if (text == NULL)
+			early->sees = CHANGE_ANY;
+		else
+			note_text(text, strstr(text, "\n SET search_path ") == NULL, early);
 	}
 	return early;
 }
@@ -342,8 +462,8 @@ shard_are_rows_outdated(EarlyRows *early, ParamListInfo params)
 	int			changes = shard_changes_since(&early->context);
 	bool		is_outdated;
 
-	if ((changes & CHANGE_OTHER) != 0)
-		early = with_bodies(early);
+	if (changes != CHANGE_NONE)
+		early = with_bodies(early, changes);
 	is_outdated = (changes & early->sees) != 0;
 	state->es_param_list_info = params;
 	if (changes != CHANGE_NONE && !is_outdated && early->values != NIL)

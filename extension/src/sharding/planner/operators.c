@@ -25,6 +25,8 @@
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "parser/parse_oper.h"
+#include "parser/parsetree.h"
+#include "rewrite/rewriteManip.h"
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
@@ -207,7 +209,7 @@ other_form(Node *node)
 	CaseExpr   *choice = (CaseExpr *) node;
 	Node	   *operands = IsA(node, CaseExpr) ? (Node *) choice->arg : node;
 
-	if (IsA(node, JoinExpr) || IsA(node, SubLink) || contain_volatile_functions(operands) || expression_returns_set(operands))
+	if (IsA(node, SubLink) || contain_volatile_functions(operands) || expression_returns_set(operands))
 		return NULL;
 	if (IsA(node, RowCompareExpr))
 		return compare_from((RowCompareExpr *) node, 0);
@@ -227,6 +229,103 @@ other_form(Node *node)
 	return (Expr *) choice;
 }
 
+/*
+ * Joins with ON instead of USING
+ *
+ * Such a join merges no columns.  So the whole query must name the columns of the joined
+ * tables themselves, and then its joins need no names of their own.
+ */
+
+typedef struct Unmerging
+{
+	Query	   *query;
+	int			depth;			/* of the present subquery below that one */
+	bool		is_impossible;
+} Unmerging;
+
+static bool
+has_join_that_loses(Node *node, void *context)
+{
+	return node != NULL && ((IsA(node, JoinExpr) && loses_operator(node)) || expression_tree_walker(node, has_join_that_loses, context));
+}
+
+static Node *
+without_join_columns(Node *node, Unmerging *unmerging)
+{
+	Var		   *var = (Var *) node;
+	RangeTblEntry *entry;
+
+	if (node != NULL && IsA(node, Query))
+	{
+		unmerging->depth++;
+		node = (Node *) query_tree_mutator((Query *) node, without_join_columns, unmerging, 0);
+		unmerging->depth--;
+		return node;
+	}
+	if (node == NULL || !IsA(node, Var) || var->varlevelsup != unmerging->depth)
+		return expression_tree_mutator(node, without_join_columns, unmerging);
+	entry = rt_fetch(var->varno, unmerging->query->rtable);
+	if (entry->rtekind == RTE_JOIN && var->varattno > 0)
+	{
+		node = copyObject((Node *) list_nth(entry->joinaliasvars, var->varattno - 1));
+		IncrementVarSublevelsUp(node, unmerging->depth, 0);
+		return without_join_columns(node, unmerging);
+	}
+	unmerging->is_impossible |= entry->rtekind == RTE_JOIN;
+	var = copyObject(var);
+	var->varnosyn = var->varno;
+	var->varattnosyn = var->varattno;
+	return (Node *) var;
+}
+
+/* Gives the join all columns of one of its sides, and returns their numbers there. */
+static List *
+add_side(Query *query, RangeTblEntry *join, Node *side)
+{
+	int			index = IsA(side, JoinExpr) ? ((JoinExpr *) side)->rtindex : castNode(RangeTblRef, side)->rtindex;
+	List	   *numbers = NIL;
+
+	foreach_node(String, name, rt_fetch(index, query->rtable)->eref->colnames)
+	{
+		numbers = lappend_int(numbers, foreach_current_index(name) + 1);
+		join->eref->colnames = lappend(join->eref->colnames, name);
+		join->joinaliasvars = lappend(join->joinaliasvars, NULL);
+	}
+	return numbers;
+}
+
+static void
+unmerge_join(Query *query, Node *node)
+{
+	JoinExpr   *join = (JoinExpr *) node;
+	RangeTblEntry *entry;
+
+	if (!IsA(node, JoinExpr))
+		return;
+	unmerge_join(query, join->larg);
+	unmerge_join(query, join->rarg);
+	entry = rt_fetch(join->rtindex, query->rtable);
+	join->isNatural = false;
+	join->usingClause = entry->joinaliasvars = NIL;
+	join->alias = join->join_using_alias = entry->alias = entry->join_using_alias = NULL;
+	entry->eref = makeAlias(entry->eref->aliasname, NIL);
+	entry->joinmergedcols = 0;
+	entry->joinleftcols = add_side(query, entry, join->larg);
+	entry->joinrightcols = add_side(query, entry, join->rarg);
+}
+
+/* False: the query uses the whole row of a join, which has no other form. */
+static bool
+unmerge_joins(Query *query)
+{
+	Unmerging	unmerging = {query};
+
+	(void) query_tree_mutator(query, without_join_columns, &unmerging, QTW_DONT_COPY_QUERY | QTW_IGNORE_JOINALIASES);
+	foreach_ptr(Node, item, query->jointree->fromlist)
+		unmerge_join(query, item);
+	return !unmerging.is_impossible;
+}
+
 static Node *
 name_operators(Node *node, bool *is_impossible)
 {
@@ -234,6 +333,8 @@ name_operators(Node *node, bool *is_impossible)
 
 	if (node == NULL)
 		return NULL;
+	if (IsA(node, Query) && has_join_that_loses((Node *) ((Query *) node)->jointree, NULL))
+		*is_impossible |= !unmerge_joins((Query *) node);
 	if (IsA(node, Query))
 		return (Node *) query_tree_mutator((Query *) node, name_operators, is_impossible, QTW_DONT_COPY_QUERY);
 	*is_impossible |= IsA(node, SubLink) && loses_operator(node);

@@ -221,7 +221,7 @@ change_of(ContextItem *earlier)
 	setting = find_option(earlier->name, false, true, ERROR);
 	if (setting != NULL && (setting->group == CLIENT_CONN_LOCALE || strcmp(setting->name, "bytea_output") == 0))
 		return CHANGE_FORMATS;
-	return strchr(earlier->name, '.') != NULL || strcmp(earlier->name, "search_path") == 0 ? CHANGE_OTHER : CHANGE_NONE;
+	return strchr(earlier->name, '.') != NULL ? CHANGE_CUSTOM : strcmp(earlier->name, "search_path") == 0 ? CHANGE_PATH : CHANGE_NONE;
 }
 
 /* Returns how the present context differs from an earlier one of this backend and transaction, as a set of ContextChange. */
@@ -232,7 +232,7 @@ shard_changes_since(Context *earlier)
 	int			changes = CHANGE_NONE;
 
 	if (earlier->user != GetUserId() || !has_value("role", role != NULL ? role : "none"))
-		changes = CHANGE_OTHER;
+		changes = CHANGE_ROLE;
 	foreach_ptr(ContextItem, item, earlier->items)
 		changes |= change_of(item);
 	foreach_ptr(ContextItem, item, shard_initial_settings())

@@ -115,7 +115,10 @@ typedef enum ContextChange
 {
 	CHANGE_NONE = 0,
 	CHANGE_FORMATS = 1,			/* the time zone, or another setting by which built-in functions read and write values */
-	CHANGE_OTHER = 2,			/* the user, the role, the search path or a custom setting */
+	CHANGE_ROLE = 2,			/* the user or the role */
+	CHANGE_PATH = 4,			/* the search path */
+	CHANGE_CUSTOM = 8,			/* a setting with a dot in its name */
+	CHANGE_ANY = 15,
 } ContextChange;
 
 /* settings.c */

@@ -126,7 +126,7 @@ add_policies(List *policies, Relation table, Oid policies_of, CmdType command, b
 					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 					 errmsg("cannot check the policies for a row of \"%s\" that moves to another shard", name),
 					 errdetail("A policy uses an operator that this search path doesn't find."),
-					 errhint("Write its joins with ON instead of USING, or add the operator's schema to the search path."),
+					 errhint("Add the operator's schema to the search path."),
 					 shard_note_refusal()));
 		sql = psprintf("SELECT FROM (SELECT ($1).*) %s WHERE %s", quote_identifier(name),
 					   deparse_expression(check->qual, deparse_context_for(name, policies_of), true, false));

@@ -70,6 +70,7 @@ typedef struct Joiner
 {
 	EState	   *state;
 	MemoryContextCallback ends;
+	bool		needs_rows_to_stay; /* it is known to join them by a key that it assigns */
 	dlist_node	link;
 } Joiner;
 
@@ -77,6 +78,8 @@ static dlist_head watches = DLIST_STATIC_INIT(watches);
 static dlist_head joiners = DLIST_STATIC_INIT(joiners);
 
 static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
+
+static void check_may_leave(Relation table, TupleTableSlot *row, EState *writer);
 
 bool
 shard_has_left(Relation table, TupleTableSlot *row)
@@ -98,6 +101,7 @@ note_row(Watch *watch, ExprContext *context, const Trigger *follower)
 	MemoryContext old = MemoryContextSwitchTo(watch->state->es_query_cxt);
 	ChangedRow *row = palloc0_object(ChangedRow);
 
+	check_may_leave(watch->changed.table, context->ecxt_outertuple, watch->state);
 	if (watch->ends.func == NULL)
 	{
 		watch->ends = (MemoryContextCallback) {end_watch, watch};
@@ -260,13 +264,43 @@ end_joiner(void *joiner)
 }
 
 static void
-add_joiner(EState *state)
+add_joiner(EState *state, bool needs_rows_to_stay)
 {
-	Joiner	   *joiner = palloc_object(Joiner);
+	Joiner	   *joiner = MemoryContextAlloc(state->es_query_cxt, sizeof(Joiner));
 
-	*joiner = (Joiner) {state, {end_joiner, joiner}};
+	*joiner = (Joiner) {state, {end_joiner, joiner}, needs_rows_to_stay};
 	MemoryContextRegisterResetCallback(state->es_query_cxt, &joiner->ends);
 	dlist_push_tail(&joiners, &joiner->link);
+}
+
+void
+shard_require_rows_to_stay(EState *state)
+{
+	add_joiner(state, true);
+}
+
+/* "writer" is NULL for a row that is shipped by itself. */
+static void
+check_may_leave(Relation table, TupleTableSlot *row, EState *writer)
+{
+	dlist_iter	each;
+
+	dlist_foreach(each, &joiners)
+	{
+		Joiner	   *joiner = dlist_container(Joiner, link, each.cur);
+		bool		has_written = joiner->state == writer;
+
+		foreach_ptr(ResultRelInfo, partition, writer == NULL ? joiner->state->es_tuple_routing_result_relations : NIL)
+			has_written |= partition->ri_RelationDesc == table;
+		if (joiner->needs_rows_to_stay && has_written && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED && will_leave(table, row))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("ON CONFLICT gives a row of \"%s\" the key of another shard, in a statement that joins that row by it",
+							RelationGetRelationName(table)),
+					 errdetail("A subquery in RETURNING or in a CHECK OPTION would miss the rows of the new key."),
+					 errhint("Read the other rows in a statement of their own."),
+					 shard_note_refusal()));
+	}
 }
 
 /* Does such a query write this table, and use another sharded one for more than to insert into it? */
@@ -414,7 +448,7 @@ shard_watch_new_keys(EState *state)
 	}
 	if (state->es_plannedstmt->hasModifyingCTE ||
 		(state->es_plannedstmt->subplans != NIL && has_subquery_for_new_rows(linitial(state->es_opened_result_relations))))
-		add_joiner(state);
+		add_joiner(state, false);
 	MemoryContextSwitchTo(old);
 }
 
@@ -434,7 +468,10 @@ shard_ship_row(Relation table, ItemPointer place)
 	must_leave = shard_fetch_latest(table, *place, latest) && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED &&
 		will_leave(table, latest);
 	if (must_leave)
+	{
 		check_has_no_subqueries(table);
+		check_may_leave(table, latest, NULL);
+	}
 	shard_pack_rows(list_make1(&changed));
 	has_stayed = shard_fetch_latest(table, *place, latest);
 	ExecDropSingleTupleTableSlot(latest);
