@@ -3,6 +3,7 @@ import { chmodSync, mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { poll } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { unsafeChecksSql } from "@quorate/common/internal/unsafe-checks.ts";
 import { binDirectory, makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { startRawShards, startShardServer } from "@quorate/lab/servers/shards.ts";
 import pg from "pg";
@@ -213,7 +214,15 @@ t.test("shard add restores the definitions without running them as the superuser
     select quorate.reference_table('rates');
     create table parts (id int references rates) partition by range ((id + alarm()));
     create table part partition of parts for values from (1) to (9);
-    create domain spying as int check (query_to_xml('select 1', true, true, '') is not null)`);
+    create domain spying as int
+      check (query_to_xml('select 1 / (current_user <> ''postgres'')::int', true, true, '') is not null);
+    create domain derived as spying;
+    create table uses (id spying primary key default '1', others spying[], third derived check (third > '0'::derived));
+    create view used as select id, 2::spying as two from uses;
+    create function keeps(anyarray, int[]) returns anyarray language sql as 'select $1';
+    create function takes(spying) returns int language sql as 'select 1';
+    select quorate.reference_table('uses')`);
+  await asApp("insert into uses values (1, '{2}', 3)");
   await asApp("insert into rates (id) values (1)");
   const members = {
     home,
@@ -221,12 +230,32 @@ t.test("shard add restores the definitions without running them as the superuser
     binDir: await binDirectory(),
     say: () => undefined,
   };
+  const unsafeAfter = async (sql: string, hasStatistics = false): Promise<number> => {
+    await using sessions = new Sessions();
+    const client = await sessions.open(home, "app");
+    await client.query(`begin; set local quorate.everywhere = on; set local search_path = public;
+      set local role app; ${sql}; reset role`);
+    return (await client.query(unsafeChecksSql({ hasStatistics }))).rows.length;
+  };
+  for (const sql of [
+    "create view literal as select '{1}'::derived[]",
+    "create view literal as select '(1,,)'::uses",
+    "create domain listed as spying[] default '{1}'",
+    "create function listed(spying[] default '{1}') returns int language sql as 'select 1'",
+    "create table bounded (id spying) partition by list (id)",
+    "create table bounded (id int) partition by list ((id::spying))",
+    "create aggregate gathers(int[]) (sfunc = keeps, stype = spying[], initcond = '{1}')",
+  ]) {
+    t.equal(await unsafeAfter(sql), 1, sql);
+  }
+  t.equal(await unsafeAfter("select", true), 1, "the statistics of a column have such values too");
+  await asApp("create table reading (ids spying[] default '{1}')");
   await t.rejects(enlist(members, "s2"), {
     code: "refused",
     message:
       /^In the database app, the constraint spying_check calls query_to_xml.* of the role app [^\n]*\nThen/,
   });
-  await asApp("drop domain spying");
+  await asApp("drop table reading");
   await enlist(members, "s2");
   const read = (options: string) =>
     localQuery(other, "select twice from public.rates", { database: "app", options });

@@ -144,7 +144,7 @@ export async function obstaclesIn(
     ...(workflows.length > 0 ? await ask(server, workflowsSql) : []),
     ...(await ask(server, ofClusterSql(isRunning))),
     ...(await askEach(server, ofDatabaseSql)),
-    ...(await askEach(server, unsafeChecksSql())),
+    ...(await askEach(server, unsafeChecksSql({ hasStatistics: true }))),
     ...(keepsVersions ? [] : await askEach(server, stampedSql)),
     ...ofMaps,
   ];

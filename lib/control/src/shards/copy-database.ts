@@ -26,8 +26,14 @@ const columnVersions = /^SELECT pg_catalog\.binary_upgrade_set_next_attribute_ve
 /** A dump adds these after the rows. It has all other constraints in their tables' definitions. */
 const lateChecks = /(?<=^\d+; \d+ )\d+(?= CHECK CONSTRAINT )/gm;
 
+/** Only reference tables have rows then. The constraint of a domain, or of a parent, may reach them too. */
+const withRowsSql = `select k.oid::text from pg_constraint k left join pg_class c on c.oid = conrelid
+  where k.oid = any ($1) and (c.relhassubclass is not false
+    or exists (select from quorate.tables where relation = conrelid and kind = 'reference'))`;
+
 async function refuseUnsafeChecks(home: pg.Client, entries: string): Promise<void> {
-  const found = await column(home, unsafeChecksSql(entries.match(lateChecks)?.map(Number)));
+  const late = await column(home, withRowsSql, [entries.match(lateChecks) ?? []]);
+  const found = await column(home, unsafeChecksSql({ lateChecks: late.map(Number), hasStatistics: false }));
   if (found.length > 0) {
     throw cliErrors.error("refused", `${found.join("\n")}\nThen run the command again`);
   }
