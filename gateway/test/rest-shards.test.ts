@@ -110,4 +110,36 @@ test("shards answer as one server does", async (t) => {
     "an insert into a reference table returns the serial value that all copies have",
   );
   t.same(await shards.onEach("select count(*) > 0 from orders"), [true, true]);
+
+  for (const database of ["app", "whole"]) {
+    await t.test(`the log of ${database} tells who has sent each request`, async (t) => {
+      const client = await shards.client({ database });
+      await client.query(`create function audited(customers) returns int stable language plpgsql as $$ begin
+        raise log 'audit of ${database}: %', current_setting('request.jwt.claims')::json->>'sub'; return 1; end $$`);
+      await client.end();
+      const api = { ...shopApi, database, sessions: 1 };
+      const { url } = await startRest(t, { ...shards.addresses, logClients: true }, api);
+      const subjects = ["ann", "bob", "ann", "zoë\nLOG:"];
+      for (const sub of subjects) {
+        for (const filter of ids.map((id) => `eq.${id}`)) {
+          const headers = await bearer({ role: "member", sub });
+          t.has(await ask(url, `GET /customers?select=audited&id=${filter}`, none, headers), { status: 200 });
+        }
+      }
+      const mark = /now works for the client [\d.:]+, which serves the REST client 127\.0\.0\.1:\d+ (.*)/;
+      const traced = (await Promise.all(shards.servers.map((server) => server.log()))).flatMap((log) => {
+        const callers = new Map<string, string | undefined>();
+        return log.split("\n").flatMap((line) => {
+          const [, pid = ""] = /\[(\d+)\]/.exec(line) ?? [];
+          if (line.includes("this process now works for")) {
+            callers.set(pid, mark.exec(line)?.[1]);
+          }
+          const [, own] = new RegExp(`LOG: .*audit of ${database}: (.*)`).exec(line) ?? [];
+          const { role, sub = "" } = JSON.parse(callers.get(pid) ?? "{}");
+          return own === undefined ? [] : [role === "member" && sub.split("\n")[0] === own];
+        });
+      });
+      t.same(traced, Array(subjects.length * ids.length).fill(true));
+    });
+  }
 });

@@ -3,7 +3,7 @@
  * (extension/src/clients/client_log.c).
  */
 import { hash, randomUUID } from "node:crypto";
-import { deadLink } from "../transport/transport.ts";
+import { deadLink, type Link, type WholeSession } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import { literal } from "./settings.ts";
 import type { Waiter } from "./waiters.ts";
@@ -11,7 +11,25 @@ import type { Waiter } from "./waiters.ts";
 /** What each server was told last, and the secret that it expects next. */
 const told = new WeakMap<Connection, { readonly who: string; readonly secret: string }>();
 
-const nameOf = ({ link }: Waiter): string => (link === deadLink ? "the gateway" : `the client ${link.peer}`);
+/** A session of REST sends a message of this type before each request. Its text says who asks. */
+export const callerMessage = "W".charCodeAt(0);
+export const maxCallerLength = 500;
+
+/** By the link of a session, or by a sharded session. */
+const callers = new WeakMap<Link | WholeSession, string>();
+
+/** The text only adds to the session's own address, so a client that poses as REST can't hide by it. */
+export function noteCaller(session: Link | WholeSession, body: Buffer): void {
+  callers.set(session, body.toString("latin1", 0, maxCallerLength).replace(/[^ -~]/g, "?"));
+}
+
+function nameOf({ link, own }: Waiter): string {
+  // A connection of its own gets only one mark.
+  const caller = own ? undefined : callers.get(link.whole ?? link);
+  return link === deadLink
+    ? "the gateway"
+    : `the client ${link.peer}${caller === undefined ? "" : `, which serves ${caller}`}`;
+}
 
 export const lacksMark = (server: Connection, client: Waiter): boolean =>
   told.get(server)?.who !== nameOf(client);

@@ -87,6 +87,7 @@ export class Api {
     const lines = script.onFollower ? this.#followers : this.#leader;
     const line = await lines.take(cancellation);
     try {
+      line.serve(caller);
       return { answer: await this.#transact(line, script, work, cancellation) };
     } catch (error) {
       if (error instanceof Refused) {

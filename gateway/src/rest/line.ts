@@ -1,19 +1,25 @@
 /** An ordinary session at the gateway's own port, which takes several statements in one round trip. */
+
 import { Socket } from "node:net";
 import type { Rows, Statement } from "@quorate/rest";
-import { cancelRequest, int32Bytes, syncBytes } from "@quorate/wire/build.ts";
+import { cancelRequest, int32Bytes, message, syncBytes } from "@quorate/wire/build.ts";
 import pg from "pg";
 import { serialize } from "pg-protocol";
+import { callerMessage, maxCallerLength } from "../backend/client-marks.ts";
 import { isIn, readAddress, readNetwork } from "../config/address.ts";
 import { leftoversName, restApplication } from "../session/leftovers.ts";
 import type { Cancellation } from "./cancellation.ts";
 import { refusals } from "./refusals.ts";
 import type { Setup } from "./setup.ts";
+import type { Caller } from "./tokens.ts";
 
 /** How long the answer to a cancelled statement may take. */
 const cancelMs = 2_000;
 
 export const plain = (text: string): Statement => ({ text, values: [] });
+
+const withExactNumbers = (_key: string, value: unknown, parsed?: { readonly source?: string }): unknown =>
+  typeof value === "number" ? parsed?.source : value;
 
 function socketFor({ proxyFrom }: Setup["gateway"]): Socket {
   const socket = new Socket();
@@ -72,6 +78,21 @@ export class Line {
     });
     this.client.connection.stream.prependListener("data", (chunk: Buffer) => this.#heard?.(chunk.length));
     return this;
+  }
+
+  /** Tells the gateway for whom the next statements are, if it logs that (backend/client-marks.ts). */
+  serve({ peer, role, claims }: Caller): void {
+    if (this.#gateway.logClients === true) {
+      const { sub } = JSON.parse(claims, withExactNumbers) as { readonly sub?: unknown };
+      const text = `the REST client ${peer} ${JSON.stringify({ role, sub })}`;
+      const ascii = text.replace(
+        /[^ -~]/g,
+        (each) => `\\u${each.charCodeAt(0).toString(16).padStart(4, "0")}`,
+      );
+      this.client.connection.stream.write(
+        message(callerMessage, Buffer.from(ascii.slice(0, maxCallerLength))),
+      );
+    }
   }
 
   /** Outside of a transaction the statements are one, and it is committed when this returns. */

@@ -146,6 +146,8 @@ export class Listener {
     hold: (bytes: number) => void,
   ): Promise<Answer> {
     const { method = "GET", url = "/" } = request;
+    const { remoteAddress = "", remotePort } = request.socket;
+    const peer = `${remoteAddress.includes(":") ? `[${remoteAddress}]` : remoteAddress}:${remotePort}`;
     const { "set-cookie": _, ...headers } = request.headers as Request["headers"];
     const allowed = preflight(method, headers);
     if (allowed !== undefined) {
@@ -172,7 +174,7 @@ export class Listener {
     const body = hasBody ? await cancellation.wait(this.#bodyOf(request, hold)) : noBody;
     const answer = await this.#api.answer(
       { method, url: url.slice(pathPrefix.length), headers, body },
-      caller,
+      { ...caller, peer },
       cancellation,
     );
     for (const header of answer.headers) {

@@ -37,6 +37,7 @@ function setupOf(config: Config, files: ConfigFiles, port: number): Setup | unde
         port,
         tls: tls !== undefined && (tls.required || access !== undefined || authentication.pgHba),
         proxyFrom,
+        logClients: config.logClients === true,
       },
     }
   );

@@ -17,6 +17,7 @@ export type Setup = {
     readonly port: number;
     readonly tls: boolean;
     readonly proxyFrom: readonly string[];
+    readonly logClients?: boolean;
   };
 };
 

@@ -5,7 +5,13 @@ import { ProviderKeys } from "./provider-keys.ts";
 import { Refused } from "./refusals.ts";
 import type { Warn } from "./setup.ts";
 
-export type Caller = { readonly role: string; readonly claims: string; readonly authenticated: boolean };
+export type Caller = {
+  readonly role: string;
+  readonly claims: string;
+  readonly authenticated: boolean;
+  /** The address and port of its connection. */
+  readonly peer?: string;
+};
 type Claims = Readonly<Record<string, unknown>>;
 /** `text` keeps numbers that JavaScript would round. */
 type Verified = { readonly claims: Claims; readonly text: string };

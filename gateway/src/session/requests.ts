@@ -6,6 +6,7 @@
 import { fe, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { type FrontendMessage, FrontendReader, maxWholeMessageBytes } from "@quorate/wire/frontend.ts";
+import { callerMessage, maxCallerLength, noteCaller } from "../backend/client-marks.ts";
 import { owed } from "../backend/ledger.ts";
 import { longestAnalysed } from "../facts/facts.ts";
 import { fingerprintOf, lookedAt } from "../facts/fingerprint.ts";
@@ -15,6 +16,7 @@ import { tenantAssignmentsAt, tenantValuesOf } from "../facts/tenant-settings.ts
 import { admit, doubt, noteOther, wantsFreshTemp } from "./admission.ts";
 import { aimText } from "./aim.ts";
 import { handleBind, handleClose, handleDescribe, handleExecute } from "./execute.ts";
+import { isOfRest } from "./leftovers.ts";
 import {
   blocked,
   done,
@@ -98,6 +100,9 @@ function handleAll(
 export function handleMessage(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
   const { type, at, next, end } = message;
   const { phase } = session;
+  if (type === callerMessage && isOfRest(session)) {
+    return handleCaller(session, bytes, message);
+  }
   if (phase.kind === "skipping") {
     return handleSkipping(session, phase.lost, type, next, end);
   }
@@ -146,6 +151,18 @@ export function handleMessage(session: Session, bytes: Buffer, message: Frontend
       session.fatal(wireError("FATAL", "08P01", `invalid frontend message type ${type}`));
       return ended;
   }
+}
+
+function handleCaller(
+  { link }: Session,
+  bytes: Buffer,
+  { rest, next, end, isPartial }: FrontendMessage,
+): Outcome {
+  if (isPartial && next - rest <= maxCallerLength) {
+    return incomplete;
+  }
+  noteCaller(link, bytes.subarray(rest, Math.min(next, end)));
+  return done;
 }
 
 /** A malformed message reaches no server: there it could begin an error that nothing owed accounts for. */

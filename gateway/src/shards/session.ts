@@ -8,10 +8,11 @@ import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { messageAt } from "@quorate/wire/frontend.ts";
+import { callerMessage, noteCaller } from "../backend/client-marks.ts";
 import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
 import type { SessionSpec } from "../cluster/clients.ts";
-import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
+import { leftoversStatus, restApplication, takeLeftovers } from "../session/leftovers.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
 import { Calls } from "./calls/calls.ts";
@@ -237,6 +238,10 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     const { transactions, shardSessions } = this.#context;
     const request = messageAt(bytes);
     const { type, endsRequest: ends } = request;
+    if (type === callerMessage && this.spec.settings.values.get("application_name") === restApplication) {
+      noteCaller(this, bytes.subarray(request.rest));
+      return;
+    }
     const handler = handlers.get(type);
     if (handler === undefined) {
       const message =
