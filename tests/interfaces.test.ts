@@ -7,6 +7,7 @@ import { run, runningRelease } from "@quorate/common";
 import { lastRelease, release02, releases } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
+import { Classes } from "./interfaces/classes.ts";
 import { Packages } from "./interfaces/exports.ts";
 import { staticSurface } from "./interfaces/static.ts";
 import { fixturesOf, readFixtures } from "./interfaces/stored.ts";
@@ -65,6 +66,25 @@ test("control: a pattern and a new export are found, and an internal module is n
   const packages = new Packages(root);
   t.same(packages.patterns(), ["@quorate/wire/all/*"]);
   t.same(unintended(packages), ["@quorate/wire/added.ts", "@quorate/wire/all/new.ts"]);
+});
+
+test("control: the members of a class are found through a new name and in its parent", async (t) => {
+  const root = t.testdir({
+    "package.json": JSON.stringify({ workspaces: ["wire"] }),
+    wire: {
+      "package.json": JSON.stringify({ name: "@quorate/wire", exports: { "./old.ts": "./old.ts" } }),
+      "old.ts": 'export { Link as Line } from "./link.ts";\n',
+      "link.ts": [
+        "class Base {\n  static make(): void {}\n  readonly id = 1;\n}",
+        "export class Link extends Base {\n  #own = 1;\n  get peer(): string {\n    run();\n  }\n  async has<T>(): T {}\n}\n",
+      ].join("\n"),
+    },
+  });
+  const packages = new Packages(root);
+  t.same(
+    [...new Classes(packages).surface(packages.surface())],
+    [["class @quorate/wire/old.ts Line", ["peer", "has", "static make", "id"]]],
+  );
 });
 
 test("this tree has a version of its own, in every package", async (t) => {

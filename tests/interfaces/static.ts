@@ -1,10 +1,11 @@
-/** The interfaces that a tree's files show: exports, commands, configuration keys, gRPC, metrics, codes, variables. */
+/** The interfaces that a tree's files show: exports and their members, commands, configuration keys, gRPC, metrics, codes, variables. */
 import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { pathToFileURL } from "node:url";
 import { loadSync } from "@grpc/proto-loader";
 import type { Command } from "commander";
 import { parse, parseAllDocuments } from "yaml";
+import { Classes } from "./classes.ts";
 import { Packages } from "./exports.ts";
 import { fieldsOf, type Surface } from "./surface.ts";
 
@@ -180,12 +181,14 @@ function wordsOf(root: string): Entry[] {
 /** `specifiers`: the exports to look at; by default all that are published. */
 export async function staticSurface(root: string, specifiers?: readonly string[]): Promise<Surface> {
   const packages = new Packages(root);
+  const exports = packages.surface(specifiers);
   const build = ((await exported(packages, [["@quorate/orchestrator/cli/program.ts", "buildProgram"]])) ??
     (await import(pathToFileURL(path.join(root, "orchestrator/cli/src/program.ts")).href)).buildProgram) as (
     exit: () => void,
   ) => Command;
   return new Map([
-    ...packages.surface(specifiers),
+    ...exports,
+    ...new Classes(packages).surface(exports),
     ...commandsOf(
       build(() => undefined),
       "quorate",

@@ -114,4 +114,10 @@ export class Known {
     this.#functionsReadAtMs = nowMs;
     return true;
   }
+
+  // --- names of release 0.2
+
+  get surroundings(): DatabaseTraits {
+    return this.traits;
+  }
 }

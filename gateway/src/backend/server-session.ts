@@ -105,4 +105,10 @@ export class ServerSession {
       this.#shownLsn = lsn;
     }
   }
+
+  // --- names of release 0.2
+
+  has(settings: Settings): void {
+    this.setSettings(settings);
+  }
 }

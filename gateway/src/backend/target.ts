@@ -65,4 +65,10 @@ export class Target {
     this.#lastError = undefined;
     this.#retryAtMs = 0;
   }
+
+  // --- names of release 0.2
+
+  hasApplied(lsn: bigint): void {
+    this.noteApplied(lsn);
+  }
 }

@@ -313,4 +313,10 @@ export class Client {
     }
     return true;
   }
+
+  // --- names of release 0.2
+
+  has(link: Link): void {
+    this.setLink(link);
+  }
 }

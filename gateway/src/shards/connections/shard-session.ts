@@ -668,4 +668,10 @@ export class ShardSession implements Link {
   detach(): undefined {
     return undefined;
   }
+
+  // --- names of release 0.2
+
+  hasBegun(): void {
+    this.noteBegun();
+  }
 }

@@ -15,6 +15,7 @@ import {
   type NeededShards,
   requireLateSharing,
 } from "./late-snapshots.ts";
+import { NextKey } from "./next-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { type Arrival, RowOrder } from "./row-order.ts";
 import { spreadOf } from "./second-shard.ts";
@@ -660,6 +661,15 @@ export class Transactions {
       await this.#leave(transaction, () => true);
       this.#current = undefined;
     }
+  }
+
+  // --- names of release 0.2
+
+  #nextKey: NextKey | undefined;
+
+  get nextKey(): NextKey {
+    this.#nextKey ??= new NextKey();
+    return this.#nextKey;
   }
 }
 
