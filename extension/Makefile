@@ -22,6 +22,7 @@ DATA_built = $(INSTALL_SCRIPTS) $(UPDATE_SCRIPTS) $(DIRECT_SCRIPTS)
 PG_CPPFLAGS = -Isrc -DQUORATE_SQL_VERSION='"$(SQL_VERSION)"'
 # A function that is not declared is taken to return an int.
 PG_CFLAGS += -Werror=implicit-function-declaration
+SHLIB_LINK += -lcrypto
 
 REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)

@@ -210,7 +210,6 @@ t.test("kill -9 of the leader: who had nothing in flight doesn't notice", async 
 t.test("kill -9 under load: only requests that were in flight fail, and say what is known", async (test) => {
   await (await connect()).query("create table load (id bigint primary key)");
   const acked: number[] = [];
-  const unknown: number[] = [];
   const refused: string[] = [];
   let running = true;
   let next = 0;
@@ -225,8 +224,6 @@ t.test("kill -9 under load: only requests that were in flight fail, and say what
       );
       if (error === undefined) {
         acked.push(id);
-      } else if (error.code === "08007") {
-        unknown.push(id);
       } else {
         refused.push(
           `${error.code}: ${error.message} (${error.detail}), ${Date.now() - killedAtMs} ms after the kill`,
@@ -249,11 +246,7 @@ t.test("kill -9 under load: only requests that were in flight fail, and say what
     running = false; // or they would go on for ever, on connections that are gone
     await Promise.all(done);
   }
-  test.same(refused, [], "no other error");
-  test.ok(
-    unknown.length <= clients.length,
-    `${unknown.length} of ${next} unknown, at most one for each client`,
-  );
+  test.same(refused, [], "no error");
   const { rows } = await (clients[0] as pg.Client).query<{ id: string }>("select id from load");
   const there = new Set(rows.map(({ id }) => Number(id)));
   test.same(
@@ -262,7 +255,7 @@ t.test("kill -9 under load: only requests that were in flight fail, and say what
     "nothing acknowledged is lost",
   );
   test.same(
-    [...there].filter((id) => !acked.includes(id) && !unknown.includes(id)),
+    [...there].filter((id) => !acked.includes(id)),
     [],
     "nothing else was done",
   );

@@ -27,6 +27,7 @@
 
 #include "backup/backup.h"
 #include "clients/clients.h"
+#include "clients/receipts.h"
 #include "logins/logins.h"
 #include "quorum/quorum.h"
 #include "sharding/calls/calls.h"
@@ -70,6 +71,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shard_marks_size());
 	RequestAddinShmemSpace(shard_seats_size());
 	RequestAddinShmemSpace(quorate_timing_size());
+	RequestAddinShmemSpace(quorate_receipts_size());
 	RequestAddinShmemSpace(quorate_disk_room_size());
 	shard_request_stamps();
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 2);
@@ -103,6 +105,7 @@ start_shmem(void)
 		quorate_ruleset_load();
 	}
 	quorate_attach_timing();
+	quorate_attach_receipts();
 	quorate_attach_disk_room();
 	shard_attach_branches();
 	shard_attach_blocks();
@@ -158,6 +161,7 @@ _PG_init(void)
 		return;
 
 	report_search_path();
+	quorate_install_receipts();
 	quorate_install_report();
 	quorate_install_timing();
 	quorate_define_client_log();
@@ -192,6 +196,7 @@ _PG_init(void)
 	if (quorate_restoring)
 		return;
 
+	quorate_define_lost_requests();
 	quorate_install_log_context();
 	quorate_install_built_in_statements();
 	quorate_install_quiesce_hooks();
@@ -232,6 +237,7 @@ _PG_init(void)
 	quorate_install_act_as();
 	quorate_install_ddl_notes();
 	shard_install_serving();
+	quorate_install_receipt_hooks();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

@@ -71,6 +71,12 @@ t.test("what is called rolled back can't have been committed", async (t) => {
     ["CALL whose Sync has not been sent", { unsynced: true, worst: nature.commits }, "unknown"],
     ["an idle transaction", { transaction: "open" }, "rolled back"],
     ["a write in a transaction", { transaction: "open", requests: 1, worst: nature.atomic }, "rolled back"],
+    [
+      "a write that the leader lacks",
+      { requests: 1, worst: nature.atomic, committed: "nothing" },
+      "rolled back",
+    ],
+    ["a part of CALL", { requests: 1, worst: nature.commits, committed: "something" }, "unknown"],
     ["COMMIT", { transaction: "open", requests: 1, worst: nature.commits }, "unknown"],
     [
       "COMMIT that was answered, and more, without Sync",
@@ -84,7 +90,7 @@ t.test("what is called rolled back can't have been committed", async (t) => {
 });
 
 t.test("each row of the table is needed, and the page shows them", async (t) => {
-  const values: { readonly [Field in keyof Loss]: readonly Loss[Field][] } = {
+  const values: { readonly [Field in keyof Loss]-?: readonly Loss[Field][] } = {
     torn: [false, true],
     request: ["untouched", "ended", "repeatable", "final"],
     tied: [false, true],
@@ -93,6 +99,7 @@ t.test("each row of the table is needed, and the page shows them", async (t) => 
     unsynced: [false, true],
     worst: Object.values(nature),
     serversLost: [1, 2],
+    committed: [undefined, "nothing", "something"],
   };
   let losses = [idle];
   for (const [field, each] of Object.entries(values)) {

@@ -81,6 +81,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   "two nodes show commits in different orders": raw("order"),
   "the gateway repeats a write, or denies one that was committed": gateway(
     "hidden-writes",
+    "receipts",
     "unknown-outcome",
   ),
   "a client sees another client's session": gateway("hidden-state", "session-fuzz"),

@@ -5,6 +5,8 @@
  *
  *	report.c		Tell a client what its last transaction did to its session.
  *	outcome.c		Say what is left of a request whose session is ended from outside.
+ *	receipts.c		Put a request's answer into the log, in front of its commit record.
+ *	lost_requests.c	Tell a gateway what its lost connections have committed.
  *	timing.c		The times of commits and flushes, for the traces of gateways.
  *	consumers.c		Give the consumers of logical slots PostgreSQL's usual timeout.
  *	disk_room.c		Refuse growth before the disk is full.
@@ -29,6 +31,7 @@
 extern void quorate_install_report(void);
 extern XLogRecPtr quorate_visible_here(void);
 extern bool quorate_is_pooled(void);
+extern bool quorate_may_leave_state(void);
 extern List *quorate_visible_settings(void);
 extern void quorate_note_read(void);
 extern void quorate_note_function(Oid function);

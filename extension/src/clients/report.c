@@ -52,6 +52,7 @@
 #include "utils/tuplestore.h"
 
 #include "clients/clients.h"
+#include "clients/receipts.h"
 #include "quorum/quorum.h"
 
 #define LAST_COMMIT_LSN		"quorate.last_commit_lsn"
@@ -80,7 +81,10 @@ static const struct config_enum_entry pool_modes[] = {
 /* Something has run that may leave behind what no setting shows. */
 static bool left_behind = false;
 
-/* The same for what nothing can undo. */
+/* What guc_session_changes was at the end of the last transaction */
+static uint64 seen_changes = 0;
+
+/* Something has run that leaves behind what nothing can undo. */
 static bool left_for_good = false;
 
 /* This transaction may have drawn from a sequence, or set one. */
@@ -240,6 +244,9 @@ quorate_note_function(Oid function)
 		case F_SETVAL_REGCLASS_INT8_BOOL:
 			has_drawn = true;
 			break;
+		case F_PG_NOTIFY:
+			quorate_note_notification();
+			break;
 		case F_CURRVAL:
 		case F_LASTVAL:
 
@@ -319,18 +326,30 @@ report_what_stays(void)
 	has_drawn = false;
 }
 
+static bool
+may_leave_removable_state(void)
+{
+	return guc_session_changes != seen_changes || left_behind ||
+		(MyXactFlags & XACT_FLAGS_ACCESSEDTEMPNAMESPACE) != 0;
+}
+
+/* May the session be different when this transaction has committed? */
+bool
+quorate_may_leave_state(void)
+{
+	return may_leave_removable_state() || left_for_good;
+}
+
 static void
 report_after_transaction(XactEvent event, void *arg)
 {
-	static uint64 seen = 0;
 	bool		changed;
 
 	switch (event)
 	{
 		case XACT_EVENT_COMMIT:
 		case XACT_EVENT_PREPARE:
-			changed = guc_session_changes != seen || left_behind ||
-				(MyXactFlags & XACT_FLAGS_ACCESSEDTEMPNAMESPACE) != 0;
+			changed = may_leave_removable_state();
 			left_behind = false;
 			if (event == XACT_EVENT_COMMIT && (report_commit_lsn || report_read_lsn) &&
 				!report_commit() && report_read_lsn)
@@ -338,10 +357,10 @@ report_after_transaction(XactEvent event, void *arg)
 			if (changed && report_settings)
 				report_settings_changes();
 			report_what_stays();
-			seen = guc_session_changes; /* ours don't count */
+			seen_changes = guc_session_changes; /* ours don't count */
 			break;
 		case XACT_EVENT_ABORT:
-			seen = guc_session_changes; /* undone */
+			seen_changes = guc_session_changes; /* undone */
 			if (left_behind && report_settings)
 				tell(SETTINGS_CHANGES, "0");	/* locks, prepared statements */
 			left_behind = false;

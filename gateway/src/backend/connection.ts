@@ -23,6 +23,8 @@ import { Ledger, owed } from "./ledger.ts";
 import type { MemoryEstimate } from "./memory-estimate.ts";
 import { OwnQueries } from "./own-queries.ts";
 import { Prepared } from "./prepared.ts";
+import type { Finding, Progress, Verdict } from "./receipts.ts";
+import { replayReceipts } from "./replay.ts";
 import type { Ended } from "./result.ts";
 import type { ServerLogin } from "./server-login.ts";
 import { handleNotification, handleStatus } from "./server-messages.ts";
@@ -50,6 +52,10 @@ export class Connection implements LinkOwner {
   #link!: Link;
   #phase: "login" | "ready" | "retired" | "closed" = "login";
   #lastWords: FatalError | undefined;
+  /** A position that was committed before the requests in flight were sent. */
+  #committedLsn = 0n;
+  #isLost = false;
+  #verdict: Verdict | undefined;
 
   constructor(id: number, owner: ConnectionOwner, login: ServerLogin, endpoint: Endpoint, nowMs: number) {
     this.id = id;
@@ -72,7 +78,7 @@ export class Connection implements LinkOwner {
     return this.#phase;
   }
 
-  /** Its node no longer leads. Answers may still come for a moment, but nothing more is sent. */
+  /** Its node no longer leads, or its link is lost. Answers may still come for a moment, but nothing more is sent. */
   get retired(): boolean {
     return this.#phase === "retired";
   }
@@ -390,8 +396,71 @@ export class Connection implements LinkOwner {
     if (this.#link !== deadLink) {
       this.owner.serverGone(this);
     }
-    this.close(reason);
+    this.lose(reason);
     this.#link = deadLink;
+  }
+
+  // --- answers that come from the log
+
+  /** Call this before a request is sent while nothing is owed. */
+  noteCommitted(lsn: bigint): void {
+    this.#committedLsn = lsn;
+  }
+
+  get received(): Progress {
+    return this.#frames.received;
+  }
+
+  /** Its holder waits, or has waited, for the leader to tell what it has committed. */
+  get isLost(): boolean {
+    return this.#isLost;
+  }
+
+  /** Undefined: the leader hasn't been asked. */
+  get verdict(): Verdict | undefined {
+    return this.#verdict;
+  }
+
+  /** Its server's answers won't come. It is closed when the leader has told what the requests in flight have committed. */
+  lose(reason: string): void {
+    const { ticket } = this.login;
+    if (this.#isLost) {
+      return;
+    }
+    if (!this.plain || ticket === undefined || this.#lastWords?.told || this.holder?.isInDoubt?.() !== true) {
+      this.close(reason);
+      return;
+    }
+    this.#isLost = true;
+    this.#phase = "retired";
+    this.#link.destroy();
+    const lsn = this.#committedLsn > ticket.lsn ? this.#committedLsn : ticket.lsn;
+    const lost = { ticket, endpoint: this.endpoint, request: this.received.request, lsn };
+    this.owner.inquire(lost, (finding) => {
+      if (this.#phase !== "closed") {
+        this.#verdict = this.#judge(finding);
+        this.close(reason);
+      }
+    });
+    this.owner.serverClosed(this, reason);
+  }
+
+  #judge(finding: Finding): Verdict {
+    if (finding.kind !== "final") {
+      return { committed: "unknown", isLate: finding.kind === "late" };
+    }
+    return replayReceipts(this, finding.receipts)
+      ? { committed: "nothing", mayActOutside: finding.mayActOutside }
+      : { committed: "something" };
+  }
+
+  /** Takes the bytes that follow the received ones. If there are none, a message after the commit may be incomplete. */
+  replay(bytes: Buffer): void {
+    if (bytes.length === 0) {
+      this.#frames.dropIncomplete();
+    } else if (this.#phase !== "closed") {
+      this.#frames.data(bytes, 0, bytes.length);
+    }
   }
 
   broken(reason: string): void {

@@ -7,6 +7,7 @@ import { be, int32, maxMessageBytes } from "@quorate/wire/codec.ts";
 import type { Connection } from "./connection.ts";
 import { owed } from "./ledger.ts";
 import type { MemoryEstimate } from "./memory-estimate.ts";
+import type { Progress } from "./receipts.ts";
 import { handleMessage } from "./server-messages.ts";
 
 /** Messages that must be here as a whole before they are handled. */
@@ -44,12 +45,26 @@ export class Frames {
   #carry: Buffer = emptyBuffer;
   #carryLength = 0;
   #paused = false;
+  /** The login's ReadyForQuery doesn't count. */
+  #request = -1;
+  #bytes = 0;
+  #ends = 0;
 
   constructor(connection: Connection) {
     this.#connection = connection;
   }
 
+  get received(): Progress {
+    return { request: this.#request >>> 0, bytes: this.#bytes, ends: this.#ends };
+  }
+
+  /** Forgets the beginning of a message that the client has had nothing of. */
+  dropIncomplete(): void {
+    this.#carryLength = 0;
+  }
+
   data(bytes: Buffer, start: number, end: number): void {
+    this.#bytes = (this.#bytes + end - start) | 0;
     let at = this.#pass(bytes, start, end);
     if (this.#carryLength > 0 && at < end) {
       at = this.#finishCarry(bytes, at, end);
@@ -57,7 +72,7 @@ export class Frames {
     if (at >= end) {
       return;
     }
-    at = this.#scan(bytes, at, end);
+    at = this.#scan(bytes, at, end, 0);
     if (at < end && this.#connection.phase !== "closed") {
       this.#keep(bytes, at, end);
     }
@@ -137,7 +152,7 @@ export class Frames {
     const carry = this.#carry;
     const length = this.#carryLength;
     this.#carryLength = 0;
-    this.#scan(carry, 0, length);
+    this.#scan(carry, 0, length, end - at);
     if (this.#carry.length > 65_536) {
       this.#carry = emptyBuffer;
     }
@@ -156,8 +171,22 @@ export class Frames {
     return end;
   }
 
-  /** Handles all messages in [start, end); gives where the first incomplete one starts that must be complete. */
-  #scan(bytes: Buffer, start: number, end: number): number {
+  /** `after`: the bytes that have been received after this message. */
+  #count(type: number, after: number): void {
+    if (type === be.readyForQuery) {
+      this.#request = (this.#request + 1) | 0;
+      this.#bytes = after;
+      this.#ends = 0;
+    } else if (type === be.commandComplete || type === be.portalSuspended) {
+      this.#ends = (this.#ends + 1) & 0xffff;
+    }
+  }
+
+  /**
+   * Handles all messages in [start, end); gives where the first incomplete one starts that must be complete. `beyond`:
+   * the bytes that have been received after these.
+   */
+  #scan(bytes: Buffer, start: number, end: number, beyond: number): number {
     const connection = this.#connection;
     const { ledger, answers } = connection;
     let at = start;
@@ -209,6 +238,7 @@ export class Frames {
         break;
       }
       const upTo = Math.min(next, end);
+      this.#count(type, end - next + beyond);
       if (connection.phase === "login") {
         run = next; // nothing of a login is for a client, not even for one that gets the server at its end
         connection.loginMessage(bytes, at, next);

@@ -4,6 +4,7 @@ import type { WireError } from "@quorate/wire/errors.ts";
 import type { Effect } from "../facts/statement-facts.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
+import type { Finding, LostRequests } from "./receipts.ts";
 import type { Ended, Result, ResultLimits } from "./result.ts";
 import type { Reported } from "./settings.ts";
 import type { Statement } from "./statements.ts";
@@ -68,6 +69,8 @@ export interface Holder {
   takesCareOf(trouble: Trouble): boolean;
   /** The leader is about to hand over: what has just been asked may be held by it, and is taken back if it can be. */
   takeBack(): void;
+  /** Its connection is lost. True: something in flight may have been committed, and it wants to know. */
+  isInDoubt?(): boolean;
   serverLost(reason: string, error: Buffer | undefined): void;
   /** Others wait: true if it was kept for something that can be done without, and has been let go. */
   yieldServer(): boolean;
@@ -87,6 +90,8 @@ export type ConnectionOwner = {
   serverReady(server: Connection): void;
   serverFailed(server: Connection, error: WireError, raw: Buffer | undefined): void;
   serverClosed(server: Connection, reason: string): void;
+  /** Asks the leader what a lost connection has committed. */
+  inquire(lost: LostRequests, done: (finding: Finding) => void): void;
   /** Its network connection doesn't exist any more. */
   serverGone(server: Connection): void;
   /** Its session is clean: it is free again. */

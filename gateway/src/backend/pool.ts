@@ -13,6 +13,7 @@ import { Gate } from "./gate.ts";
 import { Handover } from "./handover.ts";
 import type { ConnectionOwner } from "./holder.ts";
 import { whileHolding } from "./holding.ts";
+import { inquire } from "./inquiry.ts";
 import { Known } from "./known.ts";
 import { lookAround } from "./look-around.ts";
 import { losesServer, secondLoss } from "./losses.ts";
@@ -20,6 +21,7 @@ import { PoolConnections } from "./pool-connections.ts";
 import type { PoolHost, PoolLimits, PoolStart } from "./pool-host.ts";
 import { forsakenMs, lastWordsMs, lockedOutWaitMs, lonelyMs, retryMs } from "./pool-times.ts";
 import { Queues } from "./queues.ts";
+import type { Finding, LostRequests } from "./receipts.ts";
 import { hopelessLogin, poolStartup, ServerLogin } from "./server-login.ts";
 import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
@@ -179,7 +181,10 @@ export class Pool implements ConnectionOwner {
   }
 
   /** Nothing takes its place. */
-  #whyUnwanted({ endpoint }: Connection): string | undefined {
+  #whyUnwanted({ endpoint, isLost }: Connection): string | undefined {
+    if (isLost) {
+      return "it was lost";
+    }
     if (this.gate.over) {
       return "its role or database has been replaced";
     }
@@ -368,6 +373,10 @@ export class Pool implements ConnectionOwner {
     this.openMore();
   }
 
+  inquire(lost: LostRequests, done: (finding: Finding) => void): void {
+    inquire(this, lost, done);
+  }
+
   serverGone(server: Connection): void {
     this.host.disconnected(server);
   }
@@ -403,6 +412,7 @@ export class Pool implements ConnectionOwner {
       return;
     }
     this.#goTo(view.leader);
+    this.#target.noteApplied(view.commitLsn ?? 0n);
     if (this.gate.holding === view.holding) {
       return;
     }
@@ -440,7 +450,7 @@ export class Pool implements ConnectionOwner {
   #retire(server: Connection): void {
     server.retire();
     this.#connections.remove(server);
-    this.host.later(lastWordsMs, () => server.close("another node leads now"));
+    this.host.later(lastWordsMs, () => server.lose("another node leads now"));
   }
 
   // --- upkeep

@@ -9,6 +9,7 @@ import type { Endpoint } from "../route/endpoint.ts";
 import type { Account } from "./account.ts";
 import { isDelegated } from "./delegation.ts";
 import type { PoolHost } from "./pool-host.ts";
+import { readTicket, type Ticket, ticketParameter } from "./receipts.ts";
 import { nothingReported, type Reported } from "./settings.ts";
 
 export type LoginStep =
@@ -37,6 +38,7 @@ export class ServerLogin {
   #reported: Reported = nothingReported;
   #cancelKey: Buffer | undefined;
   #reports = 0;
+  #ticket: Ticket | undefined;
   /** What the server said meanwhile, as messages. */
   readonly notices: Buffer[] = [];
   readonly #keys: Secret | undefined;
@@ -81,6 +83,11 @@ export class ServerLogin {
     return (this.#reports & reports.draws) !== 0;
   }
 
+  /** Undefined: the server writes no receipts. */
+  get ticket(): Ticket | undefined {
+    return this.#ticket;
+  }
+
   /** Of the process at the other end. */
   get processId(): number {
     return this.#cancelKey === undefined ? 0 : int32(this.#cancelKey, 0);
@@ -111,6 +118,8 @@ export class ServerLogin {
           this.#reports |= reports.settings;
         } else if (name === "quorate.sequence_values") {
           this.#reports |= reports.draws;
+        } else if (name === ticketParameter) {
+          this.#ticket = this.reader ? undefined : readTicket(bytes.latin1Slice(stop + 1, end - 1));
         } else if (!/^quorate\.last_/.test(name)) {
           // A session is the same wherever its reads are answered.
           const value = name === "in_hot_standby" && this.reader ? "off" : bytes.utf8Slice(stop + 1, end - 1);
@@ -215,7 +224,8 @@ export function poolStartup(
   const probes = isQuorate
     ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on -c quorate_sharding.sorts=on -c quorate_sharding.statistics=on -c quorate_sharding.texts=on"
     : "";
-  const options = `-c quorate.report_settings=on${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+  const receipts = foreign === undefined ? " -c quorate_own.receipts=on" : "";
+  const options = `-c quorate.report_settings=on${receipts}${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   const who = isDelegated(keys) ? { user: delegateUser, [delegateParameter]: user } : { user };
   return startup(new Map(Object.entries({ ...who, database, options })));
 }

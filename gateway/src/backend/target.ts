@@ -20,7 +20,7 @@ export class Target {
     this.endpoint = endpoint;
   }
 
-  /** What that follower has surely applied. */
+  /** What that follower has surely applied, or that leader has committed. */
   get appliedLsn(): bigint {
     return this.#appliedLsn;
   }

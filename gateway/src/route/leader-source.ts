@@ -17,6 +17,8 @@ export type FollowerEndpoint = Endpoint & {
 
 export type View = {
   readonly leader: Endpoint | undefined;
+  /** What that leader had committed when it was heard of last. */
+  readonly commitLsn?: bigint;
   /** A planned change is on its way: transactions that are open may end, new ones wait. */
   readonly holding: boolean;
   readonly followers: readonly FollowerEndpoint[];

@@ -145,6 +145,7 @@ export function viewOf(table: LeaderTable): View {
       leader === undefined
         ? heard
         : { node: leader.node, term: leader.term, host: leader.host, port: leader.pgPort },
+    ...(leader?.commitLsn ? { commitLsn: leader.commitLsn } : {}),
     holding: leader?.sleep === "draining" ? drains : (leader?.quiesced ?? false),
     followers: sleeps ? [] : followers,
     ...(drains || sleeps ? { suspended: true } : {}),

@@ -23,7 +23,7 @@ import type { Link } from "../transport/transport.ts";
 import { mustCatchUp, mustCatchUpAgain, needsAnotherTurn, readsCurrent } from "./catch-up.ts";
 import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
 import { look } from "./look.ts";
-import { serverLost } from "./loss.ts";
+import { isInDoubt, serverLost } from "./loss.ts";
 import { draining, leaving, looking, open, waiting } from "./phase.ts";
 import { Pinning } from "./pinning.ts";
 import {
@@ -40,7 +40,7 @@ import { restoreAll, restoreInTransaction } from "./restore.ts";
 import { noteParts } from "./result-parts.ts";
 import type { Session } from "./session.ts";
 import { failTransaction, tooLarge } from "./too-large.ts";
-import { findWriter, mayHaveWritten, waitedInVain } from "./writers.ts";
+import { findWriter, mayHaveWritten, notRepeated, waitedInVain } from "./writers.ts";
 
 /** What nothing can undo: the connection ends with its client. */
 const forGood =
@@ -176,6 +176,9 @@ export class Branch implements Waiter {
 
   /** Sends what must be in front of the next message. */
   #prepared(server: Connection): Connection {
+    if (server.ledger.length === 0 && !this.session.unsynced && !server.retired) {
+      server.noteCommitted(this.pool.target.appliedLsn);
+    }
     const order = server.reader ? undefined : this.link.takeOrder?.(server);
     if (order !== undefined && !takeNoOrders.has(server)) {
       server.internal(order.sql, ({ error }) => {
@@ -316,7 +319,7 @@ export class Branch implements Waiter {
           this.goOn();
           return;
         }
-        session.failRequest(mayHaveWritten(writer));
+        session.failRequest(request.isRolledBack ? notRepeated : mayHaveWritten(writer));
         session.to(open);
         this.finishAndGoOn();
       });
@@ -852,6 +855,10 @@ export class Branch implements Waiter {
 
   serverDrained(): void {
     this.session.input.serverDrained();
+  }
+
+  isInDoubt(): boolean {
+    return this.#server !== undefined && isInDoubt(this, this.#server);
   }
 
   serverLost(reason: string, lastError: Buffer | undefined): void {

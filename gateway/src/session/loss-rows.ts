@@ -33,6 +33,8 @@ export type Loss = {
   readonly worst: number;
   /** Over the same request, with this one. */
   readonly serversLost: 1 | 2;
+  /** What the unanswered requests have committed, if that is known. */
+  readonly committed?: "nothing" | "something" | undefined;
 };
 
 export type Remedy =
@@ -72,6 +74,11 @@ function outcomeUnknown(reason: string, detail: string | undefined): WireError {
   });
 }
 
+function answerLost(reason: string): WireError {
+  const text = `the request was committed, wholly or in part, but its answer was lost with the connection to the server (${reason})`;
+  return wireError("ERROR", "08007", text, { hint: "Check what it has done before you repeat it." });
+}
+
 export function lostAgain(reason: string): WireError {
   const text = `a second server was lost during this request (${reason}): the gateway does not try a third one`;
   return wireError("ERROR", "57P02", text, {
@@ -102,8 +109,9 @@ export const lossRows: readonly LossRow[] = [
     remedy: "repeated if it stops",
   },
   {
-    client: "in a request that only reads, or only begins a transaction, and no row has arrived yet",
-    gets: "the answer, from the new leader; `08007` *outcome unknown* if it uses a function, cast, operator, domain, view or row security policy of your own that may write",
+    client:
+      "in a single request outside of a transaction that has committed nothing, has at most 16 kB, and has returned no row yet",
+    gets: "the answer, because the gateway [repeats the request](#what-is-repeated) on the new leader",
     fits: ({ request }) => request === "repeatable",
     remedy: "repeated",
   },
@@ -120,30 +128,39 @@ export const lossRows: readonly LossRow[] = [
     remedy: "nothing was open",
   },
   {
-    client: "in a `COMMIT`, or in a request that can commit before it ends",
-    gets: "`08007` *outcome unknown*: all of it, a part or nothing may have been committed; the session continues. The gateway repeats the request only if the server has said, with `57P01`, that nothing was committed",
-    fits: ({ worst }) => worst === nature.commits,
+    client:
+      "in a request that has committed only a part of its work, such as a procedure, or has lost more than the last 8 kB of its answer",
+    gets: "`08007`, with a message that says that something was committed; the session continues",
+    fits: ({ committed }) => committed === "something",
+    remedy: "unknown",
+    error: answerLost,
+  },
+  {
+    client:
+      "in a `COMMIT`, or in a request that can commit before it ends, and [no leader can tell the outcome](#when-the-outcome-stays-unknown)",
+    gets: "`08007` *outcome unknown*: all of it, a part or nothing may have been committed; the session continues",
+    fits: ({ worst, committed }) => worst === nature.commits && committed === undefined,
     remedy: "unknown",
     error: outcomeUnknown,
   },
   {
     client: "in a request that only reads, and a second server is lost during it",
-    gets: "`57P02`: no third server gets the request, because it may be what crashes them (planned leader changes don't count). Outside of a transaction, what a function has written may have been committed",
+    gets: "`57P02`: no third server gets the request, because it may be what crashes them (planned leader changes don't count)",
     fits: ({ worst, serversLost }) => worst === nature.reads && serversLost === 2,
     remedy: "rolled back",
     error: lostAgain,
   },
   {
-    client: "in a transaction, with anything but `COMMIT` in flight",
+    client: "in a transaction or a request that has committed nothing",
     gets: "`40001`: the transaction was rolled back, and the session continues after `ROLLBACK`. If nothing was in flight, the next request gets this error, also if it is a `COMMIT`",
-    fits: ({ transaction, requests }) => transaction === "open" || requests === 0,
+    fits: ({ transaction, requests, committed }) =>
+      transaction === "open" || requests === 0 || committed === "nothing",
     remedy: "rolled back",
     error: rolledBack,
   },
   {
-    client:
-      "in a write, or in a read that the gateway can't repeat: rows have arrived, it has more than 16 kB, or other requests are in flight",
-    gets: "`08007` *outcome unknown*, because a read may call a function that writes; the session continues",
+    client: "in any other request, and no leader can tell the outcome",
+    gets: "`08007` *outcome unknown*, also for a read, because that may call a function that writes; the session continues",
     fits: () => true,
     remedy: "unknown",
     error: outcomeUnknown,

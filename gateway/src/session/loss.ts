@@ -5,6 +5,8 @@ import { txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { secondLoss } from "../backend/losses.ts";
+import { namesOutsideEffect } from "../backend/outside-effects.ts";
+import type { Verdict } from "../backend/receipts.ts";
 import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
@@ -13,12 +15,70 @@ import { type Loss, type LossRow, lossRowOf, type RequestState } from "./loss-ro
 import { lost, skipping } from "./phase.ts";
 import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
+import { textsOf } from "./writers.ts";
 
-export function pinnedSessionLost(reason: string, inFlight: boolean): WireError {
+const whatIsLeft = {
+  nothing: "The request in flight has committed nothing.",
+  something: "The request in flight was committed, wholly or in part.",
+  unknown: "Whether the request in flight was executed is unknown.",
+} as const;
+
+export function pinnedSessionLost(
+  reason: string,
+  inFlight: boolean,
+  committed?: Loss["committed"],
+): WireError {
   return wireError("FATAL", "57P01", `the server connection of this session was lost: ${reason}`, {
-    detail: inFlight ? "Whether the request in flight was executed is unknown." : "No request was in flight.",
+    detail: inFlight ? whatIsLeft[committed ?? "unknown"] : "No request was in flight.",
     hint: "The session's state on the server is lost. Connect again.",
   });
+}
+
+/** All that is in flight is one request that leaves a transaction open, so it can't have committed. */
+const onlyBegins = ({ request }: Session, { ledger, status }: Connection): boolean =>
+  request?.begins === true &&
+  request.nature !== nature.commits &&
+  !request.unsynced &&
+  status === txIdle &&
+  ledger.countReady() === 1;
+
+/** Whether to ask the leader what has been committed, before the session hears of the loss. */
+export function isInDoubt(branch: Branch, server: Connection): boolean {
+  const { session } = branch;
+  const { request } = session;
+  if (
+    request === undefined ||
+    session.gone ||
+    server.usage.endsHolder ||
+    session.link.settlesLosses === true
+  ) {
+    return false;
+  }
+  if (isUntouched(session) || request.redo === "ended" || request.redo === "elsewhere") {
+    return false;
+  }
+  const requests = server.ledger.countReady();
+  return request.nature === nature.commits
+    ? requests > 0 || (request.unsynced && server.ledger.length > 0)
+    : requests > 0 && server.status === txIdle && !onlyBegins(session, server);
+}
+
+/** A sharded session has its own rules for a transaction that is lost as it begins (fast-path/opening.ts). */
+function verdictOf({ session }: Branch, server: Connection): Verdict | undefined {
+  const isPlain = session.link.whole === undefined && onlyBegins(session, server);
+  return server.verdict ?? (isPlain ? { committed: "nothing", mayActOutside: true } : undefined);
+}
+
+/** The request has left nothing at all behind, so it may be repeated even if it writes. */
+function isUndone(branch: Branch, server: Connection): boolean {
+  const { session } = branch;
+  const verdict = verdictOf(branch, server);
+  return (
+    verdict?.committed === "nothing" &&
+    !verdict.mayActOutside &&
+    repeatable(branch, server, "ended") &&
+    !namesOutsideEffect(textsOf(session, session.ensureRequest().copy))
+  );
 }
 
 export function serverLost(
@@ -58,14 +118,14 @@ export function serverLost(
     case "repeated":
       session.request?.noteSeen(server.answers.seen);
       if (session.request?.redo !== "elsewhere") {
+        session.request?.setMayHaveRun(!isUndone(branch, server), loss.committed === "nothing");
         noteLoss(branch, server.endpoint);
-        session.request?.setMayHaveRun(true);
       }
       repeat(branch);
       return;
     case "session ends":
       if (lastError === undefined && !loss.torn) {
-        session.send(errorBytes(pinnedSessionLost(reason, isInFlight(loss, server))));
+        session.send(errorBytes(pinnedSessionLost(reason, isInFlight(loss, server), loss.committed)));
       }
       session.link.close();
       return;
@@ -74,21 +134,32 @@ export function serverLost(
   }
 }
 
+const isUntouched = ({ request, phase }: Session): boolean =>
+  phase.kind === "catching up" || request?.asksFirst === true;
+
 function fateOf(branch: Branch, server: Connection): RequestState {
-  const { request, phase } = branch.session;
-  if (phase.kind === "catching up" || request?.asksFirst === true) {
+  const { request } = branch.session;
+  const { verdict } = server;
+  if (isUntouched(branch.session)) {
     return "untouched";
   }
   if (request?.redo === "ended") {
     return "ended";
   }
-  return request?.redo === "elsewhere" || repeatable(branch, server, "lost") ? "repeatable" : "final";
+  // After waiting in vain for a leader, the client doesn't wait as long again.
+  if (verdict?.committed === "something" || (verdict?.committed === "unknown" && verdict.isLate)) {
+    return "final";
+  }
+  const repeats =
+    request?.redo === "elsewhere" || repeatable(branch, server, "lost") || isUndone(branch, server);
+  return repeats ? "repeatable" : "final";
 }
 
 function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
   const { session, pinning } = branch;
   const { request, phase } = session;
   const worst = request?.nature ?? nature.reads;
+  const committed = verdictOf(branch, server)?.committed;
   return {
     torn: server.inMessage,
     request: fateOf(branch, server),
@@ -99,6 +170,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
     serversLost: request?.isSecondServer(server.usage.connectedAtMs, server.endpoint.term) === true ? 2 : 1,
+    committed: committed === "unknown" ? undefined : committed,
   };
 }
 
@@ -111,7 +183,9 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
   const { session } = branch;
   const { phase, request } = session;
   const { unsynced, requests } = loss;
-  const begun = loss.transaction === "open";
+  // As in PostgreSQL, a COMMIT that fails ends its transaction.
+  const hasEnded = loss.committed === "nothing" && server.ledger.mayDo("commit");
+  const begun = loss.transaction === "open" && !hasEnded;
   if (phase.kind === "restoring") {
     session.send(readyForQuery(phase.status));
   }
@@ -131,19 +205,20 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
       session.to(lost(left));
     }
     session.send(errorBytes(error));
-    endRequests(session, requests, failed ? txFailed : txIdle);
+    const later = errorBytes(loss.committed === "nothing" ? error : requestLost);
+    endRequests(session, requests, later, failed ? txFailed : txIdle);
     if (unsynced && requests > 0) {
-      session.send(errorBytes(requestLost)); // for the one whose Sync is still to come
+      session.send(later); // for the one whose Sync is still to come
     }
   }
   branch.goOn();
 }
 
-/** One ReadyForQuery for each request that is owed one. */
-function endRequests(session: Session, owed: number, status: number): void {
+/** One ReadyForQuery for each request that is owed one. All but the first get `error` before it. */
+function endRequests(session: Session, owed: number, error: Buffer, status: number): void {
   for (let each = 0; each < owed; each++) {
     if (each > 0) {
-      session.send(errorBytes(requestLost));
+      session.send(error);
     }
     session.send(readyForQuery(status));
   }

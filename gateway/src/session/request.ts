@@ -53,6 +53,7 @@ export class Request {
   #waiting: Buffer | undefined;
   #endedAt: Endpoint | undefined;
   #mayHaveRun = false;
+  #isRolledBack = false;
   #whenOver: (() => void)[] | undefined;
   #mayEnd: Set<number> | undefined;
   #asked: { readonly statement: Statement; readonly first: boolean } | undefined;
@@ -257,7 +258,13 @@ export class Request {
     return this.#mayHaveRun;
   }
 
-  setMayHaveRun(possibly: boolean): void {
+  /** If it has run, it has surely not committed. Only what it has done outside of its transaction may remain. */
+  get isRolledBack(): boolean {
+    return this.#isRolledBack;
+  }
+
+  setMayHaveRun(possibly: boolean, isRolledBack = false): void {
+    this.#isRolledBack = isRolledBack;
     this.#mayHaveRun = possibly;
   }
 
@@ -312,6 +319,7 @@ export class Request {
     rest.#seen = this.#seen;
     rest.#endedAt = this.#endedAt;
     rest.#mayHaveRun = this.#mayHaveRun;
+    rest.#isRolledBack = this.#isRolledBack;
     rest.#asked = this.#asked;
     return rest;
   }

@@ -29,9 +29,20 @@ export function mayHaveWritten(name: string): WireError {
   });
 }
 
+export const notRepeated: WireError = wireError(
+  "ERROR",
+  "40001",
+  "the transaction was rolled back: the connection to its server was lost",
+  {
+    detail:
+      "The gateway doesn't repeat the request, because it may have had an effect outside of the database.",
+    hint: "Nothing was committed. You can repeat the transaction.",
+  },
+);
+
 /** The error of a request that waits in vain. If it waits to be repeated, it may have been executed before. */
 export function waitedInVain({ request }: Session, error: WireError): WireError {
-  if (request?.mayHaveRun !== true || request.begins) {
+  if (request?.mayHaveRun !== true || request.begins || request.isRolledBack) {
     return { ...error, severity: "ERROR" };
   }
   if (error === secondLoss) {
@@ -123,7 +134,7 @@ export function writerIn(text: string, writers: readonly string[]): string | und
 const inLowerCase = (text: string): string => text.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
 
 /** All that the request has the server execute. */
-function textsOf(session: Session, request: Buffer): string {
+export function textsOf(session: Session, request: Buffer): string {
   const texts: string[] = [];
   const message = new FrontendReader();
   for (message.read(request, 0, request.length); message.isReadable; message.readNext(request)) {

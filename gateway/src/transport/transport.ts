@@ -32,6 +32,8 @@ export interface Link {
   readonly answersElsewhere?: number;
   /** The present request is a simple query that the gateway has written. It may contain the client's statement. */
   readonly hasWrittenQuery?: boolean;
+  /** Whoever has made the present request finds out by itself what it has committed, if its server is lost. */
+  readonly settlesLosses?: boolean;
   /** Where the present request should go, if its text doesn't tell. */
   readonly route?: Route | undefined;
   /** What a leader must be told in front of the present request. It is given once for each server. */

@@ -13,9 +13,9 @@ export class Passage {
   #sent = "";
   #held: Buffer[] | undefined;
 
-  constructor(down: net.Socket, port: number, hooks: Hooks) {
+  constructor(down: net.Socket, server: number | string, hooks: Hooks) {
     this.down = down;
-    this.up = net.connect(port, "127.0.0.1");
+    this.up = typeof server === "string" ? net.connect(server) : net.connect(server, "127.0.0.1");
     down.on("data", (chunk: Buffer) => {
       this.#sent += chunk.toString("latin1");
       if (this.#held === undefined) {
@@ -71,9 +71,10 @@ export class Passage {
 
 export type Proxy = { readonly port: number; readonly passages: readonly Passage[]; close(): void };
 
-export async function startProxy(port: number, hooks: Hooks = {}): Promise<Proxy> {
+/** `to`: a port of this machine, or the path of a socket. */
+export async function startProxy(to: number | string, hooks: Hooks = {}): Promise<Proxy> {
   const passages: Passage[] = [];
-  const server = net.createServer((down) => passages.push(new Passage(down, port, hooks)));
+  const server = net.createServer((down) => passages.push(new Passage(down, to, hooks)));
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   return {
     port: (server.address() as net.AddressInfo).port,

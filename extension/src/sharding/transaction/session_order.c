@@ -177,17 +177,28 @@ follow_predecessors(void)
 		follow_clock(clock);
 }
 
-static void
-tell_commit(void)
+/* The notice for a commit that is visible already */
+static char *
+notice_of_commit(uint64 full_xid)
 {
 	int64		clock;
 	uint64		xid;
 
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	clock = stamps->clock;
-	xid = stamps->order.nextensible > 0 ? committing : 0;
+	xid = stamps->order.nextensible > 0 ? full_xid : 0;
 	LWLockRelease(stamps->lock);
-	tell_with_answer(psprintf("wrote " INT64_FORMAT " " UINT64_FORMAT " " UINT64_FORMAT, clock, own_server(), xid));
+	return psprintf("wrote " INT64_FORMAT " " UINT64_FORMAT " " UINT64_FORMAT, clock, own_server(), xid);
+}
+
+/* Returns the same notice for a commit whose answer was lost, or NULL if the gateway needs none. */
+char *
+shard_describe_commit(TransactionId xid)
+{
+	if (!TransactionIdIsValid(xid) || !is_shard() || !is_ordering())
+		return NULL;
+	(void) shard_read_clock();	/* starts the clock of a new leader */
+	return notice_of_commit(U64FromFullTransactionId(FullTransactionIdFromAllowableAt(ReadNextFullTransactionId(), xid)));
 }
 
 static void
@@ -213,7 +224,7 @@ watch_transaction(XactEvent event, void *arg)
 {
 	set_extensible(false);
 	if (unlikely(committing != 0) && event == XACT_EVENT_COMMIT)
-		tell_commit();
+		tell_with_answer(notice_of_commit(committing));
 	committing = 0;
 	if (likely(!shard_known) || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE) ||
 		!TransactionIdIsValid(GetTopTransactionIdIfAny()) || !shard_gateway_has_numbers())

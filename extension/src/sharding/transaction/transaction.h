@@ -70,6 +70,7 @@ extern void shard_install_causes(void);
 
 /* session_order.c */
 extern bool shard_take_earlier_commits(Node *statement);
+extern char *shard_describe_commit(TransactionId xid);
 extern void shard_tell_lacking_commits(Snapshot newer, Snapshot older);
 extern void shard_install_session_order(void);
 

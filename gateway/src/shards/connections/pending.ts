@@ -19,6 +19,8 @@ export type Options = {
   readonly hear?: Hear | undefined;
   /** The client can't cancel it. */
   readonly firm?: boolean;
+  /** See `Link.settlesLosses`. */
+  readonly settlesLosses?: boolean;
   /** Who hears has no room for more, until `readOn`. */
   readonly isFull?: () => boolean;
 };

@@ -140,6 +140,10 @@ export class ShardSession implements Link {
     return this.#pending?.route;
   }
 
+  get settlesLosses(): boolean {
+    return this.#pending?.settlesLosses === true;
+  }
+
   get hasWrittenQuery(): boolean {
     return this.#pending?.isWrittenQuery === true;
   }

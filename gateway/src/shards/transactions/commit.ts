@@ -18,6 +18,7 @@ import { query } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
 import { knowsChangesSql } from "../connections/extension-versions.ts";
 import { type Failure, failure, tagOf } from "../connections/messages.ts";
+import type { Options } from "../connections/pending.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
 import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfinished.ts";
@@ -54,6 +55,9 @@ const givenUp = rolledBack("its commit took too long, and a shard has given it u
  */
 const fireSql = (transaction: Transaction): string =>
   `${releaseAllSql(transaction)}SET LOCAL statement_timeout = 0; SET LOCAL quorate.stamp = 'fire 0'`;
+
+/** A lost branch is given up at once, and a lost decision is settled with its stamp, which no receipt has. */
+const asOrder: Options = { firm: true, settlesLosses: true };
 
 /** After these errors an order may have been carried out. */
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
@@ -100,10 +104,10 @@ const send = (
   { client }: Pick<TransactionContext, "client">,
   shardSession: ShardSession,
   sql: string,
-  firm = true,
+  options: Options = { firm: true },
 ): Promise<Answer> =>
   shardSession.request(query(sql), {
-    firm,
+    ...options,
     hear: (each) => void (each[0] === be.notice && client.send(each)),
   });
 
@@ -287,7 +291,7 @@ class DistributedCommit {
   }
 
   async #fireDeferred(shardSession: ShardSession): Promise<void> {
-    const { error } = await send(this.#context, shardSession, fireSql(this.#transaction), false);
+    const { error } = await send(this.#context, shardSession, fireSql(this.#transaction), {});
     if (error !== undefined) {
       throw error;
     }
@@ -355,9 +359,9 @@ class DistributedCommit {
       this.#context.shardSessions.roleChanged(shardSession);
     }
     const sql = this.#sqlOf(order, shard);
-    let { end, error, told } = await send(this.#context, shardSession, sql);
+    let { end, error, told } = await send(this.#context, shardSession, sql, asOrder);
     if (finishes && error !== undefined && isLoss(error)) {
-      ({ end, error } = await send(this.#context, shardSession, sql)); // the next leader has it
+      ({ end, error } = await send(this.#context, shardSession, sql, asOrder)); // the next leader has it
     }
     if (order === "commit prepared" && !isFinished(error)) {
       this.#context.shardSessions.unfinished.add({ shard, sql });

@@ -1,0 +1,42 @@
+/** Gives a lost connection the answers that its receipts prove, as if its server had sent them. */
+import { commandComplete, message, readyForQuery } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import type { Connection } from "./connection.ts";
+import { owed } from "./ledger.ts";
+import { endsBeyond, missingOf, type Receipt } from "./receipts.ts";
+
+/** As tell_with_answer() in extension/src/sharding/transaction/stamps.c sends it. */
+const shardNotice = (text: string): Buffer =>
+  message(be.notice, `SINFO\0VINFO\0CQR014\0Rtell_stamps\0M${text}\0\0`);
+
+/** Returns false if the request has committed something, and still can't be answered as a success. */
+function answerRequest(server: Connection, receipt: Receipt): boolean {
+  const missing = missingOf(receipt, server.received);
+  const { status, tag, notice } = receipt;
+  if (missing === undefined || status === undefined) {
+    return false;
+  }
+  server.replay(missing);
+  server.state.shows(receipt.commitLsn);
+  if (receipt.mayLeaveState) {
+    server.state.noteLeftForGood(); // Nobody can look at it any more, so the session ends after this answer.
+  }
+  if (notice !== undefined && server.holder?.link.whole !== undefined) {
+    server.replay(shardNotice(notice));
+  }
+  if (tag !== "" && endsBeyond(receipt, server.received) === 0) {
+    server.replay(commandComplete(tag));
+  }
+  // Statements after this commit have not committed, whether they were answered or not.
+  const { head } = server.ledger;
+  const isWhole = endsBeyond(receipt, server.received) === Number(tag !== "") && !server.answers.failed;
+  if (!isWhole || (head !== owed.query && head !== owed.sync && head !== owed.functionCall)) {
+    return false;
+  }
+  server.replay(readyForQuery(status));
+  return true;
+}
+
+/** Returns true if every commit has been answered, so that whatever is still owed has committed nothing. */
+export const replayReceipts = (server: Connection, receipts: readonly Receipt[]): boolean =>
+  receipts.every((receipt) => server.phase !== "closed" && answerRequest(server, receipt));
