@@ -87,7 +87,7 @@ t.test("what has committed is answered as if nothing had been lost", async (t) =
     "in the extended protocol": { send: [extended(`${insert} returning a`)], adds: 2 },
     "a read that writes": { send: [query("select add(5) from generate_series(1, 3)")], adds: 3 },
     "several statements": { send: [query(`${insert}; select 7; ${insert}`)], adds: 4 },
-    "a block in one query": { send: [query(`begin; ${insert}; commit; -- done`)], adds: 2 },
+    "a block in one query": { send: [query(`begin; ${insert}; commit; /* a /* b */ */ -- done`)], adds: 2 },
     "a rule of another kind": { send: [query("update ruled set a = 1 where false; select add(1)")], adds: 1 },
     "a definition": { send: [query("comment on table t is 'rows'")], adds: 0 },
     "a procedure that commits": { send: [query("call twice()")], adds: 2 },
@@ -137,6 +137,7 @@ t.test("a request that has committed a part is neither a success nor rolled back
       unsynced("commit"),
       extended("insert into u values (add(1))"),
     ],
+    [unsynced("begin"), unsynced("select add(1)"), unsynced("commit"), query("select add(1) / 0")],
     [query("do $$ begin perform add(1); commit; perform add(1) / 0; end $$")],
   ]) {
     for (const bytes of [0, 60]) {
@@ -144,6 +145,13 @@ t.test("a request that has committed a part is neither a success nor rolled back
       t.same([told(answer).slice(-8), adds], ["E08007 Z", 1]);
     }
   }
+});
+
+t.test("a BEGIN that has not run doesn't hide the commit after it", async (t) => {
+  const send = [query("select 1 / 0; begin"), query("insert into t values (1)")];
+  const [first] = (await run({ send, requests: 2, adds: 1 })).answer;
+  const { answer, adds } = await run({ send, requests: 2, adds: 1 }, 5 + (first?.body.length ?? 0) + 6);
+  t.same([told(answer), adds], ["E22012 Z C Z", 1]);
 });
 
 t.test("a session whose state was lost gets its answer, and then ends", async (t) => {
@@ -243,6 +251,36 @@ t.test("the leader dies with the commits, and the next one gives their ids to ot
   leaders.set(at(n3, 5));
   t.same((await answers).map(told), ["1 2 D C Z", "E40001 Z"]);
   t.same([await count(n3, 200), await count(n3, 201)], ["1", "0"], "the statement was repeated");
+});
+
+t.test("a write isn't repeated after its client has cancelled it, or over a second server", async (t) => {
+  const [client, keeper] = [await login(), await n3.connect()];
+  const waiters = "select count(*) from pg_locks where not granted";
+  const session = () =>
+    [...gateway.worker.clients.values()].find(({ branch }) => branch.server !== undefined);
+  const turn = (action: () => void) => gateway.worker.options.transport.turn(action);
+  await keeper.query("begin; lock t");
+  client.send(query("insert into t values (250)"));
+  await n3.untilValue(waiters, "1");
+  turn(() => {
+    session()?.branch.server?.lose("lost");
+    gateway.worker.clients.cancelSession(session(), () => {});
+  });
+  t.equal(told(await client.until(1, 60_000)), "E40001 Z");
+
+  client.send(query("insert into t values (250)"));
+  await n3.untilValue(waiters, "1");
+  const first = session()?.branch.server;
+  turn(() => first?.lose("lost"));
+  leaders.set({ ...at(n3, 6) });
+  const isRepeated = () => ![undefined, first].includes(session()?.branch.server);
+  await poll(isRepeated, { what: "the repeat", timeoutMs: 60_000 });
+  await n3.untilValue(waiters, "1");
+  turn(() => session()?.branch.server?.lose("lost"));
+  t.equal(told(await client.until(1, 60_000)), "E57P02 Z");
+  await keeper.query("commit");
+  t.equal(await count(n3, 250), "0");
+  client.close();
 });
 
 t.test("the outcome stays unknown without a leader, or without the log", async (t) => {

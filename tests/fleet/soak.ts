@@ -252,7 +252,10 @@ class Round {
       this.commits++;
     } catch (error) {
       // A postmaster's children outlive it for a moment.
-      if (codeOf(error) !== "08007" || (tenant.leaderKilledAtMs ?? -Infinity) < startMs - 1_000) {
+      if (
+        !/^(08007|40001)$/.test(codeOf(error) ?? "") ||
+        (tenant.leaderKilledAtMs ?? -Infinity) < startMs - 1_000
+      ) {
         throw error;
       }
       this.unknown++;

@@ -19,7 +19,8 @@
  *	uint16	the statements whose end it has reported so far
  *	byte	the status for ReadyForQuery, or 0 if the statement or the query
  *			continues after this commit
- *	byte	1 if the transaction may leave something in the session
+ *	byte	flags: 1 if the transaction may leave something in the session, and
+ *			2 if the commit ends a simple query
  *	string	the tag that is sent after the commit, or an empty one
  *	rest	the last bytes of the answer so far: all that may not have been sent
  *
@@ -41,7 +42,6 @@
 #include "libpq/pqformat.h"
 #include "libpq/protocol.h"
 #include "miscadmin.h"
-#include "parser/parser.h"
 #include "storage/ipc.h"
 #include "storage/proc.h"
 #include "storage/shmem.h"
@@ -59,6 +59,8 @@
 #define STATUS_IDLE			'I'
 #define STATUS_IN_BLOCK		'T'
 #define STATUS_CONTINUES	0
+#define MAY_LEAVE_STATE		1
+#define ENDS_QUERY			2
 
 /* PQ_SEND_BUFFER_SIZE of pqcomm.c.  Earlier bytes have been handed to the kernel. */
 #define TAIL_LENGTH			8192
@@ -72,6 +74,7 @@ static struct
 	/* A statement has run, and its CommandComplete is still to be sent. */
 	QueryCompletion completion;
 	char		status;
+	bool		is_of_query;
 
 	/* It has twice the room, so that the tail is seldom moved. */
 	size_t		kept;
@@ -224,7 +227,7 @@ answers_gateway(void)
 
 /*
  * A simple query commits before it sends its last tag, so we work that tag out as PortalRun() does.  Its portal is
- * the unnamed one.  Statements in functions and triggers run under the same portal, but aren't in its list.
+ * unnamed and invisible.  Statements in functions and triggers run under the same portal, but aren't in its list.
  */
 static void
 note_run(RUN_PARAMETERS)
@@ -238,18 +241,33 @@ note_run(RUN_PARAMETERS)
 	{
 		SetQueryCompletion(&answer.completion, ActivePortal->commandTag, plan->canSetTag ? query->estate->es_processed : 0);
 		answer.status = STATUS_IDLE;
+		answer.is_of_query = !ActivePortal->visible;
 	}
 }
 
+/* Only spaces, semicolons and comments follow it. */
 static bool
 is_last_statement(PlannedStmt *plan, const char *text)
 {
-	const char *rest;
+	int			depth = 0;
 
 	if (plan->stmt_len <= 0 || plan->stmt_location < 0)
 		return true;
-	rest = text + plan->stmt_location + plan->stmt_len;
-	return rest[strspn(rest, "; \t\r\n")] == '\0' || raw_parser(rest, RAW_PARSE_DEFAULT) == NIL;
+	for (text += plan->stmt_location + plan->stmt_len; *text != '\0';)
+	{
+		if (strncmp(text, "/*", 2) == 0 || (depth > 0 && strncmp(text, "*/", 2) == 0))
+		{
+			depth += *text == '/' ? 1 : -1;
+			text += 2;
+		}
+		else if (depth == 0 && strncmp(text, "--", 2) == 0)
+			text += strcspn(text, "\r\n");
+		else if (depth > 0 || strchr("; \t\r\n\f\v", *text) != NULL)
+			text++;
+		else
+			return false;
+	}
+	return true;
 }
 
 /*
@@ -270,9 +288,12 @@ write_receipt(char status)
 	memcpy(text, &length, sizeof(length));
 	memcpy(text + 4, &ends, sizeof(ends));
 	text[6] = status;
-	text[7] = quorate_may_leave_state();
+	text[7] = quorate_may_leave_state() ? MAY_LEAVE_STATE : 0;
 	if (answer.completion.commandTag != CMDTAG_UNKNOWN)
+	{
+		text[7] |= answer.is_of_query ? ENDS_QUERY : 0;
 		size += BuildQueryCompletionString(text + size, &answer.completion, false);
+	}
 	text[size++] = '\0';
 	memcpy(text + size, answer.bytes + answer.kept - tail, tail);
 	size += tail;
@@ -316,6 +337,7 @@ note_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtil
 	else
 		CopyQueryCompletion(&answer.completion, completion);
 	answer.status = commits && !is_last_statement(plan, text) ? STATUS_CONTINUES : chains ? STATUS_IN_BLOCK : STATUS_IDLE;
+	answer.is_of_query = !ActivePortal->visible;
 }
 
 /* pg_notify() is about to be called. */

@@ -7,6 +7,7 @@ export class Cancels {
   #takesBack = false;
   #barred = false;
   #late = false;
+  #isAsked = false;
 
   /** Some are on their way. */
   get pending(): boolean {
@@ -41,6 +42,11 @@ export class Cancels {
     this.#reason = reason;
   }
 
+  /** Its client, or a limit, wants the request in flight to end. So it must not be repeated. */
+  get isWanted(): boolean {
+    return this.#isAsked || this.#reason !== undefined;
+  }
+
   /** The request in flight is being cancelled to be made again elsewhere. */
   get takesBack(): boolean {
     return this.#takesBack;
@@ -51,8 +57,10 @@ export class Cancels {
     this.#barred = true;
   }
 
+  /** The client cancels it. */
   takeBackNoMore(): void {
     this.#takesBack = false;
+    this.#isAsked = true;
   }
 
   /** One of ours may still come: the server gets nothing that could be hit instead. */
@@ -62,6 +70,7 @@ export class Cancels {
 
   unbar(): void {
     this.#barred = false;
+    this.#isAsked = false;
   }
 
   /** `last`: no other request is on its way. */
@@ -71,5 +80,6 @@ export class Cancels {
     }
     this.#reason = undefined;
     this.#takesBack = false;
+    this.#isAsked &&= !last;
   }
 }

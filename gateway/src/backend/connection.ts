@@ -454,13 +454,15 @@ export class Connection implements LinkOwner {
       : { committed: "something" };
   }
 
-  /** Takes the bytes that follow the received ones. If there are none, a message after the commit may be incomplete. */
+  /** Takes bytes that follow the received ones. */
   replay(bytes: Buffer): void {
-    if (bytes.length === 0) {
-      this.#frames.dropIncomplete();
-    } else if (this.#phase !== "closed") {
+    if (this.#phase !== "closed") {
       this.#frames.data(bytes, 0, bytes.length);
     }
+  }
+
+  dropIncomplete(): void {
+    this.#frames.dropIncomplete();
   }
 
   broken(reason: string): void {

@@ -33,6 +33,8 @@ export type Receipt = Progress & {
   /** For ReadyForQuery. Undefined: the statement or the query continued after this commit. */
   readonly status: number | undefined;
   readonly mayLeaveState: boolean;
+  /** Otherwise it was an Execute, a Sync or a function call that has committed. */
+  readonly endsQuery: boolean;
   /** Of the CommandComplete that follows the commit. Empty: there is none. */
   readonly tag: string;
   /** The last bytes of the answer so far. */
@@ -85,7 +87,8 @@ export function readReceipt(entry: string, { key }: Ticket): Receipt {
     ends: text.readUInt16BE(4),
     commitLsn: BigInt(commitLsn),
     status: text.readUInt8(6) || undefined,
-    mayLeaveState: text.readUInt8(7) !== 0,
+    mayLeaveState: (text.readUInt8(7) & 1) !== 0,
+    endsQuery: (text.readUInt8(7) & 2) !== 0,
     tag: text.toString("latin1", 8, tagEnd),
     tail: text.subarray(tagEnd + 1),
     notice: notice.length === 0 ? undefined : notice.join(" "),

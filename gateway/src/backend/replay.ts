@@ -9,12 +9,33 @@ import { endsBeyond, missingOf, type Receipt } from "./receipts.ts";
 const shardNotice = (text: string): Buffer =>
   message(be.notice, `SINFO\0VINFO\0CQR014\0Rtell_stamps\0M${text}\0\0`);
 
+/** Whether the message that is answered next needs only ReadyForQuery after this commit. */
+function endsRequest({ endsQuery, tag }: Receipt, head: number): boolean {
+  return endsQuery ? head === owed.query : head === owed.sync || (head === owed.functionCall && tag === "");
+}
+
+/** Those of the gateway's own queries that go in front of a client's request have no result that anybody needs. */
+function skipOwnQueries(server: Connection, { request }: Receipt): void {
+  while (
+    server.ledger.head === owed.internal &&
+    server.received.request !== request &&
+    server.phase !== "closed"
+  ) {
+    server.dropIncomplete();
+    server.replay(readyForQuery(server.status));
+  }
+}
+
 /** Returns false if the request has committed something, and still can't be answered as a success. */
 function answerRequest(server: Connection, receipt: Receipt): boolean {
+  skipOwnQueries(server, receipt);
   const missing = missingOf(receipt, server.received);
   const { status, tag, notice } = receipt;
   if (missing === undefined || status === undefined) {
     return false;
+  }
+  if (missing.length === 0) {
+    server.dropIncomplete();
   }
   server.replay(missing);
   server.state.shows(receipt.commitLsn);
@@ -28,9 +49,8 @@ function answerRequest(server: Connection, receipt: Receipt): boolean {
     server.replay(commandComplete(tag));
   }
   // Statements after this commit have not committed, whether they were answered or not.
-  const { head } = server.ledger;
   const isWhole = endsBeyond(receipt, server.received) === Number(tag !== "") && !server.answers.failed;
-  if (!isWhole || (head !== owed.query && head !== owed.sync && head !== owed.functionCall)) {
+  if (!isWhole || !endsRequest(receipt, server.ledger.head)) {
     return false;
   }
   server.replay(readyForQuery(status));

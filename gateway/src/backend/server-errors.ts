@@ -25,11 +25,11 @@ const handedOver = wireError(
 export function handleError(connection: Connection, bytes: Buffer, start: number, end: number): boolean {
   const { ledger, holder, answers, cancels } = connection;
   const { head } = ledger;
-  answers.fails();
   const severity = severityAt(bytes, start);
   if (severity === 0x46 || severity === 0x50) {
     return lastWords(connection, bytes, start, end);
   }
+  answers.fails();
   ledger.copyInEnds();
   if (head === owed.execute || head === owed.bind) {
     connection.ran("failed");

@@ -816,6 +816,7 @@ export class Branch implements Waiter {
     if (status !== txIdle) {
       return status === txOpen && restoreInTransaction(this, server, goOnAfter);
     }
+    request?.doubtBegin();
     // A client that is pinned for something that a check would find is checked when the SQL text says that it may be
     // over.
     if (server.state.takeChange() && session.transaction?.doesOther && (pinning.pins & probedPins) === 0) {

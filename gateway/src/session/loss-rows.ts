@@ -75,8 +75,12 @@ function outcomeUnknown(reason: string, detail: string | undefined): WireError {
 }
 
 function answerLost(reason: string): WireError {
-  const text = `the request was committed, wholly or in part, but its answer was lost with the connection to the server (${reason})`;
+  const text = `a request in flight was committed, wholly or in part, but its answer was lost with the connection to the server (${reason})`;
   return wireError("ERROR", "08007", text, { hint: "Check what it has done before you repeat it." });
+}
+
+function lostAgainUncommitted(reason: string): WireError {
+  return { ...lostAgain(reason), detail: "Nothing was committed." };
 }
 
 export function lostAgain(reason: string): WireError {
@@ -144,8 +148,16 @@ export const lossRows: readonly LossRow[] = [
     error: outcomeUnknown,
   },
   {
-    client: "in a request that only reads, and a second server is lost during it",
+    client: "in a request that has committed nothing, and a second server is lost during it",
     gets: "`57P02`: no third server gets the request, because it may be what crashes them (planned leader changes don't count)",
+    fits: ({ committed, serversLost }) => committed === "nothing" && serversLost === 2,
+    remedy: "rolled back",
+    error: lostAgainUncommitted,
+  },
+  {
+    client:
+      "in a request that only reads, a second server is lost during it, and no leader can tell the outcome",
+    gets: "`57P02`, too. Outside of a transaction, what a function has written may have been committed",
     fits: ({ worst, serversLost }) => worst === nature.reads && serversLost === 2,
     remedy: "rolled back",
     error: lostAgain,

@@ -146,8 +146,13 @@ function fateOf(branch: Branch, server: Connection): RequestState {
   if (request?.redo === "ended") {
     return "ended";
   }
+  const isCancelled = server.isLost && server.cancels.isWanted;
   // After waiting in vain for a leader, the client doesn't wait as long again.
-  if (verdict?.committed === "something" || (verdict?.committed === "unknown" && verdict.isLate)) {
+  if (
+    isCancelled ||
+    verdict?.committed === "something" ||
+    (verdict?.committed === "unknown" && verdict.isLate)
+  ) {
     return "final";
   }
   const repeats =
@@ -205,7 +210,7 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
       session.to(lost(left));
     }
     session.send(errorBytes(error));
-    const later = errorBytes(loss.committed === "nothing" ? error : requestLost);
+    const later = errorBytes(loss.committed === undefined ? requestLost : error);
     endRequests(session, requests, later, failed ? txFailed : txIdle);
     if (unsynced && requests > 0) {
       session.send(later); // for the one whose Sync is still to come

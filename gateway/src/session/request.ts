@@ -93,6 +93,13 @@ export class Request {
     return this.#border === "begin";
   }
 
+  /** One of its requests has ended outside of a transaction, so a BEGIN that was sent may not have run. */
+  doubtBegin(): void {
+    if (this.#border === "begin") {
+      this.#border = undefined;
+    }
+  }
+
   /** When a server was last lost over it, planned changes of the leader aside. */
   get lostAtMs(): number {
     return this.#lost?.lastMs ?? Number.POSITIVE_INFINITY;

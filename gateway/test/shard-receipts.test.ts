@@ -1,0 +1,47 @@
+/** The answer to a commit on shards is lost with its connection, and the client still gets it. */
+import t from "tap";
+import { Connection } from "../src/backend/connection.ts";
+import { EarlierCommits } from "../src/shards/connections/earlier-commits.ts";
+import { startShards } from "./lib/shards.ts";
+
+const shards = await startShards(t);
+const client = await shards.client();
+await client.query(
+  "create table items (k int not null, n int unique); select quorate.shard_table('items', 'k')",
+);
+
+/** The next answer that has this text never arrives. */
+let losing: string | undefined;
+const { data } = Connection.prototype;
+Connection.prototype.data = function (bytes, start, end) {
+  if (losing !== undefined && bytes.subarray(start, end).includes(losing)) {
+    losing = undefined;
+    this.lose("lost");
+  } else {
+    data.call(this, bytes, start, end);
+  }
+};
+const count = async (condition: string) =>
+  (await client.query(`select from items where ${condition}`)).rowCount;
+
+t.test("a statement for one shard, on the general and on the fast path", async (t) => {
+  await client.query("insert into items select k, k from generate_series(1, 8) k");
+  for (let k = 1; k <= 8; k++) {
+    const noted = t.capture(EarlierCommits.prototype, "add", EarlierCommits.prototype.add);
+    losing = "DELETE 1";
+    const { rows, rowCount } = await client.query("delete from items where k = $1 returning n", [k]);
+    t.same([rows, rowCount, losing, await count(`k = ${k}`)], [[{ n: k }], 1, undefined, 0]);
+    t.equal(noted().length, 1, "the session's next commit is ordered after it");
+    noted.restore();
+  }
+});
+
+t.test("a COMMIT on one shard, and on two", async (t) => {
+  for (const keys of [1, 8]) {
+    await client.query("begin");
+    await client.query(`insert into items select k, null from generate_series(1, ${keys}) k`);
+    losing = "COMMIT\0";
+    t.same([(await client.query("commit")).command, losing], ["COMMIT", undefined]);
+    t.equal((await client.query("delete from items")).rowCount, keys);
+  }
+});
