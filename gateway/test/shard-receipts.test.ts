@@ -36,12 +36,18 @@ t.test("a statement for one shard, on the general and on the fast path", async (
   }
 });
 
-t.test("a COMMIT on one shard, and on two", async (t) => {
-  for (const keys of [1, 8]) {
-    await client.query("begin");
-    await client.query(`insert into items select k, null from generate_series(1, ${keys}) k`);
-    losing = "COMMIT\0";
-    t.same([(await client.query("commit")).command, losing], ["COMMIT", undefined]);
-    t.equal((await client.query("delete from items")).rowCount, keys);
-  }
-});
+t.test(
+  "a COMMIT on one shard, with a second one that has read, and with two that have written",
+  async (t) => {
+    for (const [work, rows] of [
+      ["insert into items values (1, null)", 1],
+      ["select from items; insert into items values (1, null)", 1],
+      ["insert into items select generate_series(1, 8), null", 8],
+    ] as const) {
+      await client.query(`begin; ${work}`);
+      losing = "COMMIT\0";
+      t.same([(await client.query("commit")).command, losing], ["COMMIT", undefined], work);
+      t.equal((await client.query("delete from items")).rowCount, rows);
+    }
+  },
+);

@@ -82,6 +82,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   "the gateway repeats a write, or denies one that was committed": gateway(
     "hidden-writes",
     "receipts",
+    "shard-receipts",
     "unknown-outcome",
   ),
   "a client sees another client's session": gateway("hidden-state", "session-fuzz"),

@@ -191,11 +191,11 @@ notice_of_commit(uint64 full_xid)
 	return psprintf("wrote " INT64_FORMAT " " UINT64_FORMAT " " UINT64_FORMAT, clock, own_server(), xid);
 }
 
-/* Returns the same notice for a commit whose answer was lost, or NULL if the gateway needs none. */
+/* Returns the same notice for a commit whose answer was lost, or NULL if this database is no shard. */
 char *
 shard_describe_commit(TransactionId xid)
 {
-	if (!TransactionIdIsValid(xid) || !is_shard() || !is_ordering())
+	if (!TransactionIdIsValid(xid) || !shard_has_serializable_rules())
 		return NULL;
 	(void) shard_read_clock();	/* starts the clock of a new leader */
 	return notice_of_commit(U64FromFullTransactionId(FullTransactionIdFromAllowableAt(ReadNextFullTransactionId(), xid)));

@@ -56,8 +56,11 @@ const givenUp = rolledBack("its commit took too long, and a shard has given it u
 const fireSql = (transaction: Transaction): string =>
   `${releaseAllSql(transaction)}SET LOCAL statement_timeout = 0; SET LOCAL quorate.stamp = 'fire 0'`;
 
-/** A lost branch is given up at once, and a lost decision is settled with its stamp, which no receipt has. */
-const asOrder: Options = { firm: true, settlesLosses: true };
+/**
+ * A lost branch is given up at once, and a lost decision is settled with its stamp, which no receipt has. Only the commit
+ * of a single writer leaves no decision that could be asked for.
+ */
+const optionsOf = (order: Order): Options => ({ firm: true, settlesLosses: order !== "commit" });
 
 /** After these errors an order may have been carried out. */
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
@@ -359,9 +362,9 @@ class DistributedCommit {
       this.#context.shardSessions.roleChanged(shardSession);
     }
     const sql = this.#sqlOf(order, shard);
-    let { end, error, told } = await send(this.#context, shardSession, sql, asOrder);
+    let { end, error, told } = await send(this.#context, shardSession, sql, optionsOf(order));
     if (finishes && error !== undefined && isLoss(error)) {
-      ({ end, error } = await send(this.#context, shardSession, sql, asOrder)); // the next leader has it
+      ({ end, error } = await send(this.#context, shardSession, sql, optionsOf(order))); // the next leader has it
     }
     if (order === "commit prepared" && !isFinished(error)) {
       this.#context.shardSessions.unfinished.add({ shard, sql });
