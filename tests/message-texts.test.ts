@@ -31,6 +31,7 @@ const allowed: readonly string[] = [
   ],
   ...["read committed", "repeatable read", "idle in transaction", "configuration file", "command line"],
   "Database system identifier",
+  "at restore point",
   // How it begins the list of a statement's parameters
   "firstParameter",
   // gRPC's

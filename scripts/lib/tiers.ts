@@ -47,6 +47,7 @@ export const rotationFiles: readonly string[] = [
   "tests/long/{away,backup-hosts,backup-takeover,backup-trouble,sick-repository}.ts",
   "tests/long/{busy-host,import,import-gateway,interrupted,operations,package,rest-cluster}.ts",
   "lib/backup/test/archive-replay.test.ts",
+  "lib/control/test/interrupted-jobs.test.ts",
   "operator/test/api-server.test.ts",
   "sidecar/test/repairs.test.ts",
   // Shards

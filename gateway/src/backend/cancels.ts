@@ -4,10 +4,10 @@ import type { WireError } from "@quorate/wire/errors.ts";
 export class Cancels {
   #sent = 0;
   #reason: WireError | undefined;
-  #takesBack = false;
+  /** Why the request in flight is being cancelled, if no limit is the reason. */
+  #purpose: "to repeat it" | "to end it" | undefined;
   #barred = false;
   #late = false;
-  #isAsked = false;
 
   /** Some are on their way. */
   get pending(): boolean {
@@ -44,23 +44,22 @@ export class Cancels {
 
   /** Its client, or a limit, wants the request in flight to end. So it must not be repeated. */
   get isWanted(): boolean {
-    return this.#isAsked || this.#reason !== undefined;
+    return this.#purpose === "to end it" || this.#reason !== undefined;
   }
 
   /** The request in flight is being cancelled to be made again elsewhere. */
   get takesBack(): boolean {
-    return this.#takesBack;
+    return this.#purpose === "to repeat it";
   }
 
   takeBack(): void {
-    this.#takesBack = true;
+    this.#purpose = "to repeat it";
     this.#barred = true;
   }
 
   /** The client cancels it. */
   takeBackNoMore(): void {
-    this.#takesBack = false;
-    this.#isAsked = true;
+    this.#purpose = "to end it";
   }
 
   /** One of ours may still come: the server gets nothing that could be hit instead. */
@@ -70,7 +69,6 @@ export class Cancels {
 
   unbar(): void {
     this.#barred = false;
-    this.#isAsked = false;
   }
 
   /** `last`: no other request is on its way. */
@@ -79,7 +77,6 @@ export class Cancels {
       this.#barred = true; // ours may still come, and would hit the next request
     }
     this.#reason = undefined;
-    this.#takesBack = false;
-    this.#isAsked &&= !last;
+    this.#purpose = undefined;
   }
 }

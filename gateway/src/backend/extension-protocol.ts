@@ -3,6 +3,8 @@
  * extension/src/gateway_protocol.h is the other end. This is the only file of the gateway that knows the texts which
  * earlier releases send instead of a condition. Pure.
  */
+import { message } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
 
 /** A field of an ErrorResponse or NoticeResponse, by its letter in PostgreSQL's protocol. */
 export type Fields = ReadonlyMap<string, string>;
@@ -19,6 +21,10 @@ export const channels = {
   call: "shard_call",
   indexProgress: "tell_checked_rows",
 } as const;
+
+/** A notice as tell_with_answer() sends it, for a commit whose answer comes from the log. */
+export const commitNotice = (text: string): Buffer =>
+  message(be.notice, `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0M${text}\0\0`);
 
 /** Sent instead of a question: the function's transaction has ended, so the other shards needn't keep its snapshots. */
 export const noMoreQuestions = "committed";

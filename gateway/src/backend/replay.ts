@@ -1,13 +1,9 @@
 /** Gives a lost connection the answers that its receipts prove, as if its server had sent them. */
-import { commandComplete, message, readyForQuery } from "@quorate/wire/build.ts";
-import { be } from "@quorate/wire/codec.ts";
+import { commandComplete, readyForQuery } from "@quorate/wire/build.ts";
 import type { Connection } from "./connection.ts";
+import { commitNotice } from "./extension-protocol.ts";
 import { owed } from "./ledger.ts";
 import { endsBeyond, missingOf, type Receipt } from "./receipts.ts";
-
-/** As tell_with_answer() in extension/src/sharding/transaction/stamps.c sends it. */
-const shardNotice = (text: string): Buffer =>
-  message(be.notice, `SINFO\0VINFO\0CQR014\0Rtell_stamps\0M${text}\0\0`);
 
 /** Whether the message that is answered next needs only ReadyForQuery after this commit. */
 function endsRequest({ endsQuery, tag }: Receipt, head: number): boolean {
@@ -43,7 +39,7 @@ function answerRequest(server: Connection, receipt: Receipt): boolean {
     server.state.noteLeftForGood(); // Nobody can look at it any more, so the session ends after this answer.
   }
   if (notice !== undefined && server.holder?.link.whole !== undefined) {
-    server.replay(shardNotice(notice));
+    server.replay(commitNotice(notice));
   }
   if (tag !== "" && endsBeyond(receipt, server.received) === 0) {
     server.replay(commandComplete(tag));
