@@ -242,6 +242,7 @@ t.test("shard add restores the definitions without running them as the superuser
     "create view literal as select '(1,,)'::uses",
     "create domain listed as spying[] default '{1}'",
     "create function listed(spying[] default '{1}') returns int language sql as 'select 1'",
+    "create domain wrap as int check (value::spying is not null); create view literal as select '{1}'::wrap[]",
     "create table bounded (id spying) partition by list (id)",
     "create table bounded (id int) partition by list ((id::spying))",
     "create aggregate gathers(int[]) (sfunc = keeps, stype = spying[], initcond = '{1}')",

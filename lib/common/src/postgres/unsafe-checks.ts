@@ -10,8 +10,9 @@ const harmless = `'clock_timestamp', 'timeofday', 'random', 'random_normal', 'ar
   'gen_random_uuid', 'uuidv4', 'uuidv7'`;
 
 /**
- * The types whose values contain one of the domain of the constraint `k`. Reading a literal checks the domain only if it
- * is nested there, as in an array. Otherwise the check waits until the expression runs, which it doesn't in a restore.
+ * The types whose values contain one of the domain of the constraint `k`, or whose own CHECK uses such a type. Reading a
+ * literal checks the domain only if it is nested there, as in an array. Otherwise the check waits until the expression
+ * runs, which in a restore only a late CHECK does.
  */
 const holdersSql = `
   select k.contypid as type, false as is_nested
@@ -19,13 +20,14 @@ const holdersSql = `
   select y.oid, h.is_nested or y.typtype <> 'd'
   from holders h join pg_depend d on d.refclassid = 'pg_type'::regclass and d.refobjid = h.type
     left join pg_class x on d.classid = 'pg_class'::regclass and x.oid = d.objid
-    join pg_type y on y.oid = case when d.classid = 'pg_type'::regclass then d.objid else x.reltype end`;
+    left join pg_constraint o on d.classid = 'pg_constraint'::regclass and o.oid = d.objid
+    join pg_type y on y.oid = case when d.classid = 'pg_type'::regclass then d.objid else coalesce(x.reltype, o.contypid) end`;
 
 /**
  * Besides such literals, a restore reads the bounds of partitions, the value that old rows have for an added column, the
  * initial state of an aggregate, and statistics. A function's result may be what a table is partitioned or indexed by.
  */
-const readsValuesSql = (hasStatistics: boolean): string => `
+const readsValuesSql = (hasStatistics: boolean, lateChecks: readonly number[]): string => `
   with recursive holders as (${holdersSql})
   select from holders h join pg_aggregate on h.type in (aggtranstype, aggmtranstype)
   union all
@@ -39,6 +41,7 @@ const readsValuesSql = (hasStatistics: boolean): string => `
     when 'pg_proc'::regclass then exists (
       select from pg_proc f where f.oid = d.objid and (h.is_nested and (proargdefaults is not null or prosqlbody is not null)
         or exists (select from pg_depend where refclassid = 'pg_proc'::regclass and refobjid = f.oid)))
+    when 'pg_constraint'::regclass then h.is_nested or d.objid = any ('{${lateChecks.join()}}'::oid[])
     else h.is_nested end`;
 
 export type Restore = {
@@ -60,5 +63,5 @@ export const unsafeChecksSql = ({ lateChecks = [], hasStatistics }: Restore): st
       or author.rolsuper and not prosecdef and lanname in ('internal', 'c')
         and (provolatile = 'v' and proname not in (${harmless}) or proname ~ '_to_xml'))
     and (convalidated and k.oid = any ('{${lateChecks.join()}}'::oid[])
-      or contypid <> 0 and exists (${readsValuesSql(hasStatistics)}))
+      or contypid <> 0 and exists (${readsValuesSql(hasStatistics, lateChecks)}))
   order by 1`;
