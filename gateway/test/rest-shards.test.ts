@@ -120,6 +120,9 @@ test("shards answer as one server does", async (t) => {
       const api = { ...shopApi, database, sessions: 1 };
       const { url } = await startRest(t, { ...shards.addresses, logClients: true }, api);
       const subjects = ["ann", "bob", "ann", "zoë\nLOG:"];
+      // An alias that looks like a change of settings pins the session.
+      const pinning = `GET /customers?select=${encodeURIComponent('"set_config(":id')}&id=eq.${ids[0]}`;
+      t.has(await ask(url, pinning, none, await bearer({ role: "member", sub: "eve" })), { status: 200 });
       for (const sub of subjects) {
         for (const filter of ids.map((id) => `eq.${id}`)) {
           const headers = await bearer({ role: "member", sub });

@@ -142,7 +142,9 @@ export class Line {
     if (this.#inTransaction) {
       await this.client.query("ROLLBACK");
     }
-    if (this.#hasLeftovers) {
+    if (this.#hasLeftovers && this.#gateway.logClients === true) {
+      this.close(); // It may stay pinned to its server, which is told of a new caller only when it is handed over.
+    } else if (this.#hasLeftovers) {
       await this.client.query("DISCARD ALL");
       this.#hasLeftovers = false;
     }

@@ -60,6 +60,8 @@ export class Lines {
     try {
       if (line.usable) {
         await line.clean();
+      }
+      if (line.usable) {
         this.#idle.push(line);
       } else {
         line.close();
