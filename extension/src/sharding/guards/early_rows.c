@@ -26,6 +26,7 @@
 #include "access/htup_details.h"
 #include "access/relation.h"
 #include "access/transam.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_collation.h"
 #include "catalog/pg_language.h"
@@ -322,6 +323,8 @@ note_types(const char *word, bool uses_path, EarlyRows *early)
 	{
 		Form_pg_type type = (Form_pg_type) GETSTRUCT(&types->members[i]->tuple);
 
+		if (isOtherTempNamespace(type->typnamespace))
+			continue;
 		if (OidIsValid(type->typrelid))
 			note_relation(type->typrelid, early);
 		else if (type->typtype != TYPTYPE_PSEUDO && has_format(type->oid))
