@@ -128,6 +128,8 @@ async function gather(
   await standby.replay(position.lsn);
   await standby.server.sql.query("checkpoint", [], longWorkMs);
   await meeting.stopAll(position);
+  // The other machines may have taken minutes, too.
+  await checkAgain(primary, request.acceptLoss === true);
   await standby.catchUp();
 }
 
