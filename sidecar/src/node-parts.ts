@@ -154,7 +154,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     busy: () => list.keepsAwake().concat((shards.isShard && jobs.busy) || []),
   });
 
-  const { history, sampler } = historyOf(context, core, { registry, connections, pooler });
+  const opening = openingOf(context, core);
+  const { history, sampler } = historyOf(context, core, { registry, connections, pooler, opening });
 
   // The orchestrator (in `membership`) starts before the gateway, whose start may have to wait for an old process.
   list.add(
@@ -168,7 +169,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     sampler,
     inPlace,
     membership,
-    openingOf(context, core),
+    opening,
     slots,
     suspender,
     inspector,
@@ -313,7 +314,13 @@ function historyOf(
     registry,
     connections,
     pooler,
-  }: { registry: Registry; connections: ConnectionBudget; pooler: Pooler | undefined },
+    opening,
+  }: {
+    registry: Registry;
+    connections: ConnectionBudget;
+    pooler: Pooler | undefined;
+    opening: Opening | undefined;
+  },
 ) {
   const history = new NodeHistory({
     id: config.node.id,
@@ -335,6 +342,7 @@ function historyOf(
     usage: () => usage.takeInterval(),
     fullPools: () => usage.fullPools,
     clientWarnings: () => usage.clientWarnings,
+    otherWarnings: () => opening?.statusWarnings ?? [],
     gatewayMetrics: async () => (await pooler?.metrics()) ?? "",
   });
   return { history, sampler };

@@ -18,8 +18,12 @@ export const longestWaitSeconds = ({ locks, unread }: Activity): number | undefi
     ? locks.reduce((longest, session) => Math.max(longest, waitSecondsOf(session)), 0)
     : undefined;
 
-/** Returns a function that adds to the counters. */
-export function registerActivityMetrics(registry: Registry, sampled: Sampled): (grown: Counters) => void {
+/** Returns a function that adds to the counters. `others` gives the warnings that the sampler doesn't make. */
+export function registerActivityMetrics(
+  registry: Registry,
+  sampled: Sampled,
+  others = (): readonly NodeWarning[] => [],
+): (grown: Counters) => void {
   const registers = [registry];
   const gauge = (name: string, help: string, read: () => number | undefined): Gauge =>
     new Gauge({
@@ -70,8 +74,9 @@ export function registerActivityMetrics(registry: Registry, sampled: Sampled): (
     labelNames: ["kind"],
     registers,
     collect() {
+      const warnings = [...sampled.statusWarnings, ...others()];
       for (const kind of warningKinds) {
-        this.set({ kind }, Number(sampled.statusWarnings.some((warning) => warning.kind === kind)));
+        this.set({ kind }, Number(warnings.some((warning) => warning.kind === kind)));
       }
     },
   });

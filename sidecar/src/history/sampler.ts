@@ -7,7 +7,7 @@ import { Ticker, untilBeatMs } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { whyNoSessions } from "@quorate/consensus";
-import { lagSecondsOf, type NodeStatus } from "@quorate/proto";
+import { lagSecondsOf, type NodeStatus, type NodeWarning } from "@quorate/proto";
 import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
 import type { SampledBlocker } from "@quorate/proto/internal/history-operations.ts";
 import type { FullPool, Usage } from "@quorate/proto/internal/query-usage.ts";
@@ -59,6 +59,8 @@ export type SamplerOptions = {
   readonly fullPools: () => readonly FullPool[];
   /** Returns what the gateways' reports say about the failures of their clients. */
   readonly clientWarnings: () => readonly Warning[];
+  /** Returns the warnings that only go into its metrics, because another part reports them. */
+  readonly otherWarnings?: () => readonly NodeWarning[];
   /** Returns the metrics of the node's own gateway, or an empty text. */
   readonly gatewayMetrics: () => Promise<string>;
 };
@@ -96,7 +98,7 @@ export class Sampler implements Part, Sampled {
   constructor(options: SamplerOptions) {
     this.#options = options;
     this.#reader = new ActivityReader(() => superuserConfig(options), options.config.app.database);
-    this.#count = registerActivityMetrics(options.registry, this);
+    this.#count = registerActivityMetrics(options.registry, this, options.otherWarnings);
   }
 
   suspend(isSuspended: boolean): void {

@@ -22,6 +22,7 @@ export const warningKinds = [
   "many_connections",
   "disk_filling",
   "figures_missing",
+  "databases_closed",
 ] as const;
 export type Warning = NodeWarning & { readonly kind: (typeof warningKinds)[number] };
 

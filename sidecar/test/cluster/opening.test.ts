@@ -3,9 +3,11 @@ import { type ClusterRecord, emptyRecord, reopenSql } from "@quorate/config/clus
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import { Registry } from "prom-client";
 import t from "tap";
 import { Opening } from "../../src/cluster/opening.ts";
 import type { Stored } from "../../src/cluster/record-store.ts";
+import { registerActivityMetrics } from "../../src/history/activity-metrics.ts";
 
 /** A leader whose databases are closed. `rule` is the one in force. */
 function leader(opensWith: number | undefined, ids: readonly string[], rule: string, fails = false) {
@@ -40,6 +42,15 @@ t.test("they stay closed, with an alarm, while a commit would be on one disk", a
   for (const ids of [["n1"], ["n1", "n2"]]) {
     const { opening, database } = leader(2, ids, "n1");
     t.match(opening.statusWarnings, [{ kind: "databases_closed" }]);
+    const registry = new Registry();
+    const sampled = {
+      activity: undefined,
+      statusWarnings: [],
+      diskFullInSeconds: undefined,
+      lagSeconds: undefined,
+    };
+    registerActivityMetrics(registry, sampled, () => opening.statusWarnings);
+    t.match(await registry.metrics(), 'quorate_warning{kind="databases_closed"} 1');
     await opening.look();
     t.ok(database.isClosed);
     t.match(opening.statusWarnings, [{ kind: "databases_closed", reason: /until 2 nodes count/ }]);

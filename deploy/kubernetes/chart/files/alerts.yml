@@ -3,7 +3,7 @@ groups:
   - name: quorate
     rules:
       - alert: QuorateClientsFail
-        expr: max by (cluster, kind) (quorate_warning{kind=~"lock_table_full|statements_fail|writes_fail|logins_fail"}) == 1
+        expr: max by (cluster, kind) (quorate_warning{kind=~"databases_closed|lock_table_full|statements_fail|writes_fail|logins_fail"}) == 1
         for: 30s
         labels:
           severity: critical
