@@ -50,6 +50,14 @@ inline write_up_to(writer) {
   me = node
 }
 
+/* What a node has heard isn't recorded. It is taken when a later step shows it, or before its source forgets it. */
+inline hear_up_to(end) {
+  do
+  :: commit[me] < end -> if :: Hear(source) :: else -> break fi
+  :: else -> break
+  od
+}
+
 /* The model's crash forgets commits beyond the last page. PostgreSQL may remember them, in pg_control. */
 inline crash() {
   MAY(WritePage());
@@ -86,12 +94,7 @@ inline take_step() {
     MUST(HOLDS(me) && commit[me] >= at, not_committed)
 
   :: kind == APPLY || kind == PAGE ->
-    for (source : 0 .. N - 1) {
-      do
-      :: commit[me] < at -> if :: Hear(source) :: else -> break fi
-      :: else -> break
-      od
-    }
+    for (source : 0 .. N - 1) { hear_up_to(at) }
     if
     :: kind == PAGE -> MAY(WritePage())
     :: else
@@ -119,6 +122,9 @@ inline take_step() {
 
   /* The node's disk was replaced, set back or damaged, and has at most the records up to "at". */
   :: kind == SPOIL ->
+    source = node;
+    for (me : 0 .. N - 1) { hear_up_to(commit[source]) }
+    me = node;
     crash();
     commit[me] = (commit[me] > at -> at : commit[me]);
     page[me] = commit[me];

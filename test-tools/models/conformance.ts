@@ -4,7 +4,7 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { timeoutMs, withVerifier } from "./spin.ts";
 import { type Step, stepKinds, stepsOf } from "./steps.ts";
-import { describeEvent, type Event } from "./trace.ts";
+import { describeEvent, type Event, missingIn } from "./trace.ts";
 
 const maxNodes = 5;
 
@@ -22,7 +22,7 @@ export async function whyNotCheckable(nodes: number, policy: string): Promise<st
 export type Conformance = {
   /** How many of the run's events of each kind were checked. */
   readonly events: Readonly<Record<string, number>>;
-  /** The first event that the model doesn't allow, and why. Null if it allows all. */
+  /** The first event that the model doesn't allow, and why, or what the trace lacks. Null if all is well. */
   readonly refused: string | null;
   /** The starts of nodes that had lost WAL through a fault that the model doesn't have. */
   readonly outside: readonly string[];
@@ -43,7 +43,7 @@ const reasons: Readonly<Record<string, string>> = {
   other_log: "the node's flushed WAL ends elsewhere",
 };
 
-function verdictOf(steps: readonly Step[], output: string): Conformance {
+function verdictOf(steps: readonly Step[], output: string, missing: readonly string[]): Conformance {
   const taken = Number(/^last step: (\d+)/m.exec(output)?.[1]);
   const violated = /^pan:\d+: assertion violated (\w+) \(at/m.exec(output)?.[1];
   const last = steps[taken - 1];
@@ -53,20 +53,26 @@ function verdictOf(steps: readonly Step[], output: string): Conformance {
   }
   const checked = steps.slice(0, taken);
   const byKind = Map.groupBy(new Set(checked.map(({ event }) => event)), ({ kind }) => kind);
+  const incomplete =
+    missing.length === 0 ? null : `the trace is incomplete: it has ${missing.join(", and ")}`;
   return {
     events: Object.fromEntries([...byKind].map(([kind, all]) => [kind, all.length])),
     refused:
       violated === undefined || last === undefined
-        ? null
+        ? incomplete
         : `the model refuses ${describeEvent(last.event)}: ${reasons[violated] ?? `it breaks ${violated}`}`,
     outside: checked.filter(({ kind }) => kind === "SPOIL").map(({ event }) => describeEvent(event)),
   };
 }
 
-/** The runs are of clusters with these nodes. Checking several at once needs only one compilation. */
+/**
+ * The runs are of clusters with these nodes. Checking several at once needs only one compilation. With the time at which
+ * a run's last fault began, its trace must also show that all nodes were recorded until after that.
+ */
 export async function conform(
   runs: readonly (readonly Event[])[],
   nodes: readonly string[],
+  { lastFaultMs }: { readonly lastFaultMs?: number } = {},
 ): Promise<Conformance[]> {
   const walks = runs.map((events) => stepsOf(events, nodes));
   const above = (of: (step: Step) => number): number =>
@@ -96,13 +102,14 @@ export async function conform(
   const options = [size > 50_000 ? "-O1" : "-O0", "-DSAFETY", `-DVECTORSZ=${stateBytes}`];
   return withVerifier({ model: "conformance.pml", macros }, options, async (cwd) => {
     const verdicts: Conformance[] = [];
-    for (const steps of walks) {
+    for (const [number, steps] of walks.entries()) {
       const lines = steps.map(({ kind, node, peer, term, at }) =>
         [stepKinds.indexOf(kind), node, peer, term, at].join(" "),
       );
       await writeFile(path.join(cwd, "steps"), lines.join("\n"));
       const { stdout } = await run("sh", ["-c", "exec ./pan -n -w10 -m10 < steps"], { cwd, timeoutMs });
-      verdicts.push(verdictOf(steps, stdout));
+      const missing = lastFaultMs === undefined ? [] : missingIn(runs[number] ?? [], nodes, lastFaultMs);
+      verdicts.push(verdictOf(steps, stdout, missing));
     }
     return verdicts;
   });

@@ -100,7 +100,9 @@ class NodeSteps {
   #stored = 0;
   #storedAtStart = 0;
   #incarnation: string | undefined;
-  #isSpoiled = false;
+  #isSetBack = false;
+  /** The end of the last segment that the test has damaged, until a start shows what the node still has. */
+  #damagedLsn = 0;
   /** Its data were replaced, and nothing shows what it has now. */
   #isUnknown = false;
   #flushed: Place;
@@ -149,7 +151,10 @@ class NodeSteps {
       case "pad":
         return;
       case "spoil":
-        this.#isSpoiled = true;
+        this.#isSetBack = true;
+        return;
+      case "damage":
+        this.#damagedLsn = lsn;
         return;
       case "start":
         this.#start(event, at);
@@ -159,7 +164,7 @@ class NodeSteps {
         this.#stored = term;
         if (
           term < this.#term &&
-          !this.#isSpoiled &&
+          !this.#isSetBack &&
           !this.#isNew(this.#after(at, (e) => e.kind === "start"))
         ) {
           this.#add("PROMISE", event, { term });
@@ -261,14 +266,15 @@ class NodeSteps {
   #start(event: Event, at: number): void {
     const { records, elections } = this.#run;
     const isNew = this.#isNew(event);
-    const telling = ["report", "acknowledge", "receive", "spoil"];
+    const telling = ["report", "acknowledge", "receive", "spoil", "damage"];
     const next = this.#after(at, ({ kind, detail }) =>
       kind === "start" ? detail !== event.detail : telling.includes(kind),
     );
-    const found = next?.lsn === 0 || (next?.kind === "receive" && !isNew) ? undefined : next;
+    const isSilent = next?.lsn === 0 || next?.kind === "damage" || (next?.kind === "receive" && !isNew);
+    const found = isSilent ? undefined : next;
     const place = found && records.placeOf(found);
-    const hasLost =
-      isNew || (this.#isSpoiled && place !== undefined && comparePlaces(place, this.#flushed) < 0);
+    const mayLose = this.#isSetBack || (found !== undefined && found.lsn <= this.#damagedLsn);
+    const hasLost = isNew || (mayLose && place !== undefined && comparePlaces(place, this.#flushed) < 0);
     if (found !== undefined && !hasLost) {
       if (this.#own?.term === place?.term) {
         this.#flush(event, found);
@@ -288,7 +294,10 @@ class NodeSteps {
       this.#receive(event, found);
     }
     this.#isUnknown = found === undefined && (hasLost || this.#isUnknown);
-    this.#isSpoiled &&= found === undefined;
+    if (found !== undefined) {
+      this.#isSetBack = false;
+      this.#damagedLsn = 0;
+    }
     this.#incarnation = event.detail;
     this.#storedAtStart = this.#stored;
     this.#own = undefined;
@@ -297,7 +306,8 @@ class NodeSteps {
 
 /**
  * A coordinator may not hear a report, or may leave it out. So each attempt gets the votes that came in time, and whose
- * log isn't newer than the one that its candidate has taken. The model decides whether those are enough.
+ * log isn't newer than the one that its candidate has taken. The model decides whether those are enough. In time
+ * means before the election, or before the first fetch of an attempt that has elected nobody.
  */
 function countedVotes({ records, elections }: Run, drafts: readonly Draft[]): Map<string, Draft[]> {
   const newest = (votes: readonly Draft[]): Draft[] =>
@@ -308,14 +318,16 @@ function countedVotes({ records, elections }: Run, drafts: readonly Draft[]): Ma
   );
   return new Map(
     [...attempts].map(([attempt, all]) => {
-      const votes = newest(all.filter(({ kind }) => kind === "PROMISE"));
-      const election = elections.get(votes[0]?.term ?? 0);
-      const fetched = all.findLast(({ kind, event }) => kind === "FETCH" && event.kind === "receive");
+      const promises = all.filter(({ kind }) => kind === "PROMISE");
+      const election = elections.get(promises[0]?.term ?? 0);
+      const fetches = all.filter(({ kind, event }) => kind === "FETCH" && event.kind === "receive");
+      const lastLine = (election ?? fetches[0]?.event)?.line ?? Number.POSITIVE_INFINITY;
+      const votes = newest(promises.filter(({ event }) => event.line < lastLine));
+      const fetched = fetches.at(-1);
       const taken = election
         ? records.forkOf(election.term)
         : votes.find(({ reported }) => reported && fetched && records.contains(reported, fetched))?.reported;
-      const counts = ({ event, reported }: Draft): boolean =>
-        event.line < (election?.line ?? Number.POSITIVE_INFINITY) &&
+      const counts = ({ reported }: Draft): boolean =>
         !(taken && reported && comparePlaces(reported, taken) > 0);
       return [attempt, votes.filter(counts)];
     }),

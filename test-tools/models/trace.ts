@@ -3,8 +3,10 @@
 const kinds = [
   /** The test says that the cluster is complete, and that this node leads it. */
   "begin",
-  /** The test damages the node's WAL, or sets its disk back. */
+  /** The test sets the node's disk back. */
   "spoil",
+  /** The test damages the node's WAL, in the segment that ends at `lsn`. */
+  "damage",
   /** PostgreSQL has started. `detail` is the incarnation of its data. */
   "start",
   /** The promise file has `term`. `detail` is the coordinator. */
@@ -46,6 +48,11 @@ export type Event = {
 };
 
 export function parseTrace(text: string): Event[] {
+  if (text.includes("\0")) {
+    throw new Error(
+      "the trace has a hole, because a node could not write an event: check the space on its disk",
+    );
+  }
   // The nodes may still be writing, so the last line may be incomplete.
   const lines = text.split("\n").slice(0, -1);
   return lines.map((each, at) => {
@@ -57,6 +64,21 @@ export function parseTrace(text: string): Event[] {
     }
     return { line: at + 1, atMs: Number(atMs), node, kind, term: Number(term), lsn: Number(lsn), detail };
   });
+}
+
+/** What the trace of a run with faults must have and lacks. Without that, the recording has failed or ended early. */
+export function missingIn(events: readonly Event[], nodes: readonly string[], lastFaultMs: number): string[] {
+  const begin = events.findIndex(({ kind }) => kind === "begin");
+  const recorded = events.filter(
+    ({ kind }, at) => at > begin && !["begin", "spoil", "damage"].includes(kind),
+  );
+  const late = recorded.filter(({ atMs }) => atMs >= lastFaultMs);
+  const silent = nodes.filter((name) => !late.some(({ node }) => node === name));
+  return [
+    ...(late.some(({ kind }) => kind === "commit") ? [] : ["no commit since the last fault began"]),
+    ...(recorded.some(({ kind }) => kind === "page") ? [] : ["no write of a page"]),
+    ...silent.map((node) => `no event of ${node} since the last fault began`),
+  ];
 }
 
 export function describeEvent({ line, atMs, node, kind, term, lsn }: Event): string {

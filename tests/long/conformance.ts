@@ -16,7 +16,7 @@ const why = await whyNoLab();
 const needed = (): { skip?: string } => (why === undefined ? {} : { skip: why });
 const options = { cwd: path.resolve(import.meta.dirname, "../.."), timeoutMs: 30 * 60_000 };
 
-const allowed = /^the model allows/;
+const allowed = /^the model allows the run's events: (?=.*\d acknowledge)(?=.*\d commit)/m;
 const cases: readonly (readonly [file: string, title: string, verdict: RegExp])[] = [
   ["tests/long/torture.ts", "control: a leader that nobody", /refuses "elect" .* may not be elected/],
   ["regress/test/page-gate.test.ts", "an ex-leader drops its tail", allowed],
@@ -53,5 +53,6 @@ t.test("the model allows a fresh torture run", needed(), async (test) => {
     options,
   );
   test.comment(stdout.split("\n\n")[0]);
-  test.match(stdout, /^the model allows the run's events/m);
+  test.match(stdout, allowed);
+  test.match(stdout, /^The model allows the recorded steps of 10 faults/m);
 });

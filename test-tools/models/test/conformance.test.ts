@@ -35,6 +35,8 @@ n1 page 0 250
 
 type Case = readonly [title: string, changes: Readonly<Record<string, string>>, verdict: RegExp];
 
+const cutAt = (line: string): Case[1] => ({ [story.slice(story.indexOf(line))]: "" });
+
 const allowed = /^the model allows the run's events: .*2 commit.*$/;
 const cases: readonly Case[] = [
   ["the story itself", {}, allowed],
@@ -64,6 +66,55 @@ const cases: readonly Case[] = [
       "n1 report 2 300": "n1 report 2 100",
     },
     /^the model allows.*\noutside the model: .* "start" of n1/,
+  ],
+  [
+    "a follower tells the next leader what it has applied, and the last leader has lost that",
+    {
+      "n2 apply 0 200\n": "",
+      "n2 follow 3 0": "$&\nn2 apply 0 200",
+      "n3 commit 3 250\nn1 start 0 0 a": "n3 commit 3 250\nn1 start 0 0 b",
+      "n1 report 2 300": "n1 report 2 100",
+    },
+    /^the model allows.*\noutside the model: .* "start" of n1/,
+  ],
+  [
+    "a longer log is reported after the fetch of an attempt that fails",
+    {
+      "n3 elect 3 200 2": [
+        "n1 promise 3 0 c\nn1 report 2 300 3",
+        "n2 promise 4 0 c\nn3 promise 4 0 c\nn2 report 2 200 4\nn3 report 2 200 4\nn3 elect 4 200 2",
+      ].join("\n"),
+      "n1 report 2 300 2\nn1 promise 3": "n1 promise 4",
+      "follow 3": "follow 4",
+      "3 250": "4 250",
+    },
+    allowed,
+  ],
+  [
+    "damaged WAL excuses a log that ends in that segment",
+    { "n1 flush 2 300": "$&\nn1 damage 0 8192", "n1 report 2 300": "n1 report 2 100" },
+    /^the model allows.*\noutside the model: .* "start" of n1/,
+  ],
+  [
+    "damaged WAL excuses no loss in a later segment",
+    {
+      "n1 flush 2 300": "$&\nn1 damage 0 8192\nn1 flush 2 9000\nn1 flush 2 9100",
+      "n1 report 2 300": "n1 report 2 9000",
+    },
+    /"report" .* of n1 .* ends elsewhere/,
+  ],
+  [
+    "damaged WAL excuses no lowered promise",
+    { "n2 follow 3 0": "$&\nn2 damage 0 8192\nn2 promise 2 0 d" },
+    /"promise" in term 2 of n2 .* may not make/,
+  ],
+  [
+    "a disk that was set back excuses a lowered promise and a shorter log",
+    {
+      "n1 page 0 250": "$&\nn2 spoil 0 0\nn2 promise 2 0 d\nn2 start 0 0 a\nn2 report 2 100 2",
+      "n1 begin": "n2 start 0 0 a\n$&",
+    },
+    /^the model allows.*\noutside the model: .* "start" of n2/,
   ],
   [
     "an acknowledgement beyond the flush",
@@ -112,6 +163,18 @@ const cases: readonly Case[] = [
     { "n2 report 2 200": "n2 report 2 100" },
     /"report" .* of n2 .* ends elsewhere/,
   ],
+  ["a trace without events", cutAt("n2 receive 2 200"), /^the trace is incomplete/],
+  ["a trace that ends during the last fault", cutAt("n3 commit"), /incomplete: it has no commit since/],
+  [
+    "a node that is no longer recorded",
+    cutAt("n1 start 0 0 a\nn1 report"),
+    /incomplete: it has no event of n1 since/,
+  ],
+  [
+    "a trace without pages",
+    { "n1 page 0 200\n": "", "n1 page 0 250\n": "" },
+    /incomplete: it has no write of a page$/,
+  ],
 ];
 
 t.test("the model allows a correct run, and names the first event of any other", async (t) => {
@@ -120,7 +183,7 @@ t.test("the model allows a correct run, and names the first event of any other",
     const lines = text.trim().split("\n");
     return parseTrace(lines.map((line, at) => `${at} ${line}\n`).join(""));
   });
-  const verdicts = (await conform(runs, ["n1", "n2", "n3"])).map(describeConformance);
+  const verdicts = (await conform(runs, ["n1", "n2", "n3"], { lastFaultMs: 10 })).map(describeConformance);
   for (const [at, [title, , expected]] of cases.entries()) {
     t.match(verdicts[at], expected, title);
   }
@@ -129,4 +192,5 @@ t.test("the model allows a correct run, and names the first event of any other",
 t.test("a trace that shows nothing is an error", async (t) => {
   await t.rejects(conform([[]], ["n1"]), /the nodes were not recorded/);
   t.throws(() => parseTrace("1 n1 flush\n"), /line 1 of the trace is not an event/);
+  t.throws(() => parseTrace("1 n1 begin 0 0\n\0\0"), /could not write/);
 });

@@ -20,6 +20,9 @@ export type State = {
   /** After how many faults all nodes, and a restore, were last compared with the whole journal. */
   checkedAfter?: number;
   restoredAfter?: number;
+  /** After how many faults the model last allowed the whole trace, and how many starts of nodes were outside it. */
+  modelCheckedAfter?: number;
+  outsideModel?: number;
 };
 
 const valuesAhead = 10_000;

@@ -160,6 +160,22 @@ function courseOf({ seed, strikes, checkedAfter, restoredAfter }: Result): strin
   );
 }
 
+function modelOf(results: readonly Result[]): string {
+  const sum = (of: (result: Result) => number | undefined): number =>
+    results.reduce((total, each) => total + (of(each) ?? 0), 0);
+  const faults = sum(({ strikes }) => strikes.length);
+  const checked = sum(({ modelCheckedAfter }) => modelCheckedAfter);
+  const unchecked = `NOT CHECKED against the model: ${faults - checked} of ${faults} faults.`;
+  if (results.every(({ modelCheckedAfter }) => modelCheckedAfter === undefined)) {
+    return unchecked;
+  }
+  return [
+    `The model allows the recorded steps of ${checked} faults.`,
+    `Starts of nodes that had lost WAL, which are outside the model: ${sum(({ outsideModel }) => outsideModel)}.`,
+    ...(checked < faults ? [unchecked] : []),
+  ].join(" ");
+}
+
 /** What concerns the course of one cluster is left out for a series of clusters. */
 export function reportOf(results: readonly Result[]): string {
   const one = results.length === 1 ? results[0] : undefined;
@@ -167,6 +183,7 @@ export function reportOf(results: readonly Result[]): string {
   return [
     summaryOf(results),
     ...(one?.seed === undefined ? [] : [courseOf(one)]),
+    modelOf(results),
     ...section("Gaps by fault", tableOf(results)),
     ...section(
       `Gaps above ${longGapMs / 1_000} s`,

@@ -38,6 +38,8 @@ export type Result = {
   readonly samples?: readonly Sample[];
   readonly checkedAfter?: number;
   readonly restoredAfter?: number;
+  readonly modelCheckedAfter?: number;
+  readonly outsideModel?: number;
 };
 
 /** A gap above this is listed with what explains it. */

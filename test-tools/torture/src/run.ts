@@ -1,5 +1,5 @@
 /** One cluster, many faults: strikes, waits, heals, waits, judges. */
-import { readFile, writeFile } from "node:fs/promises";
+import { writeFile } from "node:fs/promises";
 import { loadavg } from "node:os";
 import path from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
@@ -16,8 +16,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { formatEvent } from "@quorate/orchestrator/events.ts";
-import { conform, describeConformance, whyNotCheckable } from "../../models/conformance.ts";
-import { parseTrace } from "../../models/trace.ts";
+import { whyNotCheckable } from "../../models/conformance.ts";
 import { Applications, allLoads, prepareApplications } from "./applications.ts";
 import { isExpected } from "./errors.ts";
 import type { Fault, Heal } from "./fault.ts";
@@ -25,6 +24,7 @@ import { faultAt } from "./faults.ts";
 import { Findings } from "./findings.ts";
 import { Journal, journalIn } from "./journal.ts";
 import { Judge } from "./judge.ts";
+import { judgeTrace } from "./model-check.ts";
 import { checkpoints } from "./other-loads.ts";
 import { measureResources, watchWaits } from "./resources.ts";
 import { longGapMs, type Result } from "./result.ts";
@@ -85,7 +85,7 @@ export async function torture(test: Teardown, options: TortureOptions): Promise<
     await run.judgeRepository(test);
   }
   if (options.checksModel === true) {
-    await run.judgeSteps();
+    await run.judgeSteps(test);
   }
   return run.result();
 }
@@ -384,20 +384,21 @@ export class TortureRun {
   }
 
   /** Adds the first step of a node that the model of the protocol doesn't allow. */
-  async judgeSteps(): Promise<void> {
+  async judgeSteps(test: Teardown): Promise<void> {
     const { trace, ids, open } = this.#lab;
     const why = await whyNotCheckable(ids.length, open.file.policy);
     if (why !== undefined || trace === undefined) {
       this.#options.say(`NOT CHECKED against the model: ${why ?? "the run was not recorded"}`);
       return;
     }
-    for (const verdict of await conform([parseTrace(await readFile(trace.file, "utf8"))], ids)) {
-      if (verdict.refused === null) {
-        this.#options.say(describeConformance(verdict));
-      } else {
-        this.#findings.complain(verdict.refused);
-      }
-    }
+    const { say } = this.#options;
+    await judgeTrace(test, {
+      file: trace.file,
+      nodes: ids,
+      journal: this.#journal,
+      findings: this.#findings,
+      say,
+    });
   }
 
   /** Adds what a restore lacks. The cluster is stopped afterwards. */

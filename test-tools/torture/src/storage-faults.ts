@@ -45,9 +45,12 @@ async function badPage(lab: LabCluster, id: string): Promise<Heal> {
 /** Of the segment that the leader writes, in a part that every node has. Then that segment ends. */
 export async function spoilWal(lab: LabCluster, leader: string, id: string): Promise<void> {
   await withClient(lab.superuser(leader), async (client) => {
-    const sql = `select file_name, file_offset, at::text from pg_logical_emit_message(true, 'torture', repeat('x', 200)) as at,
+    const sql = `select file_name, file_offset, at::text,
+        at - 100 - '0/0'::pg_lsn - file_offset + pg_size_bytes(current_setting('wal_segment_size')) as segment_end
+      from pg_logical_emit_message(true, 'torture', repeat('x', 200)) as at,
       pg_walfile_name_offset(at - 100)`;
-    const [row] = (await client.query<{ file_name: string; file_offset: number; at: string }>(sql)).rows;
+    type Row = { file_name: string; file_offset: number; at: string; segment_end: string };
+    const [row] = (await client.query<Row>(sql)).rows;
     const has = `select count(*) filter (where flush_lsn >= $1) >= $2 as done from pg_stat_replication`;
     await poll(async () => (await client.query(has, [row?.at, lab.ids.length - 1])).rows[0]?.done === true, {
       what: "all nodes to have the record",
@@ -56,7 +59,7 @@ export async function spoilWal(lab: LabCluster, leader: string, id: string): Pro
     const file = path.join(paths.node(lab.open.dir, id), "data", "pg_wal", row?.file_name ?? "");
     // Postgres writes its last page again and again, from memory.
     await client.query("select pg_logical_emit_message(true, 'torture', repeat('x', 20000))");
-    lab.trace?.note(id, "spoil");
+    lab.trace?.note(id, "damage", 0, Number(row?.segment_end));
     flipBytes(file, row?.file_offset ?? 0);
     await client.query("select pg_switch_wal()");
   });

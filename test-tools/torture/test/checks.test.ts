@@ -1,11 +1,12 @@
-import { appendFileSync } from "node:fs";
+import { appendFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { judge } from "@quorate/lab/checkers/lists.ts";
 import t from "tap";
 import { isExpected } from "../src/errors.ts";
 import { allFaults, faultAt } from "../src/faults.ts";
 import { Findings } from "../src/findings.ts";
-import { Journal } from "../src/journal.ts";
+import { Journal, resultIn } from "../src/journal.ts";
+import { judgeTrace } from "../src/model-check.ts";
 import { isClean } from "../src/report.ts";
 import {
   beginUnit,
@@ -94,4 +95,18 @@ t.test("a later process knows what was acknowledged before the last one was kill
 t.test("each fault comes once before any is repeated", async (t) => {
   const names = allFaults.map((_, at) => faultAt(7, allFaults, at + 1).name);
   t.equal(new Set(names).size, allFaults.length);
+});
+
+t.test("a checker of the model that fails is a complaint, and the other checks stay recorded", async (t) => {
+  const dir = t.testdir();
+  const journal = new Journal(dir, 1);
+  journal.state.restoredAfter = 0;
+  const file = path.join(dir, "trace");
+  writeFileSync(file, "no event\n");
+  const say = (): void => undefined;
+  const judged = judgeTrace(t, { file, nodes: ["n1"], journal, findings: new Findings(journal, say), say });
+  await t.resolves(judged);
+  const { restoredAfter, modelCheckedAfter, other } = resultIn(dir);
+  t.same([restoredAfter, modelCheckedAfter], [0, undefined]);
+  t.match(other, [/^the check against the model has failed: .*line 1 of the trace is not an event/s]);
 });

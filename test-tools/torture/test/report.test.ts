@@ -2,6 +2,7 @@ import t from "tap";
 import {
   loadsOf,
   longGapsOf,
+  reportOf,
   resourcesOf,
   rowsOf,
   summaryOf,
@@ -73,6 +74,18 @@ t.test("resources show the peak of each tenth of a run", async (t) => {
   const lines = resourcesOf(samples).split("\n");
   t.equal(lines.length, 12);
   t.same(lines.slice(2, 5), ["| 100 | 100 |", "| 200 | 900 |", "| 300 | 100 |"]);
+});
+
+t.test("the report says which faults were checked against the model", async (t) => {
+  const run = result([strike("kill", 1), strike("cut", 1)]);
+  const checked = { ...run, modelCheckedAfter: 2, outsideModel: 1 };
+  t.match(reportOf([run]), /^NOT CHECKED against the model: 2 of 2 faults\.$/m);
+  t.match(
+    reportOf([checked]),
+    /^The model allows the recorded steps of 2 faults\. .* outside the model: 1\.$/m,
+  );
+  t.match(reportOf([{ ...checked, modelCheckedAfter: 1 }]), /NOT CHECKED against the model: 1 of 2 faults/);
+  t.match(reportOf([checked, run]), /NOT CHECKED against the model: 2 of 4 faults/);
 });
 
 t.test("a load that never succeeded shows", async (t) => {

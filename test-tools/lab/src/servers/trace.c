@@ -70,6 +70,16 @@ static off_t written_end = 0;
 /* The term whose leader this walreceiver follows */
 static uint32 followed = 0;
 
+/* A hole needs no space on a full disk, and the check refuses a trace that has one. */
+static void
+mark_lost_event(void)
+{
+	static bool is_marked = false;
+
+	if (!is_marked)
+		is_marked = ftruncate(trace_fd, lseek(trace_fd, 0, SEEK_END) + 65536) == 0;
+}
+
 static void
 record(const char *format,...)
 {
@@ -78,6 +88,7 @@ record(const char *format,...)
 	struct timespec now;
 	va_list		args;
 	int			length;
+	ssize_t		written;
 
 	/* The node's own clock may be wrong. */
 	syscall(SYS_clock_gettime, CLOCK_REALTIME, &now);
@@ -87,8 +98,10 @@ record(const char *format,...)
 	length += vsnprintf(line + length, sizeof(line) - length, format, args);
 	va_end(args);
 	line[length++] = '\n';
-	while (write(trace_fd, line, length) < 0 && errno == EINTR)
+	while ((written = write(trace_fd, line, length)) < 0 && errno == EINTR)
 		;
+	if (written != length)
+		mark_lost_event();
 	errno = before;
 }
 

@@ -8,7 +8,12 @@ export type Trace = {
   /** What the processes of this node need. `preloaded` is another library that they have. */
   readonly environmentOf: (node: string, preloaded?: string) => Record<string, string>;
   /** Adds an event that only the test knows. */
-  readonly note: (node: string, kind: "begin" | "promise" | "spoil", term?: number) => void;
+  readonly note: (
+    node: string,
+    kind: "begin" | "promise" | "spoil" | "damage",
+    term?: number,
+    lsn?: number,
+  ) => void;
 };
 
 /** With this variable, every cluster of the lab records into the file that it names. */
@@ -30,6 +35,7 @@ export async function startTrace(file: string, directory: string, bin: string): 
       LAB_TRACE: file,
       LAB_NODE: node,
     }),
-    note: (node, kind, term = 0) => appendFileSync(file, `${Date.now()} ${node} ${kind} ${term} 0\n`),
+    note: (node, kind, term = 0, lsn = 0) =>
+      appendFileSync(file, `${Date.now()} ${node} ${kind} ${term} ${lsn}\n`),
   };
 }
