@@ -79,7 +79,7 @@ export async function pauseScheduledWork(settings: Settings, into: SidecarConfig
     (name) => `${name} ${switches.has(name) ? "starts no jobs" : "is not loaded"}`,
   );
   warn(
-    `Scheduled work is paused: ${effects.join(", ")}. When you have checked the data and the jobs, run "quorate cluster set ${undo.join(" ")}" on the new cluster.`,
+    `Scheduled work is paused: ${effects.join(", ")}. When you have checked the data and the jobs, run "quorate cluster set ${undo.join(" ")}" on the new cluster. Name that with --dir or --at, or the command may reach the original.`,
   );
   return { ...settings, ...Object.fromEntries(changes) };
 }
