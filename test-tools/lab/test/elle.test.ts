@@ -1,5 +1,5 @@
 import t from "tap";
-import { formatForElle, type HistoryEvent } from "../src/checkers/elle.ts";
+import { formatForElle, type HistoryEvent, lastReadOf } from "../src/checkers/elle.ts";
 
 t.test("appends and reads become operations of Elle's list-append", async (t) => {
   const append = { session: 3, accesses: [{ list: 1, appends: 7 }] };
@@ -24,4 +24,12 @@ t.test("appends and reads become operations of Elle's list-append", async (t) =>
       "{:index 4, :time 4500000, :process 4, :type :fail, :f :txn, :value [[:r 1 nil] [:r 2 nil]]}\n",
     ],
   );
+});
+
+t.test("the last read shows a list that has been lost as empty", async (t) => {
+  const lines = lastReadOf(9, [1, 2], new Map([[1, [5]]])).map((event) => formatForElle(event, 0, 0));
+  t.match(lines, [
+    ":invoke, :f :txn, :value [[:r 1 nil] [:r 2 nil]]",
+    ":ok, :f :txn, :value [[:r 1 [5]] [:r 2 nil]]",
+  ]);
 });

@@ -5,6 +5,7 @@ import { type ClusterPicture, formatPicture } from "@quorate/control/status/clus
 import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { type Claim, type Final, type History, judge, judgeAlone } from "@quorate/lab/checkers/lists.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
+import { lastReadOf } from "@quorate/lab/internal/elle.ts";
 import { expectedSum, type Workload } from "@quorate/lab/load/lists.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import type { ClientConfig } from "pg";
@@ -70,6 +71,7 @@ export class Judge {
       return;
     }
     this.#findings.verdict(judge(history, [final], expectedSum));
+    this.#tellLastRead(final, lists);
     // What has been seen must stay, just like what was acknowledged.
     for (const append of appends) {
       if (append.outcome === "doubtful" && final.lists.get(append.list)?.includes(append.value)) {
@@ -77,6 +79,14 @@ export class Judge {
       }
     }
     this.#count();
+  }
+
+  /** Without these reads, an exported history couldn't show the loss of a list's last appends. */
+  #tellLastRead(final: Final, lists: readonly number[]): void {
+    const session = this.#workload.nextSession();
+    for (const event of lastReadOf(session, lists, final.lists)) {
+      this.#workload.keeper?.happened?.(event);
+    }
   }
 
   /** Asks again if the node turns out not to lead, because a follower may lag. */
@@ -134,6 +144,9 @@ export class Judge {
       contents.set(id, JSON.stringify(await contentsOf(this.#lab.superuser(id))));
     }
     this.#findings.verdict(judge(history, finals, expectedSum));
+    for (const final of finals) {
+      this.#tellLastRead(final, [...new Set(this.#workload.appends.map(({ list }) => list))]);
+    }
     if (new Set(contents.values()).size > 1) {
       const texts = [...contents].map(([id, text]) => `${id} ${text}`);
       this.#findings.wrongData("other", `the contents differ: ${texts.join("; ")}`);

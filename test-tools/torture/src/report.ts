@@ -113,7 +113,7 @@ export function trendOf({ strikes }: Result): string | undefined {
   });
   return [
     table(["faults", "gap p50, ms", "gap p99, ms", "whole again p50, ms", "load p50"], rows),
-    `${pairs.length} kinds of fault occurred at both ends. For the median kind, the gap at the end was ` +
+    `Kinds of fault that occurred at both ends: ${pairs.length}. For the median kind, the gap at the end was ` +
       `${ratio((row) => row.gapP50Ms)} times that at the beginning, and the time until the cluster was whole ` +
       `${ratio((row) => row.wholeP50Ms)} times.`,
   ].join("\n\n");

@@ -13,6 +13,20 @@ export type HistoryEvent = {
   readonly accesses: readonly Access[];
 };
 
+/** The events of one transaction that has read these lists. */
+export function lastReadOf(
+  session: number,
+  lists: readonly number[],
+  found: ReadonlyMap<number, readonly number[]>,
+): HistoryEvent[] {
+  const event = (kind: HistoryEvent["kind"], values?: typeof found): HistoryEvent => ({
+    session,
+    kind,
+    accesses: lists.map((list) => ({ list, reads: values?.get(list) })),
+  });
+  return lists.length === 0 ? [] : [event("begun"), event("acknowledged", found)];
+}
+
 const types = { begun: "invoke", acknowledged: "ok", refused: "fail", doubtful: "info" } as const;
 
 /** To Elle, a list that nobody has appended to is nil. */
