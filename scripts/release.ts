@@ -87,7 +87,12 @@ async function release(options: Options): Promise<string> {
   }
   const { commit } = provenance;
   const asked = verified || provenance.objections.length > 0 ? [] : ["Its maker asked for this mark."];
-  const label = { version, commit, objections: [...provenance.objections, ...asked] };
+  const label = {
+    version,
+    commit,
+    objections: [...provenance.objections, ...asked],
+    notRun: provenance.notRun,
+  };
   const edition = { version, commit, verified, fast: options.fast === true, extensions: true };
   const makeParts = await planParts(edition, options);
   await writeRelease(target, label, async (out, work) => {

@@ -14,6 +14,7 @@ import { repoRoot } from "./repo.ts";
 import { runStages, type Surroundings } from "./run-stages.ts";
 import { type SourceHashes, sourceHashes } from "./source-hash.ts";
 import { planTests, programOf, runsInARow, type Stage } from "./test-plan.ts";
+import { verdictCodes } from "./verdict.ts";
 
 /** A repository with its checks, and the machine that runs them. The runner's own tests make one up. */
 export interface Site extends Omit<Surroundings, "costs" | "ended"> {
@@ -64,7 +65,7 @@ export async function runChecks(argv: readonly string[], site: Site): Promise<nu
   }
   if (plan.kind === "verdict") {
     site.print(`${plan.verdict.text}\n`);
-    return plan.verdict.isComplete ? 0 : 1;
+    return verdictCodes[plan.verdict.state];
   }
   const altering = alteringVariables(site.env);
   if (plan.mustRecord && altering.length > 0) {

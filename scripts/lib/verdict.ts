@@ -37,7 +37,10 @@ function detailOf(standing: Standing, entry: Entry | undefined): string {
   return standing === "skipped" ? (entry.reason ?? "") : `it ${how} at ${entry.at}`;
 }
 
-export type Verdict = { readonly text: string; readonly isComplete: boolean };
+/** The exit codes of `npm test -- --verdict`. A release can be made if only skipped checks are missing, and names those. */
+export const verdictCodes = { complete: 0, incomplete: 1, onlySkipped: 3 } as const;
+
+export type Verdict = { readonly text: string; readonly state: keyof typeof verdictCodes };
 
 export function verdictOn(checks: readonly Check[], ledger: Ledger, isCurrent: IsCurrent): Verdict {
   const those = (standing: Standing) =>
@@ -54,5 +57,9 @@ export function verdictOn(checks: readonly Check[], ledger: Ledger, isCurrent: I
   const counts = (["passed", "failed", "stale", "skipped"] as const).map(
     (each) => `${those(each).length} ${each}`,
   );
-  return { text: [...repeated, ...lines, counts.join(", ")].join("\n"), isComplete: lines.length === 0 };
+  const isLacking = those("stale").length + those("failed").length > 0;
+  return {
+    text: [...repeated, ...lines, counts.join(", ")].join("\n"),
+    state: isLacking ? "incomplete" : lines.length === 0 ? "complete" : "onlySkipped",
+  };
 }

@@ -217,6 +217,8 @@ test("only a commit with a complete verdict is verified", async (t) => {
   t.same((await provenanceOf(clone, {})).objections, [
     "The test verdict is not complete: 1 passed, 1 stale.",
   ]);
+  await commit("skipped image: needs Docker\\n1 passed, 1 skipped", 3);
+  t.has(await provenanceOf(clone, {}), { objections: { length: 0 }, notRun: ["image: needs Docker"] });
   await commit("2 passed", 0);
   const clean = await provenanceOf(clone, {});
   t.same(clean.objections, []);
@@ -239,19 +241,30 @@ test("the list of contents names pgBackRest's libraries and their sources", asyn
   );
   fs.symlinkSync("gcc-16-base", `${docs}/libgcc-s1`);
   const components = await packagesIn(path.join(place, "root"), "pgBackRest");
-  await writeRelease(`${place}/1.0.0`, { version: "1.0.0", commit: "abc", objections: [] }, async (out) => {
-    writeFiles(out, { "q.tar.gz": "archive" });
-    return [{ file: `${out}/q.tar.gz`, description: "It.", components }];
-  });
+  await writeRelease(
+    `${place}/1.0.0`,
+    { version: "1.0.0", commit: "abc", objections: [], notRun: [] },
+    async (out) => {
+      writeFiles(out, { "q.tar.gz": "archive" });
+      return [{ file: `${out}/q.tar.gz`, description: "It.", components }];
+    },
+  );
   const contents = fs.readFileSync(`${place}/1.0.0/CONTENTS.md`, "utf8");
   t.match(contents, "| libc6 (Debian, for pgBackRest) | 1:2.43-7 |");
   t.match(contents, /## Source code.*three years.*package\/glibc\/1%3A2\.43-7\/.*package\/gcc-16\//s);
+  t.same(JSON.parse(fs.readFileSync(`${place}/1.0.0/sbom.cdx.json`, "utf8")).components[0], {
+    type: "library",
+    name: "libc6",
+    version: "1:2.43-7",
+    description: "Debian, for pgBackRest",
+    purl: "pkg:deb/debian/glibc@1%3A2.43-7?arch=source",
+  });
 });
 
 test("a release appears whole or not at all, and an unverified one is marked", async (t) => {
   const place = makePlace(t);
   const target = path.join(place, "1.0.0");
-  const label = { version: "1.0.0", commit: "abc", objections: [] };
+  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
   const make = async (out: string) => {
     writeFiles(out, { "q.tar.gz": "archive" });
     return [{ file: `${out}/q.tar.gz`, description: "It.", components: [{ name: "Node", version: "24" }] }];
@@ -272,7 +285,7 @@ test("a release appears whole or not at all, and an unverified one is marked", a
 
   await writeRelease(target, label, make);
   const { stdout } = await run("sha256sum", ["--check", "SHA256SUMS"], { cwd: target, env: { LC_ALL: "C" } });
-  t.equal(stdout, "CONTENTS.md: OK\nq.tar.gz: OK\n");
+  t.equal(stdout, "CONTENTS.md: OK\nq.tar.gz: OK\nsbom.cdx.json: OK\n");
   t.match(
     fs.readFileSync(`${target}/CONTENTS.md`, "utf8"),
     /every check has passed.*q\.tar\.gz.*Node \| 24/s,
@@ -280,35 +293,56 @@ test("a release appears whole or not at all, and an unverified one is marked", a
   await t.rejects(writeRelease(target, label, make), /never overwritten/);
 
   await writeRelease(`${place}/trial`, { ...label, objections: ["It is stale."] }, make);
-  t.same(fs.readdirSync(`${place}/trial`).sort(), ["CONTENTS.md", "SHA256SUMS", "q.unverified.tar.gz"]);
+  t.same(fs.readdirSync(`${place}/trial`).sort(), [
+    "CONTENTS.md",
+    "SHA256SUMS",
+    "q.unverified.tar.gz",
+    "sbom.cdx.json",
+  ]);
   t.match(fs.readFileSync(`${place}/trial/CONTENTS.md`, "utf8"), /\(unverified\).*- It is stale\./s);
+
+  const twice = async (out: string) => {
+    const [first] = await make(out);
+    const lacking = {
+      ...first,
+      file: `${out}/q.deb`,
+      description: "It.",
+      omissions: ["pgvector is left out."],
+    };
+    writeFiles(out, { "q.deb": "package" });
+    return [first ?? lacking, lacking];
+  };
+  await writeRelease(`${place}/partly`, { ...label, notRun: ["image: needs Docker"] }, twice);
+  t.match(
+    fs.readFileSync(`${place}/partly/CONTENTS.md`, "utf8"),
+    /has passed, except .*## Checks that were not run\n\n- image: needs Docker.*- pgvector is left out\./s,
+  );
+  const { components } = JSON.parse(fs.readFileSync(`${place}/partly/sbom.cdx.json`, "utf8"));
+  t.equal(components.length, 1, "what two files include is listed once");
 });
 
-test("a verified release has every small extension, and none with known faults", async (t) => {
-  const namesIn = async (isVerified: boolean, pgvector: "good" | "faulty" | "missing") => {
-    const build = async ([name]: readonly string[]) => {
+test("a verified release has every small extension, or says which one it lacks for its known faults", async (t) => {
+  const place = makePlace(t);
+  const added = async (isVerified: boolean, pgvector: "good" | "faulty" | "missing") => {
+    const build = async ([name = ""]: readonly string[]) => {
       const state = name === "pgvector" ? pgvector : "good";
       if (state === "missing") {
         throw commonErrors.error("no_extension_source", "No source was found.");
       }
       const warnings: readonly string[] = state === "faulty" ? ["It has a hole."] : [];
-      return [{ manifest: { version: "1", major: 18, warnings } } as Bundle];
+      writeFiles(place, { [name]: "" });
+      return [{ file: path.join(place, name), manifest: { version: "1", major: 18, warnings } } as Bundle];
     };
-    const components = await addExtensions(
-      "unused",
-      isVerified,
-      { prefix: "unused", progress: silent },
-      build,
-    );
-    return components.map(({ name }) => name.split(" ")[0]);
+    const options = { prefix: "unused", progress: silent };
+    const { components, omissions } = await addExtensions("unused", isVerified, options, build);
+    return { names: components.map(({ name }) => name.split(" ")[0]), omissions };
   };
-  const all = await namesIn(true, "good");
-  t.ok(all.includes("pgvector"));
-  await t.rejects(namesIn(true, "faulty"), /It has a hole\. A verified release doesn't ship that version/);
-  await t.rejects(namesIn(true, "missing"), { code: "no_extension_source" });
-  t.same(await namesIn(false, "faulty"), all);
-  t.same(
-    await namesIn(false, "missing"),
-    all.filter((name) => name !== "pgvector"),
-  );
+  const all = await added(true, "good");
+  t.ok(all.names.includes("pgvector"));
+  const names = all.names.filter((name) => name !== "pgvector");
+  t.same(await added(true, "faulty"), { names, omissions: ["pgvector is left out. It has a hole."] });
+  t.notOk(fs.existsSync(path.join(place, "pgvector")), "its bundle is gone");
+  await t.rejects(added(true, "missing"), { code: "no_extension_source" });
+  t.same(await added(false, "faulty"), all);
+  t.same(await added(false, "missing"), { names, omissions: ["pgvector is left out. No source was found."] });
 });

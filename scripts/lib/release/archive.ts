@@ -87,5 +87,5 @@ export async function makeArchive(edition: Edition, { out, work, progress }: Wor
   const members = [manifestName, ...others].map((name) => `${top}/${name}`);
   await call(work, "tar", "-cf", file, "-I", gzipCommand(edition.fast), ...neutralTar, ...members);
   const description = `The archive, for Linux with glibc ${manifest.glibc} or newer.`;
-  return { file, description, components: manifest.components };
+  return { file, description, components: manifest.components, omissions: installation.omissions };
 }

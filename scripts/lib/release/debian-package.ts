@@ -5,7 +5,7 @@ import { controlFile, debianVersion } from "../deb.ts";
 import { call, staticFiles } from "../deb-files.ts";
 import { repoRoot } from "../repo.ts";
 import { addInstallation, type Edition } from "./installation.ts";
-import type { Artifact, Workplace } from "./part.ts";
+import { type Artifact, osRelease, type Workplace } from "./part.ts";
 
 /** The system's packages that these files need. Their names change with each release of Debian. */
 async function librariesOf(work: string, binaries: readonly string[]): Promise<string> {
@@ -19,10 +19,6 @@ async function librariesOf(work: string, binaries: readonly string[]): Promise<s
 
 export const debianArchitecture = (): Promise<string> => call("/", "dpkg", "--print-architecture");
 
-/** A variable of /etc/os-release. */
-export const osRelease = (name: string): Promise<string> =>
-  call("/", "sh", "-c", `. /etc/os-release; echo "$${name}"`);
-
 export async function makeDebianPackage(
   edition: Edition,
   { out, work, progress }: Workplace,
@@ -34,7 +30,7 @@ export async function makeDebianPackage(
   for (const [from, to, mode] of staticFiles) {
     await call(repoRoot, "install", "-D", `--mode=${mode}`, from, path.join(tree, to));
   }
-  const { manifest, binaries, runtime } = await addInstallation(
+  const { manifest, binaries, runtime, omissions } = await addInstallation(
     path.join(tree, "opt/quorate"),
     edition,
     progress,
@@ -53,5 +49,5 @@ export async function makeDebianPackage(
   const compression = fast ? ["-Zzstd", "-z1"] : ["-Zxz"];
   await call(work, "dpkg-deb", "--root-owner-group", ...compression, "--build", tree, file);
   const description = `The Debian package, for ${await osRelease("PRETTY_NAME")}.`;
-  return { file, description, components: manifest.components };
+  return { file, description, components: manifest.components, omissions };
 }

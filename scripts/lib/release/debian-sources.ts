@@ -4,10 +4,16 @@ import path from "node:path";
 import { gunzipSync } from "node:zlib";
 import { codeOf } from "@quorate/common";
 import type { Component } from "./manifest.ts";
+import { packageUrl } from "./sbom.ts";
 
-/** Debian keeps every version there, also after a newer one has replaced it in the archive. */
-export const sourceAddress = (name: string, version: string): string =>
-  `https://snapshot.debian.org/package/${name}/${encodeURIComponent(version)}/`;
+/**
+ * The source package of a binary one. Debian keeps every version at that address, also after a newer one has replaced it
+ * in the archive, and its security tracker lists vulnerabilities by source package.
+ */
+export const fromSource = (name: string, version: string): Pick<Component, "source" | "purl"> => ({
+  source: `https://snapshot.debian.org/package/${name}/${encodeURIComponent(version)}/`,
+  purl: `${packageUrl("deb", `debian/${name}`, version)}?arch=source`,
+});
 
 /** The changelog of libgcc-s1 is in a package that a private root doesn't have. GCC's version is in that one's name. */
 async function withoutChangelog(name: string, directory: string): Promise<Component> {
@@ -30,7 +36,7 @@ export async function packagesIn(root: string, program: string): Promise<Compone
     const [, source, version] = /^(\S+) \((\S+)\)/.exec(packed ? gunzipSync(packed).toString() : "") ?? [];
     return source === undefined || version === undefined
       ? withoutChangelog(name, path.join(docs, each))
-      : { name, version, source: sourceAddress(source, version) };
+      : { name, version, ...fromSource(source, version) };
   });
   return Promise.all(found);
 }

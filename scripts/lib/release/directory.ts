@@ -8,6 +8,7 @@ import { pipeline } from "node:stream/promises";
 import { run } from "@quorate/common";
 import { checksumsName } from "./archive-source.ts";
 import type { Artifact } from "./part.ts";
+import { sbomName, sbomText } from "./sbom.ts";
 
 export const contentsName = "CONTENTS.md";
 
@@ -16,6 +17,8 @@ export type Label = {
   readonly commit: string;
   /** Why the release isn't verified; empty if it is. */
   readonly objections: readonly string[];
+  /** Each check that no machine could run, with the reason. */
+  readonly notRun: readonly string[];
 };
 
 /** The mark is in each file's name, because files get copied without their list of contents. Pure. */
@@ -29,7 +32,7 @@ const offerOfSource = [
 ];
 
 function contentsText(label: Label, files: readonly (Artifact & { readonly bytes: number })[]): string {
-  const { version, commit, objections } = label;
+  const { version, commit, objections, notRun } = label;
   const size = (bytes: number) =>
     bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${Math.round(bytes / 1e6)} MB`;
   const included = files.flatMap((each) => each.components ?? []);
@@ -38,9 +41,14 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
     included.map(({ name, version, license = "see its files" }) => `| ${name} | ${version} | ${license} |`),
   );
   const sources = new Set(included.flatMap(({ name, source }) => (source ? `- ${name}: <${source}>` : [])));
+  const omissions = new Set(files.flatMap((each) => each.omissions ?? []).map((text) => `- ${text}`));
+  const exception =
+    notRun.length === 0 ? "" : ", except [those that couldn't be run](#checks-that-were-not-run)";
+  const section = (title: string, lines: readonly string[]): string[] =>
+    lines.length === 0 ? [] : ["", `## ${title}`, "", ...lines];
   const standing =
     objections.length === 0
-      ? [`This release was made from commit ${commit}, on which every check has passed.`]
+      ? [`This release was made from commit ${commit}, on which every check has passed${exception}.`]
       : [
           `**Don't use this release in production.** It was made from commit ${commit} with \`--unverified\`.`,
           "",
@@ -51,14 +59,19 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
     ...standing,
     ...objections.map((each) => `- ${each}`),
     "",
-    `Check the files with \`sha256sum --check --ignore-missing ${checksumsName}\`.`,
+    `Check the files with \`sha256sum --check --ignore-missing ${checksumsName}\`. \`${sbomName}\` lists the included software for scanners.`,
     "",
     "| file | size | what it is |",
     "|---|--:|---|",
     ...files.map(
       ({ file, bytes, description }) => `| ${path.basename(file)} | ${size(bytes)} | ${description} |`,
     ),
-    ...(warnings.size === 0 ? [] : ["", "## Known faults", "", ...warnings]),
+    ...section(
+      "Checks that were not run",
+      notRun.map((each) => `- ${each}`),
+    ),
+    ...section("What is left out", [...omissions]),
+    ...section("Known faults", [...warnings]),
     ...(components.size === 0
       ? []
       : ["", "## Included software", "", "| name | version | licence |", "|---|---|---|", ...components]),
@@ -81,6 +94,8 @@ async function describe(directory: string, label: Label, artifacts: readonly Art
     files.push({ ...artifact, file, bytes: (await stat(file)).size });
   }
   await writeFile(path.join(directory, contentsName), contentsText(label, files));
+  const components = artifacts.flatMap((each) => each.components ?? []);
+  await writeFile(path.join(directory, sbomName), sbomText(label.version, label.commit, components));
   const lines = [];
   for (const name of readdirSync(directory).sort()) {
     lines.push(`${await sha256Of(path.join(directory, name))}  ${name}\n`);

@@ -1,4 +1,5 @@
 /** The bundles that a release ships, so that `quorate extension add` needs no compiler for them. */
+import { rm } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, messageOf } from "@quorate/common";
 import { buildBundles, smallExtensions } from "../../build-bundles.ts";
@@ -6,31 +7,38 @@ import { type BundleOptions, shippedBundle } from "../bundles/make.ts";
 import type { Component } from "./manifest.ts";
 
 /**
- * They are built for `options.prefix`, and go into its copy, `target`. A verified release must have each of them, in a
- * version without known faults, because one failed download would otherwise change what it contains.
+ * They are built for `options.prefix`, and go into its copy, `target`. A verified release leaves out a version with known
+ * faults, and says so. It fails if a source can't be had at all, because one failed download would otherwise change what
+ * it contains.
  */
 export async function addExtensions(
   target: string,
   isVerified: boolean,
   options: Required<BundleOptions>,
   build = buildBundles,
-): Promise<Component[]> {
+): Promise<{ components: Component[]; omissions: string[] }> {
   const components: Component[] = [];
+  const omissions: string[] = [];
+  const leaveOut = (name: string, why: string): void => {
+    options.progress(`warning: ${name} is left out. ${why}`);
+    omissions.push(`${name} is left out. ${why}`);
+  };
   for (const name of smallExtensions) {
     const bundles = await build([name], path.dirname(shippedBundle(target, name)), options).catch(
       (error: unknown) => {
         if (isVerified || codeOf(error) !== "no_extension_source") {
           throw error;
         }
-        options.progress(`warning: ${name} is left out. ${messageOf(error)}`);
+        leaveOut(name, messageOf(error));
         return [];
       },
     );
-    for (const { version, major, warnings } of bundles.map(({ manifest }) => manifest)) {
+    for (const { file, manifest } of bundles) {
+      const { version, major, warnings } = manifest;
       if (isVerified && warnings.length > 0) {
-        throw new Error(
-          `${warnings.join(" ")} A verified release doesn't ship that version. Put the newest source of ${name} into QUORATE_SOURCE_DIR, or use --unverified.`,
-        );
+        await rm(file);
+        leaveOut(name, warnings.join(" "));
+        continue;
       }
       for (const warning of warnings) {
         options.progress(`warning: ${warning}`);
@@ -42,5 +50,5 @@ export async function addExtensions(
       });
     }
   }
-  return components;
+  return { components, omissions };
 }

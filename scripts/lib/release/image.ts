@@ -4,9 +4,9 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { call, copy } from "../deb-files.ts";
 import { repoRoot } from "../repo.ts";
-import { debianArchitecture, osRelease } from "./debian-package.ts";
+import { debianArchitecture } from "./debian-package.ts";
 import type { Edition } from "./installation.ts";
-import { type Artifact, gzipCommand, succeeds, type Workplace } from "./part.ts";
+import { type Artifact, gzipCommand, osRelease, succeeds, type Workplace } from "./part.ts";
 
 export const engines = ["docker", "podman", "buildah"] as const;
 export type Engine = (typeof engines)[number];

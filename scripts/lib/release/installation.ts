@@ -21,6 +21,7 @@ import { repoRoot } from "../repo.ts";
 import { packagesIn } from "./debian-sources.ts";
 import { addExtensions } from "./extensions.ts";
 import { type Component, glibcVersion, type Manifest, manifestName, nativeSourcesHash } from "./manifest.ts";
+import { cpeOf, packageUrl } from "./sbom.ts";
 
 /** What the maker of a package or a release decides. */
 export type Edition = Pick<Manifest, "version" | "commit" | "verified"> & {
@@ -36,6 +37,8 @@ export type Installation = {
   readonly binaries: readonly string[];
   /** Node, and the gateway's addon. */
   readonly runtime: readonly string[];
+  /** Why each missing extension was left out. */
+  readonly omissions: readonly string[];
 };
 
 const pinnedNode = "node_modules/node/bin/node";
@@ -65,7 +68,8 @@ async function npmPackages(): Promise<Component[]> {
     .dependencies.filter((each) => existsSync(path.join(repoRoot, each)))
     .map((directory) => {
       const { version, license } = lock.packages[directory];
-      return { name: `${directory.split("node_modules/").at(-1)} (npm)`, version, license };
+      const name: string = lock.packages[directory].name ?? directory.split("node_modules/").at(-1);
+      return { name: `${name} (npm)`, version, license, purl: packageUrl("npm", name, version) };
     });
 }
 
@@ -84,8 +88,10 @@ export async function addInstallation(
   await copy(path.join(repoRoot, "LICENSE"), path.join(root, "LICENSE"));
   // Messages name its pages.
   await copy(path.join(repoRoot, "docs"), path.join(root, "docs"));
+  const { node } = process.versions;
+  const omissions: string[] = [];
   const components: Component[] = [
-    { name: "Node", version: process.versions.node, license: "MIT" },
+    { name: "Node", version: node, license: "MIT", cpe: cpeOf("nodejs", "node.js", node) },
     ...(await addPgbackrest(root)),
   ];
   const binaries: string[] = [];
@@ -97,9 +103,12 @@ export async function addInstallation(
     binaries.push(...(await addPostgres(build.prefix, target)));
     await copy(path.join(build.sourceTree, "COPYRIGHT"), path.join(target, "COPYRIGHT"));
     postgres[major] = build.version;
-    components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL" });
+    const cpe = cpeOf("postgresql", "postgresql", build.version);
+    components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL", cpe });
     if (edition.extensions) {
-      components.push(...(await addExtensions(target, verified, { prefix: build.prefix, progress })));
+      const added = await addExtensions(target, verified, { prefix: build.prefix, progress });
+      components.push(...added.components);
+      omissions.push(...added.omissions);
     }
   }
   await symlink("postgres", path.join(root, "postgres-18"));
@@ -115,5 +124,5 @@ export async function addInstallation(
     components: [...components, ...(await npmPackages())],
   };
   await writeManifest(root, manifest);
-  return { manifest, binaries, runtime: [path.join(root, pinnedNode), addon] };
+  return { manifest, binaries, runtime: [path.join(root, pinnedNode), addon], omissions };
 }

@@ -6,8 +6,9 @@ import { existsSync, globSync } from "node:fs";
 import { copyFile, mkdir, realpath, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { call, copy } from "../deb-files.ts";
-import { sourceAddress } from "./debian-sources.ts";
+import { fromSource } from "./debian-sources.ts";
 import type { Component } from "./manifest.ts";
+import { osRelease } from "./part.ts";
 
 /**
  * Every machine has these, and they must be its own: the parts of glibc belong to its loader, its other libraries may
@@ -54,7 +55,10 @@ async function addLicense(file: string, licenses: string): Promise<Component> {
   const [version = "", source = "", sourceVersion = ""] = (
     await call("/", "dpkg-query", "--show", "--showformat", format, name)
   ).split("\n");
-  return { name: `${name} (Debian)`, version, source: sourceAddress(source, sourceVersion) };
+  const found = fromSource(source, sourceVersion);
+  // Which version has a fix depends on the release of the distribution.
+  const distro = `${await osRelease("ID")}-${await osRelease("VERSION_ID")}`;
+  return { name: `${name} (Debian)`, version, ...found, purl: `${found.purl}&distro=${distro}` };
 }
 
 /** It must not read the machine's configuration, which may be missing or written for another version. */

@@ -15,6 +15,9 @@ const componentSchema = z.object({
   license: z.string().optional(),
   /** The address of its source, for a program or library that was taken from Debian. */
   source: z.string().optional(),
+  /** The identifiers by which scanners know it (sbom.ts). */
+  purl: z.string().optional(),
+  cpe: z.string().optional(),
   /** Known faults of this version. */
   warnings: z.array(z.string()).optional(),
 });

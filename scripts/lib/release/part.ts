@@ -1,5 +1,6 @@
 /** What the parts of a release have in common. */
 import { run } from "@quorate/common";
+import { call } from "../deb-files.ts";
 import type { Progress } from "../progress.ts";
 import type { Component } from "./manifest.ts";
 
@@ -9,6 +10,8 @@ export type Artifact = {
   /** For the list of contents: what the file is, and how it was checked. */
   readonly description: string;
   readonly components?: readonly Component[];
+  /** A sentence about each thing that a release usually includes, and that this file lacks. */
+  readonly omissions?: readonly string[];
 };
 
 export type Workplace = {
@@ -33,6 +36,10 @@ export async function checkPackagingTools(): Promise<void> {
     }
   }
 }
+
+/** A variable of /etc/os-release. */
+export const osRelease = (name: string): Promise<string> =>
+  call("/", "sh", "-c", `. /etc/os-release; echo "$${name}"`);
 
 export const gzipCommand = (fast: boolean): string => `gzip --no-name -${fast ? 1 : 9}`;
 

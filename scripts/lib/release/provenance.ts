@@ -2,6 +2,7 @@
 import path from "node:path";
 import { run } from "@quorate/common";
 import { versionVariable } from "../postgres/release.ts";
+import { verdictCodes } from "../verdict.ts";
 
 export type Provenance = {
   readonly commit: string;
@@ -9,6 +10,8 @@ export type Provenance = {
   readonly state: string;
   /** Why it isn't verified; empty if it is. */
   readonly objections: readonly string[];
+  /** Each check that no machine could run, with the reason. These don't keep it from being verified. */
+  readonly notRun: readonly string[];
 };
 
 /** They make the programs other ones than those that the checks ran. */
@@ -23,14 +26,18 @@ const changesIn = (root: string) => git(root, "status", "--porcelain", "--untrac
 export const stateOf = async (root: string): Promise<string> =>
   [await git(root, "rev-parse", "HEAD"), await changesIn(root), await git(root, "diff", "HEAD")].join("\n");
 
-async function verdictObjections(root: string): Promise<string[]> {
+async function verdictOf(root: string): Promise<Pick<Provenance, "objections" | "notRun">> {
   const verdict = [path.join(root, "scripts/test.ts"), "--verdict"];
   const { code, stdout, stderr } = await run(process.execPath, verdict, {
-    okCodes: [0, 1],
+    okCodes: Object.values(verdictCodes),
     timeoutMs: 600_000,
   });
-  const summary = (stdout.trim() || stderr.trim()).split("\n").at(-1);
-  return code === 0 ? [] : [`The test verdict is not complete: ${summary}.`];
+  const lines = (stdout.trim() || stderr.trim()).split("\n");
+  return {
+    objections:
+      code === verdictCodes.incomplete ? [`The test verdict is not complete: ${lines.at(-1)}.`] : [],
+    notRun: lines.flatMap((line) => /^skipped +(.*)/.exec(line)?.[1] ?? []),
+  };
 }
 
 export async function provenanceOf(root: string, env: NodeJS.ProcessEnv = process.env): Promise<Provenance> {
@@ -40,6 +47,7 @@ export async function provenanceOf(root: string, env: NodeJS.ProcessEnv = proces
   const state = await stateOf(root);
   const changed = (await changesIn(root)).split("\n").flatMap((line) => line.slice(3) || []);
   const more = changed.length > shownFiles ? `, and ${changed.length - shownFiles} more` : "";
+  const verdict = await verdictOf(root);
   const objections = [
     ...(changed.length === 0
       ? []
@@ -47,9 +55,9 @@ export async function provenanceOf(root: string, env: NodeJS.ProcessEnv = proces
     ...alteringVariables
       .filter((name) => env[name])
       .map((name) => `${name} is set, so the programs would not be those that were tested.`),
-    ...(await verdictObjections(root)),
+    ...verdict.objections,
   ];
-  return { commit, state, objections };
+  return { commit, state, objections, notRun: verdict.notRun };
 }
 
 export function refusalOf({ objections }: Provenance): string {
