@@ -278,3 +278,26 @@ test("each patch has its page", async (t) => {
   const numbers = patches.map((patch) => path.basename(patch).slice(0, 4));
   t.same(numbers, [...new Set(numbers)], "no number is used twice");
 });
+
+test("only hooks.c installs the hooks of the sharding code, and only commit.c its callbacks", async (t) => {
+  const folder = "extension/src/sharding/";
+  const uses = (pattern: RegExp) =>
+    files
+      .filter((file) => file.startsWith(folder))
+      .flatMap((file) =>
+        [...read(file).matchAll(pattern)].map(([, name]) => `${file.slice(folder.length)}: ${name}`),
+      );
+  const hooks = uses(/^\s*(\w+_hook(?:_str)?) = /gm);
+  const own = hooks.filter((use) => use.startsWith("hooks.c:"));
+  t.ok(own.includes("hooks.c: ExecutorStart_hook"), "the pattern finds an installation");
+  t.same(own, [...new Set(own)], "each hook is installed once");
+  t.same(
+    hooks.filter((use) => !own.includes(use)),
+    ["guards/policies.c: needs_fmgr_hook", "guards/policies.c: needs_fmgr_hook"],
+    "one other file switches a hook off and on again, to inline a function",
+  );
+  t.same(uses(/\b(Register(?:Sub)?XactCallback)\(/g), [
+    "commit.c: RegisterXactCallback",
+    "commit.c: RegisterSubXactCallback",
+  ]);
+});

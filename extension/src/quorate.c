@@ -6,7 +6,7 @@
  * Loaded by shared_preload_libraries the library makes this server a node of
  * a cohort: it refuses to start with settings under which acknowledged data
  * could be lost, it installs the quorum routine, the redo of rulesets and the
- * hooks of quorum/quiesce.c, and registers the control worker.  Loaded later, by
+ * hooks of all parts, and registers the control worker.  Loaded later, by
  * CREATE EXTENSION in a server that is not (yet) part of a cohort, it offers
  * its SQL functions, which say that it is not enabled.
  *
@@ -35,9 +35,9 @@
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/hooks.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
@@ -197,9 +197,11 @@ _PG_init(void)
 		return;
 
 	quorate_define_lost_requests();
+	shard_define_relays();
 	quorate_install_log_context();
 	quorate_install_built_in_statements();
-	quorate_install_quiesce_hooks();
+	/* Later hooks wrap earlier ones.  The guards of logins and workflows see a utility statement before the shard does. */
+	shard_install_utility_hook();
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_last_error();
@@ -214,29 +216,10 @@ _PG_init(void)
 	quorate_install_held_guards();
 	quorate_install_own_logins();
 	quorate_install_peers();
-	shard_install_stamps();
-	shard_install_call_stack();
-	shard_install_shipping();
-	shard_install_refusals();
-	shard_install_samples();
-	shard_install_replication();
-	shard_install_own_locks();
-	shard_install_planner();
-	shard_install_policies();
-	shard_install_numbers();
-	shard_install_statement_triggers();
-	shard_install_staging();
-	shard_install_functions();
-	shard_install_probes();
-	shard_install_blocks();
-	shard_install_relays();
-	shard_install_changes();
-	shard_install_calls();
-	shard_install_far_keys();
-	shard_install_twin();
+	shard_install_hooks();
+	shard_install_callbacks();
 	quorate_install_act_as();
 	quorate_install_ddl_notes();
-	shard_install_serving();
 	quorate_install_receipt_hooks();
 	quorum_routine = &routine;
 

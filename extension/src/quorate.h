@@ -10,6 +10,9 @@
  *	logins/					The cluster's own roles and logins, and revoked certificates.
  *	clients/				What a client is told about its session, and when it counts as lost.
  *	workflows/				What moves, imports, online changes and materialised tables need.
+ *	sharding/hooks.c		What happens to a statement, in order.  Start here for shards.
+ *	sharding/commit.c		What happens when a transaction or a subtransaction ends, in order.
+ *	sharding/state/			How long the variables of the sharding code last.
  *	sharding/catalog/		The map: is this database a shard, and where are the rows?
  *	sharding/session/		What a gateway and a shard tell each other besides statements.
  *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
@@ -23,6 +26,7 @@
  *	sharding/ddl/			Keep the definitions of all shards the same.
  *
  * quorate.c installs them.  updates.c updates their SQL.
+ * admission.c lists what every statement must pass, in any database.
  * gateway_protocol.h has the values that gateways read in errors and notices.
  *
  *-------------------------------------------------------------------------
@@ -53,6 +57,12 @@ extern void quorate_check_sql_version(Oid extension);
 
 /* sharding/session/context.c */
 extern TimestampTz quorate_request_time(void);
+
+/* admission.c */
+struct Node;
+struct QueryDesc;
+extern void quorate_before_query(struct QueryDesc *query, int eflags);
+extern void quorate_before_utility(struct Node *statement);
 
 /* built_in_statements.c */
 extern void quorate_install_built_in_statements(void);

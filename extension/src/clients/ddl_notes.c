@@ -43,6 +43,7 @@
 #include "clients/clients.h"
 #include "logins/logins.h"
 #include "quorum/quorum.h"
+#include "sharding/calls/calls.h"
 
 #define MAX_TEXT_BYTES	300
 #define MAX_NOTES		100		/* in one transaction */
@@ -225,7 +226,7 @@ note_utility(PlannedStmt *pstmt, const char *source, bool readOnlyTree,
 	const char *start;
 	char	   *text;
 
-	if (source == NULL || !is_noted(statement, context))
+	if (source == NULL || !is_noted(statement, shard_utility_context(pstmt, context)))
 	{
 		next_utility(pstmt, source, readOnlyTree, context, params, queryEnv, dest, qc);
 		return;

@@ -33,28 +33,17 @@
  */
 #include "quorate.h"
 
-#include "executor/executor.h"
 #include "miscadmin.h"
 #include "replication/walsender.h"
 #include "storage/proc.h"
 #include "storage/procnumber.h"
-#include "tcop/utility.h"
 #include "utils/wait_event.h"
 
 #include "clients/clients.h"
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/unique/unique.h"
-#include "workflows/workflows.h"
-
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-static ProcessUtility_hook_type next_ProcessUtility = NULL;
 
 /* the transaction that this backend declared last */
 static LocalTransactionId declared = InvalidLocalTransactionId;
@@ -129,8 +118,9 @@ wait_for_admission(pg_atomic_uint32 *slot)
 	quorate_held = InvalidLocalTransactionId;
 }
 
-static inline void
-admit(void)
+/* Before each statement: declares its transaction, and waits while the server is quiesced. */
+void
+quorate_admit(void)
 {
 	LocalTransactionId lxid = MyProc->vxid.lxid;
 	pg_atomic_uint32 *slot;
@@ -150,48 +140,9 @@ admit(void)
 	declared = lxid;
 }
 
-static void
-hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
-{
-	admit();
-	if ((eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
-	{
-		if (queryDesc->operation == CMD_SELECT &&
-			!queryDesc->plannedstmt->hasModifyingCTE)
-			quorate_check_read();
-		else
-		{
-			quorate_check_write();
-			quorate_check_room_for_plan(queryDesc->plannedstmt);
-			quorate_note_write(queryDesc->plannedstmt);
-		}
-	}
-	if (is_shard())
-	{
-		shard_enter_block(queryDesc->sourceText, queryDesc);
-		shard_check_plan(queryDesc, eflags);
-		shard_check_moved_plan(queryDesc);
-		shard_check_shared_plan(queryDesc);
-	}
-	if (next_ExecutorStart)
-		next_ExecutorStart(queryDesc, eflags);
-	else
-		standard_ExecutorStart(queryDesc, eflags);
-	if (is_shard())
-	{
-		shard_prepare_guards(queryDesc->estate);
-		shard_watch_new_keys(queryDesc->estate);
-		shard_watch_copies(queryDesc);
-		shard_watch_keys(queryDesc, eflags);
-		shard_watch_links(queryDesc);
-		shard_watch_parents(queryDesc->estate, queryDesc->estate->es_opened_result_relations);
-		shard_watch_conflicts(queryDesc);
-		shard_watch_policies(queryDesc);
-	}
-}
-
-static bool
-needs_admission(Node *statement)
+/* Returns false for the utility statements that must not be held. */
+bool
+quorate_needs_admission(Node *statement)
 {
 	/* Gateways send it in front of a client's request.  It touches no data. */
 	if (IsA(statement, DiscardStmt))
@@ -207,54 +158,6 @@ needs_admission(Node *statement)
 			return !is_branch_name(end->gid);
 	}
 	return true;
-}
-
-static void
-hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
-					bool readOnlyTree, ProcessUtilityContext context,
-					ParamListInfo params, QueryEnvironment *queryEnv,
-					DestReceiver *dest, QueryCompletion *qc)
-{
-	ProcessUtility_hook_type next = next_ProcessUtility ? next_ProcessUtility :
-		standard_ProcessUtility;
-	bool		is_control = IsA(pstmt->utilityStmt, TransactionStmt) || IsA(pstmt->utilityStmt, VariableSetStmt);
-
-	if (is_control && context == PROCESS_UTILITY_TOPLEVEL && shard_take_earlier_commits(pstmt->utilityStmt))
-		return;
-	if (needs_admission(pstmt->utilityStmt))
-		admit();
-	quorate_check_utility(pstmt->utilityStmt);
-	quorate_keep_bound_over_reset(pstmt->utilityStmt);
-	quorate_check_room_for_utility(pstmt->utilityStmt);
-	quorate_note_utility(pstmt->utilityStmt);
-	if (unlikely(shard_gateway_key_hash[0] != '\0'))
-		shard_check_shared_objects(pstmt->utilityStmt);
-	quorate_make_observers_leave(pstmt->utilityStmt);
-	if (IsA(pstmt->utilityStmt, TransactionStmt))
-	{
-		shard_check_branch(castNode(TransactionStmt, pstmt->utilityStmt));
-		pstmt = shard_before_control(pstmt);
-	}
-	if (!IsA(pstmt->utilityStmt, TransactionStmt) && is_shard())
-		shard_run_utility(next, pstmt, queryString, readOnlyTree, context,
-						  params, queryEnv, dest, qc);
-	else
-		next(pstmt, queryString, readOnlyTree, context,
-			 params, queryEnv, dest, qc);
-	if (IsA(pstmt->utilityStmt, CreatedbStmt))
-		shard_mark_copy((CreatedbStmt *) pstmt->utilityStmt);
-	quorate_note_utility_done(pstmt->utilityStmt);
-	if ((is_control || IsA(pstmt->utilityStmt, LockStmt)) && context == PROCESS_UTILITY_TOPLEVEL)
-		shard_after_utility(pstmt->utilityStmt);
-}
-
-void
-quorate_install_quiesce_hooks(void)
-{
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = hold_ExecutorStart;
-	next_ProcessUtility = ProcessUtility_hook;
-	ProcessUtility_hook = hold_ProcessUtility;
 }
 
 bool

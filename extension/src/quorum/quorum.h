@@ -235,7 +235,8 @@ extern int	quorate_rmgr_id;
 extern void quorate_claim_rmgr_id(void);
 
 /* quiesce.c */
-extern void quorate_install_quiesce_hooks(void);
+extern void quorate_admit(void);
+extern bool quorate_needs_admission(Node *statement);
 extern void quorate_quiesce(bool on, int timeout_ms);
 extern bool quorate_is_quiesced(void);
 extern QuorumResult quorate_fence(uint32 term);

@@ -54,8 +54,6 @@
 
 #include "clients/clients.h"
 #include "quorum/quorum.h"
-#include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 
 #define MAX_LEASE_MS		60000
 #define MIN_HEARTBEAT_MS	10
@@ -229,9 +227,6 @@ note_function_call(ObjectAccessType access, Oid classId, Oid objectId, int subId
 		if (ActivePortal == NULL)
 			quorate_check_read();
 	}
-	/* Such a call may be the session's first request. */
-	if (unlikely(shard_known) || (access == OAT_FUNCTION_EXECUTE && is_shard()))
-		shard_note_access(access, classId, objectId, subId, arg);
 	if (next_object_access)
 		next_object_access(access, classId, objectId, subId, arg);
 }

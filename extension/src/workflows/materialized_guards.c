@@ -34,6 +34,7 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/calls/calls.h"
 #include "workflows/workflows.h"
 
 /* Of quorate.materialized. */
@@ -179,7 +180,7 @@ check_utility(PlannedStmt *pstmt, const char *text, bool readOnlyTree,
 			  ProcessUtilityContext context, ParamListInfo params,
 			  QueryEnvironment *queryEnv, DestReceiver *dest, QueryCompletion *qc)
 {
-	if (context == PROCESS_UTILITY_TOPLEVEL && IsA(pstmt->utilityStmt, AlterTableStmt))
+	if (IsA(pstmt->utilityStmt, AlterTableStmt) && shard_utility_context(pstmt, context) == PROCESS_UTILITY_TOPLEVEL)
 		check_detach((AlterTableStmt *) pstmt->utilityStmt);
 	next_utility(pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc);
 }

@@ -176,42 +176,41 @@ shard_begin_own_savepoint(void)
 	BeginInternalSubTransaction(NULL);
 }
 
-/* The subtransaction of a client's SAVEPOINT begins after its portal has ended. */
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+/* Notes a subtransaction that a function begins.  That of a client's SAVEPOINT begins after its portal has ended. */
+void
+shard_begin_exception_block(SubTransactionId own)
 {
-	if (event == SUBXACT_EVENT_START_SUB)
-	{
-		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
+	MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
 
-		if (gateway_has_calls && shard_known && ActivePortal != NULL && !begins_own_savepoint)
-			blocks = lappend_xid(blocks, own);
-		begins_own_savepoint = false;
-		MemoryContextSwitchTo(old);
-		shard_watch_missing_tables();
-	}
-	else if (event != SUBXACT_EVENT_PRE_COMMIT_SUB && blocks != NIL && llast_xid(blocks) == own)
+	if (gateway_has_calls && shard_known && ActivePortal != NULL && !begins_own_savepoint)
+		blocks = lappend_xid(blocks, own);
+	begins_own_savepoint = false;
+	MemoryContextSwitchTo(old);
+}
+
+/* If the other shards have a savepoint for this subtransaction, the gateway releases it, or rolls back to it. */
+void
+shard_end_exception_block(SubTransactionId own, bool is_kept)
+{
+	if (blocks == NIL || llast_xid(blocks) != own)
+		return;
+	blocks = list_delete_last(blocks);
+	if (saved_blocks > list_length(blocks))
 	{
-		blocks = list_delete_last(blocks);
-		if (saved_blocks > list_length(blocks))
-		{
-			saved_blocks--;
-			shard_tell_caller(psprintf("%s %u", event == SUBXACT_EVENT_ABORT_SUB ? "undo" : "keep", own), NULL, 0);
-			pq_flush();
-		}
+		saved_blocks--;
+		shard_tell_caller(psprintf("%s %u", is_kept ? "keep" : "undo", own), NULL, 0);
+		pq_flush();
 	}
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* The transaction has aborted. */
+void
+shard_reset_exception_blocks(void)
 {
-	if (event == XACT_EVENT_ABORT)
-	{
-		list_free(blocks);
-		blocks = NIL;
-		saved_blocks = 0;
-		begins_own_savepoint = false;
-	}
+	list_free(blocks);
+	blocks = NIL;
+	saved_blocks = 0;
+	begins_own_savepoint = false;
 }
 
 /*
@@ -478,13 +477,4 @@ shard_define_calls(void)
 							 NULL, assign_calls, NULL);
 	shard_define_hidden_tables();
 	shard_define_client_text();
-}
-
-void
-shard_install_calls(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
-	shard_install_last_values();
-	shard_install_choice();
 }

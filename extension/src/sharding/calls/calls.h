@@ -34,6 +34,7 @@
 #include "executor/execdesc.h"
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
+#include "tcop/utility.h"
 #include "utils/portal.h"
 
 /* What the planner has found out about the sharded tables of a query.  Its lists can be copied as nodes. */
@@ -96,8 +97,25 @@ extern bool shard_has_pin_by_id(List *values);
 extern void shard_watch_pins(List *values, QueryDesc *query, bool looks_up_ids);
 
 /* choice.c */
+/* How many rows the function will read.  As for ExecutorRun(), 0 means all. */
+#define WANTED_UNKNOWN	PG_UINT64_MAX
+
+typedef struct Choice
+{
+	bool		is_started;		/* as a call, or gathered */
+	RangeTblEntry *notes;		/* NULL: there was nothing to choose */
+	bool		relies_on_pins; /* it runs here because of the values of its keys */
+	bool		is_proven;		/* no promise of a declared function was needed for that */
+} Choice;
+
 extern bool shard_is_proven_local(QueryDesc *query);
-extern void shard_install_choice(void);
+extern void shard_keep_unrewritten(Query *query, const char *text);
+extern RangeTblEntry *shard_notes_for_choice(Query *query, const char *text);
+extern void shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes);
+extern Choice shard_choose_place(QueryDesc *query, int eflags, uint64 wanted);
+extern void shard_watch_choice(QueryDesc *query, Choice choice);
+extern void shard_forget_postponed_call(void);
+extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
 
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
@@ -157,6 +175,9 @@ extern void shard_announce_deferred(Relation table);
 extern void shard_announce_declared_deferred(void);
 extern bool shard_fires_before_commit(void);
 extern void shard_fire_before_commit(void);
+extern void shard_end_turn(void);
+extern void shard_undo_turn(SubTransactionId ending);
+extern void shard_announce_deferred_of(QueryDesc *query);
 
 /* maintenance.c */
 extern bool shard_maintains_rows_elsewhere(Node *statement);
@@ -198,12 +219,10 @@ extern void shard_finish_last_values(void);
 extern void shard_note_copied_identities(Relation table);
 extern bool shard_can_ask_for_last_values(void);
 extern int64 shard_last_value(Oid sequence);
-extern void shard_install_last_values(void);
 
 /* call.c */
 extern bool shard_calls_enabled;
 extern void shard_define_calls(void);
-extern void shard_install_calls(void);
 extern bool shard_gateway_has_calls(void);
 extern bool shard_may_call(void);
 extern bool shard_is_in_exception_block(void);
@@ -212,6 +231,9 @@ extern void shard_check_not_behind_call(Snapshot snapshot);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
 extern void shard_announce_caller(const char *ticket, bool needs_signature);
 extern void shard_begin_own_savepoint(void);
+extern void shard_begin_exception_block(SubTransactionId own);
+extern void shard_end_exception_block(SubTransactionId own, bool is_kept);
+extern void shard_reset_exception_blocks(void);
 
 /* serve.c */
 extern void shard_describe_caller(StringInfo into);
@@ -227,6 +249,8 @@ extern List *shard_cascades_of_callers(void);
 extern bool shard_is_unnamed_portal(Portal portal);
 extern char *shard_name_of_root(Oid table);
 extern void shard_check_unfinished(PlannedStmt *plan);
-extern void shard_install_serving(void);
+extern ProcessUtilityContext shard_utility_context(PlannedStmt *plan, ProcessUtilityContext context);
+extern void shard_release_leftovers(void);
+extern void shard_reset_leftovers(void);
 
 #endif							/* QUORATE_SHARDING_CALLS_H */

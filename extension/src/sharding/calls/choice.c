@@ -37,7 +37,6 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
-#include "optimizer/planner.h"
 #include "parser/analyze.h"
 #include "parser/parsetree.h"
 #include "rewrite/rewriteHandler.h"
@@ -57,6 +56,7 @@
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -75,9 +75,6 @@ typedef enum Need
 	NEEDS_OTHERS,
 } Need;
 
-/* How many rows the function will read.  As for ExecutorRun(), 0 means all. */
-#define WANTED_UNKNOWN	PG_UINT64_MAX
-
 /* The query that has just started with a placeholder, and what it needs to start again */
 static struct
 {
@@ -87,11 +84,6 @@ static struct
 }			postponed;
 
 static QueryDesc *proven_local = NULL;
-
-static post_parse_analyze_hook_type next_analyze = NULL;
-static planner_hook_type next_planner = NULL;
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-static ExecutorRun_hook_type next_ExecutorRun = NULL;
 
 /* The guards ask this while the query starts. */
 bool
@@ -157,13 +149,14 @@ is_notes(RangeTblEntry *entry)
 	return entry->rtekind == RTE_RESULT && strcmp(entry->eref->aliasname, NOTES_ENTRY) == 0;
 }
 
-/* The query of a rule or of a function's body is about to be stored, so it must get no entry. */
-static void
-keep_unrewritten(ParseState *state, Query *query, JumbleState *jumble)
+/*
+ * Keeps a copy of a function's write as it is before the rewriter, in case it becomes a call.
+ * The query of a rule or of a function's body is about to be stored, so it must get no entry.
+ */
+void
+shard_keep_unrewritten(Query *query, const char *text)
 {
-	if (next_analyze)
-		next_analyze(state, query, jumble);
-	if (unlikely(shard_known) && query->commandType != CMD_UTILITY && writes(query) && is_of_function(state->p_sourcetext) &&
+	if (unlikely(shard_known) && query->commandType != CMD_UTILITY && writes(query) && is_of_function(text) &&
 		!shard_is_defining() && may_need_others((Node *) query, &(bool) {false}))
 	{
 		RangeTblEntry *notes = make_notes(copyObject(query));
@@ -226,21 +219,19 @@ find_in_stored_body(Query *query)
 	return found;
 }
 
-static PlannedStmt *
-plan_with_notes(Query *query, const char *text, int options, ParamListInfo params)
+/* Before planning: returns what shard_choose_place() will need to know of a function's query, or NULL if it can only run here. */
+RangeTblEntry *
+shard_notes_for_choice(Query *query, const char *text)
 {
-	planner_hook_type next = next_planner ? next_planner : standard_planner;
 	Query	   *source;
 	RangeTblEntry *notes;
-	PlannedStmt *plan;
 	Pins		pins;
-	int			position;
 
 	if (likely(!shard_known) || !is_of_function(text))
-		return next(query, text, options, params);
+		return NULL;
 	source = writes(query) ? take_unrewritten(query) : NULL;
 	if (!may_need_others((Node *) query, &(bool) {false}))
-		return next(query, text, options, params);
+		return NULL;
 	if (!writes(query))
 		source = copyObject(query);
 	else if (source == NULL && text != NULL && text[0] == '\0')
@@ -251,14 +242,18 @@ plan_with_notes(Query *query, const char *text, int options, ParamListInfo param
 	notes->coltypes = pins.tables;
 	notes->coltypmods = list_make4_int(pins.reads_unpinned, pins.inserts_unpinned, pins.needs_rows_to_stay,
 									   pins.values != NIL && shard_may_change_context((Node *) query, NULL));
-	plan = next(query, text, options, params);
+	return notes;
+}
 
-	/* Other files look for their entries at the very end. */
-	position = list_length(plan->rtable);
+/* Stores those notes in the finished plan.  Other files look for their entries at the very end. */
+void
+shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes)
+{
+	int			position = list_length(plan->rtable);
+
 	while (position > 0 && rt_fetch(position, plan->rtable)->rtekind == RTE_RESULT && rt_fetch(position, plan->rtable)->enrname != NULL)
 		position--;
 	plan->rtable = list_insert_nth(plan->rtable, position, notes);
-	return plan;
 }
 
 /* If calls were switched off between parse analysis and planning, the plan has an entry without pins. */
@@ -457,12 +452,15 @@ has_choice(QueryDesc *query, int eflags)
 		is_of_function(query->sourceText) && is_shard();
 }
 
-static void
-start_chosen(QueryDesc *query, int eflags, uint64 wanted)
+/*
+ * Decides where a query runs.  If it needs other shards, this starts it as a call or as a gathered query.
+ * Otherwise the caller starts it, and passes the result to shard_watch_choice().  "wanted" is the
+ * number of rows that will be fetched: 0 for all, or WANTED_UNKNOWN.
+ */
+Choice
+shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 {
-	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	RangeTblEntry *notes = unlikely(shard_known) ? notes_of(query->plannedstmt) : NULL;
-	QueryDesc  *outer = proven_local;
 	Need		sharded;
 	Need		need;
 
@@ -476,10 +474,7 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))
 		shard_check_cascade_order(query->plannedstmt, false);
 	if (likely(notes == NULL) || !has_choice(query, eflags))
-	{
-		next(query, eflags);
-		return;
-	}
+		return (Choice) {0};
 	sharded = need_of_sharded_tables(query, notes, eflags);
 	if (ships_rows_first(query, notes, sharded))
 		sharded = need_of_sharded_tables(query, notes, eflags);
@@ -488,69 +483,47 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 	if (need >= NEEDS_OTHERS_PERHAPS)
 		shard_check_cascade_order(query->plannedstmt, true);
 	if (need >= NEEDS_OTHERS_PERHAPS && start_with_others(query, eflags, notes->subquery, need == NEEDS_OTHERS_PERHAPS, wanted))
-		return;
+		return (Choice) {.is_started = true};
 	/* A query that also needs another shard's table must stay free to be gathered. */
-	proven_local = sharded == NEEDS_NOTHING && need != NEEDS_OTHERS ? query : NULL;
-	PG_TRY();
-	{
-		next(query, eflags);
-	}
-	PG_FINALLY();
-	{
-		proven_local = outer;
-	}
-	PG_END_TRY();
+	override_variable(proven_local, sharded == NEEDS_NOTHING && need != NEEDS_OTHERS ? query : NULL);
+	return (Choice) {.notes = notes, .relies_on_pins = need <= NEEDS_TRUST, .is_proven = sharded == NEEDS_NOTHING};
+}
+
+/* The query has started on this shard.  Makes it fail if the reasons for that choice cease to hold while it runs. */
+void
+shard_watch_choice(QueryDesc *query, Choice choice)
+{
+	RangeTblEntry *notes = choice.notes;
+
+	if (likely(notes == NULL))
+		return;
+	restore_variable(proven_local);
 	if (lthird_int(notes->coltypmods) && notes_of(query->plannedstmt) != NULL)
 		shard_require_rows_to_stay(query->estate);
-	if (llast_int(notes->coltypmods) && need <= NEEDS_TRUST && notes_of(query->plannedstmt) != NULL && !shard_has_all_keys())
-		shard_watch_pins(notes->values_lists, query, sharded == NEEDS_NOTHING);
+	if (llast_int(notes->coltypmods) && choice.relies_on_pins && notes_of(query->plannedstmt) != NULL && !shard_has_all_keys())
+		shard_watch_pins(notes->values_lists, query, choice.is_proven);
 }
 
-static void
-start_query(QueryDesc *query, int eflags)
+/* Another query starts.  One that was postponed and has never run may have had the same address. */
+void
+shard_forget_postponed_call(void)
 {
 	postponed.query = NULL;
-	if (unlikely(shard_known))
-		shard_watch_traces(NULL);
-	start_chosen(query, eflags, WANTED_UNKNOWN);
 }
 
-static void
-run_query(RUN_PARAMETERS)
-{
-	if (unlikely(query == postponed.query))
-	{
-		MemoryContext old = MemoryContextSwitchTo(MemoryContextGetParent(query->estate->es_query_cxt));
-
-		postponed.query = NULL;
-		standard_ExecutorFinish(query);
-		standard_ExecutorEnd(query);
-		query->plannedstmt = postponed.plan;
-		start_chosen(query, postponed.eflags, count);
-		MemoryContextSwitchTo(old);
-	}
-	shard_before_fetch(query);
-	shard_expect_fetch(query, count);
-	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (RUN_ARGUMENTS);
-	if (unlikely(shard_known) && (query->estate->es_processed > 0 || query->plannedstmt->hasModifyingCTE))
-	{
-		foreach_ptr(ResultRelInfo, table, query->estate->es_opened_result_relations)
-			shard_announce_deferred(table->ri_RelationDesc);
-		foreach_ptr(ResultRelInfo, table, query->estate->es_tuple_routing_result_relations)
-			shard_announce_deferred(table->ri_RelationDesc);
-	}
-}
-
-/* It is installed after the other hooks of the sharding code, because it must see each query before they change it. */
+/* If the query's call has waited for the number of rows to fetch, this ends its placeholder and has "start" start it again. */
 void
-shard_install_choice(void)
+shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64))
 {
-	next_analyze = post_parse_analyze_hook;
-	post_parse_analyze_hook = keep_unrewritten;
-	next_planner = planner_hook;
-	planner_hook = plan_with_notes;
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_query;
-	next_ExecutorRun = ExecutorRun_hook;
-	ExecutorRun_hook = run_query;
+	MemoryContext old;
+
+	if (likely(query != postponed.query))
+		return;
+	old = MemoryContextSwitchTo(MemoryContextGetParent(query->estate->es_query_cxt));
+	postponed.query = NULL;
+	standard_ExecutorFinish(query);
+	standard_ExecutorEnd(query);
+	query->plannedstmt = postponed.plan;
+	start(query, postponed.eflags, count);
+	MemoryContextSwitchTo(old);
 }

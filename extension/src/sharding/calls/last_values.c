@@ -75,6 +75,8 @@ shard_note_last_value(Oid sequence, int64 value, bool is_drawn)
 		return;
 	foreach_ptr(LastValue, each, untold)
 		last = each->sequence == sequence ? each : last;
+	if (memory == NULL)
+		memory = AllocSetContextCreate(TopMemoryContext, "quorate last values", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
 	if (last == NULL)
 	{
@@ -111,7 +113,8 @@ shard_tell_last_values(void)
 		snprintf(word, sizeof(word), "drew " INT64_FORMAT "%s", last->value, last->is_drawn ? "" : " set");
 		shard_tell_caller(word, last->name, strlen(last->name));
 	}
-	MemoryContextReset(memory);
+	if (memory != NULL)
+		MemoryContextReset(memory);
 	if (shard_has_unseen_draws && has_listener())
 		shard_tell_caller("drew", NULL, 0);
 }
@@ -175,28 +178,4 @@ shard_last_value(Oid sequence)
 				 wants_latest ? errmsg("lastval is not yet defined in this session") :
 				 errmsg("currval of sequence \"%s\" is not yet defined in this session", get_rel_name(sequence))));
 	return strtoi64(answer, NULL, 10);
-}
-
-/* Deferred triggers and failed statements draw, too. */
-static void
-watch_transaction(XactEvent event, void *arg)
-{
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE || event == XACT_EVENT_ABORT)
-		shard_finish_last_values();
-}
-
-/* After an error behind a savepoint, the session may go on at another shard. */
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
-{
-	if (event == SUBXACT_EVENT_ABORT_SUB)
-		shard_tell_last_values();
-}
-
-void
-shard_install_last_values(void)
-{
-	memory = AllocSetContextCreate(TopMemoryContext, "quorate last values", ALLOCSET_SMALL_SIZES);
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
 }

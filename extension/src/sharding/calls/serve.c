@@ -124,8 +124,6 @@ static Request *current = NULL;
 /* Of the calls that are between two requests.  In TopTransactionContext. */
 static List *leftovers = NIL;
 
-static ProcessUtility_hook_type next_ProcessUtility = NULL;
-
 static const PQcommMethods *socket_methods = NULL;
 static StringInfoData answer;
 
@@ -361,20 +359,16 @@ open_portal(Request *request, ParamListInfo params, int nformats, int16 *formats
 }
 
 /*
- * To Quorate a served statement is one at the top level, like any that a gateway sends.
- * But it runs inside another statement, and pgaudit raises an error if it is told
- * otherwise.  So it starts as a nested one, and only our own hooks get the other context.
+ * Returns the context in which our own hooks should see a utility statement.  To Quorate a served
+ * statement is one at the top level, like any that a gateway sends.  But it runs inside another
+ * statement, and pgaudit raises an error if it is told otherwise.  So it starts as a nested one.
  */
-static void
-run_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtilityContext context,
-			ParamListInfo params, QueryEnvironment *environment, DestReceiver *receiver, QueryCompletion *completion)
+ProcessUtilityContext
+shard_utility_context(PlannedStmt *plan, ProcessUtilityContext context)
 {
 	if (current != NULL && current->portal != NULL && list_member_ptr(current->portal->stmts, plan))
-		context = PROCESS_UTILITY_TOPLEVEL;
-	if (unlikely(shard_known))
-		shard_watch_traces(plan->utilityStmt);
-	(next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility) (plan, text, is_read_only, context, params,
-																		   environment, receiver, completion);
+		return PROCESS_UTILITY_TOPLEVEL;
+	return context;
 }
 
 static void
@@ -975,20 +969,18 @@ shard_serve(StringInfo envelope, Waiting *waiting)
 	MemoryContextDelete(memory);
 }
 
-/* A call that has failed may have left a snapshot here. */
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: a call that has failed may have left a snapshot here. */
+void
+shard_release_leftovers(void)
 {
-	foreach_ptr(Leftovers, each, event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE ? leftovers : NIL)
+	foreach_ptr(Leftovers, each, leftovers)
 		UnregisterSnapshotFromOwner(each->held.snapshot, TopTransactionResourceOwner);
 	leftovers = NIL;
 }
 
-/* It must come after all our other hooks for utility statements, so that it runs before them. */
+/* The transaction has ended. */
 void
-shard_install_serving(void)
+shard_reset_leftovers(void)
 {
-	next_ProcessUtility = ProcessUtility_hook;
-	ProcessUtility_hook = run_utility;
-	RegisterXactCallback(watch_transaction, NULL);
+	leftovers = NIL;
 }

@@ -113,31 +113,37 @@ shard_is_last(void)
 	return namestrcmp(&last, NameStr(this_shard.name)) == 0;
 }
 
-static void
-end_turn(XactEvent event, void *arg)
+/* A turn doesn't outlast its transaction. */
+void
+shard_end_turn(void)
 {
 	shard_turn.kind = TURN_USUAL;
 }
 
-static void
-undo_turn(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* Takes back a turn that was given in the subtransaction that is rolled back. */
+void
+shard_undo_turn(SubTransactionId ending)
 {
-	if (event == SUBXACT_EVENT_ABORT_SUB && shard_turn.given_in >= ending)
+	if (shard_turn.given_in >= ending)
 		shard_turn.kind = TURN_USUAL;
+}
+
+/* A query has run.  Announces the deferred triggers that its rows may have queued. */
+void
+shard_announce_deferred_of(QueryDesc *query)
+{
+	if (likely(!shard_known) || (query->estate->es_processed == 0 && !query->plannedstmt->hasModifyingCTE))
+		return;
+	foreach_ptr(ResultRelInfo, table, query->estate->es_opened_result_relations)
+		shard_announce_deferred(table->ri_RelationDesc);
+	foreach_ptr(ResultRelInfo, table, query->estate->es_tuple_routing_result_relations)
+		shard_announce_deferred(table->ri_RelationDesc);
 }
 
 /* The order "turn".  The gateway takes it back after the statement, so deferred triggers fire on the usual shard. */
 void
 shard_take_turn(TurnKind kind)
 {
-	static bool listens = false;
-
-	if (!listens)
-	{
-		RegisterXactCallback(end_turn, NULL);
-		RegisterSubXactCallback(undo_turn, NULL);
-	}
-	listens = true;
 	shard_turn.kind = kind;
 	shard_turn.given_in = GetCurrentSubTransactionId();
 }

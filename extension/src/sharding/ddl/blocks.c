@@ -31,7 +31,6 @@
 #include "executor/executor.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/planner.h"
 #include "parser/parsetree.h"
 #include "parser/scanner.h"
 #include "utils/builtins.h"
@@ -66,9 +65,6 @@ static bool is_ordered = false;
 static Block *block = NULL;
 
 static ExecProcNodeMtd modify_table = NULL;
-
-static planner_hook_type next_planner = NULL;
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
 
 /* The order "block" */
 void
@@ -114,17 +110,17 @@ forward(const char *request, const char *text)
 	return shard_forward(request, text, parcel.data);
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_block_order(void)
 {
 	is_ordered = false;
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* After a rollback to a savepoint, notes how far the other shards must roll back when they next catch up. */
+void
+shard_undo_block(SubTransactionId ending)
 {
-	if (event != SUBXACT_EVENT_ABORT_SUB)
-		return;
 	is_ordered = false;
 	while (block != NULL && block->savepoints != NIL && llast_xid(block->savepoints) >= ending)
 	{
@@ -391,22 +387,20 @@ writes_other_shards(Query *query)
 		query->returningList == NIL && !query->hasModifyingCTE;
 }
 
-static PlannedStmt *
-plan_with_text(Query *query, const char *source, int options, ParamListInfo params)
+/* Before planning: returns an entry for the plan with the text that the other shards must run, or NULL. */
+RangeTblEntry *
+shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params)
 {
 	char	   *text = unlikely(shard_leads_block()) && !shard_in_own_code && writes_other_shards(query) ?
 		text_to_forward(query, source, params) : NULL;
-	PlannedStmt *plan = (next_planner ? next_planner : standard_planner) (query, source, options, params);
+	RangeTblEntry *entry;
 
-	if (text != NULL)
-	{
-		RangeTblEntry *entry = shard_unused_entry();
-
-		entry->eref = makeAlias(TEXT_ENTRY, NIL);
-		entry->enrname = text;
-		plan->rtable = lappend(plan->rtable, entry);
-	}
-	return plan;
+	if (text == NULL)
+		return NULL;
+	entry = shard_unused_entry();
+	entry->eref = makeAlias(TEXT_ENTRY, NIL);
+	entry->enrname = text;
+	return entry;
 }
 
 static const char *
@@ -459,27 +453,21 @@ write_everywhere(PlanState *node)
 	return NULL;
 }
 
-static void
-start_query(QueryDesc *query, int eflags)
+/* Before a query of a block that this shard leads, the other shards catch up with it. */
+void
+shard_catch_up_with_block(void)
 {
 	if (unlikely(shard_leads_block()) && !shard_in_own_code)
 		catch_up();
-	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
+}
+
+/* The query has started.  If it is such a block's write, makes the other shards run it, too. */
+void
+shard_forward_write(QueryDesc *query, int eflags)
+{
 	if (unlikely(shard_forwards_write(query, eflags)))
 	{
 		modify_table = query->planstate->ExecProcNodeReal;
 		ExecSetExecProcNode(query->planstate, write_everywhere);
 	}
-}
-
-/* After shard_install_functions(): the other shards must have caught up when a query asks them. */
-void
-shard_install_blocks(void)
-{
-	next_planner = planner_hook;
-	planner_hook = plan_with_text;
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_query;
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
 }

@@ -63,6 +63,8 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 
 /* declarations.c */
 extern bool shard_has_postponed_foreign_keys(void);
+extern void shard_check_postponed_keys(void);
+extern void shard_reset_postponed_keys(void);
 
 /* touched.c */
 extern void shard_begin_touching(void);
@@ -71,13 +73,15 @@ extern void shard_note_touched(ObjectAccessType access, Oid catalog, Oid object)
 extern void shard_note_written(Oid table);
 extern void shard_check_touched(List *created, bool with_foreign_keys, bool may_place);
 extern void shard_check_foreign_keys(void);
+extern void shard_touch_all(void);
 
 /* nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
+extern void shard_reset_nested_definitions(void);
+extern void shard_undo_nested_definitions(SubTransactionId own);
 
 /* blocks.c */
-extern void shard_install_blocks(void);
 extern void shard_lead_next_block(void);
 extern bool shard_leads_block(void);
 extern bool shard_uses_local_ids(Query *query);
@@ -86,6 +90,11 @@ extern char *shard_text_of_statement(const char *text, int location, int length)
 extern void shard_run_and_forward(void (*run) (void *), void *argument, const char *text);
 extern bool shard_checks_built_now(Oid relation);
 extern bool shard_forwards_write(QueryDesc *query, int eflags);
+extern void shard_reset_block_order(void);
+extern void shard_undo_block(SubTransactionId ending);
+extern RangeTblEntry *shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params);
+extern void shard_catch_up_with_block(void);
+extern void shard_forward_write(QueryDesc *query, int eflags);
 
 /* filled.c */
 extern bool shard_is_filling(Node *statement);
@@ -104,12 +113,18 @@ extern bool shard_claim_new_keys(Relation table, bool must_leave);
 extern void shard_check_rows_arrived(Oid table);
 extern void shard_report_relocation(void);
 extern void shard_follow_relocation_order(StringInfo order);
+extern void shard_finish_relocation(void);
+extern void shard_reset_relocation(void);
+extern void shard_undo_relocation(SubTransactionId ending);
 
 /* late_checks.c */
 extern PlannedStmt *shard_put_off_validation(PlannedStmt *pstmt, Oid table);
 extern void shard_check_later(Oid table);
 extern bool shard_has_late_checks(void);
 extern void shard_run_late_checks(bool is_last);
+extern void shard_finish_late_checks(void);
+extern void shard_reset_late_checks(void);
+extern void shard_undo_late_checks(SubTransactionId ending);
 
 /* types.c */
 extern Oid	shard_unused_type_id;
@@ -121,6 +136,8 @@ extern void shard_number_triggers(Node *statement);
 
 /* twin.c */
 extern void shard_define_twin(void);
-extern void shard_install_twin(void);
+extern void shard_note_twins_object(ObjectAccessType access, Oid catalog, Oid object, int part);
+extern bool shard_begin_twins_statement(Node *statement, ProcessUtilityContext context);
+extern void shard_end_twins_statement(Node *statement);
 
 #endif							/* QUORATE_SHARDING_DDL_H */

@@ -65,30 +65,26 @@ shard_has_postponed_foreign_keys(void)
 	return keys_unchecked;
 }
 
-static void
-check_keys_at_end(XactEvent event, void *arg)
+/* Before a commit: checks the foreign keys, if a declaration has postponed that. */
+void
+shard_check_postponed_keys(void)
 {
-	if (keys_unchecked && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE) &&
-		is_shard())
+	if (keys_unchecked && is_shard())
 		shard_check_foreign_keys();
 	keys_unchecked = false;
 }
 
-static void
-postpone_foreign_keys(void)
+/* The transaction has ended. */
+void
+shard_reset_postponed_keys(void)
 {
-	static bool listens = false;
-
-	if (!listens)
-		RegisterXactCallback(check_keys_at_end, NULL);
-	listens = true;
-	keys_unchecked = true;
+	keys_unchecked = false;
 }
 
 Datum
 quorate_sql_postpone_foreign_keys(PG_FUNCTION_ARGS)
 {
-	postpone_foreign_keys();
+	keys_unchecked = true;
 	PG_RETURN_VOID();
 }
 
@@ -117,7 +113,7 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("must be owner of %s", getObjectDescription(&address, false))));
 
-	postpone_foreign_keys();
+	keys_unchecked = true;
 	shard_allow_relocation(!shard_is_in_definition() && catalog == RelationRelationId ? RELOCATES_ANY : RELOCATES_NONE);
 	shard_run_declaration(sql, catalog, object, argument);
 	PG_RETURN_VOID();

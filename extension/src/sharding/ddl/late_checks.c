@@ -67,10 +67,11 @@ shard_has_late_checks(void)
 	return false;
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: runs the checks that are still due. */
+void
+shard_finish_late_checks(void)
 {
-	if ((event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE) && shard_has_late_checks())
+	if (shard_has_late_checks())
 	{
 		/* If the tables still have no fitting places, this says so. */
 		shard_check_foreign_keys();
@@ -81,11 +82,17 @@ watch_transaction(XactEvent event, void *arg)
 	checks = NIL;
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_late_checks(void)
 {
-	if (event != SUBXACT_EVENT_ABORT_SUB)
-		return;
+	checks = NIL;
+}
+
+/* Drops the checks that the subtransaction has noted.  Those that it has run are due again. */
+void
+shard_undo_late_checks(SubTransactionId ending)
+{
 	foreach_ptr(LateCheck, check, checks)
 	{
 		if (check->noted_in >= ending)
@@ -98,16 +105,9 @@ watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransaction
 void
 shard_check_later(Oid table)
 {
-	static bool listens = false;
 	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
 	LateCheck  *check = palloc_object(LateCheck);
 
-	if (!listens)
-	{
-		RegisterXactCallback(watch_transaction, NULL);
-		RegisterSubXactCallback(watch_subtransaction, NULL);
-	}
-	listens = true;
 	*check = (LateCheck) {table, GetCurrentSubTransactionId(), InvalidSubTransactionId};
 	checks = lappend(checks, check);
 	MemoryContextSwitchTo(old);

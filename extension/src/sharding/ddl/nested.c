@@ -44,33 +44,27 @@ typedef struct Sum
 /* The newest, in TopTransactionContext */
 static Sum *sum = NULL;
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_nested_definitions(void)
 {
-	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_PREPARE || event == XACT_EVENT_ABORT)
-		sum = NULL;
+	sum = NULL;
 }
 
-static void
-end_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+/* Takes the definitions of the subtransaction out of the sum. */
+void
+shard_undo_nested_definitions(SubTransactionId own)
 {
 	/* Those inside it have higher ids. */
-	while (event == SUBXACT_EVENT_ABORT_SUB && sum != NULL && sum->made_in >= own)
+	while (sum != NULL && sum->made_in >= own)
 		sum = sum->before;
 }
 
 static void
 add_text(const char *text)
 {
-	static bool listens = false;
 	Sum		   *next = MemoryContextAlloc(TopTransactionContext, sizeof(Sum));
 
-	if (!listens)
-	{
-		RegisterXactCallback(end_transaction, NULL);
-		RegisterSubXactCallback(end_subtransaction, NULL);
-	}
-	listens = true;
 	next->before = sum;
 	next->made_in = GetCurrentSubTransactionId();
 	next->value = (sum != NULL ? sum->value : 0) +

@@ -146,42 +146,32 @@ shard_check_rows_arrived(Oid table)
 	}
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: raises an error unless the rows of all tables that have changed their place have arrived. */
+void
+shard_finish_relocation(void)
 {
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-	{
-		if (OidIsValid(moving.table))
-			elog(ERROR, "a gateway has not finished moving the rows of table %u", moving.table);
-		shard_check_rows_arrived(InvalidOid);
-	}
+	if (OidIsValid(moving.table))
+		elog(ERROR, "a gateway has not finished moving the rows of table %u", moving.table);
+	shard_check_rows_arrived(InvalidOid);
+	shard_reset_relocation();
+}
+
+/* The transaction has ended. */
+void
+shard_reset_relocation(void)
+{
 	claims = rekeyed = NIL;
 	moving.table = InvalidOid;
 }
 
-/* The subtransaction's resource owner closes the file. */
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* Drops the subtransaction's claims, and a move that it has begun.  Its resource owner closes the file. */
+void
+shard_undo_relocation(SubTransactionId ending)
 {
-	if (event != SUBXACT_EVENT_ABORT_SUB)
-		return;
 	while (claims != NIL && ((Claim *) llast(claims))->made_in >= ending)
 		claims = list_delete_last(claims);
 	if (moving.begun_in >= ending)
 		moving.table = InvalidOid;
-}
-
-static void
-listen_to_transactions(void)
-{
-	static bool listens = false;
-
-	if (!listens)
-	{
-		RegisterXactCallback(watch_transaction, NULL);
-		RegisterSubXactCallback(watch_subtransaction, NULL);
-	}
-	listens = true;
 }
 
 static Claim *
@@ -192,7 +182,6 @@ add_claim(Oid table)
 
 	if (claim_of(table) != NULL)
 		return claim_of(table);
-	listen_to_transactions();
 	old = MemoryContextSwitchTo(TopTransactionContext);
 	claims = lappend(claims, memcpy(palloc_object(Claim), &own, sizeof(Claim)));
 	MemoryContextSwitchTo(old);
@@ -293,7 +282,6 @@ shard_claim_new_keys(Relation table, bool must_leave)
 {
 	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
 
-	listen_to_transactions();
 	rekeyed = list_append_unique_oid(rekeyed, RelationGetRelid(table));
 	MemoryContextSwitchTo(old);
 	if (!must_leave)
@@ -468,7 +456,6 @@ begin_table(Relation table)
 		claim = add_claim(RelationGetRelid(table));
 	if (changes_shards)
 		check_feeds(table);
-	listen_to_transactions();
 	CurrentResourceOwner = CurTransactionResourceOwner;
 	moving.file = BufFileCreateTemp(false);
 	CurrentResourceOwner = owner;

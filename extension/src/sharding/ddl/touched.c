@@ -41,8 +41,9 @@ typedef struct Touched
 /* Of the outermost definition.  NULL: all counts, or none is running. */
 static HTAB *touched = NULL;
 
-static void
-touch_all(void)
+/* Drops the list, so that all objects count as touched. */
+void
+shard_touch_all(void)
 {
 	if (touched != NULL)
 		hash_destroy(touched);
@@ -62,7 +63,7 @@ static void
 note_invalidation(Datum arg, Oid relation)
 {
 	if (!OidIsValid(relation))
-		touch_all();
+		shard_touch_all();
 	else if (relation >= FirstNormalObjectId)
 		touch(InvalidOid, relation);
 }
@@ -72,7 +73,7 @@ void
 shard_touch_object(Oid catalog, Oid object)
 {
 	if (object < FirstNormalObjectId)
-		touch_all();
+		shard_touch_all();
 	else
 		touch(catalog == RelationRelationId ? InvalidOid : catalog, object);
 }
@@ -93,7 +94,7 @@ shard_note_touched(ObjectAccessType access, Oid catalog, Oid object)
 		relation = shard_relation_of(catalog, object);
 
 	if (creating_extension)
-		touch_all();			/* its script may write to the catalogs */
+		shard_touch_all();			/* its script may write to the catalogs */
 	else if (OidIsValid(relation))
 		shard_touch_object(RelationRelationId, relation);
 	else if (access != OAT_DROP)
@@ -104,12 +105,6 @@ shard_note_touched(ObjectAccessType access, Oid catalog, Oid object)
 		touch(catalog, object);
 }
 
-static void
-end_transaction(XactEvent event, void *arg)
-{
-	touch_all();
-}
-
 /* Before the outermost definition.  One that has failed may have left its list. */
 void
 shard_begin_touching(void)
@@ -118,12 +113,9 @@ shard_begin_touching(void)
 	HASHCTL		sizes = {.keysize = sizeof(Touched),.entrysize = sizeof(Touched)};
 
 	if (!listens)
-	{
 		CacheRegisterRelcacheCallback(note_invalidation, (Datum) 0);
-		RegisterXactCallback(end_transaction, NULL);
-	}
 	listens = true;
-	touch_all();
+	shard_touch_all();
 	touched = hash_create("quorate touched objects", 64, &sizes, HASH_ELEM | HASH_BLOBS);
 }
 

@@ -26,6 +26,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/state/state.h"
 
 bool		shard_as_plain = false;
 
@@ -40,17 +41,13 @@ typedef struct Made
 
 static Made *made = NULL;
 
-static object_access_hook_type next_access = NULL;
-static ProcessUtility_hook_type next_utility = NULL;
-
-static void
-note_object(ObjectAccessType access, Oid catalog, Oid object, int part, void *argument)
+/* Notes the objects that the statement of a twin's session creates. */
+void
+shard_note_twins_object(ObjectAccessType access, Oid catalog, Oid object, int part)
 {
 	ObjectAddress *address;
 	MemoryContext old;
 
-	if (next_access)
-		next_access(access, catalog, object, part, argument);
 	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
 	if (likely(made == NULL) || access != OAT_POST_CREATE || part != 0 ||
 		(catalog == TypeRelationId && SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
@@ -67,31 +64,26 @@ note_object(ObjectAccessType access, Oid catalog, Oid object, int part, void *ar
 	MemoryContextSwitchTo(old);
 }
 
-static void
-run_utility(PlannedStmt *planned, const char *text, bool is_read_only, ProcessUtilityContext context,
-			ParamListInfo parameters, QueryEnvironment *environment, DestReceiver *receiver, QueryCompletion *completion)
+/* Returns true if the statement's new types need given ids.  Then shard_end_twins_statement() must follow it. */
+bool
+shard_begin_twins_statement(Node *statement, ProcessUtilityContext context)
 {
-	Made	   *outer = made;
-	Made	   *own;
-
 	if (likely(!shard_as_plain) || type_ids[0] == '\0' || context == PROCESS_UTILITY_SUBCOMMAND ||
-		IsA(planned->utilityStmt, TransactionStmt))
-	{
-		next_utility(planned, text, is_read_only, context, parameters, environment, receiver, completion);
-		return;
-	}
-	made = own = palloc0_object(Made);
-	own->memory = CurrentMemoryContext;
-	PG_TRY();
-	{
-		next_utility(planned, text, is_read_only, context, parameters, environment, receiver, completion);
-	}
-	PG_FINALLY();
-	{
-		made = outer;
-	}
-	PG_END_TRY();
-	shard_renumber_types(planned->utilityStmt, own->objects, atooid(type_ids));
+		IsA(statement, TransactionStmt))
+		return false;
+	override_variable(made, palloc0_object(Made));
+	made->memory = CurrentMemoryContext;
+	return true;
+}
+
+/* Gives those types their ids. */
+void
+shard_end_twins_statement(Node *statement)
+{
+	List	   *objects = made->objects;
+
+	restore_variable(made);
+	shard_renumber_types(statement, objects, atooid(type_ids));
 }
 
 /* Outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in it. */
@@ -110,13 +102,4 @@ shard_define_twin(void)
 							   &type_ids, "",
 							   PGC_SUSET, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
 							   NULL, NULL, NULL);
-}
-
-void
-shard_install_twin(void)
-{
-	next_access = object_access_hook;
-	object_access_hook = note_object;
-	next_utility = ProcessUtility_hook ? ProcessUtility_hook : standard_ProcessUtility;
-	ProcessUtility_hook = run_utility;
 }

@@ -27,6 +27,7 @@
 
 #include "quorate.h"
 
+#include "commands/explain.h"
 #include "storage/dsm.h"
 #include "storage/shm_mq.h"
 
@@ -87,6 +88,8 @@ extern void shard_take_candidates(StringInfo chunk);
 extern void shard_follow_lock_order(StringInfo chunk);
 extern void shard_require_locks_taken(const char *shape);
 extern void shard_end_staging_after_locks(void);
+extern void shard_reset_lockers(void);
+extern void shard_undo_lockers(SubTransactionId own);
 
 /* changed_rows.c */
 extern void shard_number_locked_rows(QueryDesc *query);
@@ -95,7 +98,6 @@ extern void shard_note_fetch(void);
 /* staged.c */
 extern bool shard_is_rest(const char *text);
 extern int	shard_staged_limit_kb;
-extern void shard_install_staging(void);
 extern bool shard_is_after_writes;
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
 extern Snapshot shard_go_on_staging(const char *text, Split split);
@@ -110,6 +112,14 @@ extern void shard_describe_piece(int piece, const char *plan, double rows);
 extern void shard_stage_own_row(int piece, TupleTableSlot *row);
 extern void shard_stage_rows(StringInfo chunk);
 extern void shard_check_files(Snapshot snapshot, List *relations);
+extern void shard_release_stagings(void);
+extern void shard_reset_stagings(void);
+extern void shard_undo_staging(SubTransactionId own);
+extern int	shard_rewrite_rest(Query *query, const char *text, int options);
+extern struct Staging *shard_prepare_rest(QueryDesc *query);
+extern void shard_watch_rest(QueryDesc *query, int eflags, struct Staging *staging);
+extern bool shard_enter_rest(QueryDesc *query);
+extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 
 /* rows.c */
 extern bool shard_can_travel(Oid type);
@@ -120,7 +130,6 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 
 /* functions.c */
 extern bool shard_gathers_in_functions;
-extern void shard_install_functions(void);
 extern int	shard_write_exactly(void);
 extern void shard_read_stored_values(void);
 extern void shard_append_hex(StringInfo text, const char *bytes, int length);
@@ -133,6 +142,10 @@ extern bool shard_start_gathering(QueryDesc *query, int eflags, Query *source, b
 extern int64 shard_forward(const char *request, const char *text, const char *more);
 extern void shard_before_fetch(QueryDesc *query);
 extern Asker shard_read_asker(Datum settings, bool is_own);
+extern RangeTblEntry *shard_text_for_gathering(Query *query, const char *text, ParamListInfo params);
+extern void shard_note_planning(void);
+extern void shard_share_snapshot_for(QueryDesc *query, int eflags);
+extern bool shard_start_if_gathered(QueryDesc *query, int eflags);
 
 /* sequences.c */
 extern Size shard_blocks_size(void);
@@ -141,12 +154,13 @@ extern void shard_reserve_values(Oid sequence, int64 count);
 
 /* numbers.c */
 extern void shard_define_numbers(void);
-extern void shard_install_numbers(void);
 extern bool shard_gateway_has_numbers(void);
 extern bool shard_speaks_for_database(void);
 extern bool shard_can_ask_for_numbers(void);
 extern bool shard_is_fetched_id(uint64 id);
 extern char *shard_ask_for_number(const char *purpose, const char *text);
+extern bool shard_take_original_check(void);
+extern void shard_check_number_call(Oid function, bool is_original);
 
 /* home_snapshots.c */
 extern void shard_note_homes_id(uint64 id);
@@ -183,6 +197,7 @@ extern struct Sample *shard_sample;	/* of the running statement, while somebody 
 extern void shard_note_key(Datum key, Oid type);
 extern Size shard_samples_size(void);
 extern void shard_attach_samples(void);
-extern void shard_install_samples(void);
+extern bool shard_begin_sample(void);
+extern void shard_add_to_sample(QueryDesc *query, bool is_outermost);
 
 #endif							/* QUORATE_SHARDING_EXECUTOR_H */

@@ -38,7 +38,6 @@
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/planner.h"
 #include "parser/parser.h"
 #include "storage/dsm.h"
 #include "storage/proc.h"
@@ -63,8 +62,10 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/hooks.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_deliver);
@@ -106,9 +107,6 @@ static dlist_head opened_cursors = DLIST_STATIC_INIT(opened_cursors);
 
 /* The planner calls STABLE functions for its estimates, with the snapshot of whoever plans. */
 static bool is_planning = false;
-
-static planner_hook_type next_planner = NULL;
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
 
 static void share_snapshot(Snapshot snapshot);
 
@@ -172,20 +170,15 @@ shard_read_stored_values(void)
  */
 
 /*
+ * Before planning: returns an entry for the plan with the text by which a function's query can be gathered, or NULL.
  * The plan itself stays that for one shard: a declared function may use it, too.
  * One without parameters may be cached, and then be used by a caller that may ask.
  */
-static PlannedStmt *
-plan_with_text(Query *query, const char *text, int options, ParamListInfo params)
+RangeTblEntry *
+shard_text_for_gathering(Query *query, const char *text, ParamListInfo params)
 {
 	RangeTblEntry *entry = NULL;
-	PlannedStmt *plan;
-	bool		was_planning = is_planning;
-	bool		will_gather;
 
-	if (likely(!shard_known))
-		return (next_planner ? next_planner : standard_planner) (query, text, options, params);
-	shard_check_ids(query);
 	if (is_functions_query(text) && (params == NULL || may_ask()) && query->commandType == CMD_SELECT &&
 		shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
 	{
@@ -202,22 +195,14 @@ plan_with_text(Query *query, const char *text, int options, ParamListInfo params
 			AtEOXact_GUC(true, level);
 		}
 	}
-	will_gather = !shard_in_own_code && shard_calls_gathering_function((Node *) query, NULL);
-	is_planning = true;
-	PG_TRY();
-	{
-		plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
-		if (entry != NULL)
-			plan->rtable = lappend(plan->rtable, entry);
-		if (will_gather)
-			shard_expect_gathering(plan);
-	}
-	PG_FINALLY();
-	{
-		is_planning = was_planning;
-	}
-	PG_END_TRY();
-	return plan;
+	return entry;
+}
+
+/* Until the hook returns, the queries that start are those of the planner's estimates. */
+void
+shard_note_planning(void)
+{
+	override_variable(is_planning, true);
 }
 
 static const char *
@@ -627,7 +612,6 @@ require_same_money(List *planned)
 static bool
 start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess, List *fetcher)
 {
-	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	int64		stamp = 0;
 	Keeping		keeping = shard_keeps_snapshots() && !is_planning ? shard_keeping_for(query->snapshot, &stamp) : KEEP_NOT;
 	ParamListInfo params = parameters_for(query, text, keeping, fetcher);
@@ -660,7 +644,7 @@ start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess, Li
 	query->sourceText = text;
 	query->params = params;
 	query->queryEnv = NULL;
-	next(query, eflags);
+	shard_start_plan(query, eflags);
 	return true;
 }
 
@@ -730,7 +714,7 @@ may_ask_for(QueryDesc *query, int eflags)
 	return shard_needs_all_rows() && query->queryEnv == NULL && can_ask_now(eflags);
 }
 
-/* Will this file's own hook gather the query?  It does so for an undeclared function's SELECT of a sharded table. */
+/* Will shard_start_if_gathered() gather the query?  It does so for an undeclared function's SELECT of a sharded table. */
 bool
 shard_would_gather(QueryDesc *query, int eflags)
 {
@@ -801,8 +785,9 @@ shard_before_fetch(QueryDesc *query)
 	MemoryContextSwitchTo(old);
 }
 
-static void
-before_own_plan(QueryDesc *query, int eflags)
+/* A query is about to run on this shard alone.  If later ones may gather with its snapshot, all shards share that first. */
+void
+shard_share_snapshot_for(QueryDesc *query, int eflags)
 {
 	if (shard_must_share_first(query) && !shard_in_own_code && !is_planning && quorate_is_pooled() &&
 		shard_is_gateways_session() && may_ask_for(query, eflags) && GetUserId() == GetOuterUserId() &&
@@ -823,18 +808,15 @@ before_own_plan(QueryDesc *query, int eflags)
 	shard_note_snapshot(query);
 }
 
-static void
-start_query(QueryDesc *query, int eflags)
+/* Gathers an undeclared function's SELECT, and starts its rest.  Returns false, and has done nothing, for any other query. */
+bool
+shard_start_if_gathered(QueryDesc *query, int eflags)
 {
-	if (unlikely(shard_known) && !shard_is_proven_local(query) && shard_would_gather(query, eflags))
-	{
-		require_same_money(llast_node(RangeTblEntry, query->plannedstmt->rtable)->eref->colnames);
-		(void) gather(query, eflags, text_in(query->plannedstmt), false);
-		return;
-	}
-	if (unlikely(shard_known))
-		before_own_plan(query, eflags);
-	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
+	if (shard_is_proven_local(query) || !shard_would_gather(query, eflags))
+		return false;
+	require_same_money(llast_node(RangeTblEntry, query->plannedstmt->rtable)->eref->colnames);
+	(void) gather(query, eflags, text_in(query->plannedstmt), false);
+	return true;
 }
 
 /* Returns false if nobody waits for this answer.  The function may have been cancelled meanwhile. */
@@ -903,14 +885,4 @@ quorate_sql_deliver(PG_FUNCTION_ARGS)
 	if (!arguments[1].isnull && !arguments[2].isnull)
 		(void) deliver(DatumGetInt64(arguments[0].value), DatumGetByteaPP(arguments[1].value), DatumGetByteaPP(arguments[2].value));
 	PG_RETURN_NULL();
-}
-
-/* After shard_install_staging(), whose hooks then get the rest. */
-void
-shard_install_functions(void)
-{
-	next_planner = planner_hook;
-	planner_hook = plan_with_text;
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_query;
 }

@@ -40,6 +40,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/state/state.h"
 
 #define MAX_SAMPLES		1024
 #define LOOK_MS				20
@@ -66,7 +67,9 @@ typedef struct Reservoir
 Sample	   *shard_sample = NULL;
 
 static Reservoir *reservoir = NULL;
-static ExecutorRun_hook_type next_ExecutorRun = NULL;
+
+/* When the query of "shard_sample" began to run */
+static instr_time begun;
 
 Size
 shard_samples_size(void)
@@ -193,43 +196,36 @@ offer(const Sample *sample)
 	SpinLockRelease(&reservoir->mutex);
 }
 
-static void
-run_query(RUN_PARAMETERS)
+/* Before a query runs.  Returns true if it begins a sample, which the queries inside it add to. */
+bool
+shard_begin_sample(void)
 {
 	static Sample own;
-	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
-	instr_time	begun;
+
+	if (likely(shard_sample != NULL || pg_atomic_read_u32(&reservoir->is_watched) == 0) || IsParallelWorker())
+		return false;
+	own = (Sample) {.database = MyDatabaseId,.hash = -1};
+	override_variable(shard_sample, &own);
+	INSTR_TIME_SET_CURRENT(begun);
+	return true;
+}
+
+/* The query has run, and a sample is being taken.  "is_outermost" is what shard_begin_sample() has returned. */
+void
+shard_add_to_sample(QueryDesc *query, bool is_outermost)
+{
+	Sample	   *own = shard_sample;
 	instr_time	ended;
 
-	if (likely(!shard_known || (shard_sample == NULL && pg_atomic_read_u32(&reservoir->is_watched) == 0)) || IsParallelWorker())
-	{
-		next(RUN_ARGUMENTS);
+	(void) find_key(query->planstate, NULL);
+	if (!is_outermost)
 		return;
-	}
-	if (shard_sample != NULL)
-	{
-		next(RUN_ARGUMENTS);
-		(void) find_key(query->planstate, NULL);
-		return;
-	}
-	own = (Sample) {.database = MyDatabaseId,.hash = -1};
-	shard_sample = &own;
-	INSTR_TIME_SET_CURRENT(begun);
-	PG_TRY();
-	{
-		next(RUN_ARGUMENTS);
-		(void) find_key(query->planstate, NULL);
-	}
-	PG_FINALLY();
-	{
-		shard_sample = NULL;
-	}
-	PG_END_TRY();
+	restore_variable(shard_sample);
 	INSTR_TIME_SET_CURRENT(ended);
 	INSTR_TIME_SUBTRACT(ended, begun);
-	own.microseconds = INSTR_TIME_GET_MICROSEC(ended);
-	if (own.is_sharded)
-		offer(&own);
+	own->microseconds = INSTR_TIME_GET_MICROSEC(ended);
+	if (own->is_sharded)
+		offer(own);
 }
 
 static void
@@ -300,11 +296,4 @@ quorate_sql_sample_keys(PG_FUNCTION_ARGS)
 		tuplestore_putvalues(set->setResult, set->setDesc, values, nulls);
 	}
 	return (Datum) 0;
-}
-
-void
-shard_install_samples(void)
-{
-	next_ExecutorRun = ExecutorRun_hook;
-	ExecutorRun_hook = run_query;
 }

@@ -540,18 +540,18 @@ shard_require_locks_taken(const char *shape)
 	}
 }
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_lockers(void)
 {
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-		shard_require_locks_taken(NULL);
 	lockers = NIL;
 }
 
-static void
-end_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+/* Forgets the plans for row locks that the subtransaction has started. */
+void
+shard_undo_lockers(SubTransactionId own)
 {
-	while (event == SUBXACT_EVENT_ABORT_SUB && lockers != NIL && ((Locker *) llast(lockers))->subtransaction >= own)
+	while (lockers != NIL && ((Locker *) llast(lockers))->subtransaction >= own)
 		lockers = list_delete_last(lockers);
 }
 
@@ -604,19 +604,12 @@ void
 shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
 				  const char *shape, int piece, char kind)
 {
-	static bool has_callbacks = false;
 	Query	   *query = locking->query;
 	MemoryContext memory = AllocSetContextCreate(CurTransactionContext, "quorate row locks", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	ResourceOwner owner = CurrentResourceOwner;
 	Locker	   *locker = palloc0_object(Locker);
 
-	if (!has_callbacks)
-	{
-		RegisterXactCallback(end_transaction, NULL);
-		RegisterSubXactCallback(end_subtransaction, NULL);
-		has_callbacks = true;
-	}
 	locker->memory = memory;
 	locker->batch_memory = AllocSetContextCreate(memory, "quorate candidates", ALLOCSET_DEFAULT_SIZES);
 	locker->owner = ResourceOwnerCreate(CurTransactionResourceOwner, "quorate row locks");

@@ -99,8 +99,6 @@ static struct
 /* A substitute is showing its original to the other guards. */
 static bool is_checking_original = false;
 
-static object_access_hook_type next_object_access = NULL;
-
 /* The session is a client's, and its gateway answers our questions. */
 bool
 shard_gateway_has_numbers(void)
@@ -436,18 +434,22 @@ note_given_number(Oid function, bool is_substituted)
 		shard_note_given_id();
 }
 
-/* Away from home: refuses the calls that have no substitute, and those that no planner has seen. */
-static void
-check_call(ObjectAccessType access, Oid catalog, Oid function, int part, void *arg)
+/* Returns true, once, if the function that is being accessed is the original that a substitute shows to the guards. */
+bool
+shard_take_original_check(void)
 {
 	bool		is_original = is_checking_original;
-	bool		needs_home;
 
 	is_checking_original = false;
-	if (next_object_access)
-		next_object_access(access, catalog, function, part, arg);
-	if (access != OAT_FUNCTION_EXECUTE || likely(!shard_known))
-		return;
+	return is_original;
+}
+
+/* A function is about to run.  Away from home, refuses the calls that have no substitute, and those that no planner has seen. */
+void
+shard_check_number_call(Oid function, bool is_original)
+{
+	bool		needs_home;
+
 	if (!shard_in_own_code)
 		note_given_number(function, is_original);
 	if (this_shard.is_home || is_original)
@@ -480,13 +482,4 @@ shard_define_numbers(void)
 							 &wants_feed_positions, true,
 							 PGC_USERSET, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE,
 							 NULL, NULL, show_feed_positions);
-}
-
-void
-shard_install_numbers(void)
-{
-	next_object_access = object_access_hook;
-	object_access_hook = check_call;
-	shard_install_substitutes();
-	shard_install_bounds();
 }

@@ -27,7 +27,6 @@
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/planner.h"
 #include "optimizer/prep.h"
 #include "parser/parsetree.h"
 #include "tcop/tcopprot.h"
@@ -43,6 +42,7 @@
 #include "sharding/planner/planner.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 /* How the comment begins, see gateway/src/shards/execution/gather.ts */
@@ -94,11 +94,6 @@ typedef struct Staging
 static List *stagings = NIL;
 static Staging *waiting = NULL;
 
-static planner_hook_type next_planner = NULL;
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-static ExecutorRun_hook_type next_ExecutorRun = NULL;
-static explain_per_plan_hook_type next_explain = NULL;
-
 /*
  * Releases the resources as an abort would.  We avoid tuplestore_end(), because it
  * would repeat a write that has failed.
@@ -147,28 +142,29 @@ end_rest(void *number)
 	}
 }
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* Before a commit: releases the staged rows.  A call that has failed never resumes its Staging. */
+void
+shard_release_stagings(void)
 {
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-	{
-		/* A call that has failed never resumes its Staging. */
-		foreach_ptr(Staging, staging, stagings)
-			staging->is_suspended = false;
-		end_idle_stagings();
-	}
-	else
-	{
-		stagings = NIL;
-		waiting = NULL;
-	}
+	foreach_ptr(Staging, staging, stagings)
+		staging->is_suspended = false;
+	end_idle_stagings();
 }
 
-static void
-end_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_stagings(void)
+{
+	stagings = NIL;
+	waiting = NULL;
+}
+
+/* The rows that the subtransaction has staged no longer wait for their rest. */
+void
+shard_undo_staging(SubTransactionId own)
 {
 	/* A function of a piece may have blocks of its own. */
-	if (event == SUBXACT_EVENT_ABORT_SUB && waiting != NULL && own <= waiting->subtransaction)
+	if (waiting != NULL && own <= waiting->subtransaction)
 		waiting = NULL;
 }
 
@@ -210,11 +206,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate staged rows", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old;
 
-	if (count++ == 0)
-	{
-		RegisterXactCallback(end_transaction, NULL);
-		RegisterSubXactCallback(end_subtransaction, NULL);
-	}
+	count++;
 	end_idle_stagings();
 	old = MemoryContextSwitchTo(memory);
 	waiting = palloc_object(Staging);
@@ -476,8 +468,9 @@ replaces_scrollable_scan(Query *rest, int options)
 		shard_piece_number(rt_fetch(relation, rest->rtable)) >= 0;
 }
 
-static PlannedStmt *
-plan_rest(Query *query, const char *text, int options, ParamListInfo params)
+/* Before planning: if the query is a rest, makes it read the staged rows.  Returns the options for the planner. */
+int
+shard_rewrite_rest(Query *query, const char *text, int options)
 {
 	/* Without a Staging it must fail: a pool would use its plan again. */
 	if (unlikely(shard_known) && is_rest(text))
@@ -498,7 +491,7 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 	}
 	else if (unlikely(query->commandType == CMD_MERGE) && shard_holds_snapshot() && shard_is_clients_text(text))
 		shard_number_source(query);
-	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+	return options;
 }
 
 static void
@@ -510,13 +503,16 @@ check_context(void *argument)
 		shard_refuse_outdated_rows();
 }
 
-static void
-start_rest(QueryDesc *query, int eflags)
+/*
+ * If the query is the rest that staged rows wait for, gives it those rows and their snapshot, and returns them.
+ * That snapshot then stays active until shard_watch_rest(), which must follow the start of the executor.
+ * Returns NULL for any other query.
+ */
+Staging *
+shard_prepare_rest(QueryDesc *query)
 {
-	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	Snapshot	held = unlikely(shard_known) && query->operation != CMD_SELECT ? shard_take_held_snapshot() : NULL;
 	Staging    *staging;
-	MemoryContextCallback *at_end;
 	instr_time	now;
 
 	/* A write that each shard does by itself has no pieces, but has their snapshot. */
@@ -527,14 +523,7 @@ start_rest(QueryDesc *query, int eflags)
 	}
 	staging = waiting;
 	if (likely(staging == NULL) || (held == NULL && !is_awaited(query->sourceText)))
-	{
-		if (unlikely(shard_known))
-			shard_see_commits_in_plan(query);
-		next(query, eflags);
-		if (unlikely(shard_known) && query->operation == CMD_INSERT)
-			shard_watch_share(query);
-		return;
-	}
+		return NULL;
 	/* A trigger's transition table could have the name of a piece. */
 	if (held == NULL && query->queryEnv != NULL)
 		refuse_mark();
@@ -548,9 +537,16 @@ start_rest(QueryDesc *query, int eflags)
 	PushCopiedSnapshot(staging->snapshot);
 	UnregisterSnapshot(query->snapshot);
 	query->snapshot = RegisterSnapshot(GetActiveSnapshot());
-	next(query, eflags);
-	PopActiveSnapshot();
+	return staging;
+}
 
+/* The rest has started.  Its staged rows now last as long as its executor. */
+void
+shard_watch_rest(QueryDesc *query, int eflags, Staging *staging)
+{
+	MemoryContextCallback *at_end;
+
+	PopActiveSnapshot();
 	at_end = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(MemoryContextCallback));
 	at_end->func = end_rest;
 	at_end->arg = (void *) staging->number;
@@ -598,11 +594,13 @@ check_reader(Staging *staging)
 				 errhint("Declare the cursor with SCROLL, and raise \"quorate.staged_limit\".")));
 }
 
-/* Stable functions and parallel workers take the active snapshot. */
-static void
-run_rest(RUN_PARAMETERS)
+/*
+ * Before each run of a query.  Returns true if it has pushed the query's snapshot, which the caller
+ * pops after the run.  Stable functions and parallel workers take the active snapshot.
+ */
+bool
+shard_enter_rest(QueryDesc *query)
 {
-	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
 	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
 	Staging    *staging = staging_of(query);
 
@@ -614,23 +612,9 @@ run_rest(RUN_PARAMETERS)
 		shard_note_fetch();
 	if (pushes)
 		PushActiveSnapshot(query->snapshot);
-	if (likely(staging == NULL) || !staging->has_writes || shard_is_after_writes)
-		next(RUN_ARGUMENTS);
-	else
-	{
-		shard_is_after_writes = true;
-		PG_TRY();
-		{
-			next(RUN_ARGUMENTS);
-		}
-		PG_FINALLY();
-		{
-			shard_is_after_writes = false;
-		}
-		PG_END_TRY();
-	}
-	if (pushes)
-		PopActiveSnapshot();
+	if (unlikely(staging != NULL) && staging->has_writes)
+		override_variable(shard_is_after_writes, true);
+	return pushes;
 }
 
 static void
@@ -662,12 +646,10 @@ explain_piece(Store *store, ExplainState *state)
 	appendStringInfoChar(state->str, '\n');
 }
 
-static void
-explain_pieces(PlannedStmt *plan, IntoClause *into, ExplainState *state, const char *text,
-			   ParamListInfo params, QueryEnvironment *environment)
+/* Adds the pieces to what EXPLAIN shows of a rest. */
+void
+shard_explain_pieces(PlannedStmt *plan, ExplainState *state)
 {
-	if (next_explain)
-		next_explain(plan, into, state, text, params, environment);
 	foreach_ptr(Staging, staging, stagings)
 	{
 		if (staging->rest == NULL || staging->rest->plannedstmt != plan)
@@ -679,17 +661,4 @@ explain_pieces(PlannedStmt *plan, IntoClause *into, ExplainState *state, const c
 		if (state->analyze && state->summary)
 			ExplainPropertyFloat("Pieces Time", "ms", INSTR_TIME_GET_MILLISEC(staging->pieces_time), 3, state);
 	}
-}
-
-void
-shard_install_staging(void)
-{
-	next_planner = planner_hook;
-	planner_hook = plan_rest;
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_rest;
-	next_ExecutorRun = ExecutorRun_hook;
-	ExecutorRun_hook = run_rest;
-	next_explain = explain_per_plan_hook;
-	explain_per_plan_hook = explain_pieces;
 }

@@ -263,25 +263,20 @@ shard_queue_child(Oid constraint, TupleTableSlot *row)
 		shard_queue_far(key, DUTY_NEW_CHILD, GetUserId(), values);
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_far_children(void)
 {
 	expected = NIL;
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* Forgets the children that the subtransaction has expected. */
+void
+shard_undo_far_children(SubTransactionId ending)
 {
-	while (event == SUBXACT_EVENT_ABORT_SUB && expected != NIL && ((Expected *) llast(expected))->made_in >= ending)
+	while (expected != NIL && ((Expected *) llast(expected))->made_in >= ending)
 	{
 		MemoryContextDelete(((Expected *) llast(expected))->memory);
 		expected = list_delete_last(expected);
 	}
-}
-
-void
-shard_install_far_children(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
 }

@@ -70,8 +70,14 @@ extern char *shard_action_sql(const ForeignKey *key, Duty duty, const char *alia
 extern void shard_define_far_keys(void);
 
 /* watch.c */
+typedef struct KeyQuery KeyQuery;
+
 extern bool shard_may_join_new_rows(void);
-extern void shard_install_far_keys(void);
+extern void shard_note_key_query(QueryDesc *query, int eflags);
+extern KeyQuery *shard_begin_key_query(QueryDesc *query, ScanDirection *direction, uint64 *count);
+extern void shard_end_key_query(QueryDesc *query, KeyQuery *own);
+extern uint64 shard_begin_far_keys(QueryDesc *query);
+extern void shard_settle_far_keys(QueryDesc *query, uint64 first);
 
 /* children.c */
 extern bool shard_may_cross(TriggerData *event);
@@ -80,7 +86,8 @@ extern bool shard_must_await_turn(TriggerData *event, Trigger *check);
 extern bool shard_expects_lookup(void);
 extern bool shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions);
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
-extern void shard_install_far_children(void);
+extern void shard_reset_far_children(void);
+extern void shard_undo_far_children(SubTransactionId ending);
 
 /* queue.c */
 extern void shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
@@ -92,7 +99,9 @@ extern uint64 shard_begin_far_scope(void);
 extern bool shard_has_far_work_since(uint64 first);
 extern void shard_settle_far_since(uint64 first);
 extern char *shard_take_far_batch(uint64 number);
-extern void shard_install_far_queue(void);
+extern void shard_require_far_work_done(void);
+extern void shard_reset_far_batches(void);
+extern void shard_undo_far_batches(SubTransactionId ending);
 
 /* steps.c */
 extern void shard_end_far_action(QueryDesc *query);

@@ -290,13 +290,14 @@ shard_take_far_batch(uint64 number)
 	return NULL;
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: raises an error if a batch has not been settled. */
+void
+shard_require_far_work_done(void)
 {
 	FarBatch   *left = batches != NIL ? linitial(batches) : NULL;
 
 	batches = NIL;
-	if (likely(left == NULL) || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE))
+	if (likely(left == NULL))
 		return;
 	/* An EXCEPTION block has looked like a transaction block. */
 	if (!IsTransactionBlock())
@@ -304,19 +305,20 @@ watch_transaction(XactEvent event, void *arg)
 	refuse_without_gateway(NameStr(left->name), left->crosses);
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_far_batches(void)
 {
-	while (event == SUBXACT_EVENT_ABORT_SUB && batches != NIL && ((FarBatch *) llast(batches))->made_in >= ending)
+	batches = NIL;
+}
+
+/* Drops the batches that the subtransaction has queued. */
+void
+shard_undo_far_batches(SubTransactionId ending)
+{
+	while (batches != NIL && ((FarBatch *) llast(batches))->made_in >= ending)
 	{
 		pfree(((FarBatch *) llast(batches))->rows.data);
 		batches = list_delete_last(batches);
 	}
-}
-
-void
-shard_install_far_queue(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
 }

@@ -37,6 +37,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 
 /* Takes the rows that a validation finds, in the place of SPI */
 typedef struct Strays
@@ -62,10 +63,6 @@ static QueryDesc *started = NULL;
 
 /* The table in which the last of those queries has missed a parent.  Only NO ACTION goes on after that. */
 static Oid	missed_in = InvalidOid;
-
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-static ExecutorRun_hook_type next_ExecutorRun = NULL;
-static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
 
 /* Returns what follows the beginning, or NULL if the text has another one. */
 static const char *
@@ -218,25 +215,32 @@ is_validation(QueryDesc *query)
 	return after(query->sourceText, "SELECT fk.\"") != NULL && strstr(query->sourceText, "\" fk LEFT OUTER JOIN ") != NULL;
 }
 
-static void
-run_join(RUN_PARAMETERS)
+/* A query of PostgreSQL for a foreign key, whose result we correct */
+struct KeyQuery
+{
+	Strays	   *strays;			/* of a join that validates the key, or NULL if the query is for one row */
+	Oid			table;
+	const char *conditions;		/* NULL unless it looks up a parent */
+};
+
+static KeyQuery *
+begin_join(QueryDesc *query, uint64 *count)
 {
 	Strays		strays = {*query->dest, query->dest, validated_key(query)};
+	KeyQuery   *join;
 
 	if (strays.key != NULL && !is_validation(query))
 		check_detached(strays.key);
 	if (strays.key == NULL || !is_validation(query) || shard_has_all_rows(strays.key->form->confrelid))
-	{
-		next_ExecutorRun(RUN_ARGUMENTS);
-		return;
-	}
+		return NULL;
 	strays.receiver.receiveSlot = take_stray;
 	strays.memory = AllocSetContextCreate(CurrentMemoryContext, "quorate stray row", ALLOCSET_DEFAULT_SIZES);
-	query->dest = &strays.receiver;
-	count = 0;
-	next_ExecutorRun(RUN_ARGUMENTS);
-	query->dest = strays.spi;
-	query->estate->es_processed = strays.has_violation;
+	join = palloc0_object(KeyQuery);
+	join->strays = palloc_object(Strays);
+	*join->strays = strays;
+	query->dest = &join->strays->receiver;
+	*count = 0;
+	return join;
 }
 
 /*
@@ -331,8 +335,8 @@ queue_stray_lookup(QueryDesc *query, Oid parent, const char *conditions)
  * Hooks
  */
 
-static void
-run_for_row(RUN_PARAMETERS)
+static KeyQuery *
+begin_for_row(QueryDesc *query, ScanDirection *direction)
 {
 	Oid			table = table_of(query, 0);
 	Oid			parent = missed_in;
@@ -340,11 +344,20 @@ run_for_row(RUN_PARAMETERS)
 	const char *conditions = is_of_far || shard_expects_lookup() || is_validating_rows() ?
 		after(query->sourceText, psprintf("SELECT 1 FROM %s x WHERE ", shard_quoted_table(table))) : NULL;
 	bool		is_lookup = conditions != NULL && conditions[0] == '"';
+	KeyQuery   *own = palloc_object(KeyQuery);
 
 	if (is_of_far && !is_lookup && !watch_children(query, parent))
-		direction = NoMovementScanDirection;
+		*direction = NoMovementScanDirection;
 	missed_in = InvalidOid;
-	next_ExecutorRun(RUN_ARGUMENTS);
+	*own = (KeyQuery) {.table = table, .conditions = is_lookup ? conditions : NULL};
+	return own;
+}
+
+static void
+end_for_row(QueryDesc *query, Oid table, const char *conditions)
+{
+	bool		is_lookup = conditions != NULL;
+
 	if (is_lookup && (shard_excuse_lookup(query, table, conditions) ||
 					  (query->estate->es_processed == 0 && is_validating_rows() && queue_stray_lookup(query, table, conditions))))
 	{
@@ -354,56 +367,64 @@ run_for_row(RUN_PARAMETERS)
 	missed_in = is_lookup && query->estate->es_processed == 0 ? table : InvalidOid;
 }
 
-static void
-start_query(QueryDesc *query, int eflags)
+/* A query has started, in any database.  Notes whether it is one for a foreign key. */
+void
+shard_note_key_query(QueryDesc *query, int eflags)
 {
-	next_ExecutorStart(query, eflags);
 	started = shard_is_for_foreign_key(query, eflags) && query->plannedstmt->permInfos != NIL ? query : NULL;
 	if (started == NULL)
 		missed_in = InvalidOid;
 }
 
-static void
-run_query(RUN_PARAMETERS)
+/*
+ * Before a query runs, in any database.  For that of a foreign key it may change the direction and the
+ * count of rows.  Unless it returns NULL, shard_end_key_query() must follow the run.
+ */
+KeyQuery *
+shard_begin_key_query(QueryDesc *query, ScanDirection *direction, uint64 *count)
 {
 	if (likely(query != started))
-		next_ExecutorRun(RUN_ARGUMENTS);
-	else if (query->params != NULL && (shard_has_far_keys() || shard_expects_lookup() || is_validating_rows()))
-		run_for_row(RUN_ARGUMENTS);
-	else if (query->params == NULL && after(query->sourceText, "SELECT fk.\"") != NULL && is_shard())
-		run_join(RUN_ARGUMENTS);
+		return NULL;
+	if (query->params != NULL && (shard_has_far_keys() || shard_expects_lookup() || is_validating_rows()))
+		return begin_for_row(query, direction);
+	if (query->params == NULL && after(query->sourceText, "SELECT fk.\"") != NULL && is_shard())
+		return begin_join(query, count);
+	/* These sessions copy a shard for "shard add" or a major upgrade.  Its keys are valid, but it may lack their parents. */
+	if (unlikely(IsBinaryUpgrade || shard_as_plain) && is_validation(query))
+		*direction = NoMovementScanDirection;
+	return NULL;
+}
+
+/* Corrects the query's result, so that PostgreSQL doesn't miss a parent that another shard may have. */
+void
+shard_end_key_query(QueryDesc *query, KeyQuery *own)
+{
+	if (own->strays == NULL)
+		end_for_row(query, own->table, own->conditions);
 	else
 	{
-		/* These sessions copy a shard for "shard add" or a major upgrade.  Its keys are valid, but it may lack their parents. */
-		if (unlikely(IsBinaryUpgrade || shard_as_plain) && is_validation(query))
-			direction = NoMovementScanDirection;
-		next_ExecutorRun(RUN_ARGUMENTS);
+		query->dest = own->strays->spi;
+		query->estate->es_processed = own->strays->has_violation;
 	}
 }
 
-static void
-finish_query(QueryDesc *query)
+/* The query's AFTER triggers are about to fire.  Returns what shard_settle_far_keys() needs to find the work that they queue. */
+uint64
+shard_begin_far_keys(QueryDesc *query)
 {
-	Finishing	outer = finishing;
 	uint64		first;
 
-	if (likely(!shard_known) || (query->estate->es_top_eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0)
-	{
-		next_ExecutorFinish(query);
-		return;
-	}
 	shard_end_far_action(query);
 	first = shard_begin_far_scope();
-	finishing = (Finishing) {query, GetUserId()};
-	PG_TRY();
-	{
-		next_ExecutorFinish(query);
-	}
-	PG_FINALLY();
-	{
-		finishing = outer;
-	}
-	PG_END_TRY();
+	override_variable(finishing, ((Finishing) {query, GetUserId()}));
+	return first;
+}
+
+/* Does that work for the statement of a function.  For a client's statement, the gateway does it afterwards. */
+void
+shard_settle_far_keys(QueryDesc *query, uint64 first)
+{
+	restore_variable(finishing);
 	if (shard_has_far_work_since(first) && !shard_is_clients_text(query->sourceText))
 		shard_settle_far_since(first);
 }
@@ -424,18 +445,4 @@ shard_may_join_new_rows(void)
 			return true;
 	}
 	return false;
-}
-
-/* After the other hooks of the sharding code, so that a statement's rows have been shipped when its work is done. */
-void
-shard_install_far_keys(void)
-{
-	next_ExecutorStart = ExecutorStart_hook ? ExecutorStart_hook : standard_ExecutorStart;
-	ExecutorStart_hook = start_query;
-	next_ExecutorRun = ExecutorRun_hook ? ExecutorRun_hook : standard_ExecutorRun;
-	ExecutorRun_hook = run_query;
-	next_ExecutorFinish = ExecutorFinish_hook ? ExecutorFinish_hook : standard_ExecutorFinish;
-	ExecutorFinish_hook = finish_query;
-	shard_install_far_children();
-	shard_install_far_queue();
 }

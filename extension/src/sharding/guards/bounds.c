@@ -118,8 +118,6 @@ static Memory *shared = NULL;
 /* The transaction has called a function that gives its id, which it may not have had then. */
 static bool gives_id = false;
 
-static ExecutorEnd_hook_type next_ExecutorEnd = NULL;
-
 static void
 make_memory(void *place)
 {
@@ -197,19 +195,18 @@ shard_note_given_id(void)
 	gives_id = true;
 }
 
-static void
-end_query(QueryDesc *query)
+/* When a query or the transaction ends: notes the transaction's id, if a function may have given it to the client. */
+void
+shard_note_late_id(void)
 {
 	if (unlikely(gives_id))
 		note(GetTopTransactionIdIfAny(), true);
-	(next_ExecutorEnd ? next_ExecutorEnd : standard_ExecutorEnd) (query);
 }
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_late_id(void)
 {
-	if (unlikely(gives_id))
-		note(GetTopTransactionIdIfAny(), true);
 	gives_id = false;
 }
 
@@ -531,12 +528,4 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	text = strchr(text, ':') != NULL ? psprintf("%u:%u:", call->instead, call->instead) : psprintf("%u", call->instead);
 	getTypeInputInfo(call->type, &function, &parameter);
 	return OidInputFunctionCall(function, text, parameter, -1);
-}
-
-void
-shard_install_bounds(void)
-{
-	next_ExecutorEnd = ExecutorEnd_hook;
-	ExecutorEnd_hook = end_query;
-	RegisterXactCallback(end_transaction, NULL);
 }

@@ -61,9 +61,6 @@ static TimestampTz writes_copies_at = 0;
 /* The start time of the last statement that has called a function which runs identically on all shards. */
 static TimestampTz calls_same_at = 0;
 
-static needs_fmgr_hook_type next_needs_fmgr = NULL;
-static fmgr_hook_type next_fmgr = NULL;
-
 bool
 shard_is_in_hidden_function(void)
 {
@@ -107,7 +104,7 @@ shard_is_in_helper(void)
 		(watched != NIL && !list_member_oid(keyed, llast_oid(watched)) && !list_member_oid(hidden, llast_oid(watched)));
 }
 
-/* Returns the innermost running function of those that needs_watching() has chosen, or InvalidOid. */
+/* Returns the innermost running function of those that shard_must_watch() has chosen, or InvalidOid. */
 Oid
 shard_watched_function(void)
 {
@@ -206,22 +203,20 @@ is_hidden(Oid function)
 }
 
 /*
- * Decides whether watch_call() sees the calls of this function.  A true result also
+ * Decides whether shard_watch_call() sees the calls of this function.  A true result also
  * keeps the planner from inlining it, which we need in two more cases.  The tables
  * of an inlined set-returning function would look like the client's own.  And in our
  * own code, an inlined body would be parsed without shard_check_trusted().
  */
-static bool
-needs_watching(Oid function)
+bool
+shard_must_watch(Oid function)
 {
 	bool		is_helper = function == next_helper;
 
 	next_helper = InvalidOid;
-	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
+	return unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
 		(shard_in_own_code || is_helper || is_hidden(function) || shard_use_of(function).declared || get_func_retset(function) ||
-		 (shard_gateway_has_calls() && has_stored_writes(function))))
-		return true;
-	return next_needs_fmgr != NULL && next_needs_fmgr(function);
+		 (shard_gateway_has_calls() && has_stored_writes(function)));
 }
 
 /* A call through an operator or a cast doesn't count as declared, because no gateway has routed it by its key. */
@@ -258,12 +253,10 @@ call_declared(PG_FUNCTION_ARGS)
 	return shard_call_for_key(fcinfo, shard_hash_of_key(PG_GETARG_DATUM(key), type));
 }
 
-static void
-watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
+/* Keeps the stack when a watched function begins or ends. */
+void
+shard_watch_call(FmgrHookEventType event, FmgrInfo *function)
 {
-	if (next_fmgr)
-		next_fmgr(event, function, private);
-	shard_watch_trigger(event, function);
 	Assert(wrong_shard_depth <= list_length(keyed));
 	if (event != FHET_START)
 	{
@@ -296,13 +289,4 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 		}
 		MemoryContextSwitchTo(old);
 	}
-}
-
-void
-shard_install_call_stack(void)
-{
-	next_needs_fmgr = needs_fmgr_hook;
-	needs_fmgr_hook = needs_watching;
-	next_fmgr = fmgr_hook;
-	fmgr_hook = watch_call;
 }

@@ -39,6 +39,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 
 /* The client's statement, while its executor runs */
 QueryDesc  *shard_running_query = NULL;
@@ -403,4 +404,12 @@ shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
 				 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
 				 errhint("Make that table a reference table."),
 				 shard_note_refusal()));
+}
+
+/* The query is about to run.  If it is the client's, it is "shard_running_query" until its overrides are undone. */
+void
+shard_note_running_query(QueryDesc *query)
+{
+	if (shard_is_clients_text(query->sourceText))
+		override_variable(shard_running_query, query);
 }

@@ -114,18 +114,16 @@ shard_reserve_deleted_parents(void)
 	PopActiveSnapshot();
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_deleted_parents(void)
 {
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-		shard_reserve_deleted_parents();
 	pending = NIL;
 }
 
 static Deleted *
 deleted_for(TriggerData *event)
 {
-	static bool listens = false;
 	ResourceOwner owner = CurrentResourceOwner;
 	Reference	reference;
 	MemoryContext old;
@@ -136,10 +134,6 @@ deleted_for(TriggerData *event)
 		if (each->constraint == event->tg_trigger->tgconstraint)
 			return each;
 	}
-	/* Later callbacks run first, so ours precedes those that probe and that take a stamp. */
-	if (!listens)
-		RegisterXactCallback(watch_transaction, NULL);
-	listens = true;
 	reference = reference_of(event->tg_trigger->tgconstraint);
 	old = MemoryContextSwitchTo(TopTransactionContext);
 	deleted = palloc_object(Deleted);

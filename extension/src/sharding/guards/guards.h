@@ -118,7 +118,6 @@ extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, 
 extern void shard_require_everywhere(const char *what);
 
 /* call_stack.c */
-extern void shard_install_call_stack(void);
 extern bool shard_is_in_hidden_function(void);
 extern Oid	shard_hidden_function(void);
 extern bool shard_is_in_declared_function(void);
@@ -133,6 +132,8 @@ extern bool shard_writes_copies(void);
 extern void shard_note_copies_written(void);
 extern void shard_expect_helper(Oid function);
 extern CallStack shard_swap_call_stack(CallStack next);
+extern bool shard_must_watch(Oid function);
+extern void shard_watch_call(FmgrHookEventType event, FmgrInfo *function);
 
 /* callers.c */
 extern QueryDesc *shard_running_query;
@@ -150,6 +151,7 @@ extern bool shard_may_insert_own_rows(void);
 extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
+extern void shard_note_running_query(QueryDesc *query);
 
 /* promises.c */
 extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
@@ -162,22 +164,24 @@ extern void shard_watch_helper(QueryDesc *query, int64 own_hash);
 extern bool shard_helper_is_limited(QueryDesc *query);
 
 /* statement_triggers.c */
-extern CommandId shard_finishing_command;
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
 extern Oid	shard_enter_trigger(struct TriggerData *event);
 extern Oid	shard_suspend_statement_trigger(void);
 extern void shard_leave_trigger(Oid outer);
 extern void shard_report_firing(struct TriggerData *event);
-extern void shard_install_statement_triggers(void);
 extern void shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query);
 extern void shard_note_notification(const char *channel, const char *payload);
 extern void shard_note_effect(void);
 extern void shard_note_unknown_effect(void);
+extern void shard_judge_triggers_test(QueryDesc *query);
+extern void shard_note_triggers_set_config(ObjectAccessType access, Oid object);
+extern void shard_note_triggers_set(ObjectAccessType access, Oid catalog);
+extern void shard_note_finishing_command(QueryDesc *query);
 
 /* policies.c */
-extern void shard_install_policies(void);
 extern void shard_watch_policies(QueryDesc *query);
+extern RangeTblEntry *shard_premises_of_route(Query *query, const char *text);
 
 /* early_rows.c */
 typedef struct EarlyRows EarlyRows;
@@ -215,9 +219,10 @@ extern void shard_note_translations(TransactionId mark, TransactionId own, Trans
 /* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
 #define LOWEST_GIVEN_ID	500
 
-extern void shard_install_bounds(void);
 extern void shard_note_given_snapshot(void);
 extern void shard_note_given_id(void);
+extern void shard_note_late_id(void);
+extern void shard_reset_late_id(void);
 
 /* links.c */
 extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
@@ -235,6 +240,7 @@ extern void shard_check_switched_on(Oid table, List *were_off);
 /* deleted_parents.c */
 extern void shard_watch_parents(EState *state, List *tables);
 extern void shard_reserve_deleted_parents(void);
+extern void shard_reset_deleted_parents(void);
 
 /* loose_links.c */
 #define WITHOUT_IDS_NAME	"quorate_sharding.without_ids"
@@ -275,20 +281,20 @@ extern void shard_check_extension_call(Oid function);
 extern void shard_check_scheduled_maintenance(Node *statement);
 
 /* replication.c */
-extern void shard_install_replication(void);
 extern void shard_check_subscription(Node *statement);
+extern void shard_check_subscribers_writes(void);
+extern void shard_watch_decoders(void);
 
 /* own_locks.c */
 extern void shard_check_lock(LockStmt *statement);
 extern PlannedStmt *shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level);
 extern void shard_check_own_locks(Node *statement);
-extern void shard_install_own_locks(void);
 
 /* calls/traces.c, for whoever refuses a statement that the gateway may repeat */
 extern void shard_take_back_traces(void);
+extern void shard_check_parsed_locks(Query *query);
 
 /* refusals.c */
-extern void shard_install_refusals(void);
 extern int	shard_note_refusal(void);
 extern bool shard_has_refusal(void);
 extern void shard_forget_refusal(void);
@@ -296,5 +302,8 @@ extern void shard_note_misplaced_row(void);
 extern void shard_forget_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);
 extern void shard_raise_caught_refusal(void);
+extern void shard_raise_refusal_of(QueryDesc *query);
+extern void shard_note_rollback(void);
+extern void shard_note_workers_refusal(QueryDesc *query);
 
 #endif							/* QUORATE_SHARDING_GUARDS_H */

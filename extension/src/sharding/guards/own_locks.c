@@ -31,8 +31,6 @@
 #include "sharding/guards/guards.h"
 #include "workflows/workflows.h"
 
-static post_parse_analyze_hook_type next_analyze = NULL;
-
 static bool
 is_user(void)
 {
@@ -56,12 +54,11 @@ check_decisions(LOCKMODE least)
 		refuse("decisions");
 }
 
-static void
-check_analyzed(ParseState *state, Query *query, JumbleState *jumble)
+/* A query has been parsed, and has locked its tables.  Refuses a user's write to the decisions. */
+void
+shard_check_parsed_locks(Query *query)
 {
-	if (next_analyze)
-		next_analyze(state, query, jumble);
-	if (unlikely(shard_possible) && (query->commandType != CMD_SELECT || query->hasModifyingCTE))
+	if (query->commandType != CMD_SELECT || query->hasModifyingCTE)
 		check_decisions(RowExclusiveLock);
 }
 
@@ -118,11 +115,4 @@ void
 shard_check_own_locks(Node *statement)
 {
 	check_decisions(IsA(statement, ViewStmt) ? AccessShareLock : RowExclusiveLock);
-}
-
-void
-shard_install_own_locks(void)
-{
-	next_analyze = post_parse_analyze_hook;
-	post_parse_analyze_hook = check_analyzed;
 }

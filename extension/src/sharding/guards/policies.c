@@ -46,7 +46,6 @@
 #include "nodes/miscnodes.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
-#include "optimizer/planner.h"
 #include "parser/analyze.h"
 #include "parser/parse_relation.h"
 #include "parser/parser.h"
@@ -129,8 +128,6 @@ static dlist_head watches = DLIST_STATIC_INIT(watches);
 
 /* Whether any query has read a table since this was cleared */
 static bool has_read_table = false;
-
-static planner_hook_type next_planner = NULL;
 
 static bool pins_condition(Pinned *use, Node *condition, List **premises);
 
@@ -576,35 +573,25 @@ check_new_policies(Node *node, void *context)
 	return query_tree_walker(query, check_new_policies, context, 0);
 }
 
-static PlannedStmt *
-plan_with_premises(Query *query, const char *text, int options, ParamListInfo params)
+/* Before planning: refuses a route that the policies don't justify.  Returns an entry for the plan with its premises, or NULL. */
+RangeTblEntry *
+shard_premises_of_route(Query *query, const char *text)
 {
 	const char *named = unlikely(shard_known) ? pins_named_in(text) : NULL;
 	List	   *premises = NIL;
 	bool		has_policies;
-	PlannedStmt *plan;
+	RangeTblEntry *entry;
 
 	if (query->hasRowSecurity && !shard_in_own_code && shard_has_changed_definitions())
 		(void) check_new_policies((Node *) query, NULL);
 	if (named != NULL && strncmp(named, name_of_pins(pinned_tables(query, &premises, &has_policies)), PINS_NAME_LENGTH) != 0)
 		refuse_route();
-	plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
-	if (premises != NIL)
-	{
-		RangeTblEntry *entry = shard_unused_entry();
-
-		entry->eref = makeAlias(PREMISES_ENTRY, NIL);
-		entry->values_lists = premises;
-		plan->rtable = lappend(plan->rtable, entry);
-	}
-	return plan;
-}
-
-void
-shard_install_policies(void)
-{
-	next_planner = planner_hook;
-	planner_hook = plan_with_premises;
+	if (premises == NIL)
+		return NULL;
+	entry = shard_unused_entry();
+	entry->eref = makeAlias(PREMISES_ENTRY, NIL);
+	entry->values_lists = premises;
+	return entry;
 }
 
 /*

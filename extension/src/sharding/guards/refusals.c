@@ -35,9 +35,6 @@ static bool is_caught = false;
 /* The refusal has never been raised, because it was noted in a place where no error is allowed. */
 static bool is_deferred = false;
 
-static ExecutorRun_hook_type next_ExecutorRun = NULL;
-static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
-
 /*
  * The context is created at its first use, because our SQL functions also run in a
  * server that hasn't installed our hooks.
@@ -64,8 +61,8 @@ shard_forget_refusal(void)
  * already cleared the error context stack and the active portal.  Otherwise a
  * function has caught it.
  */
-static void
-note_rollback(void)
+void
+shard_note_rollback(void)
 {
 	if (error_context_stack == NULL && ActivePortal == NULL)
 	{
@@ -75,22 +72,6 @@ note_rollback(void)
 	}
 	else
 		is_caught = refusal != NULL;
-}
-
-static void
-watch_transaction(XactEvent event, void *arg)
-{
-	if (event == XACT_EVENT_ABORT)
-		note_rollback();
-	else if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-		shard_raise_caught_refusal();
-}
-
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
-{
-	if (event == SUBXACT_EVENT_ABORT_SUB)
-		note_rollback();
 }
 
 /*
@@ -200,81 +181,19 @@ shard_raise_caught_refusal(void)
 	shard_forget_refusal();
 }
 
-static void
-end_query(QueryDesc *query)
+/* A query has run or finished.  If it is the client's, raises a refusal again that a function has caught. */
+void
+shard_raise_refusal_of(QueryDesc *query)
 {
 	if (unlikely(refusal != NULL) && shard_is_clients_text(query->sourceText))
 		shard_raise_caught_refusal();
-	shard_keep_session_locks(query->sourceText);
-	shard_send_errands(query->sourceText);
 }
 
-static void
-run_query(RUN_PARAMETERS)
-{
-	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
-
-	if (likely(!shard_known))
-		next(RUN_ARGUMENTS);
-	else
-	{
-		QueryDesc  *outer = shard_running_query;
-
-		if (shard_is_clients_text(query->sourceText))
-			shard_running_query = query;
-		PG_TRY();
-		{
-			next(RUN_ARGUMENTS);
-		}
-		PG_CATCH();
-		{
-			shard_running_query = outer;
-			/* A parallel worker's own note has ended with it. */
-			if (query->plannedstmt->parallelModeNeeded &&
-				(geterrcode() == ERRCODE_QUORATE_NOT_HERE || geterrcode() == ERRCODE_QUORATE_ONLY_A_PART))
-				shard_note_refusal();
-			PG_RE_THROW();
-		}
-		PG_END_TRY();
-		shard_running_query = outer;
-	}
-	end_query(query);
-}
-
-/* AFTER triggers run here. */
-static void
-finish_query(QueryDesc *query)
-{
-	ExecutorFinish_hook_type next = next_ExecutorFinish ? next_ExecutorFinish : standard_ExecutorFinish;
-
-	if (likely(!shard_known) || (query->operation == CMD_SELECT && !query->plannedstmt->hasModifyingCTE))
-		next(query);
-	else
-	{
-		CommandId	outer = shard_finishing_command;
-
-		shard_finishing_command = shard_is_clients_text(query->sourceText) || shard_forwards_write(query, query->estate->es_top_eflags) ?
-			query->estate->es_output_cid : InvalidCommandId;
-		PG_TRY();
-		{
-			next(query);
-		}
-		PG_FINALLY();
-		{
-			shard_finishing_command = outer;
-		}
-		PG_END_TRY();
-	}
-	end_query(query);
-}
-
+/* While the error of a query's run is being raised.  A parallel worker's own note of a refusal has ended with it. */
 void
-shard_install_refusals(void)
+shard_note_workers_refusal(QueryDesc *query)
 {
-	next_ExecutorRun = ExecutorRun_hook;
-	ExecutorRun_hook = run_query;
-	next_ExecutorFinish = ExecutorFinish_hook;
-	ExecutorFinish_hook = finish_query;
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
+	if (query->plannedstmt->parallelModeNeeded &&
+		(geterrcode() == ERRCODE_QUORATE_NOT_HERE || geterrcode() == ERRCODE_QUORATE_ONLY_A_PART))
+		shard_note_refusal();
 }

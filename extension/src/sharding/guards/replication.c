@@ -247,16 +247,15 @@ forget_tables(Datum arg, int cache, uint32 hash)
 	knows_tables = false;
 }
 
-/* A worker keeps its locks on the tables that it has written. */
-static void
-check_worker(XactEvent event, void *arg)
+/* Before a commit: refuses a subscription's write to a table that it must not fill.  A worker keeps its locks on those that it has written. */
+void
+shard_check_subscribers_writes(void)
 {
 	static bool listens = false;
 	static uint64 known_map = 0;
 	static List *tables = NIL;
 
-	if ((event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE) || !IsLogicalWorker() ||
-		MySubscription == NULL || !TransactionIdIsValid(GetTopTransactionIdIfAny()) || !is_shard())
+	if (!IsLogicalWorker() || MySubscription == NULL || !TransactionIdIsValid(GetTopTransactionIdIfAny()) || !is_shard())
 		return;
 	if (!listens)
 		CacheRegisterSyscacheCallback(SUBSCRIPTIONRELMAP, forget_tables, (Datum) 0);
@@ -288,10 +287,10 @@ watch_decoder(RmgrId id)
 	RmgrTable[id].rm_decode = decode;
 }
 
+/* Once, when the library is loaded. */
 void
-shard_install_replication(void)
+shard_watch_decoders(void)
 {
 	watch_decoder(RM_STANDBY_ID);
 	watch_decoder(RM_XACT_ID);
-	RegisterXactCallback(check_worker, NULL);
 }

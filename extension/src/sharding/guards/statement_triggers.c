@@ -50,9 +50,11 @@
 #include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* What a firing needs in order to be right.  Each includes the earlier ones. */
 typedef enum Need
@@ -95,7 +97,7 @@ typedef struct Walk
 } Walk;
 
 /* The id of the innermost statement whose AFTER triggers are firing, or InvalidCommandId if it isn't the client's */
-CommandId	shard_finishing_command = InvalidCommandId;
+static CommandId finishing_command = InvalidCommandId;
 
 static MemoryContext memory = NULL;
 static List *announced = NIL;
@@ -109,10 +111,6 @@ static Oid	firing = InvalidOid;
  * prepares a call of set_config() only once in a transaction, so we don't see later ones.
  */
 static LocalTransactionId has_set_in = InvalidLocalTransactionId;
-
-static ExecutorEnd_hook_type next_ExecutorEnd = NULL;
-static object_access_hook_type next_access = NULL;
-static object_access_hook_type_str next_access_by_name = NULL;
 
 static Announced *
 find_announced(Oid trigger)
@@ -214,10 +212,10 @@ shard_announce_triggers(Oid relation, int events, List **told)
 void
 shard_announce_cascade(PlannedStmt *plan)
 {
-	if (plan->commandType != CMD_SELECT && shard_finishing_command != InvalidCommandId)
+	if (plan->commandType != CMD_SELECT && finishing_command != InvalidCommandId)
 		announce_all(linitial_node(RTEPermissionInfo, plan->permInfos)->relid,
 					 plan->commandType == CMD_DELETE ? TRIGGER_TYPE_DELETE : TRIGGER_TYPE_UPDATE,
-					 &(List *) {NIL}, shard_finishing_command);
+					 &(List *) {NIL}, finishing_command);
 }
 
 static Announced *
@@ -621,42 +619,37 @@ judge_test(Announced *own, QueryDesc *query)
 	}
 }
 
-static void
-end_query(QueryDesc *query)
+/* A query is about to end.  If it is a test in an announced trigger, judges its result. */
+void
+shard_judge_triggers_test(QueryDesc *query)
 {
 	Announced  *own = running_trigger();
 
 	if (unlikely(own != NULL) && own->open_tests > 0 && is_test(query->plannedstmt))
 		judge_test(own, query);
-	(next_ExecutorEnd ? next_ExecutorEnd : standard_ExecutorEnd) (query);
 }
 
-static void
-note_set_config(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
+/* Notes that an announced trigger calls set_config(). */
+void
+shard_note_triggers_set_config(ObjectAccessType access, Oid object)
 {
 	if (unlikely(OidIsValid(firing)) && access == OAT_FUNCTION_EXECUTE && object == F_SET_CONFIG && !shard_in_own_code)
 		has_set_in = MyProc->vxid.lxid;
-	if (next_access != NULL)
-		next_access(access, catalog, object, part, arg);
 }
 
-/* SET and RESET come here. */
-static void
-note_set(ObjectAccessType access, Oid catalog, const char *name, int part, void *arg)
+/* Notes that an announced trigger runs SET or RESET. */
+void
+shard_note_triggers_set(ObjectAccessType access, Oid catalog)
 {
 	if (unlikely(OidIsValid(firing)) && access == OAT_POST_ALTER && catalog == ParameterAclRelationId && !shard_in_own_code)
 		has_set_in = MyProc->vxid.lxid;
-	if (next_access_by_name != NULL)
-		next_access_by_name(access, catalog, name, part, arg);
 }
 
+/* The AFTER triggers of this write fire from now on, until its overrides are undone. */
 void
-shard_install_statement_triggers(void)
+shard_note_finishing_command(QueryDesc *query)
 {
-	next_access = object_access_hook;
-	object_access_hook = note_set_config;
-	next_access_by_name = object_access_hook_str;
-	object_access_hook_str = note_set;
-	next_ExecutorEnd = ExecutorEnd_hook;
-	ExecutorEnd_hook = end_query;
+	bool		is_clients = shard_is_clients_text(query->sourceText) || shard_forwards_write(query, query->estate->es_top_eflags);
+
+	override_variable(finishing_command, is_clients ? query->estate->es_output_cid : InvalidCommandId);
 }

@@ -24,6 +24,7 @@
 
 #include "quorate.h"
 
+#include "executor/execdesc.h"
 #include "nodes/parsenodes.h"
 
 #include "sharding/catalog/catalog.h"
@@ -196,21 +197,26 @@ extern bool shard_text_loses_operators(Node *node, void *context);
 extern Node *shard_name_operators(Node *node);
 
 /* substitutes.c */
-extern void shard_install_substitutes(void);
 extern bool shard_substitute_calls(Node *node);
 extern bool shard_has_substitute(Oid function);
 extern const Substitute *shard_substituted_by(Oid function);
 extern bool shard_is_id_function(Oid function);
 extern bool shard_tests_own_version(Node *node);
 extern bool shard_may_have_call(const char *text, bool is_sql);
+extern bool shard_must_not_inline(Oid function);
 
 /* stored_calls.c */
-extern void shard_install_stored_calls(void);
 extern bool shard_definition_takes_call(void);
 extern void shard_drop_borrowed_defaults(Node *node);
+extern void shard_redirect_domain_calls(void);
+extern void shard_redirect_stored_calls(QueryDesc *query);
+extern PlannedStmt *shard_redirect_utility_calls(PlannedStmt *statement);
+extern bool shard_hide_substitutes_from(Node *node);
 
 /* sequence_calls.c */
-extern void shard_install_planner(void);
 extern void shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument);
+extern Query *shard_redirect_sequences(Query *query);
+extern void shard_redirect_notify(Query *query, const char *text);
+extern void shard_note_draws_of(Query *query);
 
 #endif							/* QUORATE_SHARDING_PLANNER_H */

@@ -22,7 +22,6 @@
 #include "catalog/pg_proc.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/planner.h"
 #include "parser/parse_coerce.h"
 #include "parser/parsetree.h"
 #include "utils/builtins.h"
@@ -50,8 +49,6 @@ typedef struct Copy
 } Copy;
 
 static Copy *running_copy = NULL;
-
-static planner_hook_type next_planner = NULL;
 
 /* The name of our function that takes the place of this call, or NULL */
 static const char *
@@ -152,12 +149,12 @@ note_draws(Node *node, void *context)
 	return node;
 }
 
-/* A default is in the target list, or in the rows of VALUES. */
-static void
-note_draws_of(Query *query)
+/* Makes an INSERT note the ids and UUIDs that it draws, in place.  A default is in the target list, or in the rows of VALUES. */
+void
+shard_note_draws_of(Query *query)
 {
 	foreach_node(CommonTableExpr, each, query->cteList)
-		note_draws_of(castNode(Query, each->ctequery));
+		shard_note_draws_of(castNode(Query, each->ctequery));
 	if (query->commandType != CMD_INSERT ||
 		shard_rows_of(rt_fetch(query->resultRelation, query->rtable)->relid).kind != ROWS_SHARDED || !shard_has_probes())
 		return;
@@ -187,23 +184,19 @@ redirect_notify(Node *node, Oid *ours)
 	return expression_tree_walker(node, redirect_notify, ours);
 }
 
-static PlannedStmt *
-plan_with_blocks(Query *query, const char *text, int options, ParamListInfo params)
+/* Returns the query with our functions in place of nextval(), currval() and setval(), where this shard needs them. */
+Query *
+shard_redirect_sequences(Query *query)
 {
-	if (is_shard() && must_be_redirected((Node *) query, NULL))
-		query = (Query *) redirect((Node *) query, NULL);
-	if (is_shard())
-	{
-		note_draws_of(query);
-		(void) shard_substitute_calls((Node *) query);
-		shard_redirect_sizes(query);
-		shard_redirect_statistics(query);
-		shard_redirect_decision(query);
-		query = shard_with_stand_ins(query, text);
-	}
-	if (is_shard() && !shard_is_clients_text(text))
+	return must_be_redirected((Node *) query, NULL) ? (Query *) redirect((Node *) query, NULL) : query;
+}
+
+/* Replaces pg_notify() in the query of a function, in place. */
+void
+shard_redirect_notify(Query *query, const char *text)
+{
+	if (!shard_is_clients_text(text))
 		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});
-	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
 }
 
 static void
@@ -264,11 +257,4 @@ shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument)
 	}
 	PG_END_TRY();
 	table_close(own.table, NoLock);
-}
-
-void
-shard_install_planner(void)
-{
-	next_planner = planner_hook;
-	planner_hook = plan_with_blocks;
 }

@@ -57,6 +57,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 static List *tables = NIL;		/* in CacheMemoryContext */
 static bool is_listed = false;
@@ -66,10 +67,6 @@ static int	definitions = 0;	/* that are running */
 /* All domains if one of them has a call, because each has a copy of its base's constraints.  In CacheMemoryContext. */
 static List *domains = NIL;
 static bool has_listed_domains = false;
-
-static post_parse_analyze_hook_type next_post_parse_analyze = NULL;
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-static ProcessUtility_hook_type next_ProcessUtility = NULL;
 
 static List *
 add_tables(List *found, Oid catalog, AttrNumber table_column, AttrNumber expression_column)
@@ -211,8 +208,9 @@ list_domains(void)
 	MemoryContextSwitchTo(old);
 }
 
-static void
-redirect_domain_calls(void)
+/* Away from home, puts the substitutes into this backend's cached constraints of domains. */
+void
+shard_redirect_domain_calls(void)
 {
 	MemoryContext memory;
 
@@ -246,23 +244,13 @@ redirect_domain_calls(void)
 	MemoryContextDelete(memory);
 }
 
-/* Parameters are checked against their domains before the executor starts. */
-static void
-after_analysis(ParseState *parser, Query *query, JumbleState *jumble)
+/* Before a query starts, puts the substitutes into the cached constraints and triggers that it may evaluate. */
+void
+shard_redirect_stored_calls(QueryDesc *query)
 {
-	if (next_post_parse_analyze)
-		next_post_parse_analyze(parser, query, jumble);
-	if (is_shard())
-		redirect_domain_calls();
-}
-
-static void
-start_query(QueryDesc *query, int eflags)
-{
-	redirect_domain_calls();
+	shard_redirect_domain_calls();
 	if (shard_known && (query->operation != CMD_SELECT || query->plannedstmt->hasModifyingCTE))
 		redirect_stored_calls();
-	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
 }
 
 /* A definition may validate a constraint with the shard's own id. */
@@ -428,11 +416,10 @@ shard_drop_borrowed_defaults(Node *node)
 	}
 }
 
-static void
-run_utility(PlannedStmt *statement, const char *text, bool is_read_only, ProcessUtilityContext context,
-			ParamListInfo params, QueryEnvironment *environment, DestReceiver *receiver, QueryCompletion *completion)
+/* The same for a utility statement.  Returns the statement to run, which is a copy if it has calls itself. */
+PlannedStmt *
+shard_redirect_utility_calls(PlannedStmt *statement)
 {
-	ProcessUtility_hook_type run = next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility;
 	Node	   *node = statement->utilityStmt;
 
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->is_from)
@@ -448,35 +435,23 @@ run_utility(PlannedStmt *statement, const char *text, bool is_read_only, Process
 		statement = copyObject(statement);
 		redirect_alterations(castNode(AlterTableStmt, statement->utilityStmt));
 	}
-	if (!IsA(node, CreateStmt) && !IsA(node, CreateForeignTableStmt) && !IsA(node, AlterTableStmt) && !IsA(node, CreateTrigStmt) &&
-		!IsA(node, AlterDomainStmt))
-	{
-		run(statement, text, is_read_only, context, params, environment, receiver, completion);
-		return;
-	}
-	foreach_oid(each, tables)
-		RelationCacheInvalidateEntry(each);
-	definitions++;
-	PG_TRY();
-	{
-		run(statement, text, is_read_only, context, params, environment, receiver, completion);
-	}
-	PG_FINALLY();
-	{
-		definitions--;
-		is_listed = false;
-	}
-	PG_END_TRY();
-	shard_drop_borrowed_defaults(node);
+	return statement;
 }
 
-void
-shard_install_stored_calls(void)
+/*
+ * A definition must not copy our substitutes from the caches into the catalog.  If the statement
+ * could, this takes them out and returns true.  They stay out until its overrides are undone.
+ */
+bool
+shard_hide_substitutes_from(Node *node)
 {
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_query;
-	next_ProcessUtility = ProcessUtility_hook;
-	ProcessUtility_hook = run_utility;
-	next_post_parse_analyze = post_parse_analyze_hook;
-	post_parse_analyze_hook = after_analysis;
+	if (!IsA(node, CreateStmt) && !IsA(node, CreateForeignTableStmt) && !IsA(node, AlterTableStmt) && !IsA(node, CreateTrigStmt) &&
+		!IsA(node, AlterDomainStmt))
+		return false;
+	foreach_oid(each, tables)
+		RelationCacheInvalidateEntry(each);
+	override_variable(definitions, definitions + 1);
+	/* The list isn't made again before the definition has ended, with or without an error. */
+	is_listed = false;
+	return true;
 }

@@ -69,8 +69,6 @@ typedef struct Walk
 	List	   *judges;			/* the calls that give a snapshot or a status */
 } Walk;
 
-static needs_fmgr_hook_type next_needs_fmgr = NULL;
-
 static const Substitute *
 substitute_of(Oid function)
 {
@@ -396,15 +394,13 @@ body_has_call(HeapTuple row)
 	return found;
 }
 
-/* The planner inlines SQL functions after we have seen the query.  A function that needs the hook gets a plan of its own. */
-static bool
-must_not_be_inlined(Oid function)
+/* The planner inlines SQL functions after we have seen the query.  One that needs substitutes must get a plan of its own. */
+bool
+shard_must_not_inline(Oid function)
 {
 	HeapTuple	row;
 	bool		found = false;
 
-	if (next_needs_fmgr != NULL && next_needs_fmgr(function))
-		return true;
 	if (likely(!shard_known) || function < FirstNormalObjectId || !IsTransactionState() ||
 		(row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function))) == NULL)
 		return false;
@@ -412,12 +408,4 @@ must_not_be_inlined(Oid function)
 		found = body_has_call(row);
 	ReleaseSysCache(row);
 	return found;
-}
-
-void
-shard_install_substitutes(void)
-{
-	shard_install_stored_calls();
-	next_needs_fmgr = needs_fmgr_hook;
-	needs_fmgr_hook = must_not_be_inlined;
 }

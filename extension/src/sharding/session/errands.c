@@ -82,24 +82,20 @@ shard_takes_errands(void)
 		debug_query_string != NULL && !pg_str_endswith(debug_query_string, OWN_QUESTION);
 }
 
-static void
-forget_errands(void)
+/* Drops the errands that have not been sent. */
+void
+shard_drop_errands(void)
 {
 	if (errands != NIL)
 		MemoryContextReset(memory);
 	errands = NIL;
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Drops the errands of the subtransaction. */
+void
+shard_undo_errands(SubTransactionId ending)
 {
-	forget_errands();
-}
-
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
-{
-	while (event == SUBXACT_EVENT_ABORT_SUB && errands != NIL && ((Errand *) llast(errands))->made_in >= ending)
+	while (errands != NIL && ((Errand *) llast(errands))->made_in >= ending)
 		errands = list_delete_last(errands);
 }
 
@@ -110,11 +106,7 @@ add_errand(const char *head, const char *condition, const char *tail)
 	Errand	   *errand;
 
 	if (memory == NULL)
-	{
 		memory = AllocSetContextCreate(TopMemoryContext, "quorate errands", ALLOCSET_DEFAULT_SIZES);
-		RegisterXactCallback(watch_transaction, NULL);
-		RegisterSubXactCallback(watch_subtransaction, NULL);
-	}
 	if (errands == NIL)
 		MemoryContextReset(memory);
 	old = MemoryContextSwitchTo(memory);
@@ -184,7 +176,7 @@ void
 shard_forget_errands(void)
 {
 	shard_forget_relays();
-	forget_errands();
+	shard_drop_errands();
 }
 
 /*
@@ -210,5 +202,5 @@ shard_send_errands(const char *text)
 		shard_report(message);
 		pfree(message);
 	}
-	forget_errands();
+	shard_drop_errands();
 }

@@ -48,6 +48,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_notify);
 
@@ -98,8 +99,6 @@ static const char relay_mark[] = "quorate relay";
 /* PEER(0.2): An older gateway neither sorts relays nor asks for held parcels, so our own rows take effect at once. */
 static bool gateway_sorts = false;
 
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-
 /*
  * Decides how work gets to the shard "place".  Nothing can be relayed from a
  * deferred trigger, because that runs during COMMIT or a gateway's order, after
@@ -142,23 +141,29 @@ shard_forget_relays(void)
 	MemoryContextReset(memory);
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: raises an error unless the gateway has got all relays, and has confirmed them. */
+void
+shard_require_relays_done(void)
+{
+	if (shard_has_relays() || owed != 0)
+		refuse_without_block();
+}
+
+/* The transaction has ended. */
+void
+shard_reset_relays(void)
 {
 	if (!shard_has_relays() && owed == 0)
 		return;
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-		refuse_without_block();
 	shard_forget_relays();
 	shard_drop_held_parcels(InvalidSubTransactionId);
 	owed = 0;
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* Drops the relays and held parcels of the subtransaction, and what the gateway owes for those that it has sent. */
+void
+shard_undo_relays(SubTransactionId ending)
 {
-	if (event != SUBXACT_EVENT_ABORT_SUB)
-		return;
 	for (int i = list_length(waiting) - 1; i >= 0; i--)
 	{
 		Relay	   *relay = list_nth(waiting, i);
@@ -583,29 +588,29 @@ relay_rows(PlanState *node)
 	return NULL;
 }
 
-static void
-start_query(QueryDesc *query, int eflags)
+/*
+ * Before a query starts.  Returns 0 unless it is an insert into a single table that this file takes over.
+ * Any other result must be passed to shard_relay_insert() after the start.
+ */
+int
+shard_prepare_relay(QueryDesc *query)
 {
-	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
 	Way			way = unlikely(shard_known) ? way_of_insert(query) : WAY_NONE;
 
+	StaticAssertStmt(WAY_NONE == 0, "the caller tests for 0");
 	if (likely(way == WAY_NONE))
-	{
-		next(query, eflags);
-		return;
-	}
+		return way;
 	if (way != WAY_DIRECT)
 		query->plannedstmt = without_defaults(query->plannedstmt);
-	is_starting = true;
-	PG_TRY();
-	{
-		next(query, eflags);
-	}
-	PG_FINALLY();
-	{
-		is_starting = false;
-	}
-	PG_END_TRY();
+	override_variable(is_starting, true);
+	return way;
+}
+
+/* Makes the started insert relay its rows, or only count them, unless they belong here. */
+void
+shard_relay_insert(QueryDesc *query, int way)
+{
+	restore_variable(is_starting);
 	MemoryContextSetIdentifier(query->estate->es_query_cxt, relay_mark);
 	if (way_of_insert(query) != way)
 		ereport(ERROR,
@@ -616,8 +621,9 @@ start_query(QueryDesc *query, int eflags)
 		ExecSetExecProcNode(query->planstate, way == WAY_RELAYED ? relay_rows : count_rows);
 }
 
+/* Once, when the library is loaded. */
 void
-shard_install_relays(void)
+shard_define_relays(void)
 {
 	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
 	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
@@ -628,8 +634,4 @@ shard_install_relays(void)
 							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
 							 NULL, NULL, NULL);
 	memory = AllocSetContextCreate(TopMemoryContext, "quorate relays", ALLOCSET_SMALL_SIZES);
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_query;
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
 }

@@ -170,9 +170,10 @@ extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
 extern void shard_send_errands(const char *text);
 extern List *shard_errands_between(SubTransactionId from, SubTransactionId before);
 extern void shard_forget_errands(void);
+extern void shard_drop_errands(void);
+extern void shard_undo_errands(SubTransactionId ending);
 
 /* relays.c */
-extern void shard_install_relays(void);
 extern void shard_notify(const char *channel, const char *payload);
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
 extern bool shard_is_starting_relay(void);
@@ -183,6 +184,12 @@ extern void shard_send_relays(void);
 extern List *shard_relays_between(SubTransactionId from, SubTransactionId before);
 extern void shard_forget_relays(void);
 extern void shard_confirm_relays(int64 count);
+extern void shard_require_relays_done(void);
+extern void shard_reset_relays(void);
+extern void shard_undo_relays(SubTransactionId ending);
+extern int	shard_prepare_relay(QueryDesc *query);
+extern void shard_relay_insert(QueryDesc *query, int way);
+extern void shard_define_relays(void);
 
 /* row_order.c */
 struct TriggerData;

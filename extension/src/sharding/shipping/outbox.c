@@ -391,28 +391,33 @@ refuse_unsent(void)
 			 shard_note_refusal()));
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: raises an error if rows have left this shard and have not been sent. */
+void
+shard_require_outbox_sent(void)
 {
-	if (innermost != NULL && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE))
+	if (innermost != NULL)
 		refuse_unsent();
+}
+
+/* The transaction has ended. */
+void
+shard_reset_outbox(void)
+{
 	innermost = NULL;
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* The same check for the rows of a subtransaction that is about to commit. */
+void
+shard_require_outbox_sent_in(SubTransactionId ending)
 {
-	if (likely(innermost == NULL) || innermost->made_in != ending)
-		return;
-	if (event == SUBXACT_EVENT_PRE_COMMIT_SUB)
+	if (unlikely(innermost != NULL) && innermost->made_in == ending)
 		refuse_unsent();
-	if (event == SUBXACT_EVENT_ABORT_SUB)
-		innermost = innermost->outer;
 }
 
+/* Drops the rows that the subtransaction has not sent. */
 void
-shard_install_outbox(void)
+shard_undo_outbox(SubTransactionId ending)
 {
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
+	if (unlikely(innermost != NULL) && innermost->made_in == ending)
+		innermost = innermost->outer;
 }

@@ -134,14 +134,15 @@ refuse_parted(LinkedRow *row)
 			 errtableconstraint(table, NameStr(key->conname))));
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: raises an error if a row is still on another shard than its parent. */
+void
+shard_check_parted_rows(void)
 {
 	List	   *rows = parted;
 	List	   *rewritten = NIL;
 
 	parted = NIL;
-	if (likely(rows == NIL) || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE))
+	if (likely(rows == NIL))
 		return;
 	PushActiveSnapshot(GetTransactionSnapshot());
 	foreach_ptr(LinkedRow, row, rows)
@@ -153,20 +154,22 @@ watch_transaction(XactEvent event, void *arg)
 	PopActiveSnapshot();
 }
 
+/* The transaction has ended. */
+void
+shard_reset_parted_rows(void)
+{
+	parted = NIL;
+}
+
 /* "rows" have arrived here, or their parents have left.  The ordinary triggers look after those that are with their parents now. */
 void
 shard_remember_parted_rows(List *rows)
 {
-	static bool listens = false;
 	List	   *rewritten = NIL;
 	int			before = list_length(parted);
 
 	if (rows == NIL)
 		return;
-	/* Later callbacks run first, so ours precedes the one that takes a stamp. */
-	if (!listens)
-		RegisterXactCallback(watch_transaction, NULL);
-	listens = true;
 	PushActiveSnapshot(GetTransactionSnapshot());
 	foreach_ptr(LinkedRow, row, rows)
 	{

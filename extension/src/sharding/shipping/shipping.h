@@ -60,8 +60,8 @@ extern bool shard_may_have_parted_rows(void);
 extern bool shard_can_ship(void);
 
 extern bool shard_is_link_trigger(const Trigger *trigger, const char *role);
-extern void shard_install_shipping(void);
 extern void shard_watch_new_keys(EState *state);
+extern void shard_pack_changed_rows(QueryDesc *query);
 extern void shard_check_chosen_key(TriggerData *event, HeapTuple result);
 extern bool shard_ship_before_trigger(TriggerData *event);
 extern void shard_receive_rows(const char *source, int offset, int length, const char *deleted_at, const char *base64);
@@ -118,7 +118,10 @@ extern StringInfo shard_shipment_for(const char *shard, Relation table);
 extern void shard_check_shipment_size(StringInfo shipment);
 extern void shard_add_linked_rows(List *rows);
 extern void shard_send_outbox(void);
-extern void shard_install_outbox(void);
+extern void shard_require_outbox_sent(void);
+extern void shard_reset_outbox(void);
+extern void shard_require_outbox_sent_in(SubTransactionId ending);
+extern void shard_undo_outbox(SubTransactionId ending);
 
 /* arrival.c */
 extern List *shard_insert_shipment(StringInfo shipment, EState *state);
@@ -128,5 +131,7 @@ extern void shard_free_arrival_state(EState *state);
 extern void *shard_linked_row(Relation table, Oid constraint, ItemPointer place);
 extern void *shard_copy_linked_row(void *row);
 extern void shard_remember_parted_rows(List *rows);
+extern void shard_check_parted_rows(void);
+extern void shard_reset_parted_rows(void);
 
 #endif							/* QUORATE_SHARDING_SHIPPING_H */

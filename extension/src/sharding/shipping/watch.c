@@ -77,8 +77,6 @@ typedef struct Joiner
 static dlist_head watches = DLIST_STATIC_INIT(watches);
 static dlist_head joiners = DLIST_STATIC_INIT(joiners);
 
-static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
-
 static void check_may_leave(Relation table, TupleTableSlot *row, EState *writer);
 
 bool
@@ -575,19 +573,14 @@ complete_writes(EState *state)
 	MemoryContextSwitchTo(old);
 }
 
-static void
-finish_query(QueryDesc *query)
+/* Before the AFTER triggers of a write: puts the rows whose new keys belong to other shards into the outbox. */
+void
+shard_pack_changed_rows(QueryDesc *query)
 {
-	ExecutorFinish_hook_type next = next_ExecutorFinish ? next_ExecutorFinish : standard_ExecutorFinish;
 	EState	   *state = query->estate;
 	List	   *changes = NIL;
 	dlist_iter	each;
 
-	if (likely(!shard_known) || (query->operation == CMD_SELECT && !query->plannedstmt->hasModifyingCTE))
-	{
-		next(query);
-		return;
-	}
 	if (state->es_auxmodifytables != NIL)
 		complete_writes(state);
 	dlist_foreach(each, &watches)
@@ -601,17 +594,4 @@ finish_query(QueryDesc *query)
 	}
 	if (unlikely(changes != NIL))
 		shard_pack_rows(changes);
-	next(query);
-	/* The action of a foreign key leaves its rows to the query that has caused it, so that they arrive with their parents. */
-	if ((state->es_top_eflags & EXEC_FLAG_SKIP_TRIGGERS) == 0)
-		shard_send_outbox();
-}
-
-/* It is installed before the hooks that send relays and probes when a query ends, because shipping adds to both. */
-void
-shard_install_shipping(void)
-{
-	next_ExecutorFinish = ExecutorFinish_hook;
-	ExecutorFinish_hook = finish_query;
-	shard_install_outbox();
 }

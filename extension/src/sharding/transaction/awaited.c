@@ -74,15 +74,13 @@ static List *skipping = NIL;
 /* When the statement began that took the snapshot of this transaction, above READ COMMITTED */
 static TimestampTz snapshot_time = 0;
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_awaited(void)
 {
-	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT || event == XACT_EVENT_PREPARE)
-	{
-		lists = NIL;
-		skipping = NIL;
-		snapshot_time = 0;
-	}
+	lists = NIL;
+	skipping = NIL;
+	snapshot_time = 0;
 }
 
 /* It may be read without a lock: callers only need some recent value. */
@@ -436,10 +434,4 @@ await_part(Snapshot snapshot, Part *part, Oid table)
 	(void) add_committed_parts(snapshot);
 	if (part->is_excluded && part->state == PART_COMMITTED)
 		shard_fail_serialization("a transaction on several shards was committing a row of this statement when the snapshot was taken", false);
-}
-
-void
-shard_install_awaited(void)
-{
-	RegisterXactCallback(end_transaction, NULL);
 }

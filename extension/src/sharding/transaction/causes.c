@@ -43,8 +43,6 @@ static bool has_read_elsewhere = false;
 /* It depends on all shards, and not only on those that have answered its questions. */
 static bool has_read_everywhere = false;
 
-static ExecutorCheckPerms_hook_type next_check = NULL;
-
 void
 shard_note_read_elsewhere(void)
 {
@@ -70,24 +68,25 @@ shard_confirm_causes(void)
 		shard_rely_on_clock(strtoi64(shard_ask_for_number("confirm", shards), NULL, 10));
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: if the transaction has written, confirms what it has read on other shards. */
+void
+shard_confirm_causes_of_writes(void)
 {
-	if (likely(!has_read_elsewhere))
-		return;
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-	{
-		if (TransactionIdIsValid(GetTopTransactionIdIfAny()))
-			shard_confirm_causes();
-	}
-	/* With a portal, it is a procedure, whose variables last into its next transaction. */
-	else if (ActivePortal == NULL)
+	if (unlikely(has_read_elsewhere) && TransactionIdIsValid(GetTopTransactionIdIfAny()))
+		shard_confirm_causes();
+}
+
+/* The transaction has ended.  With a portal, it is a procedure's, whose variables last into its next transaction. */
+void
+shard_end_causes(void)
+{
+	if (unlikely(has_read_elsewhere) && ActivePortal == NULL)
 		has_read_elsewhere = has_read_everywhere = false;
 }
 
-/* This hook sees COPY as well as plans.  Our own tables are also written on connections that answer no question. */
-static bool
-note_ordered_write(List *range_table, List *permissions, bool may_raise)
+/* Notes a write in a session that orders its commits.  Our own tables are also written on connections that answer no question. */
+void
+shard_note_ordered_write(List *permissions)
 {
 	if (unlikely(shard_orders_commits) && shard_known)
 	{
@@ -99,14 +98,4 @@ note_ordered_write(List *range_table, List *permissions, bool may_raise)
 				shard_note_read_everywhere();
 		}
 	}
-	return next_check == NULL || next_check(range_table, permissions, may_raise);
-}
-
-/* Later callbacks run first, so this must follow the callback that draws the stamp. */
-void
-shard_install_causes(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
-	next_check = ExecutorCheckPerms_hook;
-	ExecutorCheckPerms_hook = note_ordered_write;
 }

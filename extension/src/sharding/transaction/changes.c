@@ -72,19 +72,19 @@ static Wording *wording = NULL;
 
 static bool leads = false;
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* The transaction has ended. */
+void
+shard_reset_changes(void)
 {
 	sum = NULL;
 	wording = NULL;
 	leads = false;
 }
 
-static void
-end_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+/* Takes the subtransaction's changes out of the sum. */
+void
+shard_undo_changes(SubTransactionId own)
 {
-	if (event != SUBXACT_EVENT_ABORT_SUB)
-		return;
 	while (sum != NULL && sum->made_in >= own)
 		sum = sum->before;
 	/* Unless a function of the statement has caught an error */
@@ -305,11 +305,4 @@ shard_tell_changes(void)
 		leads = false;
 	}
 	shard_report(psprintf("changes " UINT64_FORMAT, sum != NULL ? sum->value : 0));
-}
-
-void
-shard_install_changes(void)
-{
-	RegisterXactCallback(end_transaction, NULL);
-	RegisterSubXactCallback(end_subtransaction, NULL);
 }

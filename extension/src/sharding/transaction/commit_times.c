@@ -135,34 +135,34 @@ shard_leads_since(void)
 	return (TimestampTz) pg_atomic_read_u64(&times->leads_since);
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit, in any database.  On a shard, takes the slots for the times of the transaction and its children. */
+void
+shard_begin_commit_time(void)
 {
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-	{
-		TransactionId top = GetTopTransactionIdIfAny();
-		TransactionId *children;
-		TimestampTz now;
+	TransactionId top = GetTopTransactionIdIfAny();
+	TransactionId *children;
+	TimestampTz now;
 
-		/* The sidecar's first query sets it. */
-		if (unlikely(pg_atomic_read_u64(&times->leads_since) == 0) && !RecoveryInProgress())
-			pg_atomic_write_u64(&times->leads_since, GetCurrentTimestamp());
-		if (likely(!shard_known) || !TransactionIdIsValid(top))
-			return;
-		now = GetCurrentTimestamp();
-		for (int i = xactGetCommittedChildren(&children); i > 0; i--)
-			take_slot(children[i - 1], top, now);
-		take_slot(top, top, now);
-		note_horizon(now);
-		committing = top;
-	}
-	else if (TransactionIdIsValid(committing))
-	{
-		/* stamps.c notes the end of a prepared part. */
-		if (event != XACT_EVENT_PREPARE)
-			(void) shard_commit_time(committing);
-		committing = InvalidTransactionId;
-	}
+	/* The sidecar's first query sets it. */
+	if (unlikely(pg_atomic_read_u64(&times->leads_since) == 0) && !RecoveryInProgress())
+		pg_atomic_write_u64(&times->leads_since, GetCurrentTimestamp());
+	if (likely(!shard_known) || !TransactionIdIsValid(top))
+		return;
+	now = GetCurrentTimestamp();
+	for (int i = xactGetCommittedChildren(&children); i > 0; i--)
+		take_slot(children[i - 1], top, now);
+	take_slot(top, top, now);
+	note_horizon(now);
+	committing = top;
+}
+
+/* Notes when the transaction has ended.  stamps.c does that for a prepared part. */
+void
+shard_end_commit_time(bool is_prepared)
+{
+	if (TransactionIdIsValid(committing) && !is_prepared)
+		(void) shard_commit_time(committing);
+	committing = InvalidTransactionId;
 }
 
 /*
@@ -201,10 +201,4 @@ attach_commit_times(void)
 		SpinLockInit(&times->slots[i].mutex);
 	for (int i = 0; i < SECONDS; i++)
 		pg_atomic_init_u64(&times->horizons[i], 0);
-}
-
-void
-shard_install_commit_times(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
 }

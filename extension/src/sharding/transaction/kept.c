@@ -58,17 +58,23 @@ typedef struct Kept
 static Kept kept[MAX_KEPT];
 static int	nkept = 0;
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* Before a commit: releases the kept snapshots. */
+void
+shard_release_kept_snapshots(void)
 {
-	if (nkept > 0 && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE))
-	{
-		while (nkept > 0)
-			UnregisterSnapshotFromOwner(kept[--nkept].snapshot, TopTransactionResourceOwner);
-		/* A procedure may go on for hours.  The other shards needn't hold its locks. */
-		if (kept[0].is_everywhere && !IsTransactionBlock() && ActivePortal != NULL)
-			shard_tell_gateway("committed");
-	}
+	if (likely(nkept == 0))
+		return;
+	while (nkept > 0)
+		UnregisterSnapshotFromOwner(kept[--nkept].snapshot, TopTransactionResourceOwner);
+	/* A procedure may go on for hours.  The other shards needn't hold its locks. */
+	if (kept[0].is_everywhere && !IsTransactionBlock() && ActivePortal != NULL)
+		shard_tell_gateway("committed");
+}
+
+/* The transaction has ended. */
+void
+shard_reset_kept_snapshots(void)
+{
 	nkept = 0;
 }
 
@@ -187,8 +193,6 @@ shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere)
 	Snapshot	own = is_everywhere ? NULL : RegisterSnapshotOnOwner(snapshot, TopTransactionResourceOwner);
 
 	Assert(snapshot->regd_count > 0);
-	if (token == 0)
-		RegisterXactCallback(end_transaction, NULL);
 	token = token % TOKEN_NUMBER + 1;
 	if (nkept == MAX_KEPT)
 		UnregisterSnapshotFromOwner(kept[--nkept].snapshot, TopTransactionResourceOwner);

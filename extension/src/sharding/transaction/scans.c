@@ -62,8 +62,6 @@ typedef struct Method
 
 static List *methods = NIL;
 
-static ExecutorStart_hook_type next_ExecutorStart = NULL;
-
 /* The awaited part that has inserted or deleted this version of a row.  Its buffer is locked. */
 static Part *
 writer_of(HeapTupleHeader header, Awaited *awaited, Snapshot snapshot)
@@ -415,15 +413,15 @@ patience_of(PlannedStmt *plan)
 	return patience;
 }
 
-static void
-start_plan(QueryDesc *query, int eflags)
+/* The query has started.  Makes its scans wait for the prepared parts that its snapshot must see. */
+void
+shard_await_parts_in_scans(QueryDesc *query, int eflags)
 {
 	PlannedStmt *plan = query->plannedstmt;
 	Snapshot	snapshot;
 	Awaited    *awaited;
 	MemoryContext old;
 
-	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
 	if (likely(!shard_known))
 		return;
 	snapshot = query->estate->es_snapshot;
@@ -463,11 +461,4 @@ shard_await_rows_by(Snapshot snapshot, Relation index)
 {
 	if (begin_reading(snapshot, PATIENCE_WRITER) != NULL)
 		watch_index(index);
-}
-
-void
-shard_install_scans(void)
-{
-	next_ExecutorStart = ExecutorStart_hook;
-	ExecutorStart_hook = start_plan;
 }

@@ -94,16 +94,21 @@ remember_committing_writers(SERIALIZABLEXACT *self)
 	LWLockRelease(SerializableXactHashLock);
 }
 
-static void
-end_transaction(XactEvent event, void *arg)
+/* The transaction has committed and is visible.  PostgreSQL is about to release its predicate locks. */
+void
+shard_note_serializable_commit(void)
 {
-	SERIALIZABLEXACT *self = event == XACT_EVENT_COMMIT ? ShareSerializableXact() : NULL;
+	SERIALIZABLEXACT *self = ShareSerializableXact();
 
-	/* The transaction is visible, and PostgreSQL is about to release its predicate locks. */
 	if (self != NULL && has_flag(self, FLAG_CHECKED_WRITER) && !has_flag(self, SXACT_FLAG_READ_ONLY))
 		remember_committing_writers(self);
-	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT || event == XACT_EVENT_PREPARE)
-		is_confirmed = has_unregistered_id = false;
+}
+
+/* The transaction has ended. */
+void
+shard_reset_serializable(void)
+{
+	is_confirmed = has_unregistered_id = false;
 }
 
 /*
@@ -334,10 +339,4 @@ quorate_sql_has_read(PG_FUNCTION_ARGS)
 	has_locks = !dlist_is_empty(&self->predicateLocks);
 	LWLockRelease(SerializablePredicateListLock);
 	PG_RETURN_BOOL(has_locks);
-}
-
-void
-shard_install_serializable(void)
-{
-	RegisterXactCallback(end_transaction, NULL);
 }

@@ -219,23 +219,30 @@ note_extensible_snapshot(void)
 	set_extensible(true);
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit or a prepare: orders a transaction that has written after its session's earlier commits. */
+void
+shard_follow_session_order(bool prepares)
 {
 	set_extensible(false);
-	if (unlikely(committing != 0) && event == XACT_EVENT_COMMIT)
-		tell_with_answer(notice_of_commit(committing));
-	committing = 0;
-	if (likely(!shard_known) || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE) ||
-		!TransactionIdIsValid(GetTopTransactionIdIfAny()) || !shard_gateway_has_numbers())
+	if (likely(!shard_known) || !TransactionIdIsValid(GetTopTransactionIdIfAny()) || !shard_gateway_has_numbers())
 		return;
 	follow_predecessors();
-	if (event == XACT_EVENT_PRE_COMMIT && shard_snapshot != SHARD_SNAPSHOT_LOCAL && is_ordering())
+	if (!prepares && shard_snapshot != SHARD_SNAPSHOT_LOCAL && is_ordering())
 	{
 		/* A new leader must first start its clock, which isn't possible after the commit. */
 		(void) shard_ceiling_for(0);
 		committing = U64FromFullTransactionId(GetTopFullTransactionId());
 	}
+}
+
+/* The transaction has ended.  Tells the gateway of a commit that the session's later ones must follow. */
+void
+shard_end_session_order(bool has_committed)
+{
+	set_extensible(false);
+	if (unlikely(committing != 0) && has_committed)
+		tell_with_answer(notice_of_commit(committing));
+	committing = 0;
 }
 
 /*
@@ -281,11 +288,4 @@ follows_lacking_commit(const char *text)
 		LWLockRelease(stamps->lock);
 	}
 	return follows;
-}
-
-/* Later callbacks run first, so this must follow the callback that draws the stamp. */
-void
-shard_install_session_order(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
 }

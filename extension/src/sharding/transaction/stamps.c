@@ -509,25 +509,27 @@ is_in_two_phase_commit(void)
 	return own.gid[0] != '\0' || (own.decides && GetConfigOption("quorate.deciding", false, false)[0] != '\0');
 }
 
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit or a prepare: checks SERIALIZABLE, and registers the transaction as in flight if other shards depend on it. */
+void
+shard_stamp_transaction(bool prepares)
 {
-	bool		is_ending = event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE;
-	bool		is_serializable = false;
+	bool		is_serializable = IsolationIsSerializable() && is_shard() && shard_check_serializable(is_in_two_phase_commit());
 
-	if (is_ending && IsolationIsSerializable() && is_shard())
-		is_serializable = shard_check_serializable(is_in_two_phase_commit());
 	if (likely(!own.in_use))
 		return;
-	if (is_ending)
-	{
-		drop_held();
-		if (event == XACT_EVENT_PRE_PREPARE && own.gid[0] != '\0' && is_shard())
-			register_in_flight(FLIGHT_PREPARED, is_serializable);
-		else if (event == XACT_EVENT_PRE_COMMIT && (own.decides || own.relied > 0) && is_shard())
-			register_in_flight(own.decides ? FLIGHT_DECIDER : FLIGHT_PROBED, is_serializable);
+	drop_held();
+	if (prepares && own.gid[0] != '\0' && is_shard())
+		register_in_flight(FLIGHT_PREPARED, is_serializable);
+	else if (!prepares && (own.decides || own.relied > 0) && is_shard())
+		register_in_flight(own.decides ? FLIGHT_DECIDER : FLIGHT_PROBED, is_serializable);
+}
+
+/* The transaction has ended in the given way.  It is no longer in flight, unless it is prepared. */
+void
+shard_end_stamp(XactEvent event)
+{
+	if (likely(!own.in_use))
 		return;
-	}
 	if (TransactionIdIsValid(own.in_flight_xid))
 	{
 		if (own.in_flight_xid != GetTopTransactionIdIfAny())
@@ -538,11 +540,11 @@ watch_transaction(XactEvent event, void *arg)
 	memset(&own, 0, sizeof(own));
 }
 
-/* The statement that it was held for has failed. */
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+/* Drops a held snapshot, because the statement that it was held for has failed. */
+void
+shard_undo_held_snapshot(SubTransactionId ending)
 {
-	if (event == SUBXACT_EVENT_ABORT_SUB && own.held != NULL && ending <= own.held_in)
+	if (own.held != NULL && ending <= own.held_in)
 		drop_held();
 }
 
@@ -975,17 +977,4 @@ shard_after_utility(Node *node)
 		else if (shard_stamp_order[0] != '\0' && is_shard())
 			run_order(shard_stamp_order);
 	}
-}
-
-void
-shard_install_stamps(void)
-{
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
-	shard_install_causes();
-	shard_install_session_order();
-	shard_install_awaited();
-	shard_install_scans();
-	shard_install_serializable();
-	shard_install_commit_times();
 }

@@ -26,6 +26,7 @@
 
 #include "quorate.h"
 
+#include "access/xact.h"
 #include "datatype/timestamp.h"
 #include "executor/execdesc.h"
 
@@ -66,13 +67,16 @@ extern bool shard_orders_commits;
 extern void shard_note_read_elsewhere(void);
 extern void shard_note_read_everywhere(void);
 extern void shard_confirm_causes(void);
-extern void shard_install_causes(void);
+extern void shard_confirm_causes_of_writes(void);
+extern void shard_end_causes(void);
+extern void shard_note_ordered_write(List *permissions);
 
 /* session_order.c */
 extern bool shard_take_earlier_commits(Node *statement);
 extern char *shard_describe_commit(TransactionId xid);
 extern void shard_tell_lacking_commits(Snapshot newer, Snapshot older);
-extern void shard_install_session_order(void);
+extern void shard_follow_session_order(bool prepares);
+extern void shard_end_session_order(bool has_committed);
 
 /* stamps.c */
 extern HeldSnapshot shard_swap_held_snapshot(HeldSnapshot next);
@@ -93,7 +97,9 @@ extern int64 shard_life(void);
 extern void shard_resume_stamps(int64 ceiling);
 extern void shard_request_stamps(void);
 extern void shard_attach_stamps(void);
-extern void shard_install_stamps(void);
+extern void shard_stamp_transaction(bool prepares);
+extern void shard_end_stamp(XactEvent event);
+extern void shard_undo_held_snapshot(SubTransactionId ending);
 
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
@@ -110,6 +116,8 @@ extern void shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhe
 extern Keeping shard_keeping_for(Snapshot snapshot, int64 *stamp);
 extern Snapshot shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock);
 pg_noreturn extern void shard_refuse_overtaken(void);
+extern void shard_release_kept_snapshots(void);
+extern void shard_reset_kept_snapshots(void);
 
 /* callees.c */
 extern bool shard_calls_gathering_function(Node *node, void *context);
@@ -122,11 +130,12 @@ extern void shard_tell_copies(void);
 extern uint64 shard_hash_of_values(TupleDesc columns, const Datum *values, const bool *nulls);
 
 /* changes.c */
-extern void shard_install_changes(void);
 extern void shard_watch_changes(QueryDesc *query);
 extern void shard_lead_next_write(void);
 extern bool shard_leads_write(void);
 extern void shard_tell_changes(void);
+extern void shard_reset_changes(void);
+extern void shard_undo_changes(SubTransactionId own);
 
 /* gate.c */
 extern void shard_enter(void);
@@ -149,12 +158,12 @@ extern void shard_note_function_read(void);
 
 /* awaited.c */
 extern TimestampTz shard_snapshot_time(void);
-extern void shard_install_awaited(void);
+extern void shard_reset_awaited(void);
 
 /* scans.c */
 extern void shard_await_rows_of(Snapshot snapshot, Oid relation);
 extern void shard_await_rows_by(Snapshot snapshot, Relation index);
-extern void shard_install_scans(void);
+extern void shard_await_parts_in_scans(QueryDesc *query, int eflags);
 
 /* serializable.c */
 extern bool shard_has_serializable_rules(void);
@@ -163,12 +172,14 @@ extern void shard_note_early_id(void);
 extern bool shard_check_serializable(bool has_other_parts);
 extern void shard_confirm_reads(void);
 pg_noreturn extern void shard_fail_serialization(const char *detail, bool may_be_report);
-extern void shard_install_serializable(void);
+extern void shard_note_serializable_commit(void);
+extern void shard_reset_serializable(void);
 
 /* commit_times.c */
 extern TimestampTz shard_commit_time(TransactionId xid);
 extern TimestampTz shard_leads_since(void);
 extern bool shard_follows_snapshot(TimestampTz visible_at, TimestampTz answered_at, TimestampTz asked_at);
-extern void shard_install_commit_times(void);
+extern void shard_begin_commit_time(void);
+extern void shard_end_commit_time(bool is_prepared);
 
 #endif							/* QUORATE_SHARDING_TRANSACTION_H */

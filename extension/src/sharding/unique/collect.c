@@ -50,6 +50,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_collect_values);
@@ -86,9 +87,6 @@ static Firing firing;
 
 static BufFile *postponed_file = NULL;
 static List *postponed = NIL;
-
-static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
-static ProcessUtility_hook_type next_ProcessUtility = NULL;
 
 static void
 postpone(Batch *batch)
@@ -475,101 +473,56 @@ quorate_sql_add_probe_trigger(PG_FUNCTION_ARGS)
  * Hooks
  */
 
-static void
-finish_query(QueryDesc *query)
+/*
+ * Triggers are about to fire, for the query with this state or (NULL) for a utility statement.
+ * The values that they collect form a batch of their own, until shard_probe_collected().
+ */
+void
+shard_begin_collecting(EState *state)
 {
-	ExecutorFinish_hook_type next = next_ExecutorFinish ? next_ExecutorFinish : standard_ExecutorFinish;
-	Firing		outer = firing;
-	Firing		own;
+	override_variable(firing, (Firing) {state});
+}
 
-	if (likely(!shard_known) || (query->operation == CMD_SELECT && !query->plannedstmt->hasModifyingCTE))
-	{
-		next(query);
-		return;
-	}
-	firing = (Firing) {query->estate};
-	PG_TRY();
-	{
-		next(query);
-		own = firing;
-	}
-	PG_FINALLY();
-	{
-		firing = outer;
-	}
-	PG_END_TRY();
-	if (query->operation != CMD_INSERT || query->plannedstmt->hasModifyingCTE)
+/* Probes the other shards for those values.  "may_free": the statement may also have removed unique values. */
+void
+shard_probe_collected(bool may_free)
+{
+	Firing		own = firing;
+
+	restore_variable(firing);
+	if (may_free)
 		shard_note_freeing();
 	check_last_batch(own, PROBE_WRITTEN);
 }
 
-/* COPY and SET CONSTRAINTS fire triggers, and so does a gateway's order to run the deferred ones. */
-static void
-run_utility(PlannedStmt *pstmt, const char *text, bool readOnlyTree, ProcessUtilityContext context,
-			ParamListInfo params, QueryEnvironment *queryEnv, DestReceiver *dest, QueryCompletion *qc)
-{
-	ProcessUtility_hook_type next = next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility;
-	Firing		outer = firing;
-	Firing		own;
-
-	if (!IsA(pstmt->utilityStmt, CopyStmt) && !IsA(pstmt->utilityStmt, ConstraintsSetStmt) &&
-		!IsA(pstmt->utilityStmt, VariableSetStmt))
-	{
-		next(pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc);
-		return;
-	}
-	firing = (Firing) {NULL};
-	PG_TRY();
-	{
-		next(pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc);
-		own = firing;
-	}
-	PG_FINALLY();
-	{
-		firing = outer;
-	}
-	PG_END_TRY();
-	check_last_batch(own, PROBE_WRITTEN);
-}
-
-static void
-watch_transaction(XactEvent event, void *arg)
+/* Before a commit: probes for the values of deferred triggers, and for those that were postponed. */
+void
+shard_probe_deferred(void)
 {
 	Firing		last = firing;
 
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
-	{
-		if (likely(last.batch == NULL && postponed_file == NULL))
-			return;
-		firing = (Firing) {NULL};
-		PushActiveSnapshot(GetTransactionSnapshot());
-		check_last_batch(last, PROBE_NOW);
-		check_postponed();
-		PopActiveSnapshot();
-	}
-	else if (event == XACT_EVENT_ABORT)
-	{
-		firing = (Firing) {NULL};
-		postponed = NIL;
-		postponed_file = NULL;
-	}
+	if (likely(last.batch == NULL && postponed_file == NULL))
+		return;
+	firing = (Firing) {NULL};
+	PushActiveSnapshot(GetTransactionSnapshot());
+	check_last_batch(last, PROBE_NOW);
+	check_postponed();
+	PopActiveSnapshot();
 }
 
-static void
-watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
-{
-	while (event == SUBXACT_EVENT_ABORT_SUB && postponed != NIL && ((Postponed *) llast(postponed))->made_in >= ending)
-		postponed = list_delete_last(postponed);
-}
-
-/* After shard_install_stamps().  Later callbacks run first, and readers wait for a commit that has its stamp. */
+/* The transaction has aborted. */
 void
-shard_install_probes(void)
+shard_reset_probes(void)
 {
-	next_ExecutorFinish = ExecutorFinish_hook;
-	ExecutorFinish_hook = finish_query;
-	next_ProcessUtility = ProcessUtility_hook;
-	ProcessUtility_hook = run_utility;
-	RegisterXactCallback(watch_transaction, NULL);
-	RegisterSubXactCallback(watch_subtransaction, NULL);
+	firing = (Firing) {NULL};
+	postponed = NIL;
+	postponed_file = NULL;
+}
+
+/* Drops the values whose probes the subtransaction has postponed. */
+void
+shard_undo_postponed_probes(SubTransactionId ending)
+{
+	while (postponed != NIL && ((Postponed *) llast(postponed))->made_in >= ending)
+		postponed = list_delete_last(postponed);
 }

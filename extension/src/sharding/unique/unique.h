@@ -162,11 +162,15 @@ extern const UniqueIndex *shard_values_of_entry(Batch *batch, int entry, Datum *
 pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *values, bool *nulls, bool is_built);
 
 /* collect.c */
-extern void shard_install_probes(void);
 extern const WritePoint *shard_first_postponed(void);
 extern void shard_expect_value(IndexReader *reader, int skipped_write, int64 skipped_row);
 extern void shard_collect_awaited(IndexReader *reader);
 extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row);
+extern void shard_begin_collecting(EState *state);
+extern void shard_probe_collected(bool may_free);
+extern void shard_probe_deferred(void);
+extern void shard_reset_probes(void);
+extern void shard_undo_postponed_probes(SubTransactionId ending);
 
 /* marks.c */
 extern Size shard_marks_size(void);

@@ -1,0 +1,23 @@
+/*-------------------------------------------------------------------------
+ *
+ * hooks.h
+ *	  The entries of the sharding code: hooks.c and commit.c.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_HOOKS_H
+#define QUORATE_SHARDING_HOOKS_H
+
+#include "quorate.h"
+
+#include "executor/execdesc.h"
+
+/* hooks.c */
+extern void shard_install_utility_hook(void);
+extern void shard_install_hooks(void);
+extern void shard_start_plan(QueryDesc *query, int eflags);
+
+/* commit.c */
+extern void shard_install_callbacks(void);
+
+#endif							/* QUORATE_SHARDING_HOOKS_H */
