@@ -342,13 +342,14 @@ class GatewayProcess {
     const workers = this.#workers;
     return (
       workers !== undefined &&
+      leader?.refusal === undefined &&
       (workers.serves?.() ?? (leader ?? suspended) !== undefined) &&
       !this.#isDraining
     );
   }
 
   get #servesOtherShards(): boolean {
-    const hasLeader = this.#shards.all.some(({ leaders }) => leaders.view.leader !== undefined);
+    const hasLeader = this.#shards.all.some(({ leaders: { view } }) => view.leader !== undefined && view.leader.refusal === undefined);
     return hasLeader && this.#workers !== undefined && !this.#isDraining;
   }
 

@@ -240,7 +240,7 @@ export class Pool implements ConnectionOwner {
     ) {
       const { keys } = this.account;
       const role = this.node !== undefined ? "follower" : endpoint.term > 0 ? "leader" : "any";
-      const login = new ServerLogin(keys, role, secretFor(keys, host, endpoint));
+      const login = new ServerLogin(keys, role, secretFor(keys, host, endpoint), endpoint.refusal);
       const server = new Connection(host.nextServerId(), this, login, endpoint, host.nowMs());
       this.#connections.add(server);
       server.begins(host.connect(server));

@@ -44,15 +44,17 @@ export class ServerLogin {
   readonly #keys: Secret | undefined;
   readonly #secret: Secret | undefined;
   readonly #role: ServerRole;
+  readonly #refusal: string | undefined;
   #scram: ScramClient | undefined;
   #verified = false;
   #outdated = false;
 
-  /** `secret`: what the keys stand for now, if they are delegated. */
-  constructor(keys: Secret | undefined, role: ServerRole = "any", secret?: Secret) {
+  /** `secret`: what the keys stand for now, if they are delegated. `refusal`: that of the endpoint. */
+  constructor(keys: Secret | undefined, role: ServerRole = "any", secret?: Secret, refusal?: string) {
     this.#secret = isDelegated(keys) ? secret : keys;
     this.#keys = keys;
     this.#role = role;
+    this.#refusal = refusal;
   }
 
   get keys(): Secret | undefined {
@@ -108,6 +110,9 @@ export class ServerLogin {
 
   /** One whole message, [start, end). */
   message(bytes: Buffer, start: number, end: number): LoginStep {
+    if (this.#refusal !== undefined) {
+      return failed("0A000", this.#refusal);
+    }
     switch (bytes[start]) {
       case be.authentication:
         return this.#authentication(bytes, start, end);

@@ -6,6 +6,8 @@ export type Endpoint = {
   readonly term: number;
   readonly host: string;
   readonly port: number;
+  /** Why this gateway must not use the node: its release is too old. */
+  readonly refusal?: string;
   /** Only for the old server of an import, which is no node of the cluster. */
   readonly foreign?: {
     /** What the database is called there. Undefined: all databases have our names. */
@@ -23,4 +25,5 @@ export const sameEndpoint = (a: Endpoint | undefined, b: Endpoint | undefined): 
     a.node === b.node &&
     a.term === b.term &&
     a.host === b.host &&
-    a.port === b.port);
+    a.port === b.port &&
+    a.refusal === b.refusal);

@@ -5,11 +5,15 @@
  * A leader whose sidecar has died keeps serving, and its connections show whether it lives. It stays the leader until
  * another node leads in a higher term. A gateway that hasn't heard that sidecar takes the followers' word for it.
  * A follower that can't be asked gets no reads, and a delayed one not even logins.
+ *
+ * A node whose release is too old would be misunderstood. Such a follower is left out, and such a leader has a refusal.
  */
 
+import { isTooOld, waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import type { Check } from "@quorate/consensus";
 import { eraOf, eraStep, isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import { type ReplayDelays, replayDelayOf } from "@quorate/consensus/leadership.ts";
+import type { Endpoint } from "./endpoint.ts";
 import type { FollowerEndpoint, View } from "./leader-source.ts";
 
 /** The part of a sidecar's status that routing looks at. */
@@ -29,6 +33,7 @@ export type SeenStatus = {
   readonly commitLsn: bigint | null;
   readonly appliedLsn: bigint | null;
   readonly quiesced: boolean;
+  readonly sidecarVersion?: string;
   readonly sleep?: string;
   readonly checks?: readonly Check[];
   readonly replayDelays?: ReplayDelays;
@@ -94,6 +99,7 @@ function follows(table: LeaderTable, { status, lost }: Entry): boolean {
     status.state === "follower" &&
     status.postgres === "running" &&
     status.consistent &&
+    !isTooOld(status.sidecarVersion ?? "") &&
     replayDelayOf(status) === 0 &&
     status.term === table.highestTerm
   );
@@ -108,6 +114,11 @@ function heardLeader(table: LeaderTable): View["leader"] {
     }
   }
   return undefined;
+}
+
+function endpointOf({ node, term, host, pgPort: port, sidecarVersion: release = "" }: SeenStatus): Endpoint {
+  const refusal = isTooOld(release) ? whyNotBeside([{ name: node, release }], waysOfCluster) : undefined;
+  return { node, term, host, port, ...(refusal !== undefined && { refusal }) };
 }
 
 const stopsReads = ({ state, stops }: Check): boolean => state === "failed" && stops.includes("read");
@@ -141,10 +152,7 @@ export function viewOf(table: LeaderTable): View {
   const sleeps = leader === undefined && all.some(({ status }) => status.sleep === "suspended");
   const heard = leader === undefined && !sleeps ? heardLeader(table) : undefined;
   return {
-    leader:
-      leader === undefined
-        ? heard
-        : { node: leader.node, term: leader.term, host: leader.host, port: leader.pgPort },
+    leader: leader === undefined ? heard : endpointOf(leader),
     ...(leader?.commitLsn ? { commitLsn: leader.commitLsn } : {}),
     holding: leader?.sleep === "draining" ? drains : (leader?.quiesced ?? false),
     followers: sleeps ? [] : followers,

@@ -7,6 +7,7 @@ import * as net from "node:net";
 import { deserialize, serialize } from "node:v8";
 import type { Logger } from "@quorate/common";
 import type { Parcel, Pass } from "../cluster/departures.ts";
+import { oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
 import type { Orders } from "../cluster/orders.ts";
 import { movingVersion } from "../session/moving.ts";
 import type { Answered } from "../stats/table.ts";
@@ -38,10 +39,9 @@ type Greeting = {
   readonly pid: number;
   readonly generation: number;
   readonly ports: readonly Omit<OpenPort, "fd">[];
-  /** PEER(0.2): Undefined: it is of an earlier version, which keeps them for itself. */
-  readonly orders?: Orders;
-  /** PEER(0.2): 0: none. Undefined: it is of an earlier version, which doesn't say. */
-  readonly metricsPort?: number;
+  readonly orders: Orders;
+  /** 0: none. */
+  readonly metricsPort: number;
   readonly leader?: Address | undefined;
 };
 
@@ -133,7 +133,7 @@ export class TakeoverSocket {
 
   /** The process before may serve its metrics there, and will close the port. */
   mayHaveHeld(port: number): boolean {
-    return this.#before !== undefined && (this.#before.metricsPort ?? port) === port;
+    return this.#before?.metricsPort === port;
   }
 
   /** Undefined: it knows none, or doesn't say. */
@@ -300,5 +300,11 @@ function greetingOf(descriptors: Descriptors, socket: number): Before {
       "a gateway runs with this configuration, but doesn't hand over: another process may be taking its place",
     );
   }
-  return { ...(deserialize(taken.bytes) as Greeting), socket, side, takeoverSocket, fds };
+  const greeting = deserialize(taken.bytes) as Greeting;
+  if (!Object.hasOwn(greeting, "metricsPort")) {
+    throw new Error(
+      `the gateway that runs is of a release before ${oldestPeer.release}, so this one can't take over its clients: stop it first`,
+    );
+  }
+  return { ...greeting, socket, side, takeoverSocket, fds };
 }

@@ -1,7 +1,7 @@
 /** Makes and removes a fleet's clusters. No client has seen a half-made one, so it is removed, never continued. */
 
 import { randomBytes, randomInt } from "node:crypto";
-import { createLogger, messageOf, poll, workflowInOldReasons } from "@quorate/common";
+import { createLogger, messageOf, poll } from "@quorate/common";
 import { registerClusterName, type Seat } from "@quorate/config/host-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
@@ -20,7 +20,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { titleOf } from "./batch.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import type { Kept } from "./kept.ts";
-import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
+import { callHosts, checkUpgradeWindow, complaintsOf, type Order, order } from "./orders.ts";
 import { type PlacementSpec, place } from "./placement.ts";
 import type { Entry, Recipe, Register } from "./register.ts";
 import { seal, stopSingleNode } from "./seal.ts";
@@ -30,6 +30,7 @@ const askTimeoutMs = 3_000;
 /** Says why, if such a host is alive. */
 export async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
   const { greetings, hindrances } = await callHosts(fleet, ids);
+  checkUpgradeWindow(greetings);
   const full = [...greetings].flatMap(([id, { cannotWrite }]) => (cannotWrite === true ? [id] : []));
   complaintsOf(hindrances).forEach(say);
   for (const id of full) {
@@ -72,8 +73,7 @@ export async function runsWorkflow({ file }: Shard): Promise<boolean> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "use", {}, askTimeoutMs).catch(() => undefined),
   );
-  // PEER(0.2): Its nodes say this only in words.
-  return (await Promise.all(asked)).some((use) => use?.runsWorkflow ?? workflowInOldReasons(use?.busy ?? []));
+  return (await Promise.all(asked)).some((use) => use?.runsWorkflow === true);
 }
 
 /** The cluster's nodes know it: it may have been upgraded, or copied. Undefined: none with data answers. */

@@ -278,6 +278,8 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
     if (entry === undefined && !(await register.dropped()).some((each) => each.name === name)) {
       throw bad(`the fleet has no database ${name}: see "quorate fleet list"`);
     }
+    const { checkUpgradeWindow, greetHosts } = await import("./orders.ts");
+    checkUpgradeWindow(await greetHosts(register.fleet));
     if (
       entry?.stage === "ready" &&
       (await (await clusters()).runsWorkflow(clusterIn(register.fleet, entry)))

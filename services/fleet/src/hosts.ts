@@ -67,7 +67,7 @@ import {
 } from "./fleet-file.ts";
 import { parseImportSources } from "./import-sources.ts";
 import { followsFrom, nextVersion, outOfDateAdvice } from "./lineage.ts";
-import { callHosts, complaintsOf, greetHosts, type Hindrance, order } from "./orders.ts";
+import { callHosts, checkUpgradeWindow, complaintsOf, greetHosts, type Hindrance, order } from "./orders.ts";
 import { place } from "./placement.ts";
 import { withRegister } from "./register.ts";
 import { stopHost } from "./stop-host.ts";
@@ -363,9 +363,10 @@ const diskError = /\b(ENOSPC|EDQUOT|EFBIG|EROFS|EIO|EACCES|EPERM): [^,]*|Unknown
 /** Gives each host the list of hosts and its newest certificate. Returns those that didn't get them. */
 export async function configureHosts(fleet: Fleet): Promise<Hindrance[]> {
   const { greetings, hindrances } = await callHosts(fleet);
+  checkUpgradeWindow(greetings);
   // Before any host is told: one that was away would accept an old copy.
   for (const [id, { edition, served }] of greetings) {
-    if (edition !== undefined && !followsFrom(fleet, edition, served.length === 0)) {
+    if (!followsFrom(fleet, edition, served.length === 0)) {
       throw cliErrors.error("refused", `${id}: ${outOfDateAdvice}`);
     }
   }

@@ -7,6 +7,7 @@ import { request } from "node:https";
 import path from "node:path";
 import { text } from "node:stream/consumers";
 import { codeOf, hostPort, messageOf, readTlsFiles } from "@quorate/common";
+import { waysOfFleet, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
 import { hostNamed, hostPaths, hostPorts, sentHostConfigSchema } from "@quorate/config/host-config.ts";
@@ -105,8 +106,8 @@ export type Greeting = {
   /** The shared processes of this run have started. */
   readonly isReady: boolean;
   readonly certificateEndsAtMs: number;
-  /** PEER(0.2): The edition of the host's host.json. An older agent doesn't report it. */
-  readonly edition?: Edition;
+  /** The edition of the host's host.json. */
+  readonly edition: Edition;
   /** True if the last `configure` could not write host.json, or still hangs. */
   readonly cannotWrite?: boolean;
   /** Clusters whose node here didn't get the host's PostgreSQL, because of an error. */
@@ -221,6 +222,15 @@ export async function callHosts(fleet: Fleet, ids: readonly string[] = fleet.hos
 
 /** Returns the greetings of the hosts that answer. */
 export const greetHosts = async (fleet: Fleet) => (await callHosts(fleet)).greetings;
+
+/** Throws if one of these hosts runs a release that is too old for this one. */
+export function checkUpgradeWindow(greetings: ReadonlyMap<string, Pick<Greeting, "running">>): void {
+  const peers = [...greetings].map(([name, { running }]) => ({ name, release: running }));
+  const refusal = whyNotBeside(peers, waysOfFleet);
+  if (refusal !== undefined) {
+    throw cliErrors.error("refused", refusal);
+  }
+}
 
 /** What is wrong with hosts that are alive. */
 export const complaintsOf = (hindrances: readonly Hindrance[]): string[] => [

@@ -4,7 +4,6 @@
  */
 import { randomUUID } from "node:crypto";
 import { poll, refreshProgramCopy } from "@quorate/common";
-import { waysOfFleet, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import { registerClusterName } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
@@ -21,7 +20,7 @@ import {
   registerClusterOf,
   type Seated,
 } from "./fleet-file.ts";
-import { callHosts, greet, order } from "./orders.ts";
+import { callHosts, checkUpgradeWindow, greet, order } from "./orders.ts";
 import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
 import { UpgradeProgress } from "./upgrade-progress.ts";
@@ -31,11 +30,7 @@ const limits = { timeoutMs: 180_000, intervalMs: 300 };
 /** Returns the release that all hosts have. */
 async function check(fleet: Fleet): Promise<string> {
   const { greetings, hindrances } = await callHosts(fleet);
-  const peers = [...greetings].map(([name, { running }]) => ({ name, release: running }));
-  const refusal = whyNotBeside(peers, waysOfFleet);
-  if (refusal !== undefined) {
-    throw cliErrors.error("refused", refusal);
-  }
+  checkUpgradeWindow(greetings);
   const [away] = hindrances;
   if (away !== undefined) {
     throw cliErrors.error("node_unreachable", `an upgrade needs all hosts, but ${away.text}`);

@@ -181,7 +181,7 @@ export function performRow(
     const cluster = await finder(target);
     refuse(name, row, kindOf(cluster));
     if (!forEveryRelease.has(name)) {
-      await (await import("./upgrade-window.ts")).checkUpgradeWindow(cluster);
+      await (await import("./upgrade-window.ts")).checkUpgradeWindow(cluster, isForAllShards(cluster, target));
     }
     await reporter.event({
       kind: "found",
