@@ -10,20 +10,9 @@ import { repoRoot } from "../scripts/lib/repo.ts";
  * a window. A number may only fall, and the markers of a later release can't be listed.
  */
 const overdue: Readonly<Record<string, number>> = {
-  // The two sides of the protocol between gateway and shard go together, when the sharding C is restructured. Until then,
-  // nothing keeps a standalone gateway from starting beside older nodes.
   "extension/": 19,
-  "gateway/": 20,
-  // These serve such a gateway.
-  "lib/config/": 1,
-  "operator/": 1,
-  // Released exports and the simulator use these, and so do the commands that work with every release.
-  "lib/consensus/": 3,
-  // Commands on a fleet, and on shards other than the one that they address, don't ask for the release first.
-  "lib/control/": 2,
-  "services/": 3,
-  // Most of these are optional fields of the control socket and of a gateway's watch.
-  "sidecar/": 7,
+  // routing/serving.ts goes with its last callers, in ddl/blocks.ts and execution/references.ts.
+  "gateway/": 1,
 };
 const listable = ["0.1", "0.2"];
 

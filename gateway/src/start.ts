@@ -349,7 +349,9 @@ class GatewayProcess {
   }
 
   get #servesOtherShards(): boolean {
-    const hasLeader = this.#shards.all.some(({ leaders: { view } }) => view.leader !== undefined && view.leader.refusal === undefined);
+    const hasLeader = this.#shards.all.some(
+      ({ leaders: { view } }) => view.leader !== undefined && view.leader.refusal === undefined,
+    );
     return hasLeader && this.#workers !== undefined && !this.#isDraining;
   }
 

@@ -36,13 +36,11 @@ test("notices are read by their channel", async (t) => {
   t.ok(isIndexProgress(new Map(present(vectors.indexProgress))));
 });
 
-test("an error's condition is read from its field, or from the DETAIL of an earlier release", async (t) => {
+test("an error's condition is read from its field, and never from its DETAIL", async (t) => {
   for (const [name, { fields, condition }] of Object.entries(vectors.errors)) {
     t.equal(conditionIn(fields), condition, name);
     t.equal(conditionIn({ ...fields, D: "Other words." }), condition, `${name}, by the field alone`);
-    // A condition without a DETAIL is newer than those releases.
-    const earlier = fields["D"] === undefined ? null : condition;
-    t.equal(conditionIn({ ...fields, d: undefined }), earlier, `${name}, from an earlier release`);
+    t.equal(conditionIn({ ...fields, d: undefined }), null, `${name}, without the field`);
     t.equal(conditionIn({ ...fields, d: "integer", D: "Other words." }), null, `${name}, control`);
   }
 });

@@ -50,8 +50,8 @@ export function whyNotLogins({ logins, roles }: ClusterSpec): string | undefined
 }
 
 /**
- * PEER(0.2): For gateway.json. Not before the nodes have taken it, because gateways of an earlier release refuse the section. Nor
- * does it name the password's file before the gateways' secret has that.
+ * For gateway.json. It waits until the nodes have taken the settings, because only that step notes that the gateways' secret
+ * has the password's file, which the section names.
  */
 export const loginsSection = ({ spec, done }: Roster): object | undefined =>
   done["logins"]

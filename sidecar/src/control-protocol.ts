@@ -78,10 +78,10 @@ export type ControlStatus = SharedStatus & {
   readonly ioBytes?: number | undefined;
   readonly awaitsSnapshot?: boolean | undefined;
   readonly lastError?: string | undefined;
-  /** PEER(0.2): What is left of the pause of which `pauseFailover` has told. Absent: Postgres is of an earlier release. */
-  readonly failoverPausedMs?: number | undefined;
-  /** PEER(0.2): Postgres refuses growth below this much free space. Absent: it is of an earlier release, and refuses nothing. */
-  readonly minFreeBytes?: number | undefined;
+  /** What is left of the pause of which `pauseFailover` has told. */
+  readonly failoverPausedMs: number;
+  /** Postgres refuses growth below this much free space. */
+  readonly minFreeBytes: number;
 };
 
 /** An absent or null duration counts as 0. */
@@ -170,8 +170,8 @@ export const controlStatusSchema: z.ZodType<ControlStatus, unknown> = z.object({
   ioBytes: z.number().optional(),
   awaitsSnapshot: z.boolean().optional(),
   lastError: z.string().optional(),
-  failoverPausedMs: count.optional(),
-  minFreeBytes: count.optional(),
+  failoverPausedMs: count.default(0),
+  minFreeBytes: count.default(0),
 });
 
 export const fenceResultSchema = z.object({

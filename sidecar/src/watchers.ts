@@ -70,7 +70,7 @@ export class Watchers {
     return this.#watchers.size;
   }
 
-  /** PEER(0.2): The gateways that watch this node. Those of earlier releases take no questions. */
+  /** The gateways that watch this node. Those of 0.1 and 0.2 take no questions, so `doctor` names them as gaps. */
   get gateways(): WatchingGateway[] {
     return [...this.#watchers.values()].flatMap(({ request: { watcher, answersAs } }): WatchingGateway[] => {
       if (answersAs) {

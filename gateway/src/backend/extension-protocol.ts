@@ -1,7 +1,6 @@
 /**
  * Reads what the extension tells a gateway in errors and notices. docs/internals/shard-protocol.md describes the protocol, and
- * extension/src/gateway_protocol.h is the other end. This is the only file of the gateway that knows the texts which
- * earlier releases send instead of a condition. Pure.
+ * extension/src/gateway_protocol.h is the other end. Pure.
  */
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
@@ -80,9 +79,6 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
     : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(more ?? 0) };
 }
 
-/** PEER(0.2): The SQLSTATE with which a shard of an earlier release refuses the orders "after" and "check". */
-export const unknownOrder = "22023";
-
 const frequentHeads = [
   ["wrote", `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0Mwrote `],
   ["drew", `SINFO\0VINFO\0C${forGateway}\0R${channels.call}\0Mdrew `],
@@ -113,27 +109,11 @@ const conditions = [
 /** What an error says beyond its SQLSTATE. */
 export type ErrorCondition = (typeof conditions)[number];
 
-type ErrorFields = {
-  readonly code: string;
-  readonly detail?: string | undefined;
-  /** The field "d". */
+/** `dataType`: the field "d". */
+export function errorCondition({
+  dataType,
+}: {
   readonly dataType?: string | undefined;
-};
-
-export function errorCondition({ code, detail = "", dataType }: ErrorFields): ErrorCondition | undefined {
-  return conditions.find((each) => dataType === `quorate:${each}`) ?? conditionInOldDetail(code, detail);
-}
-
-/** PEER(0.2): Releases 0.1 and 0.2 send only a DETAIL. */
-function conditionInOldDetail(code: string, detail: string): ErrorCondition | undefined {
-  if (code === "QR010" && (detail === "committed" || detail === "raced")) {
-    return detail === "raced" ? "lost_race" : "partly_committed";
-  }
-  if (code === "QR011" && detail === "That takes a transaction block, and a gateway that relays it.") {
-    return "needs_block";
-  }
-  if (detail.endsWith("Nothing of the request was committed.")) {
-    return "nothing_committed";
-  }
-  return detail.endsWith("Part of the request was committed.") ? "partly_committed" : undefined;
+}): ErrorCondition | undefined {
+  return conditions.find((each) => dataType === `quorate:${each}`);
 }

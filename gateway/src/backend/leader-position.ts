@@ -20,7 +20,7 @@ type Answered = (lsn: bigint | undefined, parts: ReadonlyMap<string, number>) =>
 /** Each with whether it is patient. */
 type Askers = Map<Answered, boolean>;
 
-/** PEER(0.2): An older release has no such setting, and a server without a quorum leaves it empty. */
+/** A PostgreSQL without the extension has no such setting, and a server without a quorum leaves it empty. */
 const positionSql = "SELECT pg_catalog.current_setting('quorate.leader_lsn', true)";
 
 /** The position is read after the parts, so it includes the commit of a part that isn't listed. */

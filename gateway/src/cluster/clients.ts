@@ -113,7 +113,7 @@ export class Clients implements SessionHost {
   poolOf({ database, user }: SessionSpec, proof: Proof | undefined): Pool {
     const before = this.#pools.get(`${database}\0${user}`);
     // The role has lost its company login. Its earlier sessions must not go on with the keys of the new password.
-    // PEER(0.2): As a rule its identity has changed, too, but a leader of an earlier release doesn't count revocations.
+    // As a rule its identity has changed, too, but not if it has lost that login by becoming privileged.
     if (proof !== undefined && !isDelegated(proof.keys) && isDelegated(before?.account.keys)) {
       before?.end();
     }

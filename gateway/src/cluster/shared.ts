@@ -106,7 +106,7 @@ export class Shared {
     const { localServer: local, pool } = this.#config;
     const timeoutMs = pool.connectTimeoutMs;
     const isLocal = foreign === undefined && local?.host === host && local.port === port;
-    // PEER(0.2): A server of an earlier release has no such socket.
+    // `localServer` only offers a shorter way. Without its socket, the server is reached as any other.
     if (isLocal && existsSync(`${local.socketDirectory}/.s.PGSQL.${port}`)) {
       return { host: local.socketDirectory, port, timeoutMs };
     }

@@ -51,7 +51,7 @@ export function isRevokedSince(atLogin: UserEntry, now: UserEntry | undefined): 
   return (
     now?.oid !== atLogin.oid ||
     Number(now.revocations ?? 0) > Number(atLogin.revocations ?? 0) ||
-    // PEER(0.2): A leader of an earlier release doesn't count revocations.
+    // A role that has become privileged loses its company login without a revocation.
     (atLogin.method !== undefined && now.method === undefined)
   );
 }

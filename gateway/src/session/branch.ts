@@ -8,7 +8,6 @@ import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
-import { unknownOrder } from "../backend/extension-protocol.ts";
 import type { Trouble } from "../backend/holder.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Ended, Result, ResultLimits } from "../backend/result.ts";
@@ -56,9 +55,6 @@ const endedAlone: WireError = wireError("ERROR", "57P01", "the server has ended 
 });
 
 const goOnAfter: Resume = (branch) => branch.finishAndGoOn();
-
-/** PEER(0.2): Connections to shards of an earlier release, which would otherwise log an error for each transaction. */
-const takeNoOrders = new WeakSet<Connection>();
 
 export class Branch implements Waiter {
   readonly session: Session;
@@ -180,12 +176,10 @@ export class Branch implements Waiter {
       server.noteCommitted(this.pool.target.appliedLsn);
     }
     const order = server.reader ? undefined : this.link.takeOrder?.(server);
-    if (order !== undefined && !takeNoOrders.has(server)) {
+    if (order !== undefined) {
       server.internal(order.sql, ({ error }) => {
         if (error === undefined) {
           order.done();
-        } else if (error.code === unknownOrder) {
-          takeNoOrders.add(server);
         }
         void (server.phase !== "closed" && this.#afterOwnQuery(server));
       });

@@ -32,7 +32,7 @@ export type MovedClient = {
   readonly identity: string | undefined;
   /** The new cluster of a major upgrade, if its gateway belonged to that. */
   readonly cluster?: string | undefined;
-  /** PEER(0.2): The last in which a node has served it. Absent if an older release has packed it. */
+  /** The last in which a node has served it. Like `cluster`, it is added to what packUp() returns. */
   readonly term?: number;
   readonly readOnly: boolean;
   /** As it was told both. */

@@ -25,8 +25,8 @@ export type MovedWhole = Omit<MovedShardedClient, "prepared"> & {
   readonly role: string | undefined;
   /** It reads on followers what it has written. */
   readonly readsOwn: boolean;
-  /** PEER(0.2): These two are absent if an older release has packed it. */
-  readonly unfinished?: readonly UnfinishedPart[];
+  readonly unfinished: readonly UnfinishedPart[];
+  /** PEER(0.3): A takeover can't tell its gateways from those of 0.2, which leave this out. */
   readonly earlierCommits?: readonly EarlierCommit[];
 };
 
@@ -256,7 +256,7 @@ export async function unpack(
   moved: MovedWhole,
 ): Promise<Reported> {
   shardSessions.goOn(settingsOf(moved.settings), moved.role);
-  for (const part of moved.unfinished ?? []) {
+  for (const part of moved.unfinished) {
     shardSessions.unfinished.add(part);
   }
   names.aimAt(moved.aim ?? "", false);

@@ -29,7 +29,8 @@ export async function reachLeader(
   let problem: string | undefined;
   do {
     const { leader } = leaders.view;
-    problem = leader === undefined ? "no leader is known" : (leader.refusal ?? (await problemOf(leader, context)));
+    problem =
+      leader === undefined ? "no leader is known" : (leader.refusal ?? (await problemOf(leader, context)));
     if (problem === undefined) {
       return;
     }

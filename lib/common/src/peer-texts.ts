@@ -5,7 +5,7 @@
  */
 import type { Condition } from "./conditions.ts";
 
-// --- Nodes of releases 0.1 and 0.2
+// --- Nodes of releases 0.1 and 0.2. These are released exports, and the commands that work with every release use them.
 
 export const saysRevoked = (message: string): boolean => /the certificate of \S+ is revoked/.test(message);
 

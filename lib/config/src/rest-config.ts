@@ -97,7 +97,10 @@ export function jwksUrlOf(text: string): URL | undefined {
   return new URL(address);
 }
 
-/** PEER(0.1): Gateways of 0.1 would take a bare URL for a secret. This way they find a key with which nobody can sign. */
+/**
+ * A released export, and the stored form of a URL. A program that takes a bare URL for a secret finds a key with which
+ * nobody can sign.
+ */
 export function storedJwtSecret(text: string): string {
   const url = text.startsWith("{") ? undefined : jwksUrlOf(text);
   const key = url && generateKeyPairSync("ed25519").publicKey.export({ format: "jwk" });

@@ -342,8 +342,8 @@ function endLease(work: Work): void {
 }
 
 /**
- * PEER(0.1): Sidecars of an older release don't say which life they are, and their Postgres doesn't know such rules: where one of
- * them takes part, nodes are counted by their names once more, or there would be no leader in the midst of an upgrade.
+ * Sidecars of release 0.1 don't say which life they are, and their Postgres doesn't know such rules. Where one of them takes
+ * part, nodes are counted by their names. This stays because `switchover` and `failover` work with every release.
  */
 function ruleToLead({ attempt }: Work, { candidate }: Plan, ruleset: Ruleset): Rule | undefined {
   const older = [...attempt.reports.values()].some(

@@ -202,7 +202,7 @@ export function judge(input: JudgeInput): Verdict {
   const verdict = all.ok && least(all) < least(byLogs) ? all : byLogs;
   const { newest } = verdict;
   const best = lowest(verdict.valid, handicap);
-  // PEER(0.1): Release 0.1 always reports 0, so that says something only beside another value.
+  // Release 0.1, with which `failover` still works, always reports 0. So that says something only beside another value.
   const recovers = ({ upMs }: Report): boolean => upMs === 0 && verdict.valid.some((each) => each.upMs !== 0);
   // A node that isn't consistent serves no fetch, and an ex-leader replays all since its last checkpoint.
   const startsAtOnce = (report: Report): boolean =>

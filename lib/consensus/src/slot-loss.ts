@@ -38,7 +38,7 @@ export type NodeSlots = {
 
 export type SlotOfLeader = Pick<SlotReport, "name" | "kind" | "failover" | "temporary" | "invalid">;
 
-/** PEER(0.1): The status of an older release names only the failover slots. */
+/** The status of release 0.1 names only the failover slots, and `switchover` works with every release. */
 export function slotsInStatus({ slots = [], allSlots }: NodeSlots): readonly SlotOfLeader[] {
   return (
     allSlots ??

@@ -50,7 +50,6 @@ export function leaderServer(cluster: string, database: string, leader: () => Pr
     name: `${cluster}/${database}`,
     isOurs: true,
     followerLacks: (slot) => followerLacks(cluster, slot),
-    // PEER(0.2): A sidecar of an earlier release answers without them.
     disks: async () => (await askSidecar<DiskAnswer>({ disksOf: cluster }))?.disks ?? [],
     async address() {
       const { socketDirectory: host, port } = await leader();

@@ -13,10 +13,6 @@ const pauseToleranceMs = 2_000;
 const answerMs = 2_000;
 
 function commandFor(status: NodeStatus, control: ControlStatus): ControlCommand | null {
-  // PEER(0.2): The Postgres of an earlier release knows neither command.
-  if (control.failoverPausedMs === undefined) {
-    return null;
-  }
   const leftMs = pauseLeftMs([status]);
   if (Math.abs(leftMs - control.failoverPausedMs) > pauseToleranceMs) {
     return { cmd: "pauseFailover", leftMs };

@@ -175,9 +175,8 @@ export class DiskSpaceMonitor {
   /** Returns the minimum of free space that Postgres works with, if one is configured. */
   async #chosenMinimum(): Promise<number | undefined> {
     const { control } = this.#node;
-    // PEER(0.2): During an upgrade the leader's Postgres may be of an earlier release, and refuse nothing whatever its files say.
-    if (control?.minFreeBytes !== undefined || control?.state === "leader") {
-      return control.minFreeBytes ?? 0;
+    if (control !== null) {
+      return control.minFreeBytes;
     }
     if (performance.now() >= this.#minimum.untilMs) {
       const bytes = bytesOfSetting((await this.#node.tuning.configured())[minFreeSetting]);

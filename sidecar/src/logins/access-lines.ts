@@ -28,11 +28,11 @@ const builtWith = new Map([
 const identHeader = '# Written by the sidecar, from "quorate login rules".';
 
 /** Some mistakes have no message in these views, only empty columns. */
-const trialSql = `select current_setting('hba_file') as used, f.* from (select) one left join (
+const trialSql = `select * from (
     select 'hba' as file, line_number, error from pg_hba_file_rules where error is not null or auth_method is null
     union all
     select 'ident', line_number, error from pg_ident_file_mappings where error is not null or map_name is null
-  ) f on true order by file, line_number limit 1`;
+  ) f order by file, line_number limit 1`;
 
 const textOf = (lines: readonly string[]): string => lines.map((line) => `${line}\n`).join("");
 
@@ -129,16 +129,10 @@ export class AccessLineFiles {
       putPrivateFile(files.hba, textOf(lines.hba), owner);
       putPrivateFile(files.ident, textOf(lines.ident), owner);
       const server = { socketDirectory: paths.run, port: config.ports.postgres };
-      const [{ used, file, line_number: number, error } = {}] = await localQuery(server, trialSql, {
+      const [{ file, line_number: number, error } = {}] = await localQuery(server, trialSql, {
         applicationName: "quorate sidecar",
         options: "-c quorate_own.trial=on",
       });
-      // PEER(0.2): Its Postgres reads another file.
-      if (used !== files.hba) {
-        throw refuse(
-          `Postgres of ${config.node.id} still runs an earlier release: finish "quorate cluster upgrade" first`,
-        );
-      }
       if (file === "hba" || file === "ident") {
         const said = `Postgres of ${config.node.id} says: ${error ?? "an option is not valid"}`;
         throw refuse(aboutLine(file, lines[file][Number(number) - 1] ?? "", said));

@@ -34,7 +34,6 @@ t.test("a node says that writes are refused only if its Postgres refuses them", 
     return refusesWrites(report);
   };
   t.equal(await refuses({ state: "leader", minFreeBytes: moreThanAnyDisk }), true);
-  t.equal(await refuses({ state: "leader" }), false, "it is of an earlier release");
   t.equal(await refuses({ state: "leader", minFreeBytes: 0 }), false, "it has another value than the files");
   t.equal(await refuses(null), true, "while it is down, the files tell what it would do");
 });

@@ -16,7 +16,6 @@ import { Missed } from "../execution/by-id.ts";
 import type { Context, End } from "../execution/context.ts";
 import { misunderstood, call as statementCall } from "../execution/pieces.ts";
 import { countOf } from "../execution/reply.ts";
-import { allShardsServe } from "../routing/serving.ts";
 import { runCalled } from "../run.ts";
 import { mayEndTransaction } from "../transactions/decisions.ts";
 import { probePostponed, runErrands } from "../transactions/errands.ts";
@@ -223,10 +222,7 @@ export class Calls implements CallListener {
     // In a transaction block a procedure couldn't commit.
     const keepsOutOfBlock =
       call.hasCommitted || (call.isOptional && mayEndTransaction(transactions.statement));
-    if (
-      !(await allShardsServe(context.names.map, context.askShard)) ||
-      (transaction === undefined ? keepsOutOfBlock : transaction.explicit && call.mustLast === true)
-    ) {
+    if (transaction === undefined ? keepsOutOfBlock : transaction.explicit && call.mustLast === true) {
       return declined;
     }
     if (transaction === undefined) {

@@ -31,7 +31,7 @@ export class Failure extends Error {
   }
 
   get condition(): ErrorCondition | undefined {
-    return errorCondition({ code: this.code, detail: this.field("D"), dataType: this.field("d") });
+    return errorCondition({ dataType: this.field("d") });
   }
 
   get asFatal(): Buffer {

@@ -4,12 +4,11 @@
  */
 
 import { literal } from "../../backend/settings.ts";
-import { asFailure, unsupported } from "../connections/messages.ts";
+import { asFailure } from "../connections/messages.ts";
 import { callSql } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
 import { locksAtHome } from "../execution/lock-holders.ts";
-import { allShardsServe } from "../routing/serving.ts";
 import { changedRows } from "../transactions/changed-rows.ts";
 import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
 import { skipIds } from "../transactions/own-ids.ts";
@@ -172,14 +171,6 @@ async function homesVersion(
   return version ?? "own";
 }
 
-/** PEER(0.2): A shard of an earlier release doesn't tell what it draws, so the value might be outdated. */
-async function lastValue(context: Context, _: ShardSession, sequence: string): Promise<string> {
-  if (!(await allShardsServe(context.names.map, context.askShard))) {
-    throw unsupported("currval() or lastval(), while a shard runs the previous release,", "Use RETURNING.");
-  }
-  return context.lastValues.answer(sequence);
-}
-
 /** All copies of a reference table get the time of the shard that asks first. */
 async function commonTime({ transactions }: Context, _: ShardSession, own: string): Promise<string> {
   return transactions.current?.reports.commonTime(own) ?? own;
@@ -207,7 +198,7 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   version: homesVersion,
   draw: (context, asker, question) => untilPassed(context, () => drawInOrder(context, asker, question)),
   changed: ({ transactions }, _, question) => changedRows(transactions.current, question),
-  last: lastValue,
+  last: async ({ lastValues }, _, sequence) => lastValues.answer(sequence),
   time: commonTime,
   locks: locksAtHome,
   position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),

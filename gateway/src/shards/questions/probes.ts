@@ -34,8 +34,6 @@ type Question = {
   readonly values: string;
   /** It has waited for a while, under this name. */
   readonly waiter: string;
-  /** PEER(0.2): A shard of an earlier release would misread a verdict that has a clock. */
-  readonly takesClock: boolean;
 };
 
 /** The transaction's own rows, locks and definitions are on its members. */
@@ -55,7 +53,7 @@ async function answerOf(
   values: string,
   member: ShardSession | undefined,
 ): Promise<ProbeAnswer> {
-  // PEER(0.2): The space asks for the shard's clock. Earlier releases skip it.
+  // The space asks for the shard's clock.
   return readProbeAnswer(await callAt(context, shard, member, "probe", `${values} `));
 }
 
@@ -109,7 +107,7 @@ function mustPostpone(
 async function verdictFor(
   context: Context,
   asker: ShardSession,
-  { purpose, span, values, waiter, takesClock }: Question,
+  { purpose, span, values, waiter }: Question,
   failed: Promise<void>,
 ): Promise<string> {
   const isBusy = !(purpose === "built" && runsBlock(context)) && mustPostpone(context, asker, purpose);
@@ -151,9 +149,7 @@ async function verdictFor(
   return textOfFinding(
     verdict,
     answers.map(({ lsn = "0" }, at) => ({ identifier: identifiers[at] ?? "0", lsn })),
-    takesClock
-      ? answers.reduce((highest, { clock = 0n }) => (clock > highest ? clock : highest), 0n)
-      : undefined,
+    answers.reduce((highest, { clock = 0n }) => (clock > highest ? clock : highest), 0n),
   );
 }
 
@@ -213,19 +209,13 @@ export async function answerProbe(
   void failed.then(() => {
     hasFailed = true;
   });
-  const takesClock = seat.endsWith(":clock");
   const answerer = answerers.get(purpose ?? "");
   const answer = (): Promise<string> => {
     if (answerer !== undefined) {
       return answerer(context, asker, Buffer.from(values, "hex"), failed);
     }
     const waiter = name.join(" ");
-    return verdictFor(
-      context,
-      asker,
-      { purpose: purpose as Purpose, span, values, waiter, takesClock },
-      failed,
-    );
+    return verdictFor(context, asker, { purpose: purpose as Purpose, span, values, waiter }, failed);
   };
   // Statistics, snapshots and texts don't fit into a seat. Their question has a ticket in the place of a name, as a call has.
   const atLength = (hex: string): string => `call ${name.join(" ")} ${hex}`;

@@ -19,12 +19,8 @@ async function statesOn(member: ShardSession, first: number, count: number): Pro
 /** UPGRADE_MARK in extension/src/sharding/executor/pieces.c. */
 const upgradeMark = "\n/* quorate: not all shards number rows */";
 
-/**
- * An earlier version of the extension's SQL lacks the function, so that part of the question stays.
- * PEER(0.2): Only the setting. After a return to release 0.2, a shard still has the function, but can't run it.
- */
-const numbersRowsSql =
-  "SELECT pg_catalog.to_regproc('quorate.changed_rows') FROM pg_catalog.current_setting('quorate.ordered_commits', true) s WHERE s IS NOT NULL";
+/** An earlier version of the extension's SQL lacks the function. */
+const numbersRowsSql = "SELECT pg_catalog.to_regproc('quorate.changed_rows')";
 
 const knownToNumber = new WeakSet<ShardSession>();
 

@@ -109,7 +109,7 @@ export class Reports {
   readonly changes = new Map<ShardName, string>();
   /** The rows of the last statement that each shard was forwarded, see blocks.ts. */
   readonly counts = new Map<ShardName, string>();
-  /** PEER(0.2): For each reference table that a shard has changed: a digest, and its name. An older release tells none. */
+  /** For each reference table that a shard has changed: a digest, and its name. */
   readonly copies = new Map<ShardName, string[]>();
   /** Those whose probes wait until the other members are free, see probes.ts. */
   readonly postponed = new Set<ShardName>();
@@ -177,12 +177,12 @@ export class Reports {
       this.#worded = rest;
     } else if (kind === "copies") {
       this.copies.set(from, rest === "" ? [] : rest.split("\n"));
-    } else if (kind === "fires" || kind === "trigger") {
+    } else if (kind === "fires") {
       const fired = this.#firedAs(rest);
-      // PEER(0.2): A shard of release 0.2 says only "trigger".
-      void ((kind === "fires" || !fired.announced.includes(from)) && fired.announced.push(from));
-      void (kind === "fires" && fired.notices.set(from, notices));
-      fired.isDoubtful ||= kind === "trigger";
+      fired.announced.push(from);
+      fired.notices.set(from, notices);
+    } else if (kind === "trigger") {
+      this.#firedAs(rest).isDoubtful = true;
     } else if (kind === "firing") {
       const [name, firing] = readFiring(from, rest);
       const fired = this.#firedAs(name);

@@ -6,7 +6,6 @@
 
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
-import { unknownOrder } from "../../backend/extension-protocol.ts";
 import { nextStamp } from "../connections/clock.ts";
 import { failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -70,8 +69,7 @@ async function showsLaterCommit(
   const lacking = keepers.flatMap((keeper) => keeper.takeLacking() ?? []).join(" ");
   const checks = (lacking === "" ? [] : newcomers).map(async (shardSession) => {
     const { told, error } = await shardSession.request(query(`SET LOCAL quorate.stamp = 'check ${lacking}'`));
-    // PEER(0.2): An earlier release doesn't know the order. The client's next attempt needs no check, so it works there too.
-    return error === undefined || error.code === unknownOrder ? told?.late !== false : Promise.reject(error);
+    return error === undefined ? told?.late !== false : Promise.reject(error);
   });
   return (await allOf(checks)).includes(true);
 }

@@ -105,10 +105,8 @@ async function revokeOn(shard: Shard, name: string): Promise<boolean> {
   const literal = pg.escapeLiteral(name);
   const endSessions = `perform pg_terminate_backend(pid) from pg_stat_activity where usename = ${literal};`;
   // An open transaction of the role could hold a lock on the role's row.
-  const steps = [endSessions, ...leaveGroups(role)];
-  // PEER(0.2): A leader of an earlier release doesn't do this by itself.
-  const lock = `if exists (select from pg_roles where rolname = ${literal} and rolcanlogin) then alter role ${role} nologin password null; ${endSessions} end if;`;
-  await onLeader(shard, atOnce([...steps, lock]));
+  // The extension then locks the role (extension/src/logins/opting_out.c).
+  await onLeader(shard, atOnce([endSessions, ...leaveGroups(role)]));
   return true;
 }
 

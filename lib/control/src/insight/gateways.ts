@@ -62,7 +62,8 @@ export function gatewaysOf(home: Shard, seen: readonly Watching[]): { gateways: 
     const isUnique = places.filter((each) => each === placeOf(name)).length === 1;
     return { name, label: isUnique ? placeOf(name) : name, through: address };
   });
-  // PEER(0.2): A gateway of an earlier release doesn't say whose it is. The twins of a major upgrade run none.
+  // `doctor` works with every release, and a gateway of 0.1 or 0.2 doesn't say whose it is.
+  // The twins of a major upgrade run none.
   const expected = earlier.size > 0 || home.isTwin === true ? [] : home.file.nodes;
   const missing = expected.filter(({ id, ports }) => ports.pooler !== undefined && !places.includes(id));
   return {

@@ -181,7 +181,10 @@ export function performRow(
     const cluster = await finder(target);
     refuse(name, row, kindOf(cluster));
     if (!forEveryRelease.has(name)) {
-      await (await import("./upgrade-window.ts")).checkUpgradeWindow(cluster, isForAllShards(cluster, target));
+      await (await import("./upgrade-window.ts")).checkUpgradeWindow(
+        cluster,
+        isForAllShards(cluster, target),
+      );
     }
     await reporter.event({
       kind: "found",

@@ -1,5 +1,10 @@
 /** Refuses operations on a cluster that runs a release which is too old for this one (docs/upgrade.md). */
-import { compareReleases, oldestPeer, waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import {
+  compareReleases,
+  oldestPeer,
+  waysOfCluster,
+  whyNotBeside,
+} from "@quorate/common/internal/upgrade-window.ts";
 import { releasesOf } from "@quorate/proto/internal/peer-releases.ts";
 import { isFirstRelease, manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
@@ -10,7 +15,9 @@ import { cliErrors } from "../error-codes.ts";
 const askTimeoutMs = 3_000;
 
 const peersOf = (shards: readonly Shard[]) =>
-  releasesOf(shards.flatMap(({ file }) => file.nodes.map((node) => ({ id: node.id, grpc: grpcAddress(node) }))));
+  releasesOf(
+    shards.flatMap(({ file }) => file.nodes.map((node) => ({ id: node.id, grpc: grpcAddress(node) }))),
+  );
 
 /**
  * An operation must not wait for a shard that it doesn't need. So the other shards are asked only if it addresses all of
