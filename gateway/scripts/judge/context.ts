@@ -3,11 +3,11 @@ import { existsSync, rmSync } from "node:fs";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { freePort, makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
+import { createLogger, freePort, makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
 import { startPostgres, type TestPostgres } from "@quorate/lab/servers/plain.ts";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { startLoadedServer } from "../../../scripts/lib/postgres/loaded.ts";
-import { startTestGateway } from "../../test/lib/gateway.ts";
+import { parseConfig, startGateway } from "@quorate/gateway";
 import type { Known, Results } from "./verdict.ts";
 
 export type Way = "direct" | "through";
@@ -97,14 +97,17 @@ async function withGateway<T>(
   if (way === "direct") {
     return await work({ postgres, way, port: postgres.port });
   }
-  const gateway = await startTestGateway(
-    { host, port: postgres.port },
-    {
-      pool: { size: options.poolSize ?? 40 },
-      transport: process.env["GATEWAY_TRANSPORT"] ?? "native",
-      ...options.gateway,
-    },
-  );
+  const config = parseConfig({
+    listen: { host: "127.0.0.1", port: 0 },
+    server: { host, port: postgres.port },
+    authentication: { method: "trust" },
+    log: { level: "warn" },
+    workers: 1,
+    pool: { size: options.poolSize ?? 40 },
+    transport: process.env["GATEWAY_TRANSPORT"] ?? "native",
+    ...options.gateway,
+  });
+  const gateway = await startGateway({ config, log: createLogger({ name: "gateway", level: "warn" }) });
   try {
     return await work({ postgres, way, port: gateway.port });
   } finally {
