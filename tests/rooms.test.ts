@@ -31,8 +31,8 @@ const withoutGroup = (file: string): string => file.replace(/^(lib|services|test
 
 const roomOf = (file: string): string => withoutGroup(file).split("/")[0] ?? "";
 
-/** Tests beside a package, and programs that run them. */
-const isBeside = (file: string): boolean => /^[^/]+\/(test|scripts)\//.test(withoutGroup(file));
+/** Tests beside a package. */
+const isBeside = (file: string): boolean => /^[^/]+\/test\//.test(withoutGroup(file));
 
 /** They lead the names of earlier releases to where these are now, in whichever package. */
 const isForwarder = (file: string): boolean =>

@@ -161,10 +161,10 @@ const program = (name: string, file: string, what: string): ProgramSuite => ({
 });
 
 export const programSuites: readonly ProgramSuite[] = [
-  program("fuzz-gateway", "gateway/scripts/fuzz.ts", "the gateway's fuzzers, seed after seed"),
+  program("fuzz-gateway", "tests/gateway-fuzz.ts", "the gateway's fuzzers, seed after seed"),
   program("fuzz-reads", "tests/shards/reads/fuzz.ts", "random queries on shards and on one server"),
   program("fuzz-shards", "tests/shards/lib/campaign.ts", "random requests on shards and on one server"),
-  program("judge-gateway", "gateway/scripts/judge.ts", "drivers' own suites through the gateway"),
+  program("judge-gateway", "test-tools/drivers/judge.ts", "drivers' own suites through the gateway"),
   program("judge-reads", "tests/shards/suites/judge.ts", "other projects' queries on shards"),
   program("judge-rest", "tests/rest/judge.ts", "PostgREST's own tests"),
   program("loop", "regress/loop.ts", "random faults on raw servers"),

@@ -7,23 +7,23 @@ import { mkdir, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { Command, Option } from "commander";
-import { suiteOf } from "./judge/checkout.ts";
-import type { Given, Suite, Way } from "./judge/context.ts";
-import { libpq } from "./judge/libpq.ts";
-import { drizzle, knex, kysely, sequelize, typeorm } from "./judge/libraries.ts";
-import { nodePostgres } from "./judge/node-postgres.ts";
-import { pgbench } from "./judge/pgbench.ts";
-import { postgresjs } from "./judge/postgresjs.ts";
-import { psycopg } from "./judge/psycopg.ts";
-import { psycopg3 } from "./judge/psycopg3.ts";
-import { asyncpg, pgjdbc, pgx, sqlalchemy } from "./judge/registries.ts";
-import { core, isolation } from "./judge/regress.ts";
-import * as batches from "./judge/shards/drivers.ts";
-import { peewee, peeweeSharded } from "./judge/shards/peewee.ts";
-import { pgbench as shardedPgbench } from "./judge/shards/pgbench.ts";
-import * as orm from "./judge/shards/sqlalchemy.ts";
-import { stopShards, useShards } from "./judge/shards/target.ts";
-import { tools } from "./judge/shards/tools.ts";
+import { suiteOf } from "./suites/checkout.ts";
+import type { Given, Suite, Way } from "./suites/context.ts";
+import { libpq } from "./suites/libpq.ts";
+import { drizzle, knex, kysely, sequelize, typeorm } from "./suites/libraries.ts";
+import { nodePostgres } from "./suites/node-postgres.ts";
+import { pgbench } from "./suites/pgbench.ts";
+import { postgresjs } from "./suites/postgresjs.ts";
+import { psycopg } from "./suites/psycopg.ts";
+import { psycopg3 } from "./suites/psycopg3.ts";
+import { asyncpg, pgjdbc, pgx, sqlalchemy } from "./suites/registries.ts";
+import { core, isolation } from "./suites/regress.ts";
+import * as batches from "./suites/shards/drivers.ts";
+import { peewee, peeweeSharded } from "./suites/shards/peewee.ts";
+import { pgbench as shardedPgbench } from "./suites/shards/pgbench.ts";
+import * as orm from "./suites/shards/sqlalchemy.ts";
+import { stopShards, useShards } from "./suites/shards/target.ts";
+import { tools } from "./suites/shards/tools.ts";
 import {
   afterRepetition,
   compare,
@@ -33,7 +33,7 @@ import {
   unexplained,
   type Verdict,
   withRefusals,
-} from "./judge/verdict.ts";
+} from "./suites/verdict.ts";
 
 const unsharded: Readonly<Record<string, Suite>> = {
   core,

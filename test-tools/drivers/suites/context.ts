@@ -4,10 +4,10 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { createLogger, freePort, makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
+import { parseConfig, startGateway } from "@quorate/gateway";
 import { startPostgres, type TestPostgres } from "@quorate/lab/servers/plain.ts";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { startLoadedServer } from "../../../scripts/lib/postgres/loaded.ts";
-import { parseConfig, startGateway } from "@quorate/gateway";
 import type { Known, Results } from "./verdict.ts";
 
 export type Way = "direct" | "through";

@@ -10,7 +10,7 @@ import {
   surefireResults,
   unexplained,
   withRefusals,
-} from "../scripts/judge/verdict.ts";
+} from "../suites/verdict.ts";
 
 const output = `# parallel group (3 tests):  a b c
 ok 1         + alpha                                   12 ms

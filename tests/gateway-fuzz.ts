@@ -3,7 +3,7 @@ import { spawn } from "node:child_process";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { Command } from "commander";
-import { repoRoot } from "../../scripts/lib/repo.ts";
+import { repoRoot } from "../scripts/lib/repo.ts";
 
 const given = new Command("fuzz:gateway")
   .description("wire and session fuzzers; ends with the first seed that fails, whose output is shown")
