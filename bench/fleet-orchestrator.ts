@@ -9,11 +9,10 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { certify, freePortRange, newAuthority, newKey, poll, sleep } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
-import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import { watchersOf } from "@quorate/orchestrator/fleet/rendezvous.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import {
   type NodeStatus,
   type SidecarHandlers,
@@ -21,6 +20,7 @@ import {
   startSidecarServer,
   suspendedRestMs,
 } from "@quorate/proto";
+import { addressProperties } from "@quorate/proto/internal/addresses.ts";
 
 import { Command } from "commander";
 

@@ -1,6 +1,7 @@
 /** The commands of `quorate`, their options and their help; what they do is in the table of control/. */
 
 import { codeOf, messageOf } from "@quorate/common";
+import { absolutePolicy } from "@quorate/config/internal/policy-module.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { defaultNodes, defaultZones } from "@quorate/control/deployment/places.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
@@ -13,7 +14,6 @@ import {
   parseShardCount,
   parseZones,
 } from "@quorate/control/providers/local/plan.ts";
-import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { addExtensions } from "./commands/extensions.ts";
 import { addFleet } from "./commands/fleet.ts";

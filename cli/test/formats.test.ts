@@ -8,13 +8,13 @@ import { clusterRecordSchema, emptyRecord } from "@quorate/config/cluster-record
 import { parseMapChanges } from "@quorate/config/fleet-map.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { nextHostConfig, sentHostConfigSchema } from "@quorate/config/host-config.ts";
+import { loadOrchestratorConfig } from "@quorate/config/internal/orchestrator-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { openCluster, paths, updateBinDir, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { setPolicy } from "@quorate/control/providers/local/membership.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { up } from "@quorate/control/providers/local/up.ts";
 import { programsForBackup } from "@quorate/control/upgrades/installation.ts";
-import { loadOrchestratorConfig } from "@quorate/orchestrator/orchestrator-config.ts";
 import t, { type Test } from "tap";
 
 /** A short path, because sockets would lie below it. */

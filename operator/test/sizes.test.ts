@@ -1,7 +1,7 @@
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { nodeId } from "@quorate/consensus";
 import { pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import t from "tap";
 import type { NodeFacts } from "../src/decide/facts.ts";
 import { spareNodes } from "../src/decide/pods.ts";

@@ -2,10 +2,10 @@
 
 import assert from "node:assert";
 import { bundlesIn, withBundles } from "@quorate/config/internal/bundle-list.ts";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import { changeProblem, nodeId, preferredTo, type Ruleset } from "@quorate/consensus";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";
 import {
   type Action,

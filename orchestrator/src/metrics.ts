@@ -1,8 +1,8 @@
 /** Prometheus metrics of one orchestrator; docs/operating.md lists them. */
 import type { Decision, NodeId, Observation, Outcome } from "@quorate/consensus";
+import type { CallRecord } from "@quorate/proto/internal/coordinator-shell.ts";
 import { Counter, Gauge, Histogram, Registry } from "prom-client";
 import type { Listener } from "./orchestrator.ts";
-import type { CallRecord } from "./shell/coordinator-shell.ts";
 
 const secondsBuckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30];
 

@@ -26,13 +26,21 @@ import {
   type Term,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { addressesOf } from "./addresses.ts";
-import { AuditTrail, inputsOf, occasionOf } from "./events.ts";
+import { addressesOf } from "@quorate/proto/internal/addresses.ts";
+import {
+  type CohortEvent,
+  CohortWatcher,
+  type WatcherOptions,
+} from "@quorate/proto/internal/cohort-watcher.ts";
+import {
+  type CallRecord,
+  CoordinatorShell,
+  type NodeDirectory,
+} from "@quorate/proto/internal/coordinator-shell.ts";
+import { AuditTrail, inputsOf, occasionOf } from "@quorate/proto/internal/events.ts";
+import { look, type Memory, noMemory } from "@quorate/proto/internal/observe.ts";
 import { withReasons } from "./no-leader.ts";
-import { look, type Memory, noMemory } from "./observe.ts";
 import { type Repair, type RepairResult, repair } from "./repairs.ts";
-import { type CohortEvent, CohortWatcher, type WatcherOptions } from "./shell/cohort-watcher.ts";
-import { type CallRecord, CoordinatorShell, type NodeDirectory } from "./shell/coordinator-shell.ts";
 
 /** Metrics and /status listen here. The orchestrator needs no answer. */
 export type Listener = {

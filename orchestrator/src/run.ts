@@ -2,11 +2,11 @@
 
 import { randomBytes } from "node:crypto";
 import type { Logger } from "@quorate/common";
+import type { OrchestratorConfig } from "@quorate/config/internal/orchestrator-config.ts";
+import { knownPolicies } from "@quorate/config/internal/policy-text.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import { Metrics } from "./metrics.ts";
 import { Orchestrator } from "./orchestrator.ts";
-import type { OrchestratorConfig } from "./orchestrator-config.ts";
-import { knownPolicies } from "./policy-text.ts";
 
 /** `turn` counts the orchestrators of its zone that act before it. */
 export function makeOrchestrator(config: OrchestratorConfig, parentLog: Logger, turn = 0) {

@@ -1,10 +1,10 @@
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { troublesOf } from "../src/fleet/troubles.ts";
-import { rulesetFor } from "../src/policy-text.ts";
 
 const at = new Date(0).toISOString();
 const of = (statuses: NodeStatus[], nowMs = 0) => troublesOf({ nodes: 3, statuses, isHealthy: true }, nowMs);

@@ -1,15 +1,15 @@
 /** Real orchestrators and maps of 30 hosts, with clusters in memory. `npm test -- --suite fleet-sim` has 10,000 of them. */
 import { createLogger, poll } from "@quorate/common";
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { coordinatorId, formatRuleset, nodeId, term } from "@quorate/consensus";
 import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import type { NodeStatus, SidecarClient, Subscription } from "@quorate/proto";
+import { addressProperties } from "@quorate/proto/internal/addresses.ts";
 import t from "tap";
-import { addressProperties } from "../src/addresses.ts";
 import { watchersOf } from "../src/fleet/rendezvous.ts";
 import { Share } from "../src/fleet/share.ts";
-import { rulesetFor } from "../src/policy-text.ts";
 
 const count = Number(process.env["QUORATE_CLUSTERS"] ?? 100);
 const random = new Random(Number(process.env["QUORATE_SEED"] ?? 1));

@@ -1,12 +1,12 @@
 import { createLogger, poll } from "@quorate/common";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { coordinatorId, defaultDetectorOptions, formatRuleset } from "@quorate/consensus";
 import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
+import { addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
 import t, { type Test } from "tap";
-import { addressProperties } from "../src/addresses.ts";
 import { healthOf } from "../src/http.ts";
 import { Orchestrator } from "../src/orchestrator.ts";
-import { rulesetFor } from "../src/policy-text.ts";
-import { CohortSession } from "../src/shell/cohort-session.ts";
 
 const log = createLogger({ name: "test", level: process.env["TEST_LOG"] === undefined ? "silent" : "info" });
 const zones = { n1: "a", n2: "b", n3: "c" };

@@ -14,9 +14,9 @@ import {
   strainOf,
   successors,
 } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { askLeader, changeAsPlanned } from "@quorate/proto/internal/hand-over.ts";
 import { waitingSegmentsIn } from "./backup/archive-watch.ts";
 import { openSession } from "./cluster/cohort-changes.ts";
 import { meetsRule } from "./roles.ts";

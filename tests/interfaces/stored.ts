@@ -11,7 +11,7 @@ import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { parseRuleset } from "@quorate/consensus";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { BuiltRelease } from "@quorate/lab/machines/releases.ts";
-import { parseEvent } from "@quorate/orchestrator/events.ts";
+import { parseEvent } from "@quorate/proto/internal/events.ts";
 import { LeaseFile } from "@quorate/sidecar/budget/lease-file.ts";
 import { loadStores } from "@quorate/sidecar/node-stores.ts";
 import type { SidecarNodeOptions } from "@quorate/sidecar/sidecar-node-types.ts";

@@ -1,6 +1,6 @@
 /** Errors of the command line. */
 import { defineErrors } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
 
 export const cliErrors = defineErrors({
   adoption_blocked: {

@@ -1,6 +1,7 @@
 /** The goal of a cohort after a change of its members, whoever lists them. */
+
+import { parsePolicy, rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { builtInPolicies, nodeId } from "@quorate/consensus";
-import { parsePolicy, rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import t from "tap";
 import type { ClusterNode } from "../src/deployment/deployment.ts";
 import { cohortNodeOf, type GoalInput, memberGoal } from "../src/nodes/member-goal.ts";

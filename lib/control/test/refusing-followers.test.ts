@@ -1,8 +1,8 @@
 /** A rolling restart waits for a follower that streams but accepts no session, and says why. */
 import type { Check } from "@quorate/consensus";
 import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
 import t from "tap";
 import { statusFindings } from "../src/insight/status-findings.ts";
 import { outlastRefusals, refusalsAmong, requireSessions } from "../src/nodes/refusing-followers.ts";

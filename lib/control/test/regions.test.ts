@@ -1,7 +1,8 @@
 /** What `up`, `status` and `region promote` make of regions. */
+
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { formatRuleset, lsn, nodeId, term } from "@quorate/consensus";
 import { statusOf } from "@quorate/lab/samples/statuses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { sightingOf } from "../src/deployment/observe.ts";

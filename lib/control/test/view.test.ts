@@ -2,8 +2,8 @@ import { restartPauseMs } from "@quorate/common";
 import { term } from "@quorate/consensus";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import { repairPauseMs } from "@quorate/orchestrator/orchestrator.ts";
-import { reopenPauseMs } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { reopenPauseMs } from "@quorate/proto/internal/cohort-watcher.ts";
 import t from "tap";
 import { formatPicture, isWhole, pictureOf, type Sighting } from "../src/status/cluster-status.ts";
 import {

@@ -4,8 +4,8 @@
  */
 
 import { isDeepStrictEqual } from "node:util";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { maxShards } from "@quorate/config/topology.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import {
   backupPrint,
   hasGrown,

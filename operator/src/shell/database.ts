@@ -19,8 +19,8 @@ import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import type { Call, Name, Result } from "@quorate/control/operations/index.ts";
 import { type ClusterPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { performInWorker } from "@quorate/control/worker.ts";
-import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
+import { CohortWatcher } from "@quorate/proto/internal/cohort-watcher.ts";
 import {
   type Description,
   manage,

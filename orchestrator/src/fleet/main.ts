@@ -12,10 +12,10 @@ import {
   registerClusterName,
 } from "@quorate/config/host-config.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
+import { CohortWatcher } from "@quorate/proto/internal/cohort-watcher.ts";
 import { MapFollower } from "@quorate/proto/internal/fleet-follower.ts";
 import { Gauge, Registry } from "prom-client";
 import { healthOf, startHttp } from "../http.ts";
-import { CohortWatcher } from "../shell/cohort-watcher.ts";
 import { mapSource } from "./map-source.ts";
 import { Share } from "./share.ts";
 import { troublesOf } from "./troubles.ts";

@@ -3,6 +3,7 @@
  * after its node is removed. So the seats say what is left to do, and the map always has every node that counts.
  */
 import { nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import { parsePolicy } from "@quorate/config/internal/policy-text.ts";
 import { builtInPolicies } from "@quorate/consensus";
 import type {
   MemberChange,
@@ -13,7 +14,6 @@ import type {
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
 import { say } from "@quorate/control/report.ts";
-import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { makeNodeAt, removeNodeAt, unfitHosts } from "./clusters.ts";
 import { clusterIn, type Fleet, openFleet, type Seated } from "./fleet-file.ts";
 import { place } from "./placement.ts";

@@ -1,11 +1,11 @@
 /** Pure: an action of the page is an operation, and its preview is that operation's dry run. */
 import { createHash } from "node:crypto";
 import { labelSchema, nodeIdSchema } from "@quorate/config/config-file.ts";
+import { policyPath } from "@quorate/config/internal/policy-module.ts";
 import { builtInPolicies } from "@quorate/consensus";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { isNeeded } from "@quorate/control/status/advice.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
-import { policyPath } from "@quorate/orchestrator/policy-module.ts";
 import type { Action, Role } from "@quorate/web/api.ts";
 import { z } from "zod";
 

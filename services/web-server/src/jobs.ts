@@ -4,6 +4,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { codeOf, type Logger, messageOf, QuorateError } from "@quorate/common";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { explainRuleset } from "@quorate/consensus";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
@@ -13,7 +14,6 @@ import { counted } from "@quorate/control/report.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { recordEvent } from "@quorate/control/status/events.ts";
 import { performInWorker } from "@quorate/control/worker.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import type { Action, Job, Preview } from "@quorate/web/api.ts";
 import { callOf, fingerprintOf, outageOf, type Plan, wordsOf } from "./actions.ts";
 

@@ -5,7 +5,7 @@ import type { Shard } from "@quorate/control/internal/deployment.ts";
 import type { ClusterPicture, Sighting } from "@quorate/control/status/cluster-status.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
-import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
+import { readRuleset } from "@quorate/proto/internal/coordinator-shell.ts";
 import type { ShardDetails, ShardView, Story } from "@quorate/web/api.ts";
 import { detailsOf } from "./details.ts";
 import { recent } from "./recent.ts";

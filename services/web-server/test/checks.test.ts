@@ -1,8 +1,8 @@
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import type { Ability, Check } from "@quorate/consensus";
 import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";
 import { followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { verdictOf } from "@quorate/web/verdict.ts";
 import t from "tap";
 import { provenMargin, shardView } from "../src/shard-view.ts";

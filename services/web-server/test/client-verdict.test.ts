@@ -1,10 +1,11 @@
 /** What status, doctor and the page say first when clients fail, when a follower refuses them, and without an answer. */
+
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { type Check, formatRuleset } from "@quorate/consensus";
 import type { Finding } from "@quorate/control/internal/live-types.ts";
 import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";
 import { followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { entriesOf } from "@quorate/web/internal/findings.ts";
 import { verdictOf } from "@quorate/web/verdict.ts";

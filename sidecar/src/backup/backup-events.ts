@@ -39,7 +39,7 @@ export type BackupEvent = {
   readonly code?: string;
 };
 
-/** Formats an event in the same way as coordinators do (orchestrator/src/events.ts). */
+/** Formats an event in the same way as coordinators do (lib/proto/src/coordination/events.ts). */
 export function eventLine(
   event: BackupEvent,
   who: { readonly id: string; readonly node: string; readonly term: number; readonly atMs: number },

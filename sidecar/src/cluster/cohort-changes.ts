@@ -5,6 +5,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { hostPort, type Logger, messageOf } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import {
   type CohortNode,
   goalOfRepair,
@@ -15,11 +16,10 @@ import {
   type Ruleset,
   withLife,
 } from "@quorate/consensus";
-import { addressProperties } from "@quorate/orchestrator/addresses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { describeStep, isAction, performStep } from "@quorate/proto/internal/cohort-steps.ts";
 
 const foundTimeoutMs = 120_000;
 

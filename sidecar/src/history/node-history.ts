@@ -2,8 +2,8 @@
 import { type Logger, messageOf } from "@quorate/common";
 import type { Job } from "@quorate/config/jobs.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
-import { parseEvent } from "@quorate/orchestrator/events.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { parseEvent } from "@quorate/proto/internal/events.ts";
 import type { HistoryRange, HistoryRecord, Sample } from "@quorate/proto/internal/history-operations.ts";
 import type { OperationHandlers, ReplyOf } from "@quorate/proto/management.ts";
 import type { EventLog } from "../event-log.ts";

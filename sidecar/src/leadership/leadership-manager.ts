@@ -23,9 +23,9 @@ import {
   stepReturn,
   type Term,
 } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import { forCluster, type NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { changeAsPlanned } from "@quorate/proto/internal/hand-over.ts";
 import type { leadershipOperations } from "@quorate/proto/leadership-operations.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { openSession, rulesetOf } from "../cluster/cohort-changes.ts";

@@ -15,8 +15,8 @@ import {
   standbyOf,
   withLife,
 } from "@quorate/consensus";
-import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { addressProperties } from "@quorate/proto/internal/addresses.ts";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { leadsWithQuorum } from "../roles.ts";

@@ -15,8 +15,8 @@ import {
   whyUnable,
 } from "@quorate/consensus";
 import { termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
-import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
+import { addressesOf, type NodeAddress } from "@quorate/proto/internal/addresses.ts";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
 import { followsLeader, hasComeUp, leadsWithQuorum } from "../roles.ts";

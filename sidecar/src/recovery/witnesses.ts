@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import { type Era, formatLsn, parseLsn, term } from "@quorate/consensus";
 import type { FencedLog } from "@quorate/consensus/internal/era-witnesses.ts";
-import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.ts";
+import { addressesOf, type NodeAddress } from "@quorate/proto/internal/addresses.ts";
 import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-store.ts";
 import { eraIn, rulesetsIn } from "./recorded-era.ts";

@@ -9,8 +9,8 @@ import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { SlotReport } from "@quorate/consensus";
-import { copierSlot, listSlots } from "@quorate/orchestrator/shell/slot-list.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { copierSlot, listSlots } from "@quorate/proto/internal/slot-list.ts";
 import type { Part } from "../part.ts";
 
 type HeldSlotsOptions = {

@@ -1,8 +1,8 @@
 /** When the leader opens the databases after a takeover, and what it reports until then. */
 import { type ClusterRecord, emptyRecord, reopenSql } from "@quorate/config/cluster-record.ts";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { Registry } from "prom-client";
 import t from "tap";
 import { Opening } from "../../src/cluster/opening.ts";

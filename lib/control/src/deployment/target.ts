@@ -15,10 +15,10 @@ import {
 } from "@quorate/common";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { sidecarAddress } from "@quorate/config/shard-list.ts";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";

@@ -1,5 +1,5 @@
 /** Merges the replies of all nodes into the result of `quorate history`. It is pure. */
-import { type AuditEvent, mergeEvents } from "@quorate/orchestrator/events.ts";
+import { type AuditEvent, mergeEvents } from "@quorate/proto/internal/events.ts";
 import { figureNames, sampleMs } from "@quorate/proto/internal/history-figures.ts";
 import type { HistoryRange, NodeSummary, Side } from "@quorate/proto/internal/history-operations.ts";
 import type { ReplyOf } from "@quorate/proto/management.ts";

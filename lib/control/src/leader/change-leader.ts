@@ -12,10 +12,10 @@ import {
   noLsn,
   preferredTo,
 } from "@quorate/consensus";
-import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
-import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { askLeader, changeAsPlanned } from "@quorate/proto/internal/hand-over.ts";
+import { wakeIfAsleep } from "@quorate/proto/internal/sleep.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";

@@ -10,9 +10,9 @@ import {
   slotsInStatus,
   successors,
 } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { listSlots } from "@quorate/orchestrator/shell/slot-list.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { listSlots } from "@quorate/proto/internal/slot-list.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";

@@ -1,7 +1,8 @@
 /** Pure: which node an operator's leader change should choose, and what to say if that node can't lead. */
+
+import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
 import { type NodeId, type Observation, successors } from "@quorate/consensus";
 import { describeCheck, whyUnable } from "@quorate/consensus/checks.ts";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
 
 export type SuccessorInput = {

@@ -8,9 +8,9 @@ import {
   nextCohortStep,
   type Observation,
 } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { describeStep, isAction, performStep } from "@quorate/proto/internal/cohort-steps.ts";
 import { withCohortSession } from "../deployment/cohort-session.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { sidecarsOf } from "../deployment/observe.ts";

@@ -1,4 +1,6 @@
 /** Pure: the goal of the cohort after a change of its members or its policy. */
+
+import type { ChosenPolicy } from "@quorate/config/internal/policy-text.ts";
 import {
   type CohortGoal,
   type CohortNode,
@@ -7,8 +9,7 @@ import {
   type Policy,
   type Ruleset,
 } from "@quorate/consensus";
-import { addressProperties } from "@quorate/orchestrator/addresses.ts";
-import type { ChosenPolicy } from "@quorate/orchestrator/policy-text.ts";
+import { addressProperties } from "@quorate/proto/internal/addresses.ts";
 import type { ClusterNode } from "../deployment/deployment.ts";
 import type { MemberChange } from "../deployment/provider.ts";
 import { bad, cliErrors } from "../error-codes.ts";

@@ -4,8 +4,8 @@
  */
 
 import { hostPort } from "@quorate/common";
+import { knownPolicies, parsePolicy } from "@quorate/config/internal/policy-text.ts";
 import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } from "@quorate/consensus";
-import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
 import { type ClusterNode, type Deployment, findNode } from "../deployment/deployment.ts";
 import { answers } from "../deployment/observe.ts";

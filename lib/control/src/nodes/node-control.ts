@@ -9,8 +9,8 @@ import {
   whyNotStopped,
   whyUnable,
 } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type ControlAction, connectSidecar } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
 import { type ClusterNode, findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";

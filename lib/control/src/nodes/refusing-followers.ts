@@ -3,8 +3,8 @@
  * restart isn't complete until it does, and no other node should go down meanwhile.
  */
 import { whyNoSessions, whyUnable } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
 import { cliErrors } from "../error-codes.ts";
 import { checkJob } from "../jobs/steps.ts";
 import { say } from "../report.ts";

@@ -1,6 +1,7 @@
 /** What the policy standby-region needs of a cluster. */
+
+import { parsePolicy } from "@quorate/config/internal/policy-text.ts";
 import { formatStandby, type Standby, standbyIn } from "@quorate/consensus";
-import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";

@@ -3,8 +3,8 @@
  * follower, so one must go below its leader. That one then leads, and the others take its values from the log.
  */
 import { type NodeId, noLsn, successors } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

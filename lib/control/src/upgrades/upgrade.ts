@@ -10,7 +10,7 @@ import {
   whyNotBeside,
 } from "@quorate/common/internal/upgrade-window.ts";
 import type { NodeId } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type ClusterNode, type Deployment, programsOf, type Shard } from "../deployment/deployment.ts";

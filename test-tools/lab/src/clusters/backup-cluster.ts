@@ -19,7 +19,7 @@ import { accessOf } from "@quorate/control/internal/deployment.ts";
 import { openDirToPostgres, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
-import type { AuditEvent } from "@quorate/orchestrator/events.ts";
+import type { AuditEvent } from "@quorate/proto/internal/events.ts";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { withClient } from "../checkers/contents.ts";

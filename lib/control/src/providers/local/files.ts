@@ -17,8 +17,8 @@ import {
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
+import type { OrchestratorConfigInput } from "@quorate/config/internal/orchestrator-config.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
-import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { useClientAccess } from "@quorate/proto";
 import { accessOf, type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";

@@ -1,10 +1,10 @@
 /** Pure: the options of `quorate up` become the contents of cluster.json and of each sidecar.json. */
 
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { maxShards } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { defaultNodes, defaultZones, portsFrom, zoneOfNode } from "../../deployment/places.ts";
 
 export type UpOptions = {

@@ -14,6 +14,7 @@ import {
 } from "@quorate/common";
 import { type BackupConfigInput, backupConfigSchema, withFiles } from "@quorate/config/backup-config.ts";
 import { repositoryName } from "@quorate/config/cluster-backup.ts";
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { checkLocale } from "@quorate/config/locale.ts";
 import { type Secrets, writeSecrets } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
@@ -23,7 +24,6 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { standbyOf } from "@quorate/consensus";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
 import { backupOption } from "../../backups/backup-option.ts";
 import { backupSection, hasOwnKey, isUsual, localBackup } from "../../backups/backup-section.ts";

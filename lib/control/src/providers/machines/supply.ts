@@ -3,8 +3,8 @@
  * leader brings new nodes into the cohort.
  */
 import { codeOf } from "@quorate/common";
+import { parsePolicy } from "@quorate/config/internal/policy-text.ts";
 import { builtInPolicies } from "@quorate/consensus";
-import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { answers, askLeader, describeAll, grpcAddress, leaderNode } from "../../deployment/observe.ts";

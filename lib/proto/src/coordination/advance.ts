@@ -3,7 +3,7 @@
  * doesn't give up meanwhile. It is pure.
  */
 import { harmlessWalBytes, megabytes, type NodeId, replayDelayOf } from "@quorate/consensus";
-import type { NodeStatus } from "@quorate/proto";
+import type { NodeStatus } from "../index.ts";
 
 /** A copy or a stop that begins again and again doesn't advance. */
 const maxBeginnings = 3;

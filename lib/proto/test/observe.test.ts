@@ -1,11 +1,11 @@
+import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { formatRuleset, type Observed, rankOf, term } from "@quorate/consensus";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
-import type { NodeStatus, WatchEnd } from "@quorate/proto";
 import t from "tap";
-import { addressesOf, addressProperties } from "../src/addresses.ts";
-import { linkOf, look, noMemory, type WatchedFacts } from "../src/observe.ts";
-import { rulesetFor } from "../src/policy-text.ts";
+import { addressesOf, addressProperties } from "../src/coordination/addresses.ts";
+import { linkOf, look, noMemory, type WatchedFacts } from "../src/coordination/observe.ts";
+import type { NodeStatus, WatchEnd } from "../src/index.ts";
 
 const members = ["n1", "n2", "n3"].map((id, i) => ({
   id: nodeId(id),

@@ -11,7 +11,7 @@ import {
   type Policy,
   type PolicyOptions,
 } from "@quorate/consensus";
-import { orchestratorErrors } from "./error-codes.ts";
+import { orchestratorErrors } from "./option-errors.ts";
 import { loadPolicy, policyPath } from "./policy-module.ts";
 
 export type ChosenPolicy = {

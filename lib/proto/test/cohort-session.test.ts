@@ -1,8 +1,8 @@
 import { createLogger } from "@quorate/common";
 import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
-import { type SidecarHandlers, startSidecarServer } from "@quorate/proto";
 import t from "tap";
-import { CohortSession } from "../src/shell/cohort-session.ts";
+import { CohortSession } from "../src/coordination/cohort-session.ts";
+import { type SidecarHandlers, startSidecarServer } from "../src/index.ts";
 
 t.test("a command hears a leader whose statuses take more than a second", async (t) => {
   const watch: SidecarHandlers["watch"] = (_, { send, signal }) => {

@@ -5,7 +5,7 @@
 import { formats, knowsFormat } from "@quorate/common";
 import { mergeByTime } from "@quorate/common/internal/wrong-clocks.ts";
 import type { NodeId, Observation } from "@quorate/consensus";
-import type { SidecarClient } from "@quorate/proto";
+import type { SidecarClient } from "../index.ts";
 
 export type SeenNode = {
   readonly link: string;

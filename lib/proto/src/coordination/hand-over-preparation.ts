@@ -10,8 +10,8 @@ import {
   type ReadinessOptions,
   stepReadiness,
 } from "@quorate/consensus";
-import type { NodeStatus } from "@quorate/proto";
-import { manage } from "@quorate/proto/management.ts";
+import type { NodeStatus } from "../index.ts";
+import { manage } from "../management.ts";
 import type { CohortSession } from "./cohort-session.ts";
 
 const askTimeoutMs = 10_000;

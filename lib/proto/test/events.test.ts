@@ -6,7 +6,7 @@ import {
   inputsOf,
   mergeEvents,
   occasionOf,
-} from "../src/events.ts";
+} from "../src/coordination/events.ts";
 
 const event: AuditEvent = {
   id: "o1-ab-1",

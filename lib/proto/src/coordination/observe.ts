@@ -14,7 +14,7 @@ import {
   rulesetsInForce,
   type Term,
 } from "@quorate/consensus";
-import type { NodeStatus, WatchEnd } from "@quorate/proto";
+import type { NodeStatus, WatchEnd } from "../index.ts";
 import { speakers } from "./speakers.ts";
 
 /** One address as the watcher sees it (shell/cohort-watcher.ts). */
@@ -175,5 +175,3 @@ function readText(memory: Memory, text: string): Ruleset | null {
   const parsed = parseRuleset(text);
   return parsed.ok ? parsed.ruleset : null;
 }
-
-export { saysDamaged } from "./compat/damage.ts";

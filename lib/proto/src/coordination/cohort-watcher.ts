@@ -3,8 +3,8 @@
  * has died, or can't be reached. The stream is reopened at once, and then with growing pauses. The watcher decides
  * nothing.
  */
-import { connectSidecar, missedBy, type NodeStatus, type SidecarClient, type WatchEnd } from "@quorate/proto";
-import { speakers } from "../speakers.ts";
+import { connectSidecar, missedBy, type NodeStatus, type SidecarClient, type WatchEnd } from "../index.ts";
+import { speakers } from "./speakers.ts";
 
 /** What is known of one address. `status` is the last one heard, however old. */
 export type WatchedNode = {

@@ -1,9 +1,9 @@
 import { mock } from "node:test";
 import { poll } from "@quorate/common";
 import { absentStatus, followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
-import type { SidecarClient, WatchHandlers } from "@quorate/proto";
 import t, { type Test } from "tap";
-import { type CohortEvent, CohortWatcher, isForeign } from "../src/shell/cohort-watcher.ts";
+import { type CohortEvent, CohortWatcher, isForeign } from "../src/coordination/cohort-watcher.ts";
+import type { SidecarClient, WatchHandlers } from "../src/index.ts";
 
 t.test("a node whose data is another cluster's is told by what most nodes hold", async (test) => {
   const [ours, theirs, none] = ["1", "2", null].map((systemIdentifier) => ({ systemIdentifier }));

@@ -1,8 +1,8 @@
 /** Suspends and wakes a cluster for an operator. Both need a running orchestrator. */
 
 import { hostPort } from "@quorate/common";
-import type { NodeStatus } from "@quorate/proto";
-import { manage } from "@quorate/proto/management.ts";
+import type { NodeStatus } from "../index.ts";
+import { manage } from "../management.ts";
 import type { CohortSession } from "./cohort-session.ts";
 
 const timeoutMs = 60_000;

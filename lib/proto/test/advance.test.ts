@@ -1,9 +1,9 @@
 /** What keeps a command waiting for the cluster, and what doesn't. */
 import { lsn, nodeId } from "@quorate/consensus";
 import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
-import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
-import { Advance } from "../src/advance.ts";
+import { Advance } from "../src/coordination/advance.ts";
+import type { NodeStatus } from "../src/index.ts";
 
 const end = 2 ** 30;
 

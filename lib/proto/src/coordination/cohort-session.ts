@@ -15,13 +15,13 @@ import {
   seenBefore,
   strainMs,
 } from "@quorate/consensus";
-import type { NodeStatus, SidecarClient, WatchEnd } from "@quorate/proto";
-import { addressesOf } from "../addresses.ts";
-import { Advance } from "../advance.ts";
-import { AuditTrail, inputsOf } from "../events.ts";
-import { look, type Memory, noMemory } from "../observe.ts";
+import type { NodeStatus, SidecarClient, WatchEnd } from "../index.ts";
+import { addressesOf } from "./addresses.ts";
+import { Advance } from "./advance.ts";
 import { CohortWatcher, type WatchedNode } from "./cohort-watcher.ts";
 import { CoordinatorShell, type NodeDirectory } from "./coordinator-shell.ts";
+import { AuditTrail, inputsOf } from "./events.ts";
+import { look, type Memory, noMemory } from "./observe.ts";
 
 const hearTimeoutMs = 3_000;
 const slowTimeoutMs = 20_000;

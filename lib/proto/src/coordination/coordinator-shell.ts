@@ -24,7 +24,7 @@ import {
   stepCoordinator,
   type Term,
 } from "@quorate/consensus";
-import type { NodeStatus, Recruited, Refusal, Reply, RulesetText, SidecarClient } from "@quorate/proto";
+import type { NodeStatus, Recruited, Refusal, Reply, RulesetText, SidecarClient } from "../index.ts";
 
 /** How the shell reaches nodes; the cohort watcher is one. */
 export interface NodeDirectory {

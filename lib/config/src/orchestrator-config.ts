@@ -1,10 +1,10 @@
 /** orchestrator.json: what one orchestrator needs to know. One node's address is enough; the others are found. */
 import path from "node:path";
 import { formats, messageOf, parseStored, readJsonFile } from "@quorate/common";
-import { isLoopback, tlsSchema } from "@quorate/config/config-file.ts";
 import { defaultDetectorOptions } from "@quorate/consensus";
 import { z } from "zod";
-import { orchestratorErrors } from "./error-codes.ts";
+import { isLoopback, tlsSchema } from "./config-file.ts";
+import { orchestratorErrors } from "./option-errors.ts";
 
 const addressSchema = z
   .string()

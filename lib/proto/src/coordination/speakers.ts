@@ -3,7 +3,7 @@
  * says that it is the same node: it must not be taken for the one that counts.
  */
 import { memberOf, parseRuleset } from "@quorate/consensus";
-import type { NodeStatus } from "@quorate/proto";
+import type { NodeStatus } from "../index.ts";
 
 export type Heard = {
   readonly reachable: boolean;
