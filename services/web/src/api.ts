@@ -1,7 +1,8 @@
 /** What the API takes and gives (docs/api.md). Its server, the page and the command line share these types. */
 import type { Finding } from "@quorate/control/internal/live-types.ts";
+import type { Place, Role } from "@quorate/control/internal/web-types.ts";
 
-export type Role = "look" | "operate";
+export type { Place, Role };
 
 export type Session = {
   readonly name: string;
@@ -70,8 +71,6 @@ export type ShardView = {
     readonly lines: readonly string[];
   } | null;
 };
-
-export type Place = { readonly id: string; readonly url: string };
 
 export type Overview = {
   readonly at: string;

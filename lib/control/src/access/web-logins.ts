@@ -4,7 +4,6 @@ import { hostPort, messageOf } from "@quorate/common";
 import { generationOf, type Revocation } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { manage } from "@quorate/proto/management.ts";
-import type { Place, Role } from "@quorate/web/api.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { listedShards, withHomeAuthority } from "../deployment/shard-set.ts";
@@ -12,6 +11,7 @@ import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 import { tokenOf } from "./web-token.ts";
+import type { Place, Role } from "./web-types.ts";
 
 const askTimeoutMs = 10_000;
 /** For the other nodes, after the first has answered. */

@@ -1,6 +1,6 @@
 /** Pure: a login is a signed text. Any node can check it, and making one needs no leader. */
 import { createHmac, timingSafeEqual } from "node:crypto";
-import type { Role } from "@quorate/web/api.ts";
+import type { Role } from "./web-types.ts";
 
 export type Login = {
   readonly name: string;
