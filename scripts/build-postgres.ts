@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { commonErrors, messageOf } from "@quorate/common";
 import { Command, Option } from "commander";
+import { installBuildTools } from "./lib/build-tools.ts";
 import { cacheRoot, makeCacheDirectory, noBuildVariable, withLock } from "./lib/cache.ts";
 import { buildExtension, buildPostgres, isComplete, prefixFor, pruneBuilds } from "./lib/postgres/build.ts";
 import { type Builds, ensureMinor } from "./lib/postgres/minors.ts";
@@ -19,7 +20,6 @@ import { chosenMajor, type PostgresRelease, pinnedRelease, pinnedReleases } from
 import { type Progress, terminalProgress } from "./lib/progress.ts";
 import { archivedPostgres } from "./lib/release/archive-cache.ts";
 import { repoRoot } from "./lib/repo.ts";
-import { installSystemPackages } from "./lib/system.js";
 
 export type PostgresBuild = {
   /** The installation, with the extension once there is one. */
@@ -106,9 +106,7 @@ async function ensurePlanned(
     );
   }
   if (!process.env[noBuildVariable]) {
-    await installSystemPackages({}).catch((error: unknown) => {
-      throw commonErrors.error("no_build_tools", messageOf(error));
-    });
+    await installBuildTools();
     // New libraries make it another build.
     if (configureOptions(plan.variant, systemHas).join() !== plan.configure.join()) {
       return ensurePostgres(options);
