@@ -2,11 +2,11 @@
 import { chmod, copyFile, mkdir } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
+import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
+import { type Bundle, type BundleOptions, makeBundle } from "@quorate/config/internal/bundle-make.ts";
+import { terminalProgress } from "@quorate/config/internal/progress.ts";
 import { Command } from "commander";
 import { ensurePostgres } from "./build-postgres.ts";
-import { catalogue } from "./lib/bundles/catalogue.ts";
-import { type Bundle, type BundleOptions, makeBundle } from "./lib/bundles/make.ts";
-import { terminalProgress } from "./lib/progress.ts";
 
 export const smallExtensions: readonly string[] = catalogue
   .filter(({ small }) => small)

@@ -3,9 +3,9 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { messageOf, run, sleep } from "@quorate/common";
+import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
+import { terminalProgress } from "@quorate/config/internal/progress.ts";
 import { Command } from "commander";
-import { pinnedReleases } from "./lib/postgres/release.ts";
-import { terminalProgress } from "./lib/progress.ts";
 import { contentsCheck } from "./lib/release/image.ts";
 import { repoRoot } from "./lib/repo.ts";
 

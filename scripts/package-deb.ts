@@ -4,10 +4,10 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
+import { terminalProgress } from "@quorate/config/internal/progress.ts";
+import { ownVersion } from "@quorate/config/internal/release-manifest.ts";
 import { Command } from "commander";
-import { terminalProgress } from "./lib/progress.ts";
 import { makeDebianPackage } from "./lib/release/debian-package.ts";
-import { ownVersion } from "./lib/release/manifest.ts";
 import { checkPackagingTools } from "./lib/release/part.ts";
 import { repoRoot } from "./lib/repo.ts";
 

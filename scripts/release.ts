@@ -2,15 +2,15 @@
 import { mkdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
+import { terminalProgress } from "@quorate/config/internal/progress.ts";
+import { ownVersion } from "@quorate/config/internal/release-manifest.ts";
 import { Command, InvalidArgumentError, Option } from "commander";
-import { terminalProgress } from "./lib/progress.ts";
 import { makeArchive } from "./lib/release/archive.ts";
 import { checkChartVersion, makeChart } from "./lib/release/chart.ts";
 import { makeDebianPackage } from "./lib/release/debian-package.ts";
 import { checkIsFree, writeRelease } from "./lib/release/directory.ts";
 import { type Engine, engines, findEngine, makeImage } from "./lib/release/image.ts";
 import type { Edition } from "./lib/release/installation.ts";
-import { ownVersion } from "./lib/release/manifest.ts";
 import { makeNpmPackages } from "./lib/release/npm-packages.ts";
 import { type Artifact, checkPackagingTools, type Workplace } from "./lib/release/part.ts";
 import { provenanceOf, refusalOf, stateOf } from "./lib/release/provenance.ts";

@@ -2,10 +2,10 @@
 import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
+import { readChanges } from "@quorate/config/internal/postgres-plan.ts";
+import { defaultRelease } from "@quorate/config/internal/postgres-release.ts";
 import { Command, Option } from "commander";
 import { newFile, readFixes } from "./lib/postgres/fixes.ts";
-import { readChanges } from "./lib/postgres/plan.ts";
-import { defaultRelease } from "./lib/postgres/release.ts";
 import { repoRoot } from "./lib/repo.ts";
 
 const header = [

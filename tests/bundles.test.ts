@@ -4,21 +4,21 @@ import { cp, mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "n
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { majors } from "@quorate/config/majors.ts";
-import t from "tap";
-import { ensurePostgres } from "../scripts/build-postgres.ts";
-import { unpack } from "../scripts/lib/bundles/archive.ts";
+import { unpack } from "@quorate/config/internal/bundle-archive.ts";
 import {
   type CatalogueEntry,
   catalogue,
   findInCatalogue,
   releasesFor,
-} from "../scripts/lib/bundles/catalogue.ts";
-import { filesBelow } from "../scripts/lib/bundles/contents.ts";
-import { makeBundle, shippedBundle, warningsAbout } from "../scripts/lib/bundles/make.ts";
-import { ensureExtensionSource } from "../scripts/lib/bundles/sources.ts";
-import { sha256Of } from "../scripts/lib/postgres/source.ts";
-import { silent } from "../scripts/lib/progress.ts";
+} from "@quorate/config/internal/bundle-catalogue.ts";
+import { filesBelow } from "@quorate/config/internal/bundle-contents.ts";
+import { makeBundle, shippedBundle, warningsAbout } from "@quorate/config/internal/bundle-make.ts";
+import { ensureExtensionSource } from "@quorate/config/internal/bundle-sources.ts";
+import { sha256Of } from "@quorate/config/internal/postgres-source.ts";
+import { silent } from "@quorate/config/internal/progress.ts";
+import { majors } from "@quorate/config/majors.ts";
+import t from "tap";
+import { ensurePostgres } from "../scripts/build-postgres.ts";
 
 t.setTimeout(600_000);
 const { prefix, major, version } = await ensurePostgres();

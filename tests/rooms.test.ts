@@ -17,8 +17,12 @@ type Use = {
   readonly beside: boolean;
 };
 
-/** What a room may import, and which programs it may start; "everything": any room. */
-type Row = { readonly imports: readonly string[]; readonly programs: readonly string[] };
+/** What a room may import, which programs it may start, and what only its tests may import; "everything": any room. */
+type Row = {
+  readonly imports: readonly string[];
+  readonly programs: readonly string[];
+  readonly inTests: readonly string[];
+};
 
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
 
@@ -68,20 +72,21 @@ function rowsOf(architecture: string): ReadonlyMap<string, Row> {
         .split(/[,;]/)
         .map((item) => item.trim());
       const programs = items.flatMap((item) => /^(\S+) as a program$/.exec(item)?.[1] ?? []);
-      const row = { imports: items.filter((item) => /^\S+$/.test(item)), programs };
+      const inTests = items.flatMap((item) => /^(\S+) in tests$/.exec(item)?.[1] ?? []);
+      const row = { imports: items.filter((item) => /^\S+$/.test(item)), programs, inTests };
       return [...rooms.matchAll(/`(?:[a-z-]+\/)?([a-z-]+)\/`/g)].map(([, room = ""]) => [room, row] as const);
     }),
   );
 }
 
-function isAllowed({ to, program, beside }: Use, { imports, programs }: Row): boolean {
+function isAllowed({ to, program, beside }: Use, { imports, programs, inTests }: Row): boolean {
   if (to.endsWith(" test")) {
     return false;
   }
   if (imports.includes("everything") || imports.includes(to)) {
     return true;
   }
-  return (program && programs.includes(to)) || (beside && (to === "lab" || to === "scripts"));
+  return (program && programs.includes(to)) || (beside && ["lab", "scripts", ...inTests].includes(to));
 }
 
 /** What the table doesn't allow, as "from -> to". */
@@ -91,7 +96,7 @@ function violations(
 ): Record<string, number> {
   const found: Record<string, number> = {};
   for (const [file, text] of files) {
-    const row = rows.get(roomOf(file)) ?? { imports: [], programs: [] };
+    const row = rows.get(roomOf(file)) ?? { imports: [], programs: [], inTests: [] };
     for (const use of usesOf(file, text)) {
       if (isAllowed(use, row)) {
         continue;
@@ -115,6 +120,18 @@ test("a package imports what ARCHITECTURE.md lets it use", async (t) => {
   const others = sources.filter((file) => file !== "tests/rooms.test.ts" && !isForwarder(file));
   const files = new Map(others.map((file) => [file, read(file)]));
   t.same(violations(files, rows), {});
+});
+
+test("the table lets a library import only libraries", async (t) => {
+  const rows = rowsOf(read("ARCHITECTURE.md"));
+  const libraries = new Set(sources.filter((file) => file.startsWith("lib/")).map(roomOf));
+  for (const library of libraries) {
+    t.same(
+      rows.get(library)?.imports.filter((room) => room !== "nothing" && !libraries.has(room)),
+      [],
+      library,
+    );
+  }
 });
 
 test("a package explains itself, and names what others import", async (t) => {
@@ -179,7 +196,9 @@ test("an operation doesn't ask what kind of deployment it has", async (t) => {
 });
 
 test("control: what isn't allowed is found", async (t) => {
-  const rows = rowsOf("| `a/`, `b/` | x | c (types); d as a program |\n| `e/` | y | everything |");
+  const rows = rowsOf(
+    "| `a/`, `b/` | x | c (types); d as a program; f in tests |\n| `e/` | y | everything |",
+  );
   const found = (file: string, text: string) => violations(new Map([[file, text]]), rows);
   t.same(found("a/src/x.ts", 'import {\n  y,\n} from "@quorate/c/y.ts";'), {});
   t.same(found("b/src/x.ts", 'export * from "../../e/y.ts";'), { "b -> e": 1 });
@@ -188,6 +207,8 @@ test("control: what isn't allowed is found", async (t) => {
   t.same(found("a/src/x.ts", 'import { main } from "@quorate/d/main.ts";'), { "a -> d": 1 });
   t.same(found("a/src/x.ts", 'import { y } from "../../scripts/y.ts";'), { "a -> scripts": 1 });
   t.same(found("a/test/x.ts", 'import { y } from "../../scripts/y.ts";'), {});
+  t.same(found("a/test/x.ts", 'import { y } from "@quorate/f/y.ts";'), {});
+  t.same(found("a/src/x.ts", 'import { y } from "@quorate/f/y.ts";'), { "a -> f": 1 });
   t.same(found("a/test/x.ts", 'import type { y } from "../../e/y.ts";'), { "a test -> e": 1 });
   t.same(found("e/x.ts", 'import { y } from "../a/src/y.ts";'), {});
   t.same(found("e/x.ts", 'import { y } from "../a/test/y.ts";'), { "e -> a test": 1 });

@@ -5,6 +5,7 @@
  */
 import { poll } from "@quorate/common";
 import { compareReleases } from "@quorate/common/internal/upgrade-window.ts";
+import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import {
   type BuiltRelease,
@@ -17,7 +18,6 @@ import {
   whyNoRelease,
 } from "@quorate/lab/machines/releases.ts";
 import t, { type Test } from "tap";
-import { chosenMajor } from "../scripts/lib/postgres/release.ts";
 import { writeTiny } from "./lib/tiny-extension.ts";
 import { type Command, commandOf, onEachShard, start, upgrade } from "./upgrade-programs/clusters.ts";
 import { type KnownBreak, knownBreaks } from "./upgrade-programs/known-breaks.ts";

@@ -4,6 +4,7 @@
  */
 import path from "node:path";
 import { poll, run } from "@quorate/common";
+import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -20,7 +21,6 @@ import {
 import { whyNotPostgres } from "@quorate/sidecar/internal/upgrade-window.ts";
 import t, { type Test } from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
-import { chosenMajor } from "../scripts/lib/postgres/release.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { currentSqlVersion } from "../scripts/lib/sql-releases.ts";
 import { LoopbackMachines } from "./lib/loopback-machines.ts";

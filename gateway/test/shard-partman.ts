@@ -3,9 +3,9 @@ import { chmod, mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
+import { withPrivateApt } from "@quorate/config/internal/apt.ts";
+import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
 import { test } from "tap";
-import { withPrivateApt } from "../../scripts/lib/apt.ts";
-import { chosenMajor } from "../../scripts/lib/postgres/release.ts";
 import { startTwins } from "./lib/twins.ts";
 
 const major = chosenMajor();

@@ -9,13 +9,13 @@
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, messageOf, poll, runAsPostgres, sleep } from "@quorate/common";
+import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
 import { compilePolicy, findPolicy, formatRule, nodeId, type Rule } from "@quorate/consensus";
 import { checkArchive, verify, watchLogs } from "@quorate/lab/checkers/rows.ts";
 import { type Known, knowsNothing, maxSpaces } from "@quorate/lab/load/known.ts";
 import { createLoadTables, type Load, startLoad, startReaders } from "@quorate/lab/load/rows.ts";
 import { makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import type { SlowFlush } from "@quorate/lab/servers/slow-flush.ts";
-import type { Variant } from "../../scripts/lib/postgres/plan.ts";
 import { Choices } from "./choices.ts";
 import { chooseTraps, playDroppedTail } from "./directed-round.ts";
 import {

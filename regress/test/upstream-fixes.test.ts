@@ -5,11 +5,11 @@
 import { cp, readdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
+import { systemHas } from "@quorate/config/internal/postgres-plan.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import { test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { fixTestsIn } from "../../scripts/lib/postgres/fixes.ts";
-import { systemHas } from "../../scripts/lib/postgres/plan.ts";
 import { repoRoot } from "../../scripts/lib/repo.ts";
 
 const build = await ensurePostgres({ flavour: "patched" });

@@ -2,12 +2,12 @@
 import { hash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import path from "node:path";
+import { versionVariable } from "@quorate/config/internal/postgres-release.ts";
 import { harms } from "./harms.ts";
 import { readTable, type Table } from "./ledger.ts";
 import { longSuites } from "./long-suites.ts";
 import { type Need, otherMajors, type Requirement } from "./needs.ts";
 import type { Job } from "./pool.ts";
-import { versionVariable } from "./postgres/release.ts";
 import { repoRoot } from "./repo.ts";
 import type { FileSuite } from "./suite.ts";
 import {

@@ -13,7 +13,8 @@ const words: Readonly<Record<string, RegExp>> = {
   logins: /login|access|roles|secret|authority|cert|trust|tls|superuser/,
   manual: /\.md$|tutorials|^tests\/(machines|start)\./,
   monitoring: /monitoring|diagnos|insight|history|advice|queries|statistics|tracing|support|status/,
-  packaging: /package(?!\.json|-lock)|npm|release-archive|lib\/release|\bdeb(ian)?\b|image|Dockerfile/,
+  packaging:
+    /package(?!\.json|-lock)|npm|release-archive|(lib|programs)\/release|\bdeb(ian)?\b|image|Dockerfile/,
   regions: /region|standby|promot/,
   rest: /\brest\b/,
   shards: /shard|gathering|feed|growth|orms|applications/,

@@ -11,7 +11,7 @@ function filtersOf(root) {
   return [
     ...[...sources, "extension", "sql", "gateway/native"].map((directory) => [directory, "*\n"]),
     // Its JavaScript starts the package.
-    ["scripts", "*.ts\n*.c\n*.mk\n*.pl\n/lint\n"],
+    ["scripts", "*.ts\n*.c\n*.pl\n/lint\n"],
   ].filter(([directory]) => existsSync(path.join(root, directory)));
 }
 

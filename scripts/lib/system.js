@@ -39,7 +39,7 @@ export function failWithLog(text) {
   throw new Error(`${text}. The end of ${log}:\n${lines.slice(-tailLines).join("\n")}`);
 }
 
-/** One line, as scripts/lib/progress.ts writes them. On a terminal its seconds count. */
+/** One line, as lib/config/src/programs/progress.ts writes them. On a terminal its seconds count. */
 export async function step(title, work) {
   const show = (end) =>
     process.stderr.write(`[${String(Math.round(process.uptime())).padStart(4)} s] ${title}${end}`);

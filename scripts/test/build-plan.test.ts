@@ -2,18 +2,18 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { copyFileSync, mkdirSync, realpathSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { test } from "tap";
-import { describeArchive, parseTargets, sourcesList } from "../lib/apt.ts";
-import { pruneBuilds } from "../lib/postgres/build.ts";
+import { describeArchive, parseTargets, sourcesList } from "@quorate/config/internal/apt.ts";
+import { pruneBuilds } from "@quorate/config/internal/postgres-build.ts";
 import {
   configureOptions,
   extensionInputs,
   extensionKey,
   planBuild,
   readChanges,
-} from "../lib/postgres/plan.ts";
-import { defaultRelease } from "../lib/postgres/release.ts";
-import { matchingVersions } from "../lib/postgres/source.ts";
+} from "@quorate/config/internal/postgres-plan.ts";
+import { defaultRelease } from "@quorate/config/internal/postgres-release.ts";
+import { matchingVersions } from "@quorate/config/internal/postgres-source.ts";
+import { test } from "tap";
 
 test("the key changes with each patch, its name and the variant, and with nothing else", async (t) => {
   const root = t.testdir({ extension: { patches: { "18": { "0001-a.patch": "x", "README.md": "y" } } } });

@@ -5,16 +5,16 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:f
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { isAlive, poll, run, sendSignal } from "@quorate/common";
+import { buildPostgres, execute, isComplete } from "@quorate/config/internal/postgres-build.ts";
+import { noChanges, planBuild } from "@quorate/config/internal/postgres-plan.ts";
+import { terminalProgress, timeLeft } from "@quorate/config/internal/progress.ts";
 import { test } from "tap";
-import { buildPostgres, execute, isComplete } from "../lib/postgres/build.ts";
-import { noChanges, planBuild } from "../lib/postgres/plan.ts";
-import { terminalProgress, timeLeft } from "../lib/progress.ts";
 import { repoRoot } from "../lib/repo.ts";
 
 test("the processes of a build end with it, even after SIGKILL", async (t) => {
   const directory = t.testdir();
   const like = "sh -c 'echo $$ > draft; mv draft pid; exec sleep 600' & wait";
-  const source = `const { execute } = await import(${JSON.stringify(import.meta.resolve("../lib/postgres/build.ts"))});
+  const source = `const { execute } = await import(${JSON.stringify(import.meta.resolve("@quorate/config/internal/postgres-build.ts"))});
     await execute({ what: "compiling", log: "log" }, ".", "sh", ["-c", ${JSON.stringify(like)}]);`;
   const builder = spawn(process.execPath, ["--input-type=module", "--eval", source], { cwd: directory });
   t.teardown(() => builder.kill("SIGKILL"));
@@ -57,7 +57,7 @@ test("a build starts afresh in the rubble of an interrupted one", async (t) => {
 test("the quick rules optimize only hot code, and compile a file again that a header disturbs", async (t) => {
   const source = (name: string) => `#include "postgres.h"\nint ${name}(void) { return 1; }\n`;
   const top = t.testdir({
-    "quick.mk": readFileSync(path.join(repoRoot, "scripts/lib/postgres/quick.mk")),
+    "quick.mk": readFileSync(path.join(repoRoot, "lib/config/src/programs/postgres/quick.mk")),
     include: { "postgres.h": "", "postgres_fe.h": "", "funcapi.h": "typedef int taken;\n" },
     backend: {
       Makefile: "subdir = src/backend/commands\nCFLAGS = -O2\nCPPFLAGS = -I../include\ngenerated-headers:\n",

@@ -1,8 +1,8 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { readChanges } from "@quorate/config/internal/postgres-plan.ts";
+import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
 import { test } from "tap";
-import { readChanges } from "../lib/postgres/plan.ts";
-import { pinnedReleases } from "../lib/postgres/release.ts";
 import { trialText, tryChanges } from "../lib/postgres/trial.ts";
 import { repoRoot } from "../lib/repo.ts";
 

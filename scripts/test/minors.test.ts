@@ -2,13 +2,20 @@ import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
+import { type Builds, ensureMinor } from "@quorate/config/internal/postgres-minors.ts";
+import {
+  findOffers,
+  isFinal,
+  ofFolder,
+  ofUpstream,
+  parseReleases,
+  rankOf,
+} from "@quorate/config/internal/postgres-offers.ts";
+import { readChanges } from "@quorate/config/internal/postgres-plan.ts";
+import { chosenMajor, defaultRelease, pinnedRelease } from "@quorate/config/internal/postgres-release.ts";
+import { silent } from "@quorate/config/internal/progress.ts";
 import { type Test, test } from "tap";
-import { type Builds, ensureMinor } from "../lib/postgres/minors.ts";
-import { findOffers, isFinal, ofFolder, ofUpstream, parseReleases, rankOf } from "../lib/postgres/offers.ts";
-import { readChanges } from "../lib/postgres/plan.ts";
-import { chosenMajor, defaultRelease, pinnedRelease } from "../lib/postgres/release.ts";
 import { majorsToTry, nextMajor, trialText, tryNewest } from "../lib/postgres/trial.ts";
-import { silent } from "../lib/progress.ts";
 import { repoRoot } from "../lib/repo.ts";
 
 const sha256 = "a".repeat(64);

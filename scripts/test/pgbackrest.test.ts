@@ -1,8 +1,13 @@
 import { chmodSync, mkdirSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
+import {
+  isAtLeast,
+  packagesFor,
+  parseVersion,
+  wrapperScript,
+} from "@quorate/config/internal/debian-packages.ts";
 import { test } from "tap";
-import { isAtLeast, packagesFor, parseVersion, wrapperScript } from "../lib/pgbackrest.ts";
 
 test("versions", async (t) => {
   t.equal(parseVersion("pgBackRest 2.60.0\n"), "2.60.0");

@@ -3,14 +3,14 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
+import { withLock } from "@quorate/config/internal/cache.ts";
+import { sha256Of } from "@quorate/config/internal/postgres-source.ts";
 import { test } from "tap";
-import { withLock } from "../lib/cache.ts";
-import { sha256Of } from "../lib/postgres/source.ts";
 import { repoRoot } from "../lib/repo.ts";
 
 async function ensure(directory: string, sha256: string, version: string) {
   const script = `
-    import { ensureSource } from ${JSON.stringify(path.join(repoRoot, "scripts/lib/postgres/source.ts"))};
+    import { ensureSource } from ${JSON.stringify(path.join(repoRoot, "lib/config/src/programs/postgres/source.ts"))};
     globalThis.fetch = () => Promise.reject(new Error("no network"));
     const file = await ensureSource(
       ${JSON.stringify({ major: 18, version, sha256 })}, () => undefined);

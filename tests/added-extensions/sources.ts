@@ -3,13 +3,13 @@ import { chmodSync, cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
+import { makeBundle } from "@quorate/config/internal/bundle-make.ts";
 import { unpack } from "@quorate/config/internal/bundle-unpack.ts";
 import { makeView } from "@quorate/config/internal/bundle-view.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
-import { makeBundle } from "../../scripts/lib/bundles/make.ts";
 import { ask } from "../lib/in-place.ts";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
 import { writeTiny } from "../lib/tiny-extension.ts";

@@ -1,15 +1,15 @@
 /** What the two clusters of the suite "extensions" share. */
 import path from "node:path";
 import { poll, type RunResult, run } from "@quorate/common";
+import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
+import { makeBundle } from "@quorate/config/internal/bundle-make.ts";
+import { noUpstreamVariable } from "@quorate/config/internal/bundle-sources.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { ClientConfig } from "pg";
 import type { Test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
-import { catalogue } from "../../scripts/lib/bundles/catalogue.ts";
-import { makeBundle } from "../../scripts/lib/bundles/make.ts";
-import { noUpstreamVariable } from "../../scripts/lib/bundles/sources.ts";
 
 // Tests download from the machine's mirror and from nowhere else.
 process.env[noUpstreamVariable] = "1";

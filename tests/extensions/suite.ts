@@ -1,9 +1,10 @@
 /** All extensions of the catalogue are added to one running cluster of three nodes, whose leader is killed under load. */
+
+import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";
-import { catalogue } from "../../scripts/lib/bundles/catalogue.ts";
 import { addCatalogue, admin, asAdmin, buildCatalogue, sqlAt, until } from "./common.ts";
 import { loadSchema, startLoad } from "./load.ts";
 import { changesOf, makeSlot, nearest, type Place, trials } from "./trials.ts";

@@ -8,12 +8,12 @@ import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
+import { cacheRoot } from "@quorate/config/internal/cache.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { Service } from "@quorate/lab/machines/site.ts";
 import { tellIfFailed } from "@quorate/lab/told.ts";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
-import { cacheRoot } from "../../scripts/lib/cache.ts";
 import { repoRoot } from "../../scripts/lib/repo.ts";
 
 const { bin } = await ensurePostgres();

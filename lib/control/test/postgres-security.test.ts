@@ -1,6 +1,6 @@
+import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
 import { defaultFleetMajor } from "@quorate/config/majors.ts";
 import { test } from "tap";
-import { pinnedReleases } from "../../../scripts/lib/postgres/release.ts";
 import { securityWarning, securityWarnings } from "../src/status/postgres-security.ts";
 import { judgeSecurity } from "../src/upgrades/major/check.ts";
 

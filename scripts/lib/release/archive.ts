@@ -3,11 +3,11 @@ import { mkdir, readdir, readFile, rename, symlink, writeFile } from "node:fs/pr
 import { machine } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
+import { type Manifest, manifestName } from "@quorate/config/internal/release-manifest.ts";
 import { call } from "../deb-files.ts";
 import { repoRoot } from "../repo.ts";
 import { addInstallation, type Edition, writeManifest } from "./installation.ts";
 import { addSystem } from "./libraries.ts";
-import { type Manifest, manifestName } from "./manifest.ts";
 import { type Artifact, gzipCommand, neutralTar, type Workplace } from "./part.ts";
 
 /**

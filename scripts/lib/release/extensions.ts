@@ -2,9 +2,9 @@
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, messageOf } from "@quorate/common";
+import { type BundleOptions, shippedBundle } from "@quorate/config/internal/bundle-make.ts";
+import type { Component } from "@quorate/config/internal/release-manifest.ts";
 import { buildBundles, smallExtensions } from "../../build-bundles.ts";
-import { type BundleOptions, shippedBundle } from "../bundles/make.ts";
-import type { Component } from "./manifest.ts";
 
 /**
  * They are built for `options.prefix`, and go into its copy, `target`. A verified release leaves out a version with known

@@ -2,6 +2,16 @@
 import { existsSync } from "node:fs";
 import { symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
+import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
+import { makeWrapper } from "@quorate/config/internal/private-root.ts";
+import type { Progress } from "@quorate/config/internal/progress.ts";
+import {
+  type Component,
+  glibcVersion,
+  type Manifest,
+  manifestName,
+  nativeSourcesHash,
+} from "@quorate/config/internal/release-manifest.ts";
 import { ensurePostgres } from "../../build-postgres.ts";
 import { ensurePgbackrest } from "../../pgbackrest.ts";
 import { contentsOf } from "../deb.ts";
@@ -14,13 +24,9 @@ import {
   postgresDirectory,
   readJson,
 } from "../deb-files.ts";
-import { pinnedReleases } from "../postgres/release.ts";
-import { makeWrapper } from "../private-root.ts";
-import type { Progress } from "../progress.ts";
 import { repoRoot } from "../repo.ts";
 import { packagesIn } from "./debian-sources.ts";
 import { addExtensions } from "./extensions.ts";
-import { type Component, glibcVersion, type Manifest, manifestName, nativeSourcesHash } from "./manifest.ts";
 import { cpeOf, packageUrl } from "./sbom.ts";
 
 /** What the maker of a package or a release decides. */

@@ -5,9 +5,9 @@
 import { existsSync, globSync } from "node:fs";
 import { copyFile, mkdir, realpath, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
+import type { Component } from "@quorate/config/internal/release-manifest.ts";
 import { call, copy } from "../deb-files.ts";
 import { fromSource } from "./debian-sources.ts";
-import type { Component } from "./manifest.ts";
 import { osRelease } from "./part.ts";
 
 /**

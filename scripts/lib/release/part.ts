@@ -1,8 +1,8 @@
 /** What the parts of a release have in common. */
 import { run } from "@quorate/common";
+import type { Progress } from "@quorate/config/internal/progress.ts";
+import type { Component } from "@quorate/config/internal/release-manifest.ts";
 import { call } from "../deb-files.ts";
-import type { Progress } from "../progress.ts";
-import type { Component } from "./manifest.ts";
 
 /** A file of a release. */
 export type Artifact = {

@@ -8,9 +8,9 @@ import { type AddressInfo, connect } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { type Authority, certify, freePort, newKey, poll, run } from "@quorate/common";
+import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
+import { unpack } from "@quorate/config/internal/private-root.ts";
 import { exportJWK, generateKeyPair, SignJWT } from "jose";
-import { makeCacheDirectory } from "../../../scripts/lib/cache.ts";
-import { unpack } from "../../../scripts/lib/private-root.ts";
 
 type Teardown = { readonly teardown: (fn: () => unknown) => void };
 

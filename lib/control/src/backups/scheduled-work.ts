@@ -5,12 +5,12 @@
  */
 import { readFile, realpath } from "node:fs/promises";
 import path from "node:path";
+import { findInCatalogue } from "@quorate/config/internal/bundle-catalogue.ts";
 import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
 import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
 import { libraryNames, moduleName, pausedSetting } from "@quorate/config/internal/paused-libraries.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { findInCatalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
 import { shellWord, warn } from "../report.ts";
 
 /** These stay loaded, because their data can't be read or their jobs changed without them. A setting stops the jobs. */

@@ -5,6 +5,7 @@
 import { hostname } from "node:os";
 import { messageOf } from "@quorate/common";
 import { bundleManifestSchema } from "@quorate/config/internal/bundle.ts";
+import { findInCatalogue } from "@quorate/config/internal/bundle-catalogue.ts";
 import {
   bundlesIn,
   forMajor,
@@ -13,7 +14,6 @@ import {
 } from "@quorate/config/internal/bundle-list.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { findInCatalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
 import { type Deployment, programsOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { coveredShards } from "../deployment/shard-set.ts";

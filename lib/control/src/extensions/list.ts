@@ -1,6 +1,7 @@
 /** quorate extension list. It needs no leader, because it is also for finding out why a node isn't well. */
+
+import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
 import { type BundleContents, manage } from "@quorate/proto/management.ts";
-import { catalogue } from "../../../../scripts/lib/bundles/catalogue.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, notRunning } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";

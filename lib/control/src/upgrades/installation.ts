@@ -52,7 +52,7 @@ export function nativeTransport(): boolean {
   return hasAddon;
 }
 
-const archiveCache = () => import("../../../../scripts/lib/release/archive-cache.ts");
+const archiveCache = () => import("@quorate/config/internal/archive-cache.ts");
 let givenArchive: Promise<void> | undefined;
 
 async function installArchive(location: string): Promise<void> {
@@ -96,13 +96,13 @@ function forNodes(file: string): string {
 }
 
 async function cachedPrograms(wanted: number | undefined): Promise<string> {
-  const { chosenMajor } = await import("../../../../scripts/lib/postgres/release.ts");
+  const { chosenMajor } = await import("@quorate/config/internal/postgres-release.ts");
   const major = wanted ?? chosenMajor();
   const archived = (await archives()).archivedPostgres(major);
   if (archived !== undefined) {
     return path.join(archived, "bin");
   }
-  const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
+  const { ensurePostgres } = await import("@quorate/config/internal/postgres-ensure.ts");
   return (await ensurePostgres({ major })).bin;
 }
 
@@ -173,7 +173,7 @@ export async function pgbackrestProgram(): Promise<string> {
   if (archive !== undefined) {
     return path.join(archive.directory, "pgbackrest/bin/pgbackrest");
   }
-  const { ensurePgbackrest } = await import("../../../../scripts/pgbackrest.ts");
+  const { ensurePgbackrest } = await import("@quorate/config/internal/pgbackrest.ts");
   try {
     return (await ensurePgbackrest()).command;
   } catch (error) {

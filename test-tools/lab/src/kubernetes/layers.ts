@@ -4,9 +4,11 @@ import { createReadStream, existsSync, globSync, readFileSync } from "node:fs";
 import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { pipeline } from "node:stream/promises";
+import { systemTarget } from "@quorate/config/internal/apt.ts";
+import { makeCacheDirectory, withLock } from "@quorate/config/internal/cache.ts";
+import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
+import { terminalProgress } from "@quorate/config/internal/progress.ts";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
-import { systemTarget } from "../../../../scripts/lib/apt.ts";
-import { makeCacheDirectory, withLock } from "../../../../scripts/lib/cache.ts";
 import {
   addDependencies,
   addPostgres,
@@ -15,8 +17,6 @@ import {
   postgresDirectory,
   staticFiles,
 } from "../../../../scripts/lib/deb-files.ts";
-import { pinnedReleases } from "../../../../scripts/lib/postgres/release.ts";
-import { terminalProgress } from "../../../../scripts/lib/progress.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
 import { type BuiltRelease, ensureRelease, type Release } from "../machines/releases.ts";
 import { shell } from "./programs.ts";

@@ -2,8 +2,8 @@
 import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
+import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/internal/cache.ts";
 import { Command } from "commander";
-import { cacheRoot, makeCacheDirectory, withLock } from "../../../../scripts/lib/cache.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
 
 export type Release = {

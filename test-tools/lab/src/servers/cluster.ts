@@ -16,10 +16,10 @@ import {
   sendSignal,
   waitForExit,
 } from "@quorate/common";
+import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
 import pg from "pg";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { makeDataDirectory } from "../../../../scripts/lib/postgres/new-data.ts";
-import type { Variant } from "../../../../scripts/lib/postgres/plan.ts";
 import { type Control, connectControl, type Response, type Status } from "./control.ts";
 import { type Disk, makeDisk } from "./disk.ts";
 import { type SlowFlush, slowFlushEnvironment } from "./slow-flush.ts";

@@ -17,10 +17,10 @@ import { stripTypeScriptTypes } from "node:module";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { freePorts, makePostgresTempDirectory, poll, postgresUser } from "@quorate/common";
+import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient, type WatchEnd } from "@quorate/proto";
 import { postmasterPid } from "@quorate/sidecar/postgres-process.ts";
 import type { Test } from "tap";
-import { makeCacheDirectory } from "../../../../scripts/lib/cache.ts";
 
 const here = (name: string): string => fileURLToPath(new URL(name, import.meta.url));
 const main = fileURLToPath(import.meta.resolve("@quorate/sidecar/main.ts"));

@@ -62,7 +62,7 @@ export function readChanges(
     if (place === undefined) {
       throw commonErrors.error(
         "build_failed",
-        `extension/core/${name}: scripts/lib/postgres/plan.ts doesn't say where it belongs`,
+        `extension/core/${name}: lib/config/src/programs/postgres/plan.ts doesn't say where it belongs`,
       );
     }
     const file = path.join(directory, name);

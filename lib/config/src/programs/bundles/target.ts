@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { commonErrors, run } from "@quorate/common";
-import { type BundleManifest, whyBundleCannotRun } from "@quorate/config/internal/bundle.ts";
+import { type BundleManifest, whyBundleCannotRun } from "../../bundle.ts";
 
 export type Target = {
   readonly prefix: string;

@@ -7,7 +7,7 @@ import { mkdir, readdir, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { withPrivateApt } from "./apt.ts";
-import { packagesFor, wrapperScript } from "./pgbackrest.ts";
+import { packagesFor, wrapperScript } from "./debian-packages.ts";
 
 export async function unpack(debs: readonly string[], directory: string): Promise<void> {
   for (const deb of debs) {

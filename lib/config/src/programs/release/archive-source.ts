@@ -6,7 +6,7 @@ import { text as readText } from "node:stream/consumers";
 import { pipeline } from "node:stream/promises";
 import { fileURLToPath, urlToHttpOptions } from "node:url";
 import { messageOf } from "@quorate/common";
-import { isLoopback } from "@quorate/config/config-file.ts";
+import { isLoopback } from "../../config-file.ts";
 
 export const checksumsName = "SHA256SUMS";
 

@@ -1,5 +1,5 @@
 /** Changes what would keep an extension's file from working on a node. Pure. */
-import { sharedFilesPath } from "@quorate/config/internal/bundle-view.ts";
+import { sharedFilesPath } from "../../bundles/view.ts";
 import type { Target } from "./target.ts";
 
 const byteOrderMark = /^\xef\xbb\xbf/;

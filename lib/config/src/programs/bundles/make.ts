@@ -12,7 +12,7 @@ import { copyFile, mkdir, mkdtemp, readdir, readFile, rename, rm, stat, writeFil
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { assert, codeOf, messageOf, run } from "@quorate/common";
-import { type BundleManifest, compareVersions, manifestFile } from "@quorate/config/internal/bundle.ts";
+import { type BundleManifest, compareVersions, manifestFile } from "../../bundle.ts";
 import { cacheRoot, makeCacheDirectory, withLock } from "../cache.ts";
 import { sha256Of } from "../postgres/source.ts";
 import { type Progress, silent } from "../progress.ts";

@@ -13,6 +13,7 @@ import {
 } from "node:fs/promises";
 import path from "node:path";
 import { commonErrors, run } from "@quorate/common";
+import { z } from "zod";
 import {
   type BundleManifest,
   bundleDirectories,
@@ -20,8 +21,7 @@ import {
   compareVersions,
   isBundlePath,
   maxUnpackedBytes,
-} from "@quorate/config/internal/bundle.ts";
-import { z } from "zod";
+} from "../../bundle.ts";
 import { type CatalogueEntry, findInCatalogue } from "./catalogue.ts";
 import { type ElfFacts, readElf } from "./elf.ts";
 import { relocation } from "./relocate.ts";

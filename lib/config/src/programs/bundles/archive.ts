@@ -5,8 +5,8 @@ import path from "node:path";
 import { pipeline } from "node:stream/promises";
 import { createGzip } from "node:zlib";
 import { run } from "@quorate/common";
-import { type BundleManifest, manifestFile } from "@quorate/config/internal/bundle.ts";
-import { assertSmallEnough, tarOptions, unpack } from "@quorate/config/internal/bundle-unpack.ts";
+import { type BundleManifest, manifestFile } from "../../bundle.ts";
+import { assertSmallEnough, tarOptions, unpack } from "../../bundles/unpack.ts";
 import { filesBelow } from "./contents.ts";
 
 export { unpack };

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import path from "node:path";
 import { text } from "node:stream/consumers";
 import { commonErrors } from "@quorate/common";
-import { repoRoot } from "./repo.ts";
+import { repoRoot } from "./root.ts";
 
 export async function installBuildTools(): Promise<void> {
   const program = path.join(repoRoot, "scripts/lib/system-main.js");

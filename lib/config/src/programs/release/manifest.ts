@@ -5,7 +5,7 @@ import path from "node:path";
 import { z } from "zod";
 import { extensionInputs, readChanges } from "../postgres/plan.ts";
 import { pinnedReleases } from "../postgres/release.ts";
-import { repoRoot } from "../repo.ts";
+import { repoRoot } from "../root.ts";
 
 export const manifestName = "release.json";
 

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { mkdir, readdir, realpath, rm, symlink } from "node:fs/promises";
 import path from "node:path";
 import { commonErrors, messageOf, run } from "@quorate/common";
-import type { BundleManifest } from "@quorate/config/internal/bundle.ts";
+import type { BundleManifest } from "../../bundle.ts";
 import { sha256Of } from "../postgres/source.ts";
 import { addFile, badSource, collect, describe } from "./contents.ts";
 
