@@ -26,9 +26,10 @@ import { hostPaths } from "@quorate/config/host-config.ts";
 import { rulesetFile } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { writeShards } from "@quorate/control/internal/shard-files.ts";
 import { allRows, perform } from "@quorate/control/operations/index.ts";
 import { forEveryRelease } from "@quorate/control/operations/row.ts";
-import { letPostgresRead, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
+import { letPostgresRead, paths, shardsOf, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
 import { lastRelease, release02 } from "@quorate/lab/machines/releases.ts";
@@ -257,4 +258,18 @@ test("the upgrade, its dry run and other changes are refused", async (t) => {
     [],
     "each exempt operation exists",
   );
+});
+
+test("a command for all shards is refused if only another shard is too old", async (t) => {
+  const dir = path.join(directory(t), "shards");
+  const home = writeShards({ dir, shards: 2, nodes: 1, basePort: await freePortRange(2) }, "/bin");
+  for (const [at, { file }] of shardsOf(home).entries()) {
+    for (const { id, ports } of file.nodes) {
+      await standIn(t, id, ports.grpc, () => (at === 0 ? lastRelease.version : "0.2.0"));
+    }
+  }
+  await t.rejects(perform("login revoke", { dir }, { name: "ann" }, { event: () => undefined }), {
+    code: "refused",
+    message: refusal("s2n1"),
+  });
 });

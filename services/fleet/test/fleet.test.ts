@@ -4,6 +4,7 @@ import { momentOf } from "@quorate/control/backups/moment.ts";
 import t from "tap";
 import { mayBecome, withHosts } from "../src/hosts.ts";
 import { editionOf, followsFrom, nextVersion } from "../src/lineage.ts";
+import { checkUpgradeWindow } from "../src/orders.ts";
 import { place, whyNoRoom } from "../src/placement.ts";
 import { reconcile, whyNoRestore } from "../src/reconcile.ts";
 import type { Entry } from "../src/register.ts";
@@ -134,4 +135,13 @@ t.test("a fleet.json follows only from its own earlier versions", async (test) =
   test.notOk(followsFrom(first, editionOf(second)));
   test.notOk(followsFrom(copy, editionOf(second)));
   test.ok(followsFrom(second, { version: 3, digest: "from before the digests" }));
+});
+
+t.test("a host whose release is too old is refused", async (test) => {
+  const check = (running: string) => () => checkUpgradeWindow(new Map([["h1", { running }]]));
+  test.throws(check("0.2.0"), {
+    code: "refused",
+    message: /Quorate 0.2.0 runs on h1.*"quorate fleet upgrade"/,
+  });
+  test.doesNotThrow(check("0.3.0"));
 });
