@@ -197,8 +197,10 @@ test("one dialect: a file begins by saying what it is for, and data is a type", 
 
 test("no regular expression takes long, whatever strangers send", async (t) => {
   const reached = /^(gateway|sidecar|lib\/(wire|proto|common|config))\/src\/.*\.ts$/;
+  // These read only what an operator has chosen: a policy's path, and the sources and packages of a build.
+  const unreached = /^lib\/config\/src\/(programs\/|policy-module\.ts)/;
   const patterns = files
-    .filter((file) => reached.test(file))
+    .filter((file) => reached.test(file) && !unreached.test(file))
     .flatMap((file) => patternsIn(read(file)).map((pattern) => ({ file, ...pattern })));
   t.ok(patterns.length > 50, "they are found");
   t.same(

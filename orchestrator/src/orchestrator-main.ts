@@ -9,7 +9,7 @@ const { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile, takePidFile,
   await import("@quorate/common");
 const { useClientAccess } = await import("@quorate/proto");
 const { withDamagedFlags } = await import("./compat/damage.ts");
-const { orchestratorErrors } = await import("@quorate/config/internal/option-errors.ts");
+const { orchestratorErrors } = await import("@quorate/config/internal/orchestrator-error-codes.ts");
 const { healthOf, startHttp } = await import("./http.ts");
 const { loadOrchestratorConfig } = await import("@quorate/config/internal/orchestrator-config.ts");
 const { webDoor } = await import("./web-door.ts");

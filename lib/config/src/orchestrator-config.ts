@@ -4,7 +4,7 @@ import { formats, messageOf, parseStored, readJsonFile } from "@quorate/common";
 import { defaultDetectorOptions } from "@quorate/consensus";
 import { z } from "zod";
 import { isLoopback, tlsSchema } from "./config-file.ts";
-import { orchestratorErrors } from "./option-errors.ts";
+import { orchestratorErrors } from "./orchestrator-error-codes.ts";
 
 const addressSchema = z
   .string()

@@ -10,7 +10,7 @@ import { fileURLToPath } from "node:url";
 import { getCallSites } from "node:util";
 import { messageOf } from "@quorate/common";
 import { type Policy, policyFromModule } from "@quorate/consensus/internal/policy.ts";
-import { orchestratorErrors } from "./option-errors.ts";
+import { orchestratorErrors } from "./orchestrator-error-codes.ts";
 
 const modulePattern = /^(.*\.[mc]?[jt]s)(?::(.*))?$/s;
 

@@ -11,7 +11,7 @@ import {
   type Policy,
   type PolicyOptions,
 } from "@quorate/consensus";
-import { orchestratorErrors } from "./option-errors.ts";
+import { orchestratorErrors } from "./orchestrator-error-codes.ts";
 import { loadPolicy, policyPath } from "./policy-module.ts";
 
 export type ChosenPolicy = {

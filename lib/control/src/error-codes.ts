@@ -1,6 +1,6 @@
 /** Errors of the command line. */
 import { defineErrors } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 
 export const cliErrors = defineErrors({
   adoption_blocked: {

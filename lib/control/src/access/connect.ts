@@ -5,7 +5,7 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { cacheRoot, canRunServers, libpqHost } from "@quorate/common";
 import { findInstalledBuild } from "@quorate/config/builds.ts";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { type ClusterNode, type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
 import { leaderNode, takeAwakePicture } from "../deployment/observe.ts";

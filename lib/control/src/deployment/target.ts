@@ -15,7 +15,7 @@ import {
 } from "@quorate/common";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { sidecarAddress } from "@quorate/config/shard-list.ts";

@@ -1,7 +1,7 @@
 /** quorate events: the audit trail, put together from all nodes in reach. */
 import { randomBytes } from "node:crypto";
 import { type Condition, conditionOf, messageOf } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { connectSidecar } from "@quorate/proto";
 import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/proto/internal/events.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";

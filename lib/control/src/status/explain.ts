@@ -3,7 +3,7 @@
  */
 
 import { codeOf, guardedGet, messageOf, SecretFile } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import {
   builtInPolicies,

@@ -8,7 +8,7 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { buildAddon, findOsUser, messageOf, needServers, run } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";

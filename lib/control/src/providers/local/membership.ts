@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { asOwnerOf, formats, readJsonFile, readToEdit, sendSignal, stamped } from "@quorate/common";
 import { knownPorts } from "@quorate/config/config-file.ts";
-import { orchestratorErrors } from "@quorate/config/internal/option-errors.ts";
+import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
