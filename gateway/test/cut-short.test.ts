@@ -32,11 +32,12 @@ t.test("only what surely left nothing behind is made again", async (t) => {
 });
 
 t.test("what the server says is left of a request counts more than what it is made of", async (t) => {
-  const said = (detail?: string) => leftOf(wireError("FATAL", "57P01", "ended", detail ? { detail } : {}));
-  const nothing = said("The transaction was not begun. Nothing of the request was committed.");
-  const part = said("Part of the request was committed.");
+  const said = (dataType?: string) =>
+    leftOf({ ...wireError("FATAL", "57P01", "ended"), ...(dataType && { dataType }) });
+  const nothing = said("quorate:nothing_committed");
+  const part = said("quorate:partly_committed");
   t.same(
-    [nothing, part, said("Something else."), said(), leftOf(undefined)],
+    [nothing, part, said("integer"), said(), leftOf(undefined)],
     ["nothing", "part", undefined, undefined, undefined],
   );
   t.ok(mayRepeat("ended", nature.commits, false, nothing), "CALL that was not begun");

@@ -6,6 +6,7 @@ import type { Connection } from "../src/backend/connection.ts";
 import type { Pool } from "../src/backend/pool.ts";
 import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
 import type { Session } from "../src/session/session.ts";
+import { failure } from "../src/shards/connections/messages.ts";
 import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";
@@ -321,14 +322,19 @@ t.test(
   "what commits on its way is made again where the server says that nothing was committed",
   async (t) => {
     const client = await login();
-    for (const [left, wanted] of [
-      ["Nothing of the request was committed.", []],
-      ["Part of the request was committed.", ["08007"]],
+    for (const [left, dataType, wanted] of [
+      ["Nothing of the request was committed.", "quorate:nothing_committed", []],
+      ["Part of the request was committed.", "quorate:partly_committed", ["08007"]],
     ] as const) {
       const barrier = await closeBarrier(second);
       client.send(wire.query("do $$ begin perform from barrier; end $$"));
       await barrier.reached();
-      const words = errorBytes(wireError("FATAL", "57P01", "it leads no more", { detail: left }));
+      const words = failure({ code: "57P01", message: "it leads no more" }).with({
+        S: "FATAL",
+        V: "FATAL",
+        D: left,
+        d: dataType,
+      }).bytes;
       const [own] = [...gateway.worker.clients.values()].filter(({ branch }) => branch.server !== undefined);
       gateway.worker.options.transport.turn(() => own?.branch.server?.data(words, 0, words.length));
       gateway.worker.options.transport.turn(() => own?.branch.server?.closed("connection closed"));

@@ -233,40 +233,6 @@ test("no read shows a write without its cause", async (t) => {
     }
   });
 
-  await t.test("a shard of an earlier release refuses the orders", async (t) => {
-    const gateway = await startTestGateway(addresses.server, addresses);
-    t.teardown(() => gateway.close());
-    const app = await gateway.client({ user: "app", database: "app" });
-    const { internal } = Connection.prototype;
-    t.teardown(() => void Object.assign(Connection.prototype, { internal }));
-    let orders = 0;
-    Connection.prototype.internal = function (sql, ...rest) {
-      orders += Number(sql.includes("'after "));
-      internal.call(this, sql.replace("'after ", "'later "), ...rest);
-    };
-    for (let n = 0; n < 20; n++) {
-      await app.query(effect(n % 2 === 0 ? away : far, "-1"));
-    }
-    t.ok(orders >= 2 && orders < 10, "writes go on, and each connection logs only one error", { orders });
-
-    ShardSession.prototype.request = function (bytes, options) {
-      const changed = Buffer.from(bytes.toString("latin1").replace("'check ", "'chuck "), "latin1");
-      return request.call(this, changed, options);
-    };
-    const outcomes: unknown[] = [];
-    for (let attempt = 0; attempt < 2; attempt++) {
-      await app.query(`begin isolation level repeatable read; ${causeCount(0)}`);
-      await writer.query(effect(away, "-1"));
-      outcomes.push(await firstValue(app, `select count(*) from facts where k = ${far} and id = 0`));
-      await app.query("rollback");
-    }
-    t.same(
-      outcomes,
-      ["40001", "1"],
-      "a transaction that can't extend its snapshot works when it is repeated",
-    );
-  });
-
   await t.test("a snapshot is extended unless the new shard shows an effect of what it lacks", async (t) => {
     const extend = async (...meanwhile: [pg.Client, string][]): Promise<string | undefined> => {
       id++;

@@ -80,7 +80,11 @@ test("a statement that has reached a shard is never repeated after a part of its
 test("the cause of an error", async (t) => {
   const withCode = (code: string) => failure({ code, message: "x" });
   t.equal(causeOf(withCode("QR010")), "stale map");
-  t.equal(causeOf(withCode("QR010").with({ D: "committed" })), "other", "a part was committed");
+  t.equal(
+    causeOf(withCode("QR010").with({ d: "quorate:partly_committed" })),
+    "other",
+    "a part was committed",
+  );
   t.equal(causeOf(withCode("F0000")), "unknown shard");
   t.equal(causeOf(new OtherShardsNow()), "shards changed");
   t.equal(causeOf(new PlannerRefusal(withCode("0A000").bytes)), "refused by planner");
