@@ -85,6 +85,7 @@ test("the cause of an error", async (t) => {
     "other",
     "a part was committed",
   );
+  t.equal(failure({ code: "QR010", message: "x", dataType: "quorate:lost_race" }).condition, "lost_race");
   t.equal(causeOf(withCode("F0000")), "unknown shard");
   t.equal(causeOf(new OtherShardsNow()), "shards changed");
   t.equal(causeOf(new PlannerRefusal(withCode("0A000").bytes)), "refused by planner");

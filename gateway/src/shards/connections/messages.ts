@@ -51,8 +51,11 @@ export class Failure extends Error {
   }
 }
 
-export const failure = (error: ClientError & Pick<WireError, "detail" | "routine">): Failure =>
-  new Failure(errorBytes({ ...error, severity: "ERROR" }));
+/** If `error` comes from a shard, it keeps its condition. */
+export function failure(error: ClientError & Pick<WireError, "detail" | "routine" | "dataType">): Failure {
+  const made = new Failure(errorBytes({ ...error, severity: "ERROR" }));
+  return error.dataType === undefined ? made : made.with({ d: error.dataType });
+}
 
 /** The error is about another text than the client's. */
 export function withoutPosition(error: unknown): never {
