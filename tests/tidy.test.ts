@@ -302,4 +302,7 @@ test("only hooks.c installs the hooks of the sharding code, and only commit.c it
     "commit.c: RegisterXactCallback",
     "commit.c: RegisterSubXactCallback",
   ]);
+  const queues = uses(/^SHORTENED_BY_ROLLBACK\((\w+)/gm).map((use) => use.split(":")[0]);
+  const listed = [...read(`${folder}commit.c`).matchAll(/^\t \*\t(\S+\.c)\t/gm)].map(([, file]) => file);
+  t.same(listed, [...new Set(queues)], "commit.c names each file with a queue that a rollback shortens");
 });

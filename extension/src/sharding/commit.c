@@ -81,40 +81,23 @@ after_transaction(XactEvent event)
 {
 	shard_end_turn();
 	shard_touch_all();
-	shard_reset_relocation();
-	shard_reset_postponed_keys();
-	shard_reset_late_checks();
-	shard_reset_nested_definitions();
-	shard_reset_parted_rows();
-	shard_reset_deleted_parents();
-	shard_reset_lockers();
-	shard_reset_stagings();
-	shard_reset_kept_snapshots();
-	shard_reset_leftovers();
 	shard_drop_errands();
-	shard_reset_far_batches();
-	shard_reset_far_children();
-	shard_reset_changes();
 	shard_reset_relays();
-	shard_reset_block_order();
-	shard_reset_outbox();
 	shard_note_late_id();
-	shard_reset_late_id();
+	/* The later stages can't use a variable that is declared ENDS_WITH_TRANSACTION or SHORTENED_BY_ROLLBACK. */
+	shard_clear_transaction_state();
 
 	if (event == XACT_EVENT_ABORT)
 	{
 		/* A failed statement has drawn from sequences, too. */
 		shard_finish_last_values();
 		shard_reset_exception_blocks();
-		shard_reset_probes();
 		shard_note_rollback();
 	}
 
 	shard_end_commit_time(event == XACT_EVENT_PREPARE);
 	if (event == XACT_EVENT_COMMIT)
 		shard_note_serializable_commit();
-	shard_reset_serializable();
-	shard_reset_awaited();
 	shard_end_session_order(event == XACT_EVENT_COMMIT);
 	shard_end_causes();
 	/* Last, because it lets the readers go on that have waited for this transaction. */
@@ -131,23 +114,31 @@ after_transaction(XactEvent event)
 static void
 roll_back_to_savepoint(SubTransactionId ending)
 {
+	/*-
+	 * The queues that are declared SHORTENED_BY_ROLLBACK lose the subtransaction's items:
+	 *	ddl/late_checks.c		checks of constraints that were put off
+	 *	ddl/nested.c			the digest of a function's definitions
+	 *	ddl/relocation.c		tables whose rows must move
+	 *	executor/locks.c		open plans that lock rows
+	 *	far/children.c			lookups that a far key expects
+	 *	far/queue.c				the work of far keys
+	 *	session/errands.c		messages to the gateway
+	 *	transaction/changes.c	the digest of changes to reference tables
+	 *	unique/collect.c		probes that were put off
+	 */
+	shard_shorten_queues(ending);
+
 	shard_undo_turn(ending);
 	shard_undo_relocation(ending);
 	shard_undo_late_checks(ending);
-	shard_undo_nested_definitions(ending);
-	shard_undo_lockers(ending);
 	shard_undo_staging(ending);
-	shard_undo_errands(ending);
-	shard_undo_far_batches(ending);
-	shard_undo_far_children(ending);
-	/* Draws from sequences stay, and the session may go on at another shard.  The next stage flushes the message. */
+	/* Draws from sequences stay, and the session may go on at another shard. */
 	shard_tell_last_values();
 	/* The other shards undo what the block's calls have done. */
 	shard_end_exception_block(ending, false);
-	shard_undo_changes(ending);
+	shard_undo_leading();
 	shard_undo_relays(ending);
 	shard_undo_block(ending);
-	shard_undo_postponed_probes(ending);
 	/* A refusal that a function has caught stays, and fails the client's statement. */
 	shard_note_rollback();
 	shard_undo_outbox(ending);

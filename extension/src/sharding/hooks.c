@@ -145,20 +145,10 @@ static PlannedStmt *
 plan_query(Query *query, const char *text, int options, ParamListInfo params)
 {
 	PlannedStmt *plan;
-	int			overrides;
 
 	if (likely(!shard_possible))
 		return next_planner(query, text, options, params);
-	overrides = shard_count_overrides();
-	PG_TRY();
-	{
-		plan = plan_on_shard(query, text, options, params);
-	}
-	PG_FINALLY();
-	{
-		shard_undo_overrides(overrides);
-	}
-	PG_END_TRY();
+	undoing_overrides(plan = plan_on_shard(query, text, options, params));
 	return plan;
 }
 
@@ -249,20 +239,10 @@ start_query(QueryDesc *query, int eflags)
 		start_guarded(query, eflags);
 	else
 	{
-		int			overrides = shard_count_overrides();
-
 		shard_forget_postponed_call();
 		if (shard_known)
 			shard_watch_traces(NULL);
-		PG_TRY();
-		{
-			start_chosen(query, eflags, WANTED_UNKNOWN);
-		}
-		PG_FINALLY();
-		{
-			shard_undo_overrides(overrides);
-		}
-		PG_END_TRY();
+		undoing_overrides(start_chosen(query, eflags, WANTED_UNKNOWN));
 	}
 	/* Last, because the stages may have run queries of their own. */
 	shard_note_key_query(query, eflags);
@@ -352,19 +332,7 @@ run_query(RUN_PARAMETERS)
 		report_to_gateway(query);
 	}
 	else
-	{
-		int			overrides = shard_count_overrides();
-
-		PG_TRY();
-		{
-			run_on_shard(RUN_ARGUMENTS);
-		}
-		PG_FINALLY();
-		{
-			shard_undo_overrides(overrides);
-		}
-		PG_END_TRY();
-	}
+		undoing_overrides(run_on_shard(RUN_ARGUMENTS));
 	if (unlikely(for_key != NULL))
 		shard_end_key_query(query, for_key);
 }
@@ -415,24 +383,13 @@ finish_on_shard(QueryDesc *query)
 static void
 finish_query(QueryDesc *query)
 {
-	int			overrides;
-
 	if (likely(!shard_known))
 	{
 		next_finish(query);
 		report_to_gateway(query);
-		return;
 	}
-	overrides = shard_count_overrides();
-	PG_TRY();
-	{
-		finish_on_shard(query);
-	}
-	PG_FINALLY();
-	{
-		shard_undo_overrides(overrides);
-	}
-	PG_END_TRY();
+	else
+		undoing_overrides(finish_on_shard(query));
 }
 
 static void
@@ -511,6 +468,7 @@ run_utility_on_shard(UTILITY_PARAMETERS)
 	bool		hides_substitutes;
 	int			overrides;
 
+	context = shard_utility_context(plan, context);
 	if (shard_known)
 		shard_watch_traces(statement);
 	is_twins = shard_begin_twins_statement(statement, context);
@@ -534,24 +492,11 @@ run_utility_on_shard(UTILITY_PARAMETERS)
 static void
 run_utility(UTILITY_PARAMETERS)
 {
-	int			overrides;
-
 	/* The session that fills a shard's twin sees no shard, but needs its stage. */
 	if (likely(!shard_possible && !shard_as_plain))
-	{
 		run_guarded_utility(UTILITY_ARGUMENTS);
-		return;
-	}
-	overrides = shard_count_overrides();
-	PG_TRY();
-	{
-		run_utility_on_shard(plan, text, is_read_only, shard_utility_context(plan, context), params, environment, receiver, completion);
-	}
-	PG_FINALLY();
-	{
-		shard_undo_overrides(overrides);
-	}
-	PG_END_TRY();
+	else
+		undoing_overrides(run_utility_on_shard(UTILITY_ARGUMENTS));
 }
 
 /*

@@ -251,6 +251,5 @@ extern char *shard_name_of_root(Oid table);
 extern void shard_check_unfinished(PlannedStmt *plan);
 extern ProcessUtilityContext shard_utility_context(PlannedStmt *plan, ProcessUtilityContext context);
 extern void shard_release_leftovers(void);
-extern void shard_reset_leftovers(void);
 
 #endif							/* QUORATE_SHARDING_CALLS_H */

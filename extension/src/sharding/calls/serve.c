@@ -16,8 +16,8 @@
  * for unsharded passes on whatever its client sends.  A signature holds only for one
  * backend of one shard, and only once, so a request that somebody has seen is useless.
  *
- * A waiting backend is in the middle of a statement.  So each request runs with the
- * guards' memory of that statement put aside, and a savepoint becomes a
+ * A waiting backend is in the middle of a statement.  So each request runs in a
+ * frame of its own (state/lifetimes.c), and a savepoint becomes a
  * subtransaction.  If a request fails without one, no function between here and the
  * caller can catch the error, so it simply ends the wait.
  *
@@ -62,6 +62,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 #define ANSWER_CHUNK_BYTES	(64 * 1024)
@@ -72,6 +73,14 @@ typedef struct Savepoint
 	NameData	name;
 	ResourceOwner outer_owner;
 } Savepoint;
+
+/* What one request of a statement has left for its next one */
+typedef struct Leftovers
+{
+	uint32		call;
+	HeldSnapshot held;
+	void	   *staging;
+} Leftovers;
 
 typedef struct Request
 {
@@ -84,6 +93,7 @@ typedef struct Request
 	int			trigger_depth;
 	List	   *cascades;		/* see triggers.c */
 	Waiting    *waiting;		/* NULL: this backend doesn't wait for a call */
+	Leftovers	interrupted;	/* of the statement that waits for this request */
 
 	/* The unnamed statement and portal */
 	const char *text;
@@ -94,35 +104,16 @@ typedef struct Request
 	Portal		portal;
 } Request;
 
-/* What one request of a statement has left for its next one */
-typedef struct Leftovers
-{
-	uint32		call;
-	HeldSnapshot held;
-	void	   *staging;
-} Leftovers;
-
-/* What the guards know of the statement that is running in this backend */
-typedef struct Interrupted
-{
-	Request    *request;
-	const char *query_string;
-	const char *executed_text;
-	QueryDesc  *running_query;
-	bool		is_after_writes;
-	WrittenTables written;
-	CallStack	functions;
-	FiredTrigger trigger;
-	Oid			statement_trigger;
-	void	   *row_order;
-	Leftovers	leftovers;
-	const PQcommMethods *methods;
-} Interrupted;
-
 static Request *current = NULL;
+BELONGS_TO_FRAME(current);
 
 /* Of the calls that are between two requests.  In TopTransactionContext. */
 static List *leftovers = NIL;
+ENDS_WITH_TRANSACTION(leftovers);
+
+/* A request changes these variables of PostgreSQL. */
+INHERITED_BY_FRAME(debug_query_string);
+INHERITED_BY_FRAME(PqCommMethods);
 
 static const PQcommMethods *socket_methods = NULL;
 static StringInfoData answer;
@@ -859,14 +850,11 @@ swap_leftovers(Leftovers next)
 	return last;
 }
 
-static Interrupted
+/* Gives the request a frame of its own, and what the earlier requests of its call have left. */
+static Frame *
 interrupt_statement(Request *request)
 {
-	Interrupted outer = {
-		current, debug_query_string, shard_executed_text, shard_running_query, shard_is_after_writes, shard_written_tables,
-		shard_swap_call_stack((CallStack) {NIL}), shard_swap_trigger((FiredTrigger) {ROWS_LOCAL}), shard_suspend_statement_trigger(),
-		shard_suspend_order(),.methods = PqCommMethods
-	};
+	Frame	   *frame = shard_push_frame();
 	Leftovers	own = {0};
 
 	foreach_ptr(Leftovers, each, leftovers)
@@ -877,32 +865,20 @@ interrupt_statement(Request *request)
 			leftovers = foreach_delete_current(leftovers, each);
 		}
 	}
-	outer.leftovers = swap_leftovers(own);
+	request->interrupted = swap_leftovers(own);
 	current = request;
-	shard_executed_text = NULL;
-	shard_running_query = NULL;
-	shard_is_after_writes = false;
 	capture_answers();
-	return outer;
+	return frame;
 }
 
+/* Undoes that, also after an error, and keeps what the request leaves for the next one of its call. */
 static void
-resume_statement(Interrupted *outer)
+resume_statement(Request *request, Frame *frame)
 {
-	Leftovers	own = swap_leftovers(outer->leftovers);
+	Leftovers	own = swap_leftovers(request->interrupted);
 
-	own.call = current->call;
-	PqCommMethods = outer->methods;
-	current = outer->request;
-	debug_query_string = outer->query_string;
-	shard_executed_text = outer->executed_text;
-	shard_running_query = outer->running_query;
-	shard_is_after_writes = outer->is_after_writes;
-	shard_written_tables = outer->written;
-	(void) shard_swap_call_stack(outer->functions);
-	(void) shard_swap_trigger(outer->trigger);
-	shard_leave_trigger(outer->statement_trigger);
-	shard_resume_order(outer->row_order);
+	own.call = request->call;
+	shard_pop_frame(frame);
 	if (own.held.snapshot != NULL || own.staging != NULL)
 	{
 		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
@@ -931,7 +907,7 @@ shard_serve(StringInfo envelope, Waiting *waiting)
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate served request", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	Request    *request = open_envelope(envelope);
-	Interrupted outer = interrupt_statement(request);
+	Frame	   *frame = interrupt_statement(request);
 	bool		had_refusal = shard_has_refusal();
 
 	request->waiting = waiting;
@@ -940,13 +916,13 @@ shard_serve(StringInfo envelope, Waiting *waiting)
 	PG_TRY();
 	{
 		(request->caller.len > 0 ? run_as_caller : run_messages) (request);
-		resume_statement(&outer);
+		resume_statement(request, frame);
 	}
 	PG_CATCH();
 	{
 		MemoryContextSwitchTo(memory);
 		send_answer_so_far();
-		resume_statement(&outer);
+		resume_statement(request, frame);
 		if (shard_has_refusal())
 			shard_tell_caller("refused", NULL, 0);
 		if (waiting == NULL || waiting->savepoints == NIL)
@@ -975,12 +951,5 @@ shard_release_leftovers(void)
 {
 	foreach_ptr(Leftovers, each, leftovers)
 		UnregisterSnapshotFromOwner(each->held.snapshot, TopTransactionResourceOwner);
-	leftovers = NIL;
-}
-
-/* The transaction has ended. */
-void
-shard_reset_leftovers(void)
-{
 	leftovers = NIL;
 }

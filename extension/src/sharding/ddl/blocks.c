@@ -46,6 +46,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* The entry that has a write's text, at the end of its plan's range table */
@@ -62,6 +63,7 @@ typedef struct Block
 } Block;
 
 static bool is_ordered = false;
+ENDS_WITH_TRANSACTION(is_ordered);
 static Block *block = NULL;
 
 static ExecProcNodeMtd modify_table = NULL;
@@ -108,13 +110,6 @@ forward(const char *request, const char *text)
 	shard_begin_parcel(&parcel, PARCEL_STATEMENT);
 	shard_add_field(&parcel, text);
 	return shard_forward(request, text, parcel.data);
-}
-
-/* The transaction has ended. */
-void
-shard_reset_block_order(void)
-{
-	is_ordered = false;
 }
 
 /* After a rollback to a savepoint, notes how far the other shards must roll back when they next catch up. */

@@ -64,7 +64,6 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 /* declarations.c */
 extern bool shard_has_postponed_foreign_keys(void);
 extern void shard_check_postponed_keys(void);
-extern void shard_reset_postponed_keys(void);
 
 /* touched.c */
 extern void shard_begin_touching(void);
@@ -78,8 +77,6 @@ extern void shard_touch_all(void);
 /* nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
-extern void shard_reset_nested_definitions(void);
-extern void shard_undo_nested_definitions(SubTransactionId own);
 
 /* blocks.c */
 extern void shard_lead_next_block(void);
@@ -90,7 +87,6 @@ extern char *shard_text_of_statement(const char *text, int location, int length)
 extern void shard_run_and_forward(void (*run) (void *), void *argument, const char *text);
 extern bool shard_checks_built_now(Oid relation);
 extern bool shard_forwards_write(QueryDesc *query, int eflags);
-extern void shard_reset_block_order(void);
 extern void shard_undo_block(SubTransactionId ending);
 extern RangeTblEntry *shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params);
 extern void shard_catch_up_with_block(void);
@@ -114,7 +110,6 @@ extern void shard_check_rows_arrived(Oid table);
 extern void shard_report_relocation(void);
 extern void shard_follow_relocation_order(StringInfo order);
 extern void shard_finish_relocation(void);
-extern void shard_reset_relocation(void);
 extern void shard_undo_relocation(SubTransactionId ending);
 
 /* late_checks.c */
@@ -123,7 +118,6 @@ extern void shard_check_later(Oid table);
 extern bool shard_has_late_checks(void);
 extern void shard_run_late_checks(bool is_last);
 extern void shard_finish_late_checks(void);
-extern void shard_reset_late_checks(void);
 extern void shard_undo_late_checks(SubTransactionId ending);
 
 /* types.c */

@@ -38,6 +38,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
@@ -58,6 +59,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_postpone_foreign_keys);
 
 /* The transaction whose foreign keys are checked only when it ends */
 static bool keys_unchecked = false;
+ENDS_WITH_TRANSACTION(keys_unchecked);
 
 bool
 shard_has_postponed_foreign_keys(void)
@@ -71,13 +73,6 @@ shard_check_postponed_keys(void)
 {
 	if (keys_unchecked && is_shard())
 		shard_check_foreign_keys();
-	keys_unchecked = false;
-}
-
-/* The transaction has ended. */
-void
-shard_reset_postponed_keys(void)
-{
 	keys_unchecked = false;
 }
 

@@ -39,16 +39,18 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 
 typedef struct LateCheck
 {
 	Oid			table;
-	SubTransactionId noted_in;
+	SubTransactionId made_in;
 	SubTransactionId done_in;	/* InvalidSubTransactionId: it is still due */
 } LateCheck;
 
 /* In TopTransactionContext */
 static List *checks = NIL;
+SHORTENED_BY_ROLLBACK(checks, LateCheck, NULL);
 
 static bool
 is_due(const LateCheck *check)
@@ -82,22 +84,13 @@ shard_finish_late_checks(void)
 	checks = NIL;
 }
 
-/* The transaction has ended. */
-void
-shard_reset_late_checks(void)
-{
-	checks = NIL;
-}
-
-/* Drops the checks that the subtransaction has noted.  Those that it has run are due again. */
+/* The checks that the subtransaction has run are due again. */
 void
 shard_undo_late_checks(SubTransactionId ending)
 {
 	foreach_ptr(LateCheck, check, checks)
 	{
-		if (check->noted_in >= ending)
-			checks = foreach_delete_current(checks, check);
-		else if (check->done_in >= ending)
+		if (check->done_in >= ending)
 			check->done_in = InvalidSubTransactionId;
 	}
 }

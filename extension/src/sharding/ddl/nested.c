@@ -31,45 +31,36 @@
 #include "varatt.h"
 
 #include "sharding/ddl/ddl.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_nested_definitions);
 
 typedef struct Sum
 {
-	struct Sum *before;
 	SubTransactionId made_in;
 	uint64		value;
 } Sum;
 
-/* The newest, in TopTransactionContext */
-static Sum *sum = NULL;
+/* The sum after each definition, in TopTransactionContext */
+static List *sums = NIL;
+SHORTENED_BY_ROLLBACK(sums, Sum, NULL);
 
-/* The transaction has ended. */
-void
-shard_reset_nested_definitions(void)
+static uint64
+current_sum(void)
 {
-	sum = NULL;
-}
-
-/* Takes the definitions of the subtransaction out of the sum. */
-void
-shard_undo_nested_definitions(SubTransactionId own)
-{
-	/* Those inside it have higher ids. */
-	while (sum != NULL && sum->made_in >= own)
-		sum = sum->before;
+	return sums != NIL ? ((Sum *) llast(sums))->value : 0;
 }
 
 static void
 add_text(const char *text)
 {
-	Sum		   *next = MemoryContextAlloc(TopTransactionContext, sizeof(Sum));
+	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
+	Sum		   *next = palloc_object(Sum);
 
-	next->before = sum;
 	next->made_in = GetCurrentSubTransactionId();
-	next->value = (sum != NULL ? sum->value : 0) +
-		hash_bytes_extended((const unsigned char *) text, strlen(text), 0);
-	sum = next;
+	next->value = current_sum() + hash_bytes_extended((const unsigned char *) text, strlen(text), 0);
+	sums = lappend(sums, next);
+	MemoryContextSwitchTo(old);
 }
 
 /*
@@ -112,7 +103,7 @@ shard_note_nested_definition(Node *statement, const char *text)
 Datum
 quorate_sql_nested_definitions(PG_FUNCTION_ARGS)
 {
-	PG_RETURN_INT64(sum != NULL ? (int64) sum->value : 0);
+	PG_RETURN_INT64((int64) current_sum());
 }
 
 static DefElem *

@@ -61,6 +61,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
@@ -86,7 +87,9 @@ typedef struct ParentSearch
 
 /* In TopTransactionContext */
 static List *claims = NIL;
+SHORTENED_BY_ROLLBACK(claims, Claim, NULL);
 static List *rekeyed = NIL;		/* the tables whose keys ALTER TABLE may have changed */
+ENDS_WITH_TRANSACTION(rekeyed);
 
 static Relocating relocating = RELOCATES_NONE;
 
@@ -97,6 +100,7 @@ static struct
 	BufFile    *file;
 	SubTransactionId begun_in;
 }			moving;
+ENDS_WITH_TRANSACTION(moving);
 
 /*
  * During the definition
@@ -153,23 +157,13 @@ shard_finish_relocation(void)
 	if (OidIsValid(moving.table))
 		elog(ERROR, "a gateway has not finished moving the rows of table %u", moving.table);
 	shard_check_rows_arrived(InvalidOid);
-	shard_reset_relocation();
-}
-
-/* The transaction has ended. */
-void
-shard_reset_relocation(void)
-{
 	claims = rekeyed = NIL;
-	moving.table = InvalidOid;
 }
 
-/* Drops the subtransaction's claims, and a move that it has begun.  Its resource owner closes the file. */
+/* Drops a move that the subtransaction has begun.  Its resource owner closes the file. */
 void
 shard_undo_relocation(SubTransactionId ending)
 {
-	while (claims != NIL && ((Claim *) llast(claims))->made_in >= ending)
-		claims = list_delete_last(claims);
 	if (moving.begun_in >= ending)
 		moving.table = InvalidOid;
 }

@@ -88,8 +88,6 @@ extern void shard_take_candidates(StringInfo chunk);
 extern void shard_follow_lock_order(StringInfo chunk);
 extern void shard_require_locks_taken(const char *shape);
 extern void shard_end_staging_after_locks(void);
-extern void shard_reset_lockers(void);
-extern void shard_undo_lockers(SubTransactionId own);
 
 /* changed_rows.c */
 extern void shard_number_locked_rows(QueryDesc *query);
@@ -113,7 +111,6 @@ extern void shard_stage_own_row(int piece, TupleTableSlot *row);
 extern void shard_stage_rows(StringInfo chunk);
 extern void shard_check_files(Snapshot snapshot, List *relations);
 extern void shard_release_stagings(void);
-extern void shard_reset_stagings(void);
 extern void shard_undo_staging(SubTransactionId own);
 extern int	shard_rewrite_rest(Query *query, const char *text, int options);
 extern struct Staging *shard_prepare_rest(QueryDesc *query);

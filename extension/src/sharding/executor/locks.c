@@ -52,6 +52,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 
 /* The first batch has so many candidates more than the query wants, because other workers may take some. */
 #define SPARE_ROWS		7
@@ -81,7 +82,7 @@ typedef struct Locker
 	PlanState	feed;			/* LockRows reads the candidates from this node.  It must be the first field. */
 	MemoryContext memory;
 	ResourceOwner owner;
-	SubTransactionId subtransaction;
+	SubTransactionId made_in;
 	int			piece;
 	char	   *shape;
 	bool		ends_staging;
@@ -111,6 +112,7 @@ typedef struct Locker
 
 /* In TopTransactionContext.  An abort releases their memory and their resources. */
 static List *lockers = NIL;
+SHORTENED_BY_ROLLBACK(lockers, Locker, NULL);
 
 static Locker *
 locker_of_plan(PlanState *top)
@@ -540,21 +542,6 @@ shard_require_locks_taken(const char *shape)
 	}
 }
 
-/* The transaction has ended. */
-void
-shard_reset_lockers(void)
-{
-	lockers = NIL;
-}
-
-/* Forgets the plans for row locks that the subtransaction has started. */
-void
-shard_undo_lockers(SubTransactionId own)
-{
-	while (lockers != NIL && ((Locker *) llast(lockers))->subtransaction >= own)
-		lockers = list_delete_last(lockers);
-}
-
 /* The piece's first columns are its sort keys. */
 static void
 prepare_keys(Locker *locker, Query *query)
@@ -613,7 +600,7 @@ shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamList
 	locker->memory = memory;
 	locker->batch_memory = AllocSetContextCreate(memory, "quorate candidates", ALLOCSET_DEFAULT_SIZES);
 	locker->owner = ResourceOwnerCreate(CurTransactionResourceOwner, "quorate row locks");
-	locker->subtransaction = GetCurrentSubTransactionId();
+	locker->made_in = GetCurrentSubTransactionId();
 	locker->piece = piece;
 	locker->shape = pstrdup(shape);
 	locker->limit_varies = contain_volatile_functions(query->limitCount);

@@ -52,6 +52,7 @@ int			shard_staged_limit_kb = 256 * 1024;
 
 /* A rest is running whose pieces have written.  Only this shard could hide that from a function's query. */
 bool		shard_is_after_writes = false;
+BELONGS_TO_FRAME(shard_is_after_writes);
 
 typedef struct Store
 {
@@ -92,7 +93,9 @@ typedef struct Staging
 
 /* All in TopTransactionContext.  One that is neither waiting nor running only awaits its end. */
 static List *stagings = NIL;
+ENDS_WITH_TRANSACTION(stagings);
 static Staging *waiting = NULL;
+ENDS_WITH_TRANSACTION(waiting);
 
 /*
  * Releases the resources as an abort would.  We avoid tuplestore_end(), because it
@@ -149,14 +152,6 @@ shard_release_stagings(void)
 	foreach_ptr(Staging, staging, stagings)
 		staging->is_suspended = false;
 	end_idle_stagings();
-}
-
-/* The transaction has ended. */
-void
-shard_reset_stagings(void)
-{
-	stagings = NIL;
-	waiting = NULL;
 }
 
 /* The rows that the subtransaction has staged no longer wait for their rest. */

@@ -32,6 +32,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_check_far);
 
@@ -46,8 +47,15 @@ typedef struct Expected
 	bool		may_miss;		/* another shard may have the parent */
 } Expected;
 
+static void
+release_lookup(void *lookup)
+{
+	MemoryContextDelete(((Expected *) lookup)->memory);
+}
+
 /* In TopTransactionContext */
 static List *expected = NIL;
+SHORTENED_BY_ROLLBACK(expected, Expected, release_lookup);
 
 static TupleTableSlot *
 new_row_of(TriggerData *event)
@@ -261,22 +269,4 @@ shard_queue_child(Oid constraint, TupleTableSlot *row)
 
 	if (values != NULL)
 		shard_queue_far(key, DUTY_NEW_CHILD, GetUserId(), values);
-}
-
-/* The transaction has ended. */
-void
-shard_reset_far_children(void)
-{
-	expected = NIL;
-}
-
-/* Forgets the children that the subtransaction has expected. */
-void
-shard_undo_far_children(SubTransactionId ending)
-{
-	while (expected != NIL && ((Expected *) llast(expected))->made_in >= ending)
-	{
-		MemoryContextDelete(((Expected *) llast(expected))->memory);
-		expected = list_delete_last(expected);
-	}
 }

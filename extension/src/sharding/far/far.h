@@ -86,8 +86,6 @@ extern bool shard_must_await_turn(TriggerData *event, Trigger *check);
 extern bool shard_expects_lookup(void);
 extern bool shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions);
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
-extern void shard_reset_far_children(void);
-extern void shard_undo_far_children(SubTransactionId ending);
 
 /* queue.c */
 extern void shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
@@ -100,8 +98,6 @@ extern bool shard_has_far_work_since(uint64 first);
 extern void shard_settle_far_since(uint64 first);
 extern char *shard_take_far_batch(uint64 number);
 extern void shard_require_far_work_done(void);
-extern void shard_reset_far_batches(void);
-extern void shard_undo_far_batches(SubTransactionId ending);
 
 /* steps.c */
 extern void shard_end_far_action(QueryDesc *query);

@@ -33,6 +33,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 #define BATCH_BYTES		60000
@@ -51,8 +52,15 @@ typedef struct FarBatch
 	StringInfoData rows;
 } FarBatch;
 
+static void
+release_batch(void *batch)
+{
+	pfree(((FarBatch *) batch)->rows.data);
+}
+
 /* In TopTransactionContext */
 static List *batches = NIL;
+SHORTENED_BY_ROLLBACK(batches, FarBatch, release_batch);
 
 static uint64 next_number = 1;
 
@@ -303,22 +311,4 @@ shard_require_far_work_done(void)
 	if (!IsTransactionBlock())
 		refuse_without_block(NameStr(left->name));
 	refuse_without_gateway(NameStr(left->name), left->crosses);
-}
-
-/* The transaction has ended. */
-void
-shard_reset_far_batches(void)
-{
-	batches = NIL;
-}
-
-/* Drops the batches that the subtransaction has queued. */
-void
-shard_undo_far_batches(SubTransactionId ending)
-{
-	while (batches != NIL && ((FarBatch *) llast(batches))->made_in >= ending)
-	{
-		pfree(((FarBatch *) llast(batches))->rows.data);
-		batches = list_delete_last(batches);
-	}
 }

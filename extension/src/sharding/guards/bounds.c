@@ -64,6 +64,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 #define SLOTS			(1 << 18)
@@ -117,6 +118,7 @@ static Memory *shared = NULL;
 
 /* The transaction has called a function that gives its id, which it may not have had then. */
 static bool gives_id = false;
+ENDS_WITH_TRANSACTION(gives_id);
 
 static void
 make_memory(void *place)
@@ -201,13 +203,6 @@ shard_note_late_id(void)
 {
 	if (unlikely(gives_id))
 		note(GetTopTransactionIdIfAny(), true);
-}
-
-/* The transaction has ended. */
-void
-shard_reset_late_id(void)
-{
-	gives_id = false;
 }
 
 /* (xid): the xmin of a row that a query gives */

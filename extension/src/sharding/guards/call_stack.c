@@ -36,6 +36,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /*
  * The running functions, with the innermost last.  Each entry of "hidden" and of
@@ -43,23 +44,29 @@
  * doesn't apply to hidden functions, because the gateway doesn't know of them.
  */
 static List *watched = NIL;
+BELONGS_TO_FRAME(watched);
 static List *hidden = NIL;
+BELONGS_TO_FRAME(hidden);
 static List *keyed = NIL;
+BELONGS_TO_FRAME(keyed);
 
 /* The helper that the executor is about to look up.  We watch it, which keeps the planner from inlining it. */
 static Oid	next_helper = InvalidOid;
 
 /* The length of "keyed" when a declared function was called with a key of another shard, or 0 if none was. */
 static int	wrong_shard_depth = 0;
+BELONGS_TO_FRAME(wrong_shard_depth);
 
 /* The code of the declared function for which call_declared() stands in. */
 static PGFunction declared_code = NULL;
 
 /* The start time of the last statement that has written a reference table. */
 static TimestampTz writes_copies_at = 0;
+BELONGS_TO_FRAME(writes_copies_at);
 
 /* The start time of the last statement that has called a function which runs identically on all shards. */
 static TimestampTz calls_same_at = 0;
+BELONGS_TO_FRAME(calls_same_at);
 
 bool
 shard_is_in_hidden_function(void)
@@ -156,20 +163,6 @@ void
 shard_expect_helper(Oid function)
 {
 	next_helper = function;
-}
-
-CallStack
-shard_swap_call_stack(CallStack next)
-{
-	CallStack	last = {watched, hidden, keyed, wrong_shard_depth, writes_copies_at, calls_same_at};
-
-	watched = next.watched;
-	hidden = next.hidden;
-	keyed = next.keyed;
-	wrong_shard_depth = next.wrong_shard_depth;
-	writes_copies_at = next.writes_copies_at;
-	calls_same_at = next.calls_same_at;
-	return last;
 }
 
 /* Has it a body in standard SQL that may write?  calls/choice.c must know whose statements it plans. */

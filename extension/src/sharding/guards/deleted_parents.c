@@ -40,6 +40,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* The values that one table or partition has lost, for one foreign key that refers to it */
@@ -54,6 +55,7 @@ typedef struct Deleted
 
 /* In the memory of the transaction */
 static List *pending = NIL;
+ENDS_WITH_TRANSACTION(pending);
 
 static Reference
 reference_of(Oid constraint)
@@ -112,13 +114,6 @@ shard_reserve_deleted_parents(void)
 		tuplestore_end(deleted->values);
 	}
 	PopActiveSnapshot();
-}
-
-/* The transaction has ended. */
-void
-shard_reset_deleted_parents(void)
-{
-	pending = NIL;
 }
 
 static Deleted *

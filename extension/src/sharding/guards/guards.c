@@ -61,6 +61,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "workflows/workflows.h"
 
@@ -76,9 +77,11 @@ typedef struct Use
 } Use;
 
 WrittenTables shard_written_tables;
+INHERITED_BY_FRAME(shard_written_tables);
 
 /* The text of the prepared statement that the client's EXECUTE is running, or NULL. */
 const char *shard_executed_text = NULL;
+BELONGS_TO_FRAME(shard_executed_text);
 
 static bool
 same_text(const char *one, const char *other)

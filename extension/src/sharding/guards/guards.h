@@ -76,25 +76,6 @@ typedef struct WrittenTables
 	Oid			tables[MAX_WRITTEN_TABLES];
 } WrittenTables;
 
-/* The state of call_stack.c, which a served request puts aside (calls/serve.c) */
-typedef struct CallStack
-{
-	List	   *watched;
-	List	   *hidden;
-	List	   *keyed;
-	int			wrong_shard_depth;
-	TimestampTz writes_copies_at;
-	TimestampTz calls_same_at;
-} CallStack;
-
-/* The state of callers.c, for the same purpose */
-typedef struct FiredTrigger
-{
-	RowsKind	fired_on;
-	bool		in_sharded_trigger;
-	struct TriggerData *event;
-} FiredTrigger;
-
 /* guards.c */
 extern WrittenTables shard_written_tables;
 extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
@@ -131,7 +112,6 @@ extern bool shard_is_in_same_call(void);
 extern bool shard_writes_copies(void);
 extern void shard_note_copies_written(void);
 extern void shard_expect_helper(Oid function);
-extern CallStack shard_swap_call_stack(CallStack next);
 extern bool shard_must_watch(Oid function);
 extern void shard_watch_call(FmgrHookEventType event, FmgrInfo *function);
 
@@ -145,7 +125,6 @@ extern bool shard_is_in_reference_trigger(void);
 extern bool shard_may_await_cascaded_rows(void);
 extern bool shard_has_only_some_keys(void);
 extern struct TriggerData *shard_fired_event(void);
-extern FiredTrigger shard_swap_trigger(FiredTrigger next);
 extern bool shard_runs_for_key(bool is_nested);
 extern bool shard_may_insert_own_rows(void);
 extern void shard_refuse_for_key(const char *what, bool is_nested);
@@ -167,7 +146,6 @@ extern bool shard_helper_is_limited(QueryDesc *query);
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
 extern Oid	shard_enter_trigger(struct TriggerData *event);
-extern Oid	shard_suspend_statement_trigger(void);
 extern void shard_leave_trigger(Oid outer);
 extern void shard_report_firing(struct TriggerData *event);
 extern void shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query);
@@ -222,7 +200,6 @@ extern void shard_note_translations(TransactionId mark, TransactionId own, Trans
 extern void shard_note_given_snapshot(void);
 extern void shard_note_given_id(void);
 extern void shard_note_late_id(void);
-extern void shard_reset_late_id(void);
 
 /* links.c */
 extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
@@ -240,7 +217,6 @@ extern void shard_check_switched_on(Oid table, List *were_off);
 /* deleted_parents.c */
 extern void shard_watch_parents(EState *state, List *tables);
 extern void shard_reserve_deleted_parents(void);
-extern void shard_reset_deleted_parents(void);
 
 /* loose_links.c */
 #define WITHOUT_IDS_NAME	"quorate_sharding.without_ids"

@@ -105,6 +105,7 @@ static TimestampTz announced_at = 0;
 
 /* The announced trigger whose code is running, or InvalidOid */
 static Oid	firing = InvalidOid;
+BELONGS_TO_FRAME(firing);
 
 /*
  * The last transaction in which an announced trigger has changed a setting.  PL/pgSQL
@@ -331,16 +332,6 @@ shard_report_firing(TriggerData *event)
 	shard_report(psprintf("firing %d %s " UINT64_FORMAT " " UINT64_FORMAT " %s",
 						  has_rows, need_names[own->need], own->answers, own->sent, own->name));
 	own->answers = own->sent = 0;
-}
-
-/* A served request runs, which is no part of the trigger's code.  Returns what shard_leave_trigger() needs. */
-Oid
-shard_suspend_statement_trigger(void)
-{
-	Oid			outer = firing;
-
-	firing = InvalidOid;
-	return outer;
 }
 
 void

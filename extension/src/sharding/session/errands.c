@@ -41,6 +41,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 /*
@@ -61,6 +62,7 @@ typedef struct Errand
 
 static MemoryContext memory = NULL;
 static List *errands = NIL;
+SHORTENED_BY_ROLLBACK(errands, Errand, NULL);
 
 /* Sends a report to the gateway, if the session has one. */
 void
@@ -89,14 +91,6 @@ shard_drop_errands(void)
 	if (errands != NIL)
 		MemoryContextReset(memory);
 	errands = NIL;
-}
-
-/* Drops the errands of the subtransaction. */
-void
-shard_undo_errands(SubTransactionId ending)
-{
-	while (errands != NIL && ((Errand *) llast(errands))->made_in >= ending)
-		errands = list_delete_last(errands);
 }
 
 static void

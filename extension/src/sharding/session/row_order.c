@@ -54,6 +54,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 #define NUMBER_COLUMN	"quorate_row_number"
@@ -81,6 +82,7 @@ typedef struct Watch
 
 /* Of the client's write that is running, or NULL */
 static Watch *watch = NULL;
+BELONGS_TO_FRAME(watch);
 
 /* The rows that one INSERT with DO NOTHING has stored */
 typedef struct Inserted
@@ -433,22 +435,6 @@ bool
 shard_writes_numbered_rows(void)
 {
 	return watch != NULL && (watch->write == NULL || watch->write->operation == CMD_INSERT || watch->column != InvalidAttrNumber);
-}
-
-/* A served request is no part of the write that waits for it (calls/serve.c).  Returns what shard_resume_order() needs. */
-void *
-shard_suspend_order(void)
-{
-	Watch	   *outer = watch;
-
-	watch = NULL;
-	return outer;
-}
-
-void
-shard_resume_order(void *outer)
-{
-	watch = outer;
 }
 
 /*

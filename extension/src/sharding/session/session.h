@@ -171,7 +171,6 @@ extern void shard_send_errands(const char *text);
 extern List *shard_errands_between(SubTransactionId from, SubTransactionId before);
 extern void shard_forget_errands(void);
 extern void shard_drop_errands(void);
-extern void shard_undo_errands(SubTransactionId ending);
 
 /* relays.c */
 extern void shard_notify(const char *channel, const char *payload);
@@ -199,8 +198,6 @@ extern void shard_watch_share(QueryDesc *query);
 extern void shard_note_position(struct TriggerData *event);
 extern Position shard_position(void);
 extern bool shard_writes_numbered_rows(void);
-extern void *shard_suspend_order(void);
-extern void shard_resume_order(void *outer);
 extern int	shard_insert_number(void);
 extern bool shard_needs_order_of_copy(Oid table, const char *text);
 extern void shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory);

@@ -41,6 +41,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* Both shards hold a whole shipment in memory. */
@@ -76,6 +77,7 @@ typedef struct Start
 } Start;
 
 static Outbox *innermost = NULL;
+ENDS_WITH_TRANSACTION(innermost);
 static LocalTransactionId shipped_in = InvalidLocalTransactionId;
 
 /* A deferred trigger runs during a COMMIT or a gateway's order, after which the gateway delivers nothing. */
@@ -397,13 +399,6 @@ shard_require_outbox_sent(void)
 {
 	if (innermost != NULL)
 		refuse_unsent();
-}
-
-/* The transaction has ended. */
-void
-shard_reset_outbox(void)
-{
-	innermost = NULL;
 }
 
 /* The same check for the rows of a subtransaction that is about to commit. */

@@ -34,6 +34,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 
 typedef struct LinkedRow
 {
@@ -45,6 +46,7 @@ typedef struct LinkedRow
 
 /* In the memory of the transaction */
 static List *parted = NIL;
+ENDS_WITH_TRANSACTION(parted);
 
 void *
 shard_copy_linked_row(void *row)
@@ -152,13 +154,6 @@ shard_check_parted_rows(void)
 			refuse_parted(row);
 	}
 	PopActiveSnapshot();
-}
-
-/* The transaction has ended. */
-void
-shard_reset_parted_rows(void)
-{
-	parted = NIL;
 }
 
 /* "rows" have arrived here, or their parents have left.  The ordinary triggers look after those that are with their parents now. */

@@ -119,7 +119,6 @@ extern void shard_check_shipment_size(StringInfo shipment);
 extern void shard_add_linked_rows(List *rows);
 extern void shard_send_outbox(void);
 extern void shard_require_outbox_sent(void);
-extern void shard_reset_outbox(void);
 extern void shard_require_outbox_sent_in(SubTransactionId ending);
 extern void shard_undo_outbox(SubTransactionId ending);
 
@@ -132,6 +131,5 @@ extern void *shard_linked_row(Relation table, Oid constraint, ItemPointer place)
 extern void *shard_copy_linked_row(void *row);
 extern void shard_remember_parted_rows(List *rows);
 extern void shard_check_parted_rows(void);
-extern void shard_reset_parted_rows(void);
 
 #endif							/* QUORATE_SHARDING_SHIPPING_H */

@@ -3,6 +3,15 @@
  * state.h
  *	  How long the variables of the sharding code last.
  *
+ * A variable is private to the file that writes it.  Unless it lasts as long as the
+ * backend, a line below its definition says when it ends:
+ *
+ *	static List *batches = NIL;
+ *	ENDS_WITH_TRANSACTION(batches);
+ *
+ * So a feature needs neither a callback that resets it, nor a line in calls/serve.c.
+ *
+ *	lifetimes.c	Variables that end with the transaction, or belong to the running statement.
  *	overrides.c	Give a variable another value while one of PostgreSQL's hooks runs.
  *
  *-------------------------------------------------------------------------
@@ -11,6 +20,62 @@
 #define QUORATE_SHARDING_STATE_H
 
 #include "quorate.h"
+
+#include "nodes/pg_list.h"
+
+/* lifetimes.c */
+typedef enum Lifetime
+{
+	LIFETIME_TRANSACTION,
+	LIFETIME_QUEUE,
+	LIFETIME_FRAME,
+	LIFETIME_INHERITED,
+	LIFETIME_COUNT
+} Lifetime;
+
+typedef struct Variable
+{
+	void	   *address;
+	size_t		size;
+	size_t		made_in_offset; /* in the items of a queue */
+	void		(*release) (void *item);
+	struct Variable *next;		/* with the same lifetime */
+} Variable;
+
+/* The values that a served request has put aside, one after the other */
+typedef struct Frame Frame;
+
+/* The function runs when the library is loaded.  The last line takes the semicolon. */
+#define DECLARE_LIFETIME(lifetime, name, offset, release) \
+	static void __attribute__((constructor)) \
+	declare_##name(void) \
+	{ \
+		static Variable variable; \
+		variable = (Variable) {&(name), sizeof(name), offset, release}; \
+		shard_declare_variable(lifetime, &variable); \
+	} \
+	extern int no_such_variable
+
+/* It is zeroed at a commit, a prepare or an abort.  What it points to belongs in the transaction's memory. */
+#define ENDS_WITH_TRANSACTION(name)	DECLARE_LIFETIME(LIFETIME_TRANSACTION, name, 0, NULL)
+
+/*
+ * The same for a List, of which a rollback to a savepoint also removes the items that were added since.  Items are
+ * appended, and have the current subtransaction in their field "made_in".  "release" is NULL, or frees a removed item.
+ */
+#define SHORTENED_BY_ROLLBACK(name, Item, release) DECLARE_LIFETIME(LIFETIME_QUEUE, name, offsetof(Item, made_in), release)
+
+/* It describes the running statement.  A served request begins with it zeroed, and the old value comes back afterwards. */
+#define BELONGS_TO_FRAME(name)		DECLARE_LIFETIME(LIFETIME_FRAME, name, 0, NULL)
+
+/* The same, but the request begins with the value of the statement that it interrupts. */
+#define INHERITED_BY_FRAME(name)	DECLARE_LIFETIME(LIFETIME_INHERITED, name, 0, NULL)
+
+extern void shard_declare_variable(Lifetime lifetime, Variable *variable);
+extern void shard_clear_transaction_state(void);
+extern void shard_shorten_queues(SubTransactionId ending);
+extern Frame *shard_push_frame(void);
+extern void shard_pop_frame(Frame *frame);
 
 /* overrides.c */
 #define OVERRIDE_MAX_BYTES	32
@@ -25,6 +90,21 @@
 
 /* Ends the latest override early.  It must be that of this variable. */
 #define restore_variable(variable)	shard_restore_variable(&(variable))
+
+/* Runs the statement, and then undoes the overrides that it has left, also after an error. */
+#define undoing_overrides(statement) \
+	do { \
+		int			outer_overrides = shard_count_overrides(); \
+		PG_TRY(); \
+		{ \
+			statement; \
+		} \
+		PG_FINALLY(); \
+		{ \
+			shard_undo_overrides(outer_overrides); \
+		} \
+		PG_END_TRY(); \
+	} while (0)
 
 extern void shard_save_variable(void *variable, size_t size);
 extern void shard_restore_variable(void *variable);

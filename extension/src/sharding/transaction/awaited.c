@@ -51,6 +51,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -67,21 +68,15 @@
 
 /* Of Awaited, for the snapshots of this transaction.  In TopTransactionContext. */
 static List *lists = NIL;
+ENDS_WITH_TRANSACTION(lists);
 
 /* The tables that this transaction has read with SKIP LOCKED while it awaited a part.  In the same context. */
 static List *skipping = NIL;
+ENDS_WITH_TRANSACTION(skipping);
 
 /* When the statement began that took the snapshot of this transaction, above READ COMMITTED */
 static TimestampTz snapshot_time = 0;
-
-/* The transaction has ended. */
-void
-shard_reset_awaited(void)
-{
-	lists = NIL;
-	skipping = NIL;
-	snapshot_time = 0;
-}
+ENDS_WITH_TRANSACTION(snapshot_time);
 
 /* It may be read without a lock: callers only need some recent value. */
 uint64

@@ -37,12 +37,12 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 /* The digest, up to and with one subtransaction */
 typedef struct Sum
 {
-	struct Sum *before;
 	SubTransactionId made_in;
 	uint64		value;
 } Sum;
@@ -67,27 +67,18 @@ typedef struct Watcher
 } Watcher;
 
 /* Both in TopTransactionContext */
-static Sum *sum = NULL;
+static List *sums = NIL;
+SHORTENED_BY_ROLLBACK(sums, Sum, NULL);
 static Wording *wording = NULL;
+ENDS_WITH_TRANSACTION(wording);
 
 static bool leads = false;
+ENDS_WITH_TRANSACTION(leads);
 
-/* The transaction has ended. */
+/* After a rollback to a savepoint, this shard no longer leads the write, unless a function of the statement has caught an error. */
 void
-shard_reset_changes(void)
+shard_undo_leading(void)
 {
-	sum = NULL;
-	wording = NULL;
-	leads = false;
-}
-
-/* Takes the subtransaction's changes out of the sum. */
-void
-shard_undo_changes(SubTransactionId own)
-{
-	while (sum != NULL && sum->made_in >= own)
-		sum = sum->before;
-	/* Unless a function of the statement has caught an error */
 	if (error_context_stack == NULL)
 	{
 		wording = NULL;
@@ -95,17 +86,25 @@ shard_undo_changes(SubTransactionId own)
 	}
 }
 
+static uint64
+current_sum(void)
+{
+	return sums != NIL ? ((Sum *) llast(sums))->value : 0;
+}
+
 static void
 add_to_sum(uint64 value)
 {
-	if (sum == NULL || sum->made_in < GetCurrentSubTransactionId())
+	if (sums == NIL || ((Sum *) llast(sums))->made_in < GetCurrentSubTransactionId())
 	{
-		Sum		   *next = MemoryContextAlloc(TopTransactionContext, sizeof(Sum));
+		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
+		Sum		   *next = palloc_object(Sum);
 
-		*next = (Sum) {sum, GetCurrentSubTransactionId(), sum != NULL ? sum->value : 0};
-		sum = next;
+		*next = (Sum) {GetCurrentSubTransactionId(), current_sum()};
+		sums = lappend(sums, next);
+		MemoryContextSwitchTo(old);
 	}
-	sum->value += value;
+	((Sum *) llast(sums))->value += value;
 }
 
 static uint64
@@ -304,5 +303,5 @@ shard_tell_changes(void)
 		wording = NULL;
 		leads = false;
 	}
-	shard_report(psprintf("changes " UINT64_FORMAT, sum != NULL ? sum->value : 0));
+	shard_report(psprintf("changes " UINT64_FORMAT, current_sum()));
 }

@@ -32,6 +32,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -57,6 +58,7 @@ typedef struct Kept
 /* The one that was used last comes first. */
 static Kept kept[MAX_KEPT];
 static int	nkept = 0;
+ENDS_WITH_TRANSACTION(nkept);
 
 /* Before a commit: releases the kept snapshots. */
 void
@@ -69,13 +71,6 @@ shard_release_kept_snapshots(void)
 	/* A procedure may go on for hours.  The other shards needn't hold its locks. */
 	if (kept[0].is_everywhere && !IsTransactionBlock() && ActivePortal != NULL)
 		shard_tell_gateway("committed");
-}
-
-/* The transaction has ended. */
-void
-shard_reset_kept_snapshots(void)
-{
-	nkept = 0;
 }
 
 static Kept *

@@ -43,6 +43,7 @@
 
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -59,7 +60,9 @@ PG_FUNCTION_INFO_V1(quorate_sql_has_read);
 
 /* Of the open transaction */
 static bool is_confirmed = false;
+ENDS_WITH_TRANSACTION(is_confirmed);
 static bool has_unregistered_id = false;
+ENDS_WITH_TRANSACTION(has_unregistered_id);
 
 /*
  * PostgreSQL marks a transaction as committed a moment after it has become visible.
@@ -102,13 +105,6 @@ shard_note_serializable_commit(void)
 
 	if (self != NULL && has_flag(self, FLAG_CHECKED_WRITER) && !has_flag(self, SXACT_FLAG_READ_ONLY))
 		remember_committing_writers(self);
-}
-
-/* The transaction has ended. */
-void
-shard_reset_serializable(void)
-{
-	is_confirmed = has_unregistered_id = false;
 }
 
 /*

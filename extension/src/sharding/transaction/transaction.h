@@ -117,7 +117,6 @@ extern Keeping shard_keeping_for(Snapshot snapshot, int64 *stamp);
 extern Snapshot shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock);
 pg_noreturn extern void shard_refuse_overtaken(void);
 extern void shard_release_kept_snapshots(void);
-extern void shard_reset_kept_snapshots(void);
 
 /* callees.c */
 extern bool shard_calls_gathering_function(Node *node, void *context);
@@ -134,8 +133,7 @@ extern void shard_watch_changes(QueryDesc *query);
 extern void shard_lead_next_write(void);
 extern bool shard_leads_write(void);
 extern void shard_tell_changes(void);
-extern void shard_reset_changes(void);
-extern void shard_undo_changes(SubTransactionId own);
+extern void shard_undo_leading(void);
 
 /* gate.c */
 extern void shard_enter(void);
@@ -158,7 +156,6 @@ extern void shard_note_function_read(void);
 
 /* awaited.c */
 extern TimestampTz shard_snapshot_time(void);
-extern void shard_reset_awaited(void);
 
 /* scans.c */
 extern void shard_await_rows_of(Snapshot snapshot, Oid relation);
@@ -173,7 +170,6 @@ extern bool shard_check_serializable(bool has_other_parts);
 extern void shard_confirm_reads(void);
 pg_noreturn extern void shard_fail_serialization(const char *detail, bool may_be_report);
 extern void shard_note_serializable_commit(void);
-extern void shard_reset_serializable(void);
 
 /* commit_times.c */
 extern TimestampTz shard_commit_time(TransactionId xid);

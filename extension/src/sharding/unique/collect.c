@@ -84,9 +84,12 @@ typedef struct Postponed
 } Postponed;
 
 static Firing firing;
+ENDS_WITH_TRANSACTION(firing);
 
 static BufFile *postponed_file = NULL;
+ENDS_WITH_TRANSACTION(postponed_file);
 static List *postponed = NIL;
+SHORTENED_BY_ROLLBACK(postponed, Postponed, NULL);
 
 static void
 postpone(Batch *batch)
@@ -508,21 +511,4 @@ shard_probe_deferred(void)
 	check_last_batch(last, PROBE_NOW);
 	check_postponed();
 	PopActiveSnapshot();
-}
-
-/* The transaction has aborted. */
-void
-shard_reset_probes(void)
-{
-	firing = (Firing) {NULL};
-	postponed = NIL;
-	postponed_file = NULL;
-}
-
-/* Drops the values whose probes the subtransaction has postponed. */
-void
-shard_undo_postponed_probes(SubTransactionId ending)
-{
-	while (postponed != NIL && ((Postponed *) llast(postponed))->made_in >= ending)
-		postponed = list_delete_last(postponed);
 }

@@ -169,8 +169,6 @@ extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *
 extern void shard_begin_collecting(EState *state);
 extern void shard_probe_collected(bool may_free);
 extern void shard_probe_deferred(void);
-extern void shard_reset_probes(void);
-extern void shard_undo_postponed_probes(SubTransactionId ending);
 
 /* marks.c */
 extern Size shard_marks_size(void);
