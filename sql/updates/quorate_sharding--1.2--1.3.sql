@@ -78,7 +78,7 @@ $$;
 CREATE OR REPLACE FUNCTION quorate.stays_unlogged(target oid) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN EXISTS (SELECT FROM pg_publication p WHERE p.puballtables) OR EXISTS (
-	SELECT FROM pg_class c WHERE c.oid IN (SELECT target UNION SELECT a.relid FROM pg_partition_ancestors(target) a)
+	SELECT FROM pg_class c WHERE c.oid = ANY (target || ARRAY(SELECT a.relid::oid FROM pg_partition_ancestors(target) a))
 		AND (c.relnamespace IN (SELECT n.pnnspid FROM pg_publication_namespace n) OR c.oid IN (SELECT r.prrelid FROM pg_publication_rel r)));
 
 CREATE OR REPLACE FUNCTION quorate.convert_table(target regclass) RETURNS void
