@@ -1,5 +1,6 @@
 /** Application loads that put PostgreSQL into unusual states. Each checks its own results, and keeps nothing. */
 import { messageOf } from "@quorate/common";
+import { codeOf } from "./errors.ts";
 import { column, type Load, mustHold, runEach, type Turn } from "./load.ts";
 
 const multixacts: Load = {
@@ -115,6 +116,16 @@ const ourSlots = "pg_replication_slots where slot_name ~ '^torture_'";
 
 /** Not a code of PostgreSQL, which reports a damaged record as an internal error. */
 const damagedWal = "damaged WAL";
+const lostSlot = "lost slot";
+
+/**
+ * A former leader keeps a slot of which its successor had no copy, until replay invalidates it. A client meets that slot
+ * when the node leads again. A copy (`synced`) that has become invalid would be a fault.
+ */
+async function hasLostSlot(client: Turn["client"]): Promise<boolean> {
+  const lost = `select slot_name from ${ourSlots} and invalidation_reason is not null and not synced`;
+  return (await column(client, lost)).length > 0;
+}
 
 async function decodeOwnInsert({ client, id, random }: Turn): Promise<void> {
   const [old] = await column(client, `select slot_name from ${ourSlots}`);
@@ -139,7 +150,7 @@ const logicalSlots: Load = {
   pauseMs: 2_000,
   schema: ["create table if not exists published (id int primary key)"],
   // A slot is lost if the next leader has no copy of it (docs/operating.md).
-  mayFail: ["42704", damagedWal],
+  mayFail: ["42704", lostSlot, damagedWal],
   tidy: (client) =>
     runEach(
       client,
@@ -148,6 +159,9 @@ const logicalSlots: Load = {
     ),
   turn: (turn) =>
     decodeOwnInsert(turn).catch(async (error: unknown) => {
+      if (codeOf(error) === "55000" && (await hasLostSlot(turn.client))) {
+        throw Object.assign(new Error(messageOf(error)), { code: lostSlot });
+      }
       if (!turn.isWalDamaged() || !messageOf(error).includes("incorrect resource manager data checksum")) {
         throw error;
       }
