@@ -70,26 +70,26 @@ export function tableOf(results: readonly Result[]): string {
 const seconds = (ms: number): string => `${(ms / 1_000).toFixed(1)} s`;
 const percent = (share: number): string => `${Math.round(share * 100)} %`;
 
-/** The first events say what was noticed, and the last ones what helped. The journal has all of them. */
-function briefly(events: readonly string[]): string[] {
-  const lines = events.map((event) => `\`${event.replace(/\s+/g, " ").replaceAll("`", "'").slice(0, 240)}\``);
-  return lines.length <= 5
-    ? lines
-    : [...lines.slice(0, 2), `${lines.length - 4} more events`, ...lines.slice(-2)];
-}
-
-export function longGapsOf({ strikes }: Result): string[] {
-  return strikes.flatMap(({ fault, gapMs, heldMs, at, load, waits, events = [] }, index) => {
-    const facts = [
-      `- **${seconds(gapMs)}** at fault ${index + 1}, "${fault}".`,
-      heldMs !== undefined && `It began at ${at?.slice(11, 19)}, and lasted for ${seconds(heldMs)}.`,
-      load !== undefined && `The host's load was ${load}.`,
-      waits !== undefined &&
-        `Processes waited for a processor in ${percent(waits.processor)} of the time, and for a disk in ${percent(waits.disk)}.`,
-    ];
-    const lines = briefly(events).map((line) => `  - ${line}`);
-    return gapMs > longGapMs ? [[facts.filter(Boolean).join(" "), ...lines].join("\n")] : [];
+/** A row for each kind of fault. The run's journal has each fault's events under the same number. */
+export function longGapsOf(results: readonly Result[]): string {
+  const long = results.flatMap(({ strikes }) =>
+    strikes.flatMap((strike, index) => (strike.gapMs > longGapMs ? [{ ...strike, number: index + 1 }] : [])),
+  );
+  const rows = [...Map.groupBy(long, ({ fault }) => fault)].map(([fault, all]) => {
+    const waited = (resource: "processor" | "disk"): string => {
+      const shares = all.flatMap(({ waits }) => waits?.[resource] ?? []);
+      return shares.length === 0 ? "–" : percent(median(shares));
+    };
+    const gaps = all.map(({ gapMs, number }) => `${seconds(gapMs)} (${number})`).join(", ");
+    return [fault, gaps, waited("processor"), waited("disk")];
   });
+  const head = [
+    "fault",
+    "gaps, with the faults' numbers",
+    "waits for a processor, p50",
+    "waits for a disk, p50",
+  ];
+  return rows.length === 0 ? "There was none." : table(head, rows);
 }
 
 /** The two ends of a run have different mixes of faults, so each kind is also compared with itself. */
@@ -185,10 +185,7 @@ export function reportOf(results: readonly Result[]): string {
     ...(one?.seed === undefined ? [] : [courseOf(one)]),
     modelOf(results),
     ...section("Gaps by fault", tableOf(results)),
-    ...section(
-      `Gaps above ${longGapMs / 1_000} s`,
-      results.flatMap(longGapsOf).join("\n") || "There was none.",
-    ),
+    ...section(`Gaps above ${longGapMs / 1_000} s`, longGapsOf(results)),
     ...section("The end compared with the beginning", one && trendOf(one)),
     ...section("Memory and disk use, in MB", one?.samples?.length ? resourcesOf(one.samples) : undefined),
     ...section("Loads", one?.loads && loadsOf(one.loads)),

@@ -41,18 +41,16 @@ t.test("a row per fault over all clusters, with the load of those that noted it"
   t.match(summaryOf([result([], ["n1 lacks 5"])]), /1 lost.*\nn1 lacks 5/);
 });
 
-t.test("every gap above 5 s is listed with what explains it", async (t) => {
-  const long = {
-    ...strike("cut", 5_001, 12),
-    at: "2027-01-02T03:04:05.678Z",
-    heldMs: 6_000,
-    waits: { processor: 0.9, disk: 0.05 },
-    events: ["n2  leader_silent"],
-  };
-  t.same(longGapsOf(result([strike("kill", 5_000), long])), [
-    '- **5.0 s** at fault 2, "cut". It began at 03:04:05, and lasted for 6.0 s. The host\'s load was 12. ' +
-      "Processes waited for a processor in 90 % of the time, and for a disk in 5 %.\n  - `n2 leader_silent`",
+t.test("every gap above 5 s is listed under its kind of fault", async (t) => {
+  const long = (gapMs: number) => ({ ...strike("cut", gapMs), waits: { processor: 0.9, disk: 0.05 } });
+  const rows = longGapsOf([
+    result([strike("kill", 5_000), long(5_001), strike("freeze", 6_000), long(7_200)]),
   ]);
+  t.same(rows.split("\n").slice(2), [
+    "| cut | 5.0 s (2), 7.2 s (4) | 90 % | 5 % |",
+    "| freeze | 6.0 s (3) | – | – |",
+  ]);
+  t.equal(longGapsOf([result([strike("kill", 5_000)])]), "There was none.");
 });
 
 t.test("another mix of faults at the end doesn't look like a slower cluster", async (t) => {
