@@ -10,7 +10,6 @@ import { repoRoot } from "../scripts/lib/repo.ts";
  * a window. A number may only fall, and the markers of a later release can't be listed.
  */
 const overdue: Readonly<Record<string, number>> = {
-  "extension/": 19,
   // routing/serving.ts goes with its last callers, in ddl/blocks.ts and execution/references.ts.
   "gateway/": 1,
 };

@@ -44,9 +44,11 @@
 #define CONDITION_NEEDS_BLOCK		"quorate:needs_block"
 #define CONDITION_OTHER_PINS		"quorate:other_pins"
 
-/* PEER(0.2): Gateways of releases 0.1 and 0.2 read the DETAIL instead, so each condition that they know is also sent as one of these. */
+/* Clients read these two in the DETAIL, see docs/settings.md. */
 #define DETAIL_NOTHING_COMMITTED	"Nothing of the request was committed."
 #define DETAIL_PARTLY_COMMITTED		"Part of the request was committed."
+
+/* PEER(0.3): Its gateway loses the field "d" of an error that one of its own queries gets, and then reads the DETAIL. */
 #define DETAIL_OTHER_MAP_COMMITTED	"committed"
 #define DETAIL_LOST_RACE			"raced"
 #define DETAIL_NEEDS_BLOCK			"That takes a transaction block, and a gateway that relays it."

@@ -28,8 +28,7 @@ test("the server's constants are those of the vectors", async (t) => {
   );
 });
 
-const asGateway =
-  "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate_sharding.numbers=on";
+const asGateway = "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate.calls=off";
 
 test("a shard sends the vectors", async (t) => {
   const { server, s2, everywhere } = await startShards(t);
@@ -88,7 +87,7 @@ test("a shard sends the vectors", async (t) => {
   const open = "begin isolation level repeatable read; set local quorate.stamp = 'open 1'";
   const orphan = `insert into children values (${keyOn.s2}, 1)`;
   const withoutProbes = asGateway.replace("probes=on", "probes=off");
-  const withCalls = `${asGateway} -c quorate_sharding.calls=on`;
+  const withCalls = asGateway.replace("calls=off", "calls=on");
   const asks = { event: "Quorate", by: "cancel" } as const;
   // Numbers differ from run to run, so `varies` says what the message looks like.
   const notices: Record<
@@ -119,7 +118,6 @@ test("a shard sends the vectors", async (t) => {
     },
     held: {
       text: `begin; set local quorate_sharding.counts_rows = on; insert into noted values (${keyOn.s2})`,
-      options: `${asGateway} -c quorate_sharding.sorts=on`,
     },
     arrived: {
       text: "begin; set local quorate.stamp = 'relay R3:app;.2:s11:01:04:0/100:'",
@@ -173,7 +171,6 @@ test("a shard sends the vectors", async (t) => {
       text: "select pg_blocking_pids(1510000001)",
       varies: /^probe statistics \d+:\S+ \S+ \S+ 62[\da-f]+00 \d+ [\da-f]+$/,
       waits: true,
-      options: `${asGateway} -c quorate_sharding.statistics=on`,
       shard: "s1",
     },
     forged: { text: block("raise info 'clock 7' using errcode = 'QR014'") },

@@ -47,6 +47,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
 
 /* The first byte of what a gateway delivers */
 #define DELIVERED_REQUEST	'S'
@@ -56,8 +57,6 @@
 #define DELIVERED_DECLINE	'D' /* the gateway has done nothing, not even the call's steps */
 
 bool		shard_calls_enabled = true;
-
-static bool gateway_has_calls = false;
 
 /* The open subtransactions that functions have begun.  The first "saved_blocks" of them have a savepoint on the other shards. */
 static List *blocks = NIL;
@@ -71,7 +70,7 @@ static CommandId written_by;
 bool
 shard_gateway_has_calls(void)
 {
-	return gateway_has_calls && shard_calls_enabled && shard_is_gateways_session() && !IsParallelWorker();
+	return shard_gateway_answers() && shard_calls_enabled && shard_is_gateways_session() && !IsParallelWorker();
 }
 
 /*
@@ -182,7 +181,7 @@ shard_begin_exception_block(SubTransactionId own)
 {
 	MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
 
-	if (gateway_has_calls && shard_known && ActivePortal != NULL && !begins_own_savepoint)
+	if (shard_gateway_answers() && shard_known && ActivePortal != NULL && !begins_own_savepoint)
 		blocks = lappend_xid(blocks, own);
 	begins_own_savepoint = false;
 	MemoryContextSwitchTo(old);
@@ -461,14 +460,6 @@ assign_calls(bool is_enabled, void *extra)
 void
 shard_define_calls(void)
 {
-	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
-	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
-	DefineCustomBoolVariable("quorate_sharding.calls",
-							 "This connection's gateway runs the statements that functions hand to it.",
-							 NULL,
-							 &gateway_has_calls, false,
-							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
-							 NULL, NULL, NULL);
 	DefineCustomBoolVariable("quorate.calls",
 							 "Lets functions and triggers run statements on other shards.",
 							 "While it is off, such a statement is refused, unless its function is declared or it only reads.",

@@ -73,7 +73,7 @@ typedef struct Call
 	List	   *temporary;		/* the OIDs of the temporary tables that it uses */
 	bool		only_reads;
 	Effect		effect;
-	bool		is_optional;	/* PEER(0.2): it may also work without a call, so a shard of an earlier release must not fail it */
+	bool		is_optional;	/* it may also work without a call, so an obstacle makes the gateway decline it instead of failing it */
 	bool		needs_idle_shards;	/* it is declined while a write has run on only some of its shards */
 	bool		must_last;		/* no ROLLBACK may undo it, so it is declined in a client's transaction block */
 

@@ -15,7 +15,7 @@
  *
  * The other shards read in our context (session/context.c).  For a role that the session
  * can't take, the gateway must send the request in the envelope of a call (calls/serve.c).
- * If it is too old for that, the query is left to the guards, which refuse it.
+ * If calls are switched off, the query is left to the guards, which refuse it.
  *
  * A cursor is gathered when it is opened.  If it is fetched in a context that gives other
  * rows, it is gathered again with the same snapshot.  As on one server, its pieces then
@@ -559,8 +559,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		GetActiveSnapshot()->speculativeToken = token;
 		if (kind == 'E')
 			return NULL;
-		/* PEER(0.2): A gateway of an earlier release may leave no transaction open in which the others keep their snapshots. */
-		if (tries + 1 == TRIES_WITH_PLANS && keeping == KEEP_FIRST && shard_gateway_has_numbers() &&
+		if (tries + 1 == TRIES_WITH_PLANS && keeping == KEEP_FIRST &&
 			strcmp(TextDatumGetCString(arguments[ARGUMENT_TEXT].value), SHARING_QUERY) != 0)
 		{
 			share_snapshot(GetActiveSnapshot());

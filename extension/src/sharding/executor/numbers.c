@@ -86,7 +86,6 @@ typedef struct Call
 	TimestampTz asked_at;
 } Call;
 
-static bool gateway_answers = false;
 static bool wants_feed_positions = true;
 
 /* The id that the gateway has given to this local transaction */
@@ -99,11 +98,11 @@ static struct
 /* A substitute is showing its original to the other guards. */
 static bool is_checking_original = false;
 
-/* The session is a client's, and its gateway answers our questions. */
+/* The session is a gateway's, on the leader of a shard. */
 bool
 shard_gateway_has_numbers(void)
 {
-	return gateway_answers && is_shard() && shard_can_probe() && !RecoveryInProgress();
+	return is_shard() && shard_can_probe() && !RecoveryInProgress();
 }
 
 static bool
@@ -124,7 +123,7 @@ shard_speaks_for_database(void)
 bool
 shard_can_ask_for_numbers(void)
 {
-	return gateway_answers && is_shard() && shard_can_probe() && is_clients_call();
+	return is_shard() && shard_can_probe() && is_clients_call();
 }
 
 /* This transaction has got that id from home. */
@@ -469,13 +468,6 @@ shard_check_number_call(Oid function, bool is_original)
 void
 shard_define_numbers(void)
 {
-	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
-	DefineCustomBoolVariable("quorate_sharding.numbers",
-							 "This connection's gateway gets transaction ids, WAL positions and ordered ids for the shard.",
-							 NULL,
-							 &gateway_answers, false,
-							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
-							 NULL, NULL, NULL);
 	DefineCustomBoolVariable(FEED_POSITIONS_NAME,
 							 "While a change feed exists, pg_current_wal_lsn() gives the feed's position.",
 							 "Off: it gives that of the first shard.",

@@ -83,7 +83,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_stage);
 
 #define CHUNK_BYTES		(32 * 1024)
 
-/* PEER(0.2): See gateway/src/shards/execution/gather.ts.  It is no Argument, because a shard of an older release must overlook it. */
+/* A gateway adds this if it takes the outcome "whole", see gateway/src/shards/execution/gather.ts. */
 #define WHOLE_MARK		"\n/* quorate: may stay whole */"
 
 /* A gateway adds this to a locking query if one of its shards can't number rows for changed_rows.c yet. */

@@ -113,7 +113,6 @@ typedef struct Memory
 	HTAB	   *others;
 } Memory;
 
-static bool gateway_answers = false;
 static bool wants_own = false;
 
 static bool
@@ -369,7 +368,7 @@ redirect_statistics(Node *node, void *context)
 void
 shard_redirect_statistics(Query *query)
 {
-	if (gateway_answers && this_shard.is_home)
+	if (shard_gateway_answers() && this_shard.is_home)
 		(void) redirect_statistics((Node *) query, NULL);
 }
 
@@ -395,7 +394,7 @@ shard_wants_all_statistics(void)
 	static TimestampTz looked_in = 0;
 	static bool is_gateways_query = false;
 
-	if (!gateway_answers || wants_own || shard_in_own_code || !is_shard() || !this_shard.is_home || !shard_can_probe() ||
+	if (wants_own || shard_in_own_code || !is_shard() || !this_shard.is_home || !shard_can_probe() ||
 		shard_wants_a_part() || shard_everywhere || debug_query_string == NULL)
 		return false;
 	/* A long text isn't searched again for each row. */
@@ -951,16 +950,10 @@ quorate_sql_statistics(PG_FUNCTION_ARGS)
 	PG_RETURN_TEXT_P(cstring_to_text(lines.data));
 }
 
-/* They are outside the prefix "quorate", because a server of an earlier release refuses an unknown name in it. */
+/* It is outside the prefix "quorate", because a server of an earlier release refuses an unknown name in it. */
 void
 shard_define_statistics(void)
 {
-	DefineCustomBoolVariable("quorate_sharding.statistics",
-							 "This connection's gateway asks the other shards for their statistics.",
-							 NULL,
-							 &gateway_answers, false,
-							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
-							 NULL, NULL, NULL);
 	DefineCustomBoolVariable("quorate_sharding.own_statistics",
 							 "The statistics views describe only this server.",
 							 NULL,

@@ -561,8 +561,7 @@ shard_skip_changed_rows(Query *rest, List *pieces)
 	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_unchanged"),
 										   PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, BOOLOID}, 2)), ObjectIdGetDatum(this_shard.schema));
 
-	/* An earlier version of the extension's SQL lacks the function, so the first condition stays. */
-	/* PEER(0.2): Only the second condition, because an earlier gateway can't answer. */
+	/* An earlier version of the extension's SQL lacks the function, and only a gateway can answer its question. */
 	if (OidIsValid(function) && shard_gateway_has_numbers())
 		(void) skip_changed_rows((Node *) rest, &(Skipping) {pieces, function});
 }

@@ -19,8 +19,7 @@
  *	"loose", "apart"	see guards/loose_links.c
  *	"copies" ...	see transaction/copies.c
  *
- * docs/internals/shard-protocol.md lists all of them.  A gateway of an older release takes
- * each for the notice "settings" (session.c), which does no harm.
+ * docs/internals/shard-protocol.md lists all of them.
  *
  * Runs in client backends of a shard.  No locks.
  *

@@ -45,7 +45,7 @@
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 
-/* PEER(0.2): This flag is sent as if it were a setting, because an older release then ignores it. */
+/* This flag travels among the items of a parcel's context. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
 
 /* A parcel that is being opened */

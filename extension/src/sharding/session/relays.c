@@ -12,8 +12,8 @@
  *	there	SET LOCAL quorate.stamp = 'relay parcels'		see parcels.c
  *	here	SET LOCAL quorate.stamp = 'relayed count'
  *
- * Without the last step the transaction can't commit, so nothing is lost through
- * an older gateway.  A statement outside of a transaction block fails with
+ * Without the last step the transaction can't commit, so nothing is lost if
+ * nobody delivers them.  A statement outside of a transaction block fails with
  * CONDITION_NEEDS_BLOCK, and the gateway repeats it in one.
  *
  * The trigger of a reference table fires on all shards.  It has its effect only
@@ -49,6 +49,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
+#include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_notify);
 
@@ -96,9 +97,6 @@ static bool is_starting = false;
 /* Identifies the executor's memory of such an insert. */
 static const char relay_mark[] = "quorate relay";
 
-/* PEER(0.2): An older gateway neither sorts relays nor asks for held parcels, so our own rows take effect at once. */
-static bool gateway_sorts = false;
-
 /*
  * Decides how work gets to the shard "place".  Nothing can be relayed from a
  * deferred trigger, because that runs during COMMIT or a gateway's order, after
@@ -117,7 +115,7 @@ way_to(Name place)
 		return WAY_NONE;
 	if (!is_here)
 		return WAY_RELAYED;
-	return gateway_sorts && shard_position().phase != PHASE_NONE && shard_is_in_sharded_trigger() ? WAY_RELAYED : WAY_DIRECT;
+	return shard_gateway_answers() && shard_position().phase != PHASE_NONE && shard_is_in_sharded_trigger() ? WAY_RELAYED : WAY_DIRECT;
 }
 
 static void
@@ -625,13 +623,5 @@ shard_relay_insert(QueryDesc *query, int way)
 void
 shard_define_relays(void)
 {
-	/* It is outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in that. */
-	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
-	DefineCustomBoolVariable("quorate_sharding.sorts",
-							 "This connection's gateway sorts the effects of row triggers by the positions of their rows.",
-							 NULL,
-							 &gateway_sorts, false,
-							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
-							 NULL, NULL, NULL);
 	memory = AllocSetContextCreate(TopMemoryContext, "quorate relays", ALLOCSET_SMALL_SIZES);
 }

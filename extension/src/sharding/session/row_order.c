@@ -271,7 +271,7 @@ begin_watch(Oid table, int write, HTAB *numbers, MemoryContext memory)
 	MemoryContextRegisterResetCallback(memory, &watch->ends);
 }
 
-/* PEER(0.2): The gateway's number for the present statement with DO NOTHING.  A gateway of an older release gives none. */
+/* The gateway's number for the present statement with DO NOTHING, or 0 if the session has never got one. */
 int
 shard_insert_number(void)
 {

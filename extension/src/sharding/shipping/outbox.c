@@ -339,7 +339,7 @@ send_parcel(Shipment *shipment, int offset, const char *deleted_at)
 
 	(void) pg_b64_encode((void *) (shipment->bytes.data + offset), length, base64, room);
 	shard_begin_parcel(&parcel, PARCEL_ROWS);
-	shard_end_parcel(&parcel);	/* PEER(0.2): an earlier release takes the parcel for damaged, and not for a notification */
+	shard_end_parcel(&parcel);	/* the fields of the rows follow this mark */
 	shard_add_field(&parcel, NameStr(this_shard.name));
 	shard_add_field(&parcel, psprintf("%d", offset));
 	shard_add_field(&parcel, psprintf("%d", shipment->bytes.len));

@@ -141,8 +141,7 @@ quorate_sql_lend_snapshot(PG_FUNCTION_ARGS)
 bool
 can_borrow_snapshot(void)
 {
-	return RecoveryInProgress() && shard_can_probe() && shard_has_serializable_rules() &&
-		strcmp(GetConfigOption("quorate_sharding.statistics", false, false), "on") == 0;
+	return RecoveryInProgress() && shard_can_probe() && shard_has_serializable_rules();
 }
 
 static uint64

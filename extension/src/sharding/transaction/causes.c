@@ -55,7 +55,7 @@ shard_note_read_everywhere(void)
 	has_read_elsewhere = has_read_everywhere = true;
 }
 
-/* PEER(0.2): The transaction writes, and is about to commit.  A gateway of an earlier release can't be asked. */
+/* The transaction writes, and is about to commit.  Without a gateway there is nobody to ask. */
 void
 shard_confirm_causes(void)
 {

@@ -226,8 +226,7 @@ shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock)
 
 	if (keeping != KEEP_FIRST && (caller != NULL || known != NULL))
 		return RegisterSnapshotOnOwner(caller != NULL ? caller : known->snapshot, TopTransactionResourceOwner);
-	/* PEER(0.1): A gateway of release 0.1 leaves no transaction open. */
-	if (keeping == KEEP_AGAIN && IsTransactionBlock())
+	if (keeping == KEEP_AGAIN)
 	{
 		if (nkept == MAX_KEPT)
 			refuse_lost();

@@ -62,7 +62,7 @@
 /* "free" has up to 38 bytes for each of 63 other shards, four bounds and a clock. */
 #define ANSWER_BYTES		2560
 
-/* PEER(0.2): Ends the name of a seat, and tells the gateway that we can read a clock in its verdict.  Earlier releases can't. */
+/* PEER(0.3): Its gateway puts a clock into a verdict only if the name of the seat ends with this. */
 #define TAKES_CLOCK			":clock"
 
 #define LONGEST_PAUSE_MS	64
@@ -118,6 +118,14 @@ wait_event(void)
 	return event;
 }
 
+/* A gateway has made this connection.  One that only sets "quorate.map", as commands do, can't be asked anything. */
+bool
+shard_gateway_answers(void)
+{
+	return gateway_answers;
+}
+
+/* The present request comes from a gateway, so the backend may ask it questions. */
 bool
 shard_can_probe(void)
 {
@@ -131,7 +139,6 @@ shard_require_probes(Oid table)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("this session cannot check the unique values of \"%s\" on the other shards", get_rel_name(table)),
-				 shard_is_gateways_session() ? errhint("Its gateway is of an older release. Upgrade that.") :
 				 errhint("Write the table through a gateway."),
 				 shard_note_refusal()));
 }
@@ -508,7 +515,7 @@ take_clock(char *answer, Purpose purpose)
 	*clock = '\0';
 }
 
-/* PEER(0.2): "taken" is followed by the entry, and by what search.c knows of that row.  An earlier release tells nothing. */
+/* "taken" is followed by the entry, and by what search.c knows of that row. */
 static bool
 is_taken_later(const char *taken, TimestampTz asked_at)
 {
@@ -725,15 +732,26 @@ shard_attach_seats(void)
 		SpinLockInit(&seats[i].mutex);
 }
 
-/* Outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in it. */
+#define NO_EFFECT	"Has no effect, because \"quorate_sharding.probes\" includes it."
+
+/* Every gateway sets all of these when it logs in, because a shard of release 0.3 reads each.  We need only the first. */
 void
 shard_define_probes(void)
 {
-	/* PEER(0.2): Later gateways always set it.  The name must stay accepted. */
+	static bool ignored[4];
+	int			flags = GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE;
+
 	DefineCustomBoolVariable("quorate_sharding.probes",
-							 "This connection's gateway asks the other shards for unique values.",
+							 "This connection's gateway answers the shard's questions and calls.",
 							 NULL,
 							 &gateway_answers, false,
-							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
-							 NULL, NULL, NULL);
+							 PGC_BACKEND, flags, NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate_sharding.numbers", NO_EFFECT, NULL, &ignored[0], false,
+							 PGC_BACKEND, flags, NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate_sharding.calls", NO_EFFECT, NULL, &ignored[1], false,
+							 PGC_BACKEND, flags, NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate_sharding.sorts", NO_EFFECT, NULL, &ignored[2], false,
+							 PGC_BACKEND, flags, NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate_sharding.statistics", NO_EFFECT, NULL, &ignored[3], false,
+							 PGC_BACKEND, flags, NULL, NULL, NULL);
 }

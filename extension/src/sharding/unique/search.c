@@ -45,7 +45,6 @@
 #include "catalog/namespace.h"
 #include "catalog/pg_type.h"
 #include "common/hashfn.h"
-#include "common/string.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
@@ -384,7 +383,7 @@ search_entries(Target *targets, int count, StringInfo question, bool *has_freed)
  * not have been here before that commit, so the asker gets our clock.
  */
 static char *
-answer_free(const char *bounds, bool has_freed, bool tells_clock)
+answer_free(const char *bounds, bool has_freed)
 {
 	Oid			decisions = get_relname_relid("decisions", this_shard.schema);
 	QuorumInfo	info = {0};
@@ -394,13 +393,13 @@ answer_free(const char *bounds, bool has_freed, bool tells_clock)
 	if (!ConditionalLockRelationOid(decisions, RowExclusiveLock))
 		return psprintf("open %s", name_of(0));
 	UnlockRelationOid(decisions, RowExclusiveLock);
-	return psprintf("free %X%08X%s%s%s", LSN_FORMAT_ARGS(info.commitLsn), bounds, shard_text_for_feeds(has_freed),
-					tells_clock ? psprintf(" clock " INT64_FORMAT, shard_read_clock()) : "");
+	return psprintf("free %X%08X%s%s clock " INT64_FORMAT, LSN_FORMAT_ARGS(info.commitLsn), bounds, shard_text_for_feeds(has_freed),
+					shard_read_clock());
 }
 
 /* The question is as ask.c writes it. */
 static char *
-answer_to(StringInfo question, bool tells_clock)
+answer_to(StringInfo question)
 {
 	int64		schema_version = pq_getmsgint64(question);
 	int			bounded = pq_getmsgint(question, 4);
@@ -432,7 +431,7 @@ answer_to(StringInfo question, bool tells_clock)
 	}
 	shard_require_shard();
 	if (finding == NULL)
-		finding = answer_free(bounds, has_freed, tells_clock);
+		finding = answer_free(bounds, has_freed);
 	shard_require_shard();		/* its lock may have brought invalidations */
 	finding = psprintf("%s %s", shard_ranges_text(), finding);
 	for (int i = 0; i < count; i++)
@@ -443,10 +442,7 @@ answer_to(StringInfo question, bool tells_clock)
 	return finding;
 }
 
-/*
- * PEER(0.2): (questions): gives a line for each.  A gateway that can read a clock in the answer
- * ends the question with a space, which the hex decoder of earlier releases skips.
- */
+/* (questions): gives a line for each.  A question is in hex, in which spaces are skipped. */
 Datum
 quorate_sql_probe(PG_FUNCTION_ARGS)
 {
@@ -465,7 +461,7 @@ quorate_sql_probe(PG_FUNCTION_ARGS)
 		StringInfoData question;
 
 		initReadOnlyStringInfo(&question, bytes, hex_decode(hex, strlen(hex), bytes));
-		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(&question, pg_str_endswith(hex, " ")));
+		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(&question));
 	}
 	quorate_prove_leadership();
 	PG_RETURN_TEXT_P(cstring_to_text(answers.data));

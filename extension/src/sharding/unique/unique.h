@@ -187,6 +187,7 @@ extern int64 shard_integer_of(Datum value, Oid type);
 extern void shard_define_probes(void);
 extern Size shard_seats_size(void);
 extern void shard_attach_seats(void);
+extern bool shard_gateway_answers(void);
 extern bool shard_can_probe(void);
 extern void shard_require_probes(Oid table);
 extern bool shard_has_seats(void);

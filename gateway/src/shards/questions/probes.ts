@@ -53,7 +53,7 @@ async function answerOf(
   values: string,
   member: ShardSession | undefined,
 ): Promise<ProbeAnswer> {
-  // The space asks for the shard's clock.
+  // PEER(0.3): Such a shard tells its clock only if the question ends with a space.
   return readProbeAnswer(await callAt(context, shard, member, "probe", `${values} `));
 }
 
