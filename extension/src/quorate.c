@@ -70,6 +70,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shard_samples_size());
 	RequestAddinShmemSpace(shard_marks_size());
 	RequestAddinShmemSpace(shard_seats_size());
+	RequestAddinShmemSpace(shard_waiters_size());
 	RequestAddinShmemSpace(quorate_timing_size());
 	RequestAddinShmemSpace(quorate_receipts_size());
 	RequestAddinShmemSpace(quorate_disk_room_size());
@@ -113,6 +114,7 @@ start_shmem(void)
 	shard_attach_samples();
 	shard_attach_marks();
 	shard_attach_seats();
+	shard_attach_waiters();
 	shard_attach_stamps();
 	LWLockRelease(AddinShmemInitLock);
 }

@@ -307,21 +307,21 @@ describe_call(StringInfo json, Call *call)
 static void
 exchange(const char *word, StringInfo bytes)
 {
-	Question	question = {0};
+	Delivery	delivery;
 	StringInfoData ticket;
 	StringInfoData answer;
 
-	shard_open_question(&question);
+	shard_open_delivery(&delivery);
 	initStringInfo(&ticket);
 	appendStringInfo(&ticket, "%s ", word);
-	shard_append_ticket(&ticket, &question);
+	shard_append_ticket(&ticket, &delivery);
 	shard_tell_caller(ticket.data, bytes->data, bytes->len);
 	pq_flush();
 	pfree(ticket.data);
-	answer = shard_await_answer(&question);
+	answer = shard_await_delivery(&delivery);
 	resetStringInfo(bytes);
 	appendBinaryStringInfo(bytes, answer.data, answer.len);
-	dsm_detach(question.segment);
+	dsm_detach(delivery.segment);
 }
 
 pg_noreturn static void

@@ -52,13 +52,11 @@ typedef enum Argument
 } Argument;
 
 /* A backend waits for one delivery.  The segment begins with a secret, and the queue follows. */
-typedef struct Question
+typedef struct Delivery
 {
 	dsm_segment *segment;
 	shm_mq_handle *queue;
-	ParamListInfo params;		/* these two only for a function's query */
-	Keeping		keeping;
-} Question;
+} Delivery;
 
 typedef void (*AskOthers) (const char *shape, void *context);
 
@@ -130,9 +128,11 @@ extern bool shard_gathers_in_functions;
 extern int	shard_write_exactly(void);
 extern void shard_read_stored_values(void);
 extern void shard_append_hex(StringInfo text, const char *bytes, int length);
-extern void shard_open_question(Question *question);
-extern void shard_append_ticket(StringInfo text, Question *question);
-extern StringInfoData shard_await_answer(Question *question);
+extern void shard_open_delivery(Delivery *delivery);
+extern void shard_append_ticket(StringInfo text, Delivery *delivery);
+extern void shard_wait_for_gateway(uint32 event);
+extern StringInfoData shard_await_delivery(Delivery *delivery);
+extern bool shard_deliver(dsm_handle handle, bytea *secret, bytea *answer);
 extern bool shard_deliver_text(char *text);
 extern bool shard_would_gather(QueryDesc *query, int eflags);
 extern bool shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined);

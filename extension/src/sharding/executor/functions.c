@@ -89,6 +89,14 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 #define FETCHER_NAME	"quorate_fetcher.user"
 #define FETCHER_PREFIX	"quorate_fetch."
 
+/* A query for the other shards */
+typedef struct Question
+{
+	Delivery	delivery;
+	ParamListInfo params;
+	Keeping		keeping;
+} Question;
+
 /* A gathered cursor that hasn't been fetched from.  In the memory of its executor. */
 typedef struct Opened
 {
@@ -360,10 +368,10 @@ shard_append_hex(StringInfo text, const char *bytes, int length)
 
 /* Appends what the gateway needs to deliver the answer: the segment's handle and its secret. */
 void
-shard_append_ticket(StringInfo text, Question *question)
+shard_append_ticket(StringInfo text, Delivery *delivery)
 {
-	appendStringInfo(text, "%u ", dsm_segment_handle(question->segment));
-	shard_append_hex(text, dsm_segment_address(question->segment), SECRET_BYTES);
+	appendStringInfo(text, "%u ", dsm_segment_handle(delivery->segment));
+	shard_append_hex(text, dsm_segment_address(delivery->segment), SECRET_BYTES);
 }
 
 /* Asks the gateway to run a query on the other shards.  Each parameter is sent as its type and its text. */
@@ -379,7 +387,7 @@ ask_gateway(const char *shape, void *context)
 	StringInfoData text;
 
 	initStringInfo(&ticket);
-	shard_append_ticket(&ticket, question);
+	shard_append_ticket(&ticket, &question->delivery);
 	if (strcmp(shape, "block") != 0)
 		shard_announce_caller(ticket.data, question->keeping == KEEP_AGAIN &&
 							  OidIsValid(shard_read_asker(arguments[ARGUMENT_SETTINGS].value, true).fetcher.user));
@@ -411,22 +419,34 @@ ask_gateway(const char *shape, void *context)
 	pq_flush();
 }
 
+/* Makes room for one answer of any length.  The caller detaches the segment, and so does an error. */
 void
-shard_open_question(Question *question)
+shard_open_delivery(Delivery *delivery)
 {
 	shm_mq	   *queue;
 
-	question->segment = dsm_create(SECRET_BYTES + QUEUE_BYTES, 0);
-	if (!pg_strong_random(dsm_segment_address(question->segment), SECRET_BYTES))
+	delivery->segment = dsm_create(SECRET_BYTES + QUEUE_BYTES, 0);
+	if (!pg_strong_random(dsm_segment_address(delivery->segment), SECRET_BYTES))
 		elog(ERROR, "could not generate random bytes");
-	queue = shm_mq_create((char *) dsm_segment_address(question->segment) + SECRET_BYTES, QUEUE_BYTES);
+	queue = shm_mq_create((char *) dsm_segment_address(delivery->segment) + SECRET_BYTES, QUEUE_BYTES);
 	shm_mq_set_receiver(queue, MyProc);
-	question->queue = shm_mq_attach(queue, question->segment, NULL);
+	delivery->queue = shm_mq_attach(queue, delivery->segment, NULL);
 }
 
-/* A gateway answers, cancels us, or goes away. */
+/* Sleeps until the latch is set, or for a second.  A gateway answers, cancels us, or goes away, and the last two end the wait by an error. */
+void
+shard_wait_for_gateway(uint32 event)
+{
+	if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, event) & WL_TIMEOUT) != 0 &&
+		!pq_check_connection())
+		ClientConnectionLost = InterruptPending = true;
+	ResetLatch(MyLatch);
+	CHECK_FOR_INTERRUPTS();
+}
+
+/* The answer is valid until the segment is detached. */
 StringInfoData
-shard_await_answer(Question *question)
+shard_await_delivery(Delivery *delivery)
 {
 	static uint32 event = 0;
 	StringInfoData answer;
@@ -436,14 +456,8 @@ shard_await_answer(Question *question)
 
 	if (event == 0)
 		event = WaitEventExtensionNew("QuorateOtherShards");
-	while ((result = shm_mq_receive(question->queue, &length, &bytes, true)) == SHM_MQ_WOULD_BLOCK)
-	{
-		if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, event) & WL_TIMEOUT) != 0 &&
-			!pq_check_connection())
-			ClientConnectionLost = InterruptPending = true;
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
-	}
+	while ((result = shm_mq_receive(delivery->queue, &length, &bytes, true)) == SHM_MQ_WOULD_BLOCK)
+		shard_wait_for_gateway(event);
 	if (result != SHM_MQ_SUCCESS)
 		ereport(ERROR,
 				(errcode(ERRCODE_CONNECTION_FAILURE),
@@ -487,13 +501,13 @@ shard_forward(const char *request, const char *text, const char *more)
 
 	for (int i = 0; i < ARGUMENT_COUNT; i++)
 		set_parameter(&question.params->params[i], TEXTOID, texts[i] != NULL ? CStringGetTextDatum(texts[i]) : (Datum) 0, texts[i] == NULL);
-	shard_open_question(&question);
+	shard_open_delivery(&question.delivery);
 	ask_gateway("block", &question);
-	answer = shard_await_answer(&question);
+	answer = shard_await_delivery(&question.delivery);
 	if (pq_getmsgbyte(&answer) == 'E')
 		raise_other_error(&answer, strcmp(request, "define") == 0);
 	count = pq_getmsgint64(&answer);
-	dsm_detach(question.segment);
+	dsm_detach(question.delivery.segment);
 	return count;
 }
 
@@ -537,11 +551,11 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 
 		if (!IsolationUsesXactSnapshot())
 			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
-		shard_open_question(&question);
+		shard_open_delivery(&question.delivery);
 		rest = shard_run_own_pieces(params, keeping, ask_gateway, &question, &least);
 		if (rest != NULL)
 		{
-			StringInfoData answer = shard_await_answer(&question);
+			StringInfoData answer = shard_await_delivery(&question.delivery);
 
 			kind = pq_getmsgbyte(&answer);
 			if (kind == 'E' && !(is_guess && is_declined(&answer)))
@@ -551,7 +565,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 			else if (kind == 'R')
 				shard_stage_chunks(&answer);
 		}
-		dsm_detach(question.segment);
+		dsm_detach(question.delivery.segment);
 		if (kind == 'R')
 			return rest;
 		if (keeping > KEEP_FIRST && kind != 'E')
@@ -819,8 +833,8 @@ shard_start_if_gathered(QueryDesc *query, int eflags)
 }
 
 /* Returns false if nobody waits for this answer.  The function may have been cancelled meanwhile. */
-static bool
-deliver(dsm_handle handle, bytea *secret, bytea *answer)
+bool
+shard_deliver(dsm_handle handle, bytea *secret, bytea *answer)
 {
 	dsm_segment *segment = dsm_find_mapping(handle) == NULL ? dsm_attach(handle) : NULL;
 	bool		is_taken = false;
@@ -859,7 +873,7 @@ shard_deliver_text(char *text)
 	dsm_handle	handle = strtou64(text, &text, 10);
 	bytea	   *secret = next_hex_word(&text);
 
-	return deliver(handle, secret, next_hex_word(&text));
+	return shard_deliver(handle, secret, next_hex_word(&text));
 }
 
 /* Its parameters are the handle of a segment, its secret and the answer.  Or it has only one, the envelope of a call. */
@@ -882,6 +896,6 @@ quorate_sql_deliver(PG_FUNCTION_ARGS)
 	}
 	arguments = shard_arguments_of(call, (Oid[]) {INT8OID, BYTEAOID, BYTEAOID}, 3);
 	if (!arguments[1].isnull && !arguments[2].isnull)
-		(void) deliver(DatumGetInt64(arguments[0].value), DatumGetByteaPP(arguments[1].value), DatumGetByteaPP(arguments[2].value));
+		(void) shard_deliver(DatumGetInt64(arguments[0].value), DatumGetByteaPP(arguments[1].value), DatumGetByteaPP(arguments[2].value));
 	PG_RETURN_NULL();
 }

@@ -170,7 +170,7 @@ size_on_others(StringInfo question)
 
 	for (;;)
 	{
-		char	   *answer = shard_ask_others("size", question);
+		char	   *answer = shard_ask_gateway("size", question, "")->data;
 
 		if (strncmp(answer, "size ", 5) == 0)
 			return strtoi64(answer + 5, NULL, 10);

@@ -445,7 +445,7 @@ warn_of_earlier_release(const char *shard)
 List *
 shard_ask_for_statistics(StringInfo question, bool is_action)
 {
-	StringInfo	all = shard_ask_others_at_length("statistics", question);
+	StringInfo	all = shard_ask_gateway("statistics", question, "");
 	List	   *answers = NIL;
 
 	while (all->cursor < all->len)

@@ -163,7 +163,7 @@ ask_leader(int64 stamp)
 	char	   *answer;
 
 	appendStringInfo(question, INT64_FORMAT " %d", stamp, LockTimeout);
-	answer = shard_ask_others_at_length("borrow", question)->data;
+	answer = shard_ask_gateway("borrow", question, "")->data;
 	if (strncmp(answer, "error ", 6) == 0 && strlen(answer) > 12)
 		ereport(ERROR,
 				(errcode(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10])),

@@ -74,19 +74,26 @@
 PG_FUNCTION_INFO_V1(quorate_sql_answer_probes);
 PG_FUNCTION_INFO_V1(quorate_sql_probe_waits);
 
-/* Of a backend that asks */
+/* Of a backend that awaits a short answer */
 typedef struct Seat
+{
+	slock_t		mutex;
+	bool		is_taken;
+	uint64		question;
+	char		answer[ANSWER_BYTES];	/* empty: none yet */
+} Seat;
+
+/* Of a backend that probes */
+typedef struct Waiter
 {
 	slock_t		mutex;
 	int			pid;			/* 0: it doesn't */
 	Oid			database;
-	uint64		question;
-	char		answer[ANSWER_BYTES];	/* empty: none yet */
-	dsm_handle	rows;			/* of a waiter: an array of WaitersRow */
-	NameData	name;			/* of a waiter without "quorate.branch" */
+	dsm_handle	rows;			/* an array of WaitersRow */
+	NameData	name;			/* for one without "quorate.branch" */
 	NameData	holder;			/* whom it waits for */
-	TimestampTz since;
-} Seat;
+	TimestampTz since;			/* 0: it hasn't had to wait */
+} Waiter;
 
 typedef struct WaitersRow
 {
@@ -106,10 +113,14 @@ static const char *const purposes[] = {"written", "after-all", "last-of-all", "n
 static Seat *seats = NULL;		/* by proc number */
 static bool gateway_answers = false;
 
-#define own_seat	(&seats[MyProcNumber])
+static Waiter *waiters = NULL;	/* by proc number */
 
-static uint32
-wait_event(void)
+#define own_seat	(&seats[MyProcNumber])
+#define own_waiter	(&waiters[MyProcNumber])
+
+/* What pg_stat_activity shows while a backend awaits a short answer, or pauses between two probes */
+uint32
+shard_seat_wait_event(void)
 {
 	static uint32 event = 0;
 
@@ -222,46 +233,100 @@ shard_question_as_hex(Batch *batch, Purpose purpose)
 	return hex;
 }
 
-/* Sends a probe to the gateway.  If "name" is not empty, the gateway also looks for a deadlock. */
+/* "number" tells this question from the backend's earlier ones.  "last" is a waiter's name or a ticket. */
 static void
-ask_probe(StringInfo question, const char *purpose, const char *name)
+send_question(const char *kind, StringInfo question, uint64 number, const char *last)
 {
-	uint64		number = pg_prng_uint64(&pg_global_prng_state);
 	char	   *hex = palloc0(2 * question->len + 1);
 
 	hex_encode(question->data, question->len, hex);
-
-	SpinLockAcquire(&own_seat->mutex);
-	own_seat->pid = MyProcPid;
-	own_seat->database = MyDatabaseId;
-	own_seat->question = number;
-	own_seat->answer[0] = '\0';
-	SpinLockRelease(&own_seat->mutex);
 	ereport_on_channel(INFO, CHANNEL_PROBE,
 			(errcode(ERRCODE_QUORATE_CODE_HAS_RUN),
-			 errmsg_internal("probe %s %d:" UINT64_FORMAT TAKES_CLOCK " %s %s %s", purpose,
-							 MyProcNumber, number, shard_ranges_text(), hex, name),
+			 errmsg_internal("probe %s %d:" UINT64_FORMAT TAKES_CLOCK " %s %s %s", kind,
+							 MyProcNumber, number, shard_ranges_text(), hex, last),
 			 errhidecontext(true), errhidestmt(true)));
 	pq_flush();
 }
 
-/* A gateway answers, cancels us, or goes away. */
 static void
-await_answer(char *answer)
+take_seat(uint64 number)
 {
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->is_taken = true;
+	own_seat->question = number;
+	own_seat->answer[0] = '\0';
+	SpinLockRelease(&own_seat->mutex);
+}
+
+static void
+leave_seat(int code, Datum arg)
+{
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->is_taken = false;
+	SpinLockRelease(&own_seat->mutex);
+}
+
+static void
+await_in_seat(StringInfo answer)
+{
+	char		text[ANSWER_BYTES];
+
 	for (;;)
 	{
 		SpinLockAcquire(&own_seat->mutex);
-		strlcpy(answer, own_seat->answer, ANSWER_BYTES);
+		strlcpy(text, own_seat->answer, ANSWER_BYTES);
 		SpinLockRelease(&own_seat->mutex);
-		if (answer[0] != '\0')
-			return;
-		if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, wait_event()) & WL_TIMEOUT) != 0 &&
-			!pq_check_connection())
-			ClientConnectionLost = InterruptPending = true;
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
+		if (text[0] != '\0')
+			break;
+		shard_wait_for_gateway(shard_seat_wait_event());
 	}
+	appendStringInfoString(answer, text);
+}
+
+/* The answers to these don't fit into a seat, so the gateway delivers them like that of a call. */
+static bool
+has_long_answer(const char *kind)
+{
+	return strcmp(kind, "borrow") == 0 || strcmp(kind, "statistics") == 0 || strcmp(kind, "text") == 0;
+}
+
+/*
+ * Asks the gateway, and returns its answer in the current memory context.  The caller must have checked
+ * shard_can_probe().  The wait ends with an error if the statement is cancelled or the gateway goes away.
+ *
+ * "kind" is one of the questions in extension/test/gateway-protocol.json.  "waiter" is empty, except for
+ * a probe that has waited for a while: the gateway then looks for a deadlock of the transaction with that name.
+ */
+StringInfo
+shard_ask_gateway(const char *kind, StringInfo question, const char *waiter)
+{
+	uint64		number = pg_prng_uint64(&pg_global_prng_state);
+	StringInfo	answer = makeStringInfo();
+
+	if (has_long_answer(kind))
+	{
+		StringInfo	ticket = makeStringInfo();
+		StringInfoData bytes;
+		Delivery	delivery;
+
+		shard_open_delivery(&delivery);
+		shard_append_ticket(ticket, &delivery);
+		send_question(kind, question, number, ticket->data);
+		bytes = shard_await_delivery(&delivery);
+		appendBinaryStringInfo(answer, bytes.data, bytes.len);
+		dsm_detach(delivery.segment);
+		return answer;
+	}
+
+	PG_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	{
+		take_seat(number);
+		send_question(kind, question, number, waiter);
+		await_in_seat(answer);
+	}
+	PG_END_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	leave_seat(0, (Datum) 0);
+	return answer;
 }
 
 /* (answers): each is a seat, a colon, the question's number, TAKES_CLOCK, a space, and the verdict.  Gives "t" or "f" for each. */
@@ -292,7 +357,7 @@ quorate_sql_answer_probes(PG_FUNCTION_ARGS)
 		if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
 		{
 			SpinLockAcquire(&seats[seat].mutex);
-			waits = seats[seat].pid != 0 && seats[seat].question == question;
+			waits = seats[seat].is_taken && seats[seat].question == question;
 			if (waits)
 				strlcpy(seats[seat].answer, rest + 1, ANSWER_BYTES);
 			SpinLockRelease(&seats[seat].mutex);
@@ -329,31 +394,31 @@ publish_rows(Batch *batch)
 		rows->all[i] = (WaitersRow) {index->definition, index->table, entry->row};
 	}
 	qsort(rows->all, rows->count, sizeof(WaitersRow), compare_rows);
-	SpinLockAcquire(&own_seat->mutex);
-	own_seat->rows = dsm_segment_handle(segment);
-	SpinLockRelease(&own_seat->mutex);
+	SpinLockAcquire(&own_waiter->mutex);
+	own_waiter->rows = dsm_segment_handle(segment);
+	SpinLockRelease(&own_waiter->mutex);
 	return segment;
 }
 
 static void
 withdraw_rows(dsm_segment *segment)
 {
-	SpinLockAcquire(&own_seat->mutex);
-	own_seat->rows = DSM_HANDLE_INVALID;
-	SpinLockRelease(&own_seat->mutex);
+	SpinLockAcquire(&own_waiter->mutex);
+	own_waiter->rows = DSM_HANDLE_INVALID;
+	SpinLockRelease(&own_waiter->mutex);
 	dsm_detach(segment);
 }
 
 static bool
-find_seat(int pid, Seat *copy)
+find_waiter(int pid, Waiter *copy)
 {
-	for (int i = 0; seats != NULL && pid != 0 && i < MaxBackends; i++)
+	for (int i = 0; waiters != NULL && pid != 0 && i < MaxBackends; i++)
 	{
-		if (seats[i].pid != pid)
+		if (waiters[i].pid != pid)
 			continue;
-		SpinLockAcquire(&seats[i].mutex);
-		*copy = seats[i];
-		SpinLockRelease(&seats[i].mutex);
+		SpinLockAcquire(&waiters[i].mutex);
+		*copy = waiters[i];
+		SpinLockRelease(&waiters[i].mutex);
 		if (copy->pid == pid)
 			return true;
 	}
@@ -367,15 +432,15 @@ shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row)
 	WaitersRow	wanted = {index->definition, index->table, *row};
 	dsm_segment *segment;
 	WaitersRows *rows;
-	Seat		seat;
-	Seat		later;
+	Waiter		waiter;
+	Waiter		later;
 	bool		found;
 
-	if (!find_seat(pid, &seat) || seat.rows == DSM_HANDLE_INVALID || (segment = dsm_attach(seat.rows)) == NULL)
+	if (!find_waiter(pid, &waiter) || waiter.rows == DSM_HANDLE_INVALID || (segment = dsm_attach(waiter.rows)) == NULL)
 		return false;
 	/* The handle may have become another segment's. */
 	rows = dsm_segment_address(segment);
-	found = find_seat(pid, &later) && later.rows == seat.rows &&
+	found = find_waiter(pid, &later) && later.rows == waiter.rows &&
 		bsearch(&wanted, rows->all, rows->count, sizeof(WaitersRow), compare_rows) != NULL;
 	dsm_detach(segment);
 	return found;
@@ -385,9 +450,9 @@ shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row)
 char *
 shard_name_of_waiter(int pid)
 {
-	Seat		seat;
+	Waiter		waiter;
 
-	return find_seat(pid, &seat) && seat.since != 0 ? pstrdup(NameStr(seat.name)) : NULL;
+	return find_waiter(pid, &waiter) && waiter.since != 0 ? pstrdup(NameStr(waiter.name)) : NULL;
 }
 
 /* A name begins with the transaction's start, see gateway/src/shards/transactions/deadlocks.ts. */
@@ -399,11 +464,11 @@ note_wait(const char *holder, TimestampTz since)
 	namestrcpy(&names[0], psprintf("%.6f on %s: %d", (GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US) / 1e6,
 								   NameStr(this_shard.name), MyProcPid));
 	namestrcpy(&names[1], holder);
-	SpinLockAcquire(&own_seat->mutex);
-	own_seat->name = names[0];
-	own_seat->holder = names[1];
-	own_seat->since = since;
-	SpinLockRelease(&own_seat->mutex);
+	SpinLockAcquire(&own_waiter->mutex);
+	own_waiter->name = names[0];
+	own_waiter->holder = names[1];
+	own_waiter->since = since;
+	SpinLockRelease(&own_waiter->mutex);
 }
 
 /* (pid, holder, since) */
@@ -413,13 +478,13 @@ quorate_sql_probe_waits(PG_FUNCTION_ARGS)
 	ReturnSetInfo *set = (ReturnSetInfo *) fcinfo->resultinfo;
 
 	InitMaterializedSRF(fcinfo, 0);
-	for (int i = 0; seats != NULL && i < MaxBackends; i++)
+	for (int i = 0; waiters != NULL && i < MaxBackends; i++)
 	{
-		Seat		seat;
+		Waiter		waiter;
 
-		if (find_seat(seats[i].pid, &seat) && seat.database == MyDatabaseId && seat.since != 0 && NameStr(seat.holder)[0] != '\0')
+		if (find_waiter(waiters[i].pid, &waiter) && waiter.database == MyDatabaseId && waiter.since != 0 && NameStr(waiter.holder)[0] != '\0')
 			tuplestore_putvalues(set->setResult, set->setDesc,
-								 (Datum[]) {Int32GetDatum(seat.pid), CStringGetTextDatum(NameStr(seat.holder)), TimestampTzGetDatum(seat.since)},
+								 (Datum[]) {Int32GetDatum(waiter.pid), CStringGetTextDatum(NameStr(waiter.holder)), TimestampTzGetDatum(waiter.since)},
 								 (bool[]) {false, false, false});
 	}
 	return (Datum) 0;
@@ -556,7 +621,8 @@ pause_for(int tries, long collision_ms)
 
 	ResetLatch(MyLatch);
 	CHECK_FOR_INTERRUPTS();
-	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, pg_prng_int64_range(&pg_global_prng_state, 1, longest), wait_event());
+	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, pg_prng_int64_range(&pg_global_prng_state, 1, longest),
+					 shard_seat_wait_event());
 	CHECK_FOR_INTERRUPTS();
 	AcceptInvalidationMessages();
 	shard_require_shard();
@@ -574,7 +640,7 @@ probe(Batch *batch, Purpose purpose)
 	{
 		bool		looks = since != 0 && TimestampDifferenceExceeds(Max(since, looked_at), GetCurrentTimestamp(), DeadlockTimeout);
 		TimestampTz asked_at = GetCurrentTimestamp();
-		char		answer[ANSWER_BYTES];
+		char	   *answer;
 		StringInfoData question;
 		const char *rest;
 		bool		is_stale;
@@ -583,8 +649,7 @@ probe(Batch *batch, Purpose purpose)
 		MemoryContextReset(CurrentMemoryContext);
 		initStringInfo(&question);
 		write_question(&question, batch, purpose);
-		ask_probe(&question, purposes[purpose], looks ? shard_branch_of(MyProcPid) : "");
-		await_answer(answer);
+		answer = shard_ask_gateway(purposes[purpose], &question, looks ? shard_branch_of(MyProcPid) : "")->data;
 		looked_at = looks ? GetCurrentTimestamp() : looked_at;
 		if ((rest = after(answer, "error")) != NULL && strlen(rest) > 6)
 			raise_trouble(MAKE_SQLSTATE(rest[0], rest[1], rest[2], rest[3], rest[4]), rest + 6);
@@ -641,13 +706,22 @@ probe(Batch *batch, Purpose purpose)
 }
 
 static void
-leave_seat(int code, Datum arg)
+begin_probing(void)
 {
-	SpinLockAcquire(&own_seat->mutex);
-	own_seat->pid = 0;
-	own_seat->rows = DSM_HANDLE_INVALID;
-	own_seat->since = 0;
-	SpinLockRelease(&own_seat->mutex);
+	SpinLockAcquire(&own_waiter->mutex);
+	own_waiter->pid = MyProcPid;
+	own_waiter->database = MyDatabaseId;
+	SpinLockRelease(&own_waiter->mutex);
+}
+
+static void
+end_probing(int code, Datum arg)
+{
+	SpinLockAcquire(&own_waiter->mutex);
+	own_waiter->pid = 0;
+	own_waiter->rows = DSM_HANDLE_INVALID;
+	own_waiter->since = 0;
+	SpinLockRelease(&own_waiter->mutex);
 }
 
 /* Gives ALL_FREE, POSTPONED, or the first entry whose value another shard has. */
@@ -664,12 +738,13 @@ shard_probe(Batch *batch, Purpose purpose)
 	shard_require_probes(batch_groups(batch)->index.table);
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate question", ALLOCSET_DEFAULT_SIZES);
 	old = MemoryContextSwitchTo(memory);
-	PG_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	PG_ENSURE_ERROR_CLEANUP(end_probing, (Datum) 0);
 	{
+		begin_probing();
 		result = probe(batch, purpose);
 	}
-	PG_END_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
-	leave_seat(0, (Datum) 0);
+	PG_END_ENSURE_ERROR_CLEANUP(end_probing, (Datum) 0);
+	end_probing(0, (Datum) 0);
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
 	/* The transaction may go on, knowing that a row exists on another shard, or that a parent doesn't. */
@@ -678,39 +753,23 @@ shard_probe(Batch *batch, Purpose purpose)
 	return result;
 }
 
-/* For a question about something else than unique values.  Gives the gateway's answer. */
-char *
-shard_ask_others(const char *purpose, StringInfo question)
+Size
+shard_waiters_size(void)
 {
-	char	   *answer = palloc(ANSWER_BYTES);
-
-	PG_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
-	{
-		ask_probe(question, purpose, "");
-		await_answer(answer);
-	}
-	PG_END_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
-	leave_seat(0, (Datum) 0);
-	return answer;
+	return mul_size(MaxBackends, sizeof(Waiter));
 }
 
-/* The same for an answer that doesn't fit into a seat.  The gateway delivers it like that of a call. */
-StringInfo
-shard_ask_others_at_length(const char *purpose, StringInfo question)
+void
+shard_attach_waiters(void)
 {
-	StringInfo	ticket = makeStringInfo();
-	StringInfo	copy = makeStringInfo();
-	StringInfoData answer;
-	Question	delivery;
+	bool		found;
 
-	shard_open_question(&delivery);
-	shard_append_ticket(ticket, &delivery);
-	ask_probe(question, purpose, ticket->data);
-	leave_seat(0, (Datum) 0);
-	answer = shard_await_answer(&delivery);
-	appendBinaryStringInfo(copy, answer.data, answer.len);
-	dsm_detach(delivery.segment);
-	return copy;
+	waiters = ShmemInitStruct("quorate waiters", shard_waiters_size(), &found);
+	if (found)
+		return;
+	memset(waiters, 0, shard_waiters_size());
+	for (int i = 0; i < MaxBackends; i++)
+		SpinLockInit(&waiters[i].mutex);
 }
 
 Size

@@ -194,8 +194,11 @@ extern bool shard_has_seats(void);
 extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 extern int	shard_probe(Batch *batch, Purpose purpose);
 extern char *shard_question_as_hex(Batch *batch, Purpose purpose);
-extern char *shard_ask_others(const char *purpose, StringInfo question);
-extern StringInfo shard_ask_others_at_length(const char *purpose, StringInfo question);
+extern uint32 shard_seat_wait_event(void);
+extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);
+#define shard_ask_others_at_length(kind, question)	shard_ask_gateway(kind, question, "")
+extern Size shard_waiters_size(void);
+extern void shard_attach_waiters(void);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
 extern char *shard_name_of_waiter(int pid);
 
