@@ -14,6 +14,7 @@
  *	sharding/commit.c		What happens when a transaction or a subtransaction ends, in order.
  *	sharding/state/			How long the variables of the sharding code last.
  *	sharding/catalog/		The map: is this database a shard, and where are the rows?
+ *	sharding/gateway/		Ask the gateway in the middle of a request.
  *	sharding/session/		What a gateway and a shard tell each other besides statements.
  *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
  *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.

@@ -33,7 +33,7 @@ const has = {
 };
 const prepareHeaderBytes = 72;
 const rowHeaderBytes = 23;
-/** As extension/src/sharding/unique/ask.c writes it: "quorate needs IDENTIFIER:LSN,…", with positions in hex. */
+/** As extension/src/sharding/unique/probe.c writes it: "quorate needs IDENTIFIER:LSN,…", with positions in hex. */
 const needsPrefix = "quorate needs ";
 
 const timeAt = (data: Buffer, at: number): bigint => data.readBigInt64LE(at) + microsUntil2000;

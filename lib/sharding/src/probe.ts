@@ -114,7 +114,7 @@ export function readProbeAnswer(text: string): ProbeAnswer {
 export type Relied = { readonly identifier: string; readonly lsn: string };
 
 /**
- * As extension/src/sharding/unique/ask.c reads it. The asker logs what a "free" relies on, for restores (cut.ts), and
+ * As extension/src/sharding/unique/probe.c reads it. The asker logs what a "free" relies on, for restores (cut.ts), and
  * commits with a stamp above `clock`.
  */
 export function textOfFinding(finding: Finding, relied: readonly Relied[], clock?: bigint): string {

@@ -45,9 +45,9 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-#include "sharding/unique/unique.h"
 
 /* The first byte of what a gateway delivers */
 #define DELIVERED_REQUEST	'S'

@@ -28,9 +28,8 @@
 #include "quorate.h"
 
 #include "commands/explain.h"
-#include "storage/dsm.h"
-#include "storage/shm_mq.h"
 
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
@@ -50,13 +49,6 @@ typedef enum Argument
 	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/executor/functions.c */
 	ARGUMENT_COUNT
 } Argument;
-
-/* A backend waits for one delivery.  The segment begins with a secret, and the queue follows. */
-typedef struct Delivery
-{
-	dsm_segment *segment;
-	shm_mq_handle *queue;
-} Delivery;
 
 typedef void (*AskOthers) (const char *shape, void *context);
 
@@ -127,13 +119,6 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 extern bool shard_gathers_in_functions;
 extern int	shard_write_exactly(void);
 extern void shard_read_stored_values(void);
-extern void shard_append_hex(StringInfo text, const char *bytes, int length);
-extern void shard_open_delivery(Delivery *delivery);
-extern void shard_append_ticket(StringInfo text, Delivery *delivery);
-extern void shard_wait_for_gateway(uint32 event);
-extern StringInfoData shard_await_delivery(Delivery *delivery);
-extern bool shard_deliver(dsm_handle handle, bytea *secret, bytea *answer);
-extern bool shard_deliver_text(char *text);
 extern bool shard_would_gather(QueryDesc *query, int eflags);
 extern bool shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined);
 extern int64 shard_forward(const char *request, const char *text, const char *more);
@@ -155,7 +140,6 @@ extern bool shard_gateway_has_numbers(void);
 extern bool shard_speaks_for_database(void);
 extern bool shard_can_ask_for_numbers(void);
 extern bool shard_is_fetched_id(uint64 id);
-extern char *shard_ask_for_number(const char *purpose, const char *text);
 extern bool shard_take_original_check(void);
 extern void shard_check_number_call(Oid function, bool is_original);
 

@@ -10,7 +10,7 @@
  *	   shards are to get.  Then it runs its own pieces.
  *	2. The gateway asks the others.  Our connection is in the middle of a request,
  *	   so it hands their answer to quorate.deliver() on a second one.
- *	3. That backend puts it into a queue in dynamic shared memory.
+ *	3. That backend puts it into a queue in dynamic shared memory (gateway/delivery.c).
  *	4. The plan of the rest takes the place of the function's plan.
  *
  * The other shards read in our context (session/context.c).  For a role that the session
@@ -41,7 +41,6 @@
 #include "parser/parser.h"
 #include "storage/dsm.h"
 #include "storage/proc.h"
-#include "storage/shm_mq.h"
 #include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
 #include "utils/acl.h"
@@ -53,7 +52,6 @@
 #include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
 #include "utils/timestamp.h"
-#include "utils/wait_event.h"
 #include "varatt.h"
 
 #include "clients/clients.h"
@@ -61,6 +59,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/hooks.h"
 #include "sharding/planner/planner.h"
@@ -70,8 +69,6 @@
 
 PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 
-#define SECRET_BYTES	16
-#define QUEUE_BYTES		(64 * 1024)
 #define MAX_TRIES		30
 
 /*
@@ -358,22 +355,6 @@ parameters_for(QueryDesc *query, const char *text, Keeping keeping, List *fetche
 	return all;
 }
 
-void
-shard_append_hex(StringInfo text, const char *bytes, int length)
-{
-	enlargeStringInfo(text, 2 * length);
-	text->len += hex_encode(bytes, length, text->data + text->len);
-	text->data[text->len] = '\0';
-}
-
-/* Appends what the gateway needs to deliver the answer: the segment's handle and its secret. */
-void
-shard_append_ticket(StringInfo text, Delivery *delivery)
-{
-	appendStringInfo(text, "%u ", dsm_segment_handle(delivery->segment));
-	shard_append_hex(text, dsm_segment_address(delivery->segment), SECRET_BYTES);
-}
-
 /* Asks the gateway to run a query on the other shards.  Each parameter is sent as its type and its text. */
 static void
 ask_gateway(const char *shape, void *context)
@@ -417,54 +398,6 @@ ask_gateway(const char *shape, void *context)
 	AtEOXact_GUC(true, level);
 	ereport_on_channel(INFO, CHANNEL_QUERY, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text.data), errhidecontext(true)));
 	pq_flush();
-}
-
-/* Makes room for one answer of any length.  The caller detaches the segment, and so does an error. */
-void
-shard_open_delivery(Delivery *delivery)
-{
-	shm_mq	   *queue;
-
-	delivery->segment = dsm_create(SECRET_BYTES + QUEUE_BYTES, 0);
-	if (!pg_strong_random(dsm_segment_address(delivery->segment), SECRET_BYTES))
-		elog(ERROR, "could not generate random bytes");
-	queue = shm_mq_create((char *) dsm_segment_address(delivery->segment) + SECRET_BYTES, QUEUE_BYTES);
-	shm_mq_set_receiver(queue, MyProc);
-	delivery->queue = shm_mq_attach(queue, delivery->segment, NULL);
-}
-
-/* Sleeps until the latch is set, or for a second.  A gateway answers, cancels us, or goes away, and the last two end the wait by an error. */
-void
-shard_wait_for_gateway(uint32 event)
-{
-	if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, event) & WL_TIMEOUT) != 0 &&
-		!pq_check_connection())
-		ClientConnectionLost = InterruptPending = true;
-	ResetLatch(MyLatch);
-	CHECK_FOR_INTERRUPTS();
-}
-
-/* The answer is valid until the segment is detached. */
-StringInfoData
-shard_await_delivery(Delivery *delivery)
-{
-	static uint32 event = 0;
-	StringInfoData answer;
-	shm_mq_result result;
-	Size		length;
-	void	   *bytes;
-
-	if (event == 0)
-		event = WaitEventExtensionNew("QuorateOtherShards");
-	while ((result = shm_mq_receive(delivery->queue, &length, &bytes, true)) == SHM_MQ_WOULD_BLOCK)
-		shard_wait_for_gateway(event);
-	if (result != SHM_MQ_SUCCESS)
-		ereport(ERROR,
-				(errcode(ERRCODE_CONNECTION_FAILURE),
-				 errmsg("the rows of other shards were lost on their way to this function"),
-				 shard_note_refusal()));
-	initReadOnlyStringInfo(&answer, bytes, length);
-	return answer;
 }
 
 /*
@@ -830,50 +763,6 @@ shard_start_if_gathered(QueryDesc *query, int eflags)
 	require_same_money(llast_node(RangeTblEntry, query->plannedstmt->rtable)->eref->colnames);
 	(void) gather(query, eflags, text_in(query->plannedstmt), false);
 	return true;
-}
-
-/* Returns false if nobody waits for this answer.  The function may have been cancelled meanwhile. */
-bool
-shard_deliver(dsm_handle handle, bytea *secret, bytea *answer)
-{
-	dsm_segment *segment = dsm_find_mapping(handle) == NULL ? dsm_attach(handle) : NULL;
-	bool		is_taken = false;
-	shm_mq	   *queue;
-
-	if (segment == NULL)
-		return false;
-	queue = (shm_mq *) ((char *) dsm_segment_address(segment) + SECRET_BYTES);
-	if (dsm_segment_map_length(segment) >= SECRET_BYTES + QUEUE_BYTES && VARSIZE_ANY_EXHDR(secret) == SECRET_BYTES &&
-		memcmp(dsm_segment_address(segment), VARDATA_ANY(secret), SECRET_BYTES) == 0 && shm_mq_get_sender(queue) == NULL)
-	{
-		shm_mq_set_sender(queue, MyProc);
-		is_taken = shm_mq_send(shm_mq_attach(queue, segment, NULL), VARSIZE_ANY_EXHDR(answer), VARDATA_ANY(answer),
-							   false, true) == SHM_MQ_SUCCESS;
-	}
-	dsm_detach(segment);
-	return is_taken;
-}
-
-static bytea *
-next_hex_word(char **text)
-{
-	char	   *word = *text + strspn(*text, " ");
-	int			length = strcspn(word, " ");
-	bytea	   *bytes = palloc(VARHDRSZ + length / 2 + 1);
-
-	SET_VARSIZE(bytes, VARHDRSZ + hex_decode(word, length, VARDATA(bytes)));
-	*text = word + length;
-	return bytes;
-}
-
-/* Delivers what has come on the line for probes: a ticket, and the answer in hex. */
-bool
-shard_deliver_text(char *text)
-{
-	dsm_handle	handle = strtou64(text, &text, 10);
-	bytea	   *secret = next_hex_word(&text);
-
-	return shard_deliver(handle, secret, next_hex_word(&text));
 }
 
 /* Its parameters are the handle of a segment, its secret and the answer.  Or it has only one, the envelope of a call. */

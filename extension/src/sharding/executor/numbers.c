@@ -7,8 +7,8 @@
  * those numbers for the database's.  planner/substitutes.c sends the calls here.
  * See docs/internals/decisions/0048-numbers-of-the-database.md.
  *
- * A substitute asks the gateway in the middle of the statement, as a probe does
- * (unique/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions:
+ * A substitute asks the gateway in the middle of the statement
+ * (gateway/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions:
  *
  *	"id"		Home joins the transaction, and its id is the transaction's.
  *	"fetched"	The id that the transaction has at home, if it has one.
@@ -131,24 +131,6 @@ bool
 shard_is_fetched_id(uint64 id)
 {
 	return known.transaction == MyProc->vxid.lxid && known.id == id;
-}
-
-/* Returns the gateway's answer, or raises its error. */
-char *
-shard_ask_for_number(const char *purpose, const char *text)
-{
-	StringInfoData question;
-	char	   *answer;
-
-	initStringInfo(&question);
-	appendStringInfoString(&question, text);
-	answer = shard_ask_gateway(purpose, &question, "")->data;
-	if (strncmp(answer, "error ", 6) == 0 && strlen(answer) > 12)
-		ereport(ERROR,
-				(errcode(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10])),
-				 errmsg_internal("%s", answer + 12),
-				 shard_note_refusal()));
-	return answer;
 }
 
 static bool

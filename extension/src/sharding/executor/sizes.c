@@ -5,7 +5,7 @@
  *
  * The planner puts quorate.size_over_shards() in the place of pg_table_size()
  * and its kin.  That calls PostgreSQL's function here, and has the gateway ask
- * the other shards, in the way of a probe (unique/ask.c).  They find the
+ * the other shards, in the way of a probe (gateway/ask.c).  They find the
  * relation by its name.  They wait for no lock: the asker sleeps and asks again.
  *
  * A session that has asked for one shard's rows gets that shard's sizes.  So

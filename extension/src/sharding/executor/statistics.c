@@ -6,7 +6,7 @@
  * Those views call a few functions, and at home the planner puts ours in their
  * place.  So users' views and functions on top of them work, too.  Ours call
  * PostgreSQL's function here, and have the gateway ask the other shards in the
- * way of a probe (unique/ask.c), which works while all pooled connections are
+ * way of a probe (gateway/ask.c), which works while all pooled connections are
  * blocked.  The other shards answer with the rights of the asker's role.
  *
  * This file has the counters of tables, indexes and databases, their resets,

@@ -46,10 +46,10 @@
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
-#include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_notify);
 

@@ -397,7 +397,7 @@ answer_free(const char *bounds, bool has_freed)
 					shard_read_clock());
 }
 
-/* The question is as ask.c writes it. */
+/* The question is as probe.c writes it. */
 static char *
 answer_to(StringInfo question)
 {

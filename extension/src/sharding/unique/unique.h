@@ -9,7 +9,7 @@
  *	indexes.c	Which indexes need a probe, and the values that a row has in them.
  *	collect.c	Collect the values that a statement has written.
  *	marks.c		Spare the probe for a value that the statement has drawn itself.
- *	ask.c		Look for a batch of values on the other shards, and wait for concurrent writers of them.
+ *	probe.c		Look for a batch of values on the other shards, and wait for concurrent writers of them.
  *	search.c	Answer the probes of other shards.
  *	handovers.c	Tell a gateway what change feeds must give before a probed value.
  *	line.c		Take probes and their verdicts without parsing or planning.
@@ -183,20 +183,10 @@ extern void shard_raise_marks(const UniqueIndex *index, Datum value);
 extern bool shard_is_integer(Oid type);
 extern int64 shard_integer_of(Datum value, Oid type);
 
-/* ask.c */
-extern void shard_define_probes(void);
-extern Size shard_seats_size(void);
-extern void shard_attach_seats(void);
-extern bool shard_gateway_answers(void);
-extern bool shard_can_probe(void);
+/* probe.c */
 extern void shard_require_probes(Oid table);
-extern bool shard_has_seats(void);
-extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 extern int	shard_probe(Batch *batch, Purpose purpose);
 extern char *shard_question_as_hex(Batch *batch, Purpose purpose);
-extern uint32 shard_seat_wait_event(void);
-extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);
-#define shard_ask_others_at_length(kind, question)	shard_ask_gateway(kind, question, "")
 extern Size shard_waiters_size(void);
 extern void shard_attach_waiters(void);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);

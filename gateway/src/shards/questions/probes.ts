@@ -1,6 +1,6 @@
 /**
  * A shard has written values of a unique index, and asks whether another shard has one of them: see
- * extension/src/sharding/unique/ask.c. Its shard session is in the middle of a request, as in functions.ts.
+ * extension/src/sharding/unique/probe.c. Its shard session is in the middle of a request, as in functions.ts.
  */
 import {
   type HashSpan,
@@ -194,7 +194,7 @@ function asVerdict(error: unknown): string {
 }
 
 /**
- * `question`: as `ask_probe` writes it. `failed`: the asker waits no longer. This never fails: if the verdict can't be
+ * `question`: as extension/src/sharding/gateway/ask.c writes it. `failed`: the asker waits no longer. This never fails: if the verdict can't be
  * delivered, the asker is cancelled.
  */
 export async function answerProbe(

@@ -178,7 +178,7 @@ class ProbeRun {
     return verdictOfProbe(own, answers);
   }
 
-  /** As `probe` in extension/src/sharding/unique/ask.c. Gives "free" or "taken". */
+  /** As `probe` in extension/src/sharding/unique/probe.c. Gives "free" or "taken". */
   *#probe(question: Question): Steps<Finding> {
     const { writer } = question;
     while (writer.state === "open") {

@@ -1,0 +1,50 @@
+/*-------------------------------------------------------------------------
+ *
+ * gateway.h
+ *	  Ask the gateway in the middle of a request.
+ *
+ *	ask.c		Ask the gateway a question, and wait for its answer.
+ *	delivery.c	Receive an answer of any length from the gateway.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_GATEWAY_H
+#define QUORATE_SHARDING_GATEWAY_H
+
+#include "quorate.h"
+
+#include "fmgr.h"
+#include "lib/stringinfo.h"
+#include "storage/dsm.h"
+#include "storage/shm_mq.h"
+
+/* A backend waits for one delivery.  The segment begins with a secret, and the queue follows. */
+typedef struct Delivery
+{
+	dsm_segment *segment;
+	shm_mq_handle *queue;
+} Delivery;
+
+/* ask.c */
+extern void shard_define_probes(void);
+extern Size shard_seats_size(void);
+extern void shard_attach_seats(void);
+extern bool shard_has_seats(void);
+extern bool shard_gateway_answers(void);
+extern bool shard_can_probe(void);
+extern uint32 shard_seat_wait_event(void);
+extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);
+#define shard_ask_others_at_length(kind, question)	shard_ask_gateway(kind, question, "")
+extern char *shard_ask_for_number(const char *purpose, const char *text);
+extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
+
+/* delivery.c */
+extern void shard_append_hex(StringInfo text, const char *bytes, int length);
+extern void shard_open_delivery(Delivery *delivery);
+extern void shard_append_ticket(StringInfo text, Delivery *delivery);
+extern void shard_wait_for_gateway(uint32 event);
+extern StringInfoData shard_await_delivery(Delivery *delivery);
+extern bool shard_deliver(dsm_handle handle, bytea *secret, bytea *answer);
+extern bool shard_deliver_text(char *text);
+
+#endif							/* QUORATE_SHARDING_GATEWAY_H */
