@@ -6,7 +6,8 @@
  * docs/internals/shard-protocol.md describes the protocol.  Gateways of earlier releases
  * talk to this library during a rolling upgrade, so no value in this file may
  * ever change.  extension/test/gateway-protocol.json repeats the values, and
- * both the server and the gateway are tested against that file.
+ * both the server and the gateway are tested against that file.  It also lists
+ * the words of all questions, reports and orders.
  *
  *-------------------------------------------------------------------------
  */

@@ -8,19 +8,8 @@
  * See docs/internals/decisions/0048-numbers-of-the-database.md.
  *
  * A substitute asks the gateway in the middle of the statement
- * (gateway/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions:
- *
- *	"id"		Home joins the transaction, and its id is the transaction's.
- *	"fetched"	The id that the transaction has at home, if it has one.
- *	"assigned"	Whether the transaction has written on another shard.
- *	"snapshot"	Home's snapshot, see home_snapshots.c.  With a number, home first skips ids, see own_ids.c.
- *	"follower"	The same on a follower, which sends its own snapshot along.
- *	"given"		What home remembers about this number, see guards/bounds.c.
- *	"leader"	What this follower's leader remembers about it.
- *	"status"	Home's pg_xact_status() of this id.
- *	"version"	The xmin of a row at home, see copy_versions.c.
- *	"position"	The change feeds' position, or else home's.  With "home", always home's.
- *	"slot"		Home has made or dropped this slot, and the others must follow.
+ * (gateway/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions,
+ * and docs/internals/shard-protocol.md lists them.
  *
  * Sessions without a gateway, those that have asked for one shard, and the
  * gateway's own questions get PostgreSQL's function unchanged.

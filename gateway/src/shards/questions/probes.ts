@@ -26,7 +26,9 @@ import { numberAnswerers } from "./numbers.ts";
 import { statisticsFor } from "./statistics.ts";
 
 /** As `Purpose` in extension/src/sharding/unique/unique.h. */
-type Purpose = "written" | "after-all" | "last-of-all" | "now" | "unwritten" | "built" | "stray";
+const purposes = ["written", "after-all", "last-of-all", "now", "unwritten", "built", "stray"] as const;
+
+type Purpose = (typeof purposes)[number];
 
 type Question = {
   readonly purpose: Purpose;
@@ -187,6 +189,9 @@ const answerers: ReadonlyMap<string, Answerer> = new Map<string, Answerer>([
   ["text", async ({ transactions }) => transactions.clientText],
   ["confirm", confirmReads],
 ]);
+
+/** All that this gateway answers. They must be the questions of extension/test/gateway-protocol.json. */
+export const questionKinds: readonly string[] = [...purposes, ...answerers.keys(), "statistics"];
 
 function asVerdict(error: unknown): string {
   const found = asFailure(error);
