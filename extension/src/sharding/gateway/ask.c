@@ -69,7 +69,7 @@ shard_seat_wait_event(void)
 	return event;
 }
 
-/* A gateway has made this connection.  One that only sets "quorate.map", as commands do, can't be asked anything. */
+/* A gateway has made this connection.  A direct session can't be asked anything, even if it sets "quorate.map". */
 bool
 shard_gateway_answers(void)
 {
