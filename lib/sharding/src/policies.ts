@@ -1,6 +1,6 @@
 /**
  * Plans for statements that name no key, but that row-level security may confine to one. Only a shard can tell whether it
- * does: see extension/src/sharding/guards/policies.c. The planner then takes the tables that it names to be *pinned*, which
+ * does: see extension/src/sharding/locality/policies.c. The planner then takes the tables that it names to be *pinned*, which
  * means that all rows which the statement can see or insert have one key.
  */
 import type { Node } from "libpg-query";

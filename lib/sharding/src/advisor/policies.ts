@@ -1,6 +1,6 @@
 /**
  * What row-level security policies mean after a move: whether each shard can evaluate them, and whether they send statements
- * to one shard. The shards decide both in the end (extension/src/sharding/guards/policies.c), so this is a prediction.
+ * to one shard. The shards decide both in the end (extension/src/sharding/locality/policies.c), so this is a prediction.
  */
 import type { FuncCall, Node, RangeVar } from "libpg-query";
 import type { Parser } from "../map-json.ts";
