@@ -28,7 +28,7 @@ REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)
 
 PG_CONFIG ?= pg_config
-EXTRA_CLEAN = $(UNIT_DIR)/rule_test
+EXTRA_CLEAN = $(UNIT_DIR)/rule_test $(UNIT_DIR)/decision_test
 
 # "unit" must work where no PostgreSQL is.
 ifeq ($(filter unit unit-sanitized,$(MAKECMDGOALS)),)
@@ -65,6 +65,8 @@ UNIT_DIR ?= ../build
 unit: $(VECTORS)
 	@mkdir -p $(UNIT_DIR)
 	$(CC) $(UNIT_CFLAGS) -o $(UNIT_DIR)/rule_test test/rule_test.c src/quorum/rule.c
+	$(CC) $(UNIT_CFLAGS) -o $(UNIT_DIR)/decision_test test/decision_test.c src/sharding/locality/decision.c
+	$(UNIT_DIR)/decision_test
 	$(UNIT_DIR)/rule_test $(VECTORS)
 
 unit-sanitized:

@@ -295,7 +295,7 @@ test("only hooks.c installs the hooks of the sharding code, and only commit.c it
   t.same(own, [...new Set(own)], "each hook is installed once");
   t.same(
     hooks.filter((use) => !own.includes(use)),
-    ["guards/policies.c: needs_fmgr_hook", "guards/policies.c: needs_fmgr_hook"],
+    ["locality/conditions.c: needs_fmgr_hook", "locality/conditions.c: needs_fmgr_hook"],
     "one other file switches a hook off and on again, to inline a function",
   );
   t.same(uses(/\b(Register(?:Sub)?XactCallback)\(/g), [

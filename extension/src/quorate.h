@@ -19,6 +19,7 @@
  *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
  *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *	sharding/guards/		Refuse what one shard would answer wrongly.
+ *	sharding/locality/		Which keys a query is confined to, and where it must run.
  *	sharding/shipping/		Move a row to the shard of its new key, with the rows that follow it.
  *	sharding/calls/			Let stored code run a statement on other shards, through the gateway.
  *	sharding/far/			Foreign keys whose rows may be on different shards.

@@ -46,6 +46,18 @@ test("helpers of declared code", async (t) => {
       [`select min(title) ${join} where k.tenant = t`, "p1 p2"],
       [`select count(*) ${join} where p.id = 100 + t`, "2 2"],
       ["select min((select title from projects where id = project)) from tasks where tenant = t", "p1 p2"],
+      ["select min(title) from projects where id in (select project from tasks where tenant = t)", "p1 p2"],
+      [
+        "select min(title) from projects p where exists (select from tasks where project = p.id and tenant = t)",
+        "p1 p2",
+      ],
+      [
+        "with k as (select * from tasks where tenant = t) select min(title) from k join projects p on p.id = project",
+        "p1 p2",
+      ],
+      ["select title from projects where id = (select min(project) from tasks where tenant = t)", "p1 p2"],
+      ["select title from projects, generate_series(1, 9) n where tenant = n and n = t", "p1 p2"],
+      ["select title from projects where tenant = t + 0 or tenant = t and title = ''", "p1 p2"],
       ["select title from projects where id = 103 - t", "QR012 QR012"],
       ["select count(*) from tasks where day = 1", "QR012 QR012"],
       ["select count(*) from projects where title = 'p' || t", "QR012 QR012"],

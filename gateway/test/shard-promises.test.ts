@@ -25,7 +25,7 @@ test("promises of shards", async (t) => {
   const attempt = (text: string) => outcome(a, `begin; ${text}`).finally(() => a.query("rollback"));
   t.afterEach(() => Promise.all([a, b].map((each) => each.query("rollback; reset all"))));
 
-  await t.test("declared code can't ask for another key, wherever that is", async (t) => {
+  await t.test("declared code that can't make a call can't ask for a key of another shard", async (t) => {
     await a.query(`create function run(k int, other int, what text) returns int ${code("execute what using k, other; return 1")};
       create function transfer(k int, other int) returns int
         ${code("update t set n = n - 1 where id = k; update t set n = n + 1 where id = other; return 1")};
@@ -61,7 +61,7 @@ test("promises of shards", async (t) => {
         run("do $b$ begin perform from t where id = OTHER; exception when others then null; end $b$"),
         `create trigger greet before update on t for each row execute function greet(); ${befriend}`,
       ]) {
-        t.equal(await each(text), "ok,QR012,QR012,ok,QR012,QR012", `${scans}: ${text}`);
+        t.equal(await each(text), "ok,ok,QR012,ok,ok,QR012", `${scans}: ${text}`);
       }
     }
     for (const what of [
@@ -77,7 +77,7 @@ test("promises of shards", async (t) => {
       "select sum((select n from t where id = a.id)) from t a",
     ]) {
       t.equal(await attempt(`select run(${away}, 0, '${join}')`), "1", `whatever plan a join has: ${join}`);
-      const computed = join.replace("a.id", "a.id + 0");
+      const computed = join.replace("a.id", `a.id * 0 + ${home}`);
       t.equal(await attempt(`select run(${away}, 0, '${computed}')`), "QR012", "control: a computed key");
     }
     t.equal(await each("call give(KEY, OTHER)"), "ok,ok,QR012,ok,ok,QR012", "a procedure keeps to its shard");
@@ -86,11 +86,7 @@ test("promises of shards", async (t) => {
       create function look() returns trigger ${code("perform from parts where id = new.n; return new")};
       select quorate.shard_function('look()', null);
       create trigger look before insert on parts for each row execute function look()`);
-    t.equal(
-      await each("insert into parts values (KEY, OTHER)"),
-      "ok,QR012,QR012,ok,QR012,QR012",
-      "a partition",
-    );
+    t.equal(await each("insert into parts values (KEY, OTHER)"), "ok,ok,QR012,ok,ok,QR012", "a partition");
     const cached = `select transfer(${away}, ${away});`.repeat(8);
     t.equal(await attempt(`${cached} select transfer(${away}, ${far})`), "QR012", "with a generic plan");
   });

@@ -42,6 +42,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/hooks.h"
+#include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"

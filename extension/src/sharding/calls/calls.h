@@ -7,7 +7,6 @@
  * call: the backend hands it to its gateway, which runs it like a statement of
  * the client in the same transaction, and the backend waits for the result.
  *
- *	pins.c		Find the values that decide whether a query's rows are all on this shard.
  *	choice.c	Choose where a function's query runs.
  *	queries.c	Turn a query into a call, and the call's answer into the query's result.
  *	effects.c	Find out what a called statement does besides returning rows.
@@ -36,25 +35,6 @@
 #include "nodes/parsenodes.h"
 #include "tcop/utility.h"
 #include "utils/portal.h"
-
-/* What the planner has found out about the sharded tables of a query.  Its lists can be copied as nodes. */
-typedef struct Pins
-{
-	List	   *values;			/* if all of them belong to this shard, so do the rows of the pinned tables */
-	List	   *tables;			/* the OIDs of all sharded tables that it has looked at */
-	bool		reads_unpinned;
-	bool		inserts_unpinned;
-	bool		needs_rows_to_stay; /* it is an upsert that joins its rows by a key that it assigns */
-} Pins;
-
-/* Where the values of a query's pins lead.  A later one outweighs the earlier ones. */
-typedef enum Whereabouts
-{
-	PINS_HERE,
-	PINS_NOT_LOOKED_UP,			/* ids, which the caller didn't want to be looked up */
-	PINS_ID_MISSING,			/* this shard has no row with one of the ids, or a value isn't known yet */
-	PINS_KEY_ELSEWHERE,
-} Whereabouts;
 
 typedef enum Effect
 {
@@ -90,12 +70,6 @@ typedef struct Waiting
 	bool		has_run_statement;
 } Waiting;
 
-/* pins.c */
-extern Pins shard_find_pins(Query *query);
-extern Whereabouts shard_locate_pins(List *values, QueryDesc *query, bool looks_up_ids);
-extern bool shard_has_pin_by_id(List *values);
-extern void shard_watch_pins(List *values, QueryDesc *query, bool looks_up_ids);
-
 /* choice.c */
 /* How many rows the function will read.  As for ExecutorRun(), 0 means all. */
 #define WANTED_UNKNOWN	PG_UINT64_MAX
@@ -104,8 +78,8 @@ typedef struct Choice
 {
 	bool		is_started;		/* as a call, or gathered */
 	RangeTblEntry *notes;		/* NULL: there was nothing to choose */
-	bool		relies_on_pins; /* it runs here because of the values of its keys */
-	bool		is_proven;		/* no promise of a declared function was needed for that */
+	bool		is_refused;
+	int			reason;			/* a Reason of locality/decision.h */
 } Choice;
 
 extern bool shard_is_proven_local(QueryDesc *query);

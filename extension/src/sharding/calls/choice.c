@@ -4,15 +4,8 @@
  *	  Choose where a function's query runs.
  *
  * The choice is made each time that the query starts, because it depends on the
- * values of the function's variables:
- *
- *	here		Its pins (pins.c) show that all of its rows are on this shard, or
- *				its function is declared and the pins don't contradict that.
- *	gathered	A SELECT that may have to keep the snapshot of the statement that
- *				calls its function goes to executor/functions.c.
- *	called		Any other query becomes a call (queries.c).
- *
- * If none of these is possible, the query starts as it is, and the guards refuse it.
+ * values of the function's variables.  This file collects the facts, lets
+ * locality/decision.c decide, and starts the query in that way.
  *
  * SELECT INTO and an SQL function read only their query's first row, so one server locks
  * and computes no others.  The executor learns that only when it runs.  So such a
@@ -53,6 +46,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
+#include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
@@ -62,18 +56,16 @@
 
 /*
  * The name of both entries.  "subquery" is the query for other shards, or NULL.  In a
- * plan, "values_lists", "coltypes" and "coltypmods" have the fields of its Pins.  The last
- * element of "coltypmods" says whether the query may change settings.
+ * plan, "values_lists" and "coltypes" have the lists of its QueryPins, and "coltypmods" has
+ * the numbers below.
  */
 #define NOTES_ENTRY		"quorate: for a call"
 
-typedef enum Need
+enum
 {
-	NEEDS_NOTHING,				/* it is proven to need only this shard's rows */
-	NEEDS_TRUST,				/* it runs here because its function is declared */
-	NEEDS_OTHERS_PERHAPS,		/* the guards may let it run here, but a call is sure to be right */
-	NEEDS_OTHERS,
-} Need;
+	NOTE_READS, NOTE_INSERTS_UNPINNED, NOTE_COMPUTES_KEYS, NOTE_HAS_HIDDEN_VALUES, NOTE_JOINS_WRITTEN_ROWS, NOTE_NEEDS_ROWS_TO_STAY,
+	NOTE_MAY_CHANGE_CONTEXT
+};
 
 /* The query that has just started with a placeholder, and what it needs to start again */
 static struct
@@ -95,7 +87,7 @@ shard_is_proven_local(QueryDesc *query)
 static bool
 is_of_function(const char *text)
 {
-	return shard_gateway_has_calls() && !shard_in_own_code && !shard_is_clients_text(text) && !shard_is_rest(text != NULL ? text : "");
+	return !shard_in_own_code && !shard_is_clients_text(text) && !shard_is_rest(text != NULL ? text : "");
 }
 
 static bool
@@ -156,8 +148,8 @@ is_notes(RangeTblEntry *entry)
 void
 shard_keep_unrewritten(Query *query, const char *text)
 {
-	if (unlikely(shard_known) && query->commandType != CMD_UTILITY && writes(query) && is_of_function(text) &&
-		!shard_is_defining() && may_need_others((Node *) query, &(bool) {false}))
+	if (unlikely(shard_known) && query->commandType != CMD_UTILITY && writes(query) && shard_gateway_has_calls() &&
+		is_of_function(text) && !shard_is_defining() && may_need_others((Node *) query, &(bool) {false}))
 	{
 		RangeTblEntry *notes = make_notes(copyObject(query));
 
@@ -225,9 +217,10 @@ shard_notes_for_choice(Query *query, const char *text)
 {
 	Query	   *source;
 	RangeTblEntry *notes;
-	Pins		pins;
+	QueryPins	found;
 
-	if (likely(!shard_known) || !is_of_function(text))
+	/* Without calls, as in a parallel worker, the pins still show whether a helper of declared code must be refused. */
+	if (likely(!shard_known) || (!shard_gateway_has_calls() && shard_gateway_map[0] == '\0') || !is_of_function(text))
 		return NULL;
 	source = writes(query) ? take_unrewritten(query) : NULL;
 	if (!may_need_others((Node *) query, &(bool) {false}))
@@ -236,12 +229,13 @@ shard_notes_for_choice(Query *query, const char *text)
 		source = copyObject(query);
 	else if (source == NULL && text != NULL && text[0] == '\0')
 		source = find_in_stored_body(query);
-	pins = shard_find_pins(query);
+	found = shard_find_pins(query);
 	notes = make_notes(query->querySource == QSRC_ORIGINAL ? source : NULL);
-	notes->values_lists = pins.values;
-	notes->coltypes = pins.tables;
-	notes->coltypmods = list_make4_int(pins.reads_unpinned, pins.inserts_unpinned, pins.needs_rows_to_stay,
-									   pins.values != NIL && shard_may_change_context((Node *) query, NULL));
+	notes->values_lists = found.values;
+	notes->coltypes = found.tables;
+	notes->coltypmods = list_concat(list_make4_int(found.pins.reads, found.pins.inserts_unpinned, found.pins.computes_keys, found.pins.has_hidden_values),
+									list_make3_int(found.joins_written_rows, found.needs_rows_to_stay,
+												   found.values != NIL && shard_may_change_context((Node *) query, NULL)));
 	return notes;
 }
 
@@ -268,83 +262,51 @@ notes_of(PlannedStmt *plan)
 	return NULL;
 }
 
-/* What the query needs for its single and reference tables */
-static Need
-need_of_other_tables(QueryDesc *query)
+/* Reads what the planner has noted.  The plan may have got further tables, from a function that was inlined. */
+static QueryPins
+pins_in(RangeTblEntry *notes, PlannedStmt *plan)
+{
+	List	   *numbers = notes->coltypmods;
+	QueryPins	found = {.values = notes->values_lists,.tables = notes->coltypes};
+
+	found.pins = (Pins) {found.tables != NIL, list_nth_int(numbers, NOTE_READS), list_nth_int(numbers, NOTE_INSERTS_UNPINNED),
+		list_nth_int(numbers, NOTE_COMPUTES_KEYS), list_nth_int(numbers, NOTE_HAS_HIDDEN_VALUES)};
+	found.joins_written_rows = list_nth_int(numbers, NOTE_JOINS_WRITTEN_ROWS);
+	found.needs_rows_to_stay = list_nth_int(numbers, NOTE_NEEDS_ROWS_TO_STAY);
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if (shard_rows_of(table->relid).kind != ROWS_SHARDED || list_member_oid(found.tables, table->relid))
+			continue;
+		found.pins.reads = REACH_ANY;
+		found.tables = lcons_oid(table->relid, list_copy(found.tables));
+	}
+	return found;
+}
+
+/*
+ * The facts
+ */
+
+static void
+note_tables(Facts *facts, QueryDesc *query, List *sharded)
 {
 	PlannedStmt *plan = query->plannedstmt;
 	RTEPermissionInfo *relayed = shard_relayed_target(query);
-	Need		need = NEEDS_NOTHING;
 
+	foreach_oid(table, facts->may_read_own_rows ? sharded : NIL)
+	{
+		facts->has_null_keys |= shard_key_may_be_null(table);
+		facts->has_far_keys |= shard_is_in_far_key(table);
+	}
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
 		Rows		rows = shard_rows_of(table->relid);
 		bool		is_relayed = table == relayed || (relayed != NULL && table == shard_excluded_of(plan));
 
-		if ((is_elsewhere(&rows) && !is_relayed) || (rows.kind == ROWS_REFERENCE && shard_is_written(table)))
-			return NEEDS_OTHERS;
-		/* The error of a relayed insert would come too late for the block. */
-		if (is_elsewhere(&rows) && shard_is_in_exception_block())
-			need = NEEDS_OTHERS_PERHAPS;
+		facts->needs_other_shard |= (is_elsewhere(&rows) && !is_relayed) || (rows.kind == ROWS_REFERENCE && shard_is_written(table));
+		facts->relays_in_block |= is_elsewhere(&rows) && is_relayed && shard_is_in_exception_block();
 	}
-	if (shard_locks_copies(plan) && (!this_shard.is_home || shard_runs_for_key(true)))
-		return NEEDS_OTHERS;
-	return need;
-}
-
-/* What the query needs for its sharded tables */
-static Need
-need_of_sharded_tables(QueryDesc *query, RangeTblEntry *notes, int eflags)
-{
-	bool		reads_unpinned = linitial_int(notes->coltypmods);
-	bool		inserts_unpinned = lsecond_int(notes->coltypmods);
-	bool		may_read;
-	bool		is_trusted;
-	Whereabouts found;
-
-	if (shard_has_all_keys())
-		return NEEDS_NOTHING;
-	foreach_node(RTEPermissionInfo, table, query->plannedstmt->permInfos)
-		reads_unpinned |= shard_rows_of(table->relid).kind == ROWS_SHARDED && !list_member_oid(notes->coltypes, table->relid);
-	reads_unpinned |= notes->coltypes != NIL && (shard_may_have_parted_rows() || shard_has_crossing());
-	may_read = shard_may_read_own_rows() && !shard_has_shipped_rows() && !shard_has_crossing();
-	/* Code for one tenant often wants the rows that belong to none, too. */
-	foreach_oid(table, notes->coltypes)
-		may_read = may_read && !shard_key_may_be_null(table);
-	is_trusted = may_read && !(shard_is_in_helper() && shard_reads_by_promise(query, eflags) &&
-							   !shard_is_of_first_version(shard_watched_function()));
-	/* A declaration may be older than a far key, by which its code now reaches rows with other keys. */
-	foreach_oid(table, is_trusted ? notes->coltypes : NIL)
-		is_trusted &= !shard_is_in_far_key(table);
-	found = shard_locate_pins(notes->values_lists, query, !is_trusted);
-	if (found == PINS_KEY_ELSEWHERE || (inserts_unpinned && !shard_may_insert_own_rows()))
-		return NEEDS_OTHERS;
-	if (found == PINS_ID_MISSING || (reads_unpinned && !is_trusted && !(may_read && shard_helper_is_limited(query))))
-		return may_read ? NEEDS_OTHERS_PERHAPS : NEEDS_OTHERS;
-	if (notes->coltypes != NIL && shard_may_await_cascaded_rows())
-		return NEEDS_OTHERS_PERHAPS;
-	/* Nobody has promised that the new rows belong here. */
-	if (inserts_unpinned && !may_read)
-		return NEEDS_OTHERS_PERHAPS;
-	return reads_unpinned || found == PINS_NOT_LOOKED_UP ? NEEDS_TRUST : NEEDS_NOTHING;
-}
-
-/*
- * A running statement may have given rows other keys, and not yet have shipped them.  Only a query that stays here finds
- * them, and not if it goes from their ids to other rows by the key.
- */
-static bool
-ships_rows_first(QueryDesc *query, RangeTblEntry *notes, Need need)
-{
-	bool		may_miss = need >= NEEDS_OTHERS_PERHAPS ||
-		(need == NEEDS_NOTHING && list_length(query->plannedstmt->permInfos) > 1 && shard_has_pin_by_id(notes->values_lists));
-
-	if (!may_miss || query->snapshot == NULL || !query->snapshot->copied || !shard_may_call() || shard_is_in_call ||
-		!shard_ship_early(notes->coltypes, query->snapshot))
-		return false;
-	/* The query must not find them here as well. */
-	query->snapshot->curcid = GetCurrentCommandId(false);
-	return true;
+	facts->needs_other_shard |= shard_locks_copies(plan) && (!this_shard.is_home || shard_runs_for_key(true));
 }
 
 /* Each query of a VOLATILE function has a new snapshot.  We see all functions only below a trigger or a declared function. */
@@ -364,6 +326,70 @@ locks_rows(PlannedStmt *plan)
 			return true;
 	}
 	return false;
+}
+
+static void
+note_ways(Facts *facts, QueryDesc *query, int eflags)
+{
+	PlannedStmt *plan = query->plannedstmt;
+
+	facts->is_plain_read = plan->commandType == CMD_SELECT && !plan->hasModifyingCTE && !locks_rows(plan);
+	facts->may_try = ActivePortal != NULL && (!IsolationUsesXactSnapshot() || shard_shares_transaction_snapshot());
+	facts->may_call = shard_may_call() && !shard_is_in_call;
+	facts->may_gather = shard_gathers_in_functions;
+	if (!facts->is_plain_read)
+		return;
+	facts->is_gathered_anyway = shard_would_gather(query, eflags);
+	facts->has_own_snapshot = has_own_snapshot();
+	facts->must_keep_snapshot = !IsolationUsesXactSnapshot() && query->snapshot != NULL && has_token(query->snapshot, TOKEN_SHARED | TOKEN_READ);
+}
+
+/* Also finds out where the pins lead. */
+static Facts
+facts_about(QueryDesc *query, int eflags, QueryPins *found, Query *source)
+{
+	Facts		facts = {
+		.has_all_keys = shard_has_all_keys(),
+		.has_calls = shard_gateway_has_calls(),
+		.may_read_own_rows = shard_may_read_own_rows(),
+		.may_insert_own_rows = !found->pins.inserts_unpinned || shard_may_insert_own_rows(),
+		.is_watched = shard_reads_by_promise(query, eflags),
+		.has_shipped_rows = shard_has_shipped_rows(),
+		.has_crossing_rows = shard_has_crossing(),
+		.may_have_parted_rows = shard_may_have_parted_rows(),
+		.may_await_cascaded_rows = shard_may_await_cascaded_rows(),
+		.has_text = source != NULL,
+	};
+
+	facts.is_helper = facts.is_watched && shard_is_in_helper();
+	facts.is_of_first_version = facts.is_helper && shard_is_of_first_version(shard_watched_function());
+	note_tables(&facts, query, found->tables);
+	note_ways(&facts, query, eflags);
+	if (!facts.has_all_keys)
+		found->pins.values = shard_locate_pins(found->values, query, !shard_trusts_code(&facts));
+	return facts;
+}
+
+/*
+ * Acting on the decision
+ */
+
+/*
+ * A running statement may have given rows other keys, and not yet have shipped them.  Only a query that stays here finds
+ * them, and not if it goes from their ids to other rows by the key.
+ */
+static bool
+ships_rows_first(QueryDesc *query, QueryPins *found, Need need)
+{
+	bool		may_miss = need >= NEEDS_OTHERS_PERHAPS ||
+		(need == NEEDS_NOTHING && list_length(query->plannedstmt->permInfos) > 1 && shard_has_pin_by_id(found->values));
+
+	if (!may_miss || query->snapshot == NULL || !query->snapshot->copied || !shard_may_call() || shard_is_in_call ||
+		!shard_ship_early(found->tables, query->snapshot))
+		return false;
+	/* The query must not find them here as well. */
+	query->snapshot->curcid = GetCurrentCommandId(false);
+	return true;
 }
 
 /* Will the function run this query only once?  A cursor or a set-returning SQL function comes back for more rows. */
@@ -419,28 +445,24 @@ start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, uint
 	return true;
 }
 
-/* Returns false if the query hasn't been started, because no other shard can be asked now. */
+/* Returns false if that way is closed, which it adds to the facts. */
 static bool
-start_with_others(QueryDesc *query, int eflags, Query *source, bool is_optional, uint64 wanted)
+start_with_others(QueryDesc *query, int eflags, Query *source, uint64 wanted, Decision decision, Facts *facts)
 {
-	PlannedStmt *plan = query->plannedstmt;
-	bool		may_call = shard_may_call() && !shard_is_in_call;
+	PlannedStmt *own = query->plannedstmt;
+	bool		is_optional = decision.reason == REASON_DOUBT;
 
-	if (source == NULL || (is_optional && (ActivePortal == NULL || (IsolationUsesXactSnapshot() && !shard_shares_transaction_snapshot()))))
-		return false;
-	if (plan->commandType != CMD_SELECT || plan->hasModifyingCTE || locks_rows(plan))
-		return may_call && start_called(query, eflags, source, is_optional, wanted);
-	if (!shard_gathers_in_functions || shard_would_gather(query, eflags))
-		return false;
-	if (may_call && has_own_snapshot() && start_called(query, eflags, source, is_optional, wanted))
-		return true;
-	if (shard_start_gathering(query, eflags, source, is_optional))
-		return true;
-	/* A call takes a new snapshot, which is right only if nothing has been read with this one. */
-	if (!may_call || has_own_snapshot() || (!IsolationUsesXactSnapshot() && has_token(query->snapshot, TOKEN_SHARED | TOKEN_READ)))
-		return false;
-	shard_check_not_behind_call(query->snapshot);
-	return start_called(query, eflags, source, is_optional, wanted);
+	if (decision.way == WAY_GATHER)
+	{
+		facts->gathering_has_failed = !shard_start_gathering(query, eflags, source, is_optional);
+		return !facts->gathering_has_failed;
+	}
+	if (facts->is_plain_read && !facts->has_own_snapshot)
+		shard_check_not_behind_call(query->snapshot);
+	facts->call_has_failed = !start_called(query, eflags, source, is_optional, wanted);
+	if (!facts->call_has_failed)
+		shard_note_called_query(own);
+	return !facts->call_has_failed;
 }
 
 /* Code that all shards run must do the same on each.  But a trigger of a sharded table runs only where its row is. */
@@ -449,7 +471,14 @@ has_choice(QueryDesc *query, int eflags)
 {
 	return shard_nested != NESTED_ALLOW && (!shard_everywhere || shard_is_in_sharded_trigger()) &&
 		(eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && !shard_is_for_foreign_key(query, eflags) &&
-		is_of_function(query->sourceText) && is_shard();
+		shard_gateway_has_calls() && is_of_function(query->sourceText) && is_shard();
+}
+
+/* Without calls there is no choice, but such a query may have to be refused. */
+static bool
+is_of_helper(QueryDesc *query, int eflags)
+{
+	return (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && shard_is_in_helper() && shard_reads_by_promise(query, eflags);
 }
 
 /*
@@ -461,8 +490,9 @@ Choice
 shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 {
 	RangeTblEntry *notes = unlikely(shard_known) ? notes_of(query->plannedstmt) : NULL;
-	Need		sharded;
-	Need		need;
+	QueryPins	found;
+	Facts		facts;
+	Decision	decision;
 
 	if (unlikely(shard_known) && !shard_is_for_foreign_key(query, eflags))
 		shard_check_unfinished(query->plannedstmt);
@@ -473,35 +503,51 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 	}
 	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))
 		shard_check_cascade_order(query->plannedstmt, false);
-	if (likely(notes == NULL) || !has_choice(query, eflags))
+	if (likely(notes == NULL) || !(has_choice(query, eflags) || is_of_helper(query, eflags)))
 		return (Choice) {0};
-	sharded = need_of_sharded_tables(query, notes, eflags);
-	if (ships_rows_first(query, notes, sharded))
-		sharded = need_of_sharded_tables(query, notes, eflags);
-	need = need_of_other_tables(query);
-	need = Max(need, sharded);
-	if (need >= NEEDS_OTHERS_PERHAPS)
+	found = pins_in(notes, query->plannedstmt);
+	facts = facts_about(query, eflags, &found, notes->subquery);
+	decision = shard_decide(&found.pins, &facts);
+	if (ships_rows_first(query, &found, decision.need_of_rows))
+	{
+		facts = facts_about(query, eflags, &found, notes->subquery);
+		decision = shard_decide(&found.pins, &facts);
+	}
+	if (facts.has_calls && decision.need >= NEEDS_OTHERS_PERHAPS)
 		shard_check_cascade_order(query->plannedstmt, true);
-	if (need >= NEEDS_OTHERS_PERHAPS && start_with_others(query, eflags, notes->subquery, need == NEEDS_OTHERS_PERHAPS, wanted))
-		return (Choice) {.is_started = true};
-	/* A query that also needs another shard's table must stay free to be gathered. */
-	override_variable(proven_local, sharded == NEEDS_NOTHING && need != NEEDS_OTHERS ? query : NULL);
-	return (Choice) {.notes = notes, .relies_on_pins = need <= NEEDS_TRUST, .is_proven = sharded == NEEDS_NOTHING};
+	while (decision.way == WAY_CALL || (decision.way == WAY_GATHER && !facts.is_gathered_anyway))
+	{
+		if (start_with_others(query, eflags, notes->subquery, wanted, decision, &facts))
+			return (Choice) {.is_started = true};
+		decision = shard_decide(&found.pins, &facts);
+	}
+	override_variable(proven_local, decision.reason == REASON_PROOF ? query : NULL);
+	return (Choice) {.notes = notes,.is_refused = decision.way == WAY_REFUSE,.reason = decision.reason};
 }
 
-/* The query has started on this shard.  Makes it fail if the reasons for that choice cease to hold while it runs. */
+/*
+ * The query has started on this shard.  A refusal comes only now, because PostgreSQL's own errors and an outdated map
+ * come first.  Otherwise this makes the query fail if the reasons for the choice cease to hold while it runs.
+ */
 void
 shard_watch_choice(QueryDesc *query, Choice choice)
 {
 	RangeTblEntry *notes = choice.notes;
+	Reason		reason = choice.reason;
+	QueryPins	found;
 
 	if (likely(notes == NULL))
 		return;
 	restore_variable(proven_local);
-	if (lthird_int(notes->coltypmods) && notes_of(query->plannedstmt) != NULL)
+	if (notes_of(query->plannedstmt) == NULL)
+		return;
+	found = pins_in(notes, query->plannedstmt);
+	if (choice.is_refused)
+		shard_refuse_promise(reason, linitial_oid(found.tables));
+	if (found.needs_rows_to_stay)
 		shard_require_rows_to_stay(query->estate);
-	if (llast_int(notes->coltypmods) && choice.relies_on_pins && notes_of(query->plannedstmt) != NULL && !shard_has_all_keys())
-		shard_watch_pins(notes->values_lists, query, choice.is_proven);
+	if ((reason == REASON_PROOF || reason == REASON_PROMISE) && !shard_has_all_keys())
+		shard_watch_pins(&found, query, reason == REASON_PROOF, list_nth_int(notes->coltypmods, NOTE_MAY_CHANGE_CONTEXT));
 }
 
 /* Another query starts.  One that was postponed and has never run may have had the same address. */

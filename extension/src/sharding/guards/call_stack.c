@@ -35,6 +35,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/locality/locality.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 

@@ -37,6 +37,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/locality/locality.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"

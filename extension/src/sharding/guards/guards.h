@@ -6,10 +6,7 @@
  *	guards.c		Refuse statements whose answer would be wrong on this shard.
  *	call_stack.c	Track which functions are running, so that the guards know whose query they check.
  *	callers.c		Refuse code on every shard if it would work only for the keys of some shards.
- *	promises.c		Refuse declared code that asks for another key.
- *	helpers.c		Keep an undeclared function that declared code calls to its caller's rows.
  *	statement_triggers.c	Tell a gateway whether it matters that a statement trigger fires on each shard.
- *	policies.c		Find the key to which row-level security confines a statement, and check that it stays here.
  *	early_rows.c	Notice when rows that were read early no longer fit the context.
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Refuse oid values that identify objects, because those differ between shards.
@@ -132,16 +129,6 @@ extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
 extern void shard_note_running_query(QueryDesc *query);
 
-/* promises.c */
-extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
-extern void shard_watch_keys(QueryDesc *query, int eflags);
-extern AttrNumber shard_scanned_column(ScanState *scan, Node *expression);
-extern List *shard_scan_conditions(Plan *plan);
-
-/* helpers.c */
-extern void shard_watch_helper(QueryDesc *query, int64 own_hash);
-extern bool shard_helper_is_limited(QueryDesc *query);
-
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
@@ -156,10 +143,6 @@ extern void shard_judge_triggers_test(QueryDesc *query);
 extern void shard_note_triggers_set_config(ObjectAccessType access, Oid object);
 extern void shard_note_triggers_set(ObjectAccessType access, Oid catalog);
 extern void shard_note_finishing_command(QueryDesc *query);
-
-/* policies.c */
-extern void shard_watch_policies(QueryDesc *query);
-extern RangeTblEntry *shard_premises_of_route(Query *query, const char *text);
 
 /* early_rows.c */
 typedef struct EarlyRows EarlyRows;

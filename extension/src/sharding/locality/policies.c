@@ -11,9 +11,9 @@
  *
  * We look at the rewritten query.  It has exactly the conditions that PostgreSQL
  * applies to this role, this command and these views, so we need no rules of our
- * own about owners, FORCE or BYPASSRLS.  A pin rests on "premises", which are
- * expressions without columns: the key's value, and conditions that must not be
- * true, such as the second half of "... OR is_admin()".
+ * own about owners, FORCE or BYPASSRLS.  conditions.c finds the pins, as it does
+ * for a function's query.  We call all of them "premises" here: the key's value, and
+ * conditions that must not be true, such as the second half of "... OR is_admin()".
  *
  * A gateway asks quorate.policy_key() which tables of a statement are pinned, and
  * to which key.  It then sends the statement to that key's shard, with a comment
@@ -37,15 +37,11 @@
 
 #include "access/relation.h"
 #include "access/xact.h"
-#include "catalog/pg_type.h"
 #include "common/hashfn.h"
 #include "executor/executor.h"
-#include "lib/ilist.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
-#include "nodes/miscnodes.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/optimizer.h"
 #include "parser/analyze.h"
 #include "parser/parse_relation.h"
 #include "parser/parser.h"
@@ -63,6 +59,7 @@
 #include "gateway_protocol.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_policy_key);
@@ -76,236 +73,33 @@ PG_FUNCTION_INFO_V1(quorate_sql_is_local_policy);
 /* The name of the unused entry of a plan's range table that holds the premises */
 #define PREMISES_ENTRY		"quorate premises"
 
-/* A premise is a list of an expression and one of these.  It is made of nodes, because it is copied with its plan. */
-typedef enum PremiseKind
-{
-	PREMISE_KEY,				/* the value of the key */
-	PREMISE_INTEGER_TEXT,		/* the same as a text, for "key::text = ..." */
-	PREMISE_UUID_TEXT,
-	PREMISE_NOT_TRUE,			/* if this is true, the policy lets all rows pass */
-} PremiseKind;
-
 /* Results of key_of_premise() besides hashes */
 #define NO_KEY		(-1)
 #define ALL_KEYS	(-2)
 
 /* What the policies of a statement say about its sharded tables */
-typedef struct Pins
+typedef struct Uses
 {
 	List	   *tables;			/* one for each pinned use */
 	List	   *premises;		/* a list for each of those */
 	List	   *unpinned;		/* tables with a use that isn't pinned */
 	List	   *policies;		/* conditions whose subqueries are no uses of the statement */
-} Pins;
-
-/* A use of a sharded table.  "follows_links": its conditions are policies, so they refer to no outer query. */
-typedef struct Pinned
-{
-	Query	   *query;
-	int			relation;
-	bool		follows_links;
-} Pinned;
+} Uses;
 
 /* In the memory of a query that was routed by policies */
 typedef struct Watch
 {
-	dlist_node	link;
-	EState	   *estate;
 	List	   *premises;
 	List	   *states;			/* of the premises' expressions */
 	ExprContext *context;
-	List	   *scans;			/* of Watched */
-	MemoryContextCallback at_end;
 } Watch;
-
-typedef struct Watched
-{
-	PlanState  *scan;
-	ExecProcNodeMtd next_row;
-} Watched;
-
-static dlist_head watches = DLIST_STATIC_INIT(watches);
 
 /* Whether any query has read a table since this was cleared */
 static bool has_read_table = false;
 
-static bool pins_condition(Pinned *use, Node *condition, List **premises);
-
 /*
  * Pins
  */
-
-/* Replaces "(SELECT value)" by the value.  "*fits" is cleared if the expression depends on rows. */
-static Node *
-without_selects(Node *node, bool *fits)
-{
-	if (node == NULL)
-		return NULL;
-	if (IsA(node, SubLink) && ((SubLink *) node)->subLinkType == EXPR_SUBLINK)
-	{
-		Query	   *query = (Query *) ((SubLink *) node)->subselect;
-
-		if (query->rtable == NIL && query->jointree->quals == NULL && query->havingQual == NULL && !query->hasAggs &&
-			!query->hasWindowFuncs && !query->hasTargetSRFs && query->limitCount == NULL && query->limitOffset == NULL)
-			return without_selects((Node *) linitial_node(TargetEntry, query->targetList)->expr, fits);
-	}
-	if (IsA(node, Var) || IsA(node, Param) || IsA(node, SubLink))
-	{
-		*fits = false;
-		return node;
-	}
-	return expression_tree_mutator(node, without_selects, fits);
-}
-
-/*
- * A function is volatile unless its author says otherwise, so we look into the simple
- * ones as the planner does.  call_stack.c would keep it from inlining those of policies.
- */
-static bool
-is_volatile(Node *value)
-{
-	needs_fmgr_hook_type hook = needs_fmgr_hook;
-	Node	   *volatile inlined = NULL;
-
-	if (!contain_volatile_functions(value))
-		return false;
-	needs_fmgr_hook = NULL;
-	PG_TRY();
-	{
-		inlined = eval_const_expressions(NULL, copyObject(value));
-	}
-	PG_FINALLY();
-	{
-		needs_fmgr_hook = hook;
-	}
-	PG_END_TRY();
-	return contain_volatile_functions(inlined);
-}
-
-/* Returns false unless the expression has one value for all rows. */
-static bool
-add_premise(Node *expression, PremiseKind kind, List **premises)
-{
-	bool		fits = true;
-	Node	   *value = without_selects(expression, &fits);
-
-	if (!fits || is_volatile(value))
-		return false;
-	*premises = lappend(*premises, list_make2(value, makeInteger(kind)));
-	return true;
-}
-
-static bool
-pins_by_equality(Pinned *use, OpExpr *equality, List **premises)
-{
-	AttrNumber	key = shard_rows_of(rt_fetch(use->relation, use->query->rtable)->relid).key;
-
-	for (int side = 0; side < 2 && key != InvalidAttrNumber && shard_is_key_equality(equality->opno, equality->inputcollid); side++)
-	{
-		Node	   *column = shard_without_casts(list_nth(equality->args, side));
-		PremiseKind kind = PREMISE_KEY;
-
-		if (IsA(column, CoerceViaIO) && (exprType(column) == TEXTOID || exprType(column) == VARCHAROID))
-		{
-			Oid			type;
-
-			column = shard_without_casts((Node *) ((CoerceViaIO *) column)->arg);
-			type = getBaseType(exprType(column));
-			if (type != UUIDOID && type != INT2OID && type != INT4OID && type != INT8OID)
-				continue;
-			kind = type == UUIDOID ? PREMISE_UUID_TEXT : PREMISE_INTEGER_TEXT;
-		}
-		if (IsA(column, Var) && ((Var *) column)->varlevelsup == 0 && ((Var *) column)->varno == use->relation &&
-			((Var *) column)->varattno == key)
-			return add_premise(list_nth(equality->args, 1 - side), kind, premises);
-	}
-	return false;
-}
-
-static bool
-names_key(List *premises)
-{
-	foreach_node(List, premise, premises)
-	{
-		if (intVal(lsecond(premise)) != PREMISE_NOT_TRUE)
-			return true;
-	}
-	return false;
-}
-
-/* All of these conditions hold for a row, so one that pins it to a key is enough.  We take that with the fewest premises. */
-static bool
-pins_any(Pinned *use, List *conditions, List **premises)
-{
-	List	   *best = NIL;
-
-	foreach_ptr(Node, condition, conditions)
-	{
-		List	   *own = NIL;
-
-		if (pins_condition(use, condition, &own) && names_key(own) && (best == NIL || list_length(own) < list_length(best)))
-			best = own;
-	}
-	*premises = list_concat(*premises, best);
-	return best != NIL;
-}
-
-/* Does each row of this subquery come from a pinned row? */
-static bool
-pins_subquery(Query *query, List **premises)
-{
-	List	   *members = NIL;
-	List	   *conditions = NIL;
-
-	if (query->hasAggs || query->havingQual != NULL || query->groupingSets != NIL || query->setOperations != NULL)
-		return false;
-	shard_flatten_joins((Node *) query->jointree, &members, &conditions);
-	foreach_ptr(Node, member, members)
-	{
-		int			relation = IsA(member, RangeTblRef) ? ((RangeTblRef *) member)->rtindex : 0;
-		RangeTblEntry *entry = relation != 0 ? rt_fetch(relation, query->rtable) : NULL;
-
-		if (entry != NULL && entry->rtekind == RTE_SUBQUERY && pins_subquery(entry->subquery, premises))
-			return true;
-		if (entry != NULL && entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED &&
-			(pins_any(&(Pinned) {query, relation, true}, entry->securityQuals, premises) ||
-			 pins_any(&(Pinned) {query, relation, false}, conditions, premises)))
-			return true;
-	}
-	return false;
-}
-
-/* If it returns true, it has added at least one premise. */
-static bool
-pins_condition(Pinned *use, Node *condition, List **premises)
-{
-	SubLink    *link = (SubLink *) condition;
-
-	check_stack_depth();
-	if (is_andclause(condition) && pins_any(use, ((BoolExpr *) condition)->args, premises))
-		return true;
-	/* In "... OR (is_admin() AND NOT deleted)" the first half is a premise. */
-	foreach_ptr(Node, part, is_andclause(condition) ? ((BoolExpr *) condition)->args : NIL)
-	{
-		if (add_premise(part, PREMISE_NOT_TRUE, premises))
-			return true;
-	}
-	if (is_orclause(condition))
-	{
-		foreach_ptr(Node, arm, ((BoolExpr *) condition)->args)
-		{
-			if (!pins_condition(use, arm, premises))
-				return false;
-		}
-		return true;
-	}
-	if (IsA(condition, OpExpr) && pins_by_equality(use, (OpExpr *) condition, premises))
-		return true;
-	/* A row passes only if it has a pinned partner, and that partner is on the row's own shard. */
-	if (use->follows_links && IsA(link, SubLink) && (link->subLinkType == EXISTS_SUBLINK || link->subLinkType == ANY_SUBLINK))
-		return shard_is_local_policy(use->query, use->relation, condition) && pins_subquery((Query *) link->subselect, premises);
-	return add_premise(condition, PREMISE_NOT_TRUE, premises);
-}
 
 /* The policies' conditions for this table.  New rows that fail theirs are refused on every shard. */
 static List *
@@ -329,7 +123,7 @@ is_table(RangeTblEntry *entry)
 }
 
 static bool
-find_pins(Node *node, Pins *pins)
+find_pins(Node *node, Uses *pins)
 {
 	Query	   *query = (Query *) node;
 
@@ -340,12 +134,13 @@ find_pins(Node *node, Pins *pins)
 	foreach_node(RangeTblEntry, entry, query->rtable)
 	{
 		int			relation = foreach_current_index(entry) + 1;
-		List	   *premises = NIL;
+		List	   *premises;
 
 		if (!is_table(entry) || shard_rows_of(entry->relid).kind != ROWS_SHARDED)
 			continue;
 		pins->policies = list_concat(pins->policies, policies_of(query, relation, true));
-		if (pins_any(&(Pinned) {query, relation, true}, policies_of(query, relation, false), &premises))
+		premises = shard_policy_pins(query, relation, policies_of(query, relation, false));
+		if (premises != NIL)
 		{
 			pins->tables = lappend_oid(pins->tables, entry->relid);
 			pins->premises = lappend(pins->premises, premises);
@@ -360,7 +155,7 @@ find_pins(Node *node, Pins *pins)
 static char *
 pinned_tables(Query *query, List **premises, bool *has_policies)
 {
-	Pins		pins = {NIL};
+	Uses		pins = {NIL};
 	List	   *named = NIL;
 	StringInfoData json;
 
@@ -403,7 +198,7 @@ prepare_premises(List *premises, EState *estate)
 	List	   *states = NIL;
 
 	foreach_node(List, premise, premises)
-		states = lappend(states, ExecPrepareExpr(linitial(premise), estate));
+		states = lappend(states, ExecPrepareExpr((Expr *) shard_read_pin(premise).value, estate));
 	return states;
 }
 
@@ -411,19 +206,15 @@ prepare_premises(List *premises, EState *estate)
 static int64
 key_of_premise(List *premise, ExprState *state, ExprContext *context, Datum *key, Oid *type)
 {
-	PremiseKind kind = intVal(lsecond(premise));
-	ErrorSaveContext errors = {T_ErrorSaveContext};
+	Pin			pin = shard_read_pin(premise);
 	bool		is_null;
 
 	*key = ExecEvalExpr(state, context, &is_null);
-	*type = kind == PREMISE_KEY ? exprType(linitial(premise)) : kind == PREMISE_UUID_TEXT ? UUIDOID : INT8OID;
-	if (is_null)
+	*type = pin.type;
+	if (is_null || !shard_parse_key(&pin, key))
 		return NO_KEY;
-	if (kind == PREMISE_NOT_TRUE)
+	if (pin.form == FORM_PREMISE)
 		return DatumGetBool(*key) ? ALL_KEYS : NO_KEY;
-	if (kind != PREMISE_KEY &&
-		!DirectInputFunctionCallSafe(*type == UUIDOID ? uuid_in : int8in, TextDatumGetCString(*key), InvalidOid, -1, (Node *) &errors, key))
-		return NO_KEY;
 	return shard_hash_of_key(*key, *type);
 }
 
@@ -455,28 +246,12 @@ check_premises(Watch *watch)
 	ResetExprContext(watch->context);
 }
 
-static TupleTableSlot *
-next_watched_row(PlanState *scan)
+static bool
+check_at_end(void *watch, TupleTableSlot *row)
 {
-	dlist_iter	each;
-
-	dlist_foreach(each, &watches)
-	{
-		Watch	   *watch = dlist_container(Watch, link, each.cur);
-
-		foreach_ptr(Watched, watched, watch->estate == scan->state ? watch->scans : NIL)
-		{
-			if (watched->scan == scan)
-			{
-				TupleTableSlot *row = watched->next_row(scan);
-
-				if (TupIsNull(row))
-					check_premises(watch);
-				return row;
-			}
-		}
-	}
-	elog(ERROR, "a scan has lost its watch");
+	if (TupIsNull(row))
+		check_premises(watch);
+	return true;
 }
 
 /* An Append may leave out all of its scans, if it prunes partitions by the key. */
@@ -487,22 +262,9 @@ watch_scans(PlanState *node, Watch *watch)
 		IsA(node, IndexScanState) || IsA(node, IndexOnlyScanState) || IsA(node, BitmapHeapScanState) ||
 		IsA(node, TidScanState) || IsA(node, TidRangeScanState) || IsA(node, CustomScanState);
 
-	/* Several nodes may have the same subplan. */
-	if (is_scan && node->ExecProcNodeReal != next_watched_row)
-	{
-		Watched    *watched = palloc_object(Watched);
-
-		*watched = (Watched) {node, node->ExecProcNodeReal};
-		watch->scans = lappend(watch->scans, watched);
-		ExecSetExecProcNode(node, next_watched_row);
-	}
+	if (is_scan)
+		shard_check_rows(node, check_at_end, watch);
 	return planstate_tree_walker(node, watch_scans, watch);
-}
-
-static void
-end_watch(void *watch)
-{
-	dlist_delete(&((Watch *) watch)->link);
 }
 
 /* Called after ExecutorStart(), when the plan hasn't done anything yet. */
@@ -519,11 +281,7 @@ shard_watch_policies(QueryDesc *query)
 			continue;
 		old = MemoryContextSwitchTo(query->estate->es_query_cxt);
 		watch = palloc_object(Watch);
-		*watch = (Watch) {.estate = query->estate, .premises = entry->values_lists, .at_end = {end_watch, watch}};
-		watch->states = prepare_premises(watch->premises, query->estate);
-		watch->context = CreateExprContext(query->estate);
-		dlist_push_head(&watches, &watch->link);
-		MemoryContextRegisterResetCallback(CurrentMemoryContext, &watch->at_end);
+		*watch = (Watch) {entry->values_lists, prepare_premises(entry->values_lists, query->estate), CreateExprContext(query->estate)};
 		(void) watch_scans(query->planstate, watch);
 		MemoryContextSwitchTo(old);
 		check_premises(watch);
@@ -642,6 +400,7 @@ describe_pins(const char *text, ArrayType *types)
 	foreach_node(List, premise, premises)
 	{
 		int			at = foreach_current_index(premise);
+		Pin			pin = shard_read_pin(premise);
 		Datum		key;
 		Oid			type;
 		int64		hash = key_of_premise(premise, list_nth(states, at), GetPerTupleExprContext(estate), &key, &type);
@@ -657,7 +416,7 @@ describe_pins(const char *text, ArrayType *types)
 			shown = OidOutputFunctionCall(output, key);
 		}
 		appendStringInfoString(&json, at == 0 ? "" : ",");
-		escape_json(&json, psprintf("%d %s", intVal(lsecond(premise)), deparse_expression(linitial(premise), NIL, false, false)));
+		escape_json(&json, psprintf("%d %s", pin.form, deparse_expression(pin.value, NIL, false, false)));
 	}
 	appendStringInfo(&json, "],\"readsTables\":%s,\"hashes\":%s", has_read_table ? "true" : "false",
 					 found == ALL_KEYS ? "null" : found == NO_KEY ? "[]" : psprintf("[" INT64_FORMAT "]", found));

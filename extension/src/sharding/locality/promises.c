@@ -1,31 +1,30 @@
 /*-------------------------------------------------------------------------
  *
  * promises.c
- *	  Refuse declared code that asks for another key.
+ *	  Check declared code that runs here without a proof.
  *
- * A declared function or trigger reads only this shard's rows.  Its owner has
- * promised that it needs no others.  If one of its scans compares the key with a
- * value that isn't its own key, the promise is broken: on another shard the scan
- * would find nothing.  So we step in between such a scan and its caller.  Where we
- * don't know the own key, as in a statement trigger, any key of this shard passes.
+ * A declared function or trigger may read only this shard's rows, because its owner has
+ * promised that it needs no others.  decision.c sends its query elsewhere if the pins
+ * contradict that.  But some values are known only while the query runs, and in some
+ * places no other shard can be asked.  Refusing all such queries would break correct
+ * programs, so they run here, and their scans are checked:
  *
- * The values are computed after the scan's first call: one that never runs asks
- * for nothing.  If they come from an outer row, then also whenever the scan ends.
- * That row's own key names none: it is here, and a hash join wouldn't show it.
+ *	- A scan must not compare the key with a value of another shard.  The values are
+ *	  computed after its first call, so one that never runs asks for nothing.  If they
+ *	  come from an outer row, then also whenever the scan ends.
+ *	- Nobody has promised anything for a helper, which is an undeclared function that such
+ *	  code calls.  If its scan looks up an id, that may belong to another key.  So the scan
+ *	  must find a row, and only rows of the caller's key.  Helpers that were made with
+ *	  release 0.1 get the empty result, as they did there.
  *
- * The promise doesn't cover an undeclared function that such code calls: see
- * helpers.c.
- *
- * Runs in client backends of a shard.  No locks.
+ * Runs in backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
 #include "executor/executor.h"
-#include "lib/ilist.h"
 #include "miscadmin.h"
-#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/clauses.h"
 #include "optimizer/optimizer.h"
@@ -35,42 +34,40 @@
 #include "utils/rel.h"
 
 #include "sharding/calls/calls.h"
-#include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 
-/* What a condition says about the keys of its rows */
+/* What a filter says about the keys of its rows */
 typedef enum Keys
 {
 	KEYS_ANY,
-	KEYS_OWN,
-	KEYS_OTHER,					/* it names at least one other */
+	KEYS_HERE,
+	KEYS_OTHER,					/* it names at least one of another shard */
 } Keys;
 
-/* A condition, without the parts that name no key.  AND and OR have parts, a comparison has a value. */
-typedef struct Condition
+/* A scan's conditions on some columns.  AND and OR have parts, of which those on other columns are NULL.  A comparison has a value. */
+typedef struct Filter
 {
 	List	   *parts;
 	bool		is_or;
 	ExprState  *value;
 	bool		is_array;
 	Oid			type;
-} Condition;
+	bool		is_complete;	/* only rows with the given values pass */
+} Filter;
 
 /* In the memory of its query */
 typedef struct Watch
 {
-	dlist_node	link;
-	PlanState  *scan;
-	ExecProcNodeMtd next_row;
-	Condition  *condition;
+	ScanState  *scan;
+	Filter	   *keys;
+	Filter	   *ids;			/* NULL unless it is a helper's look-up */
 	int64		own_hash;
+	AttrNumber	key;			/* in the scan's slot, if that has it */
+	bool		must_find;
 	bool		has_begun;
-	MemoryContextCallback at_end;
 } Watch;
-
-/* The one that was used last comes first. */
-static dlist_head watches = DLIST_STATIC_INIT(watches);
 
 /* Of the key that the innermost declared function or trigger runs for */
 static int64 own_hash = ANY_KEY_HERE;
@@ -94,191 +91,38 @@ shard_call_for_key(FunctionCallInfo fcinfo, int64 hash)
 	return result;
 }
 
-/* The number of the table's column that this expression of a scan is, or 0 */
-AttrNumber
-shard_scanned_column(ScanState *scan, Node *expression)
+pg_noreturn static void
+refuse_helper(Oid table, const char *detail)
 {
-	Var		   *var = (Var *) shard_without_casts(expression);
-
-	if (IsA(var, Var) && var->varno == INDEX_VAR)
-		var = (Var *) get_tle_by_resno(castNode(IndexOnlyScan, scan->ps.plan)->indextlist, var->varattno)->expr;
-	return IsA(var, Var) ? Max(var->varattno, 0) : 0;
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+			 errmsg("an undeclared function would see only one shard's rows of \"%s\"", get_rel_name(table)),
+			 errdetail_internal("%s", detail),
+			 errhint("Pass the key to the function, and compare the table's key with it. Or call the function in a statement of its own."),
+			 shard_note_refusal()));
 }
 
-static bool
-is_key(ScanState *scan, Node *expression)
+/* Raises a refusal of decision.c. */
+void
+shard_refuse_promise(Reason reason, Oid table)
 {
-	AttrNumber	column = shard_scanned_column(scan, expression);
-
-	return column != 0 && column == shard_rows_of(RelationGetRelid(scan->ss_currentRelation)).key;
+	if (reason == REASON_NAMES_NO_KEY)
+		refuse_helper(table, "Declared code has called it, and its statement names no key or id of that table.");
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+			 errmsg("a declared function or trigger asks \"%s\" for rows of another key than its own", get_rel_name(table)),
+			 errdetail("It sees only one shard, and those rows may be on another."),
+			 errhint("Use the other key in a statement of its own. A function that only reads can ask all shards after quorate.unshard_function()."),
+			 shard_note_refusal()));
 }
 
-/* "joined": the parameters that hold the key of an outer row */
-static bool
-is_joined(Node *value, Bitmapset *joined)
-{
-	Param	   *param = (Param *) shard_without_casts(value);
-
-	return IsA(param, Param) && param->paramkind == PARAM_EXEC && bms_is_member(param->paramid, joined);
-}
-
-static Condition *
-read_comparison(ScanState *scan, Oid operator, Oid collation, List *sides, bool is_array, Bitmapset *joined)
-{
-	for (int side = 0; list_length(sides) == 2 && side < (is_array ? 1 : 2); side++)
-	{
-		Node	   *value = list_nth(sides, 1 - side);
-		Condition  *condition;
-		Oid			types[2];
-
-		if (!is_key(scan, list_nth(sides, side)) || !shard_is_key_equality(operator, collation) || is_joined(value, joined) ||
-			contain_var_clause(value) || contain_subplans(value) || contain_volatile_functions(value))
-			continue;
-		op_input_types(operator, &types[0], &types[1]);
-		condition = palloc0_object(Condition);
-		condition->value = ExecInitExprWithParams((Expr *) value, scan->ps.state->es_param_list_info);
-		condition->is_array = is_array;
-		condition->type = types[1 - side];
-		return condition;
-	}
-	return NULL;
-}
-
-/* NULL: it names no key.  A list means AND. */
-static Condition *
-read_condition(ScanState *scan, Node *node, Bitmapset *joined)
-{
-	OpExpr	   *one = (OpExpr *) node;
-	ScalarArrayOpExpr *any = (ScalarArrayOpExpr *) node;
-	Condition  *condition;
-	bool		names_key = false;
-
-	check_stack_depth();
-	if (node == NULL)
-		return NULL;
-	if (IsA(node, OpExpr))
-		return read_comparison(scan, one->opno, one->inputcollid, one->args, false, joined);
-	if (IsA(node, ScalarArrayOpExpr) && any->useOr)
-		return read_comparison(scan, any->opno, any->inputcollid, any->args, true, joined);
-	if (!IsA(node, List) && !is_andclause(node) && !is_orclause(node))
-		return NULL;
-	condition = palloc0_object(Condition);
-	condition->is_or = is_orclause(node);
-	foreach_ptr(Node, part, IsA(node, List) ? (List *) node : ((BoolExpr *) node)->args)
-	{
-		condition->parts = lappend(condition->parts, read_condition(scan, part, joined));
-		names_key |= llast(condition->parts) != NULL;
-	}
-	return names_key ? condition : NULL;
-}
-
-static bool
-is_own_key(Watch *watch, Datum key, Oid type)
-{
-	return watch->own_hash == ANY_KEY_HERE ? shard_key_is_here(key, type) : shard_hash_of_key(key, type) == watch->own_hash;
-}
-
-static bool
-is_own_value(Condition *comparison, Watch *watch)
-{
-	bool		is_null;
-	Datum		value = ExecEvalExpr(comparison->value, watch->scan->ps_ExprContext, &is_null);
-	ArrayIterator values;
-
-	if (is_null || !comparison->is_array)
-		return is_null || is_own_key(watch, value, comparison->type);
-	values = array_create_iterator(DatumGetArrayTypeP(value), 0, NULL);
-	while (array_iterate(values, &value, &is_null))
-	{
-		if (!is_null && !is_own_key(watch, value, comparison->type))
-			return false;
-	}
-	return true;
-}
-
-static Keys
-keys_of(Condition *condition, Watch *watch)
-{
-	Keys		decisive;
-	Keys		neutral;
-	Keys		result;
-
-	if (condition == NULL)
-		return KEYS_ANY;
-	if (condition->value != NULL)
-		return is_own_value(condition, watch) ? KEYS_OWN : KEYS_OTHER;
-	decisive = condition->is_or ? KEYS_OTHER : KEYS_OWN;
-	result = neutral = condition->is_or ? KEYS_OWN : KEYS_ANY;
-	foreach_ptr(Condition, part, condition->parts)
-	{
-		Keys		keys = keys_of(part, watch);
-
-		if (keys == decisive)
-			return keys;
-		if (keys != neutral)
-			result = keys;
-	}
-	return result;
-}
-
-static void
-check_keys(Watch *watch)
-{
-	MemoryContext old = MemoryContextSwitchTo(watch->scan->ps_ExprContext->ecxt_per_tuple_memory);
-	Keys		keys = keys_of(watch->condition, watch);
-
-	MemoryContextSwitchTo(old);
-	if (keys == KEYS_OTHER)
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a declared function or trigger asks \"%s\" for rows of another key than its own",
-						RelationGetRelationName(((ScanState *) watch->scan)->ss_currentRelation)),
-				 errdetail("It sees only one shard, and those rows may be on another."),
-				 errhint("Use the other key in a statement of its own. A function that only reads can ask all shards after quorate.unshard_function()."),
-				 shard_note_refusal()));
-}
-
-static Watch *
-watch_of(PlanState *scan)
-{
-	dlist_iter	each;
-
-	dlist_foreach(each, &watches)
-	{
-		Watch	   *watch = dlist_container(Watch, link, each.cur);
-
-		if (watch->scan == scan)
-		{
-			dlist_move_head(&watches, each.cur);
-			return watch;
-		}
-	}
-	elog(ERROR, "a scan has lost its watch");
-}
-
-static TupleTableSlot *
-next_watched_row(PlanState *scan)
-{
-	Watch	   *watch = watch_of(scan);
-	TupleTableSlot *row = watch->next_row(scan);
-
-	if (!watch->has_begun || TupIsNull(row))
-		check_keys(watch);
-	watch->has_begun = true;
-	if (bms_is_empty(scan->plan->extParam))
-		ExecSetExecProcNode(scan, watch->next_row);
-	return row;
-}
-
-static void
-end_watch(void *watch)
-{
-	dlist_delete(&((Watch *) watch)->link);
-}
+/*
+ * The conditions of a scan
+ */
 
 /* NIL also for a plan that is no scan of a table */
-List *
-shard_scan_conditions(Plan *plan)
+static List *
+conditions_of(Plan *plan)
 {
 	switch (nodeTag(plan))
 	{
@@ -296,61 +140,231 @@ shard_scan_conditions(Plan *plan)
 	}
 }
 
-/* In a finished plan only varnosyn still says which table a value is from. */
-static bool
-is_outer_key(EState *estate, Node *value)
+/* The number of the table's column that this expression of a scan is, or 0 */
+static AttrNumber
+scanned_column(ScanState *scan, Node *expression)
 {
-	Var		   *var = (Var *) value;
-	RangeTblEntry *entry;
+	Var		   *var = (Var *) shard_without_casts(expression);
 
-	if (!IsA(value, Var) || var->varnosyn == 0 || var->varnosyn > estate->es_range_table_size)
-		return false;
-	entry = exec_rt_fetch(var->varnosyn, estate);
-	return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED &&
-		shard_rows_of(entry->relid).key == var->varattnosyn;
+	if (IsA(var, Var) && var->varno == INDEX_VAR)
+		var = (Var *) get_tle_by_resno(castNode(IndexOnlyScan, scan->ps.plan)->indextlist, var->varattno)->expr;
+	return IsA(var, Var) ? Max(var->varattno, 0) : 0;
 }
 
-/* Adds the parameters in which this node passes a row's key to those below it. */
-static void
-note_joins(PlanState *node, Bitmapset **joined)
+/* "joined": the parameters of nested loops, if those don't count as values. */
+static Filter *
+read_comparison(ScanState *scan, Node *node, Bitmapset *columns, Bitmapset *joined)
 {
-	foreach_node(NestLoopParam, param, IsA(node->plan, NestLoop) ? ((NestLoop *) node->plan)->nestParams : NIL)
+	OpExpr	   *one = (OpExpr *) node;
+	ScalarArrayOpExpr *any = (ScalarArrayOpExpr *) node;
+	bool		is_array = IsA(node, ScalarArrayOpExpr);
+
+	if (is_array ? !any->useOr || !shard_is_key_equality(any->opno, any->inputcollid) : !shard_is_key_equality(one->opno, one->inputcollid))
+		return NULL;
+	for (int side = 0; side < (is_array ? 1 : 2); side++)
 	{
-		if (is_outer_key(node->state, (Node *) param->paramval))
-			*joined = bms_add_member(*joined, param->paramno);
+		Node	   *value = list_nth(is_array ? any->args : one->args, 1 - side);
+		Param	   *param = (Param *) shard_without_casts(value);
+		Filter	   *filter;
+		Oid			types[2];
+
+		if (!bms_is_member(scanned_column(scan, list_nth(is_array ? any->args : one->args, side)), columns) ||
+			(IsA(param, Param) && param->paramkind == PARAM_EXEC && bms_is_member(param->paramid, joined)) ||
+			contain_var_clause(value) || contain_subplans(value) || contain_volatile_functions(value))
+			continue;
+		op_input_types(is_array ? any->opno : one->opno, &types[0], &types[1]);
+		filter = palloc_object(Filter);
+		*filter = (Filter) {.value = ExecInitExprWithParams((Expr *) value, scan->ps.state->es_param_list_info),
+		.is_array = is_array,.type = types[1 - side],.is_complete = true};
+		return filter;
 	}
-	foreach_node(SubPlanState, inner, node->subPlan)
+	return NULL;
+}
+
+/* Returns NULL if it compares none of the columns.  A list means AND. */
+static Filter *
+read_filter(ScanState *scan, Node *node, Bitmapset *columns, Bitmapset *joined)
+{
+	Filter	   *filter;
+	bool		compares = false;
+
+	check_stack_depth();
+	if (IsA(node, OpExpr) || IsA(node, ScalarArrayOpExpr))
+		return read_comparison(scan, node, columns, joined);
+	if (!IsA(node, List) && !is_andclause(node) && !is_orclause(node))
+		return NULL;
+	filter = palloc0_object(Filter);
+	filter->is_or = filter->is_complete = is_orclause(node);
+	foreach_ptr(Node, each, IsA(node, List) ? (List *) node : ((BoolExpr *) node)->args)
 	{
-		for (int i = 0; i < list_length(inner->subplan->args); i++)
-		{
-			if (is_outer_key(node->state, list_nth(inner->subplan->args, i)))
-				*joined = bms_add_member(*joined, list_nth_int(inner->subplan->parParam, i));
-		}
+		Filter	   *part = read_filter(scan, each, columns, joined);
+
+		/* A premise has been checked with the pins. */
+		if (!contain_var_clause(each))
+			continue;
+		filter->parts = lappend(filter->parts, part);
+		compares |= part != NULL;
+		if ((part != NULL && part->is_complete) != filter->is_or)
+			filter->is_complete = !filter->is_or;
 	}
+	return compares ? filter : NULL;
+}
+
+/*
+ * Keys
+ */
+
+static bool
+is_here(Filter *comparison, ExprContext *context)
+{
+	bool		is_null;
+	Datum		value = ExecEvalExpr(comparison->value, context, &is_null);
+	ArrayIterator values;
+
+	if (is_null || !comparison->is_array)
+		return is_null || shard_key_is_here(value, comparison->type);
+	values = array_create_iterator(DatumGetArrayTypeP(value), 0, NULL);
+	while (array_iterate(values, &value, &is_null))
+	{
+		if (!is_null && !shard_key_is_here(value, comparison->type))
+			return false;
+	}
+	return true;
+}
+
+static Keys
+keys_of(Filter *filter, ExprContext *context)
+{
+	Keys		decisive;
+	Keys		neutral;
+	Keys		result;
+
+	if (filter == NULL)
+		return KEYS_ANY;
+	if (filter->value != NULL)
+		return is_here(filter, context) ? KEYS_HERE : KEYS_OTHER;
+	decisive = filter->is_or ? KEYS_OTHER : KEYS_HERE;
+	result = neutral = filter->is_or ? KEYS_HERE : KEYS_ANY;
+	foreach_ptr(Filter, part, filter->parts)
+	{
+		Keys		keys = keys_of(part, context);
+
+		if (keys == decisive)
+			return keys;
+		if (keys != neutral)
+			result = keys;
+	}
+	return result;
+}
+
+/*
+ * Look-ups
+ */
+
+/* No shard has a row for a null. */
+static bool
+seeks_nothing(Filter *filter, ExprContext *context)
+{
+	bool		is_null;
+
+	if (filter == NULL || !filter->is_complete)
+		return false;
+	if (filter->value != NULL)
+	{
+		(void) ExecEvalExpr(filter->value, context, &is_null);
+		return is_null;
+	}
+	foreach_ptr(Filter, part, filter->parts)
+	{
+		if (seeks_nothing(part, context) != filter->is_or)
+			return !filter->is_or;
+	}
+	return filter->is_or;
+}
+
+static AttrNumber
+key_in_slot(ScanState *scan)
+{
+	AttrNumber	key = shard_rows_of(RelationGetRelid(scan->ss_currentRelation)).key;
+
+	if (!IsA(scan->ps.plan, IndexOnlyScan) || key == InvalidAttrNumber)
+		return key;
+	foreach_node(TargetEntry, column, ((IndexOnlyScan *) scan->ps.plan)->indextlist)
+	{
+		if (!column->resjunk && scanned_column(scan, (Node *) column->expr) == key)
+			return column->resno;
+	}
+	return InvalidAttrNumber;
+}
+
+static bool
+has_other_key(Watch *watch)
+{
+	TupleTableSlot *row = watch->scan->ss_ScanTupleSlot;
+	bool		is_null;
+	Datum		key;
+
+	if (watch->key == InvalidAttrNumber || watch->own_hash == ANY_KEY_HERE)
+		return false;
+	key = slot_getattr(row, watch->key, &is_null);
+	return !is_null && shard_hash_of_key(key, TupleDescAttr(row->tts_tupleDescriptor, watch->key - 1)->atttypid) != watch->own_hash;
+}
+
+/*
+ * Watching
+ */
+
+static bool
+check_row(void *argument, TupleTableSlot *row)
+{
+	Watch	   *watch = argument;
+	ExprContext *context = watch->scan->ps.ps_ExprContext;
+	Oid			table = RelationGetRelid(watch->scan->ss_currentRelation);
+	MemoryContext old = MemoryContextSwitchTo(context->ecxt_per_tuple_memory);
+
+	if ((!watch->has_begun || TupIsNull(row)) && keys_of(watch->keys, context) == KEYS_OTHER)
+		shard_refuse_promise(REASON_NAMES_OTHER_KEY, table);
+	if (watch->must_find && !watch->has_begun && TupIsNull(row) && !seeks_nothing(watch->ids, context))
+		refuse_helper(table, "Declared code has called it. This shard has no row with the id that it looks up, but another shard may have one.");
+	if (watch->ids != NULL && !TupIsNull(row) && has_other_key(watch))
+		refuse_helper(table, "Declared code has called it, and it has found a row of another key than its caller's.");
+	MemoryContextSwitchTo(old);
+	watch->has_begun = true;
+	return watch->ids != NULL || !bms_is_empty(watch->scan->ps.plan->extParam);
+}
+
+static void
+watch_scan(ScanState *scan, Node *conditions, Bitmapset *joined)
+{
+	Oid			table = RelationGetRelid(scan->ss_currentRelation);
+	AttrNumber	key = shard_rows_of(table).key;
+	Watch		watch = {scan,.own_hash = own_hash};
+
+	if (key != InvalidAttrNumber)
+		watch.keys = read_filter(scan, conditions, bms_make_singleton(key), NULL);
+	/* An id that a nested loop passes is that of a row on this shard. */
+	if (shard_is_in_helper() && (watch.keys == NULL || !watch.keys->is_complete))
+		watch.ids = read_filter(scan, conditions, shard_identifying_columns(table), joined);
+	if (watch.ids != NULL && watch.ids->is_complete)
+	{
+		watch.key = key_in_slot(scan);
+		watch.must_find = bms_is_empty(scan->ps.plan->extParam) && !shard_is_of_first_version(shard_watched_function());
+	}
+	else
+		watch.ids = NULL;
+	if (watch.keys != NULL || watch.ids != NULL)
+		shard_check_rows(&scan->ps, check_row, memcpy(palloc_object(Watch), &watch, sizeof(watch)));
 }
 
 static bool
 watch_scans(PlanState *node, Bitmapset **joined)
 {
-	List	   *conditions = shard_scan_conditions(node->plan);
-	ScanState  *scan = (ScanState *) node;
-	Condition  *condition = NULL;
+	List	   *conditions = conditions_of(node->plan);
 
-	/* Several nodes may have the same subplan. */
-	if (conditions != NIL && node->ExecProcNodeReal != next_watched_row &&
-		shard_rows_of(RelationGetRelid(scan->ss_currentRelation)).kind == ROWS_SHARDED)
-		condition = read_condition(scan, (Node *) conditions, *joined);
-	if (condition != NULL)
-	{
-		Watch	   *watch = palloc_object(Watch);
-
-		*watch = (Watch) {.scan = node, .next_row = node->ExecProcNodeReal, .condition = condition,
-		.own_hash = own_hash, .at_end = {end_watch, watch}};
-		dlist_push_head(&watches, &watch->link);
-		MemoryContextRegisterResetCallback(CurrentMemoryContext, &watch->at_end);
-		ExecSetExecProcNode(node, next_watched_row);
-	}
-	note_joins(node, joined);
+	if (conditions != NIL && shard_rows_of(RelationGetRelid(((ScanState *) node)->ss_currentRelation)).kind == ROWS_SHARDED)
+		watch_scan((ScanState *) node, (Node *) conditions, *joined);
+	foreach_node(NestLoopParam, param, IsA(node->plan, NestLoop) ? ((NestLoop *) node->plan)->nestParams : NIL)
+		*joined = bms_add_member(*joined, param->paramno);
 	return planstate_tree_walker(node, watch_scans, joined);
 }
 
@@ -364,8 +378,6 @@ shard_watch_keys(QueryDesc *query, int eflags)
 	if ((eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || shard_is_proven_local(query) || !shard_reads_by_promise(query, eflags))
 		return;
 	old = MemoryContextSwitchTo(query->estate->es_query_cxt);
-	if (shard_is_in_helper())
-		shard_watch_helper(query, own_hash);
 	(void) watch_scans(query->planstate, &joined);
 	MemoryContextSwitchTo(old);
 }

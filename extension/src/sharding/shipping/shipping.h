@@ -44,7 +44,7 @@ extern bool shard_ship_row(Relation table, ItemPointer row);
 /* Ships the rows of these tables that a running statement has given keys of other shards.  Returns whether there were any. */
 extern bool shard_ship_early(List *tables, Snapshot snapshot);
 
-/* Makes this started upsert fail if it gives a row the key of another shard. */
+/* Makes this started write fail if it gives a row the key of another shard. */
 extern void shard_require_rows_to_stay(EState *state);
 
 /* Has this version of a row been shipped?  Its checks then run where it has arrived. */

@@ -293,9 +293,9 @@ check_may_leave(Relation table, TupleTableSlot *row, EState *writer)
 		if (joiner->needs_rows_to_stay && has_written && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED && will_leave(table, row))
 			ereport(ERROR,
 					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("ON CONFLICT gives a row of \"%s\" the key of another shard, in a statement that joins that row by it",
+					 errmsg("a row of \"%s\" gets the key of another shard, in a statement that joins that row by it",
 							RelationGetRelationName(table)),
-					 errdetail("A subquery in RETURNING or in a CHECK OPTION would miss the rows of the new key."),
+					 errdetail("A subquery in RETURNING or in a CHECK OPTION, or the rest of a WITH, would miss the rows of the new key."),
 					 errhint("Read the other rows in a statement of their own."),
 					 shard_note_refusal()));
 	}
