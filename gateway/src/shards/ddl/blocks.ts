@@ -15,7 +15,6 @@ import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
 import { askMap } from "../routing/map-reading.ts";
-import { allShardsServe } from "../routing/serving.ts";
 import type { Scope } from "../routing/statements.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Transaction } from "../transactions/transaction.ts";
@@ -56,20 +55,18 @@ const mayCallSql =
   "AND pg_catalog.pg_client_encoding() OPERATOR(pg_catalog.~) '^(UTF8|SQL_ASCII)$'";
 
 export async function runBlock(reply: Reply, block: Block, routed: Routed): Promise<End> {
-  const { transactions, shardSessions, askShard } = reply.context;
+  const { transactions, shardSessions } = reply.context;
   const transaction = await transactions.ensure();
   const { map } = routed.scope;
-  if (await allShardsServe(map, askShard)) {
-    const [[mayCall] = []] = await (await transactions.visit(shardSessions.home)).ask(mayCallSql);
-    if (mayCall === "t") {
-      await transactions.awaitLeaders(inOrder(map));
-      const home = await transactions.enter(map.home, routed.guards);
-      const end = await reply.run(home, reply.request(false));
-      transaction.ranCode(home);
-      return end;
-    }
+  const [[mayCall] = []] = await (await transactions.visit(shardSessions.home)).ask(mayCallSql);
+  if (mayCall !== "t") {
+    return forwardBlock(reply, block, routed);
   }
-  return forwardBlock(reply, block, routed);
+  await transactions.awaitLeaders(inOrder(map));
+  const home = await transactions.enter(map.home, routed.guards);
+  const end = await reply.run(home, reply.request(false));
+  transaction.ranCode(home);
+  return end;
 }
 
 async function forwardBlock(reply: Reply, block: Block, routed: Routed): Promise<End> {

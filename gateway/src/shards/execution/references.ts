@@ -14,7 +14,6 @@ import { knowsPoliciesSql, librarySql } from "../connections/extension-versions.
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
-import { allShardsServe } from "../routing/serving.ts";
 import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
@@ -162,7 +161,7 @@ async function runOnAll(
   routed: Routed,
   { request, lead, last, isShared, hear }: Attempt,
 ): Promise<Outcome> {
-  const { transactions, askShard } = reply.context;
+  const { transactions } = reply.context;
   const { map } = routed.scope;
   const { reports } = await transactions.ensure();
   const guards = { ...routed.guards, ...everywhere };
@@ -211,7 +210,7 @@ async function runOnAll(
       return again;
     }
     const mayBeLast = isShared && last === undefined && running !== lead?.from;
-    if (mayBeLast && mayNeedCalls(error) && (await allShardsServe(map, askShard))) {
+    if (mayBeLast && mayNeedCalls(error)) {
       return { kind: "again", last: running };
     }
     throw error;
