@@ -37,7 +37,7 @@ export function copy(
 
 /**
  * What belongs to no workspace's sources: the launcher of releases 0.1 and 0.2, and the scripts' library, which the
- * launchers and `quorate extension` import.
+ * launchers import.
  */
 const otherFiles = ["orchestrator/cli/bin/quorate.js", "scripts/lib"];
 

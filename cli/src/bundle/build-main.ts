@@ -76,23 +76,6 @@ function resolveLibrary({ path: name, importer }: OnResolveArgs): OnResolveResul
   return isFromLibrary ? undefined : { path: createRequire(importer).resolve(name), external: true };
 }
 
-/**
- * The Debian package lacks the scripts that build PostgreSQL, and never imports them. So a module that is missing is an
- * error only when the program asks for it, as it is without a bundle.
- */
-async function leaveOutMissing({
-  path: name,
-  kind,
-  resolveDir,
-}: OnResolveArgs): Promise<OnResolveResult | undefined> {
-  const file = path.resolve(resolveDir, name);
-  if (kind !== "dynamic-import" || existsSync(file)) {
-    return undefined;
-  }
-  await addInput(file);
-  return { path: file, external: true };
-}
-
 /** Zod imports its messages in fifty languages. */
 const onlyEnglish = ({ importer, resolveDir }: OnResolveArgs): OnResolveResult | undefined =>
   importer.includes("/node_modules/zod/") ? { path: path.join(resolveDir, "../locales/en.js") } : undefined;
@@ -132,7 +115,6 @@ async function bundle(): Promise<Buffer> {
         setup(plugin) {
           plugin.onResolve({ filter: /^\.\.\/locales\/index\.js$/ }, onlyEnglish);
           plugin.onResolve({ filter: /^[^./]/ }, resolveLibrary);
-          plugin.onResolve({ filter: /^\.\.\/.*\/scripts\// }, leaveOutMissing);
           plugin.onLoad({ filter: /./, namespace: "file" }, load);
         },
       },

@@ -4,7 +4,6 @@
  * do, too: see extension/src/sharding/ddl/blocks.c.
  */
 import { type LoadedMap, planStatement, type Route, type ShardName, type ShardPlan } from "@quorate/sharding";
-import { librarySql } from "../connections/extension-versions.ts";
 import { cancelled, unsupported } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -19,7 +18,7 @@ import type { Scope } from "../routing/statements.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import { everywhere } from "../transactions/transactions.ts";
-import { leaseIds, runEverywhere } from "./definitions.ts";
+import { leaseIds } from "./definitions.ts";
 
 type Block = NonNullable<Extract<Route, { kind: "everywhere" }>["block"]>;
 
@@ -41,11 +40,6 @@ export const runsBlock = ({ transactions: { current } }: Pick<Context, "transact
 const notForEach = unsupported(
   "this write in a DO block",
   "A block can update or delete rows if each shard needs only its own rows and reference tables. Send other writes by themselves.",
-);
-
-const tooOld = unsupported(
-  "a DO block that changes rows, while a shard runs the previous release,",
-  "Send its statements by themselves.",
 );
 
 /** As shard_may_call() in extension/src/sharding/calls/call.c. */
@@ -78,15 +72,7 @@ async function forwardBlock(reply: Reply, block: Block, routed: Routed): Promise
   const guards = await leaseIds(reply.context, { ...routed.guards, ...everywhere });
   const members: ShardSession[] = [];
   for (const shard of shards) {
-    const member = await transactions.enter(shard, guards, true);
-    const [[library] = []] = await member.ask(`SELECT ${librarySql}`);
-    if (library === null && block.works) {
-      throw tooOld;
-    }
-    if (library === null) {
-      return runEverywhere(reply, routed);
-    }
-    members.push(member);
+    members.push(await transactions.enter(shard, guards, true));
   }
   const [home, ...others] = members as [ShardSession, ...ShardSession[]];
   for (const other of others) {
