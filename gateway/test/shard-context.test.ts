@@ -625,11 +625,12 @@ await t.test("a setval() that has failed is not taken back", async (t) => {
         begin perform setval('guarded', 101); exception when insufficient_privilege then null; end;
         perform nextval('guarded'); update accounts set total = 1 where k = 2; end`,
     ),
-    "set role visitor",
-    "select rewinds()",
-    "reset role",
   ]);
+  // A session that holds a prepared statement would get its transaction block in advance.
   const client = await twins.client();
+  await client.query("set role visitor");
+  await client.query("select rewinds()");
+  await client.query("reset role");
   const { rows } = await client.query("select last_value::int from guarded");
   await client.end();
   t.same(rows, [{ last_value: 102 }], "each of the two attempts has drawn a value of its own");

@@ -17,7 +17,7 @@ test("a gateway of the last release serves calls", {
   await app.query(`create table accounts (tenant int primary key, balance int);
     create table users (id int primary key); create table log (n int);
     select quorate.shard_table('accounts', 'tenant'), quorate.reference_table('users');
-    ${code("give(t int, other int) returns void", "update accounts set balance = balance + 1 where tenant = other")};
+    ${code("give(t int, other int) returns void", "update accounts set balance = balance + 1 where tenant = other and pg_backend_pid() > 0")};
     select quorate.shard_function('give(int, int)', 't');
     ${code("give_all() returns void", "update accounts set balance = balance + 1")};
     ${code("sign_up() returns trigger", "insert into accounts values (new.id, 0); return null")};

@@ -168,6 +168,7 @@ start_guarded(QueryDesc *query, int eflags)
 	{
 		shard_enter_block(query->sourceText, query);
 		shard_check_plan(query, eflags);
+		shard_check_catalog_query(query, eflags);
 		shard_check_moved_plan(query);
 		shard_check_shared_plan(query);
 	}

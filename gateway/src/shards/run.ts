@@ -63,7 +63,7 @@ import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
 import { maintainOnAll, namedIndex, onlyOneShard } from "./execution/index-upkeep.ts";
-import { cannotRepeat, holdsSessionLock, mayUnlockInBlock } from "./execution/lock-holders.ts";
+import { cannotRepeat, isHolder, needsBlockInAdvance } from "./execution/lock-holders.ts";
 import { runInParts } from "./execution/parts.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
 import { createsEmptyTable, workToExecute } from "./execution/prepared.ts";
@@ -243,8 +243,8 @@ async function attempt(reply: Reply): Promise<End> {
   }
   const routing = await planAndRoute(context, work);
   noteTenant(context, routing);
-  if (executes && transactions.current === undefined && holdsSessionLock(context)) {
-    await beginForLockHolder(reply, routing);
+  if (executes && transactions.current === undefined && isHolder(context)) {
+    await beginForHolder(reply, routing);
   }
   const { way } = routing;
   const shard = way.kind === "any" ? transactions.atHand : way.kind === "place" ? way.at : undefined;
@@ -256,9 +256,9 @@ async function attempt(reply: Reply): Promise<End> {
 }
 
 /** Code on another shard unlocks by a call, which asks for a transaction block before it does anything. */
-async function beginForLockHolder({ context, work }: Reply, { plan, way }: Routing): Promise<void> {
+async function beginForHolder({ context, work }: Reply, { plan, way }: Routing): Promise<void> {
   const mayRunAtHome = way.kind === "place" ? way.at === context.shardSessions.home : way.kind !== "steps";
-  if (mayRunAtHome && (await mayUnlockInBlock(context, work.statement, plan.runsCode))) {
+  if (mayRunAtHome && (await needsBlockInAdvance(context, work.statement, plan.runsCode))) {
     await context.transactions.begin();
   }
 }

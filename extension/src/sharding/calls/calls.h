@@ -10,7 +10,9 @@
  *	choice.c	Choose where a function's query runs.
  *	queries.c	Turn a query into a call, and the call's answer into the query's result.
  *	effects.c	Find out what a called statement does besides returning rows.
- *	hidden_tables.c	Keep code away from home from missing a temporary table of the session.
+ *	hidden_tables.c	Keep code away from home from missing a temporary object of the session.
+ *	hidden_rows.c	Find the queries of the catalogs that would see those objects at home.
+ *	built_ins.c	Built-in functions that would answer for another backend than the session's.
  *	client_text.c	current_query() in code that the gateway has started with another text.
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
  *	maintenance.c	Let a function maintain a table or an index on all shards.
@@ -104,13 +106,30 @@ extern Effect shard_effect_of(Query *query);
 #define HIDDEN_TABLES_NAME	"quorate_sharding.hidden_tables"
 extern char *shard_hidden_tables;
 extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
-extern void shard_check_catalog_query(QueryDesc *query);
+extern bool shard_may_miss_objects(void);
+extern List *shard_missed_names(Oid catalog);
+extern void shard_refuse_temporary(const char *name);
+extern void shard_watch_error(void *argument);
 extern void shard_watch_missing_tables(void);
-extern bool shard_means_hidden_table(text *name, bool is_only_tested);
+extern Oid	shard_catalog_searched_by(Oid function, const char *input_type);
+extern bool shard_means_hidden_object(Oid catalog, const char *given, bool is_found, bool is_only_tested);
+extern Oid	shard_temporary_schema(void);
 extern char *shard_own_temporary_tables(void);
 extern void shard_define_hidden_tables(void);
 
+/* hidden_rows.c */
+extern void shard_check_catalog_query(QueryDesc *query, int eflags);
+
+/* built_ins.c */
+extern bool shard_acts_for_home(void);
+extern bool shard_describes_backend(Oid function);
+extern Datum shard_value_of_backend(Oid function, FunctionCallInfo fcinfo);
+extern int32 shard_process_here(int32 pid);
+extern bool shard_takes_process(Oid function);
+extern void shard_check_built_in(Oid function);
+
 /* client_text.c */
+extern bool shard_gateway_tells_session(void);
 extern void shard_tell_client_text(void);
 extern const char *shard_client_text(void);
 extern void shard_define_client_text(void);

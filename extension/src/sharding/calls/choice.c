@@ -497,10 +497,7 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 	if (unlikely(shard_known) && !shard_is_for_foreign_key(query, eflags))
 		shard_check_unfinished(query->plannedstmt);
 	if (unlikely(shard_hidden_tables[0] != '\0') && shard_known && has_choice(query, eflags))
-	{
 		shard_check_hidden_tables(query->sourceText, query->plannedstmt);
-		shard_check_catalog_query(query);
-	}
 	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))
 		shard_check_cascade_order(query->plannedstmt, false);
 	if (likely(notes == NULL) || !(has_choice(query, eflags) || is_of_helper(query, eflags)))

@@ -42,6 +42,13 @@
 /* PEER(0.3): Later gateways always set it.  The name must stay accepted. */
 static bool gateway_has_texts = false;
 
+/* The gateway answers the questions "text" and "backend". */
+bool
+shard_gateway_tells_session(void)
+{
+	return gateway_has_texts;
+}
+
 /* Returns NULL if this backend hasn't got the client's text. */
 static const char *
 own_text(void)
@@ -105,7 +112,7 @@ void
 shard_define_client_text(void)
 {
 	DefineCustomBoolVariable("quorate_sharding.texts",
-							 "This connection's gateway tells the text of its client's statement.",
+							 "This connection's gateway tells the text of its client's statement, and describes its backend at home.",
 							 NULL,
 							 &gateway_has_texts, false,
 							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,

@@ -1,16 +1,17 @@
 /*-------------------------------------------------------------------------
  *
  * hidden_tables.c
- *	  Keep code away from home from missing a temporary table of the session.
+ *	  Keep code away from home from missing a temporary object of the session.
  *
- * Only home has those tables, so the gateway tells the other shards their names.  Code
- * that looks for one of them gets home's answer, or an error that it can't catch:
+ * Only home has the temporary tables and functions, so the gateway tells the other shards
+ * their names.  Code can learn in three ways that a name doesn't exist.  For one of those
+ * names it gets home's answer instead, or an error that it can't catch:
  *
- *	a permanent table has the same name		refused
- *	the name isn't found					refused, even if an EXCEPTION block awaits that
- *	to_regclass()							not null; refused if the value itself is used
- *	a query of the catalogs names it		refused
+ *	by an error						refused, even if an EXCEPTION block awaits that error
+ *	by to_regclass() or a relative	not null; refused if the value itself is used
+ *	by a query of the catalogs		refused, see hidden_rows.c
  *
+ * Code is also refused if it would take a permanent table with the same name for the temporary one.
  * A plan doesn't show whether a name had a schema, so we look for it in the statement's text.
  *
  * Runs in client backends of a shard.  No locks.
@@ -27,6 +28,7 @@
 #include "catalog/pg_class.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_namespace.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "nodes/miscnodes.h"
@@ -47,11 +49,14 @@
 /* The first token of PostgreSQL's scanner, see parser/scanner.h */
 #define TOKEN_IDENTIFIER	258
 
-#define REFUSAL_MESSAGE		"a trigger or function on shard \"%s\" cannot use the temporary table \"%s\""
-#define REFUSAL_DETAIL		"Temporary tables are on shard \"%s\"."
+#define REFUSAL_MESSAGE		"a trigger or function on shard \"%s\" cannot use the temporary %s \"%s\""
+#define REFUSAL_DETAIL		"Temporary objects are on shard \"%s\"."
 #define SETTING_HINT		"Give the code its values in settings, with set_config() and current_setting()."
 
-/* Separated by commas, and quoted like identifiers */
+/* A shard of release 0.3 takes a name with this mark for that of a table, which does no harm. */
+#define FUNCTION_MARK	'('
+
+/* Separated by commas, and quoted like identifiers.  The name of a function begins with the mark. */
 char	   *shard_hidden_tables = NULL;
 
 static bool
@@ -108,55 +113,98 @@ uses_table(PlannedStmt *plan, Oid relation)
 	return false;
 }
 
-pg_noreturn static void
-refuse(const char *name, const char *hint)
+bool
+shard_may_miss_objects(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_NOT_HERE),
-			 errmsg(REFUSAL_MESSAGE, NameStr(this_shard.name), name),
-			 errdetail(REFUSAL_DETAIL, NameStr(this_shard.home)),
-			 errhint("%s", hint),
-			 shard_note_refusal()));
+	return shard_hidden_tables[0] != '\0' && shard_acts_for_home();
 }
 
-/* Code that all shards run finds the tables in its run at home.  With SET quorate.shard, the client has chosen this shard. */
+/* Lists the names that this shard lacks in that catalog.  Each table has a type, too. */
+List *
+shard_missed_names(Oid catalog)
+{
+	List	   *all;
+	List	   *names = NIL;
+
+	if (!shard_may_miss_objects() || !SplitIdentifierString(pstrdup(shard_hidden_tables), ',', &all))
+		return NIL;
+	foreach_ptr(char, name, all)
+	{
+		bool		is_function = name[0] == FUNCTION_MARK;
+
+		if (is_function ? catalog == ProcedureRelationId : catalog == RelationRelationId || catalog == TypeRelationId)
+			names = lappend(names, name + is_function);
+	}
+	return names;
+}
+
 static bool
-may_miss_tables(void)
+is_missed(Oid catalog, const char *name)
 {
-	return shard_hidden_tables[0] != '\0' && shard_known && !this_shard.is_home && shard_nested != NESTED_ALLOW &&
-		(!shard_everywhere || shard_is_in_sharded_trigger());
+	foreach_ptr(char, each, shard_missed_names(catalog))
+	{
+		if (strcmp(each, name) == 0)
+			return true;
+	}
+	return false;
 }
 
-static List *
-missed_names(void)
+/* Makes the error that is being raised a refusal. */
+static int
+describe_refusal(const char *name, const char *hint)
 {
-	List	   *names;
-
-	return may_miss_tables() && SplitIdentifierString(pstrdup(shard_hidden_tables), ',', &names) ? names : NIL;
+	errcode(ERRCODE_QUORATE_NOT_HERE);
+	errmsg(REFUSAL_MESSAGE, NameStr(this_shard.name), is_missed(ProcedureRelationId, name) ? "function" : "table", name);
+	errdetail(REFUSAL_DETAIL, NameStr(this_shard.home));
+	errhint("%s", hint);
+	return shard_note_refusal();
 }
 
-/* PostgreSQL calls it for each message.  It turns the error for a table that only home has into a refusal. */
-static void
-watch_error(void *argument)
+void
+shard_refuse_temporary(const char *name)
 {
+	ereport(ERROR, describe_refusal(name, SETTING_HINT));
+}
+
+/* PostgreSQL looks for a function in the temporary schema only if its name says so. */
+static bool
+is_about(ErrorData *error, Oid catalog, const char *name)
+{
+	if (error->sqlerrcode == ERRCODE_UNDEFINED_SCHEMA)
+		return strstr(error->message, "\"pg_temp\"") != NULL &&
+			(error->internalquery != NULL ? strcasestr(error->internalquery, name) != NULL : catalog == ProcedureRelationId);
+	if (catalog == ProcedureRelationId)
+		return error->sqlerrcode == ERRCODE_UNDEFINED_FUNCTION &&
+			(strstr(error->message, psprintf("pg_temp.%s(", name)) != NULL || strstr(error->message, psprintf("pg_temp.%s\"", name)) != NULL);
+	foreach_ptr(char, end, error->sqlerrcode != ERRCODE_UNDEFINED_FUNCTION ? list_make2("\"", "[]\"") : NIL)
+	{
+		if (strstr(error->message, psprintf("\"%s%s", name, end)) != NULL || strstr(error->message, psprintf("\"pg_temp.%s%s", name, end)) != NULL)
+			return error->sqlerrcode == ERRCODE_UNDEFINED_TABLE || strcasestr(error->funcname, "type") != NULL;
+	}
+	return false;
+}
+
+/* PostgreSQL calls it for each message.  It turns the error for an object that only home has into a refusal. */
+void
+shard_watch_error(void *argument)
+{
+	int			code = geterrcode();
 	MemoryContext old;
 	ErrorData  *error;
+	const char *missed = NULL;
 
-	if (geterrcode() != ERRCODE_UNDEFINED_TABLE || !may_miss_tables() || !IsTransactionState())
+	if ((code != ERRCODE_UNDEFINED_TABLE && code != ERRCODE_UNDEFINED_OBJECT && code != ERRCODE_UNDEFINED_FUNCTION &&
+		 code != ERRCODE_UNDEFINED_SCHEMA) || !shard_may_miss_objects() || !IsTransactionState())
 		return;
 	old = MemoryContextSwitchTo(CurTransactionContext);
 	error = CopyErrorData();
-	foreach_ptr(char, name, error->elevel == ERROR ? missed_names() : NIL)
+	foreach_oid(catalog, error->elevel == ERROR && error->funcname != NULL ? list_make2_oid(RelationRelationId, ProcedureRelationId) : NIL)
 	{
-		if (strstr(error->message, psprintf("\"%s\"", name)) == NULL && strstr(error->message, psprintf("\"pg_temp.%s\"", name)) == NULL)
-			continue;
-		errcode(ERRCODE_QUORATE_NOT_HERE);
-		errmsg(REFUSAL_MESSAGE, NameStr(this_shard.name), name);
-		errdetail(REFUSAL_DETAIL, NameStr(this_shard.home));
-		errhint(SETTING_HINT);
-		shard_note_refusal();
-		break;
+		foreach_ptr(char, name, shard_missed_names(catalog))
+			missed = missed == NULL && is_about(error, catalog, name) ? name : missed;
 	}
+	if (missed != NULL)
+		(void) describe_refusal(missed, SETTING_HINT);
 	FreeErrorData(error);
 	MemoryContextSwitchTo(old);
 }
@@ -168,10 +216,10 @@ watch_error(void *argument)
 void
 shard_watch_missing_tables(void)
 {
-	static ErrorContextCallback watcher = {.callback = watch_error};
+	static ErrorContextCallback watcher = {.callback = shard_watch_error};
 	ErrorContextCallback *outermost = error_context_stack;
 
-	if (outermost == NULL || !may_miss_tables())
+	if (outermost == NULL || !shard_may_miss_objects())
 		return;
 	while (outermost->previous != NULL)
 		outermost = outermost->previous;
@@ -179,84 +227,57 @@ shard_watch_missing_tables(void)
 		outermost->previous = &watcher;
 }
 
-/* Would to_regclass() at home find a temporary table by this name?  Its OID means nothing here, so it may only be tested for null. */
+/* Gives the catalog in which the function looks for the name that is its first argument, or InvalidOid. */
+Oid
+shard_catalog_searched_by(Oid function, const char *input_type)
+{
+	if (function == F_PG_INPUT_IS_VALID && strncmp(input_type, "reg", 3) == 0)
+		return strcmp(input_type, "regclass") == 0 ? RelationRelationId : strcmp(input_type, "regtype") == 0 ? TypeRelationId :
+			strncmp(input_type, "regproc", 7) == 0 ? ProcedureRelationId : InvalidOid;
+	return function == F_TO_REGCLASS ? RelationRelationId : function == F_TO_REGTYPE ? TypeRelationId :
+		function == F_TO_REGPROC || function == F_TO_REGPROCEDURE ? ProcedureRelationId : InvalidOid;
+}
+
+/*
+ * Would home find a temporary object by this name?  Its OID means nothing here, so it may only be tested for null.  Not even
+ * that is enough for a function, whose arguments we don't know.  "is_found": this shard has an object with that name.
+ */
 bool
-shard_means_hidden_table(text *name, bool is_only_tested)
+shard_means_hidden_object(Oid catalog, const char *given, bool is_found, bool is_only_tested)
 {
 	ErrorSaveContext errors = {T_ErrorSaveContext};
-	List	   *parts = may_miss_tables() ? stringToQualifiedNameList(text_to_cstring(name), (Node *) &errors) : NIL;
+	size_t		length = catalog == RelationRelationId ? strlen(given) : strcspn(given, "([");
+	List	   *parts = shard_may_miss_objects() ? stringToQualifiedNameList(pnstrdup(given, length), (Node *) &errors) : NIL;
 	const char *schema = list_length(parts) > 1 ? strVal(list_nth(parts, list_length(parts) - 2)) : NULL;
+	const char *name = parts != NIL ? strVal(llast(parts)) : NULL;
 
-	if (parts == NIL || (schema != NULL && strcmp(schema, "pg_temp") != 0))
+	if (name == NULL || (schema != NULL ? strcmp(schema, "pg_temp") != 0 : catalog == ProcedureRelationId) || !is_missed(catalog, name))
 		return false;
-	foreach_ptr(char, hidden, missed_names())
+	if (is_found)
 	{
-		Oid			own = strcmp(hidden, strVal(llast(parts))) == 0 ? RelnameGetRelid(hidden) : InvalidOid;
+		Oid			own = schema == NULL && catalog == RelationRelationId ? RelnameGetRelid(name) : InvalidOid;
 
-		if (strcmp(hidden, strVal(llast(parts))) != 0 ||
-			(OidIsValid(own) && (get_rel_persistence(own) == RELPERSISTENCE_TEMP || (schema == NULL && !searches_temporary_before(own)))))
-			continue;
-		if (!is_only_tested)
-			refuse(hidden, SETTING_HINT);
-		shard_watch_missing_tables();
-		return true;
+		if (!OidIsValid(own) || get_rel_persistence(own) == RELPERSISTENCE_TEMP || !searches_temporary_before(own))
+			return false;
 	}
-	return false;
+	if (!is_only_tested || catalog == ProcedureRelationId)
+		shard_refuse_temporary(name);
+	shard_watch_missing_tables();
+	return true;
 }
 
-static bool
-reads_catalogs(PlannedStmt *plan)
+/* The result of pg_my_temp_schema().  If only home has that schema, it is an OID that nothing has here. */
+Oid
+shard_temporary_schema(void)
 {
-	foreach_node(RTEPermissionInfo, table, plan->permInfos)
-	{
-		if (table->relid < FirstNormalObjectId)
-			return true;
-	}
-	return false;
+	Oid			schema;
+	Oid			toast_schema;
+
+	GetTempNamespaceState(&schema, &toast_schema);
+	return OidIsValid(schema) || !shard_may_miss_objects() ? schema : OID_MAX;
 }
 
-/* Lists the values of the query's variables that could be names. */
-static List *
-texts_among(ParamListInfo params)
-{
-	List	   *texts = NIL;
-
-	params = copyParamList(params);
-	for (int i = 0; params != NULL && i < params->numParams; i++)
-	{
-		ParamExternData *param = &params->params[i];
-
-		if (!param->isnull && (param->ptype == TEXTOID || param->ptype == VARCHAROID))
-			texts = lappend(texts, TextDatumGetCString(param->value));
-		else if (!param->isnull && param->ptype == NAMEOID)
-			texts = lappend(texts, NameStr(*DatumGetName(param->value)));
-	}
-	return texts;
-}
-
-/* Checks a query of a function.  This shard's catalogs lack the session's temporary tables. */
-void
-shard_check_catalog_query(QueryDesc *query)
-{
-	const char *text = query->sourceText != NULL ? query->sourceText : "";
-	bool		asks_for_schema = strstr(text, "pg_my_temp_schema") != NULL;
-
-	if (!reads_catalogs(query->plannedstmt))
-		return;
-	foreach_ptr(char, name, missed_names())
-	{
-		Oid			own = RelnameGetRelid(name);
-		bool		is_named = strstr(text, psprintf("'%s'", name)) != NULL || strstr(text, psprintf("'pg_temp.%s'", name)) != NULL;
-
-		foreach_ptr(char, value, texts_among(query->params))
-			is_named |= strcmp(value, name) == 0;
-		/* If a permanent table has the name too, the query is taken to mean that one, unless it asks for the temporary schema. */
-		if (is_named && (!OidIsValid(own) || (asks_for_schema && get_rel_persistence(own) != RELPERSISTENCE_TEMP)))
-			refuse(name, SETTING_HINT);
-	}
-}
-
-/* At home: the value of the setting for this backend's temporary tables, or NULL if it has never had any. */
+/* At home: the value of the setting for this backend's temporary objects, or NULL if it has never had any. */
 char *
 shard_own_temporary_tables(void)
 {
@@ -279,9 +300,11 @@ shard_own_temporary_tables(void)
 	while ((row = systable_getnext(scan)) != NULL)
 	{
 		Form_pg_depend form = (Form_pg_depend) GETSTRUCT(row);
+		const char *name = form->classid == RelationRelationId ? get_rel_name(form->objid) :
+			form->classid == ProcedureRelationId ? psprintf("%c%s", FUNCTION_MARK, get_func_name(form->objid)) : NULL;
 
-		if (form->classid == RelationRelationId)
-			appendStringInfo(&names, "%s%s", names.len > 0 ? "," : "", quote_identifier(get_rel_name(form->objid)));
+		if (name != NULL)
+			appendStringInfo(&names, "%s%s", names.len > 0 ? "," : "", quote_identifier(name));
 	}
 	systable_endscan(scan);
 	table_close(depend, AccessShareLock);
@@ -302,7 +325,7 @@ shard_check_hidden_tables(const char *text, PlannedStmt *plan)
 
 		if (OidIsValid(table) && get_rel_persistence(table) != RELPERSISTENCE_TEMP && (plan == NULL || uses_table(plan, table)) &&
 			searches_temporary_before(table) && has_bare_name(text, name))
-			refuse(name, "If the code means the permanent table, write its schema, or give the temporary table another name.");
+			ereport(ERROR, describe_refusal(name, "If the code means the permanent table, write its schema, or give the temporary table another name."));
 	}
 }
 
@@ -310,7 +333,7 @@ void
 shard_define_hidden_tables(void)
 {
 	DefineCustomStringVariable(HIDDEN_TABLES_NAME,
-							   "The names of the session's temporary tables.",
+							   "The names of the session's temporary objects.",
 							   NULL,
 							   &shard_hidden_tables, "",
 							   PGC_USERSET, GUC_NO_SHOW_ALL | GUC_NO_RESET_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,

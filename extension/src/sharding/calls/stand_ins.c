@@ -11,7 +11,8 @@
  *	nextval()			at home it draws as usual, and notes the value
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
  *	current_query()		gives the client's statement, see client_text.c
- *	to_regclass()		away from home, it knows of the session's temporary tables, see hidden_tables.c
+ *	to_regclass()		away from home, it and its relatives know of the session's temporary objects, see hidden_tables.c
+ *	pg_backend_pid()	away from home, it and the client's address are those of home's backend, see built_ins.c
  *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
  *
  * Where a stand-in can't ask, it runs the original, which the guards then judge.
@@ -29,10 +30,12 @@
 #include "catalog/pg_type.h"
 #include "commands/sequence.h"
 #include "commands/trigger.h"
+#include "common/string.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
+#include "parser/parsetree.h"
 #include "storage/lock.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
@@ -72,8 +75,12 @@ typedef struct Redirection
 	bool		shares_clock;
 	bool		has_calls;
 	const char *text;
+	bool		has_originals;
 	Oid			stand_in;
 	bool		is_compared;	/* with a column, whose index a volatile stand-in would make useless */
+	bool		is_about_processes; /* of this server, so pg_backend_pid() must stay its own */
+	Query	   *query;			/* the innermost one */
+	bool		has_sublink;	/* we have added one to that */
 } Redirection;
 
 /* InvalidOid: the extension's SQL is older than version 1.2. */
@@ -108,6 +115,42 @@ may_name_temporary_table(Node *name)
 }
 
 static bool
+changes_with_rows(Node *node, void *context)
+{
+	return node != NULL && (IsA(node, Var) || IsA(node, Aggref) || IsA(node, GroupingFunc) || IsA(node, WindowFunc) || IsA(node, SubLink) ||
+							IsA(node, CaseTestExpr) || IsA(node, CoerceToDomainValue) || IsA(node, MergeSupportFunc) ||
+							(IsA(node, Param) && ((Param *) node)->paramkind != PARAM_EXTERN) ||
+							expression_tree_walker(node, changes_with_rows, context));
+}
+
+/* The second argument of pg_input_is_valid(), if it is a constant */
+static const char *
+input_type_of(FuncExpr *call)
+{
+	Const	   *type = call->funcid == F_PG_INPUT_IS_VALID ? lsecond(call->args) : NULL;
+
+	return type != NULL && IsA(type, Const) && !type->constisnull ? TextDatumGetCString(type->constvalue) : "";
+}
+
+/* Would this call answer for another session than home's?  A gateway's own query does mean this backend. */
+static bool
+describes_session(FuncExpr *call, Redirection *how)
+{
+	bool		describes;
+
+	if (this_shard.is_home)
+		return false;
+	if (call->funcid == F_PG_MY_TEMP_SCHEMA)
+		describes = !how->is_compared;	/* hidden_rows.c tries such a condition */
+	else if (OidIsValid(shard_catalog_searched_by(call->funcid, input_type_of(call))))
+		describes = may_name_temporary_table(linitial(call->args)) &&
+			!(how->is_compared && (changes_with_rows((Node *) call, NULL) || contain_volatile_functions((Node *) call)));
+	else
+		describes = shard_describes_backend(call->funcid) && !(call->funcid == F_PG_BACKEND_PID && how->is_about_processes);
+	return describes && (how->text == NULL || strstr(how->text, OWN_QUESTION) == NULL);
+}
+
+static bool
 needs_stand_in(Node *node, Redirection *how)
 {
 	FuncExpr   *call = (FuncExpr *) node;
@@ -119,20 +162,59 @@ needs_stand_in(Node *node, Redirection *how)
 		return false;
 	if (!IsA(node, FuncExpr))
 		return IsA(node, NextValueExpr);
-	if (call->funcid == F_TO_REGCLASS)
-		return !this_shard.is_home && !how->is_compared && may_name_temporary_table(linitial(call->args));
-	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || call->funcid == F_CURRENT_QUERY ||
+	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || call->funcid == F_CURRENT_QUERY || describes_session(call, how) ||
 		(how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) || is_about_advisory_locks(call->funcid);
 }
 
 static bool
-has_original(Node *node, Redirection *how)
+is_process_column(Node *node, Query *query)
 {
+	Var		   *var = (Var *) node;
+	RangeTblEntry *entry = IsA(node, Var) && var->vartype == INT4OID && var->varlevelsup == 0 && var->varattno > 0 ?
+		rt_fetch(var->varno, query->rtable) : NULL;
+
+	return entry != NULL && OidIsValid(entry->relid) && entry->relid < FirstNormalObjectId &&
+		pg_str_endswith(get_attname(entry->relid, var->varattno, false), "pid");
+}
+
+/* Finds the operand or the argument that a query takes for the id of a process of this server. */
+static ListCell *
+process_in(Node *node, Redirection *how)
+{
+	OpExpr	   *test = (OpExpr *) node;
+
+	if (this_shard.is_home || !how->has_calls)
+		return NULL;
+	if (IsA(node, FuncExpr))
+		return shard_takes_process(((FuncExpr *) node)->funcid) ? list_head(((FuncExpr *) node)->args) : NULL;
+	for (int side = 0; IsA(node, OpExpr) && (test->opfuncid == F_INT4EQ || test->opfuncid == F_INT4NE) && side < 2; side++)
+	{
+		if (is_process_column(list_nth(test->args, side), how->query))
+			return list_nth_cell(test->args, 1 - side);
+	}
+	return NULL;
+}
+
+/* Sets "has_originals" and "is_about_processes". */
+static bool
+find_originals(Node *node, Redirection *how)
+{
+	Query	   *outer = how->query;
+	ListCell   *process;
+
 	if (node == NULL)
 		return false;
 	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, has_original, how, 0);
-	return needs_stand_in(node, how) || expression_tree_walker(node, has_original, how);
+	{
+		how->query = (Query *) node;
+		(void) query_tree_walker((Query *) node, find_originals, how, 0);
+		how->query = outer;
+		return false;
+	}
+	process = process_in(node, how);
+	how->is_about_processes |= process != NULL || (!this_shard.is_home && is_process_column(node, outer));
+	how->has_originals |= needs_stand_in(node, how) || (process != NULL && IsA(lfirst(process), Param));
+	return expression_tree_walker(node, find_originals, how);
 }
 
 static Const *
@@ -141,47 +223,92 @@ make_id(Oid type, Oid id)
 	return makeConst(type, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(id), false, true);
 }
 
-/* The stand-in for to_regclass() has a last argument, which says that its result is only tested for null. */
+/* The stand-in for to_regclass() and its relatives has a last argument, which says that its result is only tested for null. */
 static void
 note_test_for_null(Node *tested, Redirection *how)
 {
-	FuncExpr   *call = IsA(tested, RelabelType) ? (FuncExpr *) ((RelabelType *) tested)->arg : NULL;
+	FuncExpr   *call;
 
+	if (IsA(tested, SubLink) && ((SubLink *) tested)->subLinkType == EXPR_SUBLINK)
+		tested = (Node *) linitial_node(TargetEntry, castNode(Query, ((SubLink *) tested)->subselect)->targetList)->expr;
+	call = IsA(tested, RelabelType) ? (FuncExpr *) ((RelabelType *) tested)->arg : NULL;
 	if (call != NULL && IsA(call, FuncExpr) && call->funcid == how->stand_in &&
-		DatumGetObjectId(lsecond_node(Const, call->args)->constvalue) == F_TO_REGCLASS)
+		OidIsValid(shard_catalog_searched_by(DatumGetObjectId(lsecond_node(Const, call->args)->constvalue), "")))
 		llast(call->args) = makeBoolConst(true, false);
+}
+
+/* The result has the type of "node". */
+static Node *
+make_stand_in(Oid original, List *arguments, Node *node, Redirection *how)
+{
+	FuncExpr   *call = makeFuncExpr(how->stand_in, INT8OID,
+									list_concat(list_make2(makeNullConst(INTERNALOID, -1, InvalidOid), make_id(OIDOID, original)), arguments),
+									InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+
+	/* In FROM, PostgreSQL would take the type of a bare call from the catalog.  Relabelling leaves the Datum as it is. */
+	return exprType(node) == INT8OID ? (Node *) call : (Node *) makeRelabelType((Expr *) call, exprType(node), -1, exprCollation(node), COERCE_IMPLICIT_CAST);
+}
+
+/* A subquery is computed once, so an index can be searched for its value. */
+static Node *
+computed_once(Node *value, Redirection *how)
+{
+	Query	   *query = makeNode(Query);
+	SubLink    *link = makeNode(SubLink);
+
+	query->commandType = CMD_SELECT;
+	query->jointree = makeFromExpr(NIL, NULL);
+	query->targetList = list_make1(makeTargetEntry((Expr *) value, 1, pstrdup("value"), false));
+	link->subLinkType = EXPR_SUBLINK;
+	link->subselect = (Node *) query;
+	link->location = -1;
+	how->has_sublink = true;
+	return (Node *) link;
+}
+
+static Node *replace_originals(Node *node, Redirection *how);
+
+static Node *
+replace_in_query(Query *query, Redirection *how)
+{
+	Redirection inner = *how;
+
+	inner.query = query;
+	inner.is_compared = inner.has_sublink = false;
+	query = query_tree_mutator(query, replace_originals, &inner, 0);
+	query->hasSubLinks |= inner.has_sublink;
+	return (Node *) query;
 }
 
 static Node *
 replace_originals(Node *node, Redirection *how)
 {
-	Oid			original;
-	List	   *arguments;
 	FuncExpr   *call;
+	ListCell   *process;
+	Node	   *stand_in;
 	bool		was_compared = how->is_compared;
 
 	if (node == NULL)
 		return NULL;
 	if (IsA(node, Query))
-		return (Node *) query_tree_mutator((Query *) node, replace_originals, how, 0);
+		return replace_in_query((Query *) node, how);
 	if (IsA(node, OpExpr))
 		how->is_compared = contain_var_clause(node);
 	node = expression_tree_mutator(node, replace_originals, how);
 	how->is_compared = was_compared;
 	if (IsA(node, NullTest))
 		note_test_for_null((Node *) ((NullTest *) node)->arg, how);
+	if ((process = process_in(node, how)) != NULL && IsA(lfirst(process), Param))
+		lfirst(process) = make_stand_in(F_PG_BACKEND_PID, list_make1(lfirst(process)), lfirst(process), how);
 	if (!needs_stand_in(node, how))
 		return node;
-	original = IsA(node, FuncExpr) ? ((FuncExpr *) node)->funcid : F_NEXTVAL;
 	/* An identity column keeps its expression, which needs no right on the sequence. */
-	arguments = IsA(node, FuncExpr) ? ((FuncExpr *) node)->args : list_make2(make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node);
-	if (original == F_TO_REGCLASS)
-		arguments = lappend(arguments, makeBoolConst(false, false));
-	call = makeFuncExpr(how->stand_in, INT8OID,
-						list_concat(list_make2(makeNullConst(INTERNALOID, -1, InvalidOid), make_id(OIDOID, original)), arguments),
-						InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
-	/* In FROM, PostgreSQL would take the type of a bare call from the catalog.  Relabelling leaves the Datum as it is. */
-	return exprType(node) == INT8OID ? (Node *) call : (Node *) makeRelabelType((Expr *) call, exprType(node), -1, exprCollation(node), COERCE_IMPLICIT_CAST);
+	if (!IsA(node, FuncExpr))
+		return make_stand_in(F_NEXTVAL, list_make2(make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node), node, how);
+	call = (FuncExpr *) node;
+	stand_in = make_stand_in(call->funcid, OidIsValid(shard_catalog_searched_by(call->funcid, "")) ?
+							 lappend(list_copy(call->args), makeBoolConst(false, false)) : call->args, node, how);
+	return how->is_compared && describes_session(call, how) ? computed_once(stand_in, how) : stand_in;
 }
 
 /* PL/pgSQL plans a trigger function anew for each trigger, so a plan may depend on the trigger that is running. */
@@ -192,9 +319,19 @@ shard_with_stand_ins(Query *query, const char *text)
 	Redirection how = {event != NULL && shard_is_in_reference_trigger() && TRIGGER_FIRED_BEFORE(event->tg_event) && query->rtable == NIL,
 	shard_gateway_has_calls(), text};
 
-	if (!shard_is_gateways_session() || shard_in_own_code || !has_original((Node *) query, &how) || !OidIsValid(how.stand_in = stand_in_function()))
+	if (!shard_is_gateways_session() || shard_in_own_code)
+		return query;
+	(void) find_originals((Node *) query, &how);
+	if (!how.has_originals || !OidIsValid(how.stand_in = stand_in_function()))
 		return query;
 	return (Query *) replace_originals((Node *) query, &how);
+}
+
+static bool
+may_describe_session(const char *body)
+{
+	return strstr(body, "to_reg") != NULL || strstr(body, "pg_input_is_valid") != NULL || strstr(body, "pg_my_temp_schema") != NULL ||
+		strstr(body, "pg_backend_pid") != NULL || strstr(body, "inet_client_") != NULL;
 }
 
 /* A quick look at the body of an SQL function, in lower case or as a stored tree.  If it is inlined, no planner hook sees its calls. */
@@ -208,14 +345,15 @@ shard_may_need_stand_in(const char *body, bool is_sql)
 	if (is_sql)
 		return strstr(body, "lastval") != NULL || strstr(body, "currval") != NULL || strstr(body, "setval") != NULL ||
 			strstr(body, "advisory") != NULL || strstr(body, "current_query") != NULL ||
-			strstr(body, this_shard.is_home ? "nextval" : "to_regclass") != NULL;
+			(this_shard.is_home ? strstr(body, "nextval") != NULL : may_describe_session(body));
 	for (const char *at = body; (at = strstr(at, ":funcid ")) != NULL; at++)
 	{
 		Oid			function = atooid(at + strlen(":funcid "));
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
 			shard_maintains_index(function) || is_about_advisory_locks(function) || function == F_CURRENT_QUERY ||
-			function == (this_shard.is_home ? F_NEXTVAL : F_TO_REGCLASS))
+			(this_shard.is_home ? function == F_NEXTVAL : function == F_PG_MY_TEMP_SCHEMA || shard_describes_backend(function) ||
+			 OidIsValid(shard_catalog_searched_by(function, "regclass"))))
 			return true;
 	}
 	return false;
@@ -331,20 +469,26 @@ clients_statement(FunctionCallInfo fcinfo)
 	PG_RETURN_TEXT_P(cstring_to_text(text));
 }
 
+/* The second argument is the type for pg_input_is_valid(), or else says whether the result is only tested for null. */
 static Datum
-look_up_table(FunctionCallInfo fcinfo)
+look_up_name(Oid function, FunctionCallInfo fcinfo)
 {
-	LOCAL_FCINFO(original, 1);
-	Datum		table;
+	LOCAL_FCINFO(original, 2);
+	FmgrInfo	routine;
+	bool		is_test = function == F_PG_INPUT_IS_VALID;
+	Oid			catalog = shard_catalog_searched_by(function, is_test ? text_to_cstring(PG_GETARG_TEXT_PP(FIRST_ARGUMENT + 1)) : "");
+	Datum		result;
 
-	check_once(fcinfo->flinfo, F_TO_REGCLASS);
-	if (shard_means_hidden_table(PG_GETARG_TEXT_PP(FIRST_ARGUMENT), PG_GETARG_BOOL(FIRST_ARGUMENT + 1)))
-		PG_RETURN_OID(InvalidOid);
-	InitFunctionCallInfoData(*original, NULL, 1, InvalidOid, NULL, NULL);
-	original->args[0] = fcinfo->args[FIRST_ARGUMENT];
-	table = to_regclass(original);
+	check_once(fcinfo->flinfo, function);
+	fmgr_info(function, &routine);
+	InitFunctionCallInfoData(*original, &routine, routine.fn_nargs, InvalidOid, NULL, NULL);
+	memcpy(original->args, &fcinfo->args[FIRST_ARGUMENT], routine.fn_nargs * sizeof(NullableDatum));
+	result = FunctionCallInvoke(original);
+	if (shard_means_hidden_object(catalog, text_to_cstring(PG_GETARG_TEXT_PP(FIRST_ARGUMENT)), is_test ? DatumGetBool(result) : !original->isnull,
+								  is_test || PG_GETARG_BOOL(FIRST_ARGUMENT + 1)))
+		return is_test ? BoolGetDatum(true) : ObjectIdGetDatum(InvalidOid);
 	fcinfo->isnull = original->isnull;
-	return table;
+	return result;
 }
 
 Datum
@@ -369,8 +513,15 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 	}
 	if (original == F_CURRENT_QUERY && count == 0)
 		return clients_statement(fcinfo);
-	if (original == F_TO_REGCLASS && count == 2)
-		return look_up_table(fcinfo);
+	if (OidIsValid(shard_catalog_searched_by(original, "regclass")) && count == 2)
+		return look_up_name(original, fcinfo);
+	if (original == F_PG_BACKEND_PID && count == 1)
+		PG_RETURN_INT32(shard_process_here(PG_GETARG_INT32(FIRST_ARGUMENT)));
+	if ((original == F_PG_MY_TEMP_SCHEMA || shard_describes_backend(original)) && count == 0)
+	{
+		check_once(fcinfo->flinfo, original);
+		return original == F_PG_MY_TEMP_SCHEMA ? ObjectIdGetDatum(shard_temporary_schema()) : shard_value_of_backend(original, fcinfo);
+	}
 	if (!(original == F_LASTVAL || original == F_CLOCK_TIMESTAMP || is_about_advisory_locks(original) || shard_maintains_index(original)) ||
 		count != get_func_nargs(original))
 		elog(ERROR, "function %u has no stand-in", original);

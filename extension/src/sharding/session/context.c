@@ -4,7 +4,8 @@
  *	  Give code the context in which it would run on one server.
  *
  * A context is all that a statement can see of its session: the current user, the role,
- * the settings, the read-only state and the time of the client's statement.  Calls
+ * the settings, the read-only state and the time of the client's statement.  That of a call
+ * also has the caller's stack of functions.  Calls
  * (calls/serve.c), parcels (parcels.c) and gathered queries (executor/functions.c) each
  * have their own format for it, but only this file says what belongs to it and applies it.
  *
@@ -27,6 +28,7 @@
 #include "utils/guc_tables.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/session/session.h"
 
 /* Each relayed row carries the first of these, so the names are short.  The others are left out if they have their default. */
@@ -36,6 +38,7 @@
 #define STATE_ROLE			STATE_PREFIX "role"
 #define STATE_DEFINER		STATE_PREFIX "definer"
 #define STATE_READ_ONLY		STATE_PREFIX "read_only"
+#define STATE_STACK			STATE_PREFIX "stack"
 
 /* While statement_timestamp() is that of another shard: its own value.  Otherwise 0. */
 static TimestampTz request_time = 0;
@@ -150,6 +153,15 @@ shard_own_context(void)
 			context.items = shard_add_item(context.items, setting->name, ShowGUCOption(setting, false), is_authorized(setting));
 	}
 	return context;
+}
+
+/* Adds what GET DIAGNOSTICS gives for PG_CONTEXT.  A parcel goes without it, because there may be one for each row. */
+List *
+shard_add_stack(List *items)
+{
+	const char *stack = GetErrorContextStack();
+
+	return stack != NULL ? shard_add_item(items, STATE_STACK, stack, false) : items;
 }
 
 /* The text of a value on a setting's stack */
@@ -311,6 +323,29 @@ enter(Context *context, int security)
 	take_settings(context);
 }
 
+/* Where the code in a context has been called from */
+typedef struct Callers
+{
+	const char *stack;			/* NULL: the context doesn't tell */
+	ErrorContextCallback *own;	/* of the code that this backend has interrupted */
+} Callers;
+
+/* An error gets the caller's stack when the caller raises it again.  The caller may also catch it, which this shard can't see. */
+static void
+describe_callers(void *argument)
+{
+	Callers    *callers = argument;
+
+	if (callers->stack != NULL && geterrcode() == ERRCODE_SUCCESSFUL_COMPLETION)
+		errcontext("%s", callers->stack);
+	else
+	{
+		for (ErrorContextCallback *each = callers->own; each != NULL; each = each->previous)
+			each->callback(each->arg);
+		shard_watch_error(NULL);
+	}
+}
+
 /*
  * Calls "run" in the context, and then returns to the present one, also after an error.  What "run" itself
  * sets for the transaction stays.  The caller must have checked that the context's user may be taken.
@@ -325,12 +360,16 @@ shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 	volatile bool has_changed_read_only = false;
 	volatile bool has_succeeded = false;
 	bool		is_outer_user = GetUserId() == GetOuterUserId() && !InLocalUserIdChange();
+	Callers		callers = {state_in(context->items, STATE_STACK), error_context_stack};
+	ErrorContextCallback outermost = {.callback = describe_callers,.arg = &callers};
 	Oid			user;
 	int			security;
 
 	GetUserIdAndSecContext(&user, &security);
 	PG_TRY();
 	{
+		/* PG_FINALLY() puts the backend's own callbacks back. */
+		error_context_stack = &outermost;
 		enter(context, security);
 		has_changed_read_only = XactReadOnly != was_read_only;
 		run(argument);

@@ -158,6 +158,7 @@ extern bool shard_must_send_setting(struct config_generic *setting);
 extern const char *shard_stacked_value(struct config_generic *setting, union config_var_val *value);
 extern List *shard_state_items(void);
 extern Context shard_own_context(void);
+extern List *shard_add_stack(List *items);
 extern List *shard_initial_settings(void);
 extern int	shard_changes_since(Context *earlier);
 extern void shard_run_in_context(Context *context, void (*run) (void *), void *argument);

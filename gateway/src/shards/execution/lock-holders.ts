@@ -1,10 +1,10 @@
 /**
- * Sessions that hold a session-level advisory lock, which is always at home.
+ * Sessions that hold something which a first attempt of their statement could spoil.
  *
  * A statement that finds out that it needs another shard is usually repeated inside a transaction block. That is impossible
- * once its code has released such a lock (extension/src/sharding/calls/session_locks.c). So if a holder's statement
- * may run such code at home, it gets its transaction block in advance. Most databases have no function that unlocks, and
- * then nothing changes for holders.
+ * once its code has released a session-level advisory lock (extension/src/sharding/calls/session_locks.c), closed a cursor
+ * WITH HOLD, removed a prepared statement, or drawn from a seeded random(). So a holder's statement that may run such code
+ * gets its transaction block in advance. Most databases have no function that unlocks, and then a lock changes nothing.
  */
 import type { LoadedMap } from "@quorate/sharding";
 import { ownLockClass } from "@quorate/sharding/internal/advisory-locks.ts";
@@ -40,8 +40,14 @@ const askHome = async ({ shardSessions, transactions }: Holder, sql: string) =>
     .catch((error: unknown) => (asFailure(error).code === "42501" ? undefined : Promise.reject(error)));
 
 /** As of the end of the session's last transaction. */
-export const holdsSessionLock = ({ shardSessions }: Holder): boolean =>
+const holdsSessionLock = ({ shardSessions }: Holder): boolean =>
   ((shardSessions.homeBranch?.pinning.pins ?? 0) & pins.advisoryLock) !== 0;
+
+/** It counts only for a statement that calls a function, so that plain writes beside an open cursor stay fast. */
+export const holdsStateForCode = ({ shardSessions }: Holder): boolean =>
+  ((shardSessions.homeBranch?.pinning.pins ?? 0) & (pins.holdCursor | pins.prepared | pins.seed)) !== 0;
+
+export const isHolder = (holder: Holder): boolean => holdsSessionLock(holder) || holdsStateForCode(holder);
 
 /** For the fast path, which can't ask. */
 export const codeMayUnlock = (holder: Holder): boolean =>
@@ -68,13 +74,15 @@ async function procedureMayCommit(holder: Holder, name: string): Promise<boolean
   );
 }
 
-/** Whether the statement may unlock and run a function or a trigger, and would do the same inside a transaction block. */
-export async function mayUnlockInBlock(
+/** Whether the statement may run code that spoils what the session holds, and would do the same inside a transaction block. */
+export async function needsBlockInAdvance(
   holder: Holder,
   { node, text }: Parsed,
   runsCode: boolean,
 ): Promise<boolean> {
-  if (!(await hasUnlockingCode(holder)) && !/advisory_unlock/i.test(text)) {
+  const mayUnlock = async (): Promise<boolean> =>
+    holdsSessionLock(holder) && ((await hasUnlockingCode(holder)) || /advisory_unlock/i.test(text));
+  if (!((runsCode && holdsStateForCode(holder)) || (await mayUnlock()))) {
     return false;
   }
   switch (kindOf(node)) {

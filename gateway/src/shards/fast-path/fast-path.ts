@@ -16,7 +16,7 @@ import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { commitStatement } from "../connections/statement-meter.ts";
 import type { Context } from "../execution/context.ts";
-import { codeMayUnlock } from "../execution/lock-holders.ts";
+import { codeMayUnlock, holdsStateForCode } from "../execution/lock-holders.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import type { FastPlanCache, StatementFastPlan } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
@@ -225,8 +225,8 @@ export class FastPath implements RoundTripOwner {
     }
     if (
       transaction === undefined &&
-      (!fastPlan.onlyReads || parsed.length > 1) &&
-      codeMayUnlock(this.context)
+      (((!fastPlan.onlyReads || parsed.length > 1) && codeMayUnlock(this.context)) ||
+        (fastPlan.runsCode && holdsStateForCode(this.context)))
     ) {
       return false; // the general path may begin a transaction block in advance
     }

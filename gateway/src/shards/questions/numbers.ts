@@ -10,10 +10,11 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
 import { locksAtHome } from "../execution/lock-holders.ts";
 import { changedRows } from "../transactions/changed-rows.ts";
-import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
+import { idSql, joinHome, takeIdAtHome } from "../transactions/home-id.ts";
 import { skipIds } from "../transactions/own-ids.ts";
-import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
+import type { Transaction } from "../transactions/transaction.ts";
 import { type Answerer, inTime, untilPassed } from "./answerer.ts";
+import { backendAtHome } from "./backend.ts";
 
 const assignedSql = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";
 
@@ -29,9 +30,7 @@ async function idOf(
     return known;
   }
   if (transaction.phase === "open" && member?.isBusy !== true) {
-    // Home is idle for as long as the asker's statement runs.
-    const guards = member === undefined ? { [idleTimeout]: "0" } : {};
-    return takeIdAtHome(transaction, await context.transactions.join(transaction, home, guards));
+    return takeIdAtHome(transaction, await joinHome(context, transaction));
   }
   const { name } = context.transactions;
   const sql = `SELECT quorate.id_of_branch(${literal(name ?? "")})\n/* gateway */`;
@@ -201,6 +200,7 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   last: async ({ lastValues }, _, sequence) => lastValues.answer(sequence),
   time: commonTime,
   locks: locksAtHome,
+  backend: backendAtHome,
   position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),
   slot: ({ feeds }, asker, slot) => feeds.followSlot(asker, slot),
 };

@@ -13,8 +13,14 @@ import type { Scope } from "./statements.ts";
 
 /** The server knows best: it leaves out schemas that the role may not use. */
 const pathSql = "SELECT pg_catalog.unnest(pg_catalog.current_schemas(false))";
-const temporarySql =
-  "SELECT relname FROM pg_catalog.pg_class WHERE relnamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()";
+const isTemporary = "OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()";
+const temporarySql = `SELECT relname FROM pg_catalog.pg_class WHERE relnamespace ${isTemporary}`;
+
+/** pg_proc has no index by schema, but pg_depend has. */
+const withFunctionsSql = `SELECT relname, NULL FROM pg_catalog.pg_class WHERE relnamespace ${isTemporary}
+  UNION SELECT NULL, p.proname FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_proc p
+    ON d.objid OPERATOR(pg_catalog.=) p.oid AND d.classid OPERATOR(pg_catalog.=) p.tableoid
+  WHERE d.refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass AND d.refobjid ${isTemporary}`;
 
 /** What one transaction sees and others don't. */
 type Own = {
@@ -27,6 +33,7 @@ type Own = {
 
 type Temporary = {
   readonly names: ReadonlySet<string>;
+  readonly functions: readonly string[];
   /** They were found in this one, whose end may drop some. */
   readonly transaction: Transaction | undefined;
   scope?: { readonly without: Scope; readonly scope: Scope };
@@ -181,14 +188,14 @@ export class Names {
   }
 
   /**
-   * After `scope`: a guard with the session's temporary tables, so that code away from home doesn't miss them, or take
+   * After `scope`: a guard with the session's temporary objects, so that code away from home doesn't miss them, or take
    * permanent tables for them. See extension/src/sharding/calls/hidden_tables.c.
    */
   hiddenTables(): Guards | undefined {
     if (typeof this.#temporary !== "object") {
       return undefined;
     }
-    const hidden = [...this.#temporary.names];
+    const hidden = [...this.#temporary.names, ...this.#temporary.functions.map((name) => `(${name}`)];
     this.#hasHiddenTables ||= hidden.length > 0;
     return this.#hasHiddenTables
       ? { "quorate_sharding.hidden_tables": hidden.map(quoteName).join() }
@@ -237,7 +244,9 @@ export class Names {
     }
     if (typeof known !== "object" || (known.transaction ?? transaction) !== transaction) {
       const shardSession = await transactions.visit(shardSessions.home);
-      const names = new Set((await shardSession.ask(temporarySql)).map(([name]) => name ?? ""));
+      const objects = await shardSession.ask(withFunctionsSql);
+      const names = new Set(objects.flatMap(([table]) => table ?? []));
+      const functions = objects.flatMap(([, name]) => name ?? []);
       // Such a name is then sent home, and fails there. Else it would mean the real table on the other shards.
       const away = transaction?.marks.has("temporary away") === true ? transaction.workers : [];
       for (const each of away) {
@@ -246,8 +255,9 @@ export class Names {
         }
       }
       const isOwn = away.length > 0 || transaction?.members.has(shardSession) === true;
-      known = { names, transaction: isOwn ? transaction : undefined };
-      this.#temporary = names.size === 0 && !pinned && known.transaction === undefined ? undefined : known;
+      known = { names, functions, transaction: isOwn ? transaction : undefined };
+      this.#temporary =
+        objects.length === 0 && !pinned && known.transaction === undefined ? undefined : known;
     }
     if (known.names.size === 0) {
       return without;

@@ -5,6 +5,7 @@
  */
 
 import type { Parameter, Route } from "@quorate/sharding";
+import { routingOf } from "@quorate/sharding/internal/built-ins.ts";
 import type { TransactionContext } from "../transactions/context.ts";
 import { type OwnIds, passOwnIds } from "../transactions/own-ids.ts";
 import type { RoutingContext } from "./context.ts";
@@ -14,8 +15,6 @@ import { as, callsIn, type Planned, type Scope } from "./statements.ts";
 
 /** Plans are cached by their scope. */
 const scopes = new WeakMap<Scope, Scope>();
-
-const judgesIds = /^(pg_current_snapshot|txid_current_snapshot|pg_xact_status|txid_status)$/;
 
 /** A transaction with one snapshot shouldn't become a distributed one only for such a number. */
 async function keepsToOneShard({
@@ -59,7 +58,7 @@ export async function routeWithoutHome(
   parameters: readonly Parameter[] | undefined,
 ): Promise<{ readonly plan: Planned; readonly found: Route } | undefined> {
   const { home } = context.shardSessions;
-  const judges = callsIn(statement.node).filter(({ name }) => judgesIds.test(name));
+  const judges = callsIn(statement.node).filter(({ name }) => routingOf(name).includes("judges-ids"));
   const own: OwnIds[] = [];
   for (const shard of usual.kind === "gather" && judges.length > 0 ? usual.shards : []) {
     own.push(shard === home ? "none" : await passOwnIds(context, scope.map, shard));

@@ -47,7 +47,7 @@ export type Member = {
   sets?: true;
   /** Only at home: the id that it has taken for the other members, see numbers.ts. */
   id?: string;
-  /** It keeps snapshots that the functions of a cursor may ask for again, so it stays even if it hasn't worked. */
+  /** Code may ask for its snapshots or its process id again, so it stays even if it hasn't worked. */
   keeps?: true;
   /** The cursors WITH HOLD that it has declared. They may have ended since. */
   holds?: readonly string[];

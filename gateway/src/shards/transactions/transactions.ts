@@ -75,6 +75,8 @@ export class Transactions {
   #clientText: string | undefined;
   #isRelaying = false;
   #missedBy: RunningStatement | undefined;
+  /** The shards that a function's statement is about to enter one after the other. */
+  #wantedByCall: readonly ShardName[] = [];
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
   constructor(
@@ -184,7 +186,7 @@ export class Transactions {
     const putBack = this.#current?.setSetterAside();
     [this.#isHalfDone, this.#isInCall] = [false, true];
     return this.withRows("in order", run).finally(() => {
-      [this.#isHalfDone, this.#isInCall] = [isHalfDone, isInCall];
+      [this.#isHalfDone, this.#isInCall, this.#wantedByCall] = [isHalfDone, isInCall, []];
       putBack?.();
     });
   }
@@ -230,6 +232,7 @@ export class Transactions {
   /** Before a statement locks anything on the first of these shards: else one shard's outage would block all. */
   async awaitLeaders(shards: readonly ShardName[]): Promise<void> {
     this.#current?.needs(shards);
+    this.#wantedByCall = this.#isInCall ? shards : [];
     for (const shard of shards.filter((each) => this.#current?.memberAt(each) === undefined)) {
       const { session } = await this.#shardSessions.of(shard);
       await (session.branch.pool.endpoint === undefined && (await this.outside(shard)).ask("SELECT"));
@@ -463,7 +466,7 @@ export class Transactions {
       void (readers.length > 0 && transaction.sharedLate(shards));
     } catch (error) {
       if (readers.length > 0 && error instanceof Failure && error.code === "40001") {
-        this.missesSnapshot(shards);
+        this.missesSnapshot([...shards, ...this.#wantedByCall]);
       }
       throw error;
     }

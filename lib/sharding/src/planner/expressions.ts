@@ -9,6 +9,7 @@ import type {
   TypeName,
   WindowDef,
 } from "libpg-query";
+import { routingOf } from "../built-ins.ts";
 import { flowsOf, type Subqueries } from "./conditions.ts";
 import type { Column, Flow } from "./flows.ts";
 import { isMapFunction, readMapFunction } from "./map-functions.ts";
@@ -26,29 +27,7 @@ import { readQuery } from "./queries.ts";
 import { as, namesOf, walk } from "./tree.ts";
 import { sourcesOf } from "./values.ts";
 
-/**
- * Sequences, advisory locks, notifications, signals and large objects; and what reads any table, which only the guards at
- * home can judge.
- */
-const homeOnly =
-  /^(nextval|currval|setval|lastval|pg_sequence_last_value|pg_notify|pg_listening_channels|pg_notification_queue_usage|pg_(cancel|terminate)_backend|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
-
-/** The ids of transactions are home's, so only home can judge them. */
-const judgesIds = /^(pg_current_snapshot|txid_current_snapshot|pg_xact_status|txid_status)$/;
-
-/** A slot begins at home. */
-const changesSlots = /^pg_(create_logical|drop)_replication_slot$/;
-
-/** Functions and types. */
-const usesObjectIds =
-  /^(pg_backend_pid|pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
-
-/** Home answers for them, as it does for the views of statistics. It asks the other shards for sizes. */
-const describesServer =
-  /^pg_((total_)?relation_size|(table|indexes|database|tablespace)_size|relation_file(node|path)|stat_get_.*)$/;
-
-/** One server gives all rows of a statement the same value. Each shard has its own. */
-const ofBranch = /^(statement_timestamp|txid_current.*|pg_current_(xact_id.*|snapshot))$/;
+const objectIdTypes = /^reg(class|proc|procedure|namespace|role|oper|operator|collation)$/;
 
 /** The map doesn't tell aggregates. These are none. */
 const plainFunctions =
@@ -60,12 +39,13 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   const name = names.join(".");
   const own = names.at(-1) ?? "";
   needs.aggregates += Number(own !== "" && !plainFunctions.test(own));
-  if (homeOnly.test(own) || changesSlots.test(own)) {
+  const routing = routingOf(own);
+  if (routing.includes("home")) {
     needs.atHome(name);
-  } else if (judgesIds.test(own)) {
+  } else if (routing.includes("judges-ids")) {
     needs.prefersHome(name);
   }
-  if (usesObjectIds.test(own) || describesServer.test(own) || own === "tableoid") {
+  if (routing.includes("object-ids") || own === "tableoid") {
     needs.traits.add("object ids");
   }
   if (own === "set_config") {
@@ -79,7 +59,7 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   }
   readMapFunction(needs, names, scope.searchPath);
   // ctid(t) and (t).ctid are t.ctid.
-  if (ofBranch.test(own) || systemColumns.has(own)) {
+  if (routing.includes("of-branch") || systemColumns.has(own)) {
     needs.traits.add("varies").add("of branch");
   }
   // The order of rows differs between shards.
@@ -187,7 +167,7 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
         readCall(needs, value as FuncCall, scope);
         return true;
       case "typeName":
-        if (usesObjectIds.test(namesOf((value as TypeName).names).at(-1) ?? "")) {
+        if (objectIdTypes.test(namesOf((value as TypeName).names).at(-1) ?? "")) {
           needs.traits.add("object ids");
         }
         return true;

@@ -3,6 +3,7 @@
  * functions that they call. Before a large write, the gateway reads that code. The order doesn't matter if the code only
  * computes values, and perhaps sends one constant notification, which a transaction delivers once.
  */
+import { builtInNamed } from "../built-ins.ts";
 import { quotedText, type Token, tokensOf } from "./tokens.ts";
 
 /** Its name, language, volatility and text, and "t" if it is the function of a trigger that can be deferred. */
@@ -27,8 +28,9 @@ export const namedFunctionsSql = (names: readonly string[]): string =>
 
 export type Code = { readonly calls: readonly string[]; readonly notifications: readonly string[] };
 
+/** Besides the random built-in functions: those of common extensions, and triggers that only fill their row. */
 const harmlessVolatile =
-  /^(random|random_normal|clock_timestamp|timeofday|gen_random_\w+|uuidv\d|uuid_generate_\w+|moddatetime|tsvector_update_trigger\w*)$/;
+  /^(gen_random_\w+|uuidv\d|uuid_generate_\w+|moddatetime|tsvector_update_trigger\w*)$/;
 
 /** Words of statements that use tables or have effects, and of messages to the client. */
 const acts =
@@ -83,7 +85,8 @@ export function readCode([name, language, volatility, text, isDeferrable]: Funct
   if (language === "plpgsql" || language === "sql") {
     return readText(text ?? "");
   }
-  const isHarmless = volatility !== "v" || harmlessVolatile.test(name ?? "");
+  const isHarmless =
+    volatility !== "v" || builtInNamed(name ?? "")?.class === "random" || harmlessVolatile.test(name ?? "");
   return (language === "c" || language === "internal") && isHarmless
     ? { calls: [], notifications: [] }
     : undefined;

@@ -1,0 +1,356 @@
+/** Code on every shard sees one session: its temporary objects, its backend and its call stack. */
+import { readFileSync } from "node:fs";
+import { builtInNamed } from "@quorate/sharding/internal/built-ins.ts";
+import t, { type Test } from "tap";
+import { bound, type Step, startTwins } from "./lib/twins.ts";
+
+const twins = await startTwins(t);
+const { same, errorsOf } = twins;
+
+/** Key 1 is at home, and the keys 2 and 4 are on the two other shards. */
+const keys = [1, 2, 4];
+
+const fn = (head: string, body: string, options = ""): string =>
+  `create or replace function ${head} language plpgsql ${options} as $$ ${body} $$`;
+
+/** Replaces the code of the trigger that fills the column "note". */
+const stamps = (body: string, variables = ""): string =>
+  fn("stamp() returns trigger", `declare ${variables} begin new.note := 'nobody'; ${body}; return new; end`);
+
+const update = (k: number): string => `update accounts set total = 1 where k = ${k} returning note`;
+const updates = keys.map(update);
+
+async function onShards(t: Test, sql: string): Promise<void> {
+  t.equal(await errorsOf(sql), "", sql);
+}
+
+const briefly = (t: Test, steps: readonly Step[], fails = 0) =>
+  same(t, ["begin", ...steps, "rollback"], fails);
+
+await t.test("the schema", async (t) => {
+  await same(t, [
+    "create table accounts (k int, total int default 0, note text)",
+    "create table docs (k int, id int)",
+    "create table members (k int, email text unique, made timestamptz default '2026-01-01')",
+    "create table plans (k int, email text unique); create table sessions (pid int, k int)",
+    "create table guests (k int, email text unique)",
+  ]);
+  await onShards(
+    t,
+    `select quorate.shard_table('accounts', 'k'), quorate.shard_table('docs', 'k'), quorate.shard_table('members', 'k'),
+      quorate.reference_table('plans'), quorate.reference_table('sessions')`,
+  );
+  await same(t, [
+    "insert into accounts values (1), (2), (4); insert into docs values (1, 1), (2, 2), (4, 3), (2, 5)",
+    stamps("null"),
+    "create trigger stamp before update on accounts for each row execute function stamp()",
+    "alter table docs enable row level security, force row level security; create policy own on docs using (true)",
+  ]);
+});
+
+const found = (condition: string): string => `if ${condition} then new.note := 'found'; end if`;
+const caught = (statement: string): string =>
+  `begin ${statement}; new.note := 'found'; exception when others then null; end`;
+
+/** The ways to look for the table and the function that have this prefix. */
+const tests = (name: string): string[] => [
+  found(`to_regclass('pg_temp.${name}_table') is not null`),
+  found(`exists (select from (values (true)) v (x) where x = (to_regclass('${name}_table') is not null))`),
+  found(`to_regtype('${name}_table') is not null`),
+  found(`to_regtype('pg_temp.${name}_table[]') is not null`),
+  found(`pg_input_is_valid('${name}_table', 'regclass')`),
+];
+const uses = (name: string): string[] => [
+  caught(`perform from ${name}_table`),
+  caught(`perform has_table_privilege('${name}_table', 'select')`),
+  caught(`perform pg_temp.${name}_function()`),
+  caught(`perform null::${name}_table`),
+  caught(`perform null::pg_temp.${name}_table`),
+  found(`to_regproc('pg_temp.${name}_function') is not null`),
+  found(`to_regprocedure('pg_temp.${name}_function()') is not null`),
+  found(`exists (select from pg_class where oid = to_regclass('${name}' || '_table'))`),
+  found(`exists (select from pg_tables where tablename like '${name}%')`),
+  found(`exists (select from information_schema.tables where upper(table_name) = upper('${name}_table'))`),
+  found(`exists (select from pg_class where relnamespace = pg_my_temp_schema() and relname ~ '^${name}')`),
+  found(`exists (select from pg_proc where proname = '${name}_function')`),
+  found(`exists (select from pg_type where typname = '${name}_table')`),
+];
+
+await t.test("code away from home doesn't miss the session's temporary objects", async (t) => {
+  await same(t, [
+    "create temp table my_table ()",
+    "create function pg_temp.my_function() returns int language sql as 'select 1'",
+  ]);
+  const answered = [
+    ...tests("my"),
+    ...tests("other"),
+    ...uses("other").filter((each) => !/(perform |::)pg_temp/.test(each)),
+    found("pg_my_temp_schema() <> 0"),
+    "select string_agg(attname, ',' order by attnum) into new.note from pg_attribute where attrelid = tg_relid and attnum > 0",
+    "select count(*) into new.note from pg_tables where schemaname = 'public' and tablename not like 'pg%'",
+    "select count(*) into new.note from pg_tables where schemaname = 'public' and tablename = 'my_table'",
+    "select count(*) into new.note from pg_class where oid = tg_relid and relpersistence = 't'",
+    "select count(*) into new.note from information_schema.columns where table_name = tg_table_name",
+  ];
+  const refused = [
+    ...uses("my"),
+    found("exists (select from pg_class where relpersistence = 't')"),
+    found("exists (select from pg_class where relnamespace = pg_my_temp_schema())"),
+  ];
+  const cases = [...answered, ...refused];
+  const runs = (code: string): string =>
+    `update accounts set total = ${cases.indexOf(code)} where k = 2 returning note /* ${code} */`;
+  await same(t, [
+    stamps(`case new.total ${cases.map((code, at) => `when ${at} then ${code};`).join(" ")} end case`),
+    ...answered.map(runs),
+  ]);
+  for (const code of refused) {
+    t.match(await errorsOf(runs(code)), /CQR011.*temporary/, code);
+  }
+  await onShards(t, `begin; ${stamps("perform from my_table")}`);
+  t.match(
+    await errorsOf(
+      "do $$ begin update accounts set total = 1 where k = 2; exception when undefined_table then null; end $$",
+    ),
+    /CQR011.*temporary/,
+    "the handler is on another shard than the trigger",
+  );
+  await onShards(t, "rollback");
+  await same(t, ["discard temp"]);
+});
+
+await t.test("other shards follow the temporary tables as they come and go", async (t) => {
+  const extended = keys.map((k) =>
+    bound("update accounts set total = 1 where k = $1 returning note", `${k}`),
+  );
+  await same(t, [
+    stamps(found("to_regclass('pg_temp.mark') is not null")),
+    ...extended,
+    "create temp table mark ()",
+    ...extended,
+    "update accounts set total = 2",
+    "select note from accounts order by k",
+    "begin; savepoint s; drop table mark",
+    ...updates,
+    "rollback to s",
+    ...updates,
+    "commit",
+  ]);
+  const other = await twins.client();
+  t.same((await other.query(update(2))).rows, [{ note: "nobody" }], "another session has none");
+  await other.end();
+  await same(t, [
+    "drop table mark",
+    ...extended,
+    "begin; create temp table mark () on commit drop",
+    ...updates,
+    "commit",
+    ...updates,
+    `do $$ begin create temp table mark () on commit drop; update accounts set total = 3 where k = 2; end $$`,
+    "select note from accounts order by k",
+    ...updates,
+  ]);
+});
+
+await t.test("a policy that reads a temporary table hides no rows silently", async (t) => {
+  const tenant = fn(
+    "tenant() returns int",
+    "begin return (select k from mine); exception when undefined_table then return null; end",
+    "stable",
+  );
+  for (const sql of ["select id from docs", "select id from docs where k = 2", "update docs set id = id"]) {
+    await onShards(t, `begin; ${tenant}; alter policy own on docs using (k = tenant())`);
+    await onShards(t, "create temp table mine as select 2 as k");
+    t.match(await errorsOf(sql), /CQR011.*temporary/, sql);
+    await onShards(t, "rollback");
+  }
+  await onShards(t, "begin; create temp table guest ()");
+  await onShards(
+    t,
+    "alter policy own on docs using (not exists (select from pg_tables where tablename = 'guest'))",
+  );
+  t.match(await errorsOf("select id from docs where k = 2"), /CQR011.*temporary/);
+  await onShards(t, "rollback");
+});
+
+await t.test("a transaction has one backend on all shards", async (t) => {
+  await briefly(t, [
+    "alter policy own on docs using (k in (select k from sessions where pid = pg_backend_pid()))",
+    "insert into sessions values (pg_backend_pid(), 2)",
+    "select id from docs order by 1",
+    "select id from docs where k = 2 order by 1",
+  ]);
+  const backend = "concat_ws(' ', pg_backend_pid(), inet_client_addr(), inet_client_port())";
+  const isOwn = `select k, note = ${backend} from accounts order by k`;
+  await same(t, [stamps(`new.note := ${backend}`), "begin", "update accounts set total = 1 where k = 2"]);
+  await same(t, ["savepoint s", "update accounts set total = 1 where k in (1, 4)", isOwn, "commit"]);
+  await same(t, ["update accounts set total = 2 where k = 4", "update accounts set total = 2", isOwn]);
+  await briefly(t, [
+    stamps("select state into new.note from pg_stat_activity where pid = pg_backend_pid()"),
+    ...updates,
+    stamps("select state into new.note from pg_stat_activity where pid = me", "me int := pg_backend_pid();"),
+    ...updates,
+    stamps("select count(*) > 0 into new.note from pg_locks where pid = pg_backend_pid()"),
+    ...updates,
+  ]);
+});
+
+await t.test("a called statement has its caller's stack, time and role", async (t) => {
+  await briefly(t, [
+    stamps("get diagnostics new.note = pg_context"),
+    fn(
+      "blessed() returns void",
+      `begin ${keys.map((k) => `update accounts set total = 0 where k = ${k};`).join(" ")} end`,
+    ),
+    "select blessed()",
+    "select note from accounts order by k",
+    stamps("new.note := statement_timestamp() || current_setting('role') || current_query()"),
+    "select blessed()",
+    "select count(distinct note) from accounts",
+  ]);
+});
+
+await t.test(
+  "each built-in function that isn't immutable has a class, and the extension agrees",
+  async (t) => {
+    const client = await (twins.servers[0] as (typeof twins.servers)[number]).connect("", "app");
+    const { rows } = await client.query<{ name: string; varies: boolean; call: string }>(
+      `select proname as name, provolatile = 's' and quorate.varies(provolatile, pronamespace, proname) as varies,
+      format('%I(%s)', proname, (select string_agg(format('(select null::%s)', a::regtype), ',') from unnest(proargtypes) a)) as call
+    from pg_proc where oid < 16384 and pronamespace = 'pg_catalog'::regnamespace and provolatile <> 'i'`,
+    );
+    await client.end();
+    const classOf = (name: string) => builtInNamed(name)?.class;
+    const namesOf = (test: (row: (typeof rows)[number]) => boolean): string[] => [
+      ...new Set(rows.filter(test).map(({ name }) => name)),
+    ];
+    t.same(
+      namesOf(({ name }) => classOf(name) === undefined),
+      [],
+      "add these to lib/sharding/src/built-ins.ts",
+    );
+    t.same(
+      namesOf(({ name, varies }) => varies && classOf(name) === "same"),
+      [],
+      "quorate.varies() knows better",
+    );
+
+    const source = (file: string): string =>
+      readFileSync(new URL(`../../extension/src/sharding/${file}.c`, import.meta.url), "utf8");
+    /** The macro of an overloaded function ends with the types of its arguments. */
+    const namedIn = (...files: string[]): string[] =>
+      files.flatMap((file) =>
+        [...source(file).matchAll(/\bF_(\w+)/g)].flatMap(([, macro = ""]) =>
+          namesOf(({ name }) => `${macro.toLowerCase()}_`.startsWith(`${name}_`))
+            .sort()
+            .slice(-1),
+        ),
+      );
+    const replaced = namedIn(
+      ...["planner/substitutes", "planner/sequence_calls", "executor/sizes"],
+      ...["calls/session_locks", "calls/maintenance", "calls/hidden_tables"],
+    );
+    t.same(
+      replaced.filter((name) => classOf(name) !== "carried"),
+      [],
+      "what the extension replaces is carried",
+    );
+    // A context has statement_timestamp().
+    const known = [
+      ...replaced,
+      ...namedIn("calls/stand_ins", "calls/built_ins", "guards/guards"),
+      "statement_timestamp",
+    ];
+    t.same(
+      namesOf(({ name }) => classOf(name) === "carried" && !known.includes(name)),
+      [],
+      "and the other way round",
+    );
+
+    await same(t, [
+      fn("stamp() returns trigger", `begin ${caught("execute 'select ' || new.note")}; return new; end`),
+    ]);
+    for (const { call } of rows.filter(
+      ({ name }) => classOf(name) === "refused" && !/^lo_(im|ex)port/.test(name),
+    )) {
+      t.match(await errorsOf(`update accounts set note = '${call}' where k = 2`), /CQR011/, call);
+    }
+    await same(t, [
+      "select lo_from_bytea(4711, 'x')",
+      "update accounts set note = 'lo_get(4711)' where k = 1 returning note",
+      "update accounts set note = 'pg_is_in_recovery()' where k = 2 returning note",
+    ]);
+  },
+);
+
+await t.test("a statement that is started again finds what its first attempt found", async (t) => {
+  const calls = (name: string, body: string): Step[] => [
+    fn(
+      `${name}() returns text`,
+      `declare c refcursor := '${name}'; x text := 'done'; begin ${body}; update accounts set total = 5 where k = 2; return x; end`,
+    ),
+    bound(`select ${name}()`),
+  ];
+  await same(t, [
+    stamps("null"),
+    "create sequence counter; select nextval('counter')",
+    ...calls("current_value", "x := currval('counter'); perform nextval('counter')"),
+    `create table jobs (n int); ${fn(
+      "takes() returns trigger",
+      "declare c refcursor := 'closes'; begin fetch c into new.n; update accounts set total = 6 where k = 2; return new; end",
+    )}; create trigger takes before insert on jobs for each row execute function takes()`,
+    "declare closes cursor with hold for select generate_series(1, 5)",
+    "insert into jobs values (0) returning n",
+    ...calls("closes", "fetch c into x; close c"),
+    "do $$ begin execute 'prepare once as select 1'; end $$",
+    ...calls("deallocates", "begin execute 'deallocate once'; exception when others then x := 'gone'; end"),
+    "select setseed(0.5)",
+    ...calls("draws", "x := random()"),
+    "do $$ begin perform random(); commit; end $$",
+    "select random()",
+  ]);
+});
+
+await t.test("Sequelize's findOrCreate() commits", async (t) => {
+  const create = (table: string, k: number, email: string): string =>
+    `CREATE OR REPLACE FUNCTION pg_temp.testfunc(OUT response "${table}", OUT sequelize_caught_exception text) RETURNS RECORD AS $f$
+      BEGIN INSERT INTO "${table}" ("k","email") VALUES (${k},'${email}') RETURNING * INTO response;
+      EXCEPTION WHEN unique_violation THEN GET STACKED DIAGNOSTICS sequelize_caught_exception = PG_EXCEPTION_DETAIL; END $f$ LANGUAGE plpgsql;
+      SELECT (testfunc.response)."k", (testfunc.response)."email", testfunc.sequelize_caught_exception FROM pg_temp.testfunc();
+      DROP FUNCTION IF EXISTS pg_temp.testfunc();`;
+  for (const table of ["guests", "members", "plans"]) {
+    const find = `select k from ${table} where email = 'a' limit 1`;
+    await same(
+      t,
+      [
+        ...["start transaction", find, create(table, 2, "a"), "commit"],
+        ...["start transaction", create(table, 4, "a"), find, "commit"],
+        ...["start transaction", update(4), "savepoint s", create(table, 2, "b"), create(table, 1, "c")],
+        ...["savepoint s", create(table, 4, "d"), "rollback to s"],
+        ...[
+          create(table, 4, "e").replace("FROM pg_temp", ", 1 / 0 FROM pg_temp"),
+          "rollback to s",
+          update(2),
+          "commit",
+        ],
+        ...[
+          "begin",
+          ...create(table, 2, "h")
+            .split(/;\n +(?=SELECT|DROP)/)
+            .map((each) => bound(each)),
+          "commit",
+        ],
+        ...["begin", `alter table ${table} add later int`, create(table, 2, "i"), "commit"],
+        create(table, 4, "j"),
+        `select k, email from ${table} order by 2`,
+      ],
+      1,
+    );
+    // The first attempt may get 40001, because a function can't extend a snapshot.
+    const once = ["start transaction isolation level serializable", find, create(table, 4, "f")];
+    for (const step of [...once, "rollback"]) {
+      t.match(await errorsOf(step), /^$|C40001/);
+    }
+    await same(t, [...once, "commit"]);
+  }
+});
