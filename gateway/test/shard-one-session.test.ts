@@ -2,6 +2,8 @@
 import { readFileSync } from "node:fs";
 import { builtInNamed } from "@quorate/sharding/internal/built-ins.ts";
 import t, { type Test } from "tap";
+import { failure } from "../src/shards/connections/messages.ts";
+import { backendAtHome } from "../src/shards/questions/backend.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
 
 const twins = await startTwins(t);
@@ -69,7 +71,7 @@ const uses = (name: string): string[] => [
   found(`to_regproc('pg_temp.${name}_function') is not null`),
   found(`to_regprocedure('pg_temp.${name}_function()') is not null`),
   found(`exists (select from pg_class where oid = to_regclass('${name}' || '_table'))`),
-  found(`exists (select from pg_tables where tablename like '${name}%')`),
+  found(`exists (select from pg_tables where tablename in ('${name}_table', 'none'))`),
   found(`exists (select from information_schema.tables where upper(table_name) = upper('${name}_table'))`),
   found(`exists (select from pg_class where relnamespace = pg_my_temp_schema() and relname ~ '^${name}')`),
   found(`exists (select from pg_proc where proname = '${name}_function')`),
@@ -91,6 +93,13 @@ await t.test("code away from home doesn't miss the session's temporary objects",
     "select count(*) into new.note from pg_tables where schemaname = 'public' and tablename = 'my_table'",
     "select count(*) into new.note from pg_class where oid = tg_relid and relpersistence = 't'",
     "select count(*) into new.note from information_schema.columns where table_name = tg_table_name",
+    "perform from pg_class where relispartition and relname like 'my_%'",
+    "perform from pg_class where relispartition and relname = 'my_table'",
+    "perform from pg_class where relispartition and right(relname, 6)::int >= 202601",
+    "perform from pg_class where relnatts > 999 and right(relname, 6)::int >= 202601",
+    "perform from pg_class join pg_inherits on inhrelid = oid where relname like 'my_%'",
+    "perform from pg_namespace where nspowner = 0 and right(nspname, 6)::int > 0",
+    "perform from pg_tables where schemaname = current_schema() and tablename = 'my_table'",
   ];
   const refused = [
     ...uses("my"),
@@ -173,26 +182,61 @@ await t.test("a policy that reads a temporary table hides no rows silently", asy
   await onShards(t, "rollback");
 });
 
-await t.test("a transaction has one backend on all shards", async (t) => {
+await t.test("a policy finds the session's row in a reference table by its backend", async (t) => {
   await briefly(t, [
     "alter policy own on docs using (k in (select k from sessions where pid = pg_backend_pid()))",
     "insert into sessions values (pg_backend_pid(), 2)",
     "select id from docs order by 1",
     "select id from docs where k = 2 order by 1",
+    "insert into docs values (2, 6)",
   ]);
-  const backend = "concat_ws(' ', pg_backend_pid(), inet_client_addr(), inet_client_port())";
-  const isOwn = `select k, note = ${backend} from accounts order by k`;
-  await same(t, [stamps(`new.note := ${backend}`), "begin", "update accounts set total = 1 where k = 2"]);
-  await same(t, ["savepoint s", "update accounts set total = 1 where k in (1, 4)", isOwn, "commit"]);
-  await same(t, ["update accounts set total = 2 where k = 4", "update accounts set total = 2", isOwn]);
+});
+
+await t.test("the gateway tells the backend at home even if home answers no question", async (t) => {
+  const context = {
+    shardSessions: { home: "a", atHand: "a", all: [], homeBranch: { server: { processId: 4711 } } },
+    transactions: {},
+    askShard: () => Promise.reject(failure({ code: "57P03", message: "it has not answered" })),
+  };
+  t.equal(await backendAtHome(context as unknown as Parameters<typeof backendAtHome>[0]), "4711");
+});
+
+await t.test("other code finds its own backend among the shard's processes", async (t) => {
+  const activity = "select state into new.note from pg_stat_activity where";
   await briefly(t, [
-    stamps("select state into new.note from pg_stat_activity where pid = pg_backend_pid()"),
-    ...updates,
-    stamps("select state into new.note from pg_stat_activity where pid = me", "me int := pg_backend_pid();"),
-    ...updates,
-    stamps("select count(*) > 0 into new.note from pg_locks where pid = pg_backend_pid()"),
+    fn("my_activity() returns setof pg_stat_activity", "begin return query table pg_stat_activity; end"),
+    ...[
+      `${activity} pid = pg_backend_pid()`,
+      `${activity} pid is not distinct from me`,
+      `${activity} pid = any (array[me])`,
+      "select state into new.note from my_activity() where pid = pg_backend_pid()",
+      "select count(*) > 0 into new.note from pg_lock_status() where pid = pg_backend_pid()",
+      "execute format('select state from pg_stat_activity where pid = %s', pg_backend_pid()) into new.note",
+    ].flatMap((code) => [stamps(code, "me int := pg_backend_pid();"), `${update(2)} /* ${code} */`]),
+  ]);
+});
+
+await t.test("a trigger may mention large objects if it uses none", async (t) => {
+  await briefly(t, [
+    stamps(
+      `new.note := case when blob is null then 0 else length(lo_get(blob)) end;
+      perform lo_unlink(oid) from pg_am where amname = 'none'; perform lo_get(blob), lo_put(1, 0, chunk);
+      perform pg_sequence_last_value(blob); perform pg_listening_channels()`,
+      "blob oid; chunk bytea;",
+    ),
     ...updates,
   ]);
+});
+
+await t.test("a call carries only the start of a long stack", async (t) => {
+  await onShards(t, `begin; ${stamps("get diagnostics new.note = pg_context")}`);
+  await onShards(t, fn("inner_call() returns void", "begin update accounts set total = 0 where k = 2; end"));
+  await onShards(t, "do $$ begin execute format('select inner_call(), %L', repeat('é', 50000)); end $$");
+  await onShards(
+    t,
+    "select 1 / (octet_length(note) < 10000 and note ~ 'inner_call')::int from accounts where k = 2",
+  );
+  await onShards(t, "rollback");
 });
 
 await t.test("a called statement has its caller's stack, time and role", async (t) => {
@@ -216,7 +260,7 @@ await t.test(
     const client = await (twins.servers[0] as (typeof twins.servers)[number]).connect("", "app");
     const { rows } = await client.query<{ name: string; varies: boolean; call: string }>(
       `select proname as name, provolatile = 's' and quorate.varies(provolatile, pronamespace, proname) as varies,
-      format('%I(%s)', proname, (select string_agg(format('(select null::%s)', a::regtype), ',') from unnest(proargtypes) a)) as call
+      format('%I(%s)', proname, (select string_agg(format('''1''::%s', a::regtype), ',') from unnest(proargtypes) a)) as call
     from pg_proc where oid < 16384 and pronamespace = 'pg_catalog'::regnamespace and provolatile <> 'i'`,
     );
     await client.end();
@@ -273,8 +317,10 @@ await t.test(
     for (const { call } of rows.filter(
       ({ name }) => classOf(name) === "refused" && !/^lo_(im|ex)port/.test(name),
     )) {
-      t.match(await errorsOf(`update accounts set note = '${call}' where k = 2`), /CQR011/, call);
+      t.match(await errorsOf(`update accounts set note = $$${call}$$ where k = 2`), /CQR011/, call);
     }
+    await same(t, ["create function size_of(oid) returns int language sql as 'select length(lo_get($1))'"]);
+    t.match(await errorsOf("update accounts set note = 'size_of(1)' where k = 2"), /CQR011/, "not inlined");
     await same(t, [
       "select lo_from_bytea(4711, 'x')",
       "update accounts set note = 'lo_get(4711)' where k = 1 returning note",

@@ -50,7 +50,7 @@ const table: readonly (readonly [BuiltInClass, readonly Routing[], string])[] = 
   [
     "carried",
     [],
-    `current_query inet_client_(addr|port) pg_my_temp_schema to_regtype pg_input_is_valid set_config
+    `current_query pg_my_temp_schema to_regtype pg_input_is_valid set_config
     pg_current_wal_(flush_|insert_)?lsn pg_logical_emit_message
     brin_(summarize_new_values|summarize_range|desummarize_range) gin_clean_pending_list`,
   ],
@@ -58,22 +58,22 @@ const table: readonly (readonly [BuiltInClass, readonly Routing[], string])[] = 
     "refused",
     ["home"],
     `lo_(close|creat|create|export|from_bytea|get|import|open|put|unlink|(lseek|tell|truncate)(64)?) loread lowrite
-    pg_listening_channels pg_sequence_last_value`,
+    pg_sequence_last_value`,
   ],
-  ["refused", ["object-ids"], "pg_get_sequence_data has_largeobject_privilege"],
+  ["refused", ["object-ids"], "has_largeobject_privilege"],
   ["same", ["home"], "(cursor|database|query|schema|table)_to_xml(schema|_and_xmlschema)? ts_stat"],
-  ["local", ["home"], "pg_(cancel|terminate)_backend pg_notification_queue_usage"],
+  ["local", ["home"], "pg_(cancel|terminate)_backend pg_notification_queue_usage pg_listening_channels"],
   [
     "local",
     ["object-ids"],
     `pg_stat_get_\\w+ pg_tablespace_size pg_relation_file(node|path) pg_get_(aios|backend_memory_contexts|loaded_modules)
-    pg_get_(multixact_members|replication_slots|shmem_allocations(_numa)?|wait_events)
+    pg_get_(multixact_members|sequence_data|replication_slots|shmem_allocations(_numa)?|wait_events)
     pg_get_wal_(replay_pause_state|resource_managers|summarizer_state)`,
   ],
   [
     "local",
     [],
-    `inet_server_(addr|port) pg_(postmaster_start|conf_load)_time pg_config pg_show_all_file_settings pg_reload_conf
+    `inet_(client|server)_(addr|port) pg_(postmaster_start|conf_load)_time pg_config pg_show_all_file_settings pg_reload_conf
     pg_(hba_file_rules|ident_file_mappings) pg_control_(checkpoint|init|recovery|system) pg_(jit|numa)_available
     pg_cursor pg_prepared_(statement|xact) pg_lock_status pg_(safe_snapshot_)?blocking_pids setseed currtid2
     pg_isolation_test_session_is_blocked pg_export_snapshot mxid_age pg_last_committed_xact

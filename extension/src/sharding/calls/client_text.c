@@ -97,7 +97,7 @@ shard_client_text(void)
 	if (asked_at != quorate_request_time())
 	{
 		StringInfo	question = makeStringInfo();
-		StringInfo	answer = shard_ask_others_at_length("text", question);
+		StringInfo	answer = shard_ask_gateway("text", question, "");
 		char	   *last = asked;
 
 		asked = MemoryContextStrdup(TopMemoryContext, pg_client_to_server(answer->data, answer->len));

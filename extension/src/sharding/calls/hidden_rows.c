@@ -5,8 +5,10 @@
  *
  * This shard's catalogs lack the rows of those objects (hidden_tables.c).  So we make up each
  * such row, and try the conditions of the plan's scans on it.  A query is refused if they let that
- * row pass, but not that of an unrelated permanent object.  A query that passes both lists
- * objects of all kinds, or joins them by their OIDs, and such code needn't care for temporary ones.
+ * row pass, and an equality keeps out that of an unrelated permanent object.  Any other query lists
+ * objects, or joins them by their OIDs, and such code needn't care for temporary ones.
+ *
+ * The query itself might never apply a condition to that row, so we try only those that can't fail on it.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -53,7 +55,8 @@ typedef struct Trial
 	Scan	   *scan;
 	Oid			catalog;
 	Row			row;
-	bool		is_unknown;		/* the condition needs more than the row tells */
+	bool		is_unknown;		/* the condition needs more than the row tells, or could fail */
+	bool		tries_only_equalities;
 } Trial;
 
 static List *
@@ -86,6 +89,31 @@ column_of(Node *node, Scan *scan)
 	return IsA(node, Var) ? ((Var *) node)->varattno : 0;
 }
 
+static bool
+may_fail(Oid function, void *context)
+{
+	return !get_func_leakproof(function) && function != F_LOWER_TEXT && function != F_UPPER_TEXT &&
+		function != F_NAMELIKE && function != F_NAMENLIKE && function != F_NAMEREGEXEQ && function != F_NAMEREGEXNE;
+}
+
+static bool
+can_try(Node *node)
+{
+	if (IsA(node, Var) || IsA(node, SubPlan) || (IsA(node, Param) && ((Param *) node)->paramkind != PARAM_EXTERN))
+		return false;
+	/* current_schemas(true) lacks the temporary schema here. */
+	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_CURRENT_SCHEMAS)
+		return equal(linitial(((FuncExpr *) node)->args), makeBoolConst(false, false));
+	return !(IsA(node, CoerceToDomain) || check_functions_in_node(node, may_fail, NULL)) || !contain_var_clause(node);
+}
+
+static bool
+is_equality(Node *condition)
+{
+	return IsA(condition, OpExpr) ? get_oprrest(((OpExpr *) condition)->opno) == F_EQSEL :
+		IsA(condition, ScalarArrayOpExpr) && get_oprrest(((ScalarArrayOpExpr *) condition)->opno) == F_EQSEL;
+}
+
 static Node *
 with_row(Node *node, Trial *trial)
 {
@@ -101,9 +129,11 @@ with_row(Node *node, Trial *trial)
 		value = ObjectIdGetDatum(trial->row.schema);
 	else if (column == Anum_pg_class_relpersistence && trial->catalog == RelationRelationId)
 		value = CharGetDatum(trial->row.persistence);
+	else if (column == Anum_pg_class_relispartition && trial->catalog == RelationRelationId)
+		value = BoolGetDatum(false);
 	else
 	{
-		trial->is_unknown |= IsA(node, Var) || IsA(node, SubPlan) || (IsA(node, Param) && ((Param *) node)->paramkind != PARAM_EXTERN);
+		trial->is_unknown |= !can_try(node);
 		return trial->is_unknown ? node : expression_tree_mutator(node, with_row, trial);
 	}
 	return (Node *) makeConst(var->vartype, -1, var->varcollid, get_typlen(var->vartype), value, false, get_typbyval(var->vartype));
@@ -136,8 +166,7 @@ may_pass(Trial trial, Row row, ExprContext *context)
 		if (asks_for_oid(condition, trial))
 			return false;
 		test = with_row(condition, &trial);
-		/* current_schemas() lacks the temporary schema here. */
-		if (trial.is_unknown || (trial.catalog == NamespaceRelationId ? contain_mutable_functions : contain_volatile_functions) (test))
+		if (trial.is_unknown || contain_volatile_functions(test) || (trial.tries_only_equalities && !is_equality(condition)))
 			continue;
 		if (!DatumGetBool(ExecEvalExpr(ExecInitExprWithParams((Expr *) test, context->ecxt_param_list_info), context, &is_null)) || is_null)
 			return false;
@@ -175,6 +204,7 @@ singles_out(QueryDesc *query, Trial trial, const char *name, ExprContext *contex
 		!(may_pass(trial, (Row) {name, own_schema, RELPERSISTENCE_TEMP}, context) ||
 		  may_pass(trial, (Row) {name, shard_temporary_schema(), RELPERSISTENCE_TEMP}, context)))
 		return false;
+	trial.tries_only_equalities = true;
 	return !may_pass(trial, (Row) {OidIsValid(own) ? name : "unrelated", OTHER_SCHEMA, RELPERSISTENCE_PERMANENT}, context) ||
 		(OidIsValid(own) ? strstr(query->sourceText, "pg_my_temp_schema") != NULL && has_name(query, name) : has_name(query, name));
 }

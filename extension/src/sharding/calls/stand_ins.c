@@ -12,7 +12,8 @@
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
  *	current_query()		gives the client's statement, see client_text.c
  *	to_regclass()		away from home, it and its relatives know of the session's temporary objects, see hidden_tables.c
- *	pg_backend_pid()	away from home, it and the client's address are those of home's backend, see built_ins.c
+ *	pg_backend_pid()	in a policy that looks for it in a reference table, it is home's, see built_ins.c
+ *	large objects		away from home they are refused, as is pg_sequence_last_value(), see built_ins.c
  *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
  *
  * Where a stand-in can't ask, it runs the original, which the guards then judge.
@@ -30,7 +31,6 @@
 #include "catalog/pg_type.h"
 #include "commands/sequence.h"
 #include "commands/trigger.h"
-#include "common/string.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
@@ -66,6 +66,16 @@ is_about_advisory_locks(Oid function)
 	return shard_is_about_session_locks(function) || (!this_shard.is_home && shard_takes_advisory_lock(function));
 }
 
+/* It goes by names, because PostgreSQL 17 lacks some of these functions. */
+static bool
+needs_state_at_home(Oid function)
+{
+	const char *name = !this_shard.is_home && function < FirstNormalObjectId ? get_func_name(function) : NULL;
+
+	return name != NULL && (strncmp(name, "lo_", 3) == 0 || function == F_LOREAD || function == F_LOWRITE ||
+							strcmp(name, "has_largeobject_privilege") == 0 || function == F_PG_SEQUENCE_LAST_VALUE);
+}
+
 /*
  * Planning
  */
@@ -78,7 +88,7 @@ typedef struct Redirection
 	bool		has_originals;
 	Oid			stand_in;
 	bool		is_compared;	/* with a column, whose index a volatile stand-in would make useless */
-	bool		is_about_processes; /* of this server, so pg_backend_pid() must stay its own */
+	bool		is_in_policy;
 	Query	   *query;			/* the innermost one */
 	bool		has_sublink;	/* we have added one to that */
 } Redirection;
@@ -146,7 +156,7 @@ describes_session(FuncExpr *call, Redirection *how)
 		describes = may_name_temporary_table(linitial(call->args)) &&
 			!(how->is_compared && (changes_with_rows((Node *) call, NULL) || contain_volatile_functions((Node *) call)));
 	else
-		describes = shard_describes_backend(call->funcid) && !(call->funcid == F_PG_BACKEND_PID && how->is_about_processes);
+		describes = false;
 	return describes && (how->text == NULL || strstr(how->text, OWN_QUESTION) == NULL);
 }
 
@@ -163,44 +173,50 @@ needs_stand_in(Node *node, Redirection *how)
 	if (!IsA(node, FuncExpr))
 		return IsA(node, NextValueExpr);
 	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || call->funcid == F_CURRENT_QUERY || describes_session(call, how) ||
-		(how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) || is_about_advisory_locks(call->funcid);
+		(how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) || is_about_advisory_locks(call->funcid) ||
+		needs_state_at_home(call->funcid);
 }
 
 static bool
-is_process_column(Node *node, Query *query)
+is_reference_column(Node *node, Query *query)
 {
-	Var		   *var = (Var *) node;
-	RangeTblEntry *entry = IsA(node, Var) && var->vartype == INT4OID && var->varlevelsup == 0 && var->varattno > 0 ?
-		rt_fetch(var->varno, query->rtable) : NULL;
+	RangeTblEntry *entry = IsA(node, Var) && ((Var *) node)->varlevelsup == 0 ? rt_fetch(((Var *) node)->varno, query->rtable) : NULL;
 
-	return entry != NULL && OidIsValid(entry->relid) && entry->relid < FirstNormalObjectId &&
-		pg_str_endswith(get_attname(entry->relid, var->varattno, false), "pid");
+	return entry != NULL && entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_REFERENCE;
 }
 
-/* Finds the operand or the argument that a query takes for the id of a process of this server. */
+/* Finds the call in "column = pg_backend_pid()", if the column is one of a reference table. */
 static ListCell *
-process_in(Node *node, Redirection *how)
+backend_in(Node *node, Redirection *how)
 {
-	OpExpr	   *test = (OpExpr *) node;
+	List	   *sides = IsA(node, OpExpr) && ((OpExpr *) node)->opfuncid == F_INT4EQ ? ((OpExpr *) node)->args : NIL;
 
-	if (this_shard.is_home || !how->has_calls)
-		return NULL;
-	if (IsA(node, FuncExpr))
-		return shard_takes_process(((FuncExpr *) node)->funcid) ? list_head(((FuncExpr *) node)->args) : NULL;
-	for (int side = 0; IsA(node, OpExpr) && (test->opfuncid == F_INT4EQ || test->opfuncid == F_INT4NE) && side < 2; side++)
+	foreach_ptr(Node, side, !this_shard.is_home && how->has_calls ? sides : NIL)
 	{
-		if (is_process_column(list_nth(test->args, side), how->query))
-			return list_nth_cell(test->args, 1 - side);
+		int			place = foreach_current_index(side);
+
+		if (IsA(side, FuncExpr) && ((FuncExpr *) side)->funcid == F_PG_BACKEND_PID && is_reference_column(list_nth(sides, 1 - place), how->query))
+			return list_nth_cell(sides, place);
 	}
 	return NULL;
 }
 
-/* Sets "has_originals" and "is_about_processes". */
+static bool
+is_policy(Node *node, Query *query)
+{
+	foreach_node(RangeTblEntry, entry, IsA(node, List) ? query->rtable : NIL)
+	{
+		if (node == (Node *) entry->securityQuals)
+			return true;
+	}
+	return IsA(node, WithCheckOption) && ((WithCheckOption *) node)->kind != WCO_VIEW_CHECK;
+}
+
+/* Sets "has_originals". */
 static bool
 find_originals(Node *node, Redirection *how)
 {
 	Query	   *outer = how->query;
-	ListCell   *process;
 
 	if (node == NULL)
 		return false;
@@ -211,9 +227,7 @@ find_originals(Node *node, Redirection *how)
 		how->query = outer;
 		return false;
 	}
-	process = process_in(node, how);
-	how->is_about_processes |= process != NULL || (!this_shard.is_home && is_process_column(node, outer));
-	how->has_originals |= needs_stand_in(node, how) || (process != NULL && IsA(lfirst(process), Param));
+	how->has_originals |= needs_stand_in(node, how) || backend_in(node, how) != NULL;
 	return expression_tree_walker(node, find_originals, how);
 }
 
@@ -284,9 +298,10 @@ static Node *
 replace_originals(Node *node, Redirection *how)
 {
 	FuncExpr   *call;
-	ListCell   *process;
+	ListCell   *backend;
 	Node	   *stand_in;
 	bool		was_compared = how->is_compared;
+	bool		was_in_policy = how->is_in_policy;
 
 	if (node == NULL)
 		return NULL;
@@ -294,12 +309,14 @@ replace_originals(Node *node, Redirection *how)
 		return replace_in_query((Query *) node, how);
 	if (IsA(node, OpExpr))
 		how->is_compared = contain_var_clause(node);
+	how->is_in_policy |= is_policy(node, how->query);
 	node = expression_tree_mutator(node, replace_originals, how);
+	how->is_in_policy = was_in_policy;
 	how->is_compared = was_compared;
 	if (IsA(node, NullTest))
 		note_test_for_null((Node *) ((NullTest *) node)->arg, how);
-	if ((process = process_in(node, how)) != NULL && IsA(lfirst(process), Param))
-		lfirst(process) = make_stand_in(F_PG_BACKEND_PID, list_make1(lfirst(process)), lfirst(process), how);
+	if (how->is_in_policy && (backend = backend_in(node, how)) != NULL)
+		lfirst(backend) = computed_once(make_stand_in(F_PG_BACKEND_PID, NIL, lfirst(backend), how), how);
 	if (!needs_stand_in(node, how))
 		return node;
 	/* An identity column keeps its expression, which needs no right on the sequence. */
@@ -327,11 +344,13 @@ shard_with_stand_ins(Query *query, const char *text)
 	return (Query *) replace_originals((Node *) query, &how);
 }
 
+/* The other functions of large objects create one, which the guards see, or need lo_open() first. */
 static bool
 may_describe_session(const char *body)
 {
 	return strstr(body, "to_reg") != NULL || strstr(body, "pg_input_is_valid") != NULL || strstr(body, "pg_my_temp_schema") != NULL ||
-		strstr(body, "pg_backend_pid") != NULL || strstr(body, "inet_client_") != NULL;
+		strstr(body, "lo_get") != NULL || strstr(body, "lo_put") != NULL || strstr(body, "lo_open") != NULL || strstr(body, "lo_unlink") != NULL ||
+		strstr(body, "lo_export") != NULL || strstr(body, "has_largeobject_privilege") != NULL || strstr(body, "pg_sequence_last_value") != NULL;
 }
 
 /* A quick look at the body of an SQL function, in lower case or as a stored tree.  If it is inlined, no planner hook sees its calls. */
@@ -352,7 +371,7 @@ shard_may_need_stand_in(const char *body, bool is_sql)
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
 			shard_maintains_index(function) || is_about_advisory_locks(function) || function == F_CURRENT_QUERY ||
-			(this_shard.is_home ? function == F_NEXTVAL : function == F_PG_MY_TEMP_SCHEMA || shard_describes_backend(function) ||
+			(this_shard.is_home ? function == F_NEXTVAL : function == F_PG_MY_TEMP_SCHEMA || needs_state_at_home(function) ||
 			 OidIsValid(shard_catalog_searched_by(function, "regclass"))))
 			return true;
 	}
@@ -469,26 +488,36 @@ clients_statement(FunctionCallInfo fcinfo)
 	PG_RETURN_TEXT_P(cstring_to_text(text));
 }
 
+static Datum
+call_original(Oid function, FunctionCallInfo fcinfo)
+{
+	LOCAL_FCINFO(original, FUNC_MAX_ARGS);
+	FmgrInfo	routine;
+	Datum		result;
+
+	fmgr_info(function, &routine);
+	InitFunctionCallInfoData(*original, &routine, routine.fn_nargs, InvalidOid, NULL, NULL);
+	memcpy(original->args, &fcinfo->args[FIRST_ARGUMENT], routine.fn_nargs * sizeof(NullableDatum));
+	result = FunctionCallInvoke(original);
+	fcinfo->isnull = original->isnull;
+	return result;
+}
+
 /* The second argument is the type for pg_input_is_valid(), or else says whether the result is only tested for null. */
 static Datum
 look_up_name(Oid function, FunctionCallInfo fcinfo)
 {
-	LOCAL_FCINFO(original, 2);
-	FmgrInfo	routine;
 	bool		is_test = function == F_PG_INPUT_IS_VALID;
 	Oid			catalog = shard_catalog_searched_by(function, is_test ? text_to_cstring(PG_GETARG_TEXT_PP(FIRST_ARGUMENT + 1)) : "");
 	Datum		result;
 
 	check_once(fcinfo->flinfo, function);
-	fmgr_info(function, &routine);
-	InitFunctionCallInfoData(*original, &routine, routine.fn_nargs, InvalidOid, NULL, NULL);
-	memcpy(original->args, &fcinfo->args[FIRST_ARGUMENT], routine.fn_nargs * sizeof(NullableDatum));
-	result = FunctionCallInvoke(original);
-	if (shard_means_hidden_object(catalog, text_to_cstring(PG_GETARG_TEXT_PP(FIRST_ARGUMENT)), is_test ? DatumGetBool(result) : !original->isnull,
-								  is_test || PG_GETARG_BOOL(FIRST_ARGUMENT + 1)))
-		return is_test ? BoolGetDatum(true) : ObjectIdGetDatum(InvalidOid);
-	fcinfo->isnull = original->isnull;
-	return result;
+	result = call_original(function, fcinfo);
+	if (!shard_means_hidden_object(catalog, text_to_cstring(PG_GETARG_TEXT_PP(FIRST_ARGUMENT)), is_test ? DatumGetBool(result) : !fcinfo->isnull,
+								   is_test || PG_GETARG_BOOL(FIRST_ARGUMENT + 1)))
+		return result;
+	fcinfo->isnull = false;
+	return is_test ? BoolGetDatum(true) : ObjectIdGetDatum(InvalidOid);
 }
 
 Datum
@@ -515,9 +544,13 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		return clients_statement(fcinfo);
 	if (OidIsValid(shard_catalog_searched_by(original, "regclass")) && count == 2)
 		return look_up_name(original, fcinfo);
-	if (original == F_PG_BACKEND_PID && count == 1)
-		PG_RETURN_INT32(shard_process_here(PG_GETARG_INT32(FIRST_ARGUMENT)));
-	if ((original == F_PG_MY_TEMP_SCHEMA || shard_describes_backend(original)) && count == 0)
+	if (needs_state_at_home(original) && count == get_func_nargs(original))
+	{
+		check_once(fcinfo->flinfo, original);
+		shard_check_built_in(original);
+		return call_original(original, fcinfo);
+	}
+	if ((original == F_PG_MY_TEMP_SCHEMA || original == F_PG_BACKEND_PID) && count == 0)
 	{
 		check_once(fcinfo->flinfo, original);
 		return original == F_PG_MY_TEMP_SCHEMA ? ObjectIdGetDatum(shard_temporary_schema()) : shard_value_of_backend(original, fcinfo);

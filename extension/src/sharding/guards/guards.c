@@ -679,8 +679,6 @@ check_call(Oid function)
 	check_same_for_copies(function);
 	if (function >= FirstNormalObjectId)
 		shard_check_extension_call(function);
-	else
-		shard_check_built_in(function);
 	shard_has_unseen_draws |= function == F_NEXTVAL && this_shard.is_home;
 	if (shard_is_in_hidden_function() && function >= FirstNormalObjectId && is_opaque(function) && shard_function_varies(function))
 		shard_note_unknown_effect();

@@ -22,6 +22,7 @@
 
 #include "access/parallel.h"
 #include "access/xact.h"
+#include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
@@ -39,6 +40,9 @@
 #define STATE_DEFINER		STATE_PREFIX "definer"
 #define STATE_READ_ONLY		STATE_PREFIX "read_only"
 #define STATE_STACK			STATE_PREFIX "stack"
+
+/* A stack has the whole text of each enclosing statement, and each call carries it. */
+#define LONGEST_STACK_BYTES	4096
 
 /* While statement_timestamp() is that of another shard: its own value.  Otherwise 0. */
 static TimestampTz request_time = 0;
@@ -161,6 +165,8 @@ shard_add_stack(List *items)
 {
 	const char *stack = GetErrorContextStack();
 
+	if (stack != NULL && strlen(stack) > LONGEST_STACK_BYTES)
+		stack = psprintf("%.*s...", pg_mbcliplen(stack, strlen(stack), LONGEST_STACK_BYTES), stack);
 	return stack != NULL ? shard_add_item(items, STATE_STACK, stack, false) : items;
 }
 
