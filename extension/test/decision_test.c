@@ -82,11 +82,13 @@ static const Case cases[] = {
 	{"a far key, and a limit", {LIMITED}, {WRITES, DECLARED,.has_far_keys = true}, WAY_HERE, REASON_PROMISE},
 	{"its scans show another key", {PINNED,.values.key_is_elsewhere = true}, {CUT_OFF, DECLARED}, WAY_HERE, REASON_NO_OTHER_WAY},
 	{"they may not show it", {PINNED,.has_hidden_values = true,.values.key_is_elsewhere = true}, {CUT_OFF, DECLARED}, WAY_REFUSE, REASON_NAMES_OTHER_KEY},
+	{"the same without calls", {UNPINNED,.has_hidden_values = true,.values.key_is_elsewhere = true}, {DECLARED}, WAY_REFUSE, REASON_NAMES_OTHER_KEY},
 
 	{"a helper's ids are here", {PINNED}, {WRITES, HELPER}, WAY_HERE, REASON_PROOF},
 	{"one is missing", {PINNED,.values.id_is_missing = true}, {WRITES, HELPER}, WAY_CALL, REASON_DOUBT},
 	{"it looks up a part of an index", {LIMITED}, {WRITES, HELPER}, WAY_HERE, REASON_PROMISE},
 	{"the same without calls", {LIMITED}, {HELPER}, WAY_HERE, REASON_NO_OTHER_WAY},
+	{"only its scans can check a computed key", {LIMITED,.computes_keys = true}, {CUT_OFF, HELPER,.is_plain_read = true}, WAY_HERE, REASON_NO_OTHER_WAY},
 	{"it names nothing", {UNPINNED}, {WRITES, HELPER}, WAY_CALL, REASON_DOUBT},
 	{"the same in one of release 0.1", {UNPINNED}, {WRITES, HELPER,.is_of_first_version = true}, WAY_CALL, REASON_DOUBT},
 	{"the same, declined", {UNPINNED}, {WRITES, HELPER,.call_has_failed = true}, WAY_REFUSE, REASON_NAMES_NO_KEY},

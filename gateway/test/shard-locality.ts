@@ -1,5 +1,7 @@
 /** A query of a function stays on its shard only if it finds there what one server would find. */
+import { codeOf } from "@quorate/common";
 import t, { type Test } from "tap";
+import { startShards, withoutCalls } from "./lib/shards.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
 
 const twins = await startTwins(t);
@@ -252,4 +254,106 @@ await t.test("a query doesn't keep to the shard of a setting that has changed si
     t.match(await errorsOf(`select ${name}(4)`), /C0A000.*setting/, name);
   }
   await same(t, ["drop function fired cascade"]);
+});
+
+const items = `create table items (k int not null, id int primary key, n int default 0);
+  create view titles as select * from projects; create view totals as select * from orders`;
+const plans = ["force_custom_plan", "force_generic_plan"];
+
+/** Replaces the helper of the declared function asks(). */
+const helps = (query: string, plan: string): string =>
+  fn(
+    "helps(own int, other int) returns text",
+    `declare s text; nobody int; begin ${query} into s; return s; end`,
+    `set plan_cache_mode = ${plan}`,
+  ).replace("create", "create or replace");
+const asks = fn("asks(own int, other int) returns text", "begin return helps(own, other); end");
+const declaresAsks = "select quorate.shard_function('asks(int, int)', 'own')";
+
+/** Only the plan shows that these keep to the key "other". */
+const limitedByPlan = [
+  ["select title from titles where k = other", "p2"],
+  ["select title from titles where id = 100 + other", "p2"],
+  ["with p as (select * from projects) select title from p where k = other", "p2"],
+  ["select n from (select k, count(*) n from tasks group by k) q where k = other", "1"],
+  ["select count(*) from (select k from tasks union all select k from projects) q where k = other", "2"],
+  ["select count(*) from totals o join lines on order_id = o.id where k = other", "2"],
+  ["select count(*) from tasks where project = 100 + other and (nobody is null or k = nobody)", "1"],
+  [
+    "select name from projects p, lateral (select name from orgs where k = p.id - 100 + other - own offset 0) o where p.k = own",
+    "b",
+  ],
+] as const;
+
+const keyOrId = [
+  "select count(*) from items where k = own or id = other + 1",
+  "select count(*) from items where (own = 2 and k = own) or id = other + 1",
+  "with u as (update items set n = 1 where k = own or id = other + 1 returning n) select sum(n) from u",
+];
+
+await t.test("a helper finds the rows of an id or a key that only running it shows", async (t) => {
+  await same(t, [items, asks]);
+  await onShards(t, `select quorate.shard_table('items', 'k'); ${declaresAsks}`);
+  await same(t, ["insert into items values (2, 3), (4, 5)"]);
+  for (const plan of plans) {
+    for (const query of [...keyOrId, ...limitedByPlan.map(([each]) => each)]) {
+      await briefly(t, [helps(query, plan), "select asks(2, 2)", "select asks(2, 4)"]);
+    }
+  }
+});
+
+const movesAtCursor = `create function moves(own int, target int) returns int language plpgsql as $$
+  declare c cursor for select from lines where id = 21 for update; s int; begin open c; move c;
+  update lines set order_id = target where current of c returning (select total from orders where id = order_id) into s;
+  return s; end $$`;
+const declaresMoves = "select quorate.shard_function('moves(int, int)', 'own')";
+
+await t.test("a write that can't become a call doesn't join a row that leaves", async (t) => {
+  await same(t, [movesAtCursor]);
+  await onShards(t, declaresMoves);
+  await briefly(t, ["select moves(2, 2)"]);
+  t.match(await errorsOf("select moves(2, 3)"), /C0A000.*key of another shard/);
+});
+
+await t.test("without calls, declared code and its helpers give the right answer or an error", async (t) => {
+  const client = await (await startShards(t, { shards: 3, ...withoutCalls })).client();
+  const outcome = (text: string) =>
+    client.query({ text, rowMode: "array" }).then(({ rows }) => String(rows[0]), codeOf);
+  for (const step of [
+    `create table orgs (k int primary key, name text); create table orders (k int not null, id int primary key, total int);
+      create table projects (k int, id int, title text, primary key (k, id));
+      create table tasks (k int, id int, project int, primary key (k, id)); ${items}`,
+    "select quorate.shard_table(t, 'k') from unnest('{orgs,orders,projects,tasks,items}'::regclass[]) t",
+    "alter table tasks add foreign key (k, project) references projects",
+    "create table lines (id int primary key, order_id int not null references orders)",
+    "insert into orgs values (2, 'b'), (4, 'c'); insert into items values (2, 3), (4, 5)",
+    "insert into orders values (2, 2, 30), (4, 3, 300); insert into lines values (21, 2), (22, 2), (31, 3)",
+    "insert into projects values (2, 102, 'p2'), (4, 104, 'p4'); insert into tasks values (2, 20, 102), (4, 40, 104)",
+    `${asks}; ${declaresAsks}; ${movesAtCursor}; ${declaresMoves}`,
+  ]) {
+    await client.query(step);
+  }
+  const both = async () => [await outcome("select asks(2, 2)"), await outcome("select asks(2, 4)")];
+  for (const plan of plans) {
+    for (const [query, wanted] of limitedByPlan) {
+      await client.query(helps(query, plan));
+      t.same(await both(), [wanted, "QR012"], `${plan}: ${query}`);
+    }
+    for (const query of [
+      ...keyOrId,
+      "select count(*) from titles",
+      "select count(*) from tasks where nobody is null or k = nobody",
+    ]) {
+      await client.query(helps(query, plan));
+      t.same(await both(), ["QR012", "QR012"], `${plan}: ${query}`);
+    }
+  }
+  await client.query(
+    helps("select count(*) from orgs where k in (select unnest(array[own, other]))", "auto"),
+  );
+  await client.query("select quorate.shard_function('helps(int, int)', 'own')");
+  // A nested loop would show the keys to the scan.
+  await client.query("set enable_nestloop = off");
+  t.same(await both(), ["1", "QR012"], "keys in a subquery");
+  t.same([await outcome("select moves(2, 2)"), await outcome("select moves(2, 3)")], ["30", "23503"]);
 });

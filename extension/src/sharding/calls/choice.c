@@ -370,6 +370,23 @@ facts_about(QueryDesc *query, int eflags, QueryPins *found, Query *source)
 	return facts;
 }
 
+/* A helper's plan may have a limit that its conditions don't show. */
+static PlanLimit
+limit_of_plan(QueryDesc *query, Pins *pins, Facts *facts)
+{
+	bool		is_unlimited = pins->reads == REACH_ANY || pins->values.premise_is_true;
+
+	return is_unlimited && facts->is_helper && !facts->has_all_keys && !facts->is_gathered_anyway ? shard_limit_of_plan(query) : LIMIT_NONE;
+}
+
+static Decision
+decide_as_limited(Pins *pins, Facts *facts)
+{
+	pins->reads = REACH_LIMITED;
+	pins->values.premise_is_true = false;
+	return shard_decide(pins, facts);
+}
+
 /*
  * Acting on the decision
  */
@@ -476,9 +493,12 @@ has_choice(QueryDesc *query, int eflags)
 
 /* Without calls there is no choice, but such a query may have to be refused. */
 static bool
-is_of_helper(QueryDesc *query, int eflags)
+may_be_refused(QueryDesc *query, int eflags, RangeTblEntry *notes)
 {
-	return (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && shard_is_in_helper() && shard_reads_by_promise(query, eflags);
+	bool		escapes_scans = list_nth_int(notes->coltypmods, NOTE_HAS_HIDDEN_VALUES) || list_nth_int(notes->coltypmods, NOTE_JOINS_WRITTEN_ROWS);
+
+	return (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 && (shard_is_in_helper() || (escapes_scans && !shard_gateway_has_calls())) &&
+		shard_reads_by_promise(query, eflags);
 }
 
 /*
@@ -493,6 +513,7 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 	QueryPins	found;
 	Facts		facts;
 	Decision	decision;
+	PlanLimit	limit;
 
 	if (unlikely(shard_known) && !shard_is_for_foreign_key(query, eflags))
 		shard_check_unfinished(query->plannedstmt);
@@ -500,7 +521,7 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 		shard_check_hidden_tables(query->sourceText, query->plannedstmt);
 	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))
 		shard_check_cascade_order(query->plannedstmt, false);
-	if (likely(notes == NULL) || !(has_choice(query, eflags) || is_of_helper(query, eflags)))
+	if (likely(notes == NULL) || !(has_choice(query, eflags) || may_be_refused(query, eflags, notes)))
 		return (Choice) {0};
 	found = pins_in(notes, query->plannedstmt);
 	facts = facts_about(query, eflags, &found, notes->subquery);
@@ -510,6 +531,9 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 		facts = facts_about(query, eflags, &found, notes->subquery);
 		decision = shard_decide(&found.pins, &facts);
 	}
+	limit = limit_of_plan(query, &found.pins, &facts);
+	if (limit == LIMIT_OWN_KEYS)
+		decision = decide_as_limited(&found.pins, &facts);
 	if (facts.has_calls && decision.need >= NEEDS_OTHERS_PERHAPS)
 		shard_check_cascade_order(query->plannedstmt, true);
 	while (decision.way == WAY_CALL || (decision.way == WAY_GATHER && !facts.is_gathered_anyway))
@@ -518,8 +542,19 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 			return (Choice) {.is_started = true};
 		decision = shard_decide(&found.pins, &facts);
 	}
+	/* The checks of scans may refuse what other shards can answer, so they are the last resort. */
+	if (limit == LIMIT_CHECKED)
+		decision = decide_as_limited(&found.pins, &facts);
 	override_variable(proven_local, decision.reason == REASON_PROOF ? query : NULL);
 	return (Choice) {.notes = notes,.is_refused = decision.way == WAY_REFUSE,.reason = decision.reason};
+}
+
+/* If only its plan has limited a helper's write, the pins don't show what that joins. */
+static bool
+may_join_written_rows(QueryPins *found, PlannedStmt *plan)
+{
+	return found->joins_written_rows ||
+		(found->pins.reads == REACH_ANY && (plan->hasReturning || plan->hasModifyingCTE) && plan->subplans != NIL && shard_is_in_helper());
 }
 
 /*
@@ -541,7 +576,7 @@ shard_watch_choice(QueryDesc *query, Choice choice)
 	found = pins_in(notes, query->plannedstmt);
 	if (choice.is_refused)
 		shard_refuse_promise(reason, linitial_oid(found.tables));
-	if (found.needs_rows_to_stay)
+	if (found.needs_rows_to_stay || (reason == REASON_NO_OTHER_WAY && may_join_written_rows(&found, query->plannedstmt)))
 		shard_require_rows_to_stay(query->estate);
 	if ((reason == REASON_PROOF || reason == REASON_PROMISE) && !shard_has_all_keys())
 		shard_watch_pins(&found, query, reason == REASON_PROOF, list_nth_int(notes->coltypmods, NOTE_MAY_CHANGE_CONTEXT));

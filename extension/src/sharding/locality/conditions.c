@@ -42,6 +42,14 @@
 #include "sharding/planner/planner.h"
 #include "sharding/unique/unique.h"
 
+/* promises.c can check a look-up by an identifying column only if each alternative of an OR is one. */
+typedef enum LookUps
+{
+	LOOK_UPS_ALLOWED,
+	LOOK_UPS_NONE,
+	LOOK_UPS_ONLY,
+} LookUps;
+
 /* One use of a sharded table, and how we try to confine it */
 typedef struct Use
 {
@@ -50,6 +58,7 @@ typedef struct Use
 	Method		method;
 	bool		is_alternative; /* the condition is below an OR, so one server may never compute its values */
 	bool		follows_links;	/* the conditions are policies, so they refer to no outer query */
+	LookUps		look_ups;
 } Use;
 
 /* "column = value", or "column = ANY (value)" */
@@ -435,6 +444,13 @@ may_fail(Node *node, void *context)
 	return expression_tree_walker(node, may_fail, context);
 }
 
+/* Can this be computed before the query runs, whether or not one server would ever compute it? */
+bool
+shard_is_harmless_value(Node *value)
+{
+	return !may_fail(value, NULL) && is_known_at_start(value);
+}
+
 static bool
 is_key_type(Oid type)
 {
@@ -597,6 +613,13 @@ is_given_to_scan(Scope *scope, Node *value)
 }
 
 static bool
+is_look_up(Use use, Comparison comparison)
+{
+	return comparison.column > 0 && (comparison.form == FORM_VALUE || comparison.form == FORM_ARRAY) &&
+		is_given_to_scan(use.scope, comparison.value) && bms_is_member(comparison.column, shard_identifying_columns(table_of(use)));
+}
+
+static bool
 limits_by_comparison(Use use, Comparison comparison, List **values)
 {
 	Id			own = {table_of(use), comparison.column};
@@ -605,8 +628,9 @@ limits_by_comparison(Use use, Comparison comparison, List **values)
 		return false;
 	if (comparison.form == FORM_VALUE && has_limited_partner(own, origin_of(use.scope, comparison.value), values))
 		return true;
-	return is_given_to_scan(use.scope, comparison.value) &&
-		(own.column == shard_rows_of(own.table).key || bms_is_member(own.column, shard_identifying_columns(own.table)));
+	if (own.column == shard_rows_of(own.table).key)
+		return is_given_to_scan(use.scope, comparison.value);
+	return use.look_ups != LOOK_UPS_NONE && is_look_up(use, comparison);
 }
 
 /* A cursor's position and a ctid name a row of this shard. */
@@ -743,6 +767,20 @@ confinement_by_parts(Use use, BoolExpr *test, List **values)
 
 	if (test->boolop == AND_EXPR && confines_by_any(use, test->args, values))
 		return CONFINED;
+	if (test->boolop == AND_EXPR && use.look_ups == LOOK_UPS_ONLY)
+		return CONFINED_NOT;
+	if (test->boolop == OR_EXPR && use.method == BY_PROMISE && use.look_ups == LOOK_UPS_ALLOWED)
+	{
+		List	   *own = NIL;
+
+		use.look_ups = LOOK_UPS_NONE;
+		result = confinement_by_parts(use, test, &own);
+		use.look_ups = LOOK_UPS_ONLY;
+		if (result == CONFINED_NOT)
+			return confinement_by_parts(use, test, values);
+		*values = list_concat(*values, own);
+		return result;
+	}
 	use.is_alternative = true;
 	foreach_ptr(Node, part, test->args)
 	{
@@ -767,7 +805,7 @@ confinement_by(Use use, Node *test, List **values)
 	check_stack_depth();
 	for (int side = 0; side < 2; side++)
 	{
-		if (read_comparison(use, test, side, &comparison) &&
+		if (read_comparison(use, test, side, &comparison) && (use.look_ups != LOOK_UPS_ONLY || is_look_up(use, comparison)) &&
 			(pins_by_comparison(use, comparison, values) || (use.method == BY_PROMISE && limits_by_comparison(use, comparison, values))))
 			return CONFINED;
 	}
@@ -778,7 +816,8 @@ confinement_by(Use use, Node *test, List **values)
 	/* A row passes a policy only if it has a pinned partner, and that partner is on the row's own shard. */
 	if (use.follows_links && plain_query(test) != NULL)
 		return shard_is_local_policy(use.scope->query, use.relation, test) && has_pinned_rows(plain_query(test), values) ? CONFINED : CONFINED_NOT;
-	if (use.method == BY_PROMISE && (names_own_row(use, test) || (plain_query(test) != NULL && limits_by_subquery(use, (SubLink *) test, values))))
+	if (use.method == BY_PROMISE && use.look_ups != LOOK_UPS_ONLY &&
+		(names_own_row(use, test) || (plain_query(test) != NULL && limits_by_subquery(use, (SubLink *) test, values))))
 		return CONFINED;
 	return pin_expression(use, (Pin) {test, FORM_PREMISE}, values) ? CONFINED_BY_PREMISES : CONFINED_NOT;
 }
@@ -836,8 +875,11 @@ shard_note_named_keys(Scope *scope, int relation, Node *test)
 	{
 		Scope		inner = {(Query *) link->subselect, scope, found};
 
-		if (key != InvalidAttrNumber && inner.query->setOperations == NULL && read_member_test(use, member, link, &value) == key &&
-			!pin_origin(origin_of(&inner, value), (Pin) {0}, &found->values))
+		if (key == InvalidAttrNumber || inner.query->setOperations != NULL || read_member_test(use, member, link, &value) != key)
+			continue;
+		if (pin_origin(origin_of(&inner, value), (Pin) {0}, &found->values))
+			found->pins.has_hidden_values = true;
+		else
 			found->pins.computes_keys |= is_computed(origin_of(&inner, value));
 	}
 }

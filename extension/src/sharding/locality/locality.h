@@ -10,6 +10,7 @@
  *	pins.c			Find the pins of a whole query, when it is planned.
  *	whereabouts.c	Find out where the pins lead, when the query starts.
  *	decision.c		Decide where a function's query runs.
+ *	plans.c			Find the limits of a helper's query that only its plan shows.
  *	promises.c		Check declared code that runs here without a proof.
  *	policies.c		Find the key to which row-level security confines a statement, and check that it stays here.
  *	scans.c			Step in between a scan and its caller.
@@ -41,6 +42,18 @@ typedef struct QueryPins
 	bool		needs_rows_to_stay; /* and no pin shows where those belong */
 	List	   *joined_writes;	/* while it is analysed: the queries of WITH whose written rows it joins */
 } QueryPins;
+
+/* How a plan limits a scan of a sharded table, or all of them.  A later one outweighs the earlier ones. */
+typedef enum PlanLimit
+{
+	LIMIT_OWN_KEYS,				/* to keys that are known to be on this shard */
+	LIMIT_CHECKED,				/* to keys or ids that promises.c checks while the query runs */
+	LIMIT_OUTER_KEYS,			/* to the keys of outer rows, whose own scans need a limit */
+	LIMIT_NONE,
+} PlanLimit;
+
+/* plans.c */
+extern PlanLimit shard_limit_of_plan(QueryDesc *query);
 
 /* pins.c */
 extern QueryPins shard_find_pins(Query *query);
@@ -121,6 +134,7 @@ extern void shard_add_pin(List **values, Pin pin);
 extern Pin	shard_read_pin(List *pin);
 extern bool shard_places_rows(Oid table, AttrNumber column, Id *id);
 extern Bitmapset *shard_identifying_columns(Oid table);
+extern bool shard_is_harmless_value(Node *value);
 extern bool shard_pin_new_value(Scope *scope, Node *value, Id id, List **values);
 extern bool shard_is_pinned_column(Scope *scope, Node *value, Id id, List **values);
 extern bool shard_confines(Scope *scope, int relation, List *tests, Method method, List **values);
@@ -132,6 +146,11 @@ extern Bitmapset *shard_pin_tables(Scope *scope);
 
 /* whereabouts.c */
 extern bool shard_parse_key(Pin *pin, Datum *value);
+
+/* promises.c */
+extern List *shard_scan_conditions(Plan *plan);
+extern AttrNumber shard_scanned_column(ScanState *scan, Node *expression);
+extern PlanLimit shard_limit_of_scan(ScanState *scan, Bitmapset *joined);
 
 /* scans.c */
 

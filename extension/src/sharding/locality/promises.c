@@ -121,8 +121,8 @@ shard_refuse_promise(Reason reason, Oid table)
  */
 
 /* NIL also for a plan that is no scan of a table */
-static List *
-conditions_of(Plan *plan)
+List *
+shard_scan_conditions(Plan *plan)
 {
 	switch (nodeTag(plan))
 	{
@@ -141,8 +141,8 @@ conditions_of(Plan *plan)
 }
 
 /* The number of the table's column that this expression of a scan is, or 0 */
-static AttrNumber
-scanned_column(ScanState *scan, Node *expression)
+AttrNumber
+shard_scanned_column(ScanState *scan, Node *expression)
 {
 	Var		   *var = (Var *) shard_without_casts(expression);
 
@@ -168,7 +168,7 @@ read_comparison(ScanState *scan, Node *node, Bitmapset *columns, Bitmapset *join
 		Filter	   *filter;
 		Oid			types[2];
 
-		if (!bms_is_member(scanned_column(scan, list_nth(is_array ? any->args : one->args, side)), columns) ||
+		if (!bms_is_member(shard_scanned_column(scan, list_nth(is_array ? any->args : one->args, side)), columns) ||
 			(IsA(param, Param) && param->paramkind == PARAM_EXEC && bms_is_member(param->paramid, joined)) ||
 			contain_var_clause(value) || contain_subplans(value) || contain_volatile_functions(value))
 			continue;
@@ -179,6 +179,16 @@ read_comparison(ScanState *scan, Node *node, Bitmapset *columns, Bitmapset *join
 		return filter;
 	}
 	return NULL;
+}
+
+static bool
+is_false_premise(ScanState *scan, Node *test)
+{
+	bool		is_null;
+
+	return shard_is_harmless_value(test) &&
+		(!DatumGetBool(ExecEvalExprSwitchContext(ExecInitExprWithParams((Expr *) test, scan->ps.state->es_param_list_info),
+												 scan->ps.ps_ExprContext, &is_null)) || is_null);
 }
 
 /* Returns NULL if it compares none of the columns.  A list means AND. */
@@ -199,8 +209,8 @@ read_filter(ScanState *scan, Node *node, Bitmapset *columns, Bitmapset *joined)
 	{
 		Filter	   *part = read_filter(scan, each, columns, joined);
 
-		/* A premise has been checked with the pins. */
-		if (!contain_var_clause(each))
+		/* Only a generic plan still has the first part of "$1 IS NULL OR key = $1". */
+		if (!contain_var_clause(each) && (!filter->is_or || is_false_premise(scan, each)))
 			continue;
 		filter->parts = lappend(filter->parts, part);
 		compares |= part != NULL;
@@ -257,6 +267,47 @@ keys_of(Filter *filter, ExprContext *context)
 	return result;
 }
 
+/* Does it let only keys pass that are known to be here before the query runs? */
+static bool
+has_own_keys(Filter *filter, ExprContext *context)
+{
+	if (filter == NULL)
+		return false;
+	if (filter->value != NULL)
+		return shard_is_harmless_value((Node *) filter->value->expr) && is_here(filter, context);
+	foreach_ptr(Filter, part, filter->parts)
+	{
+		if (has_own_keys(part, context) != filter->is_or)
+			return !filter->is_or;
+	}
+	return filter->is_or;
+}
+
+static bool
+is_complete(Filter *filter)
+{
+	return filter != NULL && filter->is_complete;
+}
+
+/* "joined": the parameters of nested loops. */
+PlanLimit
+shard_limit_of_scan(ScanState *scan, Bitmapset *joined)
+{
+	Oid			table = RelationGetRelid(scan->ss_currentRelation);
+	Node	   *conditions = (Node *) shard_scan_conditions(scan->ps.plan);
+	Bitmapset  *key = shard_rows_of(table).key != InvalidAttrNumber ? bms_make_singleton(shard_rows_of(table).key) : NULL;
+	Filter	   *keys;
+
+	if (conditions == NULL)
+		return LIMIT_NONE;
+	keys = read_filter(scan, conditions, key, joined);
+	if (is_complete(keys))
+		return has_own_keys(keys, scan->ps.ps_ExprContext) ? LIMIT_OWN_KEYS : LIMIT_CHECKED;
+	if (is_complete(read_filter(scan, conditions, key, NULL)))
+		return LIMIT_OUTER_KEYS;
+	return is_complete(read_filter(scan, conditions, shard_identifying_columns(table), joined)) ? LIMIT_CHECKED : LIMIT_NONE;
+}
+
 /*
  * Look-ups
  */
@@ -291,7 +342,7 @@ key_in_slot(ScanState *scan)
 		return key;
 	foreach_node(TargetEntry, column, ((IndexOnlyScan *) scan->ps.plan)->indextlist)
 	{
-		if (!column->resjunk && scanned_column(scan, (Node *) column->expr) == key)
+		if (!column->resjunk && shard_scanned_column(scan, (Node *) column->expr) == key)
 			return column->resno;
 	}
 	return InvalidAttrNumber;
@@ -343,9 +394,9 @@ watch_scan(ScanState *scan, Node *conditions, Bitmapset *joined)
 	if (key != InvalidAttrNumber)
 		watch.keys = read_filter(scan, conditions, bms_make_singleton(key), NULL);
 	/* An id that a nested loop passes is that of a row on this shard. */
-	if (shard_is_in_helper() && (watch.keys == NULL || !watch.keys->is_complete))
+	if (shard_is_in_helper() && !is_complete(watch.keys))
 		watch.ids = read_filter(scan, conditions, shard_identifying_columns(table), joined);
-	if (watch.ids != NULL && watch.ids->is_complete)
+	if (is_complete(watch.ids))
 	{
 		watch.key = key_in_slot(scan);
 		watch.must_find = bms_is_empty(scan->ps.plan->extParam) && !shard_is_of_first_version(shard_watched_function());
@@ -359,7 +410,7 @@ watch_scan(ScanState *scan, Node *conditions, Bitmapset *joined)
 static bool
 watch_scans(PlanState *node, Bitmapset **joined)
 {
-	List	   *conditions = conditions_of(node->plan);
+	List	   *conditions = shard_scan_conditions(node->plan);
 
 	if (conditions != NIL && shard_rows_of(RelationGetRelid(((ScanState *) node)->ss_currentRelation)).kind == ROWS_SHARDED)
 		watch_scan((ScanState *) node, (Node *) conditions, *joined);
