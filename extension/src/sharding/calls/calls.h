@@ -122,10 +122,7 @@ extern void shard_check_catalog_query(QueryDesc *query, int eflags);
 
 /* built_ins.c */
 extern bool shard_acts_for_home(void);
-extern bool shard_describes_backend(Oid function);
 extern Datum shard_value_of_backend(Oid function, FunctionCallInfo fcinfo);
-extern int32 shard_process_here(int32 pid);
-extern bool shard_takes_process(Oid function);
 extern void shard_check_built_in(Oid function);
 
 /* client_text.c */

@@ -34,7 +34,6 @@ extern bool shard_gateway_answers(void);
 extern bool shard_can_probe(void);
 extern uint32 shard_seat_wait_event(void);
 extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);
-#define shard_ask_others_at_length(kind, question)	shard_ask_gateway(kind, question, "")
 extern char *shard_ask_for_number(const char *purpose, const char *text);
 extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 
