@@ -304,3 +304,26 @@ test("the leader dies between the two records of DROP TABLESPACE, then a followe
   t.ok(await gone(), "replayed again");
   await n2.sql("drop tablespace fast");
 });
+
+test("a dropped tail isn't replayed after a crash, on the way to a timeline whose history is new", async (t) => {
+  const cluster = await threeNodes(t, majority, quiet);
+  const [n1, n2, n3] = [cluster.node("n1"), cluster.node("n2"), cluster.node("n3")];
+  await n1.sql("checkpoint");
+  await untilApplied(n1, n2);
+  const cut = cutOff(cluster);
+  await begin(n1, "insert into t values (-1)");
+  await untilWaiting(n1, 1);
+  await cut.drop();
+  await nextLeader(cluster);
+  // n1's log ends in term 3, but its pg_control still has the timeline with the tail.
+  await n1.kill9();
+  await n2.sql("insert into t select generate_series(1, 100000)");
+  await n2.kill9();
+  await n2.start();
+  await cluster.lead("n3", 4, majority, ["n2"]);
+  await n1.start();
+  await cluster.follow("n1", "n3", 4);
+  await untilApplied(n3, n1);
+  await n1.untilValue("select count(*) from t", "100000");
+  t.equal(await n1.value("select min(a) from t"), "1", "the tail's row is not there");
+});
