@@ -5,7 +5,7 @@
 import { lstat, readdir, rm, symlink } from "node:fs/promises";
 import path from "node:path";
 import { poll, runAsPostgres } from "@quorate/common";
-import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { expectOk, type Server } from "@quorate/lab/servers/cluster.ts";
 import {
   cutOff,
   leadAgain,
@@ -326,4 +326,20 @@ test("a dropped tail isn't replayed after a crash, on the way to a timeline whos
   await untilApplied(n3, n1);
   await n1.untilValue("select count(*) from t", "100000");
   t.equal(await n1.value("select min(a) from t"), "1", "the tail's row is not there");
+});
+
+test("a failed candidate doesn't replay the record of its term", async (t) => {
+  const cluster = await threeNodes(t, majority, quiet);
+  const [n1, n2, n3] = [cluster.node("n1"), cluster.node("n2"), cluster.node("n3")];
+  await untilApplied(n1, n2);
+  expectOk(await n2.ask({ cmd: "fence", term: 3 }));
+  await n1.sql("insert into t select generate_series(1, 100000)");
+  expectOk(await n2.ask({ cmd: "elect", term: 3, rule: majority, ruleset: { version: 3, text: "{}" } }));
+  await n1.kill9();
+  await n1.start();
+  await cluster.lead("n3", 4, majority, ["n1"]);
+  expectOk(await n2.ask({ cmd: "fence", term: 4 }));
+  await cluster.follow("n2", "n3", 4);
+  await untilApplied(n3, n2);
+  t.equal(await n2.value("select count(*) from t"), "100000");
 });
