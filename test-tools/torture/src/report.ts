@@ -219,6 +219,7 @@ export function summaryOf(results: readonly Result[]): string {
     `${sum(({ strikes }) => strikes.length)} faults, ${sum(({ acknowledged }) => acknowledged)} acknowledged appends, ` +
       `${sum(({ reads }) => reads)} reads of lists: ` +
       `${lost.length} lost, ${seenThenLost.length} seen and then lost, ${other.length} other complaints`,
-    ...[...lost, ...seenThenLost, ...other].slice(0, 20),
+    // A complaint may go on with the cluster's status, which the run has printed, and which the journal keeps.
+    ...[...lost, ...seenThenLost, ...other].slice(0, 20).map((each) => `- ${each.split("\n")[0]?.trim()}`),
   ].join("\n");
 }

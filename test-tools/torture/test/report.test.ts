@@ -38,7 +38,7 @@ t.test("a row per fault over all clusters, with the load of those that noted it"
   t.match(rowsOf([strike("kill", 1)]), [{ loadP50: null }]);
   t.match(tableOf(results), /^\| kill \| 2 \| 100 \| 300 \| 300 \| 300 \| 10 \| 2 \|$/m);
   t.match(summaryOf(results), /^3 faults, 14 acknowledged appends, 10 reads of lists: 0 lost/);
-  t.match(summaryOf([result([], ["n1 lacks 5"])]), /1 lost.*\nn1 lacks 5/);
+  t.match(summaryOf([result([], ["n1 lacks 5\nits status"])]), /1 lost.*\n- n1 lacks 5$/);
 });
 
 t.test("every gap above 5 s is listed under its kind of fault", async (t) => {
