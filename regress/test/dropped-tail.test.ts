@@ -2,13 +2,16 @@
  * What a tail that the quorum never had leaves on its author's disk, and what becomes of it when the next leader gives
  * the same numbers (transaction IDs, file numbers) to others.
  */
+import { once } from "node:events";
 import { lstat, readdir, rm, symlink } from "node:fs/promises";
+import net from "node:net";
 import path from "node:path";
-import { poll, runAsPostgres } from "@quorate/common";
+import { poll, runAsPostgres, sleep } from "@quorate/common";
 import { expectOk, type Server } from "@quorate/lab/servers/cluster.ts";
 import {
   cutOff,
   leadAgain,
+  lsnOf,
   nextLeader,
   quiet,
   rejoin,
@@ -342,4 +345,63 @@ test("a failed candidate doesn't replay the record of its term", async (t) => {
   await cluster.follow("n2", "n3", 4);
   await untilApplied(n3, n2);
   t.equal(await n2.value("select count(*) from t"), "100000");
+});
+
+/** Once passes on only the first megabyte of what the server sends, and the rest after `resume`, until the client leaves. */
+async function stallingRelay(t: Test, dir: string, server: Server, client: Server) {
+  const conninfo = server.conninfoFor(client.id);
+  const socketIn = (directory: string) => path.join(directory, ".s.PGSQL.5432");
+  const directory = /^host=(\S+)/.exec(conninfo)?.[1] ?? "";
+  const stalled = Promise.withResolvers<() => Promise<unknown>>();
+  let hasStalled = false;
+  const relay = net.createServer((near) => {
+    const far = net.connect(socketIn(directory));
+    for (const each of [near, far]) {
+      each.on("error", () => undefined);
+      t.teardown(() => each.destroy());
+    }
+    near.pipe(far);
+    far.on("end", () => near.end());
+    far.on("data", function forward(bytes) {
+      near.write(bytes);
+      if (far.bytesRead > 1_000_000 && !hasStalled) {
+        hasStalled = true;
+        far.off("data", forward).pause();
+        stalled.resolve(() => new Promise((resolve) => far.pipe(near).on("close", resolve)));
+      }
+    });
+  });
+  t.teardown(() => relay.close());
+  await once(relay.listen({ path: socketIn(dir), writableAll: true }), "listening");
+  return { conninfo: conninfo.replace(directory, dir), untilStalled: stalled.promise };
+}
+
+test("a fetch that stalls through a later election doesn't learn of that term's commits", async (t) => {
+  const cluster = await threeNodes(t, majority, quiet);
+  const [n1, n2, n3] = [cluster.node("n1"), cluster.node("n2"), cluster.node("n3")];
+  await untilApplied(n1, n2);
+  const cut = cutOff(cluster);
+  await begin(n1, "insert into t select generate_series(-100000, -1)");
+  await untilWaiting(n1, 1);
+  await cut.drop();
+  await n1.start();
+  const target = expectOk(await n1.ask({ cmd: "fence", term: 3 })).position;
+  const { conninfo, untilStalled } = await stallingRelay(t, cluster.dir, n1, n3);
+  const fetched = n3.ask({ cmd: "fetch", term: 3, from: "n1", conninfo, target, timeoutMs: 60_000 });
+  const resume = await untilStalled;
+
+  const fork = expectOk(await n2.ask({ cmd: "fence", term: 4 })).position?.lsn;
+  await cluster.lead("n2", 4, majority, ["n1"]);
+  await n2.sql("insert into t select generate_series(1, 10000)");
+  await untilApplied(n2, n1);
+  await sleep(600); // two heartbeats of the stalled walsender
+  await resume();
+  const { commitLsn } = await n3.status();
+  t.ok(lsnOf(commitLsn) <= lsnOf(fork), `${commitLsn} isn't beyond the fork at ${fork}`);
+
+  expectOk(await n3.ask({ cmd: "fence", term: 4 }));
+  t.notOk((await fetched).ok, "the fetch has failed");
+  await cluster.follow("n3", "n2", 4);
+  await untilApplied(n2, n3);
+  t.equal(await n3.value("select count(*) from t"), "10000");
 });
