@@ -1,11 +1,12 @@
 /** The mover inside a sharded database, called by hand and without streams: what it refuses, hides, switches and leaves. */
 
 import path from "node:path";
-import { codeOf, poll, run } from "@quorate/common";
+import { codeOf, poll, run, sleep } from "@quorate/common";
 import { binDirectory } from "@quorate/lab/servers/cluster.ts";
 import { major, since18, virtual } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { type Server, withSession } from "../src/server.ts";
+import { pauseGateways } from "../src/shards/pause.ts";
 import { workflowByHand } from "./lib/by-hand.ts";
 import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
@@ -306,6 +307,29 @@ test("open transactions end before a switch, and new ones wait for it", async (t
   await (await move.mover.fence("new", { cancelAfterMs: 0 }, back.turn)).decide();
   t.not(await outcome(late.query("table orders")), "done", "a transaction can be cancelled instead");
   await move.end();
+});
+
+test("a transaction that enters where the gate closes late can still use the other shards", async (t) => {
+  await app.query("create table spread (id int primary key); select quorate.shard_table('spread', 'id')");
+  const sessions = [await shards.direct("s1"), await shards.direct("s2"), await shards.direct("s3")] as const;
+  const [home, ...others] = sessions;
+  const delay = Promise.withResolvers<void>();
+  const query = async (sql: string) => {
+    await (sql.includes("close_gate") && delay.promise);
+    return home.query(sql);
+  };
+  const paused = pauseGateways([{ query } as typeof home, ...others], {}, new AbortController().signal);
+  await sleep(200);
+
+  const client = await shards.client();
+  await client.query("begin; select pg_advisory_xact_lock(1)");
+  const read = outcome(client.query("select count(*) from spread").finally(() => client.query("commit")));
+  await sleep(200);
+  delay.resolve();
+  t.equal(await read, "done");
+  await paused;
+  await Promise.all(sessions.map((session) => session.query("select quorate.open_gate()")));
+  await app.query("drop table spread");
 });
 
 test("control: if the switch doesn't wait for an open transaction, that fails", async (t) => {

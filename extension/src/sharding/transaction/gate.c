@@ -14,6 +14,11 @@
  * as if their map were old.  They don't wait here, because their plans hold
  * the locks that the switch needs.
  *
+ * The shards can't change that moment all at once, and a transaction must not
+ * enter on one while another refuses it.  So a switch first leaves the moment
+ * undecided on all, which makes transactions wait at the gate.  It then looks who
+ * has entered, and chooses a moment that admits them.  It takes no lock meanwhile.
+ *
  * A backend declares its transaction and then looks at the gates.  A switch
  * closes its gate and then looks at the declarations.  With a full barrier on
  * both sides one of them sees the other.  A gate opens when its session ends.
@@ -33,6 +38,7 @@
 #include "funcapi.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"
+#include "storage/latch.h"
 #include "storage/proc.h"
 #include "storage/shmem.h"
 #include "tcop/tcopprot.h"
@@ -40,6 +46,7 @@
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/timestamp.h"
+#include "utils/wait_event.h"
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
@@ -51,6 +58,16 @@ PG_FUNCTION_INFO_V1(quorate_sql_close_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_open_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_entered);
 PG_FUNCTION_INFO_V1(quorate_sql_entered_with_snapshot);
+
+/* As the time up to which a gate admits: the switch hasn't chosen one yet. */
+#define UNDECIDED	DT_NOEND
+
+typedef enum Admission
+{
+	ADMITTED,
+	MUST_WAIT,
+	REFUSED,
+} Admission;
 
 /* Each backend has one of these, and is the only one that writes it. */
 typedef struct GateSlot
@@ -97,18 +114,40 @@ shard_attach_gates(void)
 	}
 }
 
-static bool
-is_admitted(TimestampTz begun)
+static Admission
+admission_of(TimestampTz begun)
 {
+	Admission	admission = ADMITTED;
+
 	if (likely(pg_atomic_read_u32(&gates->nclosed) == 0))
-		return true;
+		return ADMITTED;
 	for (int i = 0; i < MaxBackends; i++)
 	{
-		if (pg_atomic_read_membarrier_u32(&gates->slots[i].closes) == MyDatabaseId &&
-			begun > (TimestampTz) pg_atomic_read_u64(&gates->slots[i].admits))
-			return false;
+		TimestampTz admits;
+
+		if (pg_atomic_read_membarrier_u32(&gates->slots[i].closes) != MyDatabaseId)
+			continue;
+		admits = (TimestampTz) pg_atomic_read_u64(&gates->slots[i].admits);
+		if (admits == UNDECIDED)
+			admission = MUST_WAIT;
+		else if (begun > admits)
+			return REFUSED;
 	}
-	return true;
+	return admission;
+}
+
+/* It lasts for one round trip of the switch to its slowest shard. */
+static void
+wait_for_decision(TimestampTz begun)
+{
+	uint32		event = WaitEventExtensionNew("QuorateMap");
+
+	while (admission_of(begun) == MUST_WAIT)
+	{
+		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1, event);
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
 }
 
 /* A gateway's transaction is about to use the map. */
@@ -123,16 +162,23 @@ shard_enter(void)
 		return;
 	pg_atomic_write_u32(&slot->keeps_snapshot, IsolationUsesXactSnapshot() && !XactReadOnly);
 	pg_atomic_write_u64(&slot->begun, begun);
-	pg_atomic_write_membarrier_u32(&slot->entered, MyProc->vxid.lxid);
-
-	/* A procedure that has committed can't be repeated. */
-	if (!is_admitted(begun) && !quorate_request_has_committed())
+	for (;;)
 	{
+		Admission	admission;
+
+		pg_atomic_write_membarrier_u32(&slot->entered, MyProc->vxid.lxid);
+		admission = admission_of(begun);
+
+		/* A procedure that has committed can't be repeated. */
+		if (admission == ADMITTED || quorate_request_has_committed())
+			break;
 		pg_atomic_write_u32(&slot->entered, InvalidLocalTransactionId);
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_OTHER_MAP),
-				 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)),
-				 shard_note_refusal()));
+		if (admission == REFUSED)
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_OTHER_MAP),
+					 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)),
+					 shard_note_refusal()));
+		wait_for_decision(begun);
 	}
 	entered = MyProc->vxid.lxid;
 }
@@ -182,7 +228,7 @@ open_gate(int code, Datum arg)
 
 /*
  * Closes the gate for transactions that begin after the given time.  It may be
- * called again with another time.
+ * called again with another time.  With 'infinity', transactions wait for that call.
  */
 Datum
 quorate_sql_close_gate(PG_FUNCTION_ARGS)

@@ -6,23 +6,17 @@ import { sleep } from "@quorate/common";
 import type pg from "pg";
 import type { SwitchOptions } from "../mover.ts";
 
-/** The gates close at one moment, which is so far ahead that all have heard of it. Nobody waits before it. */
-const noticeUs = 30_000n;
 const lookEveryMs = 2;
 
-const microseconds = (time: string): string => `(extract(epoch from ${time}) * 1000000)::bigint`;
-const timeOf = (us: bigint): string => `'epoch'::timestamptz + '${us} microseconds'`;
-const latestOf = (times: readonly bigint[]): bigint =>
-  times.reduce((one, other) => (one > other ? one : other));
+const youngestSql = "select (extract(epoch from max(begun)) * 1000000)::bigint as us from quorate.entered()";
 
-type Look = { readonly nowUs: bigint; readonly youngestUs: bigint | undefined };
-
-async function look(session: pg.Client, first: string): Promise<Look> {
-  const results = await session.query(
-    `${first}; select ${microseconds("clock_timestamp()")} as now, ${microseconds("max(begun)")} as youngest from quorate.entered()`,
-  );
-  const { now, youngest } = ([results].flat().at(-1) as pg.QueryResult).rows[0];
-  return { nowUs: BigInt(now), youngestUs: youngest === null ? undefined : BigInt(youngest) };
+/** Runs `first` on all shards. Returns when the youngest transaction began that had entered on one after that. */
+async function youngestAfter(sessions: readonly pg.Client[], first: string): Promise<bigint | undefined> {
+  const answers = await Promise.all(sessions.map((session) => session.query(`${first}; ${youngestSql}`)));
+  return answers
+    .flatMap((results) => ([results].flat().at(-1) as pg.QueryResult).rows[0].us ?? [])
+    .map((us: string) => BigInt(us))
+    .sort((one, other) => Number(other - one))[0];
 }
 
 /** Ends when no gateway has a transaction on these shards. It stays so while the sessions live. */
@@ -31,26 +25,24 @@ export async function pauseGateways(
   { cancelAfterMs }: SwitchOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  const onAll = (sql: string) => Promise.all(sessions.map((session) => look(session, sql)));
-  const admit = (until: string) => onAll(`select quorate.close_gate(${until})`);
-  const cancelSql =
-    cancelAfterMs === undefined
-      ? ""
-      : `select pg_terminate_backend(pid) from quorate.entered() where begun < clock_timestamp() - '${cancelAfterMs} ms'::interval`;
-  let admitsUs = latestOf((await onAll(cancelSql)).map(({ nowUs }) => nowUs)) + noticeUs;
+  const admit = (until: string) => youngestAfter(sessions, `select quorate.close_gate(${until})`);
+  if (cancelAfterMs !== undefined) {
+    const cancelSql = `select pg_terminate_backend(pid) from quorate.entered() where begun < clock_timestamp() - '${cancelAfterMs} ms'::interval`;
+    await youngestAfter(sessions, cancelSql);
+  }
   for (;;) {
-    let looks = await admit(timeOf(admitsUs));
-    const isEmpty = (): boolean => looks.every(({ youngestUs }) => youngestUs === undefined);
-    if (isEmpty() && looks.some(({ nowUs }) => nowUs > admitsUs)) {
-      looks = await admit("'-infinity'");
-      if (isEmpty()) {
-        return;
-      }
-    } else {
-      await sleep(lookEveryMs, signal);
+    // Who has entered on one shard may need the others. Nobody enters until all of them know whom to admit.
+    const youngestUs = await admit("'infinity'");
+    let leftUs = await admit(
+      youngestUs === undefined ? "'-infinity'" : `'epoch'::timestamptz + '${youngestUs} microseconds'`,
+    );
+    if (youngestUs === undefined && leftUs === undefined) {
+      return;
     }
-    // Who has entered on one shard may need the others.
-    admitsUs = latestOf([admitsUs, ...looks.map(({ youngestUs }) => youngestUs ?? 0n)]);
+    while (leftUs !== undefined) {
+      await sleep(lookEveryMs, signal);
+      leftUs = await youngestAfter(sessions, "");
+    }
   }
 }
 
