@@ -251,6 +251,8 @@ test("the WAL senders of members", async (t) => {
 
   const member = clientOf(leader, { replication: "true", options: "-cquorate.member=on" });
   await member.connect();
+  t.equal(await leader.value("select count(*) from quorate.followers"), "2", "a login alone is no follower");
+  t.equal((await leader.status()).followers.length, 2);
   await t.rejects(member.query("SHOW data_directory"), /cannot read pg_class/, "can't read a catalog");
 
   await leader.untilValue("select count(*) from pg_stat_activity where backend_type = 'walsender'", "2");

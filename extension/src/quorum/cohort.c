@@ -15,6 +15,8 @@
  */
 #include "quorate.h"
 
+#include "replication/walsender.h"
+
 #include "clients/clients.h"
 #include "quorum/quorum.h"
 
@@ -161,6 +163,22 @@ names(const Rule *rule, const char *id, const char *life, bool *other)
 		*other = true;
 	}
 	return false;
+}
+
+/* Those that stream from this server.  A check of the replication login has a WAL sender, too, but no stream. */
+QuorumPeer *
+quorate_followers(int *count)
+{
+	QuorumPeer *peers = palloc_array(QuorumPeer, max_wal_senders);
+	int			npeers = QuorumGetPeers(peers, max_wal_senders);
+
+	*count = 0;
+	for (int i = 0; i < npeers; i++)
+	{
+		if (peers[i].begun != 0)
+			peers[(*count)++] = peers[i];
+	}
+	return peers;
 }
 
 /*

@@ -30,7 +30,6 @@
 #include "clients/clients.h"
 #include "quorum/quorum.h"
 
-#define MAX_PEERS			64
 #define MIN_WAIT_MS			1
 #define MAX_WAIT_MS			10
 
@@ -171,8 +170,7 @@ quorate_sql_followers(PG_FUNCTION_ARGS)
 	InitMaterializedSRF(fcinfo, 0);
 	if (quorate_shared == NULL)
 		return (Datum) 0;
-	peers = palloc(sizeof(QuorumPeer) * MAX_PEERS);
-	npeers = QuorumGetPeers(peers, MAX_PEERS);
+	peers = quorate_followers(&npeers);
 	for (int i = 0; i < npeers; i++)
 	{
 		Datum		values[8] = {0};

@@ -195,6 +195,7 @@ extern void quorate_add_rule(const Rule *rule);
 extern void quorate_drop_joint(void);
 extern uint32 quorate_rules_term(void);
 extern int	quorate_rules_text(uint32 term, char **rule, char **joint);
+extern QuorumPeer *quorate_followers(int *count);
 extern const char *quorate_peer_trouble(const QuorumPeer *peer, char life[RULE_LIFE_LEN]);
 
 /* lives.c */

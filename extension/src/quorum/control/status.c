@@ -25,8 +25,6 @@
 #include "clients/clients.h"
 #include "quorum/quorum.h"
 
-#define MAX_PEERS	64
-
 /* While a leader's silence is between these, watchers hear how it grows. */
 #define SILENCE_FROM_MS		400
 #define SILENCE_UNTIL_MS	2000
@@ -369,8 +367,8 @@ json_receiver(StringInfo buf, const QuorumInfo *info)
 static void
 json_followers(StringInfo buf)
 {
-	QuorumPeer *peers = palloc(sizeof(QuorumPeer) * MAX_PEERS);
-	int			npeers = QuorumGetPeers(peers, MAX_PEERS);
+	int			npeers;
+	QuorumPeer *peers = quorate_followers(&npeers);
 
 	appendStringInfoString(buf, ",\"followers\":[");
 	for (int i = 0; i < npeers; i++)
@@ -517,8 +515,8 @@ quorate_status_signature(bool stopping)
 	StringInfoData buf;
 	QuorumInfo	info;
 	Receiver	receiver;
-	QuorumPeer *peers = palloc(sizeof(QuorumPeer) * MAX_PEERS);
-	int			npeers = QuorumGetPeers(peers, MAX_PEERS);
+	int			npeers;
+	QuorumPeer *peers = quorate_followers(&npeers);
 	uint64		hash;
 
 	QuorumGetInfo(&info);
