@@ -25,6 +25,7 @@ export type Surroundings = {
   readonly findings: Findings;
   readonly leader: () => string | null;
   readonly isWalDamaged: () => boolean;
+  readonly isDiskFull: () => boolean;
 };
 
 export async function prepareApplications(lab: LabCluster, leader: string): Promise<void> {
@@ -122,6 +123,7 @@ class Application {
       linger: (leastMs, mostMs) => this.#linger(leastMs, mostMs),
       onFollowers: (statement) => this.#onFollowers(statement),
       isWalDamaged: this.#around.isWalDamaged,
+      isDiskFull: this.#around.isDiskFull,
       expect: (expected) => {
         this.#units.expected[id] = expected;
       },

@@ -26,6 +26,8 @@ export type Fault = {
   readonly mostMs?: number;
   /** Whoever reads that WAL again gets an error. */
   readonly damagesWal?: true;
+  /** A checkpoint that is running then can fail. */
+  readonly fillsDisk?: true;
   /** How often it is drawn, compared with others. Faults that take long have less than 1. */
   readonly weight: number;
   readonly strike: (situation: Situation) => Promise<Heal>;

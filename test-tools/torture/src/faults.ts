@@ -266,6 +266,7 @@ const disks: readonly Fault[] = [
     aimMs: null,
     survivable: true,
     weight: 1,
+    fillsDisk: true,
     strike: ({ lab, leader }) => lab.fillDisk(leader),
   },
 ];

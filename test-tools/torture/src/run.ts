@@ -173,7 +173,8 @@ export class TortureRun {
         journal: this.#journal,
         findings: this.#findings,
         leader,
-        isWalDamaged: () => this.#isWalDamaged(),
+        isWalDamaged: () => this.#latestFaults(20).some(({ damagesWal }) => damagesWal),
+        isDiskFull: () => this.#latestFaults(2).some(({ fillsDisk }) => fillsDisk),
       });
     }
     await this.#untilComplete();
@@ -185,13 +186,11 @@ export class TortureRun {
     }
   }
 
-  #isWalDamaged(): boolean {
-    const latest = Array.from({ length: 20 }, (_, back) => this.strikes + 1 - back).filter(
-      (each) => each > 0,
-    );
-    return latest.some(
-      (number) => faultAt(this.#journal.state.seed, this.#options.faults, number).damagesWal,
-    );
+  /** They include the one that is under way. */
+  #latestFaults(count: number): Fault[] {
+    return Array.from({ length: count }, (_, back) => this.strikes + 1 - back)
+      .filter((number) => number > 0)
+      .map((number) => faultAt(this.#journal.state.seed, this.#options.faults, number));
   }
 
   async #createObjects(applications: boolean): Promise<void> {
