@@ -223,11 +223,21 @@ const rowsAboutPostgres: readonly RepairRow<NodeFacts>[] = [
     name: "node_fenced",
     situation: "a node is fenced and follows no leader",
     decision: "repair: follow",
-    patience: "none",
-    look: (facts) =>
-      facts.view.state === "fenced"
-        ? { reason: `${facts.node.id} follows no leader; ${present(facts)}` }
-        : null,
+    patience: "none; damagedMs without progress if it is still recovering",
+    look: (facts) => {
+      const { node, options, view } = facts;
+      const reason = `${node.id} follows no leader; ${present(facts)}`;
+      if (view.state !== "starting") {
+        return view.state === "fenced" ? { reason } : null;
+      }
+      // If its own WAL is damaged, it becomes consistent only with the leader's.
+      return {
+        reason,
+        situation: `${reason} ${view.appliedLsn}`,
+        holdMs: options.damagedMs,
+        meanwhileBelow: true,
+      };
+    },
   },
   {
     name: "node_wrong_leader",

@@ -385,6 +385,9 @@ t.test("a follower that streams and stands still", (t) => {
   const behind = { flushedLsn: lsn(1_000) };
   t.equal(after(behind, options.stuckMs - 1), "node_well nothing");
   t.equal(after(behind, options.stuckMs), "node_stuck restart n3");
+  const recovering = { state: "starting", leader: null, receiver: null, appliedLsn: lsn(900) } as const;
+  t.equal(after(recovering, options.damagedMs), "node_fenced follow n3", "its own WAL ends too early");
+  t.equal(after(recovering, options.damagedMs, { appliedLsn: lsn(901) }), "node_well nothing", "it replays");
   t.equal(after(behind, options.stuckMs, { flushedLsn: lsn(1_001) }), "node_well nothing", "it moves");
   const version2 = { ...majority(), version: 2 };
   const old = observation({

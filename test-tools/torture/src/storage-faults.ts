@@ -106,6 +106,18 @@ export const storageFaults: readonly Fault[] = [
     },
   },
   {
+    name: "the leader's WAL is damaged, and its Postgres is killed",
+    damagesWal: true,
+    aimMs: 1_000,
+    survivable: true,
+    weight: 0.3,
+    strike: async ({ lab, leader }) => {
+      await spoilWal(lab, leader, leader);
+      lab.signal(lab.postgresPids(leader), "SIGKILL");
+      return nothing;
+    },
+  },
+  {
     name: "a follower's WAL is damaged, and its Postgres is killed",
     damagesWal: true,
     aimMs: 300,
