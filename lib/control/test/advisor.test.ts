@@ -16,8 +16,8 @@ await admin.connect();
 tap.teardown(() => admin.end().then(() => postgres.stop()));
 
 let printed = "";
-function plan(input: Input<"shard plan"> = {}, login = "postgres") {
-  const url = `postgresql://${login}@127.0.0.1:${postgres.port}/postgres`;
+function plan(input: Input<"shard plan"> = {}, login = "postgres", database = "postgres") {
+  const url = `postgresql://${login}@127.0.0.1:${postgres.port}/${database}`;
   const event = (each: object): void => {
     printed = "text" in each ? String(each.text) : printed;
   };
@@ -167,6 +167,80 @@ test("a table whose tenant is nearly always null stays single", async (t) => {
     (await plan()).details.find(({ table }) => table === "drafts"),
     { place: "single: its shop_id is null in nearly all rows" },
   );
+});
+
+test("the sample chooses among parents, and a null key isn't another tenant", async (t) => {
+  await admin.query("create database guests");
+  const own = new pg.Client({
+    host: postgres.socket,
+    port: postgres.port,
+    user: "postgres",
+    database: "guests",
+  });
+  await own.connect();
+  t.teardown(() => own.end());
+  // Each kind of row has the ids 1 to 100, and those with equal ids belong to one shop.
+  await own.query(`create extension pg_stat_statements;
+    create table shops (id int primary key);
+    create table customers (id int primary key, shop_id int not null references shops);
+    create table sales (id int primary key, shop_id int not null references shops);
+    create table orders (id int primary key, sale_id int references sales);
+    create table addresses (id int primary key, customer_id int references customers, order_id int unique references orders);
+    create table labels (customer_id int references customers, address_id int references addresses);
+    create table notes (customer_id int references customers, sale_id int references sales);
+    create table visits (customer_id int references customers, last_sale int references sales);
+    create table replies (id int primary key, sale_id int references sales, reply_to int references replies);
+    create table gifts (sale_id int not null references sales, reply_id int references replies);
+    insert into shops select generate_series(1, 100);
+    insert into customers select id, id from shops; insert into sales select id, id from shops;
+    insert into orders select id, id from shops;
+    insert into addresses select id, case when id <= 20 then id end, id from shops;
+    insert into labels select case when id <= 20 then id end, id from shops;
+    insert into notes select case when id <= 50 then id end, case when id > 50 then id when id <= 3 then id + 1 end from shops;
+    insert into visits select case when id <= 20 then id end, id from shops;
+    insert into replies select id, case when id <= 20 then id end, case when id > 20 then 1 end from shops;
+    insert into gifts values (30, 30)`);
+  const planned = (sample = 1_000) => plan({ tenantTable: "shops", sample }, "postgres", "guests");
+  t.match((await planned(0)).tables, { addresses: { key: "customer_id" } }, "without a sample");
+  await own.query("select pg_stat_statements_reset()");
+  await own.query("select from orders o left join addresses a on a.order_id = o.id where o.sale_id = 2");
+  const { tables, obstacles, calls } = await planned();
+  t.match(tables, {
+    ...{ addresses: { key: "order_id" }, labels: { key: "address_id" }, notes: { key: "customer_id" } },
+    ...{ visits: { key: "customer_id" }, replies: { key: "sale_id" } },
+  });
+  const about = (topic: string): string[] =>
+    obstacles
+      .flatMap((each) => (each.topic === topic ? each.text.replace(/.*, because/, `${each.table}:`) : []))
+      .sort();
+  t.same(about("crossing_rows"), [
+    "gifts: 1 of 1 rows that were read refer to a row of replies that has no tenant",
+    "notes: 3 of 100 rows that were read refer to another tenant's row of sales, and 50 get no tenant from customer_id but refer to a tenant's row of sales",
+    "replies: 80 of 100 rows that were read get no tenant from sale_id but refer to a tenant's row of replies",
+    "visits: 80 of 100 rows that were read get no tenant from customer_id but refer to a tenant's row of sales",
+  ]);
+  t.same(about("sampled_parent"), [
+    "addresses: 80 of 100 rows that were read get a tenant from order_id, but none from customer_id",
+    "labels: 80 of 100 rows that were read get a tenant from address_id, but none from customer_id",
+  ]);
+  t.match(calls, { calls: 1, shares: { byId: 1 } });
+});
+
+test("people get the commonest statements for all shards in short, and programs get all of them whole", async (t) => {
+  await admin.query("create extension if not exists pg_stat_statements; select pg_stat_statements_reset()");
+  const wide = `select ${Array(60).fill("orders.id").join(", ")} -- all of them\nfrom orders where buyer is null order by 1`;
+  const others = Array.from({ length: 11 }, (_, at) => `select ${Array(at + 1).fill("at")} from events`);
+  await admin.query([...others, wide, wide].join(";"));
+  const { calls } = await plan();
+  const statements = "statements" in calls ? calls.statements : [];
+  t.equal(statements.length, 12);
+  t.match(statements[0], { calls: 2, way: "allShards" });
+  t.same([statements[0]?.sql, statements[0]?.text], [wide, wide.replace("\n", " ")]);
+  t.match(
+    printed,
+    "2 calls: select orders.id, … from orders where buyer is null order by 1\n    no condition limits orders to a known shop_id\n",
+  );
+  t.match(printed, "--json lists 2 more statements");
 });
 
 test("the tenants can be named, and bad input is refused", async (t) => {

@@ -4,7 +4,8 @@
  * ">~TABLE" can be deferred, and ">-TABLE" isn't validated.
  * "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
  * "definer", "deferred" or "statement". A policy is "policy NAME on TABLE: CONDITION". The word "counted" shows how many
- * tables can be sharded. `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
+ * tables can be sharded, and "explained" shows the statements that ask all shards.
+ * `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
@@ -151,6 +152,9 @@ function advised(text: string): string {
       .map(({ level, text }) => `${level}: ${text}`),
     ...Object.keys(declare).map((name) => `declares ${name}`),
     ...shares.map(([way, share]) => `${way} ${percent(share)}`),
+    ...("statements" in calls && text.includes("explained") ? calls.statements : []).map(
+      ({ summary, why }) => `${summary}\n  ${why}`,
+    ),
   ].join("\n");
 }
 

@@ -15,6 +15,7 @@ import {
   tenantsBy,
   tenantsIn,
 } from "@quorate/sharding/advisor.ts";
+import { reconsidered } from "@quorate/sharding/internal/advisor/samples.ts";
 import pg from "pg";
 import { leaderNode } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
@@ -41,6 +42,8 @@ const sampleTimeoutMs = 5_000;
 /** For all samples together. */
 const maxSamplingMs = 120_000;
 const tellEveryMs = 3_000;
+/** A table that gets another parent may become a better parent for others, so the samples are read in rounds. */
+const maxRounds = 5;
 
 function namedTenant(catalog: Catalog, { tenantTable, key }: PlanOptions): Tenant | undefined {
   const { tables } = catalog.facts;
@@ -66,12 +69,22 @@ function namedTenant(catalog: Catalog, { tenantTable, key }: PlanOptions): Tenan
   return tenant;
 }
 
-/** A table that is slow, locked or forbidden costs only its own answer. */
-async function answersTo(reader: Reader, questions: readonly Question[]): Promise<Answer[]> {
+/** A table that is slow, locked or forbidden costs only its own answer. No `earlier` question is asked again. */
+async function answersTo(
+  reader: Reader,
+  questions: readonly Question[],
+  earlier: readonly Answer[],
+  sinceMs: number,
+): Promise<Answer[]> {
   const answers: Answer[] = [];
-  const sinceMs = performance.now();
+  const known = new Map(earlier.map((answer) => [answer.sql, answer]));
   let toldMs = Number.NEGATIVE_INFINITY;
   for (const [at, question] of questions.entries()) {
+    const answer = known.get(question.sql);
+    if (answer !== undefined) {
+      answers.push({ ...answer, ...question });
+      continue;
+    }
     if (performance.now() - toldMs > tellEveryMs) {
       toldMs = performance.now();
       say(`reading samples of rows: ${at + 1} of ${questions.length}`);
@@ -86,11 +99,31 @@ async function answersTo(reader: Reader, questions: readonly Question[]): Promis
       if (!(error instanceof pg.DatabaseError)) {
         throw error;
       }
-      const known = { "42501": "this role may not read all of them", "55P03": "they are locked" };
-      answers.push({ ...question, problem: known[error.code as keyof typeof known] ?? error.message });
+      const problems = { "42501": "this role may not read all of them", "55P03": "they are locked" };
+      answers.push({ ...question, problem: problems[error.code as keyof typeof problems] ?? error.message });
     }
   }
   return answers;
+}
+
+/** The placement that the samples support, with its own samples. */
+async function sampledPlacement(reader: Reader, catalog: Catalog, tenant: Tenant, rows: number) {
+  const sinceMs = performance.now();
+  let placement = placementFor(catalog, tenant);
+  let answers: Answer[] = [];
+  for (let round = 1; ; round++) {
+    answers = await answersTo(
+      reader,
+      rows > 0 ? questionsOf(catalog, placement, rows) : [],
+      answers,
+      sinceMs,
+    );
+    const better = round < maxRounds ? reconsidered(catalog, placement, answers) : undefined;
+    if (better === undefined) {
+      return { placement, answers };
+    }
+    placement = better;
+  }
 }
 
 export async function planWith(reader: Reader, options: PlanOptions): Promise<Plan> {
@@ -102,13 +135,12 @@ export async function planWith(reader: Reader, options: PlanOptions): Promise<Pl
   const candidates = candidatesOf(catalog);
   const [best] = candidates.map(({ table, column, type }) => ({ table, column, type }));
   const tenant = namedTenant(catalog, options) ?? best;
-  const placement = tenant && placementFor(catalog, tenant);
   const statements = await readStatements(reader);
   const { sample = defaultSampleRows } = options;
-  const answers = await answersTo(
-    reader,
-    placement && sample > 0 ? questionsOf(catalog, placement, sample) : [],
-  );
+  const { placement, answers } =
+    tenant === undefined
+      ? { placement: undefined, answers: [] }
+      : await sampledPlacement(reader, catalog, tenant, sample);
   // V8's optimizer needs over 500 MB for the grammar.
   setFlagsFromString("--no-wasm-dynamic-tiering");
   setFlagsFromString("--no-wasm-tier-up");

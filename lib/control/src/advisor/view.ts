@@ -19,6 +19,9 @@ const wayTexts: Readonly<Record<Way, string>> = {
   unread: "could not be read",
 };
 
+/** Of the refused statements, and of those that ask all shards. */
+const maxStatementsShown = 10;
+
 const tenantText = ({ table, column }: Tenant): string => (table === null ? column : `${table} (${column})`);
 
 function tenantLines({ tenant, candidates, tenantTables, largestTenant }: Advice): string[] {
@@ -39,13 +42,18 @@ function callLines({ calls }: Advice): string[] {
     return [`No prediction for the application's calls: ${calls.problem}.`];
   }
   const shares = Object.entries(calls.shares).filter(([way, share]) => way === "oneShard" || share > 0);
+  const shown = [...Map.groupBy(calls.statements, ({ way }) => way).values()].flatMap((own) =>
+    own.slice(0, maxStatementsShown),
+  );
+  const more = calls.statements.length - shown.length;
   return [
     `Of ${counted(calls.calls, "call")} in pg_stat_statements:`,
     ...shares.map(([way, share]) => `  ${percent(share).padStart(8)} ${wayTexts[way as Way]}`),
-    ...calls.statements.flatMap(({ way, calls: count, text, why }) => [
-      `  ${way === "refused" ? "refused" : "all shards"}, ${counted(count, "call")}: ${text}`,
+    ...shown.flatMap(({ way, calls: count, summary, why }) => [
+      `  ${way === "refused" ? "refused" : "all shards"}, ${counted(count, "call")}: ${summary}`,
       ...(why === undefined ? [] : [`    ${why}`]),
     ]),
+    ...(more === 0 ? [] : [`  --json lists ${counted(more, "more statement")}.`]),
   ];
 }
 

@@ -9,9 +9,12 @@ import type { ShardPlan } from "../plans.ts";
 import { policiesMayRoute } from "../policies.ts";
 import { errorOf } from "../refusals.ts";
 import { type ColumnFacts, shareOf, sumOf, type TableFacts } from "./facts.ts";
+import type { Mention } from "./mentions.ts";
 import { type Catalog, isSharded, type Placement } from "./placement.ts";
+import { whyAllShards } from "./reasons.ts";
 import { mayCross, sampleName } from "./samples.ts";
-import { type OrderedColumn, ordersOf } from "./sequences.ts";
+import { ordersOf } from "./sequences.ts";
+import { oneLine, summaryOf } from "./summary.ts";
 
 export type Counted = { readonly text: string; readonly calls: number };
 
@@ -19,12 +22,20 @@ export type Counted = { readonly text: string; readonly calls: number };
 export const ways = ["oneShard", "byId", "allShards", "refused", "unread"] as const;
 export type Way = (typeof ways)[number];
 
+/** `sql` is the whole statement, `text` is that on one line, and `summary` is shortened for people. */
+type Listed = Counted & {
+  readonly way: Way;
+  readonly why?: string;
+  readonly summary: string;
+  readonly sql: string;
+};
+
 export type Prediction = {
   /** Of statements that use the application's tables. */
   readonly calls: number;
   readonly shares: Readonly<Record<Way, number>>;
-  /** The most frequent of those that are refused or ask all shards. */
-  readonly statements: readonly (Counted & { readonly way: Way; readonly why?: string })[];
+  /** Those that are refused, and then those that ask all shards. The most frequent come first. */
+  readonly statements: readonly Listed[];
 };
 
 /** Without a way it uses no table of the application. */
@@ -37,15 +48,12 @@ export type Judged = Counted & {
   readonly writesCopies?: string | undefined;
   readonly skipsLocked?: boolean;
   readonly isSerializable?: boolean;
-  readonly orders?: readonly OrderedColumn[];
+  readonly orders?: readonly Mention[];
   /** Of ON CONFLICT DO UPDATE. */
   readonly upsert?:
     | { readonly table: string; readonly columns: readonly string[]; readonly constraint: string | undefined }
     | undefined;
 };
-
-const maxShown = 10;
-const longestShown = 300;
 
 const columnJson = ({ name, type, default: own }: ColumnFacts): object => ({
   name,
@@ -210,8 +218,8 @@ export function judge(
     (schemaname === undefined ? searchPath : [schemaname])
       .map((schema) => map.schemas.get(schema)?.relations.get(relname))
       .find((relation) => relation !== undefined);
-  return statements.flatMap(({ text, calls }): Judged[] => {
-    const counted = { calls, text: text.replace(/[\s\p{Cc}]+/gu, " ").slice(0, longestShown) };
+  return statements.flatMap((counted): Judged[] => {
+    const { text } = counted;
     if (/^\s*(begin|start|set)\b.*\bserializable\b/is.test(text)) {
       return [{ ...counted, isSerializable: true }];
     }
@@ -255,6 +263,7 @@ export function judge(
         orders: ordersOf(node),
         writesCopies: written && find(written)?.kind === "reference" ? written.relname : undefined,
         ...(refusal && { why: refusal.message, hint: refusal.hint }),
+        ...(way === "allShards" && { why: whyAllShards({ catalog, placement }, node, setting, plan) }),
       },
     ];
   });
@@ -269,8 +278,16 @@ export function predict(all: readonly Judged[]): Prediction {
     judged
       .filter((each) => each.way === way)
       .sort((one, other) => other.calls - one.calls)
-      .slice(0, maxShown)
-      .map(({ text, calls, why }) => ({ text, calls, way, ...(why !== undefined && { why }) }));
+      .map(
+        ({ text: sql, calls, why }): Listed => ({
+          text: oneLine(sql),
+          calls,
+          way,
+          ...(why !== undefined && { why }),
+          summary: summaryOf(sql),
+          sql,
+        }),
+      );
   return {
     calls: callsOf(),
     shares: shares as Prediction["shares"],

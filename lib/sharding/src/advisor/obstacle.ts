@@ -20,6 +20,7 @@ export type Obstacle = {
     | "policy"
     | "rule"
     | "nullable_parent"
+    | "sampled_parent"
     | "unfit_key"
     | "deferred_parent"
     | "ordered_sequence"
@@ -27,6 +28,8 @@ export type Obstacle = {
   readonly table: string | null;
   readonly text: string;
   readonly mend: string;
+  /** The whole statement that `text` quotes in short. */
+  readonly sql?: string;
 };
 
 export type Found = Iterable<Obstacle>;

@@ -14,10 +14,11 @@ import {
   type UniqueFacts,
 } from "./facts.ts";
 import { blocks, costs, type Found, note, type Obstacle, type Setting } from "./obstacle.ts";
-import { type Catalog, isSharded, type Placement, tenantColumns } from "./placement.ts";
+import { type Catalog, isSharded, type Placement, type Sharded, tenantColumns } from "./placement.ts";
 import { obstaclesOfPolicies, type Policies } from "./policies.ts";
-import { type Answer, crossingsOf, mayCross } from "./samples.ts";
+import { type Answer, type Crossing, crossingsOf, mayCross } from "./samples.ts";
 import { obstaclesOfSequences, type SequenceAdvice } from "./sequences.ts";
+import { summaryOf } from "./summary.ts";
 
 /** A reference table with a greater share of all writes takes away much of what shards would add. */
 const busyShare = 0.25;
@@ -46,13 +47,41 @@ function* ofSamples(answers: readonly Answer[]): Found {
   }
 }
 
+/** A null key is no tenant, but has a shard of its own. So its rows make a foreign key far, too. */
+function crossingText({ places }: Placement, { key, seen, foreign, keyless, toKeyless }: Crossing): string {
+  const { key: column } = places.get(key.table) as Sharded;
+  const kinds = [
+    [foreign, `refer to another tenant's row of ${key.parent}`],
+    [keyless, `get no tenant from ${column} but refer to a tenant's row of ${key.parent}`],
+    [toKeyless, `refer to a row of ${key.parent} that has no tenant`],
+  ] as const;
+  return kinds
+    .filter(([count]) => count > 0)
+    .map(([count, what], at) => `${count}${at === 0 ? ` of ${seen} rows that were read` : ""} ${what}`)
+    .join(", and ");
+}
+
+function* ofSampledParents({ placement: { places, sampled = new Map() } }: Setting): Found {
+  for (const [table, { key, seen, keyless, instead }] of sampled) {
+    const place = places.get(table);
+    if (place?.kind === "follower" && place.by === key) {
+      yield note(
+        "sampled_parent",
+        table,
+        `${table} follows ${key.parent}, because ${keyless} of ${seen} rows that were read get a tenant from ${place.key}, but none from ${instead}`,
+        'If these rows aren\'t typical, change its key under "tables" in the plan.',
+      );
+    }
+  }
+}
+
 function* ofForeignKeys({ catalog, placement }: Setting, answers: readonly Answer[]): Found {
   const crossings = new Map(crossingsOf(answers).map((each) => [each.key, each]));
   for (const key of placement.far) {
     const { name, table, parent } = key;
     const sample = crossings.get(key);
     const why = sample
-      ? `${sample.crossing} of ${sample.seen} rows that were read refer to another tenant's row of ${parent}`
+      ? crossingText(placement, sample)
       : isSharded(placement.places.get(table))
         ? `it may name any tenant's row of ${parent}`
         : `${parent} is sharded and ${table} isn't`;
@@ -195,16 +224,10 @@ function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
     yield note("deferred_parent", null, text, "Insert parents first, also in fixtures and restores.");
   }
   const found = (what: string, mend: string, some: readonly Judged[]): Obstacle[] =>
-    some.length === 0
-      ? []
-      : [
-          costs(
-            "statement",
-            null,
-            `${what}: ${some[0]?.text}${some.length > 1 ? `, and ${some.length - 1} more` : ""}`,
-            mend,
-          ),
-        ];
+    some.slice(0, 1).map(({ text: sql }) => {
+      const more = some.length > 1 ? `, and ${some.length - 1} more` : "";
+      return { ...costs("statement", null, `${what}: ${summaryOf(sql)}${more}`, mend), sql };
+    });
   const mayMeetOthers = ({ upsert }: Judged): boolean => {
     const [table, place] = [
       catalog.tables.get(upsert?.table ?? ""),
@@ -253,20 +276,20 @@ function* ofStatements(statements: readonly Judged[]): Found {
     .filter(({ way }) => way !== undefined)
     .sort((one, other) => other.calls - one.calls);
   const callsOf = (some: readonly Judged[]): number => sumOf(some, ({ calls }) => calls);
-  for (const { text, why, hint } of counted.filter(({ way }) => way === "refused")) {
+  for (const { text: sql, why, hint } of counted.filter(({ way }) => way === "refused")) {
     const mend = hint ?? "Let it name one key, or split it into several statements.";
-    yield blocks("statement", null, `a statement would be refused${why ? ` (${why})` : ""}: ${text}`, mend);
+    const text = `a statement would be refused${why ? ` (${why})` : ""}: ${summaryOf(sql)}`;
+    yield { ...blocks("statement", null, text, mend), sql };
   }
   const writers = counted.filter(({ way, writesCopies }) => way !== "refused" && writesCopies !== undefined);
   for (const [table, own] of Map.groupBy(writers, ({ writesCopies }) => writesCopies)) {
     const share = shareOf(callsOf(own), callsOf(counted));
     if (share >= frequentShare) {
-      yield costs(
-        "statement",
-        null,
-        `${percent(share)} of the calls write the reference table ${table}, most often: ${own[0]?.text}`,
-        "A request with such a statement commits on all shards, and fails while any of them is down.",
-      );
+      const { text: sql } = own[0] as Judged;
+      const text = `${percent(share)} of the calls write the reference table ${table}, most often: ${summaryOf(sql)}`;
+      const mend =
+        "A request with such a statement commits on all shards, and fails while any of them is down.";
+      yield { ...costs("statement", null, text, mend), sql };
     }
   }
 }
@@ -306,6 +329,7 @@ export function obstaclesOf(
   const tables = catalog.facts.tables.toSorted((one, other) => other.bytes - one.bytes);
   const all = [
     ...ofSamples(answers),
+    ...ofSampledParents(setting),
     ...ofForeignKeys(setting, answers),
     ...tables.flatMap((table) => [...ofTable(setting, table)]),
     ...ofStatements(statements),

@@ -32,6 +32,12 @@ export type Unfit = { readonly why: string; readonly mend: string };
 /** The foreign key to a table that can't be sharded, or another reason. */
 type Unsharded = ForeignKeyFacts | Unfit;
 
+/** For each table, a foreign key that gives a tenant to `keyless` of `seen` rows, which get none from the column `instead`. */
+type Sampled = ReadonlyMap<
+  string,
+  { readonly key: ForeignKeyFacts; readonly seen: number; readonly keyless: number; readonly instead: string }
+>;
+
 export type Placement = {
   readonly tenant: Tenant;
   readonly places: ReadonlyMap<string, Place>;
@@ -41,6 +47,8 @@ export type Placement = {
   readonly optional: ReadonlyMap<string, Unsharded>;
   /** The foreign keys to sharded tables whose rows needn't be on the shard of their parents. */
   readonly far: ReadonlySet<ForeignKeyFacts>;
+  /** The parents that samples have chosen. */
+  readonly sampled?: Sampled;
 };
 
 export const isSharded = (place: Place | undefined): place is Sharded =>
@@ -262,30 +270,58 @@ function certainParents(catalog: Catalog, table: string): string[] {
 }
 
 /**
- * Level by level, so that each follower has the shortest chain. A column that may be null counts only when no other is
- * left, because all its nulls are on one shard. `without`: a table that is left out.
+ * Whether a sample may make the table follow this foreign key. That of a table which is sharded already may not, because
+ * it shows only one shard.
  */
-function shardedTables(catalog: Catalog, tenant: Tenant, without: string | null): Map<string, Sharded> {
+export function mayOwn(catalog: Catalog, { places }: Placement, key: ForeignKeyFacts): boolean {
+  const leadsBack = (table: string): boolean => {
+    const place = places.get(table);
+    return table === key.table || (place?.kind === "follower" && leadsBack(place.by.parent));
+  };
+  return (
+    canFollow(catalog, key) &&
+    !key.columns.some(isPointer) &&
+    presentColumn(catalog, key.table) === undefined &&
+    !leadsBack(key.parent)
+  );
+}
+
+/**
+ * Level by level, so that each follower has the shortest chain. A column that may be null counts only when no other is
+ * left, because all its nulls are on one shard. A table waits for the parent that a sample has chosen, or that it follows
+ * now, unless it has a key of its own in each row. `without`: a table that is left out.
+ */
+function shardedTables(
+  catalog: Catalog,
+  tenant: Tenant,
+  without: string | null,
+  sampled?: Sampled,
+): Map<string, Sharded> {
   const sharded = new Map<string, Sharded>();
   let offers = catalog.facts.tables.flatMap((table) =>
     tenantColumns(catalog, tenant, table)
       .filter((key) => catalog.canBeKey(table.name, key))
       .map((key) => placed(catalog, table.name, { kind: "keyed", key })),
   );
+  const awaited = (name: string): string | undefined =>
+    sampled?.get(name)?.key.columns[0] ??
+    (presentKey(catalog, name) === undefined ? presentColumn(catalog, name) : undefined);
+  const isWelcome = ([name, { kind, key, mayBeNull }]: Placed): boolean =>
+    key === (awaited(name) ?? key) || (kind === "keyed" && !mayBeNull);
   const namesOwner = ([name, { kind, key }]: Placed): boolean =>
     key === presentColumn(catalog, name) ||
+    key === awaited(name) ||
     !(
       isPointer(key) ||
       isMostlyNull(catalog.tables.get(name), key) ||
       isShared(catalog, tenant, name) ||
       (kind === "keyed" && isList(catalog, sharded, name))
     );
-  const nextLevel = (): Placed[] => {
-    offers = offers.filter(([name]) => name !== without && !sharded.has(name));
-    const certain = offers.filter(
+  const bestOf = (open: readonly Placed[]): Placed[] => {
+    const certain = open.filter(
       ([name, { key, mayBeNull }]) => !mayBeNull || key === presentKey(catalog, name),
     );
-    const optional = certain.length > 0 ? [] : offers.filter(namesOwner);
+    const optional = certain.length > 0 ? [] : open.filter(namesOwner);
     const names = new Set(optional.map(([name]) => name));
     const topmost = optional.filter(
       ([name]) => !certainParents(catalog, name).some((each) => names.has(each)),
@@ -293,6 +329,11 @@ function shardedTables(catalog: Catalog, tenant: Tenant, without: string | null)
     const keyed = topmost.filter(([, { kind }]) => kind === "keyed");
     const best = [certain, keyed, topmost].find(({ length }) => length > 0) ?? optional;
     return [...Map.groupBy(best, ([name]) => name).values()].map(([first]) => first as Placed);
+  };
+  const nextLevel = (): Placed[] => {
+    offers = offers.filter(([name]) => name !== without && !sharded.has(name));
+    const level = bestOf(offers.filter(isWelcome));
+    return level.length > 0 ? level : bestOf(offers);
   };
   for (let level = nextLevel(); level.length > 0; level = nextLevel()) {
     for (const [name, place] of level) {
@@ -306,8 +347,8 @@ function shardedTables(catalog: Catalog, tenant: Tenant, without: string | null)
 type Choice = Pick<Placement, "far"> & { readonly sharded: ReadonlyMap<string, Sharded> };
 
 /** A foreign key is far if its table isn't sharded, or if it doesn't have the keys of both tables at one position, or neither. */
-function choose(catalog: Catalog, tenant: Tenant, without: string | null): Choice {
-  const sharded = shardedTables(catalog, tenant, without);
+function choose(catalog: Catalog, tenant: Tenant, without: string | null, sampled: Sampled): Choice {
+  const sharded = shardedTables(catalog, tenant, without, sampled);
   const keyIn = (table: string, columns: readonly string[]): number | undefined => {
     const place = sharded.get(table);
     return place && (place.kind === "keyed" ? columns.indexOf(place.key) : -1);
@@ -323,13 +364,13 @@ function choose(catalog: Catalog, tenant: Tenant, without: string | null): Choic
  * The table of tenants is copied, so that tables of all kinds may refer to it. It is sharded if it is large, if requests
  * write it, if its policies read sharded tables, if fewer foreign keys are far then, or if more tables can be sharded.
  */
-function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
-  const withTenants = choose(catalog, tenant, null);
+function chooseWithTenants(catalog: Catalog, tenant: Tenant, sampled: Sampled): Choice {
+  const withTenants = choose(catalog, tenant, null, sampled);
   const own = catalog.tables.get(tenant.table ?? "");
   if (own === undefined) {
     return withTenants;
   }
-  const copied = choose(catalog, tenant, own.name);
+  const copied = choose(catalog, tenant, own.name, sampled);
   const isBusy = isWrittenByRequests(catalog.facts, own);
   const needsMembers = catalog.policyReads.some(
     ({ policy, tables }) => policy.table === own.name && tables.some((name) => copied.sharded.has(name)),
@@ -434,8 +475,8 @@ function optionalTables(
   return optional;
 }
 
-export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
-  const { sharded, far } = chooseWithTenants(catalog, tenant);
+export function placementFor(catalog: Catalog, tenant: Tenant, sampled: Sampled = new Map()): Placement {
+  const { sharded, far } = chooseWithTenants(catalog, tenant, sampled);
   const places = new Map<string, Place>(sharded);
   // A Map's iterator also meets what is added meanwhile.
   for (const [name] of places) {
@@ -464,7 +505,7 @@ export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
     places.set(name, { kind: "single", why });
   }
   const tenantTables = new Set([...certain, ...optional.keys(), ...sharded.keys()]);
-  return { tenant, places, tenantTables, optional, far };
+  return { tenant, places, tenantTables, optional, far, sampled };
 }
 
 /**

@@ -1,10 +1,10 @@
 /** What only rows can tell, as queries that read a bounded number of them. */
 import { quotedName } from "../texts/tokens.ts";
 import { type ForeignKeyFacts, type RelationName, shareOf, sumOf, type TableFacts } from "./facts.ts";
-import { type Catalog, isSharded, type Placement } from "./placement.ts";
+import { type Catalog, isSharded, mayOwn, type Placement, placementFor, type Sharded } from "./placement.ts";
 
 export type Question =
-  /** One row: `seen`, and `crossing`. */
+  /** One row: `seen`, `crossing`, `keyless`, `to_keyless` and `unlinked`. See `Crossing`. */
   | { readonly kind: "crossing"; readonly key: ForeignKeyFacts; readonly sql: string }
   /** A row for each of the largest tenants: `tenant`, `count`, and `seen`. */
   | { readonly kind: "tenants"; readonly table: TableFacts; readonly sql: string };
@@ -80,33 +80,72 @@ export function questionsOf(catalog: Catalog, placement: Placement, most: number
           keySql(catalog, placement, table.name, sampleName),
           keySql(catalog, placement, key.parent, "p"),
         ];
-        const differs = `(SELECT ${own} IS DISTINCT FROM ${theirs}
+        const link = `(SELECT CASE WHEN ${own} IS NOT DISTINCT FROM ${theirs} THEN 'equal'
+            WHEN ${own} IS NULL THEN 'keyless' WHEN ${theirs} IS NULL THEN 'to keyless' ELSE 'foreign' END
           FROM ${sqlName(catalog.tables.get(key.parent) as TableFacts)} p WHERE ${joined.join(" AND ")} LIMIT 1)`;
         const sample = sampleOf(table, key.partition ?? table, [keyOf(table.name), ...key.columns], most);
-        const sql = `SELECT count(*) AS seen, count(*) FILTER (WHERE ${differs}) AS crossing FROM ${sample}`;
+        // OFFSET keeps the server from looking for the parents once for each count.
+        const sql = `SELECT count(*) AS seen, count(*) FILTER (WHERE link <> 'equal') AS crossing,
+            count(*) FILTER (WHERE link = 'keyless') AS keyless, count(*) FILTER (WHERE link = 'to keyless') AS to_keyless,
+            count(placed_by) FILTER (WHERE link IS NULL) AS unlinked
+          FROM (SELECT ${link} AS link, ${quotedName(keyOf(table.name))} AS placed_by FROM ${sample} OFFSET 0) links`;
         return { kind: "crossing", key, sql };
       }),
   );
   return [...tenants, ...crossings];
 }
 
-/** The foreign keys by which a row that was read refers to another tenant's row. */
-export const crossingsOf = (
+/** How many of the rows that were read have another key than their parent by a foreign key. */
+export type Crossing = {
+  readonly key: ForeignKeyFacts;
+  readonly seen: number;
+  /** The row and that parent belong to two tenants. */
+  readonly foreign: number;
+  /** Only the parent has a tenant. */
+  readonly keyless: number;
+  /** Only the row has a tenant. */
+  readonly toKeyless: number;
+  /** These don't cross: they have no such parent, but a value in the column that places them. */
+  readonly unlinked: number;
+};
+
+export const crossingsOf = (answers: readonly Answer[]): Crossing[] =>
+  answers.flatMap((answer) => {
+    if (answer.kind !== "crossing" || !("rows" in answer)) {
+      return [];
+    }
+    const count = (name: string): number => Number(answer.rows[0]?.[name] ?? 0);
+    const [keyless, toKeyless, unlinked] = [count("keyless"), count("to_keyless"), count("unlinked")];
+    const foreign = count("crossing") - keyless - toKeyless;
+    return count("crossing") > 0
+      ? { key: answer.key, seen: count("seen"), foreign, keyless, toKeyless, unlinked }
+      : [];
+  });
+
+/**
+ * The placement in which tables follow the parents that give more of their rows a tenant. Its own samples may show further
+ * such parents. Undefined: there is none. The gain must be twice the doubt, so that chance in a sample doesn't decide.
+ */
+export function reconsidered(
+  catalog: Catalog,
+  placement: Placement,
   answers: readonly Answer[],
-): { key: ForeignKeyFacts; seen: number; crossing: number }[] =>
-  answers
-    .flatMap((each) =>
-      each.kind === "crossing" && "rows" in each
-        ? [
-            {
-              key: each.key,
-              seen: Number(each.rows[0]?.["seen"]),
-              crossing: Number(each.rows[0]?.["crossing"]),
-            },
-          ]
-        : [],
-    )
-    .filter(({ crossing }) => crossing > 0);
+): Placement | undefined {
+  const gainOf = ({ keyless, foreign, toKeyless, unlinked }: Crossing): number =>
+    keyless - 2 * (foreign + toKeyless + unlinked);
+  const better = crossingsOf(answers)
+    .filter((each) => gainOf(each) > 0 && mayOwn(catalog, placement, each.key))
+    .filter(({ key }) => placement.sampled?.get(key.table)?.key !== key)
+    .sort((one, other) => gainOf(one) - gainOf(other))
+    .map(({ key, seen, keyless }) => {
+      const { key: instead } = placement.places.get(key.table) as Sharded;
+      return [key.table, { key, seen, keyless, instead }] as const;
+    });
+  // Of several parents for one table, the last one stays in the map.
+  return better.length === 0
+    ? undefined
+    : placementFor(catalog, placement.tenant, new Map([...(placement.sampled ?? []), ...better]));
+}
 
 /** Its share of the bytes of the largest sharded tables. Null: there are too few rows to say. */
 export function largestTenantOf(answers: readonly Answer[]): number | null {

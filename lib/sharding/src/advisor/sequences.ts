@@ -1,17 +1,16 @@
 /** Which sequences should be ordered: the application relies on their values rising over all tenants. */
-import type { A_Expr, ColumnRef, FuncCall, Node, RangeVar, SortBy } from "libpg-query";
-import { as, namesOf, walk } from "../planner/tree.ts";
-import { type ColumnFacts, rateText, type TableFacts } from "./facts.ts";
+import type { A_Expr, ColumnRef, FuncCall, Node, SelectStmt, WindowDef } from "libpg-query";
+import { as, namesOf, tagOf } from "../planner/tree.ts";
+import { rateText } from "./facts.ts";
+import { columnIn, isColumnOf, type Mention, mentionsIn } from "./mentions.ts";
 import { costs, type Obstacle, type Setting } from "./obstacle.ts";
 import { isSharded } from "./placement.ts";
-
-/** A column whose order a statement relies on. */
-export type OrderedColumn = { readonly table: RangeVar; readonly column: string };
+import { oneLine, summaryOf } from "./summary.ts";
 
 type Statement = {
   readonly text: string;
   readonly calls: number;
-  readonly orders?: readonly OrderedColumn[];
+  readonly orders?: readonly Mention[];
 };
 
 /** The sequence of a column of a sharded table. `neededBy`: the most frequent statement that needs it to be ordered. */
@@ -20,10 +19,9 @@ export type SequenceAdvice = {
   readonly table: string;
   readonly column: string;
   readonly neededBy: string | null;
+  /** The same statement with its line breaks. */
+  readonly sql?: string;
 };
-
-const columnIn = (node: Node | undefined): ColumnRef | undefined =>
-  as(as(node, "TypeCast")?.arg ?? node, "ColumnRef");
 
 /** In `id > $1` or `$1 < id`, which asks for the rows that have come since. */
 function polledIn({ name, lexpr, rexpr }: A_Expr): ColumnRef | undefined {
@@ -32,43 +30,23 @@ function polledIn({ name, lexpr, rexpr }: A_Expr): ColumnRef | undefined {
   return /^[<>]=?$/.test(operator) && columnIn(lower) === undefined ? columnIn(higher) : undefined;
 }
 
-function orderedIn(field: string, value: unknown): ColumnRef | undefined {
-  switch (field) {
-    case "A_Expr":
-      return polledIn(value as A_Expr);
-    case "FuncCall":
-      return namesOf((value as FuncCall).funcname).at(-1) === "max"
-        ? columnIn((value as FuncCall).args?.[0])
-        : undefined;
-    case "SortBy":
-      return (value as SortBy).sortby_dir === "SORTBY_DESC" ? columnIn((value as SortBy).node) : undefined;
-    default:
-      return undefined;
-  }
+/** Only the first sort column counts, because the later ones break ties. Those of DISTINCT ON form groups. */
+function newestFirstIn(sorted: SelectStmt & WindowDef & FuncCall): ColumnRef | undefined {
+  const { sortClause, orderClause, agg_order, distinctClause = [] } = sorted;
+  const groups = distinctClause.filter((each) => tagOf(each) !== "").length;
+  const first = as((sortClause ?? orderClause ?? agg_order)?.[groups], "SortBy");
+  return first?.sortby_dir === "SORTBY_DESC" ? columnIn(first.node) : undefined;
 }
 
-/** The columns by which it polls, or by which it looks for the newest rows. A name without a table may be of any. */
-export function ordersOf(statement: Node): OrderedColumn[] {
-  const tables: RangeVar[] = [];
-  const columns: string[][] = [];
-  walk(statement, (field, value) => {
-    const column = orderedIn(field, value);
-    void (column && columns.push(namesOf(column.fields).toReversed()));
-    void (value !== null && "relname" in (value as object) && tables.push(value as RangeVar));
-    return true;
-  });
-  return columns.flatMap(([column = "", range]) =>
-    tables
-      .filter(({ alias, relname }) => range === undefined || range === (alias?.aliasname ?? relname))
-      .map((table) => ({ table, column })),
-  );
-}
+const highestIn = ({ funcname, args }: FuncCall): ColumnRef | undefined =>
+  namesOf(funcname).at(-1) === "max" ? columnIn(args?.[0]) : undefined;
 
-const isOf = (
-  { table, column }: OrderedColumn,
-  { schema, relname }: TableFacts,
-  { name }: ColumnFacts,
-): boolean => table.relname === relname && (table.schemaname ?? schema) === schema && column === name;
+/** The columns by which it polls, or by which it looks for the newest rows. */
+export const ordersOf = (statement: Node): Mention[] =>
+  mentionsIn(statement, (field, value) => [
+    field === "A_Expr" ? polledIn(value) : field === "FuncCall" ? highestIn(value) : undefined,
+    newestFirstIn(value),
+  ]);
 
 /** `statements`: those that would ask all shards. The values of a shard key are drawn at home anyway. */
 export function sequencesOf(
@@ -83,8 +61,11 @@ export function sequencesOf(
       if (!isSharded(place) || place.key === name || !sequence) {
         return [];
       }
-      const needing = frequentFirst.find(({ orders }) => orders?.some((each) => isOf(each, table, column)));
-      return [{ sequence, table: table.name, column: name, neededBy: needing?.text ?? null }];
+      const needing = frequentFirst.find(({ orders }) =>
+        orders?.some((each) => isColumnOf(each, table, name)),
+      );
+      const need = needing ? { neededBy: oneLine(needing.text), sql: needing.text } : { neededBy: null };
+      return [{ sequence, table: table.name, column: name, ...need }];
     });
   });
 }
@@ -93,14 +74,14 @@ export const obstaclesOfSequences = (
   { catalog }: Setting,
   sequences: readonly SequenceAdvice[],
 ): Obstacle[] =>
-  sequences
-    .filter(({ neededBy }) => neededBy !== null)
-    .map(({ sequence, table, column, neededBy }) =>
-      costs(
-        "ordered_sequence",
-        table,
-        `the plan orders ${sequence}, because a statement relies on ${column} rising over all tenants: ${neededBy}; ` +
-          `rows inserted into ${table}: ${rateText(catalog.tables.get(table)?.inserts ?? 0, catalog.facts)}`,
-        'Each insert then takes a round trip to home. If the statement needs no such order, remove the sequence from "ordered" in the plan.',
-      ),
-    );
+  sequences.flatMap(({ sequence, table, column, sql }) => {
+    if (sql === undefined) {
+      return [];
+    }
+    const text =
+      `the plan orders ${sequence}, because a statement relies on ${column} rising over all tenants: ${summaryOf(sql)}; ` +
+      `rows inserted into ${table}: ${rateText(catalog.tables.get(table)?.inserts ?? 0, catalog.facts)}`;
+    const mend =
+      'Each insert then takes a round trip to home. If the statement needs no such order, remove the sequence from "ordered" in the plan.';
+    return { ...costs("ordered_sequence", table, text, mend), sql };
+  });
