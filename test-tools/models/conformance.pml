@@ -117,6 +117,13 @@ inline take_step() {
     MUST(promise[me] == term, no_election);
     MUST(Elect(), no_election)
 
+  :: kind == ELECT_LATE ->
+    MUST(promise[me] == term, no_election);
+    MUST(ElectLate(), no_election)
+
+  :: kind == LATE_TERM ->
+    MUST(WriteLateTerm(), no_election)
+
   :: kind == CRASH ->
     crash()
 

@@ -49,6 +49,7 @@ function macrosOf({ rulesets, terms, records, more }: Bounds): Macros {
     INTRODUCED: 0,
     DISKS: 0,
     DETAILS: 0,
+    LATE_TERMS: 0,
     ...more,
   };
 }
@@ -64,6 +65,7 @@ const bounds = {
   "rival coordinators": { rulesets: [majority], terms: [2, 2, 3], records: 2 },
   "pages and flushes": { rulesets: [majority], terms: [2, 3], records: 2, more: { DISKS: 1 } },
   "late writes": { rulesets: [majority], terms: [2, 3], records: 2, more: { DETAILS: 1 } },
+  "late term records": { rulesets: [majority], terms: [2, 3, 4], records: 3, more: { LATE_TERMS: 1 } },
   "separate quorums": { rulesets: [sides], terms: [2, 2, 3], records: 2 },
   "a quorum without its leader": { rulesets: [remote], terms: [2, 3], records: 3 },
   "to separate quorums": { rulesets: [majority, sides], terms: [2, 3], records: 3 },

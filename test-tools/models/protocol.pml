@@ -16,6 +16,7 @@
  *   DISKS            1: nodes write data pages, and followers flush later than they write. 0: neither, for fewer states
  *   DETAILS          1: a leader has several unflushed records, and writes on after it was fenced. A node hears of
  *                    commits without getting a record. 0: none of these, for fewer states
+ *   LATE_TERMS       1: a candidate may write its term record after it was fenced and has reported its log
  *   LOST             if defined, this node may lose its disk. Node N - 1 is then its next incarnation
  *   LIVENESS         if defined, I8 and I9 are checked
  *
@@ -50,6 +51,7 @@ byte unflushed[N];                  /* how many of its last records aren't on th
 byte commit[N];                     /* the commit LSN that it knows, and has applied */
 byte leads[N];                      /* the term in which it leads, or 0 */
 byte led[N];                        /* the term in which it admitted clients before it was fenced */
+byte late[N];                       /* the term whose record it will write although it no longer leads, or 0 */
 byte rules[N];                      /* the rulesets that a leader must satisfy */
 byte acked[N * N];                  /* for a leader, what each follower has acknowledged beyond the commit LSN */
 
@@ -273,7 +275,8 @@ inline promise_to(t, a) {
 
 /* The node follows a leader, and gets one record and the commit LSN. extension/core/quorumheartbeat.c */
 inline Receive(l) {
-  OBEYS(l) && (promise[me] < leads[l] || size[me] < size[l] || !IS_PREFIX(me, l) || commit[me] < LEARNS(l)) ->
+  OBEYS(l) && !late[me] &&
+  (promise[me] < leads[l] || size[me] < size[l] || !IS_PREFIX(me, l) || commit[me] < LEARNS(l)) ->
   if
   :: promise[me] < leads[l] -> written = leads[l]; promise_to(written, 0)
   :: else
@@ -365,7 +368,7 @@ inline Recruit(a) {
 }
 
 #define MINE            attempt[promised_to[me] - 1]
-#define IS_CANDIDATE    (promised_to[me] > 0 && HAS(MINE.candidates, me) && HAS_WAITED(promised_to[me] - 1))
+#define IS_CANDIDATE    (promised_to[me] > 0 && HAS(MINE.candidates, me) && HAS_WAITED(promised_to[me] - 1) && !late[me])
 
 /* A candidate copies the newest log from a node that has reported it. lib/consensus/src/fetch-source.ts */
 inline Fetch(source) {
@@ -375,9 +378,9 @@ inline Fetch(source) {
   unflushed[me] = 0
 }
 
-/* The candidate begins the term with its term record. extension/core/xlogquorumterm.c */
-inline Elect() {
-  IS_CANDIDATE && (POSITION(me) >= MINE.newest || SEEDED(no_propagation)) && HAS_ROOM(me, promise[me]) ->
+#define MAY_LEAD        (IS_CANDIDATE && (POSITION(me) >= MINE.newest || SEEDED(no_propagation)) && HAS_ROOM(me, promise[me]))
+
+inline take_term() {
   CHECK(I1, !was_led[promise[me]]);
   CHECK(I2, promise[me] <= COMMIT_TERM || HAS_COMMITS(me));
   was_led[promise[me]] = true;
@@ -387,10 +390,35 @@ inline Elect() {
   MINE.is_over = true;
   j = promised_to[me];
   for (i : 0 .. N - 1) { promised_to[i] = (promised_to[i] == j -> 0 : promised_to[i]) }
+}
+
+/* The candidate begins the term with its term record. extension/core/xlogquorumterm.c */
+inline Elect() {
+  MAY_LEAD ->
+  take_term();
   written = RECORD(leads[me]);
   append(me);
   unflushed[me] = 0;
   advance(me)
+}
+
+/*
+ * A fence doesn't wait for the startup process, so the node's report may lack a term record that it is about to write.
+ * It takes no WAL from others before that is done, and never leads that term. extension/core/quorum.c
+ */
+inline ElectLate() {
+  MAY_LEAD ->
+  take_term();
+  late[me] = leads[me];
+  stop_leading(me)
+}
+
+inline WriteLateTerm() {
+  late[me] > 0 && size[me] < SIZE ->
+  written = RECORD(late[me]);
+  late[me] = 0;
+  append(me);
+  unflushed[me] = 0
 }
 
 /* ---- Disks and crashes */
@@ -407,6 +435,7 @@ inline WritePage() {
 inline Crash() {
   !IS_CALM ->
   stop_leading(me);
+  late[me] = 0;
   commit[me] = page[me];
   lsn = FLUSHED(me);
   truncate(me, lsn);
@@ -450,6 +479,9 @@ proctype node(byte me) {
 #endif
 #if DETAILS
   :: STEP(WriteLate()) :: STEP(Hear(0)) :: STEP(Hear(1)) :: STEP(Hear(2))
+#endif
+#if LATE_TERMS
+  :: STEP(ElectLate()) :: STEP(WriteLateTerm())
 #endif
 #ifdef LOST
   :: STEP(LoseDisk())

@@ -10,7 +10,7 @@ import type { Event } from "./trace.ts";
 
 export const stepKinds = [
   ...["FLUSH", "RECEIVE", "FETCH", "ACKNOWLEDGE", "COMMIT", "APPLY", "PAGE"],
-  ...["PROMISE", "REPORT", "ELECT", "CRASH", "SPOIL"],
+  ...["PROMISE", "REPORT", "ELECT", "ELECT_LATE", "LATE_TERM", "CRASH", "SPOIL"],
 ] as const;
 
 /** In the model's numbers. conformance.pml says what they mean for each kind. */
@@ -174,9 +174,7 @@ class NodeSteps {
         this.#report(event);
         return;
       case "elect":
-        this.#own = event;
-        this.#add("REPORT", event, records.forkOf(term));
-        this.#add("ELECT", event, { term });
+        this.#elect(event);
         return;
       case "follow":
         this.#own = undefined;
@@ -215,6 +213,21 @@ class NodeSteps {
         return;
       default:
         kind satisfies never;
+    }
+  }
+
+  /** If the node already obeys a later term, it was elected before that, and only the term's record comes now. */
+  #elect(event: Event): void {
+    const { term } = event;
+    const fork = this.#run.records.forkOf(term);
+    if (term < this.#term) {
+      this.#add("REPORT", event, { ...fork, order: term });
+      this.#add("ELECT_LATE", event, { term, order: term });
+      this.#add("LATE_TERM", event);
+    } else {
+      this.#own = event;
+      this.#add("REPORT", event, fork);
+      this.#add("ELECT", event, { term });
     }
   }
 

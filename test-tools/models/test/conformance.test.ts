@@ -91,6 +91,24 @@ const cases: readonly Case[] = [
     allowed,
   ],
   [
+    "a candidate writes its term's record after it has reported its log to the next coordinator",
+    {
+      "n3 elect 3 200 2": [
+        "n2 promise 4 0 d\nn3 promise 4 0 d\nn2 report 2 200 4\nn3 report 2 200 4",
+        "n3 elect 3 200 2\nn3 elect 4 220 3",
+      ].join("\n"),
+      "n1 promise 3": "n1 promise 4",
+      "follow 3": "follow 4",
+      "3 250": "4 250",
+    },
+    allowed,
+  ],
+  [
+    "a candidate commits in its term after it has reported its log to the next coordinator",
+    { "n3 elect 3 200 2": "n3 promise 4 0 d\nn3 report 2 200 4\n$&" },
+    /^the model refuses "(receive|acknowledge)" .* of n2/,
+  ],
+  [
     "damaged WAL excuses a log that ends in that segment",
     { "n1 flush 2 300": "$&\nn1 damage 0 8192", "n1 report 2 300": "n1 report 2 100" },
     /^the model allows.*\noutside the model: .* "start" of n1/,
