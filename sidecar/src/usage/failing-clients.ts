@@ -126,7 +126,7 @@ function causesOf(failures: readonly ClientFailure[]): string {
 }
 
 const advice =
-  'If no other line names the cause, "quorate logs" has the full errors, and "quorate queries --sort errors" the statements that get them.';
+  'If no other line names the cause, "quorate logs --postgres" has the full errors, and "quorate queries --sort errors" the statements that get them.';
 
 /** `gateways` has the spells of each gateway by its name. Gateways whose clients fail alike are named together. */
 export function failureWarnings(gateways: ReadonlyMap<string, Spells>, nowMs: number): Warning[] {
