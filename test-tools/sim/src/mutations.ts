@@ -383,8 +383,8 @@ export const mutations: readonly Mutation[] = [
     "fenced-node-ignored",
     "a fenced node is not pointed at the leader",
     nodeRows,
-    'facts.view.state === "fenced"\n        ? { reason:',
-    'facts.view.state === "fenced"\n        ? { hindered: "ignored", reason:',
+    'view.state === "fenced" ? { reason }',
+    'view.state === "fenced" ? { hindered: "ignored", reason }',
   ),
   one(
     "quiesced-for-ever",
