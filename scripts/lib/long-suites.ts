@@ -145,7 +145,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "recover",
     what: "one machine of three goes on alone, and the lost ones come back",
     needs: clusters,
-    files: ["tests/long/{recover,recover-rules}.ts"],
+    files: ["tests/long/{recover,recover-rules,next-founder}.ts"],
     timeoutMinutes: 20,
   },
   {

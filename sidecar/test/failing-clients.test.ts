@@ -56,8 +56,14 @@ t.test("writes, commits and logins are judged apart from reads", async (t) => {
 });
 
 t.test("nobody is paged for an application's errors, a typo or a failover", async (t) => {
-  for (const code of ["23505", "40001", "40P01", "22P02", "P0001", "55P03"]) {
+  for (const code of ["23505", "40001", "40P01", "55P03"]) {
     t.equal(lasting(report({ [`write ${code}`]: 1_000, "write 57014": 5 })), "", code);
+  }
+  for (const code of ["22P02", "23502", "P0001"]) {
+    const rejected = { [`write ${code}`]: 1_000, "write 57014": 5 };
+    t.equal(lasting(report(rejected, { write: 1 })), "", code);
+    t.equal(lasting(report(rejected, { other: 50 })), "writes_fail", "unless no write at all works");
+    t.equal(kindsAfter(...times(12, report({ [`write ${code}`]: 1 }))), "", "which takes many attempts");
   }
   t.equal(kindsAfter(...times(12, report({ "other 42601": 1 }))), "", "a minute of typos");
   t.equal(kindsAfter(report({ "other 42P01": 500 }), report({ "other 42P01": 500 }), idle), "", "a script");

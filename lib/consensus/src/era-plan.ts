@@ -78,8 +78,7 @@ function isStuckAttempt(era: Era | undefined, heard: readonly Heard[]): boolean 
   if (era === undefined || !isOpenAttempt(era)) {
     return false;
   }
-  const sinceEra = heard.map((node) => ({ ...node, ledTerm: Math.max(era.term, node.ledTerm ?? 0) }));
-  return era.stage === "proposed" || failedElections(sinceEra) > 0;
+  return era.stage === "proposed" || failedElections(heard, era.term) > 0;
 }
 
 /** An earlier attempt may have had a leader after all, and each node that took part in it may be that leader. */
@@ -150,6 +149,26 @@ function whyNotLeaderless(heard: readonly Heard[]): EraPlan | null {
   return null;
 }
 
+/**
+ * The order in which nodes with equal logs go on alone. At first, a node is preferred if it is fit, and may lead under the
+ * present rules. After a founder has failed, they take turns, because the reason is unknown.
+ */
+function inOrderOfAttempts(
+  nodes: readonly Heard[],
+  rules: Ruleset | undefined,
+  era: Era | undefined,
+): Heard[] {
+  const [failed] = era?.stage === "chosen" && isOpenAttempt(era) ? cohortIds(era.first) : [];
+  if (failed !== undefined) {
+    return nodes.toSorted(
+      (a, b) => Number(a.id <= failed) - Number(b.id <= failed) || (a.id < b.id ? -1 : 1),
+    );
+  }
+  const doubt = ({ id, isUnfit }: Heard): number =>
+    2 * Number(isUnfit === true) + Number(rules?.leaders.has(id) !== true);
+  return nodes.toSorted((a, b) => doubt(a) - doubt(b));
+}
+
 /** The node with the newest log goes on alone, if the ready nodes are a quorum whose elections keep failing. */
 function planAlone(
   rulesets: readonly Ruleset[],
@@ -160,12 +179,7 @@ function planAlone(
   const isStuck = isOpenAttempt(era) || failedElections(heard) > 0;
   const ready = heard.filter(({ kind }) => kind === "ready");
   const quorum = ready.filter((node) => rulesets.some((each) => counting([node], each).size > 0));
-  // Among equal logs, prefer a node that hasn't failed as a founder, is fit, and may lead under the present rules.
-  const doubt = ({ id, isUnfit }: Heard): number =>
-    4 * Number(era?.stage === "chosen" && cohortIds(era.first).includes(id)) +
-    2 * Number(isUnfit === true) +
-    Number(rulesets[0]?.leaders.has(id) !== true);
-  const founder = withNewestLog(quorum.toSorted((a, b) => doubt(a) - doubt(b)));
+  const founder = withNewestLog(inOrderOfAttempts(quorum, rulesets[0], era));
   const isQuorum = rulesets.length > 0 && rulesets.every((each) => elects(each, counting(quorum, each)));
   if (!isStuck || !isQuorum || !coversAttempt(era, quorum) || founder === undefined || quorum.length === 1) {
     return null;

@@ -5,7 +5,7 @@
  */
 import { type Era, isSameEra } from "./era.ts";
 import { revokes } from "./era-quorum.ts";
-import { isOfLaterEra } from "./era-terms.ts";
+import { eraOf, eraStep } from "./era-terms.ts";
 import type { RulesetText } from "./node-types.ts";
 import { cohortIds, type Ruleset } from "./ruleset.ts";
 import { comparePositions, type NodeId, type Position } from "./types.ts";
@@ -36,13 +36,13 @@ export const termsOf = ({ promisedTerm, ruleset, state, commitLsn, termStartLsn 
 
 /**
  * How many elections have failed since the last leader, or 0 if they are too few to worry about. Each attempt takes a
- * term, and the latest may still succeed.
+ * term, and the latest may still succeed. Terms up to `afterTerm` don't count.
  */
-export function failedElections(nodes: readonly Terms[]): number {
-  const ledTerm = Math.max(0, ...nodes.map((node) => node.ledTerm ?? 0));
+export function failedElections(nodes: readonly Terms[], afterTerm = 0): number {
+  const ledTerm = Math.max(afterTerm, ...nodes.map((node) => node.ledTerm ?? 0));
   const promisedTerm = Math.max(0, ...nodes.map((node) => node.promisedTerm));
   // The terms jump when an era begins.
-  const failed = ledTerm === 0 || isOfLaterEra(promisedTerm, ledTerm) ? 0 : promisedTerm - ledTerm - 1;
+  const failed = ledTerm === 0 ? 0 : promisedTerm - Math.max(ledTerm, eraOf(promisedTerm) * eraStep) - 1;
   return failed >= failuresUntilStuck && !nodes.some((node) => node.isAboutToLead) ? failed : 0;
 }
 

@@ -51,6 +51,7 @@ t.test("elections are failing from the second failure on", async (test) => {
   );
   test.equal(after(9), 0, "not before the first leader");
   test.equal(after(era.term + 1, 4), 0, "and not because an era has begun");
+  test.equal(after(era.term + 4, 4), 3, "but within it");
 });
 
 for (const [name, nodes, expected] of [
@@ -119,6 +120,27 @@ for (const [name, nodes, expected] of [
     test.has(planEra([rules], nodes), expected);
   });
 }
+
+t.test("after a founder has failed, each node with the same log gets its turn", async (test) => {
+  const after = (failed: number) => {
+    const nodes = ["n1", "n2", "n3"];
+    const founders = rules.cohort.slice(failed, failed + 1);
+    const witnesses = nodes.filter((_, at) => at !== failed).map(nodeId);
+    const proposed = proposeEra({
+      rulesets: [rules],
+      nodes: nodes.map((id) => ready(id)),
+      founders,
+      witnesses,
+    });
+    const stuck = { era: { ...proposed, stage: "chosen" } };
+    const seen = nodes.map((id, at) =>
+      ready(id, { ...stuck, promisedTerm: proposed.term + (at === failed ? 3 : 0) }),
+    );
+    const plan = planEra([rules], seen);
+    return plan.kind === "possible" ? plan.survivors.join() : plan.kind;
+  };
+  test.same([after(0), after(1), after(2)], ["n2", "n3", "n1"]);
+});
 
 t.test("the founder must cover the fenced logs of a quorum", async (test) => {
   const log = (id: string, more: object = {}): FencedLog => ({

@@ -1,7 +1,7 @@
 /**
  * What a person reads who finds the cluster in a dead end: it must lead out of it, and never to the last copy's removal.
  */
-import { lsn, nodeId } from "@quorate/consensus";
+import { lsn, nodeId, term } from "@quorate/consensus";
 import {
   absentStatus,
   followerStatus,
@@ -215,5 +215,31 @@ t.test("an invalid value may be in a file that cluster set doesn't change", asyn
   test.match(
     picture(n1, n2, { ...n3, postgres: "failed", lastExit }).advice,
     /--unset work_mem.*postgresql\.auto\.conf/,
+  );
+});
+
+t.test("PostgreSQL's error is quoted in each phase of a crash loop", async (test) => {
+  const lastExit = 'exit code 1: could not create file "pg_wal/xlogtemp.7": Permission denied';
+  const led = { ...ruleset, recordedAt: { term: term(4), lsn: lsn(100) } };
+  const node = (id: string, more: Partial<NodeStatus>) =>
+    statusOf(id, {
+      ruleset: led,
+      incarnation: `${id}-life`,
+      state: "fenced",
+      promisedTerm: term(5),
+      ...more,
+    });
+  const adviceWith = (more: Partial<NodeStatus>) =>
+    picture(node("n1", {}), node("n2", more), node("n3", more)).advice;
+  const quote = /PostgreSQL on n3 says: could not create file .*: Permission denied\.$/m;
+  test.match(adviceWith({ postgres: "crashed", state: null, lastExit }), quote);
+  test.match(adviceWith({ state: "starting", lastExit }), quote);
+  const failing = adviceWith({ state: "starting", lastExit, promisedTerm: term(9) });
+  test.match(failing, /^NO WRITE IS POSSIBLE: the last 4 elections have failed/);
+  test.match(failing, quote);
+  test.notMatch(
+    adviceWith({ state: "starting", promisedTerm: term(9) }),
+    /have failed/,
+    "a replay needs time",
   );
 });

@@ -15,6 +15,11 @@ import { nameOfSqlState } from "./sql-states.ts";
  * constraints, conflicts between transactions, NOWAIT, cursors, savepoints, and errors that functions raise.
  */
 const ordinary = /^(02|2[0-37BDF]|3[489B]|40(001|002|P01)|44|55P03|P0)/;
+/**
+ * Of those, a broken migration gives these to every write: a new constraint, a changed type, or a trigger that raises.
+ * The others are answers to races, which a client that polls for a lock or a job may lose all the time.
+ */
+const rejection = /^(22|23(?!505|P01)|44|P0)/;
 /** These only follow another error, end an idle session, or answer something that is no client of PostgreSQL. */
 const ignored = /^(25P0[23]|57P05|08P01)$/;
 /** A person's typo gives these, but so do a dropped table, a revoked right and a changed password. */
@@ -68,12 +73,14 @@ const countOf = (failures: readonly ClientFailure[]): number => sum(failures.map
 
 function tally({ kinds }: Group, { succeeded, failed }: ClientOutcomes) {
   const own = failed.filter(({ kind, code }) => kinds.includes(kind) && !ignored.test(code));
-  const faults = own.filter(({ code }) => !ordinary.test(code));
   // Anybody who reaches the port can try passwords. That is no outage while the statements of other clients work.
-  const isGuessing = kinds.includes("login") && faults.every(({ code }) => mistake.test(code));
+  const isGuessing =
+    kinds.includes("login") && own.every(({ code }) => mistake.test(code) || ordinary.test(code));
   // A COMMIT also succeeds after a statement has failed, so it proves nothing about other statements.
   const proofs = isGuessing ? ["login", "other", "write"] : kinds.length > 1 ? ["other", "write"] : kinds;
-  return { faults, worked: sum(proofs.map((kind) => succeeded[kind] ?? 0)) + countOf(own) - countOf(faults) };
+  const successes = sum(proofs.map((kind) => succeeded[kind] ?? 0));
+  const faults = own.filter(({ code }) => !ordinary.test(code) || (successes === 0 && rejection.test(code)));
+  return { faults, worked: successes + countOf(own) - countOf(faults) };
 }
 
 type Now = { readonly nowMs: number; readonly timeOfDayMs: number };
@@ -92,7 +99,9 @@ function spellAfter(
     const goesOn = before !== undefined && recovered < Math.min(successesThatEnd, before.weight);
     return goesOn ? { ...before, recovered } : undefined;
   }
-  const weight = sum(faults.map(({ code, count }) => count * (mistake.test(code) ? mistakeWeight : 1)));
+  const weight = sum(
+    faults.map(({ code, count }) => count * (mistake.test(code) || rejection.test(code) ? mistakeWeight : 1)),
+  );
   const earlier = (before?.failures ?? []).map((each) => ({ ...each, count: each.count / 2 }));
   const failed = [...earlier, ...faults].map((each) => ({ ...each, kind: "" }));
   return {

@@ -4,6 +4,7 @@
  */
 
 import { poll } from "@quorate/common";
+import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { adviceFor } from "../deployment/advice.ts";
@@ -17,6 +18,7 @@ import { reporter, say } from "../report.ts";
 import { afterLossAtHome, beforeLoss } from "../shards/lost-ids.ts";
 import { effectLines } from "./era-effects.ts";
 import { changeMembers } from "./membership.ts";
+import { Attempts } from "./recovery-attempts.ts";
 
 export type RecoverOptions = { readonly acceptLoss?: boolean; readonly dryRun?: boolean };
 export type Plan = ReplyOf<"planRecovery">;
@@ -34,7 +36,7 @@ export function lossLines({ survivors, loss, witnesses }: Plan): string[] {
   const names = survivors.join(", ");
   if (witnesses !== undefined) {
     return [
-      `No acknowledged commit is lost: ${names} leads only after its log has been compared with that of ${witnesses.join(", ")}.`,
+      `No acknowledged commit is lost: ${names} leads only after its log has been compared with that of ${witnesses.join(", ")}. If another log turns out to be newer, that node leads instead.`,
     ];
   }
   if (loss.isNone) {
@@ -149,17 +151,24 @@ export async function coordinatorOf(cluster: Shard): Promise<string> {
   return grpcAddress(findNode(cluster, best.node));
 }
 
-export async function awaitLeader(address: string, progress: () => number): Promise<void> {
+/** `whyStuck` adds lines to those about the wait. Each line is said once. */
+export async function awaitLeader(
+  address: string,
+  progress: () => number,
+  whyStuck: (recovery: RecordedRecovery) => Promise<string[]> = async () => [],
+): Promise<void> {
   const said = new Set<string>();
   const isDone = async (): Promise<boolean> => {
     const described = await manage(address, "describe", {}).catch(() => undefined);
     const problem = described?.recoveryProblem;
-    const news = described === undefined ? [`${address} doesn't answer`] : [problem ?? []].flat();
+    const recovery = described?.record.recovery;
+    const stuck = recovery?.isDone === false ? await whyStuck(recovery) : [];
+    const news = described === undefined ? [`${address} doesn't answer`] : [problem ?? [], stuck].flat();
     for (const line of news.filter((each) => !said.has(each))) {
       said.add(line);
       say(`waiting: ${line}`);
     }
-    return described?.record.recovery?.isDone === true;
+    return recovery?.isDone === true;
   };
   await poll(isDone, {
     what: 'a leader: see "quorate logs"',
@@ -243,8 +252,11 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
     betweenSteps();
   }
   await supply.abandon?.(plan.lost);
-  await withProgressOf(supply.shard(), (progress) => awaitLeader(address, progress));
-  // Another node than the planned one leads if its log has turned out to be newer.
+  const attempts = new Attempts(supply.shard(), address);
+  await withProgressOf(supply.shard(), (progress) =>
+    awaitLeader(address, progress, (recovery) => attempts.look(recovery)),
+  );
+  // Another node than the planned one leads if its log has turned out to be newer, or the planned one couldn't lead.
   const done = plan.witnesses === undefined ? plan : await finishedPlan(address, plan);
   if (raises) {
     await afterLossAtHome(supply.shard(), others);

@@ -11,7 +11,7 @@ import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 import { fullDisks, lowDisks } from "./disk-advice.ts";
 import { hangingDiskLines, hangingSidecarLines, slowDiskLines } from "./disk-speed-advice.ts";
 import { pauseAlarms } from "./leadership-advice.ts";
-import { contenders, failingElections } from "./no-leader.ts";
+import { contenders, failingElections, hasCrashedWithError, quoteOf } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
 import { promotionAdvice, standbyAlarms } from "./standby.ts";
@@ -212,9 +212,10 @@ function howToBringBack(node: NodePicture, isRemote: boolean): string {
     state === "follower" && leader !== null && !hearsLeader
       ? ` It hears nothing from ${leader}, so check the network between the two, in both directions.`
       : "";
+  const [why = `"quorate logs ${id}" says why.`] = quoteOf(node);
   return postgres === "running"
     ? `  ${id} runs, but doesn't stream. "quorate explain" and "quorate logs ${id}" say why.${network}`
-    : `  ${id}: Postgres ${postgres === "failed" || postgres === "crashed" ? "has" : "is"} ${postgres}. "quorate logs ${id}" says why.`;
+    : `  ${id}: Postgres ${postgres === "failed" || postgres === "crashed" ? "has" : "is"} ${postgres}. ${why}`;
 }
 
 function wrongSettings({ nodes }: ClusterPicture): string[] {
@@ -277,7 +278,8 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
 /** Why the nodes can't commit together, and the way out. */
 export function outageLines(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
   const unconfirmed = goesOn ? [] : unconfirmedQuorum(picture);
-  const recovered = picture.nodes.filter(({ state }) => state !== "starting");
+  // Elections also fail while nodes replay their logs, which only needs time.
+  const recovered = picture.nodes.filter((node) => node.state !== "starting" || hasCrashedWithError(node));
   const stuck = goesOn || unconfirmed.length > 0 ? [] : wayOut(picture);
   return [
     ...(canGoOn({ ...picture, nodes: recovered }) ? failingElections(picture) : []),
@@ -342,7 +344,7 @@ export function adviceOn(picture: ClusterPicture): string[] {
     return node.aside.map(({ directory, bytes }, at) => {
       const verbs = [...(at === 0 ? back : []), ...clear].join(" or ");
       const what = isFormerData(directory)
-        ? "is from before a promotion or a recovery, and may have the only copy of lost commits"
+        ? "is from before a promotion or a recovery. Unless that lost nothing, it may have the only copy of lost commits"
         : "was put aside";
       return `${node.id} keeps ${directory} (${formatBytes(bytes)}), which ${what}${verbs === "" ? "" : `: ${verbs}`}`;
     });

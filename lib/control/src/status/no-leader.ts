@@ -2,12 +2,22 @@
 import { readLastExit } from "@quorate/common";
 import { whyNoLeader } from "@quorate/consensus/internal/no-leader.ts";
 import { parseLsn } from "@quorate/consensus/types.ts";
-import type { ClusterPicture } from "./cluster-status.ts";
+import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 
 const upHint =
   'If the nodes are stopped, or "quorate up" was interrupted, run "quorate up". It keeps all data.';
 
-export function contenders({ leader, nodes, ruleset, remote }: ClusterPicture): string[] {
+/** PostgreSQL's latest error on this node as a sentence. */
+export function quoteOf({ id, lastError, lastExit }: NodePicture): string[] {
+  const said = lastError ?? readLastExit(lastExit ?? "").error;
+  return said === "" ? [] : [`PostgreSQL on ${id} says: ${said.replace(/\.$/, "")}.`];
+}
+
+/** If such a node is starting, it may well meet the error again. */
+export const hasCrashedWithError = ({ lastExit }: NodePicture): boolean =>
+  readLastExit(lastExit ?? "").error !== "";
+
+export function contenders({ leader, nodes, ruleset, remote, failedElections }: ClusterPicture): string[] {
   if (leader !== null) {
     return [];
   }
@@ -16,8 +26,10 @@ export function contenders({ leader, nodes, ruleset, remote }: ClusterPicture): 
     flushedLsn: parseLsn(node.flushedLsn ?? ""),
     appliedLsn: parseLsn(node.appliedLsn ?? ""),
   }));
+  const restarting = nodes.filter((node) => node.state === "starting" && hasCrashedWithError(node));
   return [
     ...whyNoLeader(seen).map((why) => `No leader yet: ${why}.`),
+    ...(failedElections === undefined ? restarting.flatMap(quoteOf) : []),
     // No orchestrator elects the first leader, which writes the first ruleset.
     ...(ruleset === null && remote !== true ? [upHint] : []),
   ];
@@ -28,10 +40,7 @@ export function failingElections({ failedElections, nodes }: ClusterPicture): st
   if (failedElections === undefined) {
     return [];
   }
-  const quotes = nodes.flatMap(({ id, lastError, lastExit }) => {
-    const said = lastError ?? readLastExit(lastExit ?? "").error;
-    return said === "" ? [] : `  PostgreSQL on ${id} says: ${said}`;
-  });
+  const quotes = nodes.flatMap(quoteOf).map((quote) => `  ${quote}`);
   return [
     `NO WRITE IS POSSIBLE: the last ${failedElections} elections have failed.`,
     ...(quotes.length === 0 ? ['  "quorate explain" says at which step the last one failed.'] : quotes),
