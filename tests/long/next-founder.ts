@@ -23,9 +23,15 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
     Promise.all(ids.map((id) => chmod(walOf.get(id) ?? "", mode)));
   // A node can still write to its open segment, but can't create the files of a new timeline.
   await setMode(cluster.ids, 0o500);
+  test.teardown(() => setMode(cluster.ids, 0o700));
+  await cluster.waitForPicture(
+    "equal logs",
+    ({ nodes }) => new Set(nodes.map((node) => node.flushedLsn)).size === 1,
+  );
   cluster.killPostgres(leader);
   const status = async () => (await quorate("status", "--dir", cluster.dir)).stdout;
-  const isFailing = async () => /elections have failed[\s\S]*says: .*Permission denied/.test(await status());
+  const isFailing = async () =>
+    /elections have failed[\s\S]*(says|with): .*Permission denied/.test(await status());
   await poll(isFailing, { what: "failed elections", timeoutMs });
 
   let said = "";
@@ -44,17 +50,21 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
   };
   // The command is refused at moments when too many of the nodes are restarting.
   const { ended } = await poll(begin, { what: "the recovery to begin", timeoutMs });
-  const chosen = /continue with (\w+) alone/.exec(said)?.[1];
+  const chosen = await poll(() => /waiting: (\w+) can't lead yet/.exec(said)?.[1], {
+    what: "a failure",
+    timeoutMs,
+    seen: () => said,
+  });
   await setMode(
     cluster.ids.filter((id) => id !== chosen),
     0o700,
   );
-  await poll(() => said.includes("commits again"), { what: "a leader", timeoutMs }).catch(() => undefined);
-  test.match(said, new RegExp(`${chosen} can't lead, so n\\d is tried.*says: .*Permission denied`));
+  await poll(() => said.includes("commits again"), { what: "a leader", timeoutMs, seen: () => said });
+  test.comment(said);
+  test.match(said, new RegExp(`${chosen} can't lead, so n\\d is tried.*(says|with): .*Permission denied`));
   test.equal((await ended)[0], 0);
   const next = await cluster.leader();
   test.not(next, chosen);
   test.match(said, `The cluster commits again, with ${next}.`);
   test.same((await sql(next, "table items")).rows, [{ n: 1 }]);
-  await setMode(cluster.ids, 0o700);
 });

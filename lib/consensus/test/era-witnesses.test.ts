@@ -142,6 +142,20 @@ t.test("after a founder has failed, each node with the same log gets its turn", 
   test.same([after(0), after(1), after(2)], ["n2", "n3", "n1"]);
 });
 
+t.test("a founder that has begun to lead just as it was replaced goes on alone", async (test) => {
+  const nodes = ["n1", "n2", "n3"].map((id) => ready(id, { era: chosen }));
+  const witnesses = [nodeId("n1"), nodeId("n3")];
+  const next = proposeEra({ rulesets: [rules], nodes, founders: rules.cohort.slice(1, 2), witnesses });
+  const lives = { era: { ...next, givenUp: ["life"] } };
+  const led = { promisedTerm: era.term + 3, ledTerm: era.term + 3, position: at(era.term + 3, 200) };
+  const seen = [ready("n1", { ...lives, ...led }), ready("n2", lives), ready("n3", lives)];
+  test.match(planEra([era.first], seen), {
+    survivors: { length: 1, 0: "n1" },
+    witnesses: ["n2", "n3"],
+    isLossless: true,
+  });
+});
+
 t.test("the founder must cover the fenced logs of a quorum", async (test) => {
   const log = (id: string, more: object = {}): FencedLog => ({
     id: nodeId(id),

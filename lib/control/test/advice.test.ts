@@ -231,7 +231,7 @@ t.test("PostgreSQL's error is quoted in each phase of a crash loop", async (test
     });
   const adviceWith = (more: Partial<NodeStatus>) =>
     picture(node("n1", {}), node("n2", more), node("n3", more)).advice;
-  const quote = /PostgreSQL on n3 says: could not create file .*: Permission denied\.$/m;
+  const quote = /PostgreSQL on n3 last exited with: could not create file .*: Permission denied\.$/m;
   test.match(adviceWith({ postgres: "crashed", state: null, lastExit }), quote);
   test.match(adviceWith({ state: "starting", lastExit }), quote);
   const failing = adviceWith({ state: "starting", lastExit, promisedTerm: term(9) });

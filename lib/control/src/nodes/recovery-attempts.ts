@@ -1,12 +1,14 @@
 /** What `cluster recover` does when the elections of the recovery fail, too: it says why, and tries the next node. */
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import { failedElections, termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
-import { manage } from "@quorate/proto/management.ts";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { takeSightings } from "../deployment/observe.ts";
 import { say } from "../report.ts";
 import { pictureOf } from "../status/cluster-status.ts";
 import { quoteOf } from "../status/no-leader.ts";
+
+type Plan = ReplyOf<"planRecovery">;
 
 export class Attempts {
   readonly #cluster: Shard;
@@ -20,39 +22,52 @@ export class Attempts {
     this.#address = address;
   }
 
-  /** Returns why the recovery has no leader yet, or nothing while its elections haven't failed. */
+  /** Returns why the recovery has no leader yet, or nothing while it only needs time. */
   async look(recovery: RecordedRecovery): Promise<string[]> {
+    const isFounder = ({ id }: { readonly id: string }): boolean =>
+      ![...recovery.empty, ...recovery.lost].includes(id);
     const sightings = await takeSightings(this.#cluster);
-    const terms = sightings.flatMap(({ status }) => (status === undefined ? [] : termsOf(status)));
-    if (failedElections(terms, recovery.term) === 0) {
-      return [];
-    }
-    const { nodes } = pictureOf(this.#cluster.file.cluster, sightings);
-    const founders = nodes.filter(({ id }) => ![...recovery.empty, ...recovery.lost].includes(id));
+    const founders = pictureOf(this.#cluster.file.cluster, sightings).nodes.filter(isFounder);
+    const statuses = sightings.filter(isFounder).flatMap(({ status }) => status ?? []);
+    const isDown = statuses.some(({ postgres }) => postgres === "crashed" || postgres === "failed");
+    const isFailing = failedElections(statuses.map(termsOf), recovery.term) > 0;
+    // Elections also fail while a node reads a long log, and one that is under way may succeed.
+    const rests = statuses.every(({ state, position }) => state === "fenced" && position !== null);
     const ids = founders.map(({ id }) => id);
     const quotes = founders.flatMap(quoteOf);
-    const next = recovery.witnesses === undefined ? undefined : await this.#beginNext(recovery, ids);
-    if (next === undefined) {
-      const cure = "If you remove the cause there, the recovery finishes by itself.";
-      return [`the elections of ${ids.join(", ")} fail. ${cure}`, ...quotes];
+    const next = isFailing && rests ? await this.#beginNext(recovery, ids) : undefined;
+    if (next !== undefined) {
+      say([`${ids.join(", ")} can't lead, so ${next} is tried, whose log is as new.`, ...quotes].join(" "));
+      return [];
     }
-    say([`${ids.join(", ")} can't lead, so ${next} is tried, whose log is as new.`, ...quotes].join(" "));
-    return [];
+    const cure = "If you remove the cause, the recovery finishes by itself.";
+    return isDown || (isFailing && quotes.length > 0)
+      ? [`${ids.join(", ")} can't lead yet. ${cure}`, ...quotes]
+      : [];
   }
 
   /** A refusal is no error here: a node that crashes is ready for the comparison of logs only now and then. */
-  async #beginNext({ lost }: RecordedRecovery, failed: readonly string[]): Promise<string | undefined> {
+  async #beginNext(
+    { lost, witnesses }: RecordedRecovery,
+    failed: readonly string[],
+  ): Promise<string | undefined> {
     for (const id of failed) {
       this.#tried.add(id);
     }
-    const plan = await manage(this.#address, "planRecovery", {}).catch(() => undefined);
-    const isNew = plan?.stage === "possible" && !plan.survivors.some((id) => this.#tried.has(id));
-    if (!isNew || plan.witnesses === undefined) {
+    const newFounderOf = (plan: Plan | undefined, stage: Plan["stage"]): string | undefined =>
+      plan?.stage === stage && plan.witnesses !== undefined
+        ? plan.survivors.find((id) => !this.#tried.has(id))
+        : undefined;
+    const refused = (): undefined => undefined;
+    const plan = witnesses && (await manage(this.#address, "planRecovery", {}).catch(refused));
+    if (newFounderOf(plan, "possible") === undefined) {
       return undefined;
     }
-    const begun = await manage(this.#address, "beginRecovery", { lost, isLossless: true }).catch(
-      () => undefined,
-    );
-    return begun?.survivors.join(", ");
+    const begun = await manage(this.#address, "beginRecovery", { lost, isLossless: true }).catch(refused);
+    const next = newFounderOf(begun, "begun");
+    if (next !== undefined) {
+      this.#tried.add(next);
+    }
+    return next;
   }
 }

@@ -10,7 +10,8 @@ const upHint =
 /** PostgreSQL's latest error on this node as a sentence. */
 export function quoteOf({ id, lastError, lastExit }: NodePicture): string[] {
   const said = lastError ?? readLastExit(lastExit ?? "").error;
-  return said === "" ? [] : [`PostgreSQL on ${id} says: ${said.replace(/\.$/, "")}.`];
+  const verb = lastError === undefined ? "last exited with" : "says";
+  return said === "" ? [] : [`PostgreSQL on ${id} ${verb}: ${said.replace(/\.$/, "")}.`];
 }
 
 /** If such a node is starting, it may well meet the error again. */
