@@ -16,6 +16,9 @@ const types = "lib/consensus/src/types.ts";
 const leaderRows = "lib/consensus/src/leader-rows.ts";
 const nodeRows = "lib/consensus/src/node-rows.ts";
 const postgres = "test-tools/sim/src/postgres.ts";
+const leader = "test-tools/sim/src/postgres/leader.ts";
+const standbyReads = "test-tools/sim/src/postgres/standby-reads.ts";
+const wal = "test-tools/sim/src/postgres/wal.ts";
 const machine = "test-tools/sim/src/node-host.ts";
 const speakers = "test-tools/sim/src/speakers.ts";
 const status = "test-tools/sim/src/machine-status.ts";
@@ -58,7 +61,7 @@ export const mutations: readonly Mutation[] = [
     "fence-forgotten-at-recruitment",
     "a recruited node goes on acknowledging to its old leader",
     postgres,
-    'this.stopReceiver("superseded");\n    }\n    if (this.leading',
+    'this.walReceiver.stopReceiver("superseded");\n    }\n    if (this.leading',
     "}\n    if (this.leading",
   ),
   // ---- the coordinator
@@ -182,7 +185,7 @@ export const mutations: readonly Mutation[] = [
   one(
     "lease-from-last-sending",
     "a lease is counted from the last heartbeat sent instead of the last one confirmed",
-    postgres,
+    leader,
     "leading.beats.get(this.confirmedBeat(leading));\n    return sent",
     "leading.beats.get(leading.beat);\n    return sent",
   ),
@@ -190,37 +193,37 @@ export const mutations: readonly Mutation[] = [
     name: "lease-by-wall-clock",
     what: "a lease is counted on a clock that may be set back",
     edits: [
-      { file: postgres, find: "{ sentMs: this.host.nowMs(),", put: "{ sentMs: this.host.wallMs()," },
-      { file: postgres, find: "this.host.nowMs() < sent.sentMs", put: "this.host.wallMs() < sent.sentMs" },
+      { file: leader, find: "{ sentMs: this.host.nowMs(),", put: "{ sentMs: this.host.wallMs()," },
+      { file: leader, find: "this.host.nowMs() < sent.sentMs", put: "this.host.wallMs() < sent.sentMs" },
     ],
   },
   one(
     "asked-read-unconfirmed",
     "a leader tells a follower's reader its commit LSN without asking its quorum",
-    postgres,
+    leader,
     "this.readLeader((commit) => {",
-    "((answer: (commit: number | null) => void) => answer(this.appliedLsn))((commit) => {",
+    "((answer: (commit: number | null) => void) => answer(this.wal.appliedLsn))((commit) => {",
   ),
   one(
     "session-not-awaited",
     "a follower answers a session that knows more than the follower has applied",
-    postgres,
+    standbyReads,
     "this.#waiting.push({ read, lsn: least });",
     "this.#waiting.push({ read, lsn: 0 });",
   ),
   one(
     "fresh-by-any-round",
     "a follower takes a heartbeat for fresh that no quorum has confirmed",
-    postgres,
+    leader,
     "const beat = this.confirmedBeat(leading);",
     "const { beat } = leading;",
   ),
   one(
     "fresh-before-term-record",
     "a follower is called fresh by a leader whose term record is not durable",
-    postgres,
-    "const knows = this.limitLsn >= leading.begin.lsn;",
-    "const knows = this.limitLsn >= 0;",
+    leader,
+    "const knows = this.wal.limitLsn >= leading.begin.lsn;",
+    "const knows = this.wal.limitLsn >= 0;",
   ),
   // ---- lost disks, changes of the cohort
 
@@ -360,16 +363,16 @@ export const mutations: readonly Mutation[] = [
   one(
     "reader-holds-up-term",
     "the replay waits for an idle reader, and neither begins a term nor starts a receiver",
-    postgres,
+    wal,
     "if (this.held) {\n      this.release();\n    }\n    return !this.held;",
     "return !this.held;",
   ),
   one(
     "nothing-changed-unproven",
     "a statement that finds nothing to write is answered without proof of leadership",
-    postgres,
+    leader,
     'changeNothing(answer: LeaderRead["answer"]): void {\n    this.readLeader(answer);',
-    'changeNothing(answer: LeaderRead["answer"]): void {\n    answer(this.leading?.admits === true ? this.appliedLsn : null);',
+    'changeNothing(answer: LeaderRead["answer"]): void {\n    answer(this.leading?.admits === true ? this.wal.appliedLsn : null);',
   ),
   // ---- liveness
   one(
@@ -389,7 +392,7 @@ export const mutations: readonly Mutation[] = [
   one(
     "quiesced-for-ever",
     "a leader that was quiesced waits for a coordinator that is gone",
-    postgres,
+    leader,
     "if (this.leading === leading && leading.quiesceRound === round) {",
     "if (this.leading === leading && leading.quiesceRound < round) {",
   ),
