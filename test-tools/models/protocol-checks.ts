@@ -168,6 +168,7 @@ export const withoutTwin: Readonly<Record<string, readonly string[]>> = {
       "reader-holds-up-term",
       "dead-promise-ignored",
       "fenced-node-ignored",
+      "inconsistent-node-ignored",
       "quiesced-for-ever",
       "ex-leader-chosen-again",
       "restart-into-silence",

@@ -77,6 +77,13 @@ export const ailmentMutations: readonly Mutation[] = [
     "true",
   ),
   one(
+    "inconsistent-node-ignored",
+    "a node whose own WAL ends before it is consistent is not pointed at the leader",
+    "lib/consensus/src/node-rows.ts",
+    'if (view.state !== "starting") {',
+    "if (view.state !== undefined) {",
+  ),
+  one(
     "heard-leader-replaced",
     "an orchestrator that doesn't hear the leader replaces it, although a quorum hears it",
     "lib/consensus/src/detector.ts",

@@ -37,6 +37,13 @@ const failed: Check = { ...passed, state: "failed", stops: ["lead", "serve"], re
 /** Returns what is wrong at the end of the safety phase, or null. */
 type Verdict = () => string | null;
 
+type WalLoss = {
+  /** If its sidecar restarts too, nobody can tell damaged WAL from a disk that was restored from a snapshot. */
+  readonly sidecarToo: boolean;
+  /** Pages that the lost records changed are on disk, so the server can't become consistent without those records. */
+  readonly isNeeded?: boolean;
+};
+
 export class AilingWorld extends World {
   readonly #random: Random;
   /** What each run of Postgres that accepts no connection has noticed of that. */
@@ -125,6 +132,21 @@ export class AilingWorld extends World {
         this.#loseWal(one, { sidecarToo: true });
         other.powerCut();
         return () => elections(0);
+      case "an inconsistent follower":
+        this.#loseWal(one, { sidecarToo: this.#random.chance(0.5), isNeeded: true });
+        return () => this.#whyIgnored(one) ?? elections(1);
+      case "an inconsistent leader that misses the election":
+        this.#loseWal(leader, { sidecarToo: false, isNeeded: true });
+        leader.powerCut();
+        this.queue.after(this.#random.between(4_000, 6_000), () => leader.boot());
+        return () => isReplaced() ?? this.#whyIgnored(leader) ?? elections(1);
+      case "an inconsistent leader, and a follower is gone":
+        this.#loseWal(leader, { sidecarToo: this.#random.chance(0.5), isNeeded: true });
+        other.powerCut();
+        return () => this.#whyIgnored(leader);
+      case "an inconsistent leader that is the operator's candidate":
+        this.#loseWal(leader, { sidecarToo: false, isNeeded: true });
+        return this.#insistOn(leader);
       case "a half-blind orchestrator":
         this.#blind([leader, ...(this.#random.chance(0.3) ? [one] : [])], this.#random.chance(0.7));
         return () => elections(0);
@@ -189,6 +211,12 @@ export class AilingWorld extends World {
     this.network.slow(leader.id, candidate.id, 400);
     // So that the old leader's report is never too late to count.
     this.network.slow(operator?.name ?? "", candidate.id, 30);
+    return this.#insistOn(candidate);
+  }
+
+  /** Only an operator changes the leader, and tries three times. */
+  #insistOn(candidate: Machine): Verdict {
+    const [operator] = this.orchestrators;
     for (const orchestrator of this.orchestrators) {
       orchestrator.automatic = false;
     }
@@ -203,14 +231,14 @@ export class AilingWorld extends World {
     return () => (this.leader() === candidate ? null : `${candidate.id} doesn't lead after three attempts`);
   }
 
-  /** If its sidecar restarts too, nobody can tell damaged WAL from a disk that was restored from a snapshot. */
-  #loseWal(machine: Machine, { sidecarToo }: { readonly sidecarToo: boolean }): void {
+  #loseWal(machine: Machine, { sidecarToo, isNeeded = false }: WalLoss): void {
+    const applied = machine.postgres?.applied ?? 0;
     machine.crashPostgres();
     const { disk } = machine;
     if (disk !== null) {
-      disk.records.length -= 3;
+      disk.records.length = (isNeeded ? applied : disk.records.length) - 3;
       disk.flushed = disk.records.length;
-      disk.limit = Math.min(disk.limit, disk.flushed);
+      disk.limit = isNeeded ? applied : Math.min(disk.limit, disk.flushed);
     }
     if (sidecarToo) {
       machine.crashSidecar();

@@ -433,7 +433,6 @@ export class Machine {
     }
     // What the file system holds is on disk once crash recovery has synced it.
     disk.flushed = disk.records.length;
-    disk.limit = Math.min(disk.limit, disk.records.length);
     if (!powerCut) {
       for (const follower of postgres.followers) {
         this.host.sendStream(this.address, follower.address, { kind: "closed", conn: follower.conn });

@@ -38,7 +38,7 @@ export type Disk = {
   flushed: number;
   /** Index of the first record that has not been removed. The model needs the others all the same. */
   oldest: number;
-  /** Minimum recovery point: never beyond the commit LSN. */
+  /** Minimum recovery point: never beyond the commit LSN. Only a damaged log ends before it. */
   limit: number;
   /** The log before a truncation that no fsync has confirmed yet. */
   undo: { records: LogRecord[]; flushed: number } | null;

@@ -165,7 +165,8 @@ export class Postgres {
   }
 
   private upMs(): number {
-    const isOpen = this.state !== "starting" && !this.replaying && this.refuses !== "sessions";
+    const recovers = this.state === "starting" || this.replaying || !this.wal.isConsistent;
+    const isOpen = !recovers && this.refuses !== "sessions";
     return isOpen ? this.host.nowMs() - this.#startedAtMs : 0;
   }
 
@@ -327,7 +328,7 @@ export class Postgres {
       this.host.after(20, () => this.elect(requestId, command));
       return;
     }
-    const problem = this.grantProblem(command.term);
+    const problem = this.grantProblem(command.term) ?? (this.wal.isConsistent ? null : "not_consistent");
     if (problem !== null) {
       this.server.refuse(requestId, problem);
       return;
@@ -413,7 +414,8 @@ export class Postgres {
     const { receiver, leading } = this;
     const nowMs = this.host.nowMs();
     return {
-      state: this.state,
+      // A server that isn't consistent answers a fence and serves its log like a fenced one, but doesn't call itself so.
+      state: this.state === "fenced" && !this.wal.isConsistent ? "starting" : this.state,
       term: asTerm(leading?.term ?? receiver?.term ?? lastTerm(this.disk.records, this.disk.flushed)),
       inRecovery: this.inRecovery,
       leader: leading !== null ? this.host.id : (receiver?.leader ?? null),

@@ -129,6 +129,10 @@ export const ailments = [
   "a half-blind orchestrator",
   "an orchestrator that misses a leader change",
   "a sidecar that is dead for good",
+  "an inconsistent follower",
+  "an inconsistent leader that misses the election",
+  "an inconsistent leader, and a follower is gone",
+  "an inconsistent leader that is the operator's candidate",
 ] as const;
 export type Ailment = (typeof ailments)[number];
 

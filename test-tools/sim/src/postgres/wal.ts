@@ -50,8 +50,8 @@ export class Wal {
     this.host = host;
     this.disk = disk;
     this.events = events;
-    this.limitLsn = lastLsn(disk.records, disk.limit);
-    this.applied = disk.limit;
+    this.applied = Math.min(disk.limit, disk.records.length);
+    this.limitLsn = lastLsn(disk.records, this.applied);
     host.checker.applied(host.id, disk.records, this.applied);
     const { startMs, replayMs } = host.timing;
     // A copy is complete as far as it goes.
@@ -173,7 +173,17 @@ export class Wal {
     return !this.held;
   }
 
+  /** False: its own log ends before the minimum recovery point, so it needs the rest from another node. */
+  get isConsistent(): boolean {
+    return this.applied >= this.disk.limit;
+  }
+
   apply(): void {
+    if (!this.isConsistent) {
+      // All up to that point is committed, so it is replayed without a leader's word, also in a fetch.
+      const { records, flushed, limit } = this.disk;
+      this.limitLsn = Math.max(this.limitLsn, lastLsn(records, Math.min(limit, flushed)));
+    }
     if (!this.held && this.replaySteps === 0) {
       this.#applyUpTo(this.disk.flushed);
     }
@@ -188,7 +198,7 @@ export class Wal {
       this.host.checker.applied(this.host.id, records, count);
       this.events.appliedMore();
     }
-    if (this.host.random.chance(0.2)) {
+    if (this.host.random.chance(0.2) && this.isConsistent) {
       this.disk.limit = this.applied;
     }
   }
