@@ -1,5 +1,8 @@
 /** What a repair may build on: where a follower's log ends, and who has asked the leader for log that is gone. */
+import { open } from "node:fs/promises";
+import path from "node:path";
 import { poll, sendSignal } from "@quorate/common";
+import { parseLsn } from "@quorate/consensus";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import { test } from "tap";
@@ -61,4 +64,34 @@ test("a leader tells whom it has refused log that it has removed", async (t) => 
   const { refused } = await n1.untilStatus("refuses", (status) => status.refused.length > 0);
   t.match(refused, [{ node: "n3" }]);
   t.equal(refused.length, 1, "n2 streams");
+});
+
+test("a fence tells if damaged WAL ends before what the data files show to be committed", async (t) => {
+  const cluster = await threeNodes(t, majority, ["checkpoint_timeout = 1h", "shared_buffers = 1MB"]);
+  const n1 = cluster.node("n1");
+  await n1.sql("checkpoint");
+  await n1.sql(filling);
+  const [[segment, offset, damagedAt] = []] = await n1.sql(
+    "select f.*, l from pg_current_wal_flush_lsn() l, pg_walfile_name_offset(l) f",
+  );
+  // The small cache makes the server write pages that this WAL has changed.
+  await n1.sql("insert into t select generate_series(20001, 100000)");
+  await n1.kill9();
+  const fence = async (term: number) => {
+    await n1.launch();
+    return await poll(
+      async () => {
+        const answer = await n1.ask({ cmd: "fence", term }).catch(() => undefined);
+        return answer?.ok === true && answer.position ? answer : undefined;
+      },
+      { what: "the end of the log", timeoutMs: 60_000 },
+    );
+  };
+  t.notOk("lostLsn" in (await fence(3)), "control: the log is whole");
+  await n1.kill9();
+  await using file = await open(path.join(n1.data, "pg_wal", segment ?? ""), "r+");
+  await file.write("DAMAGED!".repeat(8), Number(offset));
+  const { position, lostLsn } = await fence(4);
+  t.ok(parseLsn(position.lsn) <= parseLsn(damagedAt));
+  t.ok(parseLsn(lostLsn ?? "") > parseLsn(damagedAt));
 });

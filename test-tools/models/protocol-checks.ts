@@ -136,8 +136,9 @@ export const withoutTwin: Readonly<Record<string, readonly string[]>> = {
   "In the model it is the same as two-coordinators-one-term.": ["coordinator-id-reused"],
   "In the model it is the same as counts-by-name.": ["replacement-acknowledges"],
   "An LSN of the model is never inside a record.": ["partial-record-applied"],
-  "The model has no disks that were copied or set back.": [
+  "The model has no disks that were copied, damaged or set back.": [
     "copied-disk-counts",
+    "lost-wal-ignored",
     "older-disk-counts",
     "older-disk-trusted",
     "set-back-for-ever",

@@ -178,15 +178,7 @@ function planAlone(
   const heard = heardOf(nodes);
   const isStuck = isOpenAttempt(era) || failedElections(heard) > 0;
   const ready = heard.filter(({ kind }) => kind === "ready");
-  // If a founder has applied its own rules without finishing, they no longer name the others that took part.
-  const tookPart = (node: Heard): boolean =>
-    era !== undefined &&
-    isOpenAttempt(era) &&
-    (isFounder(era, node) ||
-      (era.witnesses?.includes(node.id) === true && era.givenUp.includes(node.incarnation ?? "")));
-  const quorum = ready.filter(
-    (node) => tookPart(node) || rulesets.some((each) => counting([node], each).size > 0),
-  );
+  const quorum = ready.filter((node) => rulesets.some((each) => counting([node], each).size > 0));
   const founder = withNewestLog(inOrderOfAttempts(quorum, rulesets[0], era));
   const isQuorum = rulesets.length > 0 && rulesets.every((each) => elects(each, counting(quorum, each)));
   if (!isStuck || !isQuorum || !coversAttempt(era, quorum) || founder === undefined || quorum.length === 1) {

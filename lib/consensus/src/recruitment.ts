@@ -20,6 +20,7 @@ import {
   assert,
   compareIds,
   comparePositions,
+  formatLsn,
   formatPosition,
   type Lsn,
   type NodeId,
@@ -32,6 +33,8 @@ export type Report = SlotHolder & {
   readonly node: NodeId;
   readonly position: Position;
   readonly commitLsn: Lsn;
+  /** See FenceReport. */
+  readonly lostLsn?: Lsn;
   /** Applied; null only on a node of a cluster that has no ruleset yet. */
   readonly ruleset: RecordedRuleset | null;
   /** Ruleset records in the log beyond what is applied, oldest first. */
@@ -62,6 +65,7 @@ export type CandidateWish = Preference & {
 export type Shortage =
   | { readonly kind: "no_report" }
   | { readonly kind: "no_ruleset" }
+  | { readonly kind: "lost_wal"; readonly node: NodeId; readonly lsn: Lsn }
   | {
       readonly kind: "revocation";
       readonly version: number;
@@ -117,7 +121,7 @@ export function reportFrom(
   read: (text: RulesetText) => RecordedRuleset,
 ): Report {
   const { position, commitLsn, ruleset, tailRulesets, inRecovery = true, leaseMs = 0 } = fence;
-  const { incarnation, namesLife = false, upMs, appliedLsn } = fence;
+  const { incarnation, namesLife = false, upMs, appliedLsn, lostLsn } = fence;
   return {
     node,
     position,
@@ -129,6 +133,7 @@ export function reportFrom(
     ...(incarnation === undefined ? {} : { incarnation, namesLife }),
     ...(upMs === undefined ? {} : { upMs }),
     ...(appliedLsn === undefined ? {} : { appliedLsn }),
+    ...(lostLsn === undefined ? {} : { lostLsn }),
   };
 }
 
@@ -273,6 +278,7 @@ function judgeSet({ reports, newRuleset, wish = {} }: JudgeInput, order: RankOrd
   const shortages: Shortage[] = rulesets.flatMap((ruleset) =>
     revocationShortages(ruleset, countedUnder(ruleset, reports)),
   );
+  shortages.push(...lostWalShortages(newest, reports));
   const candidates = rankCandidates(rulesets, reports, wish, order);
   const candidate = candidates[0];
   if (candidate === undefined) {
@@ -316,6 +322,13 @@ function revocationShortages(ruleset: Ruleset, recruited: ReadonlySet<NodeId>): 
     }
   }
   return shortages;
+}
+
+/** I2: a node with damaged WAL may be the only one of a commit's quorum that is recruited. */
+function lostWalShortages(newest: Report, reports: Reports): Shortage[] {
+  return [...reports.values()].flatMap(({ node, lostLsn }) =>
+    lostLsn !== undefined && lostLsn > newest.position.lsn ? { kind: "lost_wal", node, lsn: lostLsn } : [],
+  );
 }
 
 /** I8, reachable: a candidate must be eligible under every ruleset that may count, and find its quorum among the recruited under each. */
@@ -425,6 +438,8 @@ export function explainShortage(shortage: Shortage): string {
       return "no node could be recruited";
     case "no_ruleset":
       return "the node with the newest log knows no ruleset: the cluster was never bootstrapped";
+    case "lost_wal":
+      return `${shortage.node} has lost committed WAL up to ${formatLsn(shortage.lsn)}, and no recruited node has it. Bring the other nodes back. To give those commits up, switch ${shortage.node} off, and run "quorate cluster recover"`;
     case "revocation": {
       const others = shortage.missing.filter((id) => id !== shortage.leader);
       const block =

@@ -51,6 +51,8 @@ export type RecruitRequest = {
 export type Recruited = {
   readonly position: Position;
   readonly commitLsn: Lsn | null;
+  /** Its log ends before this LSN, up to which everything was committed. */
+  readonly lostLsn?: Lsn;
   readonly ruleset: RulesetText | null;
   readonly tailRulesets: readonly RulesetText[];
   readonly systemIdentifier: string | null;

@@ -372,19 +372,22 @@ const fetchRequest = z.object({
   timeoutMs: uint32,
 });
 
-const recruited = z.object({
-  position,
-  commitLsn: maybeLsn,
-  ruleset: ruleset.nullable(),
-  tailRulesets: z.array(ruleset),
-  systemIdentifier: optionalText,
-  inRecovery: z.boolean(),
-  leaseMs: uint32,
-  upMs: uint32,
-  incarnation: optionalText,
-  namesLife: z.boolean(),
-  status: nodeStatus,
-});
+const recruited = z
+  .object({
+    position,
+    commitLsn: maybeLsn,
+    lostLsn: maybeLsn,
+    ruleset: ruleset.nullable(),
+    tailRulesets: z.array(ruleset),
+    systemIdentifier: optionalText,
+    inRecovery: z.boolean(),
+    leaseMs: uint32,
+    upMs: uint32,
+    incarnation: optionalText,
+    namesLife: z.boolean(),
+    status: nodeStatus,
+  })
+  .transform(({ lostLsn, ...others }) => ({ ...others, ...(lostLsn !== null && { lostLsn }) }));
 
 const electRequest = z.object({
   term,
@@ -422,6 +425,7 @@ export const codecs = {
       ...r,
       position: putPosition(r.position),
       commitLsn: putLsn(r.commitLsn),
+      lostLsn: putLsn(r.lostLsn ?? null),
       ruleset: r.ruleset === null ? null : putRuleset(r.ruleset),
       tailRulesets: r.tailRulesets.map(putRuleset),
       systemIdentifier: r.systemIdentifier ?? "",

@@ -84,6 +84,13 @@ export const ailmentMutations: readonly Mutation[] = [
     "if (view.state !== undefined) {",
   ),
   one(
+    "lost-wal-ignored",
+    "a leader is elected without WAL that a recruited node knows to be committed",
+    "lib/consensus/src/recruitment.ts",
+    "lostLsn > newest.position.lsn",
+    "lostLsn < 0n",
+  ),
+  one(
     "heard-leader-replaced",
     "an orchestrator that doesn't hear the leader replaces it, although a quorum hears it",
     "lib/consensus/src/detector.ts",

@@ -5,6 +5,7 @@
 
 import { type Check, type CohortNode, canFulfil, sessionsCheck } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
+import { lastLsn } from "./log.ts";
 import type { Machine } from "./node-host.ts";
 import { type Ailment, ailments, type WorldPlan } from "./script.ts";
 import { quietWorld } from "./storms.ts";
@@ -144,6 +145,14 @@ export class AilingWorld extends World {
         this.#loseWal(leader, { sidecarToo: this.#random.chance(0.5), isNeeded: true });
         other.powerCut();
         return () => this.#whyIgnored(leader);
+      case "an inconsistent leader, whose last commits are on a follower that is gone":
+        this.network.block(leader.id, other.id);
+        this.queue.after(400, () => {
+          this.#loseWal(leader, { sidecarToo: false, isNeeded: true });
+          one.powerCut();
+          this.network.unblock(leader.id, other.id);
+        });
+        return () => null;
       case "an inconsistent leader that is the operator's candidate":
         this.#loseWal(leader, { sidecarToo: false, isNeeded: true });
         return this.#insistOn(leader);
@@ -236,6 +245,7 @@ export class AilingWorld extends World {
     machine.crashPostgres();
     const { disk } = machine;
     if (disk !== null) {
+      disk.lostLsn = lastLsn(disk.records, applied);
       disk.records.length = (isNeeded ? applied : disk.records.length) - 3;
       disk.flushed = disk.records.length;
       disk.limit = isNeeded ? applied : Math.min(disk.limit, disk.flushed);

@@ -133,6 +133,7 @@ export const ailments = [
   "an inconsistent leader that misses the election",
   "an inconsistent leader, and a follower is gone",
   "an inconsistent leader that is the operator's candidate",
+  "an inconsistent leader, whose last commits are on a follower that is gone",
 ] as const;
 export type Ailment = (typeof ailments)[number];
 

@@ -94,6 +94,7 @@ answer_fence(Operation *op, TimeLineID tli, XLogRecPtr lsn, const char *tail)
 	StringInfoData result;
 	QuorumInfo	info;
 	Ruleset    *applied;
+	XLogRecPtr	awaited = quorate_awaited_lsn();
 
 	/*
 	 * Read the applied ruleset after the tail: a record that is replayed in
@@ -105,6 +106,8 @@ answer_fence(Operation *op, TimeLineID tli, XLogRecPtr lsn, const char *tail)
 	quorate_json_position(&result, tli, lsn);
 	/* it counts bytes: it may lie in a record whose end isn't here */
 	quorate_json_lsn(&result, "commitLsn", Min(info.commitLsn, lsn));
+	if (awaited > lsn)
+		quorate_json_lsn(&result, "lostLsn", awaited);
 	appendStringInfoString(&result, ",\"ruleset\":");
 	if (applied == NULL)
 		appendStringInfoString(&result, "null");

@@ -134,6 +134,25 @@ quorate_reached_consistency(void)
 	return reached;
 }
 
+/*
+ * The minimum recovery point, unless the server has passed it.  It is never
+ * beyond the commit LSN, so every valid leader has the log up to there.
+ */
+XLogRecPtr
+quorate_awaited_lsn(void)
+{
+	ControlFileData *control;
+	XLogRecPtr	lsn;
+	bool		crc_ok;
+
+	if (quorate_reached_consistency())
+		return InvalidXLogRecPtr;
+	control = get_controlfile(DataDir, &crc_ok);
+	lsn = crc_ok ? control->minRecoveryPoint : InvalidXLogRecPtr;
+	pfree(control);
+	return lsn;
+}
+
 const char *
 quorate_state_name(const QuorumInfo *info, bool stopping)
 {
