@@ -29,6 +29,8 @@ const silentCopyMs = 3_600_000;
 /** A standby counts as caught up when it replays what the primary has within this time. */
 const closeMs = 1_000;
 const maxRounds = 10;
+/** Each checkpoint makes the primary write whole pages into its WAL again. */
+const maxCheckpoints = 2;
 
 class CopyLost extends Error {}
 
@@ -177,6 +179,22 @@ export class Standby {
     for (let round = 0; round < maxRounds; round++) {
       const startedMs = performance.now();
       await this.replay((await positionOf(this.#primary)).lsn);
+      if (performance.now() - startedMs < closeMs) {
+        return;
+      }
+    }
+  }
+
+  /**
+   * Makes a checkpoint on the primary and then here, so that little is left to write at a stop. The next start replays
+   * all WAL since that checkpoint began, so a slow one is followed by another, which finds less to write.
+   */
+  async checkpoint(): Promise<void> {
+    for (let round = 0; round < maxCheckpoints; round++) {
+      const startedMs = performance.now();
+      await this.#primary.sql.query("checkpoint", [], longWorkMs);
+      await this.replay((await positionOf(this.#primary)).lsn);
+      await this.server.sql.query("checkpoint", [], longWorkMs);
       if (performance.now() - startedMs < closeMs) {
         return;
       }

@@ -12,7 +12,7 @@ import { closePrimary, reopenPrimary, stepTimeoutMs } from "../../../adopt/closi
 import { addOwnObjects, checkNamesFree, finishFirst } from "../../../adopt/conversion.ts";
 import { checkDirectory, takeDirectory } from "../../../adopt/directory.ts";
 import { findPrimary, namePrefix, type Primary, positionOf } from "../../../adopt/primary.ts";
-import { longWorkMs, makePostgresDirectory } from "../../../adopt/private-server.ts";
+import { makePostgresDirectory } from "../../../adopt/private-server.ts";
 import { Standby } from "../../../adopt/standby.ts";
 import { storeBundles } from "../../../adopt/trial.ts";
 import { type State, Workspace } from "../../../adopt/workspace.ts";
@@ -120,15 +120,11 @@ async function gather(
     await meeting.untilAllFollow();
   }
   say(`making a checkpoint on ${primary.address}`);
-  await primary.sql.query("checkpoint", [], longWorkMs);
+  await standby.checkpoint();
   await checkAgain(primary, request.acceptLoss === true);
-  // The other nodes replay all WAL since the start of the last checkpoint, and the first one may have taken minutes.
-  await primary.sql.query("checkpoint", [], longWorkMs);
-  const position = await positionOf(primary);
-  await standby.replay(position.lsn);
-  await standby.server.sql.query("checkpoint", [], longWorkMs);
-  await meeting.stopAll(position);
-  // The other machines may have taken minutes, too.
+  await meeting.stopAll(await positionOf(primary));
+  // The other machines may have taken minutes. What this one has replayed meanwhile would be written during the pause.
+  await standby.checkpoint();
   await checkAgain(primary, request.acceptLoss === true);
   await standby.catchUp();
 }

@@ -88,6 +88,7 @@ export async function awaitTakeover(
       return say(`This machine follows ${primary.address}, and waits for the takeover.`);
     }
     await standby.replay(stopAfter.lsn);
+    await standby.checkpoint();
     await standby.server.stop();
     await workspace.save({ ...state, stoppedFor: handle });
     say("The takeover begins.");
