@@ -111,7 +111,7 @@ export type ConnectOptions = {
   readonly credentials?: ChannelCredentials;
   readonly token?: () => string;
   readonly cluster?: string;
-  /** Between attempts to connect, for a process that may lose a thousand sidecars at once. */
+  /** Between attempts to connect: longer for a process that may lose a thousand sidecars, shorter for one in a hurry. */
   readonly reconnectMs?: number;
 };
 

@@ -17,7 +17,7 @@ t.test("a node whose data is another cluster's is told by what most nodes hold",
   test.equal(isForeign(none, [ours, ours]), false, "an empty node is anybody's");
 });
 
-function watching(test: Test) {
+function watching(test: Test, reopenMs?: number) {
   const streams = new Map<string, WatchHandlers>();
   const events: CohortEvent[] = [];
   const connect = (address: string): SidecarClient =>
@@ -33,6 +33,7 @@ function watching(test: Test) {
     watcher: "o1",
     nowMs: () => 5,
     onEvent: (event) => events.push(event),
+    reopenMs,
     connect,
   });
   test.teardown(() => watcher.close());
@@ -87,9 +88,9 @@ t.test("a foreign node that is heard first doesn't bring its whole cluster along
 
 const refused = { reason: "refused", message: "" } as const;
 
-function withClock(test: Test) {
+function withClock(test: Test, reopenMs?: number) {
   mock.timers.enable({ apis: ["setTimeout"] });
-  const { watcher, streams } = watching(test);
+  const { watcher, streams } = watching(test, reopenMs);
   /** How many attempts fail in that time. */
   const refuse = (addresses: readonly string[], ms: number): number => {
     let attempts = 0;
@@ -124,6 +125,17 @@ t.test("a suspended cluster's missing node is rarely tried, but at once when it 
   refuse(["n2"], 1_000);
   streams.get("n1")?.end(refused);
   test.ok(streams.has("n2"), "no other node is heard");
+});
+
+t.test("a watcher that waits for a node to start doesn't back off", async (test) => {
+  const attemptsWith = (reopenMs?: number): number => {
+    using world = withClock(test, reopenMs);
+    world.watcher.add("n2");
+    world.refuse(["n2"], 5_000);
+    return world.refuse(["n2"], 10_000);
+  };
+  test.equal(attemptsWith(100), 100);
+  test.equal(attemptsWith(), 20, "control");
 });
 
 t.test("a process that has lost 500 nodes tries 50 in a second", async (test) => {

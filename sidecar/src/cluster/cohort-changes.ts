@@ -24,8 +24,14 @@ import { describeStep, isAction, performStep } from "@quorate/proto/internal/coh
 const foundTimeoutMs = 120_000;
 
 /** Opens a session that watches this node and its peers. */
-export function openSession(own: NodeStatus, peers: readonly string[], log: Logger): CohortSession {
-  return new CohortSession({ addresses: [hostPort(own.host, own.grpcPort), ...peers], log, by: own.node });
+export function openSession(
+  own: NodeStatus,
+  peers: readonly string[],
+  log: Logger,
+  reopenMs?: number,
+): CohortSession {
+  const addresses = [hostPort(own.host, own.grpcPort), ...peers];
+  return new CohortSession({ addresses, log, by: own.node, reopenMs });
 }
 
 function cohortNodeOf({ id, zone, region, host, ports }: RecordedNode): CohortNode {

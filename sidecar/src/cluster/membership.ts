@@ -243,7 +243,8 @@ export class Membership implements Part {
 
   #openSession(): CohortSession {
     const { node, recordStore } = this.#options;
-    this.#session ??= openSession(node.status(), recordStore.peers, node.logger);
+    const reopenMs = recordStore.record.opensWith === undefined ? undefined : openingPollMs;
+    this.#session ??= openSession(node.status(), recordStore.peers, node.logger, reopenMs);
     return this.#session;
   }
 

@@ -37,6 +37,8 @@ export type SessionOptions = {
   /** For the audit trail, if it is not an operator. */
   readonly by?: string;
   readonly onNote?: (text: string) => void;
+  /** For a session that waits for nodes to start: it tries to reach them this often. */
+  readonly reopenMs?: number | undefined;
 };
 
 export class CohortSession {
@@ -55,6 +57,7 @@ export class CohortSession {
     const nowMs = (): number => performance.now();
     this.#watcher = new CohortWatcher({
       silenceMs,
+      reopenMs: options.reopenMs,
       watcher: this.id,
       nowMs,
       onEvent: (event) => {

@@ -34,6 +34,8 @@ export type WatcherOptions = {
    */
   readonly progressBytes?: number;
   readonly silenceMs?: number | undefined;
+  /** A lower limit than the usual one for the pause between two attempts to reach a node. */
+  readonly reopenMs?: number | undefined;
   readonly connect?: (address: string) => SidecarClient;
 };
 
@@ -105,7 +107,9 @@ export class CohortWatcher {
     if (this.#closed || this.#entries.has(address)) {
       return;
     }
-    const client = (this.#options.connect ?? connectSidecar)(address);
+    const { connect, reopenMs } = this.#options;
+    const client =
+      connect?.(address) ?? connectSidecar(address, reopenMs === undefined ? {} : { reconnectMs: reopenMs });
     const view: WatchedNode = {
       address,
       reachable: false,
@@ -191,9 +195,10 @@ export class CohortWatcher {
 
   #reopenLater(entry: Entry, { reason }: WatchEnd): void {
     entry.rests = this.#isSuspended;
+    const ownMs = Math.min(reopenPauseMs(entry.failures), this.#options.reopenMs ?? maxReopenPauseMs);
     const pauseMs = entry.rests
       ? Math.min(maxRestingPauseMs, 2_000 * 2 ** entry.failures) * (1 - Math.random() / 2)
-      : Math.max(reopenPauseMs(entry.failures), entry.failures === 0 ? 0 : waiting.add(entry).size * paceMs);
+      : Math.max(ownMs, entry.failures === 0 ? 0 : waiting.add(entry).size * paceMs);
     if (pauseMs > maxReopenPauseMs && reason === "refused") {
       entry.client.hangUp?.();
     }
