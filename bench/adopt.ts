@@ -39,7 +39,13 @@ async function startSource(test: Teardown, { patroni }: Options): Promise<Source
     return { url, servers: [url], primary: url };
   }
   const programs = await patroniPrograms();
-  const cluster = await PatroniCluster.start(test, { programs, bin, nodes: 2, profile: "fastest" });
+  const cluster = await PatroniCluster.start(test, {
+    programs,
+    bin,
+    nodes: 2,
+    profile: "fastest",
+    etcdSkipsFsync: true,
+  });
   return { url: cluster.urlOfAll, servers: cluster.urls, primary: cluster.url(await cluster.untilWhole()) };
 }
 

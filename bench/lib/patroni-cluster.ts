@@ -28,6 +28,8 @@ export type PatroniOptions = {
   readonly profile: keyof typeof patroniProfiles;
   /** Default: one. */
   readonly etcdMembers?: number;
+  /** For a benchmark that saturates the disk. If etcd waited for it, Patroni would demote its leader. */
+  readonly etcdSkipsFsync?: boolean;
   /** Commits wait for any one follower, instead of one that Patroni has chosen. */
   readonly quorum?: boolean;
   /** Options of initdb, like `--locale=C`. */
@@ -74,6 +76,7 @@ export class PatroniCluster {
         ...[`--name=${name}`, `--data-dir=${name}`, `--initial-cluster=${all}`],
         ...[`--listen-client-urls=http://${clients}`, `--advertise-client-urls=http://${clients}`],
         ...[`--listen-peer-urls=http://${peers}`, `--initial-advertise-peer-urls=http://${peers}`],
+        ...(options.etcdSkipsFsync === true ? ["--unsafe-no-fsync"] : []),
       ]);
     }
     // A Patroni that finds no etcd sleeps for seconds.
