@@ -160,7 +160,7 @@ test("a package explains itself, and names what others import", async (t) => {
     t.same(
       imported.filter((each) => !named.includes(each)),
       [],
-      `${name} names what others import, above "${divider}" (docs/compatibility.md)`,
+      `${name} names what others import, above "${divider}" (docs/internals/compatibility.md)`,
     );
     const around = new RegExp(`from "(\\.\\./)+([a-z-]+/)?${path.basename(room)}/src/`);
     t.same(
