@@ -26,7 +26,6 @@ export const startPages: readonly string[] = [
     "logins",
     "extensions",
     "extension-catalogue",
-    "node-local-tables",
   ].map((name) => `docs/${name}.md`),
 ];
 
