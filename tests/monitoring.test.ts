@@ -59,7 +59,7 @@ test("each alert says what to do, has a test, and is in the docs", async (t) => 
 test("each alert of a fleet has a test, and is in the docs", async (t) => {
   const names = found(read("fleet-alerts.yml"), /- alert: (\w+)/g);
   t.same(found(read("fleet-alerts.test.yml"), /alertname="(\w+)"/g), names);
-  t.same(found(read("../../docs/fleet-monitoring.md"), /^\| `(Quorate\w+)`/gm), names);
+  t.same(found(read("../../docs/fleet-runbooks.md"), /^### (Quorate\w+)/gm).sort(), names.toSorted());
 });
 
 const promtool = (...args: string[]) => spawnSync("promtool", args, { cwd: directory, encoding: "utf8" });
