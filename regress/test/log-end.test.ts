@@ -2,8 +2,8 @@
 import { open } from "node:fs/promises";
 import path from "node:path";
 import { poll, sendSignal } from "@quorate/common";
-import { parseLsn } from "@quorate/consensus";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { lsnOf } from "@quorate/lab/servers/dropped-tail.ts";
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
 import { test } from "tap";
 
@@ -87,11 +87,12 @@ test("a fence tells if damaged WAL ends before what the data files show to be co
       { what: "the end of the log", timeoutMs: 60_000 },
     );
   };
-  t.notOk("lostLsn" in (await fence(3)), "control: the log is whole");
+  t.notOk("lostUpTo" in (await fence(3)), "control: the log is whole");
   await n1.kill9();
   await using file = await open(path.join(n1.data, "pg_wal", segment ?? ""), "r+");
   await file.write("DAMAGED!".repeat(8), Number(offset));
-  const { position, lostLsn } = await fence(4);
-  t.ok(parseLsn(position.lsn) <= parseLsn(damagedAt));
-  t.ok(parseLsn(lostLsn ?? "") > parseLsn(damagedAt));
+  const { position, lostUpTo } = await fence(4);
+  t.ok(lsnOf(position?.lsn) <= lsnOf(damagedAt));
+  t.ok(lsnOf(lostUpTo?.lsn) > lsnOf(damagedAt));
+  t.equal(lostUpTo?.term, 2);
 });

@@ -34,7 +34,7 @@ export async function sendCommand(
       if (!answer.ok) {
         return { result: answer };
       }
-      const { position, commitLsn, lostLsn, ruleset, tailRulesets, status } = answer.value;
+      const { position, commitLsn, lostUpTo, ruleset, tailRulesets, status } = answer.value;
       if (position === null) {
         return { result: unknownEnd, status };
       }
@@ -44,7 +44,7 @@ export async function sendCommand(
       const report = {
         position,
         commitLsn: commitLsn ?? noLsn,
-        ...(lostLsn !== null && { lostLsn }),
+        ...(lostUpTo && { lostUpTo }),
         ruleset,
         tailRulesets,
         inRecovery,

@@ -178,7 +178,7 @@ export const fenceResultSchema = z.object({
   /** This is null if recovery hasn't found the end of the WAL yet. */
   position: position.nullish().transform((value) => value ?? null),
   commitLsn: maybeLsn,
-  lostLsn: maybeLsn,
+  lostUpTo: position.optional(),
   ruleset: ruleset.nullish().transform((value) => value ?? null),
   tailRulesets: z
     .array(ruleset)

@@ -284,7 +284,7 @@ extern long quorate_failover_pause_ms(void);
 
 /* control/status.c */
 extern bool quorate_reached_consistency(void);
-extern XLogRecPtr quorate_awaited_lsn(void);
+extern XLogRecPtr quorate_awaited_lsn(TimeLineID *tli);
 extern const char *quorate_state_name(const QuorumInfo *info, bool stopping);
 extern void quorate_status_json(StringInfo buf, bool stopping);
 extern void quorate_note_wakeup(uint64 due);

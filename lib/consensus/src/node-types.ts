@@ -81,8 +81,8 @@ export type ControlCommand =
 export type FenceReport = {
   readonly position: Position;
   readonly commitLsn: Lsn;
-  /** Its log ends before this LSN, although its data files show that everything up to there was committed. */
-  readonly lostLsn?: Lsn;
+  /** Its log ends before this position, although its data files show that everything up to there was committed. */
+  readonly lostUpTo?: Position;
   readonly ruleset: RulesetText | null;
   readonly tailRulesets: readonly RulesetText[];
   /** False on an ex-leader that would have to restart before it could lead or follow. Absent: true. */

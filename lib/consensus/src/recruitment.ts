@@ -34,7 +34,7 @@ export type Report = SlotHolder & {
   readonly position: Position;
   readonly commitLsn: Lsn;
   /** See FenceReport. */
-  readonly lostLsn?: Lsn;
+  readonly lostUpTo?: Position;
   /** Applied; null only on a node of a cluster that has no ruleset yet. */
   readonly ruleset: RecordedRuleset | null;
   /** Ruleset records in the log beyond what is applied, oldest first. */
@@ -121,7 +121,7 @@ export function reportFrom(
   read: (text: RulesetText) => RecordedRuleset,
 ): Report {
   const { position, commitLsn, ruleset, tailRulesets, inRecovery = true, leaseMs = 0 } = fence;
-  const { incarnation, namesLife = false, upMs, appliedLsn, lostLsn } = fence;
+  const { incarnation, namesLife = false, upMs, appliedLsn, lostUpTo } = fence;
   return {
     node,
     position,
@@ -133,7 +133,7 @@ export function reportFrom(
     ...(incarnation === undefined ? {} : { incarnation, namesLife }),
     ...(upMs === undefined ? {} : { upMs }),
     ...(appliedLsn === undefined ? {} : { appliedLsn }),
-    ...(lostLsn === undefined ? {} : { lostLsn }),
+    ...(lostUpTo === undefined ? {} : { lostUpTo }),
   };
 }
 
@@ -326,8 +326,10 @@ function revocationShortages(ruleset: Ruleset, recruited: ReadonlySet<NodeId>): 
 
 /** I2: a node with damaged WAL may be the only one of a commit's quorum that is recruited. */
 function lostWalShortages(newest: Report, reports: Reports): Shortage[] {
-  return [...reports.values()].flatMap(({ node, lostLsn }) =>
-    lostLsn !== undefined && lostLsn > newest.position.lsn ? { kind: "lost_wal", node, lsn: lostLsn } : [],
+  return [...reports.values()].flatMap(({ node, lostUpTo }) =>
+    lostUpTo !== undefined && comparePositions(lostUpTo, newest.position) > 0
+      ? { kind: "lost_wal", node, lsn: lostUpTo.lsn }
+      : [],
   );
 }
 
@@ -439,7 +441,7 @@ export function explainShortage(shortage: Shortage): string {
     case "no_ruleset":
       return "the node with the newest log knows no ruleset: the cluster was never bootstrapped";
     case "lost_wal":
-      return `${shortage.node} has lost committed WAL up to ${formatLsn(shortage.lsn)}, and no recruited node has it. Bring the other nodes back. To give those commits up, switch ${shortage.node} off, and run "quorate cluster recover"`;
+      return `${shortage.node} has lost committed WAL up to ${formatLsn(shortage.lsn)}, and no recruited node has it. Bring the other nodes back. Otherwise commits are lost: switch the machine of ${shortage.node} off and run "quorate cluster recover", or restore a backup`;
     case "revocation": {
       const others = shortage.missing.filter((id) => id !== shortage.leader);
       const block =

@@ -237,9 +237,9 @@ t.test("PostgreSQL's error is quoted in each phase of a crash loop", async (test
   const failing = adviceWith({ state: "starting", lastExit, promisedTerm: term(9) });
   test.match(failing, /^NO WRITE IS POSSIBLE: the last 4 elections have failed/);
   test.match(failing, quote);
-  test.notMatch(
+  test.match(
     adviceWith({ state: "starting", promisedTerm: term(9) }),
-    /have failed/,
-    "a replay needs time",
+    /"quorate explain" says why the last 4/,
   );
+  test.notMatch(adviceWith({ state: "starting", promisedTerm: term(9) }), /NO WRITE/, "a replay needs time");
 });

@@ -51,8 +51,8 @@ export type RecruitRequest = {
 export type Recruited = {
   readonly position: Position;
   readonly commitLsn: Lsn | null;
-  /** Its log ends before this LSN, up to which everything was committed. */
-  readonly lostLsn?: Lsn;
+  /** Its log ends before this position, up to which everything was committed. */
+  readonly lostUpTo?: Position;
   readonly ruleset: RulesetText | null;
   readonly tailRulesets: readonly RulesetText[];
   readonly systemIdentifier: string | null;

@@ -376,7 +376,7 @@ const recruited = z
   .object({
     position,
     commitLsn: maybeLsn,
-    lostLsn: maybeLsn,
+    lostUpTo: position.nullish(),
     ruleset: ruleset.nullable(),
     tailRulesets: z.array(ruleset),
     systemIdentifier: optionalText,
@@ -387,7 +387,7 @@ const recruited = z
     namesLife: z.boolean(),
     status: nodeStatus,
   })
-  .transform(({ lostLsn, ...others }) => ({ ...others, ...(lostLsn !== null && { lostLsn }) }));
+  .transform(({ lostUpTo, ...others }) => ({ ...others, ...(lostUpTo && { lostUpTo }) }));
 
 const electRequest = z.object({
   term,
@@ -425,7 +425,7 @@ export const codecs = {
       ...r,
       position: putPosition(r.position),
       commitLsn: putLsn(r.commitLsn),
-      lostLsn: putLsn(r.lostLsn ?? null),
+      lostUpTo: r.lostUpTo === undefined ? null : putPosition(r.lostUpTo),
       ruleset: r.ruleset === null ? null : putRuleset(r.ruleset),
       tailRulesets: r.tailRulesets.map(putRuleset),
       systemIdentifier: r.systemIdentifier ?? "",

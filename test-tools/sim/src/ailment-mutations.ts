@@ -87,8 +87,8 @@ export const ailmentMutations: readonly Mutation[] = [
     "lost-wal-ignored",
     "a leader is elected without WAL that a recruited node knows to be committed",
     "lib/consensus/src/recruitment.ts",
-    "lostLsn > newest.position.lsn",
-    "lostLsn < 0n",
+    "comparePositions(lostUpTo, newest.position) > 0",
+    "lostUpTo.lsn < 0n",
   ),
   one(
     "heard-leader-replaced",

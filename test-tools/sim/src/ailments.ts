@@ -5,7 +5,7 @@
 
 import { type Check, type CohortNode, canFulfil, sessionsCheck } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
-import { lastLsn } from "./log.ts";
+import { lastLsn, lastTerm } from "./log.ts";
 import type { Machine } from "./node-host.ts";
 import { type Ailment, ailments, type WorldPlan } from "./script.ts";
 import { quietWorld } from "./storms.ts";
@@ -245,7 +245,7 @@ export class AilingWorld extends World {
     machine.crashPostgres();
     const { disk } = machine;
     if (disk !== null) {
-      disk.lostLsn = lastLsn(disk.records, applied);
+      disk.lostUpTo = { term: lastTerm(disk.records, applied), lsn: lastLsn(disk.records, applied) };
       disk.records.length = (isNeeded ? applied : disk.records.length) - 3;
       disk.flushed = disk.records.length;
       disk.limit = isNeeded ? applied : Math.min(disk.limit, disk.flushed);

@@ -40,8 +40,8 @@ export type Disk = {
   oldest: number;
   /** Minimum recovery point: never beyond the commit LSN. Only a damaged log ends before it. */
   limit: number;
-  /** The LSN of `limit` when the log was damaged, because the log no longer tells it. */
-  lostLsn?: number;
+  /** The position of `limit` when the log was damaged, because the log no longer tells it. */
+  lostUpTo?: { readonly term: number; readonly lsn: number };
   /** The log before a truncation that no fsync has confirmed yet. */
   undo: { records: LogRecord[]; flushed: number } | null;
 };

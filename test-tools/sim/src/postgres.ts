@@ -239,7 +239,7 @@ export class Postgres {
         this.server.refuse(requestId, "superseded");
         continue;
       }
-      const { records, flushed, limit, lostLsn } = this.disk;
+      const { records, flushed, limit, lostUpTo } = this.disk;
       this.host.checker.reported(
         this.host.id,
         lastLsn(records, flushed),
@@ -250,7 +250,8 @@ export class Postgres {
         report: {
           position: { term: asTerm(lastTerm(records, flushed)), lsn: lsn(lastLsn(records, flushed)) },
           commitLsn: lsn(this.limitLsn),
-          ...(flushed < limit && lostLsn !== undefined && { lostLsn: lsn(lostLsn) }),
+          ...(flushed < limit &&
+            lostUpTo !== undefined && { lostUpTo: { term: asTerm(lostUpTo.term), lsn: lsn(lostUpTo.lsn) } }),
           ruleset: this.wal.rulesetTexts(0, this.applied).at(-1) ?? null,
           tailRulesets: this.wal.rulesetTexts(this.applied, flushed),
           inRecovery: this.inRecovery,

@@ -94,7 +94,8 @@ answer_fence(Operation *op, TimeLineID tli, XLogRecPtr lsn, const char *tail)
 	StringInfoData result;
 	QuorumInfo	info;
 	Ruleset    *applied;
-	XLogRecPtr	awaited = quorate_awaited_lsn();
+	TimeLineID	awaited_tli = 0;
+	XLogRecPtr	awaited = quorate_awaited_lsn(&awaited_tli);
 
 	/*
 	 * Read the applied ruleset after the tail: a record that is replayed in
@@ -107,7 +108,8 @@ answer_fence(Operation *op, TimeLineID tli, XLogRecPtr lsn, const char *tail)
 	/* it counts bytes: it may lie in a record whose end isn't here */
 	quorate_json_lsn(&result, "commitLsn", Min(info.commitLsn, lsn));
 	if (awaited > lsn)
-		quorate_json_lsn(&result, "lostLsn", awaited);
+		appendStringInfo(&result, ",\"lostUpTo\":{\"term\":%u,\"lsn\":\"%X/%X\"}",
+						 awaited_tli, LSN_FORMAT_ARGS(awaited));
 	appendStringInfoString(&result, ",\"ruleset\":");
 	if (applied == NULL)
 		appendStringInfoString(&result, "null");

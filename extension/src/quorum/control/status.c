@@ -139,7 +139,7 @@ quorate_reached_consistency(void)
  * beyond the commit LSN, so every valid leader has the log up to there.
  */
 XLogRecPtr
-quorate_awaited_lsn(void)
+quorate_awaited_lsn(TimeLineID *tli)
 {
 	ControlFileData *control;
 	XLogRecPtr	lsn;
@@ -149,6 +149,7 @@ quorate_awaited_lsn(void)
 		return InvalidXLogRecPtr;
 	control = get_controlfile(DataDir, &crc_ok);
 	lsn = crc_ok ? control->minRecoveryPoint : InvalidXLogRecPtr;
+	*tli = control->minRecoveryPointTLI;
 	pfree(control);
 	return lsn;
 }

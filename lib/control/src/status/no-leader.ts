@@ -31,6 +31,12 @@ export function contenders({ leader, nodes, ruleset, remote, failedElections }: 
   return [
     ...whyNoLeader(seen).map((why) => `No leader yet: ${why}.`),
     ...(failedElections === undefined ? restarting.flatMap(quoteOf) : []),
+    // A node may recover for ever, if it waits for WAL that only a missing node has.
+    ...(failedElections !== undefined && nodes.some(({ state }) => state === "starting")
+      ? [
+          `If that doesn't advance, "quorate explain" says why the last ${failedElections} elections have failed.`,
+        ]
+      : []),
     // No orchestrator elects the first leader, which writes the first ruleset.
     ...(ruleset === null && remote !== true ? [upHint] : []),
   ];

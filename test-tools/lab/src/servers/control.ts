@@ -54,6 +54,7 @@ export type Response = {
   readonly code?: string;
   readonly message?: string;
   readonly position?: Position;
+  readonly lostUpTo?: Position;
   readonly commitLsn?: string | null;
   readonly lsn?: string | null;
   readonly ruleset?: Ruleset | null;
