@@ -1,5 +1,6 @@
 /** Migrations of tables that have rows, and writes that mix reference and sharded tables, compared with one server. */
-import t from "tap";
+import { poll } from "@quorate/common";
+import t, { type Test } from "tap";
 import { handOutBlocks } from "./lib/blocks.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, startTwins } from "./lib/twins.ts";
@@ -281,4 +282,258 @@ await t.test("duplicates of one key are removed by ctid", async (t) => {
     t.match(await errorsOf(`delete from tags a using tags b where ${condition}`), "0A000", condition);
   }
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+});
+
+await t.test("a table loses the foreign key that it follows", async (t) => {
+  await same(t, [
+    "create function unseen() returns trigger language plpgsql as $$ begin raise 'fired'; end $$",
+  ]);
+  const dropKey = "alter table cards drop constraint of_board";
+  const addKey = "alter table cards add constraint of_board foreign key (board) references boards";
+  const places = async (): Promise<string> => `${await placeOf("cards")} ${await placeOf("remarks")}`;
+  const parentOfCards = async (): Promise<string> =>
+    (await onEach("select parent::text from quorate.tables where relation = 'cards'::regclass")).join("");
+  const files = (): Promise<unknown[]> => onEach("select pg_relation_filenode('cards')");
+  /** Each row is there once, is found by each of its columns, and still has its constraints. */
+  const check = async (t: Test, more: readonly string[] = []): Promise<void> => {
+    await same(
+      t,
+      [
+        "select * from cards order by id",
+        "select c.id, r.id from cards c join remarks r on r.card = c.id order by 1, 2",
+        ...[1, 2, 3, 4].map(
+          (n) => `select * from cards where id = ${n}; select * from remarks where card = ${n} order by id`,
+        ),
+        ...more,
+        "update cards set title = 'c2' where id = 1",
+        "update remarks set card = 999 where id = 3",
+        "insert into remarks values (100, 5); delete from cards where id = 6",
+        "select * from remarks order by id",
+      ],
+      2,
+    );
+    t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+  };
+  const byBoard = [1, 2, 3, 4].map((n) => `select id from cards where board = ${n} order by 1`);
+  const joined = "select c.id, b.org_id from cards c join boards b on b.id = board order by 1";
+  const scene = (title: string, run: (t: Test) => Promise<unknown>) =>
+    t.test(title, async (t) => {
+      await same(t, [
+        `create table boards (id int primary key, org_id int not null references orgs);
+        create table cards (id int primary key, board int not null constraint of_board references boards, title text unique);
+        create table remarks (id int primary key, card int not null references cards on delete cascade);
+        insert into boards select n, 13 - n from generate_series(1, 12) n;
+        insert into cards select n, 1 + n * 5 % 12, 'c' || n from generate_series(1, 24) n;
+        insert into remarks select n, 1 + n % 24 from generate_series(1, 48) n`,
+      ]);
+      await run(t);
+      await same(t, ["drop table if exists remarks, cards, boards, others"]);
+    });
+
+  await scene("for good, and gets it back later", async (t) => {
+    const older = await twins.client();
+    await older.query("begin isolation level repeatable read; select count(*) from lands");
+    await same(t, [
+      "create trigger never before insert or update or delete or truncate on remarks execute function unseen()",
+      dropKey,
+      "drop trigger never on remarks",
+    ]);
+    await t.rejects(older.query("select count(*) from remarks"), { code: "40001" });
+    await older.end();
+    t.same([await places(), await parentOfCards()], ["board card", ""]);
+    await check(t, [...byBoard, "insert into cards values (99, 99)", joined]);
+    await same(t, [addKey, "delete from cards where id = 99", addKey], 1);
+    t.same(await parentOfCards(), "boards".repeat(3));
+    await check(t, [...byBoard, joined, "delete from remarks where id = 100"].reverse());
+  });
+
+  await scene("and gets it back in the transaction, so no row moves", async (t) => {
+    const before = await files();
+    await same(t, [
+      `${dropKey}; ${addKey}`,
+      `${dropKey}; ${addKey} not valid`,
+      "alter table cards validate constraint of_board",
+      `begin; savepoint s; ${dropKey}; rollback to s; commit`,
+    ]);
+    t.same(await files(), before);
+    await check(t, [joined]);
+    t.match(
+      await errorsOf(`${dropKey}; update cards set board = 99; ${addKey} not valid`),
+      "42P16",
+      "its rows have lost their parents",
+    );
+  });
+
+  await scene("and the transaction writes it", async (t) => {
+    await same(t, [
+      "alter table remarks alter constraint remarks_card_fkey deferrable initially deferred",
+      "begin",
+      dropKey,
+      "update cards set board = 1 + board % 12",
+      "insert into cards values (98, 2), (99, 99); insert into remarks values (99, 98)",
+      joined,
+      ...byBoard,
+      "commit",
+      "alter table remarks alter constraint remarks_card_fkey not deferrable",
+    ]);
+    await check(t, [...byBoard, joined]);
+  });
+
+  await scene("and later gets one that is NOT VALID", async (t) => {
+    await same(t, [dropKey, "insert into cards values (99, 99)"]);
+    t.match(await errorsOf(`${addKey} not valid`), "42P16", "a row has no parent");
+    await same(t, ["delete from cards where id = 99", `${addKey} not valid`]);
+    t.same(await parentOfCards(), "boards".repeat(3));
+    await check(t, [...byBoard, joined, "alter table cards validate constraint of_board"]);
+  });
+
+  await scene("and later the column, which has become its key", async (t) => {
+    await same(t, [dropKey, "alter table cards drop board"]);
+    t.same(await places(), "id card");
+    await check(t);
+  });
+
+  await scene("with its column, which a wider one replaces", async (t) => {
+    await same(t, [
+      "begin",
+      "alter table cards add wide bigint references boards; update cards set wide = board",
+      "savepoint s; alter table cards drop board; rollback to s",
+      joined,
+      "alter table cards drop board",
+      "alter table cards rename wide to board",
+      joined,
+      "commit",
+    ]);
+    t.same(await parentOfCards(), "boards".repeat(3));
+    await check(t, [...byBoard, joined]);
+  });
+
+  await scene("with its column, when one-to-many becomes many-to-many", async (t) => {
+    const change = `create table others (board int not null references boards, card int not null references cards);
+      insert into others select board, id from cards; alter table cards drop board`;
+    await same(t, [`begin; ${change}; rollback`, joined, change]);
+    t.same(await places(), "id card");
+    await same(
+      t,
+      [
+        "select title, org_id from others join cards c on c.id = card join boards b on b.id = board order by 1",
+        ...[1, 2, 3].map((n) => `insert into others values (1, ${n}); delete from others where card = 6`),
+        "delete from cards where id = 7",
+        "insert into others values (1, 99)",
+      ],
+      2,
+    );
+    await check(t);
+  });
+
+  await scene("and has another parent, or a column for the tenant", async (t) => {
+    await same(t, [
+      `alter table cards add second int constraint second references boards, add org_id int;
+      update cards set second = board, org_id = 1 + id % 12`,
+      "alter table cards alter second set not null, alter org_id set not null",
+      dropKey,
+    ]);
+    t.same(await places(), "second card");
+    await same(t, [joined, "alter table cards drop constraint second"]);
+    t.same(await places(), "org_id card");
+    await check(t, [joined, "select id from cards where org_id = 2 order by 1"]);
+  });
+
+  await scene("and other foreign keys then cross shards", async (t) => {
+    await same(t, [
+      `alter table cards add before int references cards; update cards set before = id - 12 where id > 20;
+      create table others (org_id int not null references orgs, card int references cards on delete cascade);
+      insert into others select org_id, c.id from cards c join boards b on b.id = board`,
+      "alter table cards drop board",
+    ]);
+    await check(t, ["select c.id, b.id from cards c join cards b on b.id = c.before order by 1"]);
+    await same(
+      t,
+      [
+        "select org_id, title from others join cards on id = card order by 2",
+        "delete from cards where id = 9",
+      ],
+      1,
+    );
+  });
+
+  await scene("with its parent, so it goes home", async (t) => {
+    const older = await twins.client();
+    await same(t, [
+      `create table others (org_id int not null references orgs, card int references cards on delete cascade);
+      insert into others select org_id, c.id from cards c join boards b on b.id = board`,
+      "begin; drop table boards cascade; select count(*) from cards; rollback",
+      joined,
+    ]);
+    await older.query("begin isolation level repeatable read; select count(*) from lands");
+    await same(t, ["drop table boards cascade"]);
+    await t.rejects(older.query("select count(*) from cards"), { code: "40001" });
+    await older.end();
+    t.equal(await places(), "single single");
+    await check(t, byBoard);
+    await same(t, ["select * from others order by card", "insert into others values (2, 99)"], 1);
+  });
+
+  await scene("and is partitioned, or has an exclusion constraint", async (t) => {
+    const rows = [1, 2, 3].map((n) => `select * from others where card = ${n} order by day`);
+    await same(t, [
+      `create table others (day int, card int not null constraint of_card references cards) partition by list (day);
+      create table others_1 partition of others for values in (1); create table others_2 partition of others default;
+      insert into others select d, id from cards, generate_series(1, 2) d`,
+      dropKey,
+      ...rows,
+      "alter table others drop constraint of_card",
+      ...rows,
+      "alter table others add foreign key (card) references cards",
+      "select day, title from others join cards on id = card order by 1, 2",
+      "alter table others drop card",
+      "select day, count(*) from others group by 1 order by 1",
+      "drop table others",
+      "create table others (card int not null constraint of_card references cards, day int, exclude (card with =, day with =))",
+      "insert into others select id, 1 from cards",
+      "alter table others drop constraint of_card",
+      ...rows,
+    ]);
+    await same(t, ["insert into others values (2, 1)"], 1);
+  });
+
+  await scene("and declared functions have relied on its keys", async (t) => {
+    await same(t, [
+      `create function cards_of(org int) returns bigint language sql
+        as 'select count(*) from cards c join boards b on b.id = board where org_id = org'`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_function('cards_of(int)', 'org')"), "");
+    t.equal(await errorsOf(dropKey), "");
+    await same(t, [...[1, 2, 3, 4].map((org) => `select cards_of(${org})`), "drop function cards_of"]);
+  });
+
+  await scene("while another session waits to write it", async (t) => {
+    const [migration, writer] = [await twins.client(), await twins.client()];
+    await migration.query(`begin; ${dropKey}`);
+    const written = writer.query("insert into cards select n, n - 30 from generate_series(31, 42) n");
+    await poll(
+      async () => (await onEach("select count(*)::int from pg_locks where not granted")).some(Boolean),
+      { what: "the writer to wait", timeoutMs: 60_000 },
+    );
+    await migration.query("commit");
+    await written;
+    for (let board = 1; board <= 12; board++) {
+      t.equal((await writer.query(`select from cards where board = ${board}`)).rowCount, 3);
+    }
+    await Promise.all([migration.end(), writer.end()]);
+  });
+});
+
+await t.test("a sharded table becomes the first partition of a new one", async (t) => {
+  await same(t, [
+    "begin",
+    "alter table members rename to old_members",
+    "create table members (like old_members) partition by range (user_id)",
+    "alter table members attach partition old_members for values from (0) to (100)",
+    "create table new_members partition of members default",
+    "insert into members select id, 100, id + 1000 from orgs",
+    ...[1, 2, 3].map((org) => `select user_id from members where org_id = ${org} order by 1`),
+    "commit",
+  ]);
+  t.same([await placeOf("members"), await placeOf("new_members")], ["org_id", "org_id"]);
 });

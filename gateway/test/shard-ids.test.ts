@@ -107,9 +107,11 @@ test("tables with ids", async (t) => {
       const rekeying = `alter table ${table} alter org type int using case org when 2 then ${beside} else org end`;
       await t.rejects(app.query(rekeying), { code: "23503" }, rekeying);
     }
-    await t.rejects(app.query("alter table notes add foreign key (org) references projects"), {
-      code: "42P16",
-    });
+    await same(t, [
+      "begin; alter table notes add foreign key (org) references projects",
+      "select n.id, p.id from notes n join projects p on p.id = n.org order by 1",
+      "rollback",
+    ]);
   });
 
   await t.test("the triggers follow their foreign keys, and no tool sees them", async (t) => {

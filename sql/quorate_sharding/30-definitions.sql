@@ -130,6 +130,12 @@ BEGIN
 		END IF;
 	END LOOP;
 
+	-- A partitioned table takes the place of its first partition.
+	PERFORM quorate.set_kind(p.oid, c.kind, c.key_name, true)
+	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+	WHERE i.inhrelid = ANY (scope) AND p.relkind = 'p' AND p.kind = 'single' AND c.key_name IS NOT NULL
+		AND NOT EXISTS (SELECT FROM pg_inherits o WHERE o.inhparent = p.oid AND o.inhrelid <> c.oid OR o.inhrelid = p.oid);
+
 	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)), true)
 	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
 	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';

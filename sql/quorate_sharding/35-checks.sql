@@ -14,7 +14,8 @@ BEGIN
 		RETURN NEXT ROW('42P16', format('the sharded table %s would have no valid key', r.relation),
 			NULL,
 			'A key is a column that is not generated. Its type is an integer, uuid, date, a timestamp '
-				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind. '
+				'For another type, add a new column, fill it, and drop the old one.')::quorate.obstacle;
 	END LOOP;
 
 	RETURN QUERY SELECT * FROM quorate.follower_obstacles(scope);
@@ -154,7 +155,8 @@ BEGIN
 
 	RETURN QUERY
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
-		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
+		'Drop it through a gateway, when all shards have this release. Or add it again in the same transaction, '
+			'or first give the table another place with "quorate move".'
 	FROM quorate.without_parent(scope) t;
 
 	RETURN QUERY SELECT * FROM quorate.policy_obstacles(scope);

@@ -27,6 +27,10 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_followed';
 CREATE FUNCTION quorate.postpone_foreign_keys() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_postpone_foreign_keys';
 
+-- Whether each row of a following table has its parent on this shard, or is about to move to it.
+CREATE FUNCTION quorate.is_with_parents("table" regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_with_parents';
+
 -- Of a Place: its key, or the column that follows.
 CREATE FUNCTION quorate.placing_column(place jsonb) RETURNS name
 LANGUAGE SQL IMMUTABLE
@@ -129,6 +133,59 @@ BEGIN ATOMIC
 		WHERE NOT a.attisdropped AND NOT quorate.is_never_null(a.attrelid, a.attnum) OFFSET 0) n, quorate.other_links(n.relation, n.follows) l;
 END;
 
+-- These tables, their partitions, and all that follow them.  Parents come before their followers.
+CREATE FUNCTION quorate.tables_below(tables oid[]) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH RECURSIVE below (id) AS (
+		SELECT unnest(tables)
+		UNION
+		SELECT n.id FROM below b, LATERAL (
+			SELECT t.relation::oid FROM quorate.tables t WHERE t.parent = b.id
+			UNION ALL SELECT i.inhrelid FROM pg_inherits i WHERE i.inhparent = b.id) n (id))
+	SELECT b.id FROM below b);
+
+-- These tables are about to get other places, and the rows that follow theirs must go along.  False: some rows can't move.
+CREATE FUNCTION quorate.take_along(tables oid[]) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	id oid;
+	is_claimed boolean;
+BEGIN
+	FOREACH id IN ARRAY quorate.tables_below(tables) LOOP
+		PERFORM quorate.check_not_materialized(id);
+		is_claimed := quorate.claim_table(id);
+		IF NOT quorate.deal_again(id) AND NOT is_claimed THEN
+			RETURN false;
+		END IF;
+	END LOOP;
+	RETURN true;
+END
+$$;
+
+-- The functions that are declared for a key, and may rely on the keys of these tables.
+CREATE FUNCTION quorate.declared_for(tables oid[]) RETURNS SETOF regprocedure
+LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+	RETURN QUERY
+	WITH RECURSIVE uses (function, act, relation, callee) AS (
+		SELECT f.function, 'call', NULL::oid, f.function::oid FROM quorate.functions f
+		WHERE f.position IS NOT NULL OR EXISTS (SELECT FROM pg_trigger g JOIN quorate.tables t ON t.relation = g.tgrelid WHERE g.tgfoid = f.function AND t.kind = 'sharded')
+		UNION
+		SELECT c.function, u.* FROM uses c, LATERAL (
+			SELECT x.act, x.relation, x.callee FROM quorate.uses_of(c.callee) x
+			UNION ALL
+			SELECT 'read', r, NULL FROM pg_rewrite w, quorate.ids_in(w.ev_action::text, 'relid') r WHERE w.ev_class = c.relation
+			UNION ALL
+			SELECT 'call', NULL, p FROM pg_rewrite w, quorate.ids_in(w.ev_action::text, 'funcid') p WHERE w.ev_class = c.relation AND p >= 16384) u)
+	SELECT DISTINCT u.function FROM uses u
+	WHERE u.relation = ANY (tables) OR u.act = 'unknown' OR EXISTS (
+		SELECT FROM pg_trigger g, uses o WHERE g.tgrelid = ANY (tables) AND g.tgfoid = u.function AND o.function = u.function AND o.relation IS NOT NULL);
+END
+$$;
+
 -- A column that refers to a sharded table, but to no key, follows.  Only the map changes.  True: it has.
 CREATE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
 LANGUAGE plpgsql
@@ -138,6 +195,7 @@ DECLARE
 	now quorate.tables := was;
 	number smallint := coalesce(was.key, was.follows);
 	p record;
+	is_claimed boolean;
 BEGIN
 	SELECT * INTO p FROM quorate.parents_by(target, number) b WHERE b.is_key OR b.is_whole
 	ORDER BY b.is_key DESC, b.parent IS DISTINCT FROM was.parent, b.name LIMIT 1;
@@ -153,14 +211,28 @@ BEGIN
 	IF now IS NOT DISTINCT FROM was THEN
 		RETURN false;
 	END IF;
-	IF must_be_empty AND was.follows IS NULL AND NOT quorate.claim_table(target) THEN
+	is_claimed := NOT must_be_empty OR quorate.claim_table(target);
+	IF must_be_empty AND now.relation IS NOT NULL AND (NOT is_claimed OR EXISTS (SELECT FROM quorate.tables t WHERE t.parent = target)) THEN
+		IF NOT is_claimed THEN
+			PERFORM quorate.refuse(ARRAY(
+				SELECT ROW('42P16', format('the rows of %s would get the keys of %s, but %s is declared for their present key', target, p.parent, f), NULL,
+					format('First run SELECT quorate.unshard_function(%L).', f))::quorate.obstacle
+				FROM quorate.declared_for(quorate.tables_below(ARRAY[target::oid])) f
+				-- A table that only goes along with its parent has been looked at with that.
+				WHERE (now.parent, now.referenced) IS DISTINCT FROM (was.parent, was.referenced)));
+		END IF;
+		is_claimed := quorate.take_along(ARRAY[target::oid]) OR is_claimed;
+	END IF;
+	IF NOT is_claimed AND was.follows IS NULL THEN
 		-- It keeps its key, so its foreign key will be refused.
 		RETURN false;
-	ELSIF must_be_empty AND now IS NULL AND NOT quorate.claim_table(target) THEN
+	ELSIF NOT is_claimed AND now IS NULL THEN
 		RAISE dependent_objects_still_exist USING MESSAGE = format('%s follows this table, and has rows', target),
 			HINT = 'Drop or empty it first. Or give it another place with "quorate move".';
-	ELSIF must_be_empty THEN
+	ELSIF NOT is_claimed THEN
 		PERFORM quorate.require_empty(target);
+	ELSIF must_be_empty THEN
+		PERFORM quorate.check_not_materialized(target);
 	END IF;
 	DELETE FROM quorate.tables t WHERE t.relation = target;
 	INSERT INTO quorate.tables SELECT now.* WHERE now.relation IS NOT NULL;
@@ -233,8 +305,12 @@ BEGIN
 			IF (SELECT bool_or(b.is_valid) FROM quorate.parents_by(r.id, r.follows) b) IS FALSE
 				AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] = 'follower')
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
-				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
-					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
+				-- The rows may be about to go to another parent.
+				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+				IF NOT quorate.is_with_parents(r.id) THEN
+					RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, but some of its rows have none on their shard', r.id::regclass),
+						HINT = 'Commit after you have dropped the old foreign key, and add the new one afterwards.';
+				END IF;
 			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
 			ELSIF r.kind = 'sharded' AND quorate.null_key_column(r.id) IS NOT NULL
 				AND (may_undo AND quorate.is_new(r.id) OR EXISTS (SELECT FROM quorate.wrong_null_guards(ARRAY[r.id]) w WHERE w.follows)
@@ -291,7 +367,7 @@ BEGIN ATOMIC
 	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
 		SELECT 'the sharded table %s would have no valid key',
 			'It follows a parent. The column for that is not generated. Like the one that it refers to, it has an integer type, uuid, '
-				'or text or varchar with a deterministic collation.'
+				'or text or varchar with a deterministic collation. To change that, first drop the foreign key and commit.'
 		WHERE (NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
 			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE

@@ -146,6 +146,7 @@ BEGIN
 		pending := touched || quorate.users_of(catalogs, objects, true);
 	END IF;
 	LOOP
+		pending := pending || quorate.place_parentless(pending);
 		PERFORM quorate.update_map(created, pending);
 		-- Only tables that refer to each other in a circle would go on for ever.
 		FOR round IN 1..40 LOOP
@@ -192,15 +193,20 @@ BEGIN ATOMIC
 	SELECT quorate.check_changes(created, NULL, NULL, NULL, false, false);
 END;
 
+-- All that the definitions of this transaction may have changed.
+CREATE FUNCTION quorate.changed_relations() RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN CASE WHEN EXISTS (SELECT FROM quorate.described_sums)
+	THEN ARRAY(SELECT d.relation FROM quorate.described d WHERE d.written_in = (SELECT quorate.change_number()))
+	ELSE quorate.all_relations() END;
+
 -- At the end of a transaction that has left out the foreign keys.
 CREATE FUNCTION quorate.check_changed_foreign_keys() RETURNS void
 LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
 AS $$
 BEGIN
-	PERFORM quorate.check_foreign_keys(CASE WHEN EXISTS (SELECT FROM quorate.described_sums)
-		THEN ARRAY(SELECT d.relation FROM quorate.described d WHERE d.written_in = (SELECT quorate.change_number()))
-		ELSE quorate.all_relations() END);
+	PERFORM quorate.check_foreign_keys(quorate.changed_relations());
 END
 $$;
 

@@ -54,6 +54,58 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION quorate.update_map(created oid[], scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	DELETE FROM quorate.tables t WHERE t.relation = ANY (scope) AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relation);
+	DELETE FROM quorate.functions f WHERE NOT EXISTS (SELECT FROM pg_proc p WHERE p.oid = f.function);
+	DELETE FROM quorate.schemas s WHERE NOT EXISTS (SELECT FROM pg_namespace n WHERE n.oid = s.schema);
+
+	FOR r IN SELECT u.oid, u.schema FROM quorate.user_relations u WHERE u.oid = ANY (created) AND u.relkind IN ('r', 'p') LOOP
+		IF EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = ('pg_class'::regclass, r.oid, 'e')) THEN
+			-- An extension's script has given each shard the same rows.
+			INSERT INTO quorate.tables SELECT r.oid, 'reference' WHERE NOT quorate.claim_table(r.oid) ON CONFLICT DO NOTHING;
+		ELSIF NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.oid)
+			AND NOT EXISTS (SELECT FROM quorate.schemas s WHERE s.schema = r.schema) THEN
+			PERFORM quorate.set_kind(r.oid, 'sharded', a.attname)
+			FROM pg_attribute a WHERE a.attrelid = r.oid AND a.attnum > 0 AND a.attname = (SELECT quorate.shard_by());
+		END IF;
+	END LOOP;
+
+	-- A partitioned table takes the place of its first partition.
+	PERFORM quorate.set_kind(p.oid, c.kind, c.key_name, true)
+	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+	WHERE i.inhrelid = ANY (scope) AND p.relkind = 'p' AND p.kind = 'single' AND c.key_name IS NOT NULL
+		AND NOT EXISTS (SELECT FROM pg_inherits o WHERE o.inhparent = p.oid AND o.inhrelid <> c.oid OR o.inhrelid = p.oid);
+
+	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)), true)
+	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';
+
+	FOR r IN
+		SELECT DISTINCT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
+		FROM quorate.shard h, unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
+		-- A new child follows a table that was moved.
+		LEFT JOIN LATERAL (
+			SELECT t.place, t.moved_by FROM quorate.tables t
+			WHERE t.moved_by IS NOT NULL
+				AND t.relation = ANY (u.oid || ARRAY(SELECT i.inhparent FROM pg_inherits i WHERE i.inhrelid = u.oid))
+			ORDER BY t.relation <> u.oid LIMIT 1) m ON true
+		WHERE u.kind = 'single' AND u.relkind NOT IN ('S', 'm') AND u.place <> coalesce(m.place, s.place, h.home)
+	LOOP
+		PERFORM quorate.require_empty(r.oid);
+		DELETE FROM quorate.tables t WHERE t.relation = r.oid;
+		INSERT INTO quorate.tables SELECT r.oid, 'single', r.place, NULL, NULL, r.moved_by
+		WHERE r.place <> r.home OR r.moved_by IS NOT NULL;
+	END LOOP;
+
+	PERFORM quorate.update_guards(scope);
+END
+$$;
+
 CREATE OR REPLACE FUNCTION quorate.make_logged(target regclass) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -111,6 +163,500 @@ BEGIN ATOMIC
 		SELECT g.relation FROM quorate.guard_constraints g WHERE NOT g.is_inherited UNION SELECT d.relation FROM quorate.changed_defaults d
 		UNION SELECT u.relation FROM quorate.unlogged_tables u WHERE NOT quorate.stays_unlogged(u.relation));
 END;
+
+CREATE OR REPLACE FUNCTION quorate.key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
+		WHERE t.relation = ANY (scope) AND (NOT a.attisdropped AND a.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
+			-- A gateway would hash the value before it is rounded.
+			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
+	LOOP
+		RETURN NEXT ROW('42P16', format('the sharded table %s would have no valid key', r.relation),
+			NULL,
+			'A key is a column that is not generated. Its type is an integer, uuid, date, a timestamp '
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind. '
+				'For another type, add a new column, fill it, and drop the old one.')::quorate.obstacle;
+	END LOOP;
+
+	RETURN QUERY SELECT * FROM quorate.follower_obstacles(scope);
+
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
+		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
+	LOOP
+		RETURN NEXT ROW('0A000', format('the reference table %s cannot be unlogged', r.relation),
+			'A failover would empty the copy of one shard.',
+			'Use ALTER TABLE ... SET LOGGED.')::quorate.obstacle;
+	END LOOP;
+
+	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
+	-- varchar has none of its own, so beside a literal any operator for varchar wins.
+	FOR r IN
+		SELECT o.oid::regoperator AS operator FROM pg_operator o
+		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
+			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
+	LOOP
+		RETURN NEXT ROW('0A000', format('operator %s would change which keys are equal', r.operator),
+			NULL,
+			'Give it another name.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT i.indexrelid::regclass AS index, i.indrelid::regclass AS relation FROM pg_index i
+		WHERE i.indrelid = ANY (scope) AND (i.indisexclusion OR i.indisunique AND (SELECT c.relam <> 403 FROM pg_class c WHERE c.oid = i.indexrelid))
+			AND quorate.lacks_key(i.indexrelid)
+	LOOP
+		RETURN NEXT ROW('42P16', format('%s of the sharded table %s must contain its key', r.index, r.relation),
+			'Other shards are asked only for equal values in a B-tree, not for overlapping ones.',
+			'Leave the table single. Only if rows with different keys may overlap, add the key WITH = to the constraint.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
+		FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+		WHERE i.inhrelid = ANY (scope) AND (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
+	LOOP
+		RETURN NEXT ROW('42P16', format('the rows of %s must be placed like those of %s', r.child, r.parent),
+			NULL,
+			'Declare the parent table. Its partitions follow it.')::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.foreign_key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
+		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
+		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference' AND NOT quorate.is_far(c)
+			AND (f.place = t.place OR (f.key_type = t.key_type
+				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
+					OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))))) IS NOT TRUE
+		ORDER BY c.conparentid <> 0
+	LOOP
+		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
+			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
+			CASE WHEN (r.source_kind, r.target_kind) = ('reference', 'sharded')
+			THEN format('Every shard has all rows of %1$s, but only some of %2$s. Keep the column without a foreign key, '
+				'or store the link in a table that is sharded like %2$s.', r.source, r.target)
+			WHEN (r.source_kind, r.target_kind) = ('single', 'sharded')
+			THEN format('If each row of %1$s belongs to one tenant, shard it like %2$s, or let it follow that table. '
+				'Otherwise keep the column without a foreign key, or store the link in a table that is sharded like %2$s.', r.source, r.target)
+			ELSE format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
+				'A migration that makes a table should add the foreign keys before the rows.', r.target) END)::quorate.obstacle;
+	END LOOP;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
+		'Drop it through a gateway, when all shards have this release. Or add it again in the same transaction, '
+			'or first give the table another place with "quorate move".'
+	FROM quorate.without_parent(scope) t;
+
+	RETURN QUERY SELECT * FROM quorate.policy_obstacles(scope);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.is_with_parents("table" regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_with_parents';
+
+CREATE OR REPLACE FUNCTION quorate.tables_below(tables oid[]) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH RECURSIVE below (id) AS (
+		SELECT unnest(tables)
+		UNION
+		SELECT n.id FROM below b, LATERAL (
+			SELECT t.relation::oid FROM quorate.tables t WHERE t.parent = b.id
+			UNION ALL SELECT i.inhrelid FROM pg_inherits i WHERE i.inhparent = b.id) n (id))
+	SELECT b.id FROM below b);
+
+CREATE OR REPLACE FUNCTION quorate.take_along(tables oid[]) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	id oid;
+	is_claimed boolean;
+BEGIN
+	FOREACH id IN ARRAY quorate.tables_below(tables) LOOP
+		PERFORM quorate.check_not_materialized(id);
+		is_claimed := quorate.claim_table(id);
+		IF NOT quorate.deal_again(id) AND NOT is_claimed THEN
+			RETURN false;
+		END IF;
+	END LOOP;
+	RETURN true;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.declared_for(tables oid[]) RETURNS SETOF regprocedure
+LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+	RETURN QUERY
+	WITH RECURSIVE uses (function, act, relation, callee) AS (
+		SELECT f.function, 'call', NULL::oid, f.function::oid FROM quorate.functions f
+		WHERE f.position IS NOT NULL OR EXISTS (SELECT FROM pg_trigger g JOIN quorate.tables t ON t.relation = g.tgrelid WHERE g.tgfoid = f.function AND t.kind = 'sharded')
+		UNION
+		SELECT c.function, u.* FROM uses c, LATERAL (
+			SELECT x.act, x.relation, x.callee FROM quorate.uses_of(c.callee) x
+			UNION ALL
+			SELECT 'read', r, NULL FROM pg_rewrite w, quorate.ids_in(w.ev_action::text, 'relid') r WHERE w.ev_class = c.relation
+			UNION ALL
+			SELECT 'call', NULL, p FROM pg_rewrite w, quorate.ids_in(w.ev_action::text, 'funcid') p WHERE w.ev_class = c.relation AND p >= 16384) u)
+	SELECT DISTINCT u.function FROM uses u
+	WHERE u.relation = ANY (tables) OR u.act = 'unknown' OR EXISTS (
+		SELECT FROM pg_trigger g, uses o WHERE g.tgrelid = ANY (tables) AND g.tgfoid = u.function AND o.function = u.function AND o.relation IS NOT NULL);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	was quorate.tables := (SELECT t FROM quorate.tables t WHERE t.relation = target);
+	now quorate.tables := was;
+	number smallint := coalesce(was.key, was.follows);
+	p record;
+	is_claimed boolean;
+BEGIN
+	SELECT * INTO p FROM quorate.parents_by(target, number) b WHERE b.is_key OR b.is_whole
+	ORDER BY b.is_key DESC, b.parent IS DISTINCT FROM was.parent, b.name LIMIT 1;
+	IF NOT p.is_key THEN
+		SELECT NULL, number, p.parent, p.referenced, p.key_type INTO now.key, now.follows, now.parent, now.referenced, now.key_type;
+	ELSIF was.follows IS NULL THEN
+		RETURN false;
+	ELSIF p.is_key THEN
+		SELECT number, NULL, NULL, NULL, p.key_type INTO now.key, now.follows, now.parent, now.referenced, now.key_type;
+	ELSIF NOT EXISTS (SELECT FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation WHERE t.relation = was.parent AND t.kind = 'sharded') THEN
+		now := NULL;
+	END IF;
+	IF now IS NOT DISTINCT FROM was THEN
+		RETURN false;
+	END IF;
+	is_claimed := NOT must_be_empty OR quorate.claim_table(target);
+	IF must_be_empty AND now.relation IS NOT NULL AND (NOT is_claimed OR EXISTS (SELECT FROM quorate.tables t WHERE t.parent = target)) THEN
+		IF NOT is_claimed THEN
+			PERFORM quorate.refuse(ARRAY(
+				SELECT ROW('42P16', format('the rows of %s would get the keys of %s, but %s is declared for their present key', target, p.parent, f), NULL,
+					format('First run SELECT quorate.unshard_function(%L).', f))::quorate.obstacle
+				FROM quorate.declared_for(quorate.tables_below(ARRAY[target::oid])) f
+				-- A table that only goes along with its parent has been looked at with that.
+				WHERE (now.parent, now.referenced) IS DISTINCT FROM (was.parent, was.referenced)));
+		END IF;
+		is_claimed := quorate.take_along(ARRAY[target::oid]) OR is_claimed;
+	END IF;
+	IF NOT is_claimed AND was.follows IS NULL THEN
+		-- It keeps its key, so its foreign key will be refused.
+		RETURN false;
+	ELSIF NOT is_claimed AND now IS NULL THEN
+		RAISE dependent_objects_still_exist USING MESSAGE = format('%s follows this table, and has rows', target),
+			HINT = 'Drop or empty it first. Or give it another place with "quorate move".';
+	ELSIF NOT is_claimed THEN
+		PERFORM quorate.require_empty(target);
+	ELSIF must_be_empty THEN
+		PERFORM quorate.check_not_materialized(target);
+	END IF;
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables SELECT now.* WHERE now.relation IS NOT NULL;
+	RETURN true;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.update_followers(scope oid[], may_undo boolean) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	has_changed boolean;
+	is_unplaced boolean;
+BEGIN
+	-- Only tables that refer to each other in a circle would go on for ever.
+	FOR round IN 1..40 LOOP
+		has_changed := false;
+		is_unplaced := false;
+		FOR r IN
+			SELECT s.id, t.kind, t.follows FROM (SELECT DISTINCT unnest(scope)) s (id) LEFT JOIN quorate.tables t ON t.relation = s.id
+			WHERE t.follows IS NOT NULL OR t.kind IS DISTINCT FROM 'reference' AND EXISTS (
+				SELECT FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded' AND NOT quorate.is_far(c)
+				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND (c.confkey[1] IS DISTINCT FROM p.key OR NOT quorate.is_never_null(s.id, t.key))))
+			ORDER BY s.id::regclass::text
+		LOOP
+			-- Without its triggers it had no foreign key a moment ago, and its rows may have got parents on other shards.
+			-- A null wouldn't end the AND, and so a table that follows nothing would be claimed too.
+			IF (SELECT bool_or(b.is_valid) FROM quorate.parents_by(r.id, r.follows) b) IS FALSE
+				AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] = 'follower')
+				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
+				-- The rows may be about to go to another parent.
+				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+				IF NOT quorate.is_with_parents(r.id) THEN
+					RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, but some of its rows have none on their shard', r.id::regclass),
+						HINT = 'Commit after you have dropped the old foreign key, and add the new one afterwards.';
+				END IF;
+			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
+			ELSIF r.kind = 'sharded' AND quorate.null_key_column(r.id) IS NOT NULL
+				AND (may_undo AND quorate.is_new(r.id) OR EXISTS (SELECT FROM quorate.wrong_null_guards(ARRAY[r.id]) w WHERE w.follows)
+					AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] <> 'follower'))
+				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				AND quorate.is_never_null(r.id, quorate.column_number(r.id, quorate.column_to_place_by(r.id))) THEN
+				PERFORM quorate.deal_again(r.id) WHERE NOT quorate.is_new(r.id) AND NOT quorate.claim_table(r.id);
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
+			ELSIF r.kind = 'sharded' THEN
+				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				OR NOT EXISTS (SELECT FROM quorate.user_relation(r.id) u WHERE u.schema NOT IN (SELECT s.schema FROM quorate.schemas s)) THEN
+				CONTINUE;
+			ELSIF quorate.column_to_place_by(r.id) IS NULL THEN
+				is_unplaced := is_unplaced OR quorate.claim_table(r.id);
+			ELSIF quorate.claim_table(r.id) THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id), true);
+				has_changed := true;
+			ELSE
+				-- Now, because the shards that lack its rows would place it.
+				PERFORM quorate.check_foreign_keys(ARRAY[r.id]);
+			END IF;
+		END LOOP;
+		EXIT WHEN NOT has_changed;
+		PERFORM quorate.update_guards(scope);
+	END LOOP;
+	PERFORM quorate.update_null_guards(scope, false);
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.follower_obstacles(scope oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT '42P16', format(w.message, t.relation, t.parent), NULL, w.hint
+	FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
+		SELECT 'the sharded table %s would have no valid key',
+			'It follows a parent. The column for that is not generated. Like the one that it refers to, it has an integer type, uuid, '
+				'or text or varchar with a deterministic collation. To change that, first drop the foreign key and commit.'
+		WHERE (NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
+			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE
+		UNION ALL
+		SELECT '%s cannot follow the partitioned table %s', 'Give it a column with the key of that table.'
+		FROM pg_class c WHERE c.oid = t.parent AND c.relkind <> 'r'
+		UNION ALL
+		SELECT '%s follows %s, and its parents lead to no key', 'One of the first 16 must be sharded by a column that follows no other table.'
+		WHERE NOT a.attisdropped AND NOT r.attisdropped AND quorate.key_path(t.relation) IS NULL) w (message, hint)
+	WHERE t.relation = ANY (scope);
+END;
+
+CREATE OR REPLACE FUNCTION quorate.without_key(scope oid[]) RETURNS SETOF quorate.tables
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT t.* FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key WHERE t.relation = ANY (scope) AND a.attisdropped;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.column_without_parent(was quorate.tables, moving oid[], OUT name name, OUT keeps_keys boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT a.attname, r.rank IN (1, 4)
+	FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
+		SELECT count(*) > 0, bool_or(b.parent = was.parent) FROM quorate.parents_by(was.relation, a.attnum) b JOIN pg_class c ON c.oid = b.parent
+		WHERE b.is_valid AND b.parent <> ALL (moving) AND (b.is_key OR b.is_whole AND c.relkind = 'r' AND own_type IN ('integer', 'text', 'uuid'))
+	) p (has_parent, has_same_parent), LATERAL (
+		SELECT CASE
+			WHEN p.has_parent AND a.attnotnull THEN 1
+			WHEN a.attname = (SELECT quorate.tenant_column(was.relation)) THEN 2
+			-- With this key it follows again when it gets the foreign key back.
+			WHEN a.attnum = was.follows AND s.stays_sharded THEN 3
+			WHEN p.has_same_parent THEN 4
+			WHEN s.stays_sharded AND own_type IN ('integer', 'text', 'uuid') AND EXISTS (
+				SELECT FROM pg_constraint c WHERE c.conrelid = was.relation AND c.contype = 'p' AND c.conkey = ARRAY[a.attnum]) THEN 5
+			WHEN p.has_parent THEN 6 END
+		FROM (SELECT was.parent IS NULL OR EXISTS (SELECT FROM quorate.user_relation(was.parent) u WHERE u.kind = 'sharded')) s (stays_sharded) OFFSET 0) r (rank)
+	WHERE a.attrelid = was.relation AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+		AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = was.relation AND i.indisexclusion AND a.attnum <> ALL (i.indkey[:i.indnkeyatts - 1]))
+	ORDER BY r.rank, a.attnum LIMIT 1;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.forget_keys(tables oid[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		DELETE FROM quorate.functions f WHERE f.function IN (SELECT quorate.declared_for(tables)) RETURNING f.function
+	LOOP
+		RAISE WARNING '% is no longer declared for a key', r.function
+		USING DETAIL = format('It may use %s, whose rows get other keys.', tables[1]::regclass),
+			HINT = 'If it still needs only the rows of one key, call quorate.shard_function() again.';
+	END LOOP;
+	-- Otherwise a foreign key becomes far when the moved rows turn out to need that.
+	FOR r IN
+		SELECT c.conname, c.conrelid::regclass AS child FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
+		WHERE NOT quorate.may_become_far() AND c.contype = 'f' AND ARRAY[c.conrelid, c.confrelid] && tables AND c.conparentid = 0
+			AND (f.kind, t.kind) = ('sharded', 'sharded') AND NOT quorate.is_far(c)
+			AND NOT EXISTS (SELECT FROM quorate.tables x WHERE (x.relation, x.parent) = (c.conrelid, c.confrelid) AND c.conkey = ARRAY[x.follows])
+		ORDER BY c.conrelid::regclass::text, c.conname
+	LOOP
+		RAISE invalid_table_definition
+		USING MESSAGE = format('%s needs another place, and foreign key "%s" of %s could then refer to a row on another shard', tables[1]::regclass, r.conname, r.child),
+			HINT = format('First run SELECT quorate.far_foreign_key(%L, %L). Or give the table another place with "quorate move".', r.child, r.conname);
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.place_again(lost oid[]) RETURNS oid[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	moving oid[] := quorate.tables_below(lost);
+	singles oid[] := '{}';
+	family oid[];
+	was quorate.tables;
+	choice record;
+BEGIN
+	IF NOT quorate.take_along(lost) THEN
+		RAISE feature_not_supported USING MESSAGE = format('%s loses its parent, but this statement cannot move its rows', lost[1]::regclass),
+			HINT = 'Use ALTER TABLE or DROP TABLE, through a gateway of this release. Or first give it another place with "quorate move".';
+	END IF;
+	-- Each round places one table, and none needs a second.
+	FOR round IN 1..cardinality(moving) LOOP
+		SELECT t.* INTO was FROM (SELECT * FROM quorate.without_parent(moving) UNION ALL SELECT * FROM quorate.without_key(moving)) t
+		ORDER BY EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = t.relation), t.relation::text COLLATE "C" LIMIT 1;
+		EXIT WHEN NOT FOUND;
+		SELECT * INTO choice FROM quorate.column_without_parent(was, moving);
+		family := ARRAY(
+			WITH RECURSIVE f (id) AS (SELECT was.relation::oid UNION SELECT i.inhrelid FROM f JOIN pg_inherits i ON i.inhparent = f.id) TABLE f);
+		IF choice.name IS NULL THEN
+			DELETE FROM quorate.tables t WHERE t.relation = ANY (family);
+			singles := singles || family;
+			CONTINUE;
+		END IF;
+		UPDATE quorate.tables t SET (key, key_type, follows, parent, referenced) = (a.attnum, quorate.key_type(a.atttypid, a.attcollation), NULL, NULL, NULL)
+		FROM pg_attribute a WHERE t.relation = ANY (family) AND a.attrelid = t.relation AND a.attname = choice.name;
+		-- Parents come before their followers, which take the type of the key from them.
+		PERFORM quorate.place_by_parent(b.id, false) FROM unnest(quorate.tables_below(family)) b (id);
+		PERFORM quorate.forget_keys(quorate.tables_below(family)) WHERE NOT choice.keeps_keys;
+	END LOOP;
+	-- Otherwise such a key would copy the single table to all shards.
+	PERFORM quorate.mark_far(ARRAY(
+		SELECT c.oid FROM pg_constraint c JOIN quorate.tables t ON t.relation IN (c.conrelid, c.confrelid) AND t.kind = 'sharded'
+		WHERE c.contype = 'f' AND ARRAY[c.conrelid, c.confrelid] && singles)) WHERE singles <> '{}' AND quorate.may_become_far();
+	RETURN quorate.with_parents(quorate.with_referrers(moving));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.place_parentless(scope oid[]) RETURNS oid[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	lost oid[] := ARRAY(
+		SELECT t.relation FROM quorate.without_parent(scope || ARRAY(SELECT f.relation::oid FROM quorate.tables f WHERE f.parent = ANY (scope))) t
+		JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		WHERE a.attisdropped OR NOT EXISTS (SELECT FROM pg_attribute r WHERE r.attrelid = t.parent AND r.attnum = t.referenced AND NOT r.attisdropped)
+			OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.relation AND i.indisexclusion)
+		ORDER BY t.relation::text COLLATE "C");
+BEGIN
+	-- If no rows can move now, quorate.key_obstacles() refuses it.
+	lost := lost || ARRAY(SELECT t.relation::oid FROM (SELECT * FROM quorate.without_key(scope) OFFSET 0) t WHERE quorate.deal_again(t.relation));
+	RETURN CASE WHEN lost = '{}' THEN lost ELSE quorate.place_again(lost) END;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.place_parentless_at_commit() RETURNS void
+LANGUAGE plpgsql SET jit = off
+AS $$
+DECLARE
+	lost oid[] := ARRAY(SELECT t.relation FROM quorate.without_parent(quorate.changed_relations()) t ORDER BY t.relation::text COLLATE "C");
+BEGIN
+	IF lost <> '{}' THEN
+		PERFORM quorate.check_changes('{}', quorate.place_again(lost), '{}', '{}', false, true);
+	END IF;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
+	may_place boolean) RETURNS void
+LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
+SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
+AS $$
+DECLARE
+	scope oid[] := '{}';
+	pending oid[];
+	placed oid[];
+	must_wait boolean := false;
+	r record;
+BEGIN
+	IF touched IS NULL OR NOT EXISTS (SELECT FROM quorate.described_sums) THEN
+		PERFORM quorate.reset_described();
+		pending := quorate.all_relations();
+	ELSE
+		pending := touched || quorate.users_of(catalogs, objects, true);
+	END IF;
+	LOOP
+		pending := pending || quorate.place_parentless(pending);
+		PERFORM quorate.update_map(created, pending);
+		-- Only tables that refer to each other in a circle would go on for ever.
+		FOR round IN 1..40 LOOP
+			must_wait := quorate.update_followers(pending, with_foreign_keys AND may_place) OR must_wait;
+			EXIT WHEN NOT may_place;
+			placed := quorate.place_new_tables(created, pending, with_foreign_keys);
+			EXIT WHEN placed = '{}';
+			created := '{}';
+			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
+		END LOOP;
+		pending := ARRAY(SELECT DISTINCT unnest(pending || quorate.update_far_keys(pending)));
+		PERFORM quorate.update_views(pending);
+		r := quorate.describe_relations(pending);
+		scope := scope || pending;
+		EXIT WHEN r.changed IS NULL;
+		created := '{}';
+		pending := ARRAY(
+			SELECT unnest(quorate.users_of(array_fill('pg_class'::regclass::oid, ARRAY[cardinality(r.changed)]), r.changed, r.moved))
+			EXCEPT SELECT unnest(pending));
+		EXIT WHEN pending = '{}';
+	END LOOP;
+	PERFORM quorate.review_declarations(objects);
+	PERFORM quorate.check_login_triggers(objects) WHERE (SELECT count(*) FROM quorate.shards) > 1;
+	PERFORM quorate.check_keys(scope);
+	PERFORM quorate.update_probes(scope);
+	PERFORM quorate.check_guards(scope);
+	PERFORM quorate.check_hidden_queries(scope);
+	PERFORM quorate.check_resharded_tables(scope);
+	PERFORM quorate.check_premises();
+	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
+	PERFORM quorate.check_links(quorate.with_followers(scope));
+	IF must_wait THEN
+		PERFORM quorate.postpone_foreign_keys();
+	ELSIF with_foreign_keys THEN
+		PERFORM quorate.check_foreign_keys(scope);
+	END IF;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.changed_relations() RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN CASE WHEN EXISTS (SELECT FROM quorate.described_sums)
+	THEN ARRAY(SELECT d.relation FROM quorate.described d WHERE d.written_in = (SELECT quorate.change_number()))
+	ELSE quorate.all_relations() END;
+
+CREATE OR REPLACE FUNCTION quorate.check_changed_foreign_keys() RETURNS void
+LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
+SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
+AS $$
+BEGIN
+	PERFORM quorate.check_foreign_keys(quorate.changed_relations());
+END
+$$;
 
 CREATE OR REPLACE FUNCTION quorate.differs_from_key(relation regclass, "column" name) RETURNS boolean
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_differs_from_key';
@@ -246,7 +792,9 @@ BEGIN
 		SELECT DISTINCT o.name, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
-			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('read_own_ids', 'skip_ids', 'stays_unlogged', 'differs_from_key')
+			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('read_own_ids', 'skip_ids', 'stays_unlogged', 'differs_from_key',
+				'is_with_parents', 'tables_below', 'take_along', 'declared_for', 'column_without_parent', 'forget_keys', 'place_again',
+				'without_key', 'place_parentless', 'place_parentless_at_commit', 'changed_relations')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c WHERE c.oid = 'quorate.own_ids'::regclass) o (name, rights),
 			aclexplode(o.rights) a

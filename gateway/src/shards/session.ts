@@ -26,6 +26,7 @@ import type { ShardSessionOwner } from "./connections/shard-session-owner.ts";
 import { isGuard, ShardSessions } from "./connections/shard-sessions.ts";
 import { StatementMeter } from "./connections/statement-meter.ts";
 import { noteBuilt } from "./ddl/indexes.ts";
+import { placeParentless } from "./ddl/relocation.ts";
 import { Missed } from "./execution/by-id.ts";
 import { guardRefused } from "./execution/commands.ts";
 import type { Context } from "./execution/context.ts";
@@ -156,6 +157,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
         const target = clients.branchOf(processId)?.link;
         return target instanceof ShardSession ? target.whole.worksAt : undefined;
       },
+      placeParentless: () => placeParentless(this.#context),
       checkCancel: () => {
         if (this.#request === "cancelled" || this.#ended) {
           throw cancelled;

@@ -159,7 +159,9 @@ test("rows move while the consumer is away", async (t) => {
 });
 
 test("a transaction moves the rows of a table between its own changes", async (t) => {
-  await app.query("create table lists (id int primary key, n int not null default 0)");
+  await app.query(`create table lists (id int primary key, n int not null default 0);
+    create table owners (id int primary key, org int not null); select quorate.shard_table('owners', 'org');
+    insert into owners select n, n + 1 from generate_series(5, 8) n`);
   const consumer = new FeedConsumer({
     config,
     slot: "lists",
@@ -178,10 +180,15 @@ test("a transaction moves the rows of a table between its own changes", async (t
   );
   await app.query(`select quorate.shard_table('lists', 'id'); delete from lists where id < 5; ${update}`);
   t.match(await outcome(app.query(`${update}; select quorate.reference_table('lists')`)), /^0A000/);
+  await app.query(`alter table lists add constraint owned foreign key (id) references owners; ${update}`);
+  t.match(await outcome(app.query(`alter table lists drop constraint owned; ${update}`)), /^0A000/);
+  await app.query("alter table lists drop constraint owned");
+  await app.query(`alter table lists add foreign key (id) references owners; ${update}`);
+  await app.query(`drop table owners cascade; ${update}`);
   consumer.start();
   await consumer.untilEqual();
   t.same([consumer.mistakes, consumer.errors], [[], []]);
-  t.equal(consumer.transactions.flat().length, 8 + 8 + 4 + 4, "only the application's changes");
+  t.equal(consumer.transactions.flat().length, 8 + 8 + 4 + 4 + 3 * 4, "only the application's changes");
 });
 
 test("PostgreSQL's subscriber, with changes of definitions", async (t) => {

@@ -333,13 +333,14 @@ test("new tables are placed by their foreign keys", async (t) => {
   t.match(await firstValue(app, placesSql), /^a >line, b >a, c shop, d >line, d1 >line, likes/);
   t.equal(await firstValue(app, "select count(*)::int from d join a using (line) join b on b.a = a.id"), 2);
   for (const [sql = "", code] of [
+    // Its other foreign keys would have to become far.
     ["alter table a drop constraint own", "42P16"],
     ["alter table a alter line drop not null", "ok"],
     [
-      "alter table a drop constraint own; alter table a add foreign key (line) references lines not valid",
-      "42P16",
+      "begin; alter table a drop constraint own; alter table a add foreign key (line) references lines not valid; rollback",
+      "ok",
     ],
-    ["drop table a cascade", "2BP01"],
+    ["begin; drop table a cascade; rollback", "ok"],
     ["create table e (line bigint references lines, other int references users); drop table e", "ok"],
     ["create table e (log int not null references logs); drop table e", "ok"],
     [

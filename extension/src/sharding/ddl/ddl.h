@@ -108,6 +108,7 @@ extern void shard_claim_copies(Oid relation);
 extern bool shard_claim_new_keys(Relation table, bool must_leave);
 extern void shard_check_rows_arrived(Oid table);
 extern void shard_report_relocation(void);
+extern void shard_report_parentless(void);
 extern void shard_follow_relocation_order(StringInfo order);
 extern void shard_finish_relocation(void);
 extern void shard_undo_relocation(SubTransactionId ending);

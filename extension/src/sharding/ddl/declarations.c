@@ -80,6 +80,7 @@ Datum
 quorate_sql_postpone_foreign_keys(PG_FUNCTION_ARGS)
 {
 	keys_unchecked = true;
+	shard_report_parentless();
 	PG_RETURN_VOID();
 }
 

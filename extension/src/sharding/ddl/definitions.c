@@ -467,7 +467,8 @@ run_definition(Utility *u)
 	{
 		PreventCommandIfReadOnly(CreateCommandName(node));
 		shard_raise_schema_version();
-		shard_allow_relocation(IsA(node, AlterTableStmt) || IsA(node, CreateStmt) ? RELOCATES_UNPLACED : RELOCATES_NONE);
+		shard_allow_relocation(IsA(node, AlterTableStmt) || IsA(node, CreateStmt) || IsA(node, DropStmt) || IsA(node, DropOwnedStmt) ?
+							   RELOCATES_UNPLACED : RELOCATES_NONE);
 	}
 	if (definitions_running == 0)
 		shard_begin_touching();

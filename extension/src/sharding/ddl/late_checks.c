@@ -6,9 +6,10 @@
  * A new foreign key between a single table and a sharded or reference table gives
  * one of them another place (sql/quorate_sharding/38-new-tables.sql).  ALTER TABLE
  * would validate it before that, and miss the parents on other shards.  So it skips
- * the validation, and the single table is noted.  Each table whose rows have moved
- * is noted too.  The foreign keys of these tables are validated at the gateway's
- * order (relocation.c), and at the latest before the commit.
+ * the validation, and the single table is noted.  So is a sharded table that is about
+ * to follow a new parent, and each table whose rows have moved.  The foreign keys of
+ * these tables are validated at the gateway's order (relocation.c), and at the latest
+ * before the commit.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on both tables.
  *
@@ -17,6 +18,7 @@
 #include "quorate.h"
 
 #include "access/genam.h"
+#include "access/sysattr.h"
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
@@ -118,18 +120,36 @@ awaits_place(Oid child, Oid parent)
 	return parent_kind == ROWS_SHARDED && child_kind == ROWS_SINGLE;
 }
 
+/* Whether the column that places a sharded table gets a parent whose rows are placed otherwise.  "column": null for several. */
+static bool
+gets_other_parent(Oid child, const char *column, Oid parent, List *referenced)
+{
+	Rows		rows = shard_rows_of(child);
+	Rows		above = shard_rows_of(parent);
+	AttrNumber	number = referenced != NIL ? get_attnum(parent, strVal(linitial(referenced))) : InvalidAttrNumber;
+
+	if (column == NULL || rows.kind != ROWS_SHARDED || above.kind != ROWS_SHARDED || parent == child ||
+		get_attnum(child, column) != Max(rows.key, rows.follows))
+		return false;
+	if (referenced == NIL)
+		number = bms_next_member(get_primary_key_attnos(parent, false, &(Oid) {InvalidOid}), -1) + FirstLowInvalidHeapAttributeNumber;
+	return rows.follows != InvalidAttrNumber ? parent != rows.parent || number != rows.referenced : number != above.key;
+}
+
 static void
 put_off(Constraint *constraint, Oid child)
 {
 	Oid			parent = constraint->contype == CONSTR_FOREIGN ? RangeVarGetRelid(constraint->pktable, NoLock, true) : InvalidOid;
 	char		relkind = get_rel_relkind(child);
+	bool		will_follow = gets_other_parent(child, list_length(constraint->fk_attrs) == 1 ? strVal(linitial(constraint->fk_attrs)) : NULL,
+												parent, constraint->pk_attrs);
 
-	if (constraint->skip_validation || !awaits_place(child, parent) ||
+	if (constraint->skip_validation || !(will_follow || awaits_place(child, parent)) ||
 		(relkind != RELKIND_RELATION && relkind != RELKIND_PARTITIONED_TABLE) || shard_is_empty(child))
 		return;
 	/* The constraint still counts as valid. */
 	constraint->skip_validation = true;
-	foreach_oid(member, find_all_inheritors(shard_rows_of(child).kind == ROWS_SINGLE ? child : parent, NoLock, NULL))
+	foreach_oid(member, find_all_inheritors(will_follow || shard_rows_of(child).kind == ROWS_SINGLE ? child : parent, NoLock, NULL))
 		shard_check_later(member);
 }
 

@@ -15,6 +15,12 @@
  *	E		End the table: build its indexes.
  *	C		Check the foreign keys (late_checks.c).
  *
+ * A table that has lost the foreign key to its parent may get it back in the same
+ * transaction.  So the shards only report "parentless", and one more order comes
+ * before the commit.  They may answer it with "moves":
+ *
+ *	A		Place those tables again (sql/quorate_sharding/38-parentless.sql).
+ *
  * Like a rewrite by ALTER TABLE, this fires no trigger, and logical decoding doesn't
  * see it.  The same orders replace the copies of a reference table by home's, after
  * each shard has computed its own values for a column.
@@ -67,6 +73,8 @@
 
 #define BATCH_BYTES		(1024 * 1024)
 
+PG_FUNCTION_INFO_V1(quorate_sql_is_with_parents);
+
 /* A table that has rows on this shard, and may get another place */
 typedef struct Claim
 {
@@ -83,6 +91,7 @@ typedef struct ParentSearch
 	Oid			index;
 	Oid			equality;
 	Snapshot	snapshot;
+	bool		is_valid;		/* the foreign key is, so a late check will find the rows without a parent */
 } ParentSearch;
 
 /* In TopTransactionContext */
@@ -198,20 +207,20 @@ shard_may_relocate(void)
 	return relocating != RELOCATES_NONE;
 }
 
-/* The valid foreign key by which the table follows its parent, or NULL */
-static ForeignKeyCacheInfo *
-key_to_parent(Relation table, Rows rows, Oid *index)
+/* Describes the foreign key by which the table follows its parent, if possible a valid one.  Returns false if there is none. */
+static bool
+find_key_to_parent(Relation table, Rows rows, ParentSearch *search)
 {
+	*search = (ParentSearch) {0};
 	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
 	{
-		HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(key->conoid));
+		Form_pg_constraint form = (Form_pg_constraint) GETSTRUCT(SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(key->conoid)));
 
-		*index = ((Form_pg_constraint) GETSTRUCT(row))->conindid;
 		if (key->confrelid == rows.parent && key->nkeys == 1 && key->conkey[0] == rows.follows && key->confkey[0] == rows.referenced &&
-			((Form_pg_constraint) GETSTRUCT(row))->convalidated)
-			return key;
+			!search->is_valid)
+			*search = (ParentSearch) {.index = form->conindid, .equality = key->conpfeqop[0], .is_valid = form->convalidated};
 	}
-	return NULL;
+	return OidIsValid(search->index);
 }
 
 static bool
@@ -228,14 +237,15 @@ has_followers(Oid table)
 /*
  * The table is locked, has rows here, and may be about to get another place.  Returns whether
  * the rows can go there.  Those of a table that follows need a valid foreign key.  And the rows
- * that follow this table would have to go along, which only a workflow does.
+ * that follow this table would have to go along, which takes quorate.take_along().
  */
 bool
 shard_claim_rows(Oid relation)
 {
 	Rows		rows = shard_rows_of(relation);
 	Relation	table = table_open(relation, NoLock);
-	bool		lacks_parents = rows.follows != InvalidAttrNumber && key_to_parent(table, rows, &(Oid) {InvalidOid}) == NULL;
+	ParentSearch search;
+	bool		lacks_parents = rows.follows != InvalidAttrNumber && !(find_key_to_parent(table, rows, &search) && search.is_valid);
 	bool		is_unplaced = rows.kind == ROWS_SINGLE || table->rd_createSubid != InvalidSubTransactionId;
 
 	table_close(table, NoLock);
@@ -303,9 +313,30 @@ shard_report_relocation(void)
 		shard_report("moves");
 }
 
+/* A table may be left without a parent when the transaction ends.  Before version 1.3, the extension's SQL can't place it. */
+void
+shard_report_parentless(void)
+{
+	if (SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("place_parentless_at_commit"), PointerGetDatum(buildoidvector(NULL, 0)),
+							  ObjectIdGetDatum(this_shard.schema)))
+		shard_report("parentless");
+}
+
 /*
  * The gateway's orders
  */
+
+/* ROLLBACK TO may have taken back all definitions. */
+static void
+place_parentless(void)
+{
+	if (!shard_has_changed_definitions())
+		return;
+	shard_allow_relocation(RELOCATES_UNPLACED);
+	shard_run_own("SELECT quorate.place_parentless_at_commit()", 0, NULL, NULL, NULL);
+	shard_announce_change();
+	shard_report_relocation();
+}
 
 /* For each: how many parents lie between it and a key, whether all shards get its rows, its schema and its name. */
 static void
@@ -502,6 +533,75 @@ has_parent(ParentSearch *search, Rows *rows, Datum value)
 	return found;
 }
 
+static void
+begin_search(Relation table, Rows rows, ParentSearch *search)
+{
+	if (!find_key_to_parent(table, rows, search))
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+				 errmsg("cannot move the rows of \"%s\" with their parents while it has no foreign key to them", RelationGetRelationName(table)),
+				 errhint("Add that foreign key first, or commit in between."),
+				 shard_note_refusal()));
+	search->table = table_open(rows.parent, AccessShareLock);
+	search->snapshot = RegisterSnapshot(GetLatestSnapshot());
+}
+
+static void
+end_search(ParentSearch *search)
+{
+	UnregisterSnapshot(search->snapshot);
+	table_close(search->table, NoLock);
+}
+
+/* (table): it follows a parent, and has just got a foreign key that is NOT VALID. */
+Datum
+quorate_sql_is_with_parents(PG_FUNCTION_ARGS)
+{
+	Rows		rows = shard_rows_of(PG_GETARG_OID(0));
+	bool		has_all = true;
+	Relation	table;
+	ParentSearch search;
+	TableScanDesc scan;
+	TupleTableSlot *row;
+	MemoryContext memory;
+
+	if (must_move(claim_of(PG_GETARG_OID(0))))
+		PG_RETURN_BOOL(true);
+	table = table_open(PG_GETARG_OID(0), ShareLock);
+	begin_search(table, rows, &search);
+	scan = table_beginscan(table, search.snapshot, 0, NULL);
+	row = table_slot_create(table, NULL);
+	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate following row", ALLOCSET_DEFAULT_SIZES);
+	while (has_all && table_scan_getnextslot(scan, ForwardScanDirection, row))
+	{
+		MemoryContext old = MemoryContextSwitchTo(memory);
+		bool		is_null;
+		Datum		value = slot_getattr(row, rows.follows, &is_null);
+
+		CHECK_FOR_INTERRUPTS();
+		has_all = is_null || has_parent(&search, &rows, value);
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+	}
+	MemoryContextDelete(memory);
+	ExecDropSingleTupleTableSlot(row);
+	table_endscan(scan);
+	end_search(&search);
+	table_close(table, NoLock);
+	PG_RETURN_BOOL(has_all);
+}
+
+/* Its parent could come later, on another shard, and then joins would miss the row. */
+static void
+refuse_orphan(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+			 errmsg("\"%s\" would follow its parent by a foreign key that is NOT VALID, but a row has no parent", get_rel_name(moving.table)),
+			 errhint("Delete or correct such rows first. Or first shard the table by another column, such as its id."),
+			 shard_note_refusal()));
+}
+
 /* "takes_rest": no other shard has taken it.  A row whose parent is missing stays here, so that its foreign key fails. */
 static bool
 belongs_here(TupleTableSlot *row, Rows *rows, ParentSearch *search, bool takes_rest)
@@ -512,6 +612,8 @@ belongs_here(TupleTableSlot *row, Rows *rows, ParentSearch *search, bool takes_r
 		return rows->kind == ROWS_REFERENCE || namestrcmp(&rows->place, NameStr(this_shard.name)) == 0;
 	if (row->tts_isnull[column])
 		return shard_has_null_key();
+	if (rows->follows != InvalidAttrNumber && takes_rest && !search->is_valid && !has_parent(search, rows, row->tts_values[column]))
+		refuse_orphan();
 	if (rows->follows != InvalidAttrNumber)
 		return takes_rest || has_parent(search, rows, row->tts_values[column]);
 	return shard_key_is_here(row->tts_values[column], TupleDescAttr(row->tts_tupleDescriptor, column)->atttypid);
@@ -532,17 +634,7 @@ put_rows(Relation table, StringInfo given, StringInfo others)
 	ParentSearch search = {0};
 
 	if (rows.follows != InvalidAttrNumber)
-	{
-		ForeignKeyCacheInfo *key = key_to_parent(table, rows, &search.index);
-
-		if (key == NULL)
-			ereport(ERROR,
-					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
-					 errmsg("%s follows a parent, and needs a valid foreign key to it", RelationGetRelationName(table))));
-		search.equality = key->conpfeqop[0];
-		search.table = table_open(rows.parent, AccessShareLock);
-		search.snapshot = RegisterSnapshot(GetLatestSnapshot());
-	}
+		begin_search(table, rows, &search);
 	while (given->cursor < given->len)
 	{
 		MemoryContext old = MemoryContextSwitchTo(memory);
@@ -569,13 +661,10 @@ put_rows(Relation table, StringInfo given, StringInfo others)
 	FreeBulkInsertState(bulk);
 	ExecDropSingleTupleTableSlot(row);
 	if (search.table != NULL)
-	{
-		UnregisterSnapshot(search.snapshot);
-		table_close(search.table, NoLock);
-	}
+		end_search(&search);
 }
 
-/* Older snapshots would find the table empty, so "moved_by" makes them fail.  Only a new table can become single. */
+/* Older snapshots would find the table empty, so "moved_by" makes them fail.  A single table at home needs a row for that. */
 static void
 end_table(void)
 {
@@ -586,7 +675,10 @@ end_table(void)
 	/* As in CLUSTER, unique values need no check, unless rows with new keys meet here. */
 	build_indexes(table, list_member_oid(rekeyed, table) ? REINDEX_REL_CHECK_CONSTRAINTS : 0);
 	shard_note_whole_copy(table);
-	shard_run_own("UPDATE quorate.tables SET moved_by = $2 WHERE relation = $1 AND kind <> 'single'", 2, (Oid[]) {REGCLASSOID, XID8OID},
+	shard_run_own("INSERT INTO quorate.tables (relation, kind, place) SELECT $1, 'single', quorate.home_name() WHERE NOT quorate.is_new($1) "
+				  "ON CONFLICT DO NOTHING; "
+				  "UPDATE quorate.tables SET moved_by = $2 WHERE relation = $1 AND (kind <> 'single' OR NOT quorate.is_new($1))",
+				  2, (Oid[]) {REGCLASSOID, XID8OID},
 				  (Datum[]) {ObjectIdGetDatum(table), FullTransactionIdGetDatum(GetTopFullTransactionId())}, NULL);
 	shard_announce_change();
 }
@@ -626,10 +718,12 @@ shard_follow_relocation_order(StringInfo order)
 	char		verb = pq_getmsgbyte(order);
 	StringInfoData answer;
 
-	if (!shard_has_changed_definitions() || OidIsValid(moving.table) != (verb == 'T' || verb == 'P' || verb == 'E'))
+	if ((verb != 'A' && !shard_has_changed_definitions()) || OidIsValid(moving.table) != (verb == 'T' || verb == 'P' || verb == 'E'))
 		elog(ERROR, "the order \"%c\" to move rows is out of turn", verb);
 	initStringInfo(&answer);
-	if (verb == 'L')
+	if (verb == 'A')
+		place_parentless();
+	else if (verb == 'L')
 		list_tables();
 	else if (verb == 'B' || verb == 'P')
 		work_on_table(verb, order, &answer);

@@ -129,7 +129,7 @@ quorate_sql_has_misplaced_nulls(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_deal_again(PG_FUNCTION_ARGS)
 {
-	if (shard_may_relocate())
+	if (shard_may_relocate() && !shard_is_empty(PG_GETARG_OID(0)))
 		shard_claim_copies(PG_GETARG_OID(0));
 	PG_RETURN_BOOL(shard_may_relocate());
 }

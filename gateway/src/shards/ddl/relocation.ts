@@ -36,7 +36,7 @@ const tooOld = failure({
 
 /** Returns the values with which the shard answers. */
 async function order(
-  context: Pick<Context, "checkCancel">,
+  context: Pick<Moving, "checkCancel">,
   member: ShardSession,
   verb: string,
   bytes = nothing,
@@ -92,16 +92,20 @@ async function moveTable(context: Moving, members: readonly ShardSession[], tabl
   await onAll("E");
 }
 
-/** After a statement for which a shard has reported "moves". */
-export async function relocate(context: Moving): Promise<void> {
-  const { transactions, names } = context;
-  const transaction = transactions.current as Transaction;
-  const reporters = new Set(transaction.reports.relocating.splice(0));
+async function enterAll({ transactions, names }: Moving): Promise<ShardSession[]> {
   const guards = { ...guardsFor(names.map.version), ...everywhere };
   const members: ShardSession[] = [];
   for (const shard of inOrder(names.map)) {
     members.push(await transactions.enter(shard, guards, true));
   }
+  return members;
+}
+
+/** After a statement for which a shard has reported "moves". */
+export async function relocate(context: Moving): Promise<void> {
+  const transaction = context.transactions.current as Transaction;
+  const reporters = new Set(transaction.reports.relocating.splice(0));
+  const members = await enterAll(context);
   const reporting = members.filter(({ shard }) => reporters.has(shard));
   const listed = (await allOf(reporting.map((member) => order(context, member, "L")))).flat();
   const tables = [...new Map(listed.map((value) => [value.toString("hex"), value])).values()]
@@ -117,4 +121,17 @@ export async function relocate(context: Moving): Promise<void> {
     await moveTable(context, members, table);
   }
   await allOf(taking.map((member) => order(context, member, "C")));
+}
+
+/** Before a commit. A shard of the previous release doesn't report "parentless", and refuses to commit such a table. */
+export async function placeParentless(context: Moving): Promise<void> {
+  const { reports } = context.transactions.current as Transaction;
+  if (!inOrder(context.names.map).every((shard) => reports.parentless.has(shard))) {
+    return;
+  }
+  // Home comes first, because its locks put this in order with other transactions.
+  for (const member of await enterAll(context)) {
+    await order(context, member, "A");
+  }
+  await (reports.relocating.length > 0 && relocate(context));
 }

@@ -50,6 +50,8 @@ export type Context = {
   shardWorkingFor(processId: number): ShardName | undefined;
   /** Throws if the client has cancelled its request, or its session has ended. */
   checkCancel(): void;
+  /** Before a commit: moves the tables that have lost their parents, see ddl/relocation.ts. */
+  placeParentless(): Promise<void>;
 };
 
 /** What Bind has said, and the messages that follow it at once. */

@@ -79,6 +79,10 @@ export async function commit(context: TransactionContext): Promise<void> {
     if (transaction.defers) {
       await fireBeforeCommit(context, transaction);
     }
+    if (transaction.marks.has("defines") && transaction.reports.parentless.size > 0) {
+      await context.placeParentless();
+      await settleFarKeys(context);
+    }
     transaction.to("ending");
     if (!transaction.isEven) {
       await transactions.thinOut(transaction);

@@ -24,6 +24,8 @@ export type TransactionContext = {
   readonly tally: Tally;
   /** The session's own pool on the home shard. */
   readonly pool: Pool;
+  /** Before a commit: moves the tables that have lost their parents, see ddl/relocation.ts. */
+  placeParentless(): Promise<void>;
   /** Runs a query outside of the session, with its role. It fails if the shard has no leader. */
   askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
 };

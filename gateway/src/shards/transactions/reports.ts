@@ -121,6 +121,8 @@ export class Reports {
   readonly loadedLinks: { readonly from: ShardName; readonly json: string }[] = [];
   /** The shards on which the present statement has left rows to move or foreign keys to check, see relocation.ts. */
   readonly relocating: ShardName[] = [];
+  /** The shards on which a table may have lost the foreign key that it follows, see relocation.ts. */
+  readonly parentless = new Set<ShardName>();
   /** What a failed statement has left here does no harm, because the rollback removes it from its shard. */
   readonly farWork: FarWork[] = [];
   /** The shards whose deferred checks may queue such work. */
@@ -173,6 +175,10 @@ export class Reports {
         : this.farWork.push({ from, number: Number(number), duty }));
     } else if (kind === "moves") {
       this.relocating.push(from);
+    } else if (kind === "parentless") {
+      this.parentless.add(from);
+      // The rows of a table can't move while it has deferred checks pending, so the commit must begin with those.
+      this.farLater.add(from);
     } else if (kind === "rows") {
       this.#worded = rest;
     } else if (kind === "copies") {
