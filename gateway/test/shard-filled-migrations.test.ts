@@ -362,6 +362,11 @@ await t.test("a table loses the foreign key that it follows", async (t) => {
       "42P16",
       "its rows have lost their parents",
     );
+    t.match(
+      await errorsOf(`${dropKey}; alter table boards alter id type numeric; ${addKey} not valid`),
+      "42P16",
+      "the parent's column has got a type that can't be followed",
+    );
   });
 
   await scene("and the transaction writes it", async (t) => {

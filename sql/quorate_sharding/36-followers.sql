@@ -307,6 +307,8 @@ BEGIN
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
 				-- The rows may be about to go to another parent.
 				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+				-- The search for the parents relies on the types of the columns.
+				PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.follower_obstacles(ARRAY[r.id]) o));
 				IF NOT quorate.is_with_parents(r.id) THEN
 					RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, but some of its rows have none on their shard', r.id::regclass),
 						HINT = 'Commit after you have dropped the old foreign key, and add the new one afterwards.';

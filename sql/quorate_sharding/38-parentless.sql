@@ -17,7 +17,7 @@ END;
 CREATE FUNCTION quorate.column_without_parent(was quorate.tables, moving oid[], OUT name name, OUT keeps_keys boolean)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT a.attname, r.rank IN (1, 4)
+	SELECT a.attname, r.rank = 1
 	FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT count(*) > 0, bool_or(b.parent = was.parent) FROM quorate.parents_by(was.relation, a.attnum) b JOIN pg_class c ON c.oid = b.parent
 		WHERE b.is_valid AND b.parent <> ALL (moving) AND (b.is_key OR b.is_whole AND c.relkind = 'r' AND own_type IN ('integer', 'text', 'uuid'))

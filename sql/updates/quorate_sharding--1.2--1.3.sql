@@ -400,6 +400,8 @@ BEGIN
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
 				-- The rows may be about to go to another parent.
 				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+				-- The search for the parents relies on the types of the columns.
+				PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.follower_obstacles(ARRAY[r.id]) o));
 				IF NOT quorate.is_with_parents(r.id) THEN
 					RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, but some of its rows have none on their shard', r.id::regclass),
 						HINT = 'Commit after you have dropped the old foreign key, and add the new one afterwards.';
@@ -466,7 +468,7 @@ END;
 CREATE OR REPLACE FUNCTION quorate.column_without_parent(was quorate.tables, moving oid[], OUT name name, OUT keeps_keys boolean)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT a.attname, r.rank IN (1, 4)
+	SELECT a.attname, r.rank = 1
 	FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT count(*) > 0, bool_or(b.parent = was.parent) FROM quorate.parents_by(was.relation, a.attnum) b JOIN pg_class c ON c.oid = b.parent
 		WHERE b.is_valid AND b.parent <> ALL (moving) AND (b.is_key OR b.is_whole AND c.relkind = 'r' AND own_type IN ('integer', 'text', 'uuid'))
