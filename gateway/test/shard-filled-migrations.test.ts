@@ -512,6 +512,22 @@ await t.test("a table loses the foreign key that it follows", async (t) => {
     await same(t, [...[1, 2, 3, 4].map((org) => `select cards_of(${org})`), "drop function cards_of"]);
   });
 
+  await scene("and a function is declared for the key of a partitioned table", async (t) => {
+    await same(t, [
+      `create table others (day int, board int not null constraint of_board references boards) partition by list (day);
+      create table others_1 partition of others default; insert into others select 1, id from boards`,
+      "alter table others drop constraint of_board",
+      "create function days_of(b int) returns bigint language sql as 'select count(*) from others where board = b'",
+    ]);
+    t.equal(await errorsOf("select quorate.shard_function('days_of(int)', 'b')"), "");
+    t.match(await errorsOf("alter table others add foreign key (board) references boards"), "42P16");
+    await same(t, [...[1, 2, 3, 4].map((board) => `select days_of(${board})`), "drop function days_of"]);
+  });
+
+  await scene("with its parent and its own follower in one statement", async (t) => {
+    await same(t, ["drop table boards, remarks cascade", "select * from cards order by id"]);
+  });
+
   await scene("while another session waits to write it", async (t) => {
     const [migration, writer] = [await twins.client(), await twins.client()];
     await migration.query(`begin; ${dropKey}`);

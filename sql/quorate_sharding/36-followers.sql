@@ -141,7 +141,8 @@ RETURN ARRAY(
 		SELECT unnest(tables)
 		UNION
 		SELECT n.id FROM below b, LATERAL (
-			SELECT t.relation::oid FROM quorate.tables t WHERE t.parent = b.id
+			-- The map still has the tables that this statement has dropped.
+			SELECT c.oid FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation WHERE t.parent = b.id
 			UNION ALL SELECT i.inhrelid FROM pg_inherits i WHERE i.inhparent = b.id) n (id))
 	SELECT b.id FROM below b);
 
@@ -169,6 +170,9 @@ CREATE FUNCTION quorate.declared_for(tables oid[]) RETURNS SETOF regprocedure
 LANGUAGE plpgsql STABLE
 AS $$
 BEGIN
+	-- Code reads a partition or a child table by the name of any table above it.
+	tables := ARRAY(
+		WITH RECURSIVE above (id) AS (SELECT unnest(tables) UNION SELECT i.inhparent FROM above JOIN pg_inherits i ON i.inhrelid = above.id) TABLE above);
 	RETURN QUERY
 	WITH RECURSIVE uses (function, act, relation, callee) AS (
 		SELECT f.function, 'call', NULL::oid, f.function::oid FROM quorate.functions f

@@ -19,7 +19,7 @@
  * transaction.  So the shards only report "parentless", and one more order comes
  * before the commit.  They may answer it with "moves":
  *
- *	A		Place those tables again (sql/quorate_sharding/38-parentless.sql).
+ *	A		Place those tables again (sql/quorate_sharding/39-parentless.sql).
  *
  * Like a rewrite by ALTER TABLE, this fires no trigger, and logical decoding doesn't
  * see it.  The same orders replace the copies of a reference table by home's, after

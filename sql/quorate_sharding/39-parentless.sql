@@ -13,17 +13,20 @@ BEGIN ATOMIC
 END;
 
 -- The column that places such a table from now on.  Null: it becomes single.  "keeps_keys": its rows keep the keys that they have.
--- "moving": the tables that can't become its parent.
+-- "moving": the tables that can't become its parent.  Nor can one that a workflow moves, whose plan lacks this follower.
 CREATE FUNCTION quorate.column_without_parent(was quorate.tables, moving oid[], OUT name name, OUT keeps_keys boolean)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT a.attname, r.rank = 1
 	FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT count(*) > 0, bool_or(b.parent = was.parent) FROM quorate.parents_by(was.relation, a.attnum) b JOIN pg_class c ON c.oid = b.parent
-		WHERE b.is_valid AND b.parent <> ALL (moving) AND (b.is_key OR b.is_whole AND c.relkind = 'r' AND own_type IN ('integer', 'text', 'uuid'))
+		WHERE b.is_valid AND b.parent <> ALL (moving) AND NOT EXISTS (SELECT FROM quorate.held h WHERE h.relation = b.parent)
+			AND (b.is_key OR b.is_whole AND c.relkind = 'r' AND own_type IN ('integer', 'text', 'uuid'))
 	) p (has_parent, has_same_parent), LATERAL (
 		SELECT CASE
 			WHEN p.has_parent AND a.attnotnull THEN 1
+			-- Other keys might need far foreign keys, which this database doesn't make by itself.
+			WHEN NOT s.stays_sharded AND NOT quorate.may_become_far() THEN NULL
 			WHEN a.attname = (SELECT quorate.tenant_column(was.relation)) THEN 2
 			-- With this key it follows again when it gets the foreign key back.
 			WHEN a.attnum = was.follows AND s.stays_sharded THEN 3
@@ -120,6 +123,10 @@ DECLARE
 			OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.relation AND i.indisexclusion)
 		ORDER BY t.relation::text COLLATE "C");
 BEGIN
+	-- After a return to an earlier release, the library doesn't tell older snapshots that rows have moved home.
+	IF current_setting('quorate.sql_version', true) IN ('1.0', '1.1', '1.2') THEN
+		RETURN '{}';
+	END IF;
 	-- If no rows can move now, quorate.key_obstacles() refuses it.
 	lost := lost || ARRAY(SELECT t.relation::oid FROM (SELECT * FROM quorate.without_key(scope) OFFSET 0) t WHERE quorate.deal_again(t.relation));
 	RETURN CASE WHEN lost = '{}' THEN lost ELSE quorate.place_again(lost) END;
