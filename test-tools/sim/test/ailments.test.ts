@@ -53,11 +53,12 @@ t.test("a leader whose WAL ends before it is consistent stays starting until it 
 });
 
 t.test("each seeded bug is found", async (t) => {
+  const broken: Record<string, string> = { "heard-leader-replaced": "heard", "lost-wal-ignored": "I2" };
   for (const { name } of ailmentMutations) {
     const workerData: MutationTask = { name, maxSeeds };
     const worker = new Worker(new URL("../bin/mutation-worker.ts", import.meta.url), { workerData });
     const [{ invariant, message }] = (await once(worker, "message")) as [MutationFinding];
     await worker.terminate();
-    t.equal(invariant, name === "heard-leader-replaced" ? "heard" : "cure", `${name}: ${message}`);
+    t.equal(invariant, broken[name] ?? "cure", `${name}: ${message}`);
   }
 });
