@@ -24,10 +24,12 @@ export type Twins = TestShards & {
 /** A step may copy 70 MB into both databases, on a busy machine. */
 const answerMs = 120_000;
 
-/** Types have other oids. */
+/** Types have other oids. A notice of progress depends on the speed of the host. */
 async function answer(to: RawClient, step: Step): Promise<string[]> {
   to.send(...(typeof step === "string" ? [wire.query(step)] : step));
-  return readable(await to.until(1, answerMs)).map((each) => each.replace(/:\d{5,}/g, ""));
+  return readable(await to.until(1, answerMs))
+    .filter((each) => !/^N .*Mmoving the rows of .* so far/.test(each))
+    .map((each) => each.replace(/:\d{5,}/g, ""));
 }
 
 const titleOf = (messages: readonly Buffer[]): string =>

@@ -1,5 +1,5 @@
 /** Runs the application loads, each in a session of its own, and checks what they were told. */
-import { poll, sleep } from "@quorate/common";
+import { messageOf, poll, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { connect, destroy, goesOn } from "@quorate/lab/load/lists.ts";
@@ -25,6 +25,7 @@ export type Surroundings = {
   readonly findings: Findings;
   readonly leader: () => string | null;
   readonly isWalDamaged: () => boolean;
+  /** The present fault or the one before it fills a disk. */
   readonly isDiskFull: () => boolean;
 };
 
@@ -90,7 +91,10 @@ class Application {
         }
         await this.#linger(pauseMs / 2, pauseMs * 1.5);
       } catch (error) {
-        this.#around.findings.failed(name, error, mayFail);
+        // A statement that waits for a checkpoint, such as DROP DATABASE, isn't told the checkpointer's own error.
+        const isForRoom = this.#around.isDiskFull() && messageOf(error) === "checkpoint request failed";
+        const found = isForRoom ? Object.assign(new Error(messageOf(error)), { code: "53100" }) : error;
+        this.#around.findings.failed(name, found, mayFail);
         if (this.#client === undefined || !(await goesOn(this.#client, error))) {
           this.#hangUp();
         }
@@ -123,7 +127,6 @@ class Application {
       linger: (leastMs, mostMs) => this.#linger(leastMs, mostMs),
       onFollowers: (statement) => this.#onFollowers(statement),
       isWalDamaged: this.#around.isWalDamaged,
-      isDiskFull: this.#around.isDiskFull,
       expect: (expected) => {
         this.#units.expected[id] = expected;
       },

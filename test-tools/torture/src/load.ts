@@ -14,8 +14,6 @@ export type Turn = {
   readonly onFollowers: (statement: string) => Promise<void>;
   /** One of the latest faults has damaged a node's WAL. */
   readonly isWalDamaged: () => boolean;
-  /** The present fault or the one before it fills a disk. */
-  readonly isDiskFull: () => boolean;
   /** Of a checked load: says what must be found of this turn's unit from now on. */
   readonly expect: (expected: Expected) => void;
 };

@@ -175,12 +175,8 @@ export const checkpoints: Load = {
   name: "checkpoints and restartpoints",
   pauseMs: 2_500,
   schema: [],
-  turn: async ({ client, onFollowers, isDiskFull }) => {
-    await client.query("checkpoint").catch((error: unknown) => {
-      // PostgreSQL doesn't pass on the checkpointer's own error.
-      const isForRoom = isDiskFull() && messageOf(error) === "checkpoint request failed";
-      throw isForRoom ? Object.assign(new Error(messageOf(error)), { code: "53100" }) : error;
-    });
+  turn: async ({ client, onFollowers }) => {
+    await client.query("checkpoint");
     await onFollowers("checkpoint");
   },
 };
