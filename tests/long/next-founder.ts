@@ -27,6 +27,7 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
   await cluster.waitForPicture(
     "equal logs",
     ({ nodes }) => new Set(nodes.map((node) => node.flushedLsn)).size === 1,
+    { timeoutMs },
   );
   cluster.killPostgres(leader);
   const status = async () => (await quorate("status", "--dir", cluster.dir)).stdout;
@@ -61,7 +62,7 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
   );
   await poll(() => said.includes("commits again"), { what: "a leader", timeoutMs, seen: () => said });
   test.comment(said);
-  test.match(said, new RegExp(`${chosen} can't lead, so n\\d is tried.*(says|with): .*Permission denied`));
+  test.match(said, /n\d can't lead, so n\d is tried.*(says|with): .*Permission denied/);
   test.equal((await ended)[0], 0);
   const next = await cluster.leader();
   test.not(next, chosen);

@@ -10,11 +10,16 @@ import { quoteOf } from "../status/no-leader.ts";
 
 type Plan = ReplyOf<"planRecovery">;
 
+const firstRoundMs = 30_000;
+
 export class Attempts {
   readonly #cluster: Shard;
   readonly #address: string;
-  /** Each node gets one turn, because every attempt uses up many terms. */
+  /** Each node gets one turn in a round. A later round finds a node that the operator has repaired meanwhile. */
   readonly #tried = new Set<string>();
+  /** The rounds get ever longer, because each attempt uses up many terms. */
+  #roundMs = firstRoundMs;
+  #roundBeganMs = performance.now();
 
   /** `address` is that of the node which plans. */
   constructor(cluster: Shard, address: string) {
@@ -51,6 +56,11 @@ export class Attempts {
     { lost, witnesses }: RecordedRecovery,
     failed: readonly string[],
   ): Promise<string | undefined> {
+    if (performance.now() - this.#roundBeganMs >= this.#roundMs) {
+      this.#tried.clear();
+      this.#roundBeganMs = performance.now();
+      this.#roundMs *= 2;
+    }
     for (const id of failed) {
       this.#tried.add(id);
     }
