@@ -67,5 +67,6 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
   const next = await cluster.leader();
   test.not(next, chosen);
   test.match(said, `The cluster commits again, with ${next}.`);
+  test.match(said, "No acknowledged commit was lost. New commits are on one disk only");
   test.same((await sql(next, "table items")).rows, [{ n: 1 }]);
 });

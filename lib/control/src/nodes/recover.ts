@@ -185,14 +185,24 @@ async function finishedPlan(address: string, plan: Plan): Promise<Plan> {
   return { ...plan, survivors, empty, witnesses: recovery?.witnesses };
 }
 
-function nextSteps({ survivors, empty, lost, policy }: Plan, advice: Advice): string[] {
+function nextSteps({ survivors, empty, lost, policy, witnesses }: Plan, advice: Advice): string[] {
   const missing = 3 - survivors.length - empty.length;
+  const withoutQuorum =
+    empty.length === 0 ? [] : [`${empty.join(", ")}: counted again when the data is copied.`];
+  const alone = [
+    `No acknowledged commit was lost. New commits are on one disk only until another node has been copied.`,
+    `When all nodes are streaming, "quorate node clear ID" removes the former data of ${empty.join(", ")}, which isn't needed.`,
+  ];
   return [
     `The cluster commits again, with ${survivors.join(", ")}. If it has backups, a full backup starts automatically.`,
-    ...(empty.length === 0 ? [] : [`${empty.join(", ")}: counted again when the data is copied.`]),
-    missing > 0
-      ? `It can't survive the loss of another machine now. Add ${missing} more. For each of them, run ${advice.addNode}.`
-      : `To add a machine, run ${advice.addNode}.`,
+    ...(witnesses === undefined ? withoutQuorum : alone),
+    ...(missing > 0
+      ? [
+          `It can't survive the loss of another machine now. Add ${missing} more. For each of them, run ${advice.addNode}.`,
+        ]
+      : witnesses === undefined
+        ? [`To add a machine, run ${advice.addNode}.`]
+        : []),
     ...(policy === "majority" ? [] : [`Then go back to the policy ${policy}, with "quorate policy set".`]),
     ...(lost.length > 0 ? advice.afterLostNodes : []),
   ];
