@@ -24,11 +24,6 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
   // A node can still write to its open segment, but can't create the files of a new timeline.
   await setMode(cluster.ids, 0o500);
   test.teardown(() => setMode(cluster.ids, 0o700));
-  await cluster.waitForPicture(
-    "equal logs",
-    ({ nodes }) => new Set(nodes.map((node) => node.flushedLsn)).size === 1,
-    { timeoutMs },
-  );
   cluster.killPostgres(leader);
   const status = async () => (await quorate("status", "--dir", cluster.dir)).stdout;
   const isFailing = async () =>

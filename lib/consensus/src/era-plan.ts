@@ -14,7 +14,7 @@ import {
 } from "./era.ts";
 import { elects, revokes } from "./era-quorum.ts";
 import { eraOf } from "./era-terms.ts";
-import { failedElections, type Terms, withNewestLog } from "./era-witnesses.ts";
+import { failedElections, hasAllCommits, type Terms, withNewestLog } from "./era-witnesses.ts";
 import { compilePolicy, findPolicy } from "./policy.ts";
 import { regionsOf, standbyOf, standbyPolicy } from "./regions.ts";
 import { type CohortNode, cohortIds, countsUnder, type Ruleset } from "./ruleset.ts";
@@ -150,23 +150,24 @@ function whyNotLeaderless(heard: readonly Heard[]): EraPlan | null {
 }
 
 /**
- * The order in which nodes with equal logs go on alone. At first, a node is preferred if it is fit, and may lead under the
- * present rules. After a founder has failed, they take turns, because the reason is unknown.
+ * The newest log is preferred, and among equal ones a node that is fit and may lead under the present rules. After a
+ * founder has failed for an unknown reason, all nodes that have every commit take turns.
  */
-function inOrderOfAttempts(
+function founderAmong(
   nodes: readonly Heard[],
-  rules: Ruleset | undefined,
+  rulesets: readonly Ruleset[],
   era: Era | undefined,
-): Heard[] {
+): Heard | undefined {
   const [failed] = era?.stage === "chosen" && isOpenAttempt(era) ? cohortIds(era.first) : [];
   if (failed !== undefined) {
-    return nodes.toSorted(
+    const inTurn = nodes.toSorted(
       (a, b) => Number(a.id <= failed) - Number(b.id <= failed) || (a.id < b.id ? -1 : 1),
     );
+    return inTurn.find((node) => hasAllCommits(node, nodes, rulesets)) ?? withNewestLog(inTurn);
   }
   const doubt = ({ id, isUnfit }: Heard): number =>
-    2 * Number(isUnfit === true) + Number(rules?.leaders.has(id) !== true);
-  return nodes.toSorted((a, b) => doubt(a) - doubt(b));
+    2 * Number(isUnfit === true) + Number(rulesets[0]?.leaders.has(id) !== true);
+  return withNewestLog(nodes.toSorted((a, b) => doubt(a) - doubt(b)));
 }
 
 /** The node with the newest log goes on alone, if the ready nodes are a quorum whose elections keep failing. */
@@ -179,7 +180,7 @@ function planAlone(
   const isStuck = isOpenAttempt(era) || failedElections(heard) > 0;
   const ready = heard.filter(({ kind }) => kind === "ready");
   const quorum = ready.filter((node) => rulesets.some((each) => counting([node], each).size > 0));
-  const founder = withNewestLog(inOrderOfAttempts(quorum, rulesets[0], era));
+  const founder = founderAmong(quorum, rulesets, era);
   const isQuorum = rulesets.length > 0 && rulesets.every((each) => elects(each, counting(quorum, each)));
   if (!isStuck || !isQuorum || !coversAttempt(era, quorum) || founder === undefined || quorum.length === 1) {
     return null;

@@ -55,6 +55,25 @@ export function withNewestLog<Node extends Log>(nodes: readonly Node[]): Node | 
   return nodes.find((node) => !nodes.some((other) => isNewer(other, node)));
 }
 
+/**
+ * Whether `own` has every commit although other logs may be newer. As in an election, it does if the logs that end no
+ * later suffice, because what only the others have was never committed. But the founder of an earlier attempt commits alone.
+ */
+export function hasAllCommits(own: Log, logs: readonly Log[], rulesets: readonly Ruleset[]): boolean {
+  const end = own.position;
+  if (
+    end === undefined ||
+    end === null ||
+    logs.some(({ position }) => eraOf(position?.term ?? 0) > eraOf(end.term))
+  ) {
+    return false;
+  }
+  const covered = logs.flatMap(({ id, position }) =>
+    position && comparePositions(position, end) <= 0 ? id : [],
+  );
+  return rulesets.every((ruleset) => revokes(ruleset, new Set(covered)));
+}
+
 /** What a node has read from its log after it had stored the era. */
 export type FencedLog = Log & {
   readonly position: Position;
@@ -71,12 +90,12 @@ export function whyNotNewest(era: Era, logs: readonly FencedLog[]): string | nul
   if (founder === undefined || fenced.length < wanted.length) {
     return `no answer from ${wanted.filter((id) => !fenced.some((log) => log.id === id)).join(", ")}`;
   }
-  const newest = withNewestLog(fenced);
-  if (newest !== founder) {
-    return `${newest?.id} has a newer log than ${founder.id}`;
-  }
   // As in an election: a ruleset is durable if the log goes on to another one.
-  return founder.rulesets.slice(-2).every((ruleset) => revokes(ruleset, new Set(wanted)))
-    ? null
-    : `${wanted.join(", ")} are no quorum of the latest rules`;
+  if (hasAllCommits(founder, fenced, founder.rulesets.slice(-2))) {
+    return null;
+  }
+  const newest = withNewestLog(fenced);
+  return newest === founder
+    ? `${wanted.join(", ")} are no quorum of the latest rules`
+    : `${newest?.id} has a newer log than ${founder.id}`;
 }

@@ -115,6 +115,24 @@ for (const [name, nodes, expected] of [
     ],
     { survivors: ["n2"], witnesses: ["n1", "n3"], isLossless: true },
   ],
+  [
+    "also if it has a longer log than a quorum",
+    [
+      ready("n1", { era: chosen, promisedTerm: era.term + 3, position: at(4, 200) }),
+      ready("n2", { era: chosen, position: at(4, 50) }),
+      ready("n3", { era: chosen }),
+    ],
+    { survivors: ["n3"], witnesses: ["n1", "n2"], isLossless: true },
+  ],
+  [
+    "but not if it has begun a term",
+    [
+      ready("n1", { era: chosen, promisedTerm: era.term + 3, position: at(era.term + 1, 200) }),
+      ready("n2", { era: chosen }),
+      ready("n3", { era: chosen }),
+    ],
+    { survivors: ["n1"], isLossless: true },
+  ],
 ] as const) {
   t.test(name, async (test) => {
     test.has(planEra([rules], nodes), expected);
@@ -166,9 +184,12 @@ t.test("the founder must cover the fenced logs of a quorum", async (test) => {
   });
   test.equal(whyNotNewest(era, [log("n3"), log("n2", { position: at(3, 500) }), log("n1")]), null);
   test.match(
-    whyNotNewest(era, [log("n1"), log("n2", { position: at(4, 101) }), log("n3")]),
+    whyNotNewest(era, [log("n1"), log("n2", { position: at(4, 101) }), log("n3", { position: at(4, 101) })]),
     /n2 has a newer/,
   );
+  const withTail = (position: object) => whyNotNewest(era, [log("n1"), log("n2", { position }), log("n3")]);
+  test.equal(withTail(at(4, 101)), null, "what only one node of three has was never committed");
+  test.match(withTail(at(era.term + 1, 101)), /n2 has a newer/, "unless that node has led alone");
   test.match(whyNotNewest(era, [log("n1"), log("n2"), log("n3", { era: undefined })]), /no answer from n3/);
   const moved = [rules, majority(4, ["n1", "n4", "n5"])];
   test.match(

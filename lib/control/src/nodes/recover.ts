@@ -36,7 +36,7 @@ export function lossLines({ survivors, loss, witnesses }: Plan): string[] {
   const names = survivors.join(", ");
   if (witnesses !== undefined) {
     return [
-      `No acknowledged commit is lost: ${names} leads only after its log has been compared with that of ${witnesses.join(", ")}. If another log turns out to be newer, that node leads instead.`,
+      `No acknowledged commit is lost: ${names} leads only after its log has been compared with that of ${witnesses.join(", ")}. If it turns out to lack commits, another node leads instead.`,
     ];
   }
   if (loss.isNone) {
@@ -77,7 +77,7 @@ export function planLines(plan: Plan, isShard: boolean): string[] {
   return [
     witnesses === undefined
       ? `The cluster would continue with ${survivors.join(", ")}, under the policy majority.`
-      : `The elections keep failing, so the cluster would continue with ${survivors.join(", ")} alone, which has the newest log. Until another node has been copied, new commits are on one disk only.`,
+      : `The elections keep failing, so the cluster would continue with ${survivors.join(", ")} alone, which has every commit. Until another node has been copied, new commits are on one disk only.`,
     ...(lost.length === 0
       ? []
       : [
@@ -266,7 +266,7 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
   await withProgressOf(supply.shard(), (progress) =>
     awaitLeader(address, progress, (recovery) => attempts.look(recovery)),
   );
-  // Another node than the planned one leads if its log has turned out to be newer, or the planned one couldn't lead.
+  // Another node than the planned one leads if that one lacked commits, or couldn't lead.
   const done = plan.witnesses === undefined ? plan : await finishedPlan(address, plan);
   if (raises) {
     await afterLossAtHome(supply.shard(), others);

@@ -42,7 +42,11 @@ export class Attempts {
     const quotes = founders.flatMap(quoteOf);
     const next = isFailing && rests ? await this.#beginNext(recovery, ids) : undefined;
     if (next !== undefined) {
-      say([`${ids.join(", ")} can't lead, so ${next} is tried, whose log is as new.`, ...quotes].join(" "));
+      say(
+        [`${ids.join(", ")} can't lead, so ${next} is tried, which has every commit, too.`, ...quotes].join(
+          " ",
+        ),
+      );
       return [];
     }
     const cure = "If you remove the cause, the recovery finishes by itself.";

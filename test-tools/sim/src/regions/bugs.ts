@@ -20,8 +20,8 @@ export const stuckBugs: readonly Mutation[] = [
     "witnesses-not-compared",
     "a node goes on alone although a witness has a newer log",
     "lib/consensus/src/era-witnesses.ts",
-    "if (newest !== founder) {",
-    "if (newest === undefined) {",
+    "position && comparePositions(position, end) <= 0",
+    "position",
   ),
   one(
     "witnesses-not-awaited",
