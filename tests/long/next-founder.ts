@@ -23,7 +23,8 @@ t.test("the recovery goes on with a node that has been repaired", async (test) =
     Promise.all(ids.map((id) => chmod(walOf.get(id) ?? "", mode)));
   // A node can still write to its open segment, but can't create the files of a new timeline.
   await setMode(cluster.ids, 0o500);
-  test.teardown(() => setMode(cluster.ids, 0o700));
+  // After a recovery, the directory of a node that is being copied may be gone.
+  test.teardown(() => Promise.allSettled([...walOf.values()].map((wal) => chmod(wal, 0o700))));
   cluster.killPostgres(leader);
   const status = async () => (await quorate("status", "--dir", cluster.dir)).stdout;
   const isFailing = async () =>

@@ -170,7 +170,7 @@ function founderAmong(
   return withNewestLog(nodes.toSorted((a, b) => doubt(a) - doubt(b)));
 }
 
-/** The node with the newest log goes on alone, if the ready nodes are a quorum whose elections keep failing. */
+/** A node that has every commit goes on alone, if the ready nodes are a quorum whose elections keep failing. */
 function planAlone(
   rulesets: readonly Ruleset[],
   nodes: readonly Remnant[],

@@ -1,5 +1,5 @@
 /**
- * The way back when a quorum has its data, but every election fails (docs/internals/decisions/0033). The node with the newest log
+ * The way back when a quorum has its data, but every election fails (docs/internals/decisions/0033). A node that has every commit
  * begins an era alone, which needs no connection between two servers. The other nodes of that quorum are its witnesses.
  * Storing the era fences them for good, and only then are the logs compared, so no leader can commit in between.
  */
@@ -7,7 +7,7 @@ import { type Era, isSameEra } from "./era.ts";
 import { revokes } from "./era-quorum.ts";
 import { eraOf, eraStep } from "./era-terms.ts";
 import type { RulesetText } from "./node-types.ts";
-import { cohortIds, type Ruleset } from "./ruleset.ts";
+import { cohortIds, countsUnder, type Ruleset } from "./ruleset.ts";
 import { comparePositions, type NodeId, type Position } from "./types.ts";
 
 /** One failure is ordinary, because two coordinators may interrupt each other. */
@@ -46,7 +46,11 @@ export function failedElections(nodes: readonly Terms[], afterTerm = 0): number 
   return failed >= failuresUntilStuck && !nodes.some((node) => node.isAboutToLead) ? failed : 0;
 }
 
-type Log = { readonly id: NodeId; readonly position?: Position | null | undefined };
+type Log = {
+  readonly id: NodeId;
+  readonly position?: Position | null | undefined;
+  readonly incarnation: string | null;
+};
 
 /** The first of those whose log is newest. A log whose end isn't known comes last. */
 export function withNewestLog<Node extends Log>(nodes: readonly Node[]): Node | undefined {
@@ -68,10 +72,11 @@ export function hasAllCommits(own: Log, logs: readonly Log[], rulesets: readonly
   ) {
     return false;
   }
-  const covered = logs.flatMap(({ id, position }) =>
-    position && comparePositions(position, end) <= 0 ? id : [],
-  );
-  return rulesets.every((ruleset) => revokes(ruleset, new Set(covered)));
+  const covered = logs.filter(({ position }) => position && comparePositions(position, end) <= 0);
+  return rulesets.every((ruleset) => {
+    const counted = covered.filter(({ id, incarnation }) => countsUnder(ruleset, id, incarnation));
+    return revokes(ruleset, new Set(counted.map(({ id }) => id)));
+  });
 }
 
 /** What a node has read from its log after it had stored the era. */

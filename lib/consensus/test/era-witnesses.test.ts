@@ -177,6 +177,7 @@ t.test("a founder that has begun to lead just as it was replaced goes on alone",
 t.test("the founder must cover the fenced logs of a quorum", async (test) => {
   const log = (id: string, more: object = {}): FencedLog => ({
     id: nodeId(id),
+    incarnation: "life",
     era,
     position: at(4, 100),
     rulesets: [rules],
@@ -189,6 +190,11 @@ t.test("the founder must cover the fenced logs of a quorum", async (test) => {
   );
   const withTail = (position: object) => whyNotNewest(era, [log("n1"), log("n2", { position }), log("n3")]);
   test.equal(withTail(at(4, 101)), null, "what only one node of three has was never committed");
+  test.match(
+    whyNotNewest(era, [log("n1"), log("n2", { position: at(4, 101) }), log("n3", { incarnation: "copy" })]),
+    /n2 has a newer/,
+    "unless the third has lost its disk since",
+  );
   test.match(withTail(at(era.term + 1, 101)), /n2 has a newer/, "unless that node has led alone");
   test.match(whyNotNewest(era, [log("n1"), log("n2"), log("n3", { era: undefined })]), /no answer from n3/);
   const moved = [rules, majority(4, ["n1", "n4", "n5"])];

@@ -62,5 +62,8 @@ export const trustOperations = {
     recoveryPlan,
   ],
   /** The end of the node's log, and the rulesets from the applied one on. Refused unless it has stored the era of this term. */
-  fencedLog: [z.object({ term: z.int() }), z.object({ term: z.int(), lsn: z.string(), rulesets: texts })],
+  fencedLog: [
+    z.object({ term: z.int() }),
+    z.object({ term: z.int(), lsn: z.string(), rulesets: texts, incarnation: z.string().nullish() }),
+  ],
 } as const;

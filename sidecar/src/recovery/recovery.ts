@@ -194,7 +194,7 @@ export class Recovery {
       const recovers =
         era.witnesses === undefined
           ? `an operator has given up ${[...lost, ...empty].join(", ")}`
-          : "elections kept failing, so an operator has let the node with the newest log go on alone";
+          : "elections kept failing, so an operator has let a node that has every commit go on alone";
       const reason = region === undefined ? recovers : `an operator has promoted region ${region}`;
       const startedMs = performance.now();
       const outcome = await session.shell.change({

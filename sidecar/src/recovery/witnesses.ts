@@ -30,9 +30,17 @@ export async function readFencedLog(
   if (!result.ok || result.report === undefined) {
     throw refuse(result.ok ? "its Postgres hasn't read its log" : result.message);
   }
-  const { position, ruleset, tailRulesets } = result.report;
+  const { position, ruleset, tailRulesets, lostUpTo } = result.report;
+  if (lostUpTo !== undefined) {
+    throw refuse("its WAL is damaged, and lacks commits that it has had");
+  }
   const rulesets = [ruleset ?? [], tailRulesets].flat().map(({ text }) => text);
-  return { term: position.term, lsn: formatLsn(position.lsn), rulesets };
+  return {
+    term: position.term,
+    lsn: formatLsn(position.lsn),
+    rulesets,
+    incarnation: node.status().incarnation,
+  };
 }
 
 /** The founder's comes first. `stored` is the era that each participant has. */
@@ -54,7 +62,8 @@ export function readLogs(
       throw new Error(`${id} has answered with the position "${log.lsn}"`);
     }
     const position = { term: term(log.term), lsn };
-    return { id, position, era: stored.get(id), rulesets: rulesetsIn(...log.rulesets) };
+    const incarnation = log.incarnation ?? null;
+    return { id, position, incarnation, era: stored.get(id), rulesets: rulesetsIn(...log.rulesets) };
   };
   return Promise.all(participantsOf(planner, era).map(read));
 }

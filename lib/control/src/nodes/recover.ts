@@ -158,14 +158,16 @@ export async function awaitLeader(
   whyStuck: (recovery: RecordedRecovery) => Promise<string[]> = async () => [],
 ): Promise<void> {
   const said = new Set<string>();
+  // Each attempt has another term, and PostgreSQL's errors often name a process.
+  const kindOf = (line: string): string => line.replace(/\b\d+\b/g, "");
   const isDone = async (): Promise<boolean> => {
     const described = await manage(address, "describe", {}).catch(() => undefined);
     const problem = described?.recoveryProblem;
     const recovery = described?.record.recovery;
     const stuck = recovery?.isDone === false ? await whyStuck(recovery) : [];
     const news = described === undefined ? [`${address} doesn't answer`] : [problem ?? [], stuck].flat();
-    for (const line of news.filter((each) => !said.has(each))) {
-      said.add(line);
+    for (const line of news.filter((each) => !said.has(kindOf(each)))) {
+      said.add(kindOf(line));
       say(`waiting: ${line}`);
     }
     return recovery?.isDone === true;

@@ -28,7 +28,7 @@ export const stuckBugs: readonly Mutation[] = [
     "a node goes on alone before its witnesses are fenced",
     "lib/consensus/src/era-witnesses.ts",
     "if (founder === undefined || fenced.length < wanted.length) {",
-    "if (founder === undefined) {",
+    "if (fenced.length < wanted.length) { return null; } if (founder === undefined) {",
   ),
 ].map((bug) => ({ ...bug, fromSeed: stuckSeeds }));
 

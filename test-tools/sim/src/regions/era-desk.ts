@@ -65,14 +65,21 @@ function sightOf(machine: Machine): Sight {
 }
 
 /** Undefined until its Postgres has been fenced by the era. */
-function fencedLogOf({ id, era, postgres }: Machine): FencedLog | undefined {
+function fencedLogOf(machine: Machine): FencedLog | undefined {
+  const { id, era, postgres } = machine;
   if (era === undefined || postgres === null || postgres.fenceTerm < era.term) {
     return undefined;
   }
   const rulesets = rulesetRecords(postgres).flatMap(({ body }) =>
     body.kind === "ruleset" ? body.ruleset : [],
   );
-  return { id, era, rulesets, position: positionOf(postgres.disk) };
+  return {
+    id,
+    era,
+    rulesets,
+    position: positionOf(postgres.disk),
+    incarnation: machine.view().incarnation ?? null,
+  };
 }
 
 function remnantOf(id: NodeId, view: Sight, era: Era | undefined): Remnant {
