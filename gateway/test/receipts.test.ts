@@ -20,7 +20,7 @@ await n1.sql(`create table u (a int unique deferrable initially deferred); inser
   create view ruled as select a from t; create rule r as on update to ruled do instead insert into t values (1)`);
 
 /** The gateway gets `bytes` more of the next answers. Its connection ends when the server has sent `requests` of them. */
-let cutting: { bytes: number; requests: number } | undefined;
+let cutting: { bytes: number; requests: number; isOf?: (each: Passage) => boolean } | undefined;
 let passage: Passage;
 const proxy = await startProxy(`${n1.socketDirectory}/.s.PGSQL.5432`, {
   cut(_, present) {
@@ -28,7 +28,7 @@ const proxy = await startProxy(`${n1.socketDirectory}/.s.PGSQL.5432`, {
     return false;
   },
   change(chunk) {
-    if (cutting === undefined) {
+    if (cutting === undefined || cutting.isOf?.(passage) === false) {
       return passage.down.writableEnded ? Buffer.alloc(0) : chunk;
     }
     const passed = chunk.subarray(0, cutting.bytes);
@@ -71,7 +71,11 @@ async function run({ before = [], send, requests = 1 }: Case, bytes?: number) {
     await client.query(text);
   }
   const had = await rows();
-  cutting = bytes === undefined ? undefined : { bytes, requests };
+  // Meanwhile the gateway may also get answers on another connection, which must not use up the cut.
+  const sentBefore = new Map(proxy.passages.map((each) => [each, each.sent.length]));
+  const texts = send.flatMap((each) => each.toString("latin1", 5).match(/[a-z][ -~]{2,}/)?.[0] ?? []);
+  const isOf = (each: Passage) => texts.some((text) => each.sent.includes(text, sentBefore.get(each)));
+  cutting = bytes === undefined ? undefined : { bytes, requests, isOf };
   client.send(...send);
   const answer = await client.until(requests, 60_000);
   const next = told(await client.query("select").catch(() => []));

@@ -1,5 +1,5 @@
 /** What changes beside the streams of an import must never end in a switch to other rows. */
-import { codeOf, poll } from "@quorate/common";
+import { codeOf, messageOf, poll } from "@quorate/common";
 import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { test } from "tap";
 import { oldServer } from "../src/import/source.ts";
@@ -37,7 +37,12 @@ test("a comparison counts only until a statement changes rows without the stream
   await order("compare");
   await order("switch");
   await Promise.all([there, here].map((side) => side.query("alter table t add r float8 default random()")));
-  await t.rejects(order("reverse"), /since the last comparison/);
+  // The stream may have seen one side's change before the other's, and reports that until its next attempt.
+  const refusal = async (): Promise<string | undefined> => {
+    const said = await order("reverse").then(() => "it is done", messageOf);
+    return said.includes("lacks the column") ? undefined : said;
+  };
+  t.match(await poll(refusal, { what: "both changes", timeoutMs: 60_000 }), /since the last comparison/);
 });
 
 test("an old server that has lost the commits of the switch is no way back, and gets no row twice", async (t) => {

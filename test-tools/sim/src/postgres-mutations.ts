@@ -55,8 +55,8 @@ export const postgresMutations: readonly Mutation[] = [
       },
       {
         file: postgres,
-        find: "const { records, flushed } = this.disk;\n      this.host.checker",
-        put: "const { records } = this.disk;\n      const flushed = records.length;\n      this.host.checker",
+        find: "const { records, flushed, limit, lostUpTo } = this.disk;\n      this.host.checker",
+        put: "const { records, limit, lostUpTo } = this.disk;\n      const flushed = records.length;\n      this.host.checker",
       },
       {
         file: refusals,
