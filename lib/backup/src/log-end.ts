@@ -25,20 +25,29 @@ export type LogEnd = {
   readonly newRelations: readonly string[];
 };
 
-/** Of XLogRecord, and of its resource managers for files and for tablespaces. */
+/** Of XLogRecord, and of its resource managers for the log itself, for files and for tablespaces. */
 const offsets = { info: 16, manager: 17, checksum: 20 };
+const logManager = 0;
+const switchOperation = 4;
 const storageManager = 2;
 const tablespaceManager = 5;
 /** A relation begins with its main fork, or with its init fork if it is unlogged. */
 const firstForks = [0, 3];
+
+/** `replayLsn` is where PostgreSQL's replay stands after the last record. A switch takes it to the next segment. */
+type Scanned = Omit<LogEnd, "timeline"> & { readonly replayLsn: bigint };
+
+const roundedUp = (lsn: bigint, bytes: number): bigint =>
+  ((lsn + BigInt(bytes - 1)) / BigInt(bytes)) * BigInt(bytes);
 
 async function scan(
   wal: string,
   names: ReadonlySet<string>,
   history: readonly Timeline[],
   { redoLsn, segmentBytes }: { readonly redoLsn: bigint; readonly segmentBytes: number },
-): Promise<Omit<LogEnd, "timeline">> {
+): Promise<Scanned> {
   let lsn = 0n;
+  let replayLsn = 0n;
   const newTablespaces: string[] = [];
   const newRelations: string[] = [];
   const reader = new WalReader((record) => {
@@ -49,6 +58,7 @@ async function scan(
     }
     lsn = reader.endLsn;
     const [manager, operation] = [bytes[offsets.manager], bytes.readUInt8(offsets.info) >> 4];
+    replayLsn = roundedUp(lsn, manager === logManager && operation === switchOperation ? segmentBytes : 8);
     if (record.lsn >= redoLsn && manager === tablespaceManager && operation === 0) {
       newTablespaces.push(contentsOf(record).data.subarray(4, -1).toString());
     } else if (record.lsn >= redoLsn && manager === storageManager && operation === 1) {
@@ -64,25 +74,32 @@ async function scan(
     const segment = names.has(name) ? await readFile(join(wal, name)) : undefined;
     // A recycled file still has the address of its former pages.
     if (segment?.length !== segmentBytes || segment.readBigUInt64LE(8) !== start) {
-      return { lsn, newTablespaces, newRelations };
+      return { lsn, replayLsn, newTablespaces, newRelations };
     }
     try {
       reader.read(segment, start);
     } catch (error) {
       if (error instanceof RangeError) {
-        return { lsn, newTablespaces, newRelations };
+        return { lsn, replayLsn, newTablespaces, newRelations };
       }
       throw error;
     }
   }
 }
 
-/** `control` is the output of pg_controldata. Returns undefined if the WAL doesn't even reach the last checkpoint. */
+/**
+ * `control` is the output of pg_controldata. Returns undefined if the WAL is damaged: it doesn't reach the last
+ * checkpoint, or the minimum recovery point, up to which the data files show that the node once had it.
+ */
 export async function readLogEnd(data: string, control: string): Promise<LogEnd | undefined> {
   const field = (name: string): string => new RegExp(`^${name}: +(\\S+)`, "m").exec(control)?.[1] ?? "";
   const first = Number(field("Latest checkpoint's TimeLineID"));
   const redoLsn = lsnOf(field("Latest checkpoint's REDO location"));
   const segmentBytes = Number(field("Bytes per WAL segment"));
+  const neededTimeline = Number(field("Min recovery ending loc's timeline"));
+  const neededLsn = lsnOf(field("Minimum recovery ending location") || "0/0");
+  const ifWhole = (timeline: number, { replayLsn, ...end }: Scanned): LogEnd | undefined =>
+    timeline >= neededTimeline && replayLsn >= neededLsn ? { timeline, ...end } : undefined;
   const wal = join(data, "pg_wal");
   const names = new Set(await readdir(wal));
   const later = [...names]
@@ -95,10 +112,10 @@ export async function readLogEnd(data: string, control: string): Promise<LogEnd 
     if (begin !== null && history.some(({ id }) => id === first)) {
       const end = await scan(wal, names, history, { redoLsn, segmentBytes });
       if (end.lsn > begin) {
-        return { timeline, ...end };
+        return ifWhole(timeline, end);
       }
     }
   }
   const end = await scan(wal, names, parseHistory(first, ""), { redoLsn, segmentBytes });
-  return end.lsn > lsnOf(field("Latest checkpoint location")) ? { timeline: first, ...end } : undefined;
+  return end.lsn > lsnOf(field("Latest checkpoint location")) ? ifWhole(first, end) : undefined;
 }

@@ -82,7 +82,7 @@ const recordBytes = 32;
 const endAfter = (records: number): bigint => BigInt(segmentBytes + 40 + records * recordBytes);
 
 /** The second segment of a log, which has only one page. */
-function segmentWith(records: number): Buffer {
+function segmentWith(records: number, endsWithSwitch = false): Buffer {
   const segment = Buffer.alloc(segmentBytes);
   segment.writeUInt16LE(2, 2);
   segment.writeBigUInt64LE(BigInt(segmentBytes), 8);
@@ -90,6 +90,7 @@ function segmentWith(records: number): Buffer {
     const record = segment.subarray(40 + count * recordBytes).subarray(0, recordBytes);
     record.writeUInt32LE(recordBytes, 0);
     record.writeBigUInt64LE(endAfter(count - 1), 8);
+    record.writeUInt8(endsWithSwitch && count === records - 1 ? 0x40 : 0, 16);
     record.writeUInt32LE(crc32c(Buffer.concat([record.subarray(24), record.subarray(0, 20)])), 20);
   }
   return segment;
@@ -125,4 +126,16 @@ Bytes per WAL segment: ${segmentBytes}`;
   await endsAt(2, 8, "its first segment has no record of its own");
   putSegment(4, segmentWith(4));
   await endsAt(4, 4, "the longer tail of the older timeline is lost");
+
+  const replayedUpTo = (lsn: bigint, timeline: number) =>
+    readLogEnd(
+      data,
+      `${control}\nMinimum recovery ending location: 0/${lsn.toString(16)}\nMin recovery ending loc's timeline: ${timeline}`,
+    );
+  t.ok(await replayedUpTo(endAfter(4), 4), "the data files need all of the log");
+  t.equal(await replayedUpTo(endAfter(5), 4), undefined, "they need a record that is lost");
+  putSegment(4, segmentWith(4, true));
+  t.ok(await replayedUpTo(BigInt(2 * segmentBytes), 4), "a switch reaches to the end of its segment");
+  putSegment(4, segmentWith(3));
+  t.equal(await replayedUpTo(endAfter(4), 4), undefined, "the older timeline's tail doesn't replace a lost record");
 });

@@ -9,6 +9,7 @@ import { createInterface } from "node:readline";
 import { asOwnerOf } from "./as-user.ts";
 import { watchCheckpoint } from "./checkpoint-watch.ts";
 import type { Logger } from "./logging.ts";
+import { handlesSignal } from "./processes.ts";
 
 export type ChildSpec = {
   readonly name: string;
@@ -51,6 +52,7 @@ export type ChildRunnerOptions = {
 const defaultHealthyAfterMs = 2_000;
 /** On a busy machine it may take this long until the work of a new child shows. */
 const startupMs = 60_000;
+const hangUpRetryMs = 50;
 const maxPauseMs = 5_000;
 
 /** Returns the pause after `quickDeaths` early exits in a row. Zero of them means that the child had been healthy. */
@@ -167,9 +169,20 @@ export class ChildRunner {
     return true;
   }
 
-  /** Asks the child to read its configuration again. */
+  /** Asks the child to read its configuration again. One that is still starting would die of the signal, so it gets it later. */
   hangUp(): void {
-    this.#child?.kill("SIGHUP");
+    const child = this.#child;
+    const send = (): void => {
+      if (child?.pid === undefined || child !== this.#child || this.#stopping) {
+        return;
+      }
+      if (handlesSignal(child.pid, "SIGHUP") || performance.now() - this.#startedAtMs >= startupMs) {
+        child.kill("SIGHUP");
+      } else {
+        setTimeout(send, hangUpRetryMs).unref();
+      }
+    };
+    send();
   }
 
   /** Sends the signal, and SIGKILL when the time is over. The child is never restarted after this call. */

@@ -1,5 +1,6 @@
 /** Processes that are not our children (or may not be): alive, identity, descendants, end. Linux, by /proc. */
 import { readdirSync, readFileSync } from "node:fs";
+import { constants } from "node:os";
 import { codeOf } from "./errors.ts";
 import { type PollOptions, poll } from "./waiting.ts";
 
@@ -44,6 +45,16 @@ export function isAlive(pid: number, startTicks?: number): boolean {
     return false;
   }
   return startTicks === undefined || facts.startTicks === startTicks;
+}
+
+/** True if the process has installed a handler for the signal, and false if it hasn't or is gone. */
+export function handlesSignal(pid: number, signal: NodeJS.Signals): boolean {
+  try {
+    const mask = /^SigCgt:\s+(\w+)/m.exec(readFileSync(`/proc/${pid}/status`, "latin1"))?.[1] ?? "0";
+    return ((BigInt(`0x${mask}`) >> BigInt(constants.signals[signal] - 1)) & 1n) === 1n;
+  } catch {
+    return false;
+  }
 }
 
 /** True if the signal was sent; false if there is no such process (any more). */

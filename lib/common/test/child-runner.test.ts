@@ -50,3 +50,21 @@ test("a demand doesn't wait for a child that has been killed", async (t) => {
   runner.demand(waits, 0);
   t.not(runner.pid, first);
 });
+
+test("a child that is still starting is asked to reload once it can, and doesn't die of the signal", async (t) => {
+  const heard: unknown[] = [];
+  const exits: ChildExit[] = [];
+  const runner = new ChildRunner(
+    { name: "child", args: [], heard: (message) => heard.push(message) },
+    { log, isOnDemand: true, ended: (exit) => exits.push(exit) },
+  );
+  t.teardown(() => runner.kill());
+  runner.start([
+    "--eval",
+    'process.on("message", () => process.on("SIGHUP", () => process.send("reloaded")))',
+  ]);
+  runner.hangUp();
+  runner.say({});
+  await until("a reload or its end", () => heard.length + exits.length > 0);
+  t.same([heard, exits], [["reloaded"], []]);
+});

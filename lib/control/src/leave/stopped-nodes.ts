@@ -90,7 +90,7 @@ async function examine(node: StoppedNode, stock: StockDirectory): Promise<Candid
   const field = (name: string): string => new RegExp(`^${name}: +(\\d+)`, "m").exec(control)?.[1] ?? "";
   const end = await readLogEnd(paths.data, control);
   if (end === undefined) {
-    say(`The WAL of ${id} is damaged before its last checkpoint.`);
+    say(`The WAL of ${id} is damaged, because it ends before changes that its data files have.`);
     return [];
   }
   say(`The log of ${id} ends at ${lsnText(end.lsn)} in term ${end.timeline}.`);
