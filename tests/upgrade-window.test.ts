@@ -169,6 +169,21 @@ test("a sidecar doesn't start beside a node that is too old", async (t) => {
   t.has(await startSidecar(file, "--check"), { code: 0 }, "control: it runs the last release");
 });
 
+test("unless that node has started after the others were upgraded", async (t) => {
+  const { dir, peerPort, file } = await localCluster(t);
+  const ruleset = rulesetFile(path.join(paths.node(dir, "n1"), "data"));
+  mkdirSync(path.dirname(ruleset), { recursive: true });
+  const ports = { n2: peerPort, n3: await freePortRange() };
+  const cohort = Object.entries(ports).map(([id, port]) => ({
+    id,
+    properties: { grpc: `127.0.0.1:${port}` },
+  }));
+  writeFileSync(ruleset, `${"\0".repeat(48)}n2${JSON.stringify({ cohort })}`);
+  await standIn(t, "n2", ports.n2, () => "0.2.0");
+  await standIn(t, "n3", ports.n3, () => runningRelease);
+  t.has(await startSidecar(file, "--check"), { code: 0 });
+});
+
 test("nor beside such a shard, nor with the PostgreSQL of such a release", async (t) => {
   const { binDir, peerPort, file } = await localCluster(t);
   const control = path.join(binDir, "../share/extension/quorate.control");

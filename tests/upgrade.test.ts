@@ -9,6 +9,7 @@ import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import {
   ensureRelease,
@@ -26,6 +27,7 @@ import { currentSqlVersion } from "../scripts/lib/sql-releases.ts";
 import { LoopbackMachines } from "./lib/loopback-machines.ts";
 import { ack, nothingLost, unnoticed } from "./lib/machine-load.ts";
 import { limits, OnMachines } from "./lib/on-machines.ts";
+import { commandOf } from "./upgrade-programs/clusters.ts";
 
 const everything = process.env["QUORATE_EVERY_STEP"] !== undefined;
 const onContainers = process.env["QUORATE_TEST_IMAGE"] !== undefined;
@@ -214,25 +216,52 @@ async function backsUp(test: Test, there: readonly string[]): Promise<void> {
   test.match(await quorate("backup", "verify", ...there), { code: 0, stdout: /all checksums are right/ });
 }
 
-for (const from of releases.filter((each) => each !== firstRelease)) {
-  const whyNot = (!everything && 'only in the suite "upgrade-long"') || (await whyNoRelease(from));
-  t.test(`backups of a local cluster that runs ${from.version}`, { skip: whyNot ?? false }, async (test) => {
-    const { node, root, launcher, bin } = await ensureRelease(from);
-    const cluster = await TestCluster.prepare(test);
-    const there = ["--dir", cluster.dir];
-    const up = ["up", ...there, "--base-port", String(cluster.basePort), "--nodes", "2", "--detach"];
-    await run(node, [path.join(root, launcher), ...up], {
-      env: { QUORATE_BIN_DIR: bin },
-      timeoutMs: 600_000,
-    });
-    cluster.reopen();
-    await backsUp(test, there);
-    // The copy's data names the nodes of the original, which still run.
-    const copy = await TestCluster.prepare(test);
-    const into = ["--into", copy.dir, "--nodes", "1", "--base-port", String(copy.basePort)];
-    test.has(await quorate("restore", "latest", ...into, ...there), { code: 0 });
-    test.has(await quorate("up", "--dir", copy.dir, "--detach"), { code: 0 });
+/** That release writes rows and backs them up, and this one restores them. */
+async function restores(test: Test, from: Release, shards: number): Promise<void> {
+  const prepare = () => (shards > 1 ? ShardedCluster.prepare(test) : TestCluster.prepare(test));
+  const [cluster, copy] = [await prepare(), await prepare()];
+  const earlier = commandOf(cluster, await ensureRelease(from));
+  const size = shards > 1 ? ["--shards", String(shards), "--nodes", "1"] : ["--nodes", "2"];
+  await earlier("up", ...size, "--base-port", String(cluster.basePort), "--detach");
+  await withClient({ connectionString: await earlier("url") }, async (client) => {
+    await client.query("create table kept (key int primary key, what text)");
+    if (shards > 1) {
+      await client.query("select quorate.shard_table('kept', 'key')");
+    }
+    await client.query("insert into kept values (1, 'one'), (2, 'zwei'), (3, 'três'), (4, null)");
   });
+  await earlier("backup", "now");
+  if (cluster instanceof TestCluster) {
+    cluster.reopen();
+    await backsUp(test, ["--dir", cluster.dir]);
+  }
+  // Without shards the original goes on running, because the copy's data names its nodes.
+  if (shards > 1) {
+    await earlier("down");
+  }
+  const into = ["--into", copy.dir, "--nodes", "1", "--base-port", String(copy.basePort)];
+  const target = shards > 1 ? [] : ["latest"];
+  test.match(await quorate("restore", ...target, ...into, "--dir", cluster.dir), { code: 0 });
+  test.match(await quorate("up", "--dir", copy.dir, "--detach"), { code: 0 });
+  const connectionString = (await quorate("url", "--dir", copy.dir)).stdout.trim();
+  const { rows } = await withClient({ connectionString }, (client) =>
+    client.query("select what from kept order by key"),
+  );
+  test.same(
+    rows.map(({ what }) => what),
+    ["one", "zwei", "três", null],
+  );
+}
+
+for (const from of releases) {
+  const skip =
+    (!everything && 'only in the suite "upgrade-long"') ||
+    (from === firstRelease && chosenMajor() !== 18 && "it has only PostgreSQL 18") ||
+    ((await whyNoRelease(from)) ?? false);
+  t.test(`a backup of release ${from.commit}`, { skip }, (test) => restores(test, from, 1));
+  if (from !== firstRelease) {
+    t.test(`a backup of shards of release ${from.commit}`, { skip }, (test) => restores(test, from, 2));
+  }
 }
 
 // It has only local clusters, and only PostgreSQL 18.

@@ -1,7 +1,7 @@
 /** Runs the command that the process's arguments name. Only this file ends the process. */
 import "./configure-zod.ts";
 import { codeOf, messageOf, QuorateError } from "@quorate/common";
-import { flushed } from "./format/terminal.ts";
+import { flushed, whenOutputCloses } from "./format/terminal.ts";
 
 function report(error: unknown): void {
   if (error instanceof QuorateError) {
@@ -16,12 +16,7 @@ function report(error: unknown): void {
 }
 
 export async function runProgram(): Promise<void> {
-  process.stdout.on("error", (error: NodeJS.ErrnoException) => {
-    if (error.code === "EPIPE") {
-      process.exit(0); // quorate status | head
-    }
-    throw error;
-  });
+  whenOutputCloses(() => process.exit());
   const buildProgram =
     process.argv[2] === "status"
       ? (await import("./root.ts")).buildStatusProgram

@@ -28,7 +28,8 @@ test("the server's constants are those of the vectors", async (t) => {
   );
 });
 
-const asGateway = "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate.calls=off";
+const asGateway =
+  "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate_sharding.calls=on -c quorate.calls=off";
 
 test("a shard sends the vectors", async (t) => {
   const { server, s2, everywhere } = await startShards(t);

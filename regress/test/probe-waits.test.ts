@@ -12,7 +12,18 @@ test("a probe waits for a holder only while others pass over its own row", async
     "create table tags (k int not null, name text unique); select quorate.shard_table('tags', 'k')",
   );
   const connect = async () =>
-    new Session(await server.connect("-c quorate.report_settings=on -c quorate_sharding.probes=on", "s2"));
+    new Session(
+      await server.connect(
+        "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate_sharding.calls=on",
+        "s2",
+      ),
+    );
+  const ofRelease02 = await server.connect(
+    "-c quorate.report_settings=on -c quorate_sharding.probes=on",
+    "s2",
+  );
+  await t.rejects(ofRelease02.query("set quorate.map = '1'"), { code: "0A000" }, "a gateway that is too old");
+  await ofRelease02.end();
   const [asker, gateway] = [await connect(), await connect()];
   await asker.run(`set quorate.map = '${await s2.value("select quorate.map_version()")}'`);
   const notices = on(asker.client, "notice");

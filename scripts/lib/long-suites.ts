@@ -50,7 +50,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "adopt",
     what: "a cluster takes over from a running primary of stock PostgreSQL, and a node adopts a data directory",
-    needs: clusters,
+    needs: [...clusters, "stock"],
     files: ["tests/long/adopt.ts"],
     timeoutMinutes: 20,
   },
@@ -158,7 +158,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "leave",
     what: "stock PostgreSQL takes over: by a standby, from stopped nodes, from backups, and from shards",
-    needs: clusters,
+    needs: [...clusters, "stock"],
     files: ["tests/leave/{standby,stopped,replay,shards}.ts"],
     timeoutMinutes: 20,
   },
@@ -573,7 +573,7 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "shards-calls",
-    what: "calls between shards when a leader dies, and behind a gateway of release 0.2",
+    what: "calls between shards when a leader dies, and behind gateways of earlier releases",
     needs: clusters,
     files: ["tests/long/shard-calls.ts", "gateway/test/shard-old-gateway.ts"],
     timeoutMinutes: 15,

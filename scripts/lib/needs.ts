@@ -22,6 +22,7 @@ const runProgram = (file: string, ...args: string[]) =>
 
 const builders = {
   postgres: () => ensurePostgres(),
+  stock: async () => process.env["QUORATE_STOCK_POSTGRES"] || (await ensurePostgres({ flavour: "stock" })),
   "extension-asserts": () => ensurePostgres({ extensionAsserts: true }),
   "other-majors": async () => {
     for (const major of otherMajors()) {

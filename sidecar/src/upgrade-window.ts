@@ -1,20 +1,16 @@
 /** Keeps a sidecar from starting beside nodes, or over a Postgres, of a release that is too old (docs/upgrade.md). */
 import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
-import {
-  oldestPeer,
-  tooLargeStep,
-  waysOfCluster,
-  whyNotBeside,
-} from "@quorate/common/internal/upgrade-window.ts";
+import { oldestPeer, waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
+  hasChecked,
   isSqlTooOld,
   nodesKnownTo,
   postgresRunsIn,
   releasesOf,
-  runningSqlVersion,
+  whyNotRunningPostgres,
 } from "@quorate/proto/internal/peer-releases.ts";
 
 function installedSqlVersion(binDir: string): string | undefined {
@@ -29,12 +25,7 @@ function installedSqlVersion(binDir: string): string | undefined {
 export async function whyNotPostgres(config: SidecarConfig): Promise<string | undefined> {
   const { binDir } = config.postgres;
   if (postgresRunsIn(config.dir)) {
-    return isSqlTooOld(await runningSqlVersion(config))
-      ? tooLargeStep(
-          `the PostgreSQL of a release before ${oldestPeer.release} runs on ${config.node.id}`,
-          waysOfCluster,
-        )
-      : undefined;
+    return whyNotRunningPostgres(config);
   }
   return isSqlTooOld(installedSqlVersion(binDir))
     ? `${binDir} has the PostgreSQL of a release before ${oldestPeer.release}: set postgres.binDir in sidecar.json to the directory that "quorate prepare" prints`
@@ -47,7 +38,9 @@ export async function checkUpgradeWindow(file: string, config: SidecarConfig): P
     releasesOf(nodesKnownTo(file, config)),
     whyNotPostgres(config),
   ]);
-  const refusal = whyNotBeside(peers, waysOfCluster) ?? ofPostgres;
+  // An old node that has started after the upgrade must not keep the upgraded nodes from restarting.
+  const isUpgraded = peers.some(({ release }) => hasChecked(release));
+  const refusal = (isUpgraded ? undefined : whyNotBeside(peers, waysOfCluster)) ?? ofPostgres;
   if (refusal !== undefined) {
     throw new ConfigError(refusal);
   }

@@ -11,7 +11,7 @@ import { stockBin } from "@quorate/lab/servers/stock.ts";
 import { connectSidecar } from "@quorate/proto";
 import type { Test } from "tap";
 
-export const bin: string = await stockBin("patched");
+export const bin: string = await stockBin();
 export const patience = { timeoutMs: 120_000, intervalMs: 200 };
 
 export async function asSuperuser(cluster: TestCluster, sql: string, database = "app"): Promise<string> {

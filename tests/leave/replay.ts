@@ -1,5 +1,6 @@
 /** npm test -- --suite leave: the replay of a copy gets every commit, or refuses. Plain servers stand in for the nodes. */
 import assert from "node:assert";
+import { once } from "node:events";
 import {
   appendFileSync,
   existsSync,
@@ -9,6 +10,7 @@ import {
   renameSync,
   writeFileSync,
 } from "node:fs";
+import { createServer } from "node:net";
 import path from "node:path";
 import { lockDirectory, poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
@@ -175,6 +177,40 @@ test("a restored backup", async (t) => {
     await node.stop("immediate");
     t.equal(archived(open), undefined);
     await converts(t, await restore(t), "1,2,3,4,5");
+  });
+
+  await t.test("asks nodes that have joined since, and drops nothing in a closed database", async (t) => {
+    const joined = createServer((socket) => socket.destroy()).unref();
+    await once(joined.listen(0, "127.0.0.1"), "listening");
+    const ports = { postgres: 1, grpc: (joined.address() as { port: number }).port, http: 3 };
+    const nodes = [{ id: "n9", zone: "a", region: "r", host: "127.0.0.1", ports, machine: "m" }];
+    await node.start();
+    await sql(node, "create schema quorate_cluster");
+    await sql(
+      node,
+      `create table quorate_cluster.record as select '${JSON.stringify({ nodes })}'::jsonb as record`,
+    );
+    await sql(node, "create role quorate_monitor");
+    await sql(node, "create database closed");
+    await node.column("create table theirs ()", "closed");
+    await node.column("alter table theirs owner to quorate_monitor", "closed");
+    await sql(node, "alter database closed allow_connections false");
+    await commit(6);
+    await node.stop("immediate");
+    const server = await restore(t);
+    refuses(
+      t,
+      await leave(t, server, "--restored"),
+      /still runs on n9/,
+      "a node that the backup doesn't know",
+    );
+    await once(joined.close(), "close");
+    refuses(
+      t,
+      await leave(t, server, "--restored"),
+      /closed, table (public\.)?theirs belongs to/,
+      "a user's table",
+    );
   });
 });
 

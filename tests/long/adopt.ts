@@ -7,7 +7,7 @@ import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import t, { type Test } from "tap";
 
-const bin = await stockBin("patched");
+const bin = await stockBin();
 const oddName = `Läden "alt"; x`;
 const refusal = (url: string, sql = "select 1"): Promise<string> =>
   valuesOf(url, sql).then(() => "", messageOf);
@@ -226,6 +226,12 @@ await t.test("a running primary", async (t) => {
     );
     t.match(first.output, /^copying /m, "the promoted copy is not used again");
     t.match(await on.sql(1, "select 1", "shop").catch(messageOf), /not currently accepting connections/);
+    for (const login of ["shop:shop", "admin:secret"]) {
+      const url = on.url(1, login, "postgres");
+      await on.until("a refusal in the database postgres", async () =>
+        /not currently accepting connections/.test(await refusal(url)),
+      );
+    }
     const closed = await on.run(1, ["status", "--check"]);
     t.comment(closed.output);
     t.equal(closed.code, 1);
@@ -240,6 +246,7 @@ await t.test("a running primary", async (t) => {
     await on.untilWhole();
     t.notMatch(nodes.map(({ output }) => output).join(), /copying the data directory/);
     t.notOk([1, 2, 3].some((machine) => existsSync(on.file(machine, "adoption"))));
+    t.equal(await refusal(on.url(1, "admin:secret", "postgres"), "create table opened ()"), "");
     await checkContents(t, on, 1);
   });
 

@@ -22,7 +22,7 @@ export const onEachShard = (cluster: ShardedCluster, sql: string): Promise<unkno
 
 export type Command = (...words: string[]) => Promise<string>;
 
-export function commandOf(cluster: ShardedCluster, release: BuiltRelease): Command {
+export function commandOf(cluster: { readonly dir: string }, release: BuiltRelease): Command {
   return async (...words) => {
     const options = { env: { QUORATE_DIR: cluster.dir, QUORATE_BIN_DIR: release.bin }, timeoutMs: 600_000 };
     return (

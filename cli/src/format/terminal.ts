@@ -13,6 +13,28 @@ export function printJson(result: object | undefined): void {
 export const flushed = (stream: NodeJS.WriteStream): Promise<void> =>
   new Promise((resolve) => stream.write("", () => resolve()));
 
+const errorsOfSteps = new WeakSet<Error>();
+
+function printStep(text: string): void {
+  process.stdout.write(`${text}\n`, (error) => error && errorsOfSteps.add(error));
+}
+
+/**
+ * Calls `end` when a result or a stream can't be printed because nobody reads any more, as in `quorate status | head`.
+ * The line of a step is dropped instead, because a change such as a takeover must not stop halfway.
+ */
+export function whenOutputCloses(end: () => void): void {
+  process.stdout.on("error", (error: NodeJS.ErrnoException) => {
+    if (errorsOfSteps.has(error)) {
+      return;
+    }
+    if (error.code !== "EPIPE") {
+      throw error;
+    }
+    end();
+  });
+}
+
 async function ask(question: string): Promise<string> {
   const { createInterface } = await import("node:readline/promises");
   const lines = createInterface({ input: process.stdin, output: process.stderr });
@@ -44,9 +66,9 @@ export class Terminal implements Reporter {
   event(event: Event): void | Promise<void> {
     switch (event.kind) {
       case "progress":
-        return this.#json ? console.error(event.text) : console.log(event.text + (event.secret ?? ""));
+        return this.#json ? console.error(event.text) : printStep(event.text + (event.secret ?? ""));
       case "note":
-        return this.#json ? undefined : console.log(event.text);
+        return this.#json ? undefined : printStep(event.text);
       case "warning":
         return console.error(event.text);
       case "ready":

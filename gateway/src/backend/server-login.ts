@@ -226,7 +226,7 @@ export function poolStartup(
   const isQuorate = foreign?.database === undefined;
   const key = isQuorate ? host.gatewayKey() : undefined;
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
-  // PEER(0.3): Later shards need only `probes`.
+  // PEER(0.3): Later shards need only `probes` and `calls`.
   const probes = isQuorate
     ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on -c quorate_sharding.sorts=on -c quorate_sharding.statistics=on -c quorate_sharding.texts=on"
     : "";

@@ -109,7 +109,10 @@ export async function readLogEnd(data: string, control: string): Promise<LogEnd 
   for (const timeline of later) {
     const history = parseHistory(timeline, await readFile(join(wal, historyFileName(timeline)), "utf8"));
     const begin = history.at(-2)?.endLsn ?? null;
-    if (begin !== null && history.some(({ id }) => id === first)) {
+    // A failed election's timeline may have a record, although the node has replayed beyond its beginning.
+    const isReplayed = ({ id, endLsn }: Timeline): boolean =>
+      id === (neededTimeline || first) && (endLsn ?? neededLsn) >= neededLsn;
+    if (begin !== null && history.some(({ id }) => id === first) && history.some(isReplayed)) {
       const end = await scan(wal, names, history, { redoLsn, segmentBytes });
       if (end.lsn > begin) {
         return ifWhole(timeline, end);

@@ -134,8 +134,13 @@ Bytes per WAL segment: ${segmentBytes}`;
     );
   t.ok(await replayedUpTo(endAfter(4), 4), "the data files need all of the log");
   t.equal(await replayedUpTo(endAfter(5), 4), undefined, "they need a record that is lost");
+  t.has(await replayedUpTo(endAfter(6), 2), { timeline: 2 }, "the newer timeline is a failed election's");
   putSegment(4, segmentWith(4, true));
   t.ok(await replayedUpTo(BigInt(2 * segmentBytes), 4), "a switch reaches to the end of its segment");
   putSegment(4, segmentWith(3));
-  t.equal(await replayedUpTo(endAfter(4), 4), undefined, "the older timeline's tail doesn't replace a lost record");
+  t.equal(
+    await replayedUpTo(endAfter(4), 4),
+    undefined,
+    "the older timeline's tail doesn't replace a lost record",
+  );
 });

@@ -9,6 +9,7 @@ import {
   oldestPeer,
   type Peer,
   tooLargeStep,
+  waysOfCluster,
   waysOfFleet,
   whyNotBeside,
 } from "@quorate/common/internal/upgrade-window.ts";
@@ -41,6 +42,9 @@ const askPostgresMs = 1_000;
 /** If a host asked all its servers at once, their answers would come too late. */
 const serversAtOnce = 8;
 
+/** A node of such a release has made sure at its start that no node was too old. */
+export const hasChecked = (release: string): boolean => compareReleases(release, oldestPeer.release) > 0;
+
 function accepts(address: string): Promise<boolean> {
   const { host, port } = splitHostPort(address);
   const socket = connect({ host, port }).unref();
@@ -72,7 +76,7 @@ export async function releasesOf(nodes: readonly KnownNode[]): Promise<Peer[]> {
       const signal = AbortSignal.any([enough.signal, away.signal]);
       const { node, sidecarVersion } = await client.getStatus({ deadlineMs: slowMs, signal });
       peers.push({ name: node, release: sidecarVersion });
-      if (compareReleases(sidecarVersion, oldestPeer.release) > 0) {
+      if (hasChecked(sidecarVersion)) {
         setTimeout(() => enough.abort(), afterGoodAnswerMs).unref();
       }
     } finally {
@@ -136,6 +140,15 @@ export async function runningSqlVersion({ dir, ports }: SidecarConfig): Promise<
   ).catch(() => []);
   const late = new Promise<[]>((resolve) => setTimeout(resolve, askPostgresMs, []).unref());
   return (await Promise.race([asked, late]))[0]?.["version"] as string | undefined;
+}
+
+export async function whyNotRunningPostgres(config: SidecarConfig): Promise<string | undefined> {
+  return postgresRunsIn(config.dir) && isSqlTooOld(await runningSqlVersion(config))
+    ? tooLargeStep(
+        `the PostgreSQL of a release before ${oldestPeer.release} runs on ${config.node.id}`,
+        waysOfCluster,
+      )
+    : undefined;
 }
 
 /** An interrupted upgrade leaves old servers under new sidecars. A stopped server gets the host's programs instead. */

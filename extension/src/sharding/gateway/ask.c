@@ -55,6 +55,7 @@ typedef struct Seat
 
 static Seat *seats = NULL;		/* by proc number */
 static bool gateway_answers = false;
+static bool gateway_has_calls = false;
 
 #define own_seat	(&seats[MyProcNumber])
 
@@ -74,6 +75,13 @@ bool
 shard_gateway_answers(void)
 {
 	return gateway_answers;
+}
+
+/* A gateway of release 0.2 announces its answers, but would misread our questions and never answer a call. */
+bool
+shard_gateway_is_too_old(void)
+{
+	return gateway_answers && !gateway_has_calls;
 }
 
 /* The present request comes from a gateway, so the backend may ask it questions. */
@@ -265,11 +273,11 @@ shard_attach_seats(void)
 
 #define NO_EFFECT	"Has no effect, because \"quorate_sharding.probes\" includes it."
 
-/* Every gateway sets all of these when it logs in, because a shard of release 0.3 reads each.  We need only the first. */
+/* Every gateway sets all of these when it logs in, because a shard of release 0.3 reads each.  We need only the first two. */
 void
 shard_define_probes(void)
 {
-	static bool ignored[4];
+	static bool ignored[3];
 	int			flags = GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE;
 
 	DefineCustomBoolVariable("quorate_sharding.probes",
@@ -277,12 +285,15 @@ shard_define_probes(void)
 							 NULL,
 							 &gateway_answers, false,
 							 PGC_BACKEND, flags, NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate_sharding.calls",
+							 "This connection's gateway is of release 0.3 or later.",
+							 NULL,
+							 &gateway_has_calls, false,
+							 PGC_BACKEND, flags, NULL, NULL, NULL);
 	DefineCustomBoolVariable("quorate_sharding.numbers", NO_EFFECT, NULL, &ignored[0], false,
 							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.calls", NO_EFFECT, NULL, &ignored[1], false,
+	DefineCustomBoolVariable("quorate_sharding.sorts", NO_EFFECT, NULL, &ignored[1], false,
 							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.sorts", NO_EFFECT, NULL, &ignored[2], false,
-							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.statistics", NO_EFFECT, NULL, &ignored[3], false,
+	DefineCustomBoolVariable("quorate_sharding.statistics", NO_EFFECT, NULL, &ignored[2], false,
 							 PGC_BACKEND, flags, NULL, NULL, NULL);
 }

@@ -31,6 +31,7 @@ extern Size shard_seats_size(void);
 extern void shard_attach_seats(void);
 extern bool shard_has_seats(void);
 extern bool shard_gateway_answers(void);
+extern bool shard_gateway_is_too_old(void);
 extern bool shard_can_probe(void);
 extern uint32 shard_seat_wait_event(void);
 extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);

@@ -46,6 +46,24 @@ begin
 end $close$`;
 
 /**
+ * In the new cluster, our own roles need the database "postgres", so its connection limit is lifted there. This trigger
+ * keeps applications out instead, until the reopening drops it with the schema. They could otherwise commit on a single
+ * disk, or leave pooled sessions behind that stay read-only.
+ */
+export const closeCopySql: string = `do $close$ begin
+  if exists (${closedSchemaSql}) and not exists (select from pg_event_trigger where evtname = '${closedSchema}') then
+    create function ${closedSchema}.refuse() returns event_trigger language plpgsql set search_path = pg_catalog as $refuse$
+    begin
+      if not session_user ^@ 'quorate_'
+        and (current_setting('is_superuser') = 'off' or current_setting('quorate.report_settings', true) = 'on') then
+        raise object_not_in_prerequisite_state using message = 'database "postgres" is not currently accepting connections';
+      end if;
+    end $refuse$;
+    create event trigger ${closedSchema} on login execute function ${closedSchema}.refuse();
+  end if;
+end $close$`;
+
+/**
  * A session that is starting holds a lock on its database until pg_stat_activity shows it there, and one that takes that
  * lock later sees the closing. So reading the locks first, and the sessions afterwards, misses none.
  */

@@ -7,6 +7,7 @@ import { readSecret } from "@quorate/config/config-file.ts";
 import { resourceManagerFile } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
+import { closeCopySql } from "./closing.ts";
 import { listed } from "./findings.ts";
 import { longWorkMs, type PrivateServer, writeForPostgres } from "./private-server.ts";
 import type { Sql } from "./sql.ts";
@@ -51,7 +52,7 @@ export async function addOwnObjects(first: Sql, { app }: SidecarConfig): Promise
   const verifier = scramVerifier(readSecret(app.passwordFile, "app.passwordFile"));
   // The old server's standbys never come back for their slots, which would keep all WAL.
   await first.query(`alter role postgres login superuser; alter role ${app.user} login password '${verifier}';
-    alter database postgres connection limit -1;
+    ${closeCopySql}; alter database postgres connection limit -1;
     select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_type = 'physical'`);
   if (await lacks("pg_database", "datname", app.database)) {
     await first.query(`create database ${app.database} owner ${app.user} template template0`, [], longWorkMs);

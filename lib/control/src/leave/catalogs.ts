@@ -1,6 +1,9 @@
 /** Finds what keeps a database from leaving, and removes Quorate's objects from the catalogs of a stock server. */
+
+import { hostPort } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { recordTable, settingsSchema } from "@quorate/config/cluster-record.ts";
+import { clusterRecordSchema, recordTable, settingsSchema } from "@quorate/config/cluster-record.ts";
+import type { PeerAddress } from "@quorate/config/internal/cohort-addresses.ts";
 import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import pg from "pg";
@@ -103,21 +106,25 @@ export const askStock = (server: LocalServer, sql: string, database = "postgres"
     options: `${ownSession} -c event_triggers=off -c standard_conforming_strings=on`,
   });
 
-/** Only reads, so it works on a standby. Databases that accept no connections are left out. */
+async function textsOf(server: LocalServer, sql: string, database: string): Promise<string[]> {
+  const rows = await askStock(server, sql, database);
+  return rows.map(({ text }) => `In the database ${database}, ${text}.`).sort();
+}
+
+async function obstaclesIn(server: LocalServer, database: string): Promise<string[]> {
+  const workflows = "select from pg_extension where extname = 'quorate_workflows'";
+  const hasWorkflows = (await askStock(server, workflows, database)).length > 0;
+  return textsOf(server, hasWorkflows ? `${obstaclesSql} union ${workflowsSql}` : obstaclesSql, database);
+}
+
+/** Only reads, so it works on a standby. Databases that accept no connections are checked when they are cleaned. */
 export async function checkCatalogs(server: LocalServer, advice: string): Promise<void> {
-  const texts = async (sql: string, database?: string): Promise<string[]> =>
-    (await askStock(server, sql, database)).map(({ text }) => String(text));
   const obstacles: string[] = [];
-  const warnings = await texts(serverWarningsSql);
+  const warnings = (await askStock(server, serverWarningsSql)).map(({ text }) => String(text));
   for (const { datname, datallowconn } of await askStock(server, databasesSql)) {
     if (datallowconn === true) {
-      const name = String(datname);
-      const hasWorkflows =
-        (await askStock(server, "select from pg_extension where extname = 'quorate_workflows'", name))
-          .length > 0;
-      const found = await texts(hasWorkflows ? `${obstaclesSql} union ${workflowsSql}` : obstaclesSql, name);
-      obstacles.push(...found.sort().map((text) => `In the database ${name}, ${text}.`));
-      warnings.push(...(await texts(warningsSql, name)).map((text) => `In the database ${name}, ${text}.`));
+      obstacles.push(...(await obstaclesIn(server, String(datname))));
+      warnings.push(...(await textsOf(server, warningsSql, String(datname))));
     }
   }
   if (obstacles.length > 0) {
@@ -126,14 +133,23 @@ export async function checkCatalogs(server: LocalServer, advice: string): Promis
   warnings.forEach(warn);
 }
 
-/** The cluster's settings as of the last replayed commit, which may be newer than the files of a backup. */
-export async function recordedSettings(server: LocalServer): Promise<Settings> {
+/** The cluster's settings and nodes as of the last replayed commit, which may be newer than the files of a backup. */
+export async function recordedState(
+  server: LocalServer,
+): Promise<{ settings: Settings; nodes: PeerAddress[] }> {
   const exists =
     (await askStock(server, `select where to_regclass('${recordTable}') is not null`)).length > 0;
   const [row] = exists
-    ? await askStock(server, `select record -> 'settings' as settings from ${recordTable}`)
+    ? await askStock(
+        server,
+        `select record -> 'settings' as settings, record -> 'nodes' as nodes from ${recordTable}`,
+      )
     : [];
-  return settingsSchema.parse(row?.["settings"] ?? {});
+  const nodes = clusterRecordSchema.shape.nodes.parse(row?.["nodes"] ?? []);
+  return {
+    settings: settingsSchema.parse(row?.["settings"] ?? {}),
+    nodes: nodes.map(({ id, host, ports }) => ({ id, grpc: hostPort(host, ports.grpc) })),
+  };
 }
 
 /** The cluster has refused these passwords, so they must not begin to count now. */
@@ -152,7 +168,17 @@ export async function cleanCatalogs(server: LocalServer): Promise<void> {
         `alter database ${pg.escapeIdentifier(String(datname))} allow_connections ${isAllowed}`,
       );
     await allow(true);
-    await askStock(server, cleanDatabaseSql, String(datname)).finally(() => allow(false));
+    try {
+      const obstacles = datallowconn === true ? [] : await obstaclesIn(server, String(datname));
+      if (obstacles.length > 0) {
+        throw refused(
+          `Quorate's objects can't be removed from a database that accepts no connections. Fix this, and run the command again.\n  ${obstacles.join("\n  ")}`,
+        );
+      }
+      await askStock(server, cleanDatabaseSql, String(datname));
+    } finally {
+      await allow(false);
+    }
   }
   await askStock(server, cleanServerSql);
   say(

@@ -7,6 +7,7 @@
  * one command at a time works on a standby, and a node refuses late requests of that standby's earlier commands.
  */
 import { randomUUID } from "node:crypto";
+import { rm } from "node:fs/promises";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
@@ -229,8 +230,13 @@ export async function cutOver(
     const isContinued = before.some(({ hasLeft }) => hasLeft) && !before.some(({ leads }) => leads);
     const leader = isContinued ? undefined : await catchUp(cluster, server);
     beganMs = performance.now();
+    const release = async (): Promise<void> => {
+      await stopNodes(nodes, server, leader);
+      await stock.write(releasedFile, "");
+    };
     await (isDry ||
-      stopNodes(nodes, server, leader).catch(async (error: unknown) => {
+      release().catch(async (error: unknown) => {
+        await rm(stock.file(releasedFile), { force: true });
         const outcome = await nodes.take("undo").then(
           () => "The cluster continues, and the standby was not promoted. Run the command again",
           (failure: unknown) =>
@@ -245,7 +251,6 @@ export async function cutOver(
     say("The standby can take over. Nothing has been changed.");
     return { data: stock.data };
   }
-  await stock.write(releasedFile, "");
   await askStock(server, "select pg_promote(false) where pg_is_in_recovery()");
   await poll(isPrimary, { what: "the standby's promotion", timeoutMs: checkpointTimeoutMs, intervalMs: 20 });
   await removeUnusedPasswords(server);

@@ -109,7 +109,7 @@ export async function leaveFromBackup(request: StockRequest & { readonly acceptL
   await stock.checkUnconverted();
   await checkNoneRuns(
     cohortIn(stock.data),
-    "Leave a running cluster by a standby, or stop it first (docs/leave.md)",
+    "Nothing was changed. Leave a running cluster by a standby, or stop it first (docs/leave.md)",
   );
   const replay = stock.has(replayedFile)
     ? { recovery: {} }

@@ -21,13 +21,7 @@ import { readRulesetText } from "@quorate/config/node-formats.ts";
 import pg from "pg";
 import { accepts } from "../deployment/observe.ts";
 import { say } from "../report.ts";
-import {
-  askStock,
-  checkCatalogs,
-  cleanCatalogs,
-  recordedSettings,
-  removeUnusedPasswords,
-} from "./catalogs.ts";
+import { askStock, checkCatalogs, cleanCatalogs, recordedState, removeUnusedPasswords } from "./catalogs.ts";
 import { refused, type StockDirectory } from "./stock-directory.ts";
 import { otherLibraries, withSettings } from "./stock-settings.ts";
 
@@ -52,7 +46,7 @@ export async function checkNoneRuns(cohort: readonly PeerAddress[], advice: stri
   );
   if (answers.flat().length > 0) {
     throw refused(
-      `the cluster still runs on ${answers.flat().join(", ")}, so there would be two writable copies. Nothing was changed. ${advice}`,
+      `the cluster still runs on ${answers.flat().join(", ")}, so there would be two writable copies. ${advice}`,
     );
   }
 }
@@ -200,10 +194,13 @@ export async function convert(stock: StockDirectory, conversion: Conversion) {
       "Except for missing extensions, these have to be changed in a cluster that Quorate runs.",
     );
     if (isFromBackup) {
-      await stock.write(
-        "quorate.conf",
-        withSettings(stock.read("quorate.conf"), await recordedSettings(server)),
+      const { settings, nodes } = await recordedState(server);
+      // Nodes may have joined since the backup.
+      await checkNoneRuns(
+        nodes,
+        "Stop it, and restore again, because it may have made more commits (docs/leave.md)",
       );
+      await stock.write("quorate.conf", withSettings(stock.read("quorate.conf"), settings));
     }
     await removeUnusedPasswords(server);
     await cleanCatalogs(server);

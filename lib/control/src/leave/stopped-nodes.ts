@@ -123,7 +123,10 @@ async function choose(
     );
   }
   const cohort = cohortIn(newest.paths.data);
-  await checkNoneRuns(cohort, "Stop all nodes first, or leave by a standby (docs/leave.md)");
+  await checkNoneRuns(
+    cohort,
+    "Nothing was changed. Stop all nodes first, or leave by a standby (docs/leave.md)",
+  );
   const missing = cohort.filter(({ id }) => !candidates.some((each) => each.id === id)).map(({ id }) => id);
   if (missing.length > 0 || cohort.length === 0 || newest.isRemoved) {
     const doubt = `${missing.join(", ") || "other nodes"} may have commits that these nodes lack`;

@@ -5,7 +5,8 @@ import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@q
 import { readableProgram } from "@quorate/common/drop-root.ts";
 import { waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
-import { nodesNamedIn, releasesOf } from "@quorate/proto/internal/peer-releases.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { nodesNamedIn, releasesOf, whyNotRunningPostgres } from "@quorate/proto/internal/peer-releases.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
 import {
@@ -79,8 +80,10 @@ export async function followInstallation(configFile: string): Promise<void> {
   };
   if (JSON.stringify(next) !== JSON.stringify(written)) {
     // The sidecar would refuse, too, but then the earlier release could no longer start with this file.
-    const peers = await releasesOf(nodesNamedIn(configFile));
-    const refusal = whyNotBeside(peers, waysOfCluster);
+    const nodes = nodesNamedIn(configFile);
+    const refusal =
+      whyNotBeside(await releasesOf(nodes), waysOfCluster) ??
+      (nodes.length === 0 ? undefined : await whyNotRunningPostgres(loadSidecarConfig(configFile)));
     if (refusal !== undefined) {
       throw cliErrors.error("refused", refusal);
     }
