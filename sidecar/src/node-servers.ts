@@ -31,15 +31,19 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     gatewayWarnings: () => connections.warnings,
     restart,
   });
-  const leave: OperationHandlers["leave"] = (request) =>
-    twin.state !== undefined || config.isTwin === true || parts.inPlace.hold !== undefined
-      ? Promise.reject(
-          refuse(
-            "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)",
-            "major_upgrade",
-          ),
-        )
-      : parts.departure.take(request);
+  const leave: OperationHandlers["leave"] = async (request) => {
+    if (twin.state !== undefined || config.isTwin === true || parts.inPlace.hold !== undefined) {
+      throw refuse(
+        "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)",
+        "major_upgrade",
+      );
+    }
+    const reply = await parts.departure.take(request);
+    if (request.step === "close" && reply.hasLeft) {
+      await parts.pooler?.close();
+    }
+    return reply;
+  };
   const management = {
     handlers: bindToNode(processHost, checks.around({ ...withBundleHandlers(parts, operations), leave })),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),

@@ -139,6 +139,13 @@ test("a running cluster leaves by a stock standby", async (t) => {
   t.match(left?.stderr, /company logins.*: ada\./);
   t.match(second?.stderr, /another "quorate leave" is working/, "two commands at once");
   await t.rejects(manage(grpcAddress(leader), "leave", { step: "undo", ...killed }), /has ended/);
+  for (const connectionString of cluster.gatewayUrls) {
+    await t.rejects(
+      withClient({ connectionString }, async () => true),
+      { code: "ECONNREFUSED" },
+      "no gateway holds clients",
+    );
+  }
   await t.resolves(logIn("boss", "counts"), "the standby's own lines are gone");
   await writer.stop();
   t.same(

@@ -207,6 +207,12 @@ await t.test("a running primary", async (t) => {
     await old.sql("alter database hidden rename to template0");
   });
 
+  const sideOfLibpq = async (): Promise<string> => {
+    const both = `postgresql://shop:shop@127.0.0.1:${on.port(2)},127.0.0.1:${old.port}/shop`;
+    const side =
+      "select case when current_setting('quorate.sql_version', true) is null then 'old' else 'new' end";
+    return (await run(path.join(bin, "psql"), ["-XAtc", side, both])).stdout.trim();
+  };
   let urls = [shopThere];
   const load = new AppendClient(() => urls, { pauseMs: 20 });
   t.teardown(() => load.stop());
@@ -217,6 +223,7 @@ await t.test("a running primary", async (t) => {
       (await Promise.all([2, 3].map((machine) => on.done(machine, ["node", "follow", old.url()]))))[0],
     );
     await load.ackAfter();
+    t.equal(await sideOfLibpq(), "old", "a connection string that lists a gateway first");
     const first = on.start(1, [...init, "--backup", path.join(on.root, "backups")]);
     const joins = await on.join(first, "--no-start");
     t.same(
@@ -246,6 +253,7 @@ await t.test("a running primary", async (t) => {
     await on.untilWhole();
     t.notMatch(nodes.map(({ output }) => output).join(), /copying the data directory/);
     t.notOk([1, 2, 3].some((machine) => existsSync(on.file(machine, "adoption"))));
+    t.equal(await sideOfLibpq(), "new");
     t.equal(await refusal(on.url(1, "admin:secret", "postgres"), "create table opened ()"), "");
     await checkContents(t, on, 1);
   });

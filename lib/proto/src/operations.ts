@@ -201,7 +201,7 @@ export const operations = {
    * the last record of a leader that has left.
    */
   leave: [
-    z.object({ step: z.enum(["look", "hold", "stop", "undo"]), into: text, attempt: z.int() }),
+    z.object({ step: z.enum(["look", "hold", "stop", "undo", "close"]), into: text, attempt: z.int() }),
     z.object({
       leads: z.boolean(),
       hasLeft: z.boolean(),

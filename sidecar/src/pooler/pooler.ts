@@ -10,7 +10,7 @@
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { ChildRunner, killLeftover, type Logger, watchTlsFiles } from "@quorate/common";
+import { ChildRunner, killLeftover, type Logger, sendSignal, watchTlsFiles } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
@@ -307,6 +307,16 @@ export class Pooler implements Part {
         answer("");
       }
     });
+  }
+
+  /** Stops the gateway without the time that its clients usually get. A second signal tells it to end them at once. */
+  async close(): Promise<void> {
+    const { pid } = this;
+    const stopped = this.stop();
+    if (pid !== undefined) {
+      sendSignal(pid, "SIGINT");
+    }
+    await stopped;
   }
 
   async stop(): Promise<void> {

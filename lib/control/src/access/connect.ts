@@ -87,16 +87,20 @@ export async function url(cluster: Deployment, options: TargetOptions & { all?: 
   return { url: wanted };
 }
 
-/** Only a local cluster's file names its programs. A clone and an npm package have theirs in the cache. */
+/**
+ * Only a local cluster's file names its programs. A clone and an npm package have theirs in the cache. The system's psql
+ * comes last, because its backslash commands fail if it is older than the server.
+ */
 async function findPsql({ file }: Shard): Promise<string> {
   const among = (...directories: (string | undefined)[]): string | undefined =>
     directories.flatMap((each) => (each ? [path.resolve(each, "psql")] : [])).find(existsSync);
   const onPath = process.env["PATH"]?.split(":") ?? [];
   const program =
-    among(file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin"), ...onPath) ??
+    among(file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin")) ??
     (canRunServers()
       ? among(await findInstalledBuild({ cache: cacheRoot(), major: defaultMajor }))
-      : undefined);
+      : undefined) ??
+    among(...onPath);
   if (program === undefined) {
     throw cliErrors.error(
       "refused",

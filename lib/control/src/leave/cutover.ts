@@ -202,6 +202,22 @@ async function stopNodes(
   say(`All nodes have stopped for good. The standby has the last record of ${last.id}, at ${last.lsn}.`);
 }
 
+/** Stops the nodes, and notes that in the standby's directory. If either fails, the cluster continues. */
+async function release(nodes: Nodes, stock: StockDirectory, leader: ClusterNode | undefined): Promise<void> {
+  try {
+    await stopNodes(nodes, serverIn(stock), leader);
+    await stock.write(releasedFile, "");
+  } catch (error) {
+    await rm(stock.file(releasedFile), { force: true });
+    const outcome = await nodes.take("undo").then(
+      () => "The cluster continues, and the standby was not promoted. Run the command again",
+      (failure: unknown) =>
+        `The standby was not promoted, but not all nodes could be started again: ${messageOf(failure)}`,
+    );
+    throw refused(`${messageOf(error)}. ${outcome}`);
+  }
+}
+
 /** The promotion may have begun, so nothing is undone any more. But somebody may have gone back to the cluster. */
 async function checkStillStopped(nodes: Nodes, stock: StockDirectory): Promise<void> {
   const back = (await nodes.take("look")).filter(({ hasLeft }) => !hasLeft).map(({ node }) => node.id);
@@ -222,30 +238,21 @@ export async function cutOver(
   const isDry = request.dryRun === true;
   const isPrimary = async () => (await askStock(server, "select where not pg_is_in_recovery()")).length > 0;
   let beganMs: number | undefined;
+  let nodes: Nodes | undefined;
   if (!stock.has(releasedFile)) {
     await checkStandby(server, stock);
     const cluster = await findCluster();
-    const nodes = new Nodes(cluster, await nextAttempt(stock, isDry));
+    nodes = new Nodes(cluster, await nextAttempt(stock, isDry));
     const before = await nodes.take("look");
     const isContinued = before.some(({ hasLeft }) => hasLeft) && !before.some(({ leads }) => leads);
     const leader = isContinued ? undefined : await catchUp(cluster, server);
     beganMs = performance.now();
-    const release = async (): Promise<void> => {
-      await stopNodes(nodes, server, leader);
-      await stock.write(releasedFile, "");
-    };
-    await (isDry ||
-      release().catch(async (error: unknown) => {
-        await rm(stock.file(releasedFile), { force: true });
-        const outcome = await nodes.take("undo").then(
-          () => "The cluster continues, and the standby was not promoted. Run the command again",
-          (failure: unknown) =>
-            `The standby was not promoted, but not all nodes could be started again: ${messageOf(failure)}`,
-        );
-        throw refused(`${messageOf(error)}. ${outcome}`);
-      }));
+    if (!isDry) {
+      await release(nodes, stock, leader);
+    }
   } else if (!(await isPrimary())) {
-    await checkStillStopped(new Nodes(await findCluster(), await nextAttempt(stock, isDry)), stock);
+    nodes = new Nodes(await findCluster(), await nextAttempt(stock, isDry));
+    await checkStillStopped(nodes, stock);
   }
   if (isDry) {
     say("The standby can take over. Nothing has been changed.");
@@ -259,6 +266,10 @@ export async function cutOver(
   const pauseMs = beganMs === undefined ? null : Math.round(performance.now() - beganMs);
   const after = pauseMs === null ? "" : `, after a pause of ${(pauseMs / 1000).toFixed(1)} s`;
   say(`Stock PostgreSQL takes writes on port ${server.port}${after}. Point your applications at it.`);
+  // Their clients would otherwise go on waiting for a leader.
+  await nodes
+    ?.take("close")
+    .catch(() => warn("Not all gateways could be stopped, so stop the nodes' services now."));
   await askStock(server, "alter system reset primary_conninfo");
   await cleanCatalogs(server);
   await stock.removeOurFiles();
