@@ -3,7 +3,7 @@
  * The suite "upgrade-long" also goes back and forward again, and upgrades every older release with a stop.
  */
 import path from "node:path";
-import { poll, run } from "@quorate/common";
+import { messageOf, poll, run } from "@quorate/common";
 import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
@@ -230,7 +230,13 @@ async function restores(test: Test, from: Release, shards: number): Promise<void
     }
     await client.query("insert into kept values (1, 'one'), (2, 'zwei'), (3, 'três'), (4, null)");
   });
-  await earlier("backup", "now");
+  // Release 0.1 doesn't wait for the cluster's first backup.
+  const backUp = () =>
+    earlier("backup", "now").then(
+      () => true,
+      (error: unknown) => (/holds the lock/.test(messageOf(error)) ? false : Promise.reject(error)),
+    );
+  await poll(backUp, { what: "a backup", timeoutMs: 600_000, intervalMs: 2_000 });
   if (cluster instanceof TestCluster) {
     cluster.reopen();
     await backsUp(test, ["--dir", cluster.dir]);
@@ -240,8 +246,10 @@ async function restores(test: Test, from: Release, shards: number): Promise<void
     await earlier("down");
   }
   const into = ["--into", copy.dir, "--nodes", "1", "--base-port", String(copy.basePort)];
-  const target = shards > 1 ? [] : ["latest"];
-  test.match(await quorate("restore", ...target, ...into, "--dir", cluster.dir), { code: 0 });
+  const restored = await quorate("restore", "latest", ...into, "--dir", cluster.dir);
+  if (!test.equal(restored.code, 0, `the restore\n${restored.stdout}${restored.stderr}`)) {
+    return;
+  }
   test.match(await quorate("up", "--dir", copy.dir, "--detach"), { code: 0 });
   const connectionString = (await quorate("url", "--dir", copy.dir)).stdout.trim();
   const { rows } = await withClient({ connectionString }, (client) =>
