@@ -85,6 +85,22 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 25,
   },
   {
+    name: "outcomes",
+    what: "clients that retry after 40001 get only true answers while the leader's PostgreSQL is killed",
+    needs: clusters,
+    files: ["tests/long/known-outcomes.ts"],
+    timeoutMinutes: 15,
+  },
+  {
+    name: "outcomes-kills",
+    what: "the same with 500 kills",
+    needs: clusters,
+    isCampaign: true,
+    files: ["tests/long/known-outcomes.ts"],
+    env: { QUORATE_KILLS: "500" },
+    timeoutMinutes: day,
+  },
+  {
     name: "kept-leaders",
     what: "a leader stays while it is only busy, a job waits, or its sidecar doesn't answer",
     needs: clusters,
