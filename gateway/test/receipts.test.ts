@@ -2,6 +2,7 @@
 import { poll } from "@quorate/common";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
 import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
+import { ask, startRest } from "@quorate/lab/servers/rest.ts";
 import { freezeReceiver, majority, threeNodes, untilWaiting } from "@quorate/lab/servers/three-nodes.ts";
 import t from "tap";
 import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
@@ -203,6 +204,38 @@ t.test("a database that can act outside doesn't get a write twice", async (t) =>
     ["E40001 Z", "E40001 Z", "T D C Z"],
   );
   await n1.sql("drop foreign data wrapper w cascade");
+});
+
+t.test("a REST write gets its true outcome", async (t) => {
+  await n1.sql(`create role authenticator login noinherit; create role anon; grant anon to authenticator;
+    create table notes (id uuid default gen_random_uuid(), body text unique deferrable initially deferred);
+    grant all on notes to anon`);
+  const server = { host: "127.0.0.1", port: proxy.port };
+  const { url } = await startRest(t, { server }, { database: "postgres", anonRole: "anon" });
+  await poll(async () => (await ask(url, "GET /notes")).status === 200, { what: "REST", timeoutMs: 60_000 });
+  /** The answer is lost to the first request that has this text. */
+  const post = async (body: string, prefer: string, text: string) => {
+    const sentBefore = new Map(proxy.passages.map((each) => [each, each.sent.length]));
+    const isOf = (each: Passage) =>
+      [body, text].every((part) => each.sent.includes(part, sentBefore.get(each)));
+    cutting = { bytes: 0, requests: 1, isOf };
+    const answer = await ask(url, "POST /notes", { body }, { prefer: `return=${prefer}` });
+    t.equal(cutting, undefined, "the server's answer was lost");
+    const ids = (await n1.sql(`select id from notes where body = '${body}'`)).flat();
+    return { ...answer, stored: ids.map((id) => ({ id, body })) };
+  };
+  const alone = await post("by itself", "minimal", "");
+  t.same([alone.status, alone.stored.length], [201, 1], "a single statement has committed");
+  const again = await post("by itself", "minimal", "");
+  t.same(
+    [again.status, again.body.code, again.stored],
+    [409, "23505", alone.stored],
+    "it hasn't, and is repeated",
+  );
+  const block = await post("in a block", "representation", "COMMIT");
+  t.same([block.status, block.body, block.stored.length], [201, block.stored, 1], "a COMMIT has committed");
+  const failed = await post("by itself", "representation", "COMMIT");
+  t.same([failed.status, failed.body.code, failed.stored], [503, "PGRST001", alone.stored], "it hasn't");
 });
 
 /** A single statement and a COMMIT wait for the quorum when their leader dies. */
