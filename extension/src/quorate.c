@@ -74,6 +74,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(quorate_timing_size());
 	RequestAddinShmemSpace(quorate_receipts_size());
 	RequestAddinShmemSpace(quorate_disk_room_size());
+	quorate_request_listeners();
 	shard_request_stamps();
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 2);
 }
@@ -107,6 +108,7 @@ start_shmem(void)
 	}
 	quorate_attach_timing();
 	quorate_attach_receipts();
+	quorate_attach_listeners();
 	quorate_attach_disk_room();
 	shard_attach_branches();
 	shard_attach_blocks();
@@ -164,6 +166,7 @@ _PG_init(void)
 
 	report_search_path();
 	quorate_install_receipts();
+	quorate_install_listeners();
 	quorate_install_report();
 	quorate_install_timing();
 	quorate_define_client_log();

@@ -71,7 +71,7 @@ export const rotationFiles: readonly string[] = [
   "regress/test/upstream-fixes.test.ts",
   // The gateway
   "gateway/test/{after-takeover,back-pressure,changed-password,channel,console-flood,console-without-leader}.test.ts",
-  "gateway/test/{imports,late-cancel,listeners,partial-messages,server-words,settings}.test.ts",
+  "gateway/test/{imports,kept-listeners,late-cancel,listeners,partial-messages,server-words,settings}.test.ts",
   "gateway/test/{stale-statements,statement-names,strangers}.test.ts",
   "gateway/test/{descriptors,ended-clients,fleet,limits,native-tls,no-uring,operator,own-session}.test.ts",
   "gateway/test/{passed-orders,pause,queries,receives,relay,reload,restart,result-limits,runaway}.test.ts",

@@ -138,7 +138,35 @@ t.test(
     }
 
     await sleep(parkedAgainMs);
-    await done(t, cluster, "switchover");
+    let [sent, isChanging] = [rounds, true];
+    const changes = (async () => {
+      await done(t, cluster, "switchover");
+      await cluster.waitUntilWhole();
+      await done(t, cluster, "cluster", "restart");
+    })().finally(() => {
+      isChanging = false;
+    });
+    // The listeners themselves notify, so that some are parked and some are not.
+    for (; isChanging || sent % 3 !== 0; sent++) {
+      await listeners[sent % 7]?.client.query("select pg_notify($1, $2)", [`Shop ${sent % 3}`, String(sent)]);
+      await sleep(10);
+    }
+    await changes;
+    await poll(() => listeners.every(({ heard, errors }) => heard.length >= sent / 3 || errors.length > 0), {
+      what: "all notifications",
+      ...patiently,
+    });
+    t.same(
+      listeners.map(({ heard, errors }) => [heard.join(), errors]),
+      listeners.map((_, at) => [
+        Array.from({ length: sent / 3 }, (_, n) => `Shop ${at % 3} ${3 * n + (at % 3)}`).join(),
+        [],
+      ]),
+      `${sent - rounds} more during a switchover and a rolling restart`,
+    );
+
+    await sleep(parkedAgainMs);
+    cluster.killPostgres((await cluster.waitUntilWhole()).leader ?? "");
     await poll(() => listeners.every(({ errors }) => errors.length > 0), {
       what: "all to be told",
       ...patiently,

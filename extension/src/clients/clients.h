@@ -7,6 +7,7 @@
  *	outcome.c		Say what is left of a request whose session is ended from outside.
  *	receipts.c		Put a request's answer into the log, in front of its commit record.
  *	lost_requests.c	Tell a gateway what its lost connections have committed.
+ *	listeners.c		Let a gateway prove that its listeners have missed nothing in a planned change of the leader.
  *	timing.c		The times of commits and flushes, for the traces of gateways.
  *	consumers.c		Give the consumers of logical slots PostgreSQL's usual timeout.
  *	disk_room.c		Refuse growth before the disk is full.
@@ -46,6 +47,16 @@ extern LocalTransactionId quorate_held;
 extern void quorate_install_outcome(void);
 extern bool quorate_request_has_committed(void);
 extern void quorate_note_utility_done(Node *statement);
+
+/* listeners.c */
+extern void quorate_request_listeners(void);
+extern void quorate_attach_listeners(void);
+extern void quorate_install_listeners(void);
+extern void quorate_redo_vouchers(XLogReaderState *reader);
+extern void quorate_note_channels(void);
+extern bool quorate_is_asked_for_voucher(void);
+extern bool quorate_lacks_vouchers(bool asks);
+extern void quorate_await_listeners(void);
 
 /* timing.c */
 extern Size quorate_timing_size(void);

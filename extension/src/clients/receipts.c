@@ -116,6 +116,13 @@ quorate_attach_receipts(void)
 		pg_atomic_init_u64(&connections[i], 0);
 }
 
+/* Returns the number of this process's connection, or 0 if it writes no receipts. */
+uint64
+quorate_own_connection(void)
+{
+	return next_receipt.connection;
+}
+
 /* Returns the id of the process that may still commit for this connection, or 0 if this server has none. */
 int
 quorate_process_of_connection(uint64 connection)
@@ -201,6 +208,7 @@ keep_message(char type, const char *bytes, size_t length)
 		else
 			begin_connection();
 		is_logged_in = true;
+		quorate_note_channels();
 		answer.length = answer.ends = answer.kept = 0;
 		answer.completion.commandTag = CMDTAG_UNKNOWN;
 	}

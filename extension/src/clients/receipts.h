@@ -31,6 +31,7 @@ extern void quorate_attach_receipts(void);
 extern void quorate_install_receipts(void);
 extern void quorate_install_receipt_hooks(void);
 extern void quorate_note_notification(void);
+extern uint64 quorate_own_connection(void);
 extern int	quorate_process_of_connection(uint64 connection);
 
 /* lost_requests.c */

@@ -16,6 +16,9 @@
  * is in flight.  Then the control worker seals the gate, in the same way as it
  * has closed it.
  *
+ * Before that, it waits a short time for the vouchers of the processes that
+ * listen for gateways (clients/listeners.c).  One that is asked passes, too.
+ *
  * Quiescing ends by itself after its timeout, because the coordinator that
  * asked for it may be gone, and the sidecar may be frozen.
  *
@@ -51,10 +54,15 @@ static LocalTransactionId declared = InvalidLocalTransactionId;
 static uint32 wait_event = 0;
 
 #define GATE_OPEN			0
-#define GATE_CLOSED			1	/* except for the gateways of shards */
+#define GATE_CLOSED			1	/* except for the gateways of shards, and listeners */
 #define GATE_SEALED			2
 
 #define QUIESCE_LOOK_MS		1000	/* if there's no time limit */
+#define VOUCHERS_WAIT_MS	1000
+
+/* Control worker: how long it has waited for vouchers since it closed the gate, and when it has last asked for them */
+static uint64 vouchers_waited = 0;
+static uint64 vouchers_asked_at = 0;
 
 /* How long to sleep until the gate may have opened by itself */
 static long
@@ -85,7 +93,7 @@ static bool
 is_held(void)
 {
 	return quorate_is_quiesced() &&
-		!(shard_has_shown_key && shard_possible &&
+		!(((shard_has_shown_key && shard_possible) || quorate_is_asked_for_voucher()) &&
 		  pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_CLOSED);
 }
 
@@ -181,6 +189,8 @@ quorate_quiesce(bool on, int timeout_ms)
 	/* An earlier coordinator may rely on the seal. */
 	uint32		closed = quorate_is_quiesced() ? pg_atomic_read_u32(&quorate_shared->quiesced) : GATE_CLOSED;
 
+	if (!quorate_is_quiesced())
+		vouchers_waited = vouchers_asked_at = 0;
 	if (on)
 		pg_atomic_write_u64(&quorate_shared->quiesced_until, timeout_ms == 0 ? 0 :
 							QuorumClock() + (uint64) timeout_ms * 1000);
@@ -213,19 +223,38 @@ quorate_in_flight(void)
 	return n;
 }
 
+/* The vouchers never get more than half of the time that is left. */
+static bool
+waits_for_vouchers(bool asks)
+{
+	uint64		until = pg_atomic_read_u64(&quorate_shared->quiesced_until);
+
+	return vouchers_waited < VOUCHERS_WAIT_MS * 1000 && (until == 0 || QuorumClock() + vouchers_waited < until) &&
+		quorate_lacks_vouchers(asks);
+}
+
 /* Control worker: if nothing is in flight, nothing begins any more. */
 bool
 quorate_seal(void)
 {
 	uint32		closed = GATE_CLOSED;
 
+	if (vouchers_asked_at != 0)
+		vouchers_waited += QuorumClock() - vouchers_asked_at;
+	vouchers_asked_at = 0;
 	if (quorate_in_flight() > 0)
 		return false;
+	if (pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_CLOSED && waits_for_vouchers(true))
+	{
+		vouchers_asked_at = QuorumClock();
+		ConditionVariableBroadcast(&quorate_shared->quiesce_cv);
+		return false;
+	}
 	if (!pg_atomic_compare_exchange_u32(&quorate_shared->quiesced, &closed, GATE_SEALED) ||
-		quorate_in_flight() == 0)
+		(quorate_in_flight() == 0 && !waits_for_vouchers(false)))
 		return true;
 
-	/* One has just passed, and may wait for others. */
+	/* One has just passed.  It may wait for others, or may have notified. */
 	pg_atomic_write_u32(&quorate_shared->quiesced, GATE_CLOSED);
 	ConditionVariableBroadcast(&quorate_shared->quiesce_cv);
 	return false;

@@ -27,6 +27,7 @@
 #include "access/xloginsert.h"
 #include "catalog/pg_control.h"
 
+#include "clients/clients.h"
 #include "quorum/quorum.h"
 
 #define XLOG_QUORATE_RULESET	0x00
@@ -147,6 +148,7 @@ static void
 xlog_redo_with_rulesets(XLogReaderState *record)
 {
 	next_xlog_redo(record);
+	quorate_redo_vouchers(record);
 	if (quorate_is_ruleset_record(record))
 		ruleset_redo(record);
 }

@@ -20,6 +20,7 @@
 
 #include "access/xact.h"
 
+#include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
@@ -68,6 +69,7 @@ before_commit(bool prepares)
 	shard_require_outbox_sent();
 
 	/* 4. Take a place in the order of commits. */
+	quorate_await_listeners();
 	shard_begin_commit_time();
 	shard_follow_session_order(prepares);
 	shard_confirm_causes_of_writes();

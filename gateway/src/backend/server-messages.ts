@@ -10,6 +10,7 @@ import { owed } from "./ledger.ts";
 import { parseLsn } from "./position.ts";
 import { handleError } from "./server-errors.ts";
 import type { Statement } from "./statements.ts";
+import { readVoucher, voucherParameter } from "./voucher.ts";
 
 /** True: the client gets it. */
 export function handleMessage(
@@ -147,6 +148,10 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
   const stop = bytes.indexOf(0, start + 5);
   const name = bytes.utf8Slice(start + 5, stop);
   const value = bytes.utf8Slice(stop + 1, end - 1);
+  if (name === voucherParameter) {
+    state.noteVoucher(readVoucher(value));
+    return false;
+  }
   if (name === "quorate.commit_times") {
     connection.holder?.session?.trace?.committed(value);
     return false;

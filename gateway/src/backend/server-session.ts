@@ -9,6 +9,7 @@ import {
   type Reported,
   type Settings,
 } from "./settings.ts";
+import type { Voucher } from "./voucher.ts";
 
 export class ServerSession {
   #status: number = txIdle;
@@ -18,6 +19,7 @@ export class ServerSession {
   #usedTemp = false;
   #leftForGood = false;
   #shownLsn = 0n;
+  #voucher: Voucher | undefined;
 
   /** What the last ReadyForQuery has said of its transaction. */
   get status(): number {
@@ -104,6 +106,15 @@ export class ServerSession {
     if (lsn > this.#shownLsn) {
       this.#shownLsn = lsn;
     }
+  }
+
+  /** It listens, and its leader has been about to hand over. */
+  get voucher(): Voucher | undefined {
+    return this.#voucher;
+  }
+
+  noteVoucher(voucher: Voucher | undefined): void {
+    this.#voucher = voucher;
   }
 
   // --- names of release 0.2

@@ -453,5 +453,6 @@ export class Clients implements SessionHost {
     for (const tunnel of [...this.tunnels]) {
       tunnel.end(reason);
     }
+    this.listeners.close();
   }
 }

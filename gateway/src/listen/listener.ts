@@ -2,6 +2,9 @@
  * A session that only its LISTEN ties to a server. While it is idle it is parked: the hub listens for it, and it has no
  * connection. Before its next request it gets one that listens on its channels. So every statement runs where the
  * session really listens, and means what it means in PostgreSQL.
+ *
+ * If the connection that listens for it is lost and has a voucher, the session is "redeeming": the hub asks the next
+ * leader whether it has missed anything. Then it is parked, or it ends.
  */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
@@ -27,7 +30,7 @@ const mayBeLost = (reason: string): WireError =>
 export class Listener implements Subscriber {
   readonly branch: Branch;
   readonly #hub: Hub;
-  #state: "own" | "parking" | "parked" | "returning" = "own";
+  #state: "own" | "parking" | "parked" | "returning" | "redeeming" = "own";
   #channels: readonly string[] = [];
   #cutover: Cutover | undefined;
   /** What follows the cutover, once the query that has sent the mark is answered. */
@@ -44,7 +47,7 @@ export class Listener implements Subscriber {
   }
 
   get isParked(): boolean {
-    return this.#state === "parked";
+    return this.#state === "parked" || this.#state === "redeeming";
   }
 
   /** The hub has nothing to do with it now. */
@@ -100,9 +103,12 @@ export class Listener implements Subscriber {
   /** It is parked, and has got this connection for a request. */
   comeBack(server: Connection): void {
     const { session } = this.branch;
-    this.#state = "returning";
     session.to(open);
     session.to(preparing);
+    if (this.#state === "redeeming" || !this.#hub.isOpen) {
+      return; // `isRedeemed` comes back here
+    }
+    this.#state = "returning";
     const back = (): void => {
       this.#hub.unsubscribe(this);
       this.#endMarks(server);
@@ -120,6 +126,96 @@ export class Listener implements Subscriber {
   end(): void {
     this.#hub.unsubscribe(this);
     this.#rest("own");
+  }
+
+  // --- a planned change of the leader
+
+  /** The connection that has given the session all its notifications so far, unless it is in the middle of a cutover. */
+  #sourceOf(own: Connection | undefined, hub: Connection | undefined): Connection | undefined {
+    const [old, next] = this.#state === "own" || this.#state === "parking" ? [own, hub] : [hub, own];
+    if (this.#cutover === undefined || this.#cutover.isUntouched) {
+      return old;
+    }
+    return this.#cutover.isOver ? next : undefined;
+  }
+
+  #isVouchedFor(source: Connection | undefined): source is Connection {
+    const { pinning, reported } = this.branch;
+    return (
+      source !== undefined &&
+      (source.state.voucher?.channels.length ?? 0) > 0 &&
+      !(source.state.settingsChanged || source.state.leftForGood) &&
+      pinning.onlyListens &&
+      reported.get("client_encoding") === "UTF8"
+    );
+  }
+
+  /** Whether the session can go on if its own connection is lost. */
+  survives(server: Connection): boolean {
+    return this.#state === "redeeming" || this.#isVouchedFor(this.#sourceOf(server, this.#hub.vouched));
+  }
+
+  /** It survives the loss of its connection. Returns false if the client's own requests may have been there. */
+  leaveServer(): boolean {
+    const server = this.branch.server as Connection;
+    if (this.#state === "own") {
+      this.#redeem(server);
+      return false;
+    }
+    if (this.#state !== "redeeming") {
+      void (this.#sourceOf(server, undefined) === server ? this.#redeem(server) : this.#rest("parked"));
+    }
+    this.#goOnWithout(server);
+    return true;
+  }
+
+  #redeem(source: Connection): void {
+    if (source === this.branch.server) {
+      this.#hub.unsubscribe(this);
+      this.#channels = source.state.voucher?.channels.filter((each) => each !== this.#hub.markChannel) ?? [];
+    }
+    this.#rest("redeeming");
+    // What the hub hears for it is held until the proof has come.
+    this.#cutover = new Cutover("", (message) => this.#deliver(message));
+    this.#cutover.newHasMark();
+    this.#hub.redeem(source, [this]);
+  }
+
+  /** Only queries of our own were on this connection. */
+  #goOnWithout(server: Connection): void {
+    const { branch } = this;
+    if (server.state.voucher !== undefined) {
+      this.#hub.redeem(server, []);
+    }
+    branch.swap("its leader hands over");
+    branch.pool.host.turns.leave(branch);
+    branch.goOn();
+  }
+
+  losesHub(hub: Connection): boolean {
+    const { server, gone } = this.branch;
+    const source = this.#sourceOf(server, hub);
+    if (gone || !this.#isVouchedFor(source)) {
+      return false;
+    }
+    const isParked = this.#state === "parked";
+    this.#redeem(source);
+    if (server !== undefined && !isParked) {
+      this.#goOnWithout(server);
+    }
+    return true;
+  }
+
+  isRedeemed(): void {
+    const { branch } = this;
+    this.#cutover?.oldHasMark();
+    if (this.#state !== "redeeming") {
+      return; // its client doesn't read
+    }
+    this.#rest("parked");
+    if (branch.server !== undefined && !branch.gone) {
+      this.comeBack(branch.server);
+    }
   }
 
   // --- what the hub says
@@ -175,7 +271,7 @@ export class Listener implements Subscriber {
     }
   }
 
-  #rest(state: "own" | "parked"): void {
+  #rest(state: "own" | "parked" | "redeeming"): void {
     this.#hub.forgetMark(this.#cutover?.mark ?? "");
     this.#state = state;
     this.#cutover = undefined;

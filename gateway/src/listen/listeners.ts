@@ -1,9 +1,10 @@
-/** A worker's sessions that listen, by pool, and when they are parked (docs/gateway.md, "LISTEN"). */
+/** A worker's sessions that listen, by pool, when they are parked, and how they wait for the next leader (docs/gateway.md, "LISTEN"). */
 
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "../session/branch.ts";
+import { parting } from "../session/phase.ts";
 import type { ListenerHooks } from "../session/session-host.ts";
 import { Hub } from "./hub.ts";
 import { Listener } from "./listener.ts";
@@ -16,6 +17,14 @@ type Group = { readonly hub: Hub; readonly listeners: Set<Listener> };
 export class Listeners implements ListenerHooks {
   readonly #groups = new Map<Pool, Group>();
   readonly #all = new Map<Branch, Listener>();
+  /** Since when their requests have waited for a planned change of the leader. */
+  readonly #held = new Map<Branch, number>();
+
+  #groupOf(pool: Pool): Group {
+    const group = this.#groups.get(pool) ?? { hub: new Hub(pool), listeners: new Set<Listener>() };
+    this.#groups.set(pool, group);
+    return group;
+  }
 
   isParked(branch: Branch): boolean {
     return this.#all.size > 0 && this.#all.get(branch)?.isParked === true;
@@ -24,9 +33,8 @@ export class Listeners implements ListenerHooks {
   /** Its request is answered, and only LISTEN ties it to its server. */
   rests(branch: Branch): void {
     const { pool } = branch;
-    const group = this.#groups.get(pool) ?? { hub: new Hub(pool), listeners: new Set<Listener>() };
+    const group = this.#groupOf(pool);
     const listener = this.#all.get(branch) ?? new Listener(branch, group.hub);
-    this.#groups.set(pool, group);
     this.#all.set(branch, listener);
     group.listeners.add(listener);
     if (pool.waitingCount > 0 && group.hub.isOpen && listener.canPark) {
@@ -43,7 +51,45 @@ export class Listeners implements ListenerHooks {
     return isParked;
   }
 
+  /** Otherwise listeners that notify would void each other's vouchers again and again. */
+  holds(branch: Branch): boolean {
+    const { session, server, pinning, pool } = branch;
+    if (!pinning.onlyListens || server?.idle !== true || session.unsynced || branch.urgent) {
+      return false;
+    }
+    const nowMs = pool.host.nowMs();
+    const sinceMs = this.#held.get(branch) ?? nowMs;
+    this.#held.set(branch, sinceMs);
+    if (nowMs - sinceMs >= pool.limits.waitMs) {
+      return false;
+    }
+    session.to(parting);
+    return true;
+  }
+
+  survives(branch: Branch, server: Connection): boolean {
+    return this.#all.get(branch)?.survives(server) === true;
+  }
+
+  serverLost(branch: Branch, isTold: boolean): boolean {
+    const { server, pool, gone } = branch;
+    const listener = this.#all.get(branch);
+    this.#held.delete(branch);
+    if (server === undefined) {
+      return false;
+    }
+    if (!isTold && !gone && listener?.survives(server) === true) {
+      return listener.leaveServer();
+    }
+    // The next leader needn't wait for a session that ends.
+    if (server.state.voucher !== undefined) {
+      this.#groupOf(pool).hub.redeem(server, []);
+    }
+    return false;
+  }
+
   forget(branch: Branch): void {
+    this.#held.delete(branch);
     const listener = this.#all.get(branch);
     if (listener !== undefined) {
       listener.end();
@@ -52,8 +98,24 @@ export class Listeners implements ListenerHooks {
     }
   }
 
+  /** The sessions have been ended, so no hub may go on waiting for a leader. */
+  close(): void {
+    for (const { hub } of this.#groups.values()) {
+      void (hub.isRedeeming && hub.close());
+    }
+  }
+
   /** A few times a second. A single listener would only exchange its connection for the hub's. */
   sweep(nowMs: number): void {
+    for (const branch of [...this.#held.keys()]) {
+      const { session, server, pool } = branch;
+      if (!pool.gate.holding) {
+        this.#held.delete(branch);
+      }
+      if (session.phase.kind === "parting" && server?.idle === true && !server.retired) {
+        branch.goOn();
+      }
+    }
     for (const [pool, { hub, listeners }] of this.#groups) {
       const isCrowded = pool.waitingCount > 0;
       for (const listener of listeners) {
@@ -65,7 +127,7 @@ export class Listeners implements ListenerHooks {
           void (hub.isOpen ? listener.park() : hub.open());
         }
       }
-      if (listeners.size === 0) {
+      if (listeners.size === 0 && !hub.isRedeeming) {
         hub.close();
         this.#groups.delete(pool);
       }

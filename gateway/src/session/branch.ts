@@ -103,6 +103,11 @@ export class Branch implements Waiter {
     return this.#lastReader;
   }
 
+  /** Nothing of the session is lost with this server. */
+  survives(server: Connection): boolean {
+    return this.pinning.none || this.session.host.listeners.survives(this, server);
+  }
+
   // --- having a connection
 
   /** Finds out what a server reports with the session's settings, from an earlier login, `otherwise`, or from a server. */
@@ -144,7 +149,7 @@ export class Branch implements Waiter {
         session.to(draining);
         return undefined;
       }
-      if (held.reader && mustCatchUpAgain(this, held)) {
+      if (held.reader ? mustCatchUpAgain(this, held) : this.pool.gate.holding && host.listeners.holds(this)) {
         return undefined;
       }
       if (held.ledger.length === 0 && !session.unsynced) {
@@ -813,8 +818,12 @@ export class Branch implements Waiter {
     request?.doubtBegin();
     // A client that is pinned for something that a check would find is checked when the SQL text says that it may be
     // over.
-    if (server.state.takeChange() && session.transaction?.doesOther && (pinning.pins & probedPins) === 0) {
+    const hasChanged = server.state.takeChange();
+    if (hasChanged && session.transaction?.doesOther && (pinning.pins & probedPins) === 0) {
       pinning.doubt();
+    }
+    if (hasChanged && (pinning.unsure || session.transaction?.doesOther)) {
+      pinning.expectMore();
     }
     if (server.state.leftForGood) {
       pinning.pin(pins.replication);
@@ -858,7 +867,9 @@ export class Branch implements Waiter {
 
   serverLost(reason: string, lastError: Buffer | undefined): void {
     this.session.input.restGoesTo(undefined);
-    serverLost(this, this.takeServer(), reason, lastError);
+    if (!this.session.host.listeners.serverLost(this, lastError !== undefined)) {
+      serverLost(this, this.takeServer(), reason, lastError);
+    }
   }
 
   // --- names of release 0.2

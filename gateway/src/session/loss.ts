@@ -161,14 +161,14 @@ function fateOf(branch: Branch, server: Connection): RequestState {
 }
 
 function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
-  const { session, pinning } = branch;
+  const { session } = branch;
   const { request, phase } = session;
   const worst = request?.nature ?? nature.reads;
   const committed = verdictOf(branch, server)?.committed;
   return {
     torn: server.inMessage,
     request: fateOf(branch, server),
-    tied: told || !pinning.none || phase.kind === "looking",
+    tied: told || !branch.survives(server) || (phase.kind === "looking" && branch.pinning.none),
     transaction: server.status === txIdle ? "none" : "open",
     requests: server.ledger.countReady(),
     // A Sync that came while the server copied in was ignored: another has to come.

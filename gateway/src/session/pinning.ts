@@ -7,6 +7,7 @@ export class Pinning {
   #pins = 0;
   #identity = "";
   #unsure = false;
+  #mayHaveMore = false;
   #notMade: Map<string, Statement> | undefined;
   #verbatim = false;
 
@@ -25,6 +26,16 @@ export class Pinning {
   found(result: ProbeResult): void {
     this.#pins = (this.#pins & ~probedPins) | result.pins;
     this.#identity = result.identity;
+    this.#mayHaveMore = false;
+  }
+
+  /** The server has reported that a request may have left something behind, and nobody has looked since. */
+  expectMore(): void {
+    this.#mayHaveMore = true;
+  }
+
+  get onlyListens(): boolean {
+    return this.#pins === pins.listen && !this.#verbatim && !this.#mayHaveMore;
   }
 
   /** The role that the session has taken. Empty if it has none. */
@@ -87,6 +98,7 @@ export class Pinning {
   clear(): void {
     this.#pins = 0;
     this.#unsure = false;
+    this.#mayHaveMore = false;
     this.verbatimNoMore();
   }
 }

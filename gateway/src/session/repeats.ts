@@ -24,7 +24,8 @@ const lookAgainMs = 20;
  * A request can be made again elsewhere if it surely left nothing behind: it began outside of a transaction, no
  * answer has come, and how it was cut short leaves no doubt about what it is made of.
  */
-export function repeatable({ session, pinning }: Branch, server: Connection, cut: Cut): boolean {
+export function repeatable(branch: Branch, server: Connection, cut: Cut): boolean {
+  const { session, pinning } = branch;
   const { request } = session;
   return (
     request !== undefined &&
@@ -41,7 +42,8 @@ export function repeatable({ session, pinning }: Branch, server: Connection, cut
     !request.unsynced &&
     server.ledger.mode !== "copying in" &&
     !session.input.inParts &&
-    pinning.none &&
+    // After a refusal the connection goes back to its pool, so it mustn't listen.
+    (cut === "refused" ? pinning.none : branch.survives(server)) &&
     !session.gone
   );
 }
@@ -92,7 +94,7 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
         return true;
       }
       // It is being stopped, or has crashed: what that means for the client is told when the connection is gone.
-      return /^57P0[125]$/.test(trouble.code) && branch.pinning.none;
+      return /^57P0[125]$/.test(trouble.code) && branch.survives(server);
   }
 }
 

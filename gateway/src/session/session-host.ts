@@ -13,6 +13,15 @@ export interface ListenerHooks {
   rests(branch: Branch): void;
   /** The session has got a connection. Returns true if it was parked, because its request must then wait for LISTEN. */
   comesBack(branch: Branch, server: Connection): boolean;
+  /** The leader hands over. Returns true if the session only listens, because its next request must then wait. */
+  holds(branch: Branch): boolean;
+  /** The session listens, and may go on doing so without this server. */
+  survives(branch: Branch, server: Connection): boolean;
+  /**
+   * The session's server is lost. `isTold`: its client has heard the server's last words. Returns true if the session
+   * has gone on, because nothing of its client's was there.
+   */
+  serverLost(branch: Branch, isTold: boolean): boolean;
 }
 
 /** What a session needs of its worker. */
