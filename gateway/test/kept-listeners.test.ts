@@ -6,6 +6,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { startShardServer } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";
 import t, { type Test } from "tap";
+import { readVoucher, voucherParameter } from "../src/backend/voucher.ts";
 import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 
@@ -54,7 +55,7 @@ async function startGateway(t: Test, config: object = {}, database = "postgres")
       what: "parking",
       ...patiently,
     });
-  return { leaders, connect, untilParked };
+  return { leaders, connect, sessions, untilParked };
 }
 
 type Gateway = Awaited<ReturnType<typeof startGateway>>;
@@ -246,6 +247,118 @@ t.test("a lost leader ends its listeners, and a proof is good for the next term 
     [/^57P01 notifications may have been lost/, /^57P01 notifications may have been lost/],
   );
 });
+
+/** A direct connection that asks for receipts, as those of a gateway do. */
+async function listenDirectly(first = "") {
+  const client = await leader.connect("-c quorate_own.receipts=on");
+  const vouchers: string[] = [];
+  client.connection.on("parameterStatus", ({ parameterName, parameterValue }) => {
+    if (parameterName === voucherParameter) {
+      vouchers.push(readVoucher(parameterValue)?.id ?? "");
+    }
+  });
+  const { pid } = (await client.query("select pg_backend_pid() as pid")).rows[0];
+  await client.query(`${first}; listen direct`);
+  const end = async () => {
+    await leader.sql(`select pg_terminate_backend(${pid})`);
+    await leader.untilValue(`select count(*) from pg_stat_activity where pid = ${pid}`, "0");
+  };
+  return { client, vouchers, end };
+}
+
+t.test("a listener that never rests doesn't keep the leader from handing over", async (t) => {
+  const { client, end } = await listenDirectly();
+  const endless = client
+    .query("do $$ begin loop perform pg_notify('other', ''), pg_sleep(0.05); commit; end loop; end $$")
+    .catch(({ code }) => code);
+  await leader.untilValue(waitingFor("PgSleep"), "1");
+  await t.resolves(quiesce());
+  await quiesce(false);
+  await end();
+  t.equal(await endless, "57P01");
+});
+
+t.test("a gateway also holds the listeners that have other state", async (t) => {
+  const gateway = await startGateway(t);
+  const { client } = await gateway.connect("listen jobs", "select pg_advisory_lock(2)", "select");
+  show([gateway], { ...present(), holding: true });
+  let isAnswered = false;
+  const answer = client.query("select 1").finally(() => (isAnswered = true));
+  await poll(() => isAnswered || gateway.sessions()[0]?.phase.kind === "parting", {
+    what: "the request",
+    ...patiently,
+  });
+  t.notOk(isAnswered);
+  show([gateway], present());
+  t.equal((await answer).rowCount, 1);
+});
+
+t.test("exit_on_error ends a session for its own errors only", async (t) => {
+  const client = await leader.connect("-c exit_on_error=on");
+  for (const text of ["listen a", "notify a", "do $$ begin notify a; commit; end $$", "unlisten a"]) {
+    await t.resolves(client.query(text), text);
+  }
+  await t.rejects(client.query("select 1 / 0"), { severity: "FATAL" });
+});
+
+t.test("a client that uses the hub's setting leaves no channel to the next client", async (t) => {
+  const gateway = await startGateway(t);
+  await gateway.connect("begin; set local quorate_own.listen = 'x'; commit");
+  await gateway.connect("set quorate_own.listen = 'y'");
+  const { client } = await gateway.connect();
+  t.same((await client.query("select pg_listening_channels()")).rows, []);
+});
+
+t.test("the next leader doesn't wait for a process that has ended, or for one of no gateway", async (t) => {
+  await leader.sql("create role stranger");
+  await leader.sql("alter system set quorate.gateway_key_hash = 'ab'");
+  await leader.sql("select pg_reload_conf()");
+  await leader.untilValue("show quorate.gateway_key_hash", "ab");
+  const stranger = await listenDirectly("set session authorization stranger");
+  const [ended, kept] = [await listenDirectly(), await listenDirectly()];
+  await leader.sql("alter system reset quorate.gateway_key_hash");
+  await quiesce();
+  await quiesce(false);
+  await Promise.all([stranger, ended, kept].map(({ client }) => client.query("select")));
+  t.same([stranger.vouchers.length, ended.vouchers.length, kept.vouchers.length], [0, 1, 1]);
+  await ended.end();
+  await leader.sql("create table after_its_end ()");
+  await switchOver([]);
+  const ids = [...ended.vouchers, ...kept.vouchers].join();
+  t.equal(
+    await leader.value(`select set_config('quorate_own.redeem', '${ids}', true)`),
+    `valid,${kept.vouchers}`,
+  );
+});
+
+t.test(
+  "a listener may have changed a setting, and the hub doesn't wait when another one leaves",
+  async (t) => {
+    const gateways = [await startGateway(t), await startGateway(t)] as const;
+    const [quick, slow] = gateways;
+    const listeners = [
+      await quick.connect("listen jobs", "begin; set work_mem = '6MB'; insert into jobs values (7); commit"),
+      await slow.connect("listen jobs"),
+    ];
+    const leaving = await quick.connect("listen leaving");
+    await switchOver(gateways);
+    quick.leaders.set(present());
+    const hubs = "select count(*) from pg_stat_activity where state = 'idle' and query ~";
+    await leader.untilValue(`${hubs} 'own[.]redeem'`, "1");
+    await leaving.client.end();
+    await poll(() => quick.sessions().length < 2, { what: "it to leave", ...patiently });
+    t.equal(await leader.value(waitingFor("QuorateListeners")), "0");
+    slow.leaders.set(present());
+    await leader.sql("notify jobs, '8'");
+    await untilHeard(listeners, "jobs 8");
+    t.same(listeners.map(resultOf), [
+      { heard: ["jobs 7", "jobs 8"], errors: [] },
+      { heard: ["jobs 8"], errors: [] },
+    ]);
+    await leader.untilValue(`${hubs} '^UNLISTEN .*leaving'`, "1");
+    t.same((await listeners[0]?.client.query("show work_mem"))?.rows, [{ work_mem: "6MB" }]);
+  },
+);
 
 t.test("a next leader that knows no vouchers, as one of release 0.3, ends the sessions", async (t) => {
   const [gateway, plain] = [await startGateway(t), await startPostgres()];

@@ -37,6 +37,7 @@ extern List *quorate_visible_settings(void);
 extern void quorate_note_read(void);
 extern void quorate_note_function(Oid function);
 extern void quorate_note_utility(Node *statement);
+extern void quorate_note_listen(void);
 extern void quorate_note_write(PlannedStmt *plan);
 
 /* client_log.c */
@@ -55,7 +56,7 @@ extern void quorate_install_listeners(void);
 extern void quorate_redo_vouchers(XLogReaderState *reader);
 extern void quorate_note_channels(void);
 extern bool quorate_is_asked_for_voucher(void);
-extern bool quorate_lacks_vouchers(bool asks);
+extern bool quorate_lacks_vouchers(uint64 ask_until);
 extern void quorate_await_listeners(void);
 
 /* timing.c */

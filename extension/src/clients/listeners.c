@@ -51,12 +51,15 @@
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
+#include "utils/guc_tables.h"
 #include "utils/memutils.h"
 #include "utils/varlena.h"
 #include "utils/wait_event.h"
 
 #include "clients/clients.h"
 #include "clients/receipts.h"
+#include "quorum/quorum.h"
+#include "sharding/session/session.h"
 
 #define TRANCHE				"quorate listeners"
 #define VOUCHER_PARAMETER	"quorate_own.voucher"
@@ -64,7 +67,7 @@
 /* How long after a term's first transaction others wait with their notifications */
 #define REDEEM_WITHIN_MS	3000
 
-/* A record of the log.  If "connection" is 0, it voids the vouchers of the database. */
+/* A record of the log.  If "connection" is 0, it voids the vouchers of the database, or without one that of the place. */
 typedef struct VoucherRecord
 {
 	char		mark[8];
@@ -84,9 +87,9 @@ typedef struct Place
 	XLogRecPtr	position;		/* the end of its record */
 	bool		is_inherited;
 
-	/* The process writes these, except that the control worker sets "is_asked". */
+	/* The process writes these, except that the control worker sets "asked_until". */
 	pg_atomic_uint32 listener;	/* its id if it may listen for a gateway, or 0 */
-	pg_atomic_uint32 is_asked;
+	pg_atomic_uint64 asked_until;	/* QuorumClock(), or 0 */
 	pg_atomic_uint64 reported;	/* the position of the last voucher that it has sent */
 } Place;
 
@@ -145,7 +148,7 @@ quorate_attach_listeners(void)
 	for (int i = 0; i < MaxBackends; i++)
 	{
 		pg_atomic_init_u32(&shared->places[i].listener, 0);
-		pg_atomic_init_u32(&shared->places[i].is_asked, false);
+		pg_atomic_init_u64(&shared->places[i].asked_until, 0);
 		pg_atomic_init_u64(&shared->places[i].reported, InvalidXLogRecPtr);
 	}
 }
@@ -183,7 +186,7 @@ has_vouchers(Oid database, bool are_inherited)
 static void
 apply_record(const VoucherRecord *record, XLogRecPtr end)
 {
-	if (record->connection == 0)
+	if (record->database != InvalidOid && record->connection == 0)
 	{
 		for (int i = 0; shared->nvouchers > 0 && i < MaxBackends; i++)
 		{
@@ -195,7 +198,8 @@ apply_record(const VoucherRecord *record, XLogRecPtr end)
 	{
 		Place	   *place = &shared->places[record->place];
 
-		shared->nvouchers += place->connection == 0;
+		drop_voucher(place);
+		shared->nvouchers += record->connection != 0;
 		place->connection = record->connection;
 		place->database = record->database;
 		place->position = end;
@@ -278,10 +282,34 @@ append_channels(StringInfo list)
 }
 
 static void
-stop_listening(int code, Datum arg)
+stop_listening(void)
 {
 	pg_atomic_write_u32(&my_place()->listener, 0);
-	pg_atomic_write_u32(&my_place()->is_asked, false);
+	pg_atomic_write_u64(&my_place()->asked_until, 0);
+	pg_atomic_write_u64(&my_place()->reported, InvalidXLogRecPtr);
+}
+
+/* If this leader isn't handing over, the next one shouldn't wait for the voucher of a process that has ended. */
+static void
+leave_place(int code, Datum arg)
+{
+	VoucherRecord record = {VOUCHER_MARK, 0, InvalidOid, MyProcNumber};
+	QuorumInfo	info;
+
+	stop_listening();
+	if (!has_voucher || quorate_is_quiesced())
+		return;
+	QuorumGetInfo(&info);
+	if (info.state != QUORUM_LEADER)
+		return;
+	LWLockAcquire(shared->lock, LW_EXCLUSIVE);
+	if (my_place()->connection != 0)
+	{
+		/* The next transaction that notifies waits until the quorum has this record. */
+		shared->voided = write_record(&record);
+		apply_record(&record, InvalidXLogRecPtr);
+	}
+	LWLockRelease(shared->lock);
 }
 
 static void
@@ -305,9 +333,11 @@ expect_other_channels(void)
 	if (quorate_own_connection() == 0 || proc_exit_inprogress)
 		return;
 	if (!has_exit_callback)
-		before_shmem_exit(stop_listening, 0);
+		before_shmem_exit(leave_place, 0);
 	has_exit_callback = may_have_other_channels = true;
-	pg_atomic_write_u32(&my_place()->listener, MyProcPid);
+	/* Anybody can ask for receipts, but only a gateway would redeem a voucher. */
+	if (shard_is_trusted())
+		pg_atomic_write_u32(&my_place()->listener, MyProcPid);
 	if (has_voucher)
 		report_voucher("");
 }
@@ -324,7 +354,7 @@ quorate_note_channels(void)
 	initStringInfo(&channels);
 	append_channels(&channels);
 	if (channels.len == 0)
-		stop_listening(0, 0);
+		stop_listening();
 	pfree(channels.data);
 }
 
@@ -369,7 +399,7 @@ answer_control_worker(void)
 	{
 		is_reading = false;
 		issue_voucher();
-		pg_atomic_write_u32(&my_place()->is_asked, false);
+		pg_atomic_write_u64(&my_place()->asked_until, 0);
 	}
 	else if (!is_reading && quorate_is_asked_for_voucher())
 	{
@@ -380,7 +410,7 @@ answer_control_worker(void)
 		if (is_reading)
 			notifyInterruptPending = true;
 		else
-			pg_atomic_write_u32(&my_place()->is_asked, false);
+			pg_atomic_write_u64(&my_place()->asked_until, 0);
 	}
 }
 
@@ -388,12 +418,14 @@ answer_control_worker(void)
 bool
 quorate_is_asked_for_voucher(void)
 {
-	return quorate_own_connection() != 0 && pg_atomic_read_u32(&my_place()->is_asked);
+	uint64		until = quorate_own_connection() == 0 ? 0 : pg_atomic_read_u64(&my_place()->asked_until);
+
+	return until != 0 && QuorumClock() < until;
 }
 
-/* Control worker: returns whether a listener has yet to report a valid voucher, and asks it for one if "asks" is set. */
+/* Control worker: returns whether a listener has yet to report a valid voucher, and asks it unless "ask_until" is 0. */
 bool
-quorate_lacks_vouchers(bool asks)
+quorate_lacks_vouchers(uint64 ask_until)
 {
 	bool		lacks = false;
 
@@ -406,9 +438,9 @@ quorate_lacks_vouchers(bool asks)
 		if (pid == 0 || is_vouched_for(place))
 			continue;
 		lacks = true;
-		if (asks)
+		if (ask_until != 0)
 		{
-			pg_atomic_write_membarrier_u32(&place->is_asked, true);
+			pg_atomic_write_membarrier_u64(&place->asked_until, ask_until);
 			(void) SendProcSignal(pid, PROCSIG_NOTIFY_INTERRUPT, i);
 		}
 	}
@@ -422,7 +454,8 @@ quorate_lacks_vouchers(bool asks)
 
 /*
  * Whether this transaction has run NOTIFY, LISTEN or UNLISTEN, also from the C code of another extension.  Only the check
- * for PREPARE TRANSACTION tells that.  It does nothing but raise an error, so there is nothing to roll back.
+ * for PREPARE TRANSACTION tells that.  It does nothing but raise an error, so there is nothing to roll back.  The error is
+ * never reported, so no log hook sees it.
  */
 static bool
 may_notify(void)
@@ -430,10 +463,13 @@ may_notify(void)
 	MemoryContext context = CurrentMemoryContext;
 	uint32		interrupts_held = InterruptHoldoffCount;
 	uint32		cancels_held = QueryCancelHoldoffCount;
+	bool		exits_on_error = ExitOnAnyError;
 	volatile bool is_refused = false;
 
 	PG_TRY();
 	{
+		ExitOnAnyError = false;
+		error_context_stack = NULL; /* PG_END_TRY() restores it */
 		AtPrepare_Notify();
 	}
 	PG_CATCH();
@@ -445,6 +481,7 @@ may_notify(void)
 		is_refused = true;
 	}
 	PG_END_TRY();
+	ExitOnAnyError = exits_on_error;
 	return is_refused;
 }
 
@@ -505,6 +542,18 @@ void_vouchers(void)
  * The next leader
  */
 
+/* Only SET LOCAL counts.  A gateway would copy a lasting value to other connections, without looking for channels. */
+static bool
+wants_to_listen_again(void)
+{
+	GucStack   *change;
+
+	if (channels_to_listen[0] == '\0' || quorate_own_connection() == 0)
+		return false;
+	change = find_option("quorate_own.listen", false, false, ERROR)->stack;
+	return change != NULL && change->state == GUC_LOCAL;
+}
+
 static void
 listen_again(void)
 {
@@ -516,6 +565,7 @@ listen_again(void)
 				 errmsg("only a gateway sets parameter \"%s\"", "quorate_own.listen")));
 	foreach_ptr(char, channel, channels)
 		Async_Listen(channel);
+	quorate_note_listen();
 }
 
 /* The setting is "CONNECTION POSITION,...".  It is shown as "valid", followed by those of the vouchers that were. */
@@ -533,6 +583,7 @@ show_redeemed(void)
 		uint64		connection = strtou64(at, &at, 10);
 		XLogRecPtr	position = strtou64(at, &at, 10);
 
+		CHECK_FOR_INTERRUPTS();
 		LWLockAcquire(shared->lock, LW_EXCLUSIVE);
 		for (int i = 0; connection != 0 && i < MaxBackends; i++)
 		{
@@ -568,7 +619,7 @@ follow_transaction(XactEvent event, void *arg)
 		void_vouchers();
 		expect_other_channels();
 	}
-	if (channels_to_listen[0] != '\0' && quorate_own_connection() != 0)
+	if (wants_to_listen_again())
 	{
 		listen_again();
 		expect_other_channels();

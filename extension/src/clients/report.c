@@ -311,6 +311,13 @@ quorate_note_utility(Node *statement)
 		sequence_values = false;
 }
 
+/* The session begins to listen without a LISTEN statement. */
+void
+quorate_note_listen(void)
+{
+	left_behind = true;
+}
+
 /* What outlives a rollback, too.  A parameter would go back with it. */
 static void
 report_what_stays(void)

@@ -17,7 +17,8 @@
  * has closed it.
  *
  * Before that, it waits a short time for the vouchers of the processes that
- * listen for gateways (clients/listeners.c).  One that is asked passes, too.
+ * listen for gateways (clients/listeners.c).  One that is asked passes, too,
+ * until that time is over.
  *
  * Quiescing ends by itself after its timeout, because the coordinator that
  * asked for it may be gone, and the sidecar may be frozen.
@@ -60,9 +61,8 @@ static uint32 wait_event = 0;
 #define QUIESCE_LOOK_MS		1000	/* if there's no time limit */
 #define VOUCHERS_WAIT_MS	1000
 
-/* Control worker: how long it has waited for vouchers since it closed the gate, and when it has last asked for them */
-static uint64 vouchers_waited = 0;
-static uint64 vouchers_asked_at = 0;
+/* Control worker: when it stops waiting for vouchers, or 0 if it hasn't asked since it closed the gate */
+static uint64 vouchers_until = 0;
 
 /* How long to sleep until the gate may have opened by itself */
 static long
@@ -190,7 +190,7 @@ quorate_quiesce(bool on, int timeout_ms)
 	uint32		closed = quorate_is_quiesced() ? pg_atomic_read_u32(&quorate_shared->quiesced) : GATE_CLOSED;
 
 	if (!quorate_is_quiesced())
-		vouchers_waited = vouchers_asked_at = 0;
+		vouchers_until = 0;
 	if (on)
 		pg_atomic_write_u64(&quorate_shared->quiesced_until, timeout_ms == 0 ? 0 :
 							QuorumClock() + (uint64) timeout_ms * 1000);
@@ -228,9 +228,15 @@ static bool
 waits_for_vouchers(bool asks)
 {
 	uint64		until = pg_atomic_read_u64(&quorate_shared->quiesced_until);
+	uint64		now = QuorumClock();
 
-	return vouchers_waited < VOUCHERS_WAIT_MS * 1000 && (until == 0 || QuorumClock() + vouchers_waited < until) &&
-		quorate_lacks_vouchers(asks);
+	if (vouchers_until == 0)
+	{
+		vouchers_until = now + VOUCHERS_WAIT_MS * 1000;
+		if (until != 0)
+			vouchers_until = Min(vouchers_until, (now + until) / 2);
+	}
+	return now < vouchers_until && quorate_lacks_vouchers(asks ? vouchers_until : 0);
 }
 
 /* Control worker: if nothing is in flight, nothing begins any more. */
@@ -239,14 +245,10 @@ quorate_seal(void)
 {
 	uint32		closed = GATE_CLOSED;
 
-	if (vouchers_asked_at != 0)
-		vouchers_waited += QuorumClock() - vouchers_asked_at;
-	vouchers_asked_at = 0;
 	if (quorate_in_flight() > 0)
 		return false;
 	if (pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_CLOSED && waits_for_vouchers(true))
 	{
-		vouchers_asked_at = QuorumClock();
 		ConditionVariableBroadcast(&quorate_shared->quiesce_cv);
 		return false;
 	}

@@ -38,6 +38,8 @@ const againMs = 2_000;
 const lookAgainMs = 10;
 /** A leader that has ended a connection, and doesn't hand over within this time, stays. */
 const knownToStopWithinMs = 2_000;
+/** For so long a new leader lets UNLISTEN wait for vouchers (REDEEM_WITHIN_MS of listeners.c). */
+const redeemWithinMs = 3_000;
 
 export class Hub extends OwnWaiter {
   override readonly settings = settingsOf(
@@ -52,10 +54,13 @@ export class Hub extends OwnWaiter {
   readonly #subscribers = new Set<Subscriber>();
   readonly #byChannel = new Map<string, Set<Subscriber>>();
   readonly #byMark = new Map<string, Subscriber>();
+  /** The channels that have lost their last subscriber since the last UNLISTEN. */
+  readonly #left = new Set<string>();
   #server: Connection | "wanted" | undefined;
   #claims: Claim[] = [];
   #isLooking = false;
   #redeeming = 0;
+  #keepsChannelsUntilMs = 0;
   #marks = 0;
   #avoided: { readonly endpoint: Endpoint | undefined; readonly untilMs: number } | undefined;
 
@@ -132,6 +137,7 @@ export class Hub extends OwnWaiter {
     this.#subscribers.clear();
     this.#byChannel.clear();
     this.#byMark.clear();
+    this.#left.clear();
     if (vouched !== undefined) {
       this.redeem(vouched, []);
     }
@@ -205,6 +211,7 @@ export class Hub extends OwnWaiter {
     this.#redeeming++;
     server.internal(redeemSql(ids, [...channels]), (result) => {
       this.#redeeming--;
+      this.#keepsChannelsUntilMs = this.#pool.host.nowMs() + redeemWithinMs;
       this.#redeemed(server, claims, result);
     });
     return true;
@@ -250,11 +257,24 @@ export class Hub extends OwnWaiter {
     if (!this.#subscribers.delete(subscriber)) {
       return;
     }
-    const unheard = subscriber.channels.filter((channel) => {
+    for (const channel of subscriber.channels) {
       const others = this.#byChannel.get(channel);
       others?.delete(subscriber);
-      return others?.size === 0 && this.#byChannel.delete(channel);
-    });
+      if (others?.size === 0) {
+        this.#byChannel.delete(channel);
+        this.#left.add(channel);
+      }
+    }
+    this.dropUnheard();
+  }
+
+  /** On a new leader this is put off, because UNLISTEN could wait for a voucher whose claim is queued after it. */
+  dropUnheard(): void {
+    if (this.isRedeeming || this.#pool.host.nowMs() < this.#keepsChannelsUntilMs) {
+      return;
+    }
+    const unheard = [...this.#left].filter((channel) => !this.#byChannel.has(channel));
+    this.#left.clear();
     if (unheard.length > 0) {
       this.#run(listenSql(unheard, "UNLISTEN"));
     }

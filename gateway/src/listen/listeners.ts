@@ -54,7 +54,7 @@ export class Listeners implements ListenerHooks {
   /** Otherwise listeners that notify would void each other's vouchers again and again. */
   holds(branch: Branch): boolean {
     const { session, server, pinning, pool } = branch;
-    if (!pinning.onlyListens || server?.idle !== true || session.unsynced || branch.urgent) {
+    if ((pinning.pins & pins.listen) === 0 || server?.idle !== true || session.unsynced || branch.urgent) {
       return false;
     }
     const nowMs = pool.host.nowMs();
@@ -127,6 +127,7 @@ export class Listeners implements ListenerHooks {
           void (hub.isOpen ? listener.park() : hub.open());
         }
       }
+      hub.dropUnheard();
       if (listeners.size === 0 && !hub.isRedeeming) {
         hub.close();
         this.#groups.delete(pool);

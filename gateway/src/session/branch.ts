@@ -817,9 +817,9 @@ export class Branch implements Waiter {
     }
     request?.doubtBegin();
     // A client that is pinned for something that a check would find is checked when the SQL text says that it may be
-    // over.
+    // over. A listener is checked at once, because it may be parked or moved to the next leader.
     const hasChanged = server.state.takeChange();
-    if (hasChanged && session.transaction?.doesOther && (pinning.pins & probedPins) === 0) {
+    if (hasChanged && session.transaction?.doesOther && (pinning.pins & probedPins & ~pins.listen) === 0) {
       pinning.doubt();
     }
     if (hasChanged && (pinning.unsure || session.transaction?.doesOther)) {

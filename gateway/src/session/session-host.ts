@@ -13,7 +13,7 @@ export interface ListenerHooks {
   rests(branch: Branch): void;
   /** The session has got a connection. Returns true if it was parked, because its request must then wait for LISTEN. */
   comesBack(branch: Branch, server: Connection): boolean;
-  /** The leader hands over. Returns true if the session only listens, because its next request must then wait. */
+  /** The leader hands over. Returns true if the session listens, because its next request must then wait. */
   holds(branch: Branch): boolean;
   /** The session listens, and may go on doing so without this server. */
   survives(branch: Branch, server: Connection): boolean;
