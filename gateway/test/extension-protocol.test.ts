@@ -92,7 +92,7 @@ const places: Record<Group, { heading: string; shard: RegExp; gateway: readonly 
     shard: /strncmp\(order, |#define AFTER_ORDER/,
     gateway: [
       "shards/transactions/{commit,deferred,relays,snapshots}.ts",
-      "shards/{connections/earlier-commits,ddl/blocks,execution/references}.ts",
+      "shards/{connections/earlier-commits,ddl/blocks,execution/references,execution/tries}.ts",
     ],
   },
 };

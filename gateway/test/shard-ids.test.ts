@@ -280,3 +280,115 @@ test("tables with ids", async (t) => {
     await app.query("commit");
   });
 });
+
+// The keys 1, 2 and 4 are on s1, s2 and s3.
+test("a write of one key may make calls, although it doesn't name that key", async (t) => {
+  const { same, errorsOf, client, servers } = await startTwins(t);
+  await same(t, [
+    `create table orgs (id int primary key, writes int not null default 0); create table log (id serial, what text);
+     create table projects (id int primary key, org int not null, slug varchar unique, n int default 0);
+     create table tasks (id int primary key, project int not null references projects deferrable, n int default 0)`,
+  ]);
+  const placing = "quorate.shard_table('projects', 'org'), quorate.shard_table('tasks', 'project')";
+  t.equal(await errorsOf(`select quorate.reference_table('orgs'), ${placing}`), "");
+  await same(t, [
+    `insert into orgs values (1), (2), (4); insert into projects select id, id, 'p' || id from orgs;
+     insert into tasks select id + 10, id from projects;
+     create function note() returns trigger language plpgsql as $$ declare own int; begin
+       insert into log (what) values (tg_table_name || ' ' || tg_op) returning id into own;
+       update orgs set writes = writes + 1 where id = 1; raise notice 'noted %', own > 0; return null; end $$;
+     create trigger note after insert or update on projects for each row execute function note();
+     create trigger note after insert or update or delete on tasks for each statement execute function note()`,
+  ]);
+  const shown = (write: string): string => `with m as (${write} returning *) select json_agg(m) from m`;
+  const fromJson = (table: string, column: string): string =>
+    shown(`insert into ${table} (id, ${column}) select * from json_to_recordset($1) r (id int, k int)`);
+  const state = [
+    "select what from log order by id",
+    ...["orgs", "projects", "tasks"].map((table) => `select * from ${table} order by id`),
+  ];
+
+  await t.test("by an id, under a statement trigger or in WITH", async (t) => {
+    await same(t, [
+      "prepare bump (bigint) as update tasks set n = n + 1 where id = $1",
+      ...["2", "4", "1", "9"].flatMap((id) => [
+        `update tasks set n = n + 1 where id = 1${id}`,
+        `execute bump (1${id})`,
+        `update tasks set n = 0 where project = ${id} and n < 0`,
+        bound(shown("update projects set n = n + 1 where slug = $1"), `p${id}`),
+      ]),
+      "execute bump (null)",
+      "create view todo (number, n) as select id, n from tasks; update todo set n = 4 where number = 12",
+      "delete from tasks where id = 99999999999",
+      "do $$ begin update tasks set n = 5 where id = 14; update tasks set n = 5 where id = 19; end $$",
+      ...["repeatable read", "serializable"].map(
+        (level) => `begin isolation level ${level}; update tasks set n = 6 where id = 12;
+          ${shown("update projects set n = 6 where id = 4")}; delete from tasks where id = 19; commit`,
+      ),
+      ...state,
+    ]);
+  });
+
+  await t.test("by the key or the parent that new rows get from a value", async (t) => {
+    await same(t, [
+      ...[2, 4, 1].flatMap((k) => [
+        bound(fromJson("projects", "org"), JSON.stringify([20, 30].map((id) => ({ id: id + k, k })))),
+        bound(
+          fromJson("tasks", "project"),
+          JSON.stringify([20, 30].map((id) => ({ id: id + k, k: id + k }))),
+        ),
+      ]),
+      bound(fromJson("tasks", "project"), "[]"),
+      "with a as (delete from tasks where project = 22) delete from projects where id = 22",
+      ...state,
+    ]);
+    const ofTwoKeys = bound(fromJson("projects", "org"), '[{"id": 40, "k": 2}, {"id": 41, "k": 4}]');
+    t.match(await errorsOf(ofTwoKeys), /QR011/, "control: rows of two keys");
+  });
+
+  await t.test("rows whose parent is gone are found, and a failed try leaves no order behind", async (t) => {
+    await same(
+      t,
+      [
+        "begin; set constraints all deferred; delete from projects where id = 4",
+        "update tasks set n = 7 where project = 4",
+        "rollback",
+        "begin; savepoint own",
+        "update tasks set n = 1 / 0 where id = 12",
+        "rollback to own",
+        ...[1, 2, 4].map((org) => `update projects set n = 8 where org = ${org} and id = ${org}`),
+        "commit",
+        ...state,
+      ],
+      1,
+    );
+  });
+
+  await t.test("a trigger may still choose another key for a row that the statement joins", async (t) => {
+    await same(t, [
+      `create table marks (id int primary key, org int not null)`,
+      `create function adopt() returns trigger language plpgsql as $$ begin new.org := 4; return new; end $$`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('marks', 'org')"), "");
+    await same(t, [
+      "insert into marks values (1, 2); create trigger adopt before update on marks for each row execute function adopt()",
+      "with m as (update marks set id = 1 where id = 1 returning org) select p.id from m join projects p using (org) order by 1",
+    ]);
+  });
+
+  await t.test("a row that moves to a shard that has been tried is found", async (t) => {
+    const [app, mover, last] = [await client(), await client(), servers[2]];
+    t.teardown(() => Promise.all([app.end(), mover.end()]));
+    await app.query("create table gate (); select quorate.reference_table('gate')");
+    await app.query("update tasks set project = 4 where id = 11"); // the gateway remembers s1
+    const holder = await last?.connect("", "app");
+    await holder?.query("begin; lock table gate");
+    const written = app.query(
+      "update tasks set n = 70 + (select count(*) from gate) where id = 11 returning project, n",
+    );
+    await last?.untilValue("select count(*) from pg_locks where not granted", "1");
+    await mover.query("update tasks set project = 1 where id = 11");
+    await holder?.query("rollback");
+    t.same((await written).rows, [{ project: "1", n: "70" }]);
+  });
+});

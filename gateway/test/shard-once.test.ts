@@ -54,13 +54,12 @@ test("a statement takes effect once", async (t) => {
         create trigger log_it after update or delete on stock for each statement execute function log_it()`,
       "select * from parents where k = 1",
     ]);
-    for (const text of [
+    await same(t, [
       "update stock set x = 2 where k = (select k from parents where id = 3)",
       "delete from stock using parents where parents.k = stock.k and parents.id = 99",
-    ]) {
-      t.match(await errorsOf(text), /0A000/, text);
-    }
-    await same(t, ["select * from log", "select * from stock order by k"]);
+      "select * from log",
+      "select * from stock order by k",
+    ]);
   });
 
   await t.test("a row that a trigger skips ends the search for its id", async (t) => {

@@ -122,6 +122,7 @@ roll_back_to_savepoint(SubTransactionId ending)
 	 *	executor/locks.c		open plans that lock rows
 	 *	far/children.c			lookups that a far key expects
 	 *	far/queue.c				the work of far keys
+	 *	locality/tries.c		the order for the next write
 	 *	session/errands.c		messages to the gateway
 	 *	transaction/changes.c	the digest of changes to reference tables
 	 *	unique/collect.c		probes that were put off

@@ -193,11 +193,15 @@ start_guarded(QueryDesc *query, int eflags)
 void
 shard_start_plan(QueryDesc *query, int eflags)
 {
+	bool		is_try = shard_is_try(query);
+
 	/* A rest gets the snapshot of its pieces, which the guards must see. */
-	struct Staging *staging = shard_prepare_rest(query);
+	struct Staging *staging = is_try ? NULL : shard_prepare_rest(query);
 
 	if (staging == NULL && shard_known)
 		shard_see_commits_in_plan(query);
+	if (is_try && shard_misses_try(query))
+		eflags |= EXEC_FLAG_EXPLAIN_ONLY;
 	shard_redirect_stored_calls(query);
 
 	start_guarded(query, eflags);
@@ -322,12 +326,22 @@ run_on_shard(RUN_PARAMETERS)
 	shard_announce_deferred_of(query);
 }
 
+/* Its portal runs it like any query.  See locality/tries.c. */
+static bool
+has_missed(QueryDesc *query)
+{
+	return unlikely((query->estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0);
+}
+
 static void
 run_query(RUN_PARAMETERS)
 {
-	/* In any database, because the copy of a shard must not validate its foreign keys. */
-	KeyQuery   *for_key = shard_begin_key_query(query, &direction, &count);
+	KeyQuery   *for_key;
 
+	if (has_missed(query))
+		return;
+	/* In any database, because the copy of a shard must not validate its foreign keys. */
+	for_key = shard_begin_key_query(query, &direction, &count);
 	if (likely(!shard_possible))
 	{
 		next_run(RUN_ARGUMENTS);
@@ -385,6 +399,8 @@ finish_on_shard(QueryDesc *query)
 static void
 finish_query(QueryDesc *query)
 {
+	if (has_missed(query))
+		return;
 	if (likely(!shard_known))
 	{
 		next_finish(query);

@@ -73,6 +73,7 @@ import { runOne, withHold } from "./execution/run-one.ts";
 import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
 import { openSpread } from "./execution/spread-portals.ts";
+import { runTried } from "./execution/tries.ts";
 import { existingKeys } from "./execution/upserts.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
 import {
@@ -398,16 +399,9 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
     }
     reply.hear(onlyOneShard);
   }
-  if (byId !== undefined && executes) {
+  if ((byId !== undefined || (plan.plan.tried !== undefined && !explains && aim === undefined)) && executes) {
     await beginUnlessLast(reply);
-    return runById(
-      reply,
-      plan,
-      byId,
-      routed,
-      () => runUnnamed(reply, way, routed, plan),
-      way.kind !== "refused",
-    );
+    return runForUnnamedKey(reply, way, routed, plan);
   }
   if (!explains && way.kind === "gather" && !way.onEach && (executes || mayBeBound(node))) {
     await beginUnlessLast(reply);
@@ -637,7 +631,21 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
   return end;
 }
 
-/** A statement with an id, as if it had none. */
+/** A statement that needs the rows of one key, whose shard must first be found. */
+function runForUnnamedKey(reply: Reply, way: Route, routed: Routed, plan: Planned): Promise<End> {
+  const { byId } = plan.plan;
+  const everywhere = () => runUnnamed(reply, way, routed, plan);
+  if (byId === undefined) {
+    return runTried(reply, plan, routed, everywhere);
+  }
+  return runById(reply, plan, byId, routed, everywhere, way.kind !== "refused", (shards) =>
+    runTried(reply, plan, routed, () =>
+      reply.context.transactions.inParts(() => runEach(reply, shards, routed)),
+    ),
+  );
+}
+
+/** The same statement, as if it could need any key. */
 async function runUnnamed(reply: Reply, way: Route, routed: Routed, plan: Planned): Promise<End> {
   if (way.kind === "place") {
     return runOne(reply, plan, way.at, routed);

@@ -77,12 +77,20 @@ function whereOf(route: Route, { shards, home }: LoadedMap): string[] {
   }
 }
 
+function whereFirst({ byId, tried }: ShardPlan, otherwise: string[]): string[] {
+  const id = byId ?? (tried?.by === "id" ? tried.id : undefined);
+  if (id !== undefined) {
+    return [
+      "Runs on the likeliest shard of its id",
+      `  If that has no such row: ${id.isRead ? "on all, in one snapshot" : "on the others, one after the other"}`,
+    ];
+  }
+  return tried === undefined
+    ? otherwise
+    : ["Runs on the shard of its new rows, if they have one key", `  Otherwise: ${otherwise[0]}`];
+}
+
 export const explainRows = (plan: ShardPlan, route: Route, map: LoadedMap): string[] => [
-  ...(plan.byId === undefined
-    ? whereOf(route, map)
-    : [
-        "Runs on the likeliest shard of its id",
-        `  If that has no such row: ${plan.byId.isRead ? "on all, in one snapshot" : "on the others, one after the other"}`,
-      ]),
+  ...whereFirst(plan, whereOf(route, map)),
   `  Plan: ${describePlan(plan)}`,
 ];

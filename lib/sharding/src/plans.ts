@@ -1,6 +1,7 @@
 /** Where a statement runs, as data. A plan depends on the map and the search path, but not on the parameters. */
 import type { KeyHash } from "./key-hash.ts";
 import type { Group, ShardedTable, ShardName, TableColumn } from "./map.ts";
+import type { StoredColumn } from "./planner/flows.ts";
 import type { Refusal } from "./refusals.ts";
 
 export type KeyInput = { readonly group: Group } & (
@@ -119,8 +120,25 @@ export type ById = {
   readonly isRead: boolean;
 };
 
-/** With `byId`, the rest says what it would do without that. `prefersHome`: `Setting.withoutHome` may give another plan. */
-export type ShardPlan = KeyedPlan & { readonly byId?: ById; readonly prefersHome?: true };
+/**
+ * It writes, and needs only the rows of one key, which it doesn't name. Unlike with `ById`, it would have an effect on the
+ * wrong shard, so each shard first looks whether it is the right one.
+ */
+export type Tried =
+  /** The key of the rows that have this value in these columns. */
+  | { readonly by: "id"; readonly id: ById; readonly columns: readonly StoredColumn[] }
+  /** The key of the rows that its first write in WITH inserts, if that turns out to be one. */
+  | { readonly by: "new rows"; readonly group: Group };
+
+/**
+ * With `byId` or `tried`, the rest says what it would do without them. `prefersHome`: `Setting.withoutHome` may give
+ * another plan.
+ */
+export type ShardPlan = KeyedPlan & {
+  readonly byId?: ById;
+  readonly tried?: Tried;
+  readonly prefersHome?: true;
+};
 
 type KeyedPlan =
   | FixedPlan
@@ -170,10 +188,14 @@ const keyText = (key: KeyInput | "default"): string =>
 const keysText = (keys: readonly (KeyInput | "default")[]): string => `(${keys.map(keyText).join(", ")})`;
 
 /** One line. */
-export function describePlan({ byId, ...plan }: ShardPlan): string {
+export function describePlan({ byId, tried, ...plan }: ShardPlan): string {
   if (byId !== undefined) {
     const by = `by id ${keysText([byId.value])}${byId.likely ? ` likely ${keysText([byId.likely])}` : ""}`;
     return byId.isRead ? `${by}, else ${describePlan(plan)}` : by;
+  }
+  if (tried !== undefined) {
+    const by = tried.by === "id" ? `id ${keysText([tried.id.value])}` : tried.by;
+    return `tried by ${by}, else ${describePlan(plan)}`;
   }
   switch (plan.kind) {
     case "place":

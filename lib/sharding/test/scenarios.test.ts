@@ -16,7 +16,8 @@ const files = globSync(path.join(directory, "*.txt")).sort();
 
 function planned(text: string): string {
   const searchPath = /^-- path: (.*)/m.exec(text)?.[1]?.split(", ") ?? ["public"];
-  const setting = { map, searchPath, temporary: new Set(["scratch"]) };
+  const hasTemporary = !/^-- without temporary tables/m.test(text);
+  const setting = { map, searchPath, ...(hasTemporary && { temporary: new Set(["scratch"]) }) };
   const pinned = /^-- pinned: (.*)/m
     .exec(text)?.[1]
     ?.split(", ")

@@ -123,7 +123,9 @@ shard_require_everywhere(const char *what)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s on only one shard", what),
-				 errhint("Send the statement through a gateway, and not from a function or a DO block."),
+				 has_gateway() && shard_nested != NESTED_ALLOW ?
+				 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
+				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
 				 shard_note_refusal()));
 }
 
@@ -165,7 +167,9 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s in a function", what),
-				 errhint("Send the statement by itself."),
+				 shard_is_in_sharded_trigger() ?
+				 errhint("The trigger has fired for a statement that runs on all shards, such as a cascade from a reference table. First change the rows of the trigger's table, in a statement of its own.") :
+				 errhint("Do that in a statement of its own, outside of the function."),
 				 shard_note_refusal()));
 }
 

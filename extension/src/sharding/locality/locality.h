@@ -13,6 +13,7 @@
  *	plans.c			Find the limits of a helper's query that only its plan shows.
  *	promises.c		Check declared code that runs here without a proof.
  *	policies.c		Find the key to which row-level security confines a statement, and check that it stays here.
+ *	tries.c			Run a client's write only if its rows are on this shard.
  *	scans.c			Step in between a scan and its caller.
  *
  *-------------------------------------------------------------------------
@@ -63,6 +64,11 @@ extern Whereabouts shard_locate_pins(List *values, QueryDesc *query, bool looks_
 extern bool shard_has_pin_by_id(List *values);
 extern void shard_note_called_query(PlannedStmt *plan);
 extern void shard_watch_pins(QueryPins *found, QueryDesc *query, bool looks_up_ids, bool may_change_context);
+
+/* tries.c */
+extern void shard_try_next_write(const char *words);
+extern bool shard_is_try(QueryDesc *query);
+extern bool shard_misses_try(QueryDesc *query);
 
 /* promises.c */
 extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);

@@ -31,7 +31,7 @@
  *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
- * Others are those of session_order.c, session/relays.c, changes.c, calls/triggers.c and ddl/blocks.c.
+ * Others are those of session_order.c, session/relays.c, changes.c, calls/triggers.c, ddl/blocks.c and locality/tries.c.
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
  * a value that the stamp doesn't exceed.  The answers are messages as in
@@ -74,6 +74,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
+#include "sharding/locality/locality.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
@@ -843,6 +844,11 @@ run_order(const char *order)
 	if (strncmp(order, "relay ", 6) == 0)
 	{
 		shard_open_parcels(space + 1);
+		return;
+	}
+	if (strncmp(order, "try ", 4) == 0)
+	{
+		shard_try_next_write(space + 1);
 		return;
 	}
 	if (strncmp(order, "check ", 6) == 0)

@@ -15,7 +15,7 @@ import { kindOf, type Planned } from "../routing/statements.ts";
 import type { End } from "./context.ts";
 import type { Reply } from "./reply.ts";
 import { runOne } from "./run-one.ts";
-import { type Routed, runEach } from "./spread.ts";
+import type { Routed } from "./spread.ts";
 
 /** The message in [start, end) ends a statement that counts no row. */
 export const isMiss = (bytes: Buffer, start: number, end: number): boolean =>
@@ -26,14 +26,22 @@ export class Missed {
   /** The shard on which the fast path has run it, and found nothing. A trigger there must not fire twice. */
   #at: { readonly shard: ShardName; readonly version: string } | undefined;
   #wasSkipped = false;
+  #answer: string | undefined;
 
   tryBegins(): void {
     this.#wasSkipped = false;
+    this.#answer = undefined;
+  }
+
+  /** What the shard has said of the last try that it was told of, see tries.ts. */
+  get answer(): string | undefined {
+    return this.#answer;
   }
 
   /** `report`: of a shard. A trigger that skips the row may have written others, as one does that only marks it as deleted. */
   hear(report: string): void {
     this.#wasSkipped ||= report === "skipped";
+    this.#answer = report.startsWith("tried ") ? report.slice("tried ".length) : this.#answer;
   }
 
   /** The message in [start, end) ends a try that has found no row, and so has had no effect. */
@@ -54,10 +62,13 @@ export class Missed {
 }
 
 /** A miss would leave a named portal behind. */
-const canTry = ({ work: { binding } }: Reply): boolean =>
+export const canTry = ({ work: { binding } }: Reply): boolean =>
   binding === undefined || (binding.portal === "" && binding.limit !== undefined);
 
-/** `everywhere`: runs the statement as if it named no row. Without `canAskAll`, the planner has refused that. */
+/**
+ * `everywhere`: runs the statement as if it named no row. Without `canAskAll`, the planner has refused that. `onEach`: the
+ * same for a write that has missed on all shards.
+ */
 export async function runById(
   reply: Reply,
   plan: Planned,
@@ -65,6 +76,7 @@ export async function runById(
   routed: Routed,
   everywhere: () => Promise<End>,
   canAskAll: boolean,
+  onEach: (shards: readonly ShardName[]) => Promise<End>,
 ): Promise<End> {
   const { context } = reply;
   const { transactions, catalog } = context;
@@ -117,7 +129,7 @@ export async function runById(
     return last;
   }
   if (isLockedOrWritten && kindOf(reply.work.statement.node) !== "SelectStmt") {
-    return transactions.inParts(() => runEach(reply, shards, routed));
+    return onEach(shards);
   }
   if (isLockedOrWritten && !canAskAll) {
     return last;

@@ -1,6 +1,7 @@
 /** Runs a statement that needs one shard, and notes what it leaves there. */
 import type { ShardName } from "@quorate/sharding";
 import { failure } from "../connections/messages.ts";
+import type { Hear } from "../connections/shard-session.ts";
 import { withoutOurObjects } from "../routing/schema-dumps.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
 import { type Context, type End, portalOf } from "./context.ts";
@@ -16,6 +17,7 @@ export async function runOne(
   { guards, values }: Routed,
   instead?: Instead,
   isAnywhere = false,
+  hear?: Hear,
 ): Promise<End> {
   const { context, work } = reply;
   const { transactions, names, shardSessions, portals } = context;
@@ -44,7 +46,7 @@ export async function runOne(
   }
   const text = duties.includes("leave our objects out") ? withoutOurObjects(work.statement.text) : exported;
   const run = (): Promise<End> =>
-    reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }));
+    reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }), hear);
   const keepsFeeds = duties.includes("keep feeds") && shard === shardSessions.home;
   const end = await (keepsFeeds
     ? context.feeds.runSlotCall(work.statement, values?.parameters ?? [], run)

@@ -49,6 +49,8 @@ export type Planned = {
   readonly descriptions: Map<string, Description>;
   /** What the shards made of it when it last ran on several. */
   outcome?: GatherOutcome;
+  /** A shard has said that it can't tell where the rows of this statement are, see execution/tries.ts. */
+  cannotBeTried?: true;
 };
 
 export type Parsed = Statement & { readonly plans: WeakMap<Scope, Planned> };

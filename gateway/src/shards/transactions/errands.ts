@@ -52,7 +52,7 @@ export function checkTriggers(transaction: Transaction | undefined): void {
       message: `the statement trigger ${trigger} would fire more than once, each time for a part of the rows`,
       detail:
         "It writes, sends different notifications or examines a transition table, so the result could differ from one server's.",
-      hint: "Use a row trigger, or let this one only copy the rows of its transition table, group them by the key, or test them with EXISTS. Or write the rows of one key at a time, and those that a foreign key would change first.",
+      hint: "Use a row trigger, or let this one only copy the rows of its transition table, group them by the key, or test them with EXISTS. Or let the statement name one key or one id, and first change the rows that a foreign key would change.",
     });
   }
 }

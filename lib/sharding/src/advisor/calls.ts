@@ -152,7 +152,7 @@ export function mapAfter(
 
 /** Parameters hide whether several keys are equal. Those of one statement mostly are, unless they are a list. */
 function wayOf(plan: ShardPlan, isIntoFollower: boolean): Way {
-  if ("byId" in plan && plan.byId !== undefined) {
+  if (plan.byId !== undefined || plan.tried?.by === "id") {
     return "byId";
   }
   switch (plan.kind) {

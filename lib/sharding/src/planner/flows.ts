@@ -29,7 +29,10 @@ export type Column = {
 };
 
 /** Of a column with the values of an id, see `ShardedTable`. `key`: of the rows that have its value. */
-export type Owner = { readonly id: string; readonly key: Column };
+export type Owner = { readonly id: string; readonly key: Column; readonly stored?: StoredColumn };
+
+/** The column of a table that the statement reads, and not one that it computes from that. */
+export type StoredColumn = { readonly table: string; readonly column: string };
 
 export type Source = Column | Constant;
 export type Flow = { readonly into: Column; readonly from: readonly Source[] };
@@ -168,9 +171,9 @@ export class Flows {
     return limits;
   }
 
-  /** The columns that are limited to the values of this one, whatever those are. */
-  following(first: Column): ReadonlySet<Column> {
-    const reached = new Set([first]);
+  /** The columns that are limited to the values of these, whatever those are. */
+  following(...first: readonly Column[]): ReadonlySet<Column> {
+    const reached = new Set(first);
     this.#untilSettled(({ into, from }) => {
       const follows =
         !reached.has(into) && from.every((source) => source.kind === "column" && reached.has(source));

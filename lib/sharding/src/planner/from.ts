@@ -32,20 +32,29 @@ export type Place = {
 };
 
 /** `key`: of a sharded table's rows. */
-function shapeOfTable({ flows, setting }: Needs, relation: Relation, key: Column | undefined): Shape {
+function shapeOfTable(
+  { flows, setting }: Needs,
+  table: string,
+  relation: Relation,
+  key: Column | undefined,
+): Shape {
   const sharded = relation.kind === "sharded" ? relation : undefined;
   const fields = relation.columns.map(({ name, type }) => {
     const id = setting.withoutIds === true ? undefined : sharded?.ids?.get(name);
-    return {
-      name,
-      column: name === sharded?.key ? key : flows.column(type, key && id ? { id, key } : undefined),
-    };
+    const owner = key && id ? { id, key, stored: { table, column: name } } : undefined;
+    return { name, column: name === sharded?.key ? key : flows.column(type, owner) };
   });
   return { fields, open: false, isCopy: relation.kind === "reference" };
 }
 
-/** Notes what is needed to read its rows. */
-export function readRelation(needs: Needs, name: string, relation: Relation, locked: boolean): Shape {
+/** Notes what is needed to read its rows. `own`: its own name, if the statement names a view above it. */
+export function readRelation(
+  needs: Needs,
+  name: string,
+  relation: Relation,
+  locked: boolean,
+  own = name,
+): Shape {
   if (relation.kind === "view") {
     const { query } = relation;
     if (query === undefined) {
@@ -74,7 +83,7 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
   } else {
     needs.traits.add("reads reference");
   }
-  return shapeOfTable(needs, relation, column);
+  return shapeOfTable(needs, own, relation, column);
 }
 
 const aliased = (shape: Shape, alias: Alias | undefined, name?: string): Item =>

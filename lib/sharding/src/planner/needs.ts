@@ -81,8 +81,13 @@ export class Needs {
   readonly keys: KeyNeed[] = [];
   /** With the name of something that is only there. */
   readonly places = new Map<ShardName, string>();
-  /** The tables that the statement writes, also in WITH. `isMain`: not there. */
-  readonly written: { readonly name: string; readonly relation: Relation | undefined; isMain?: true }[] = [];
+  /** The tables that the statement writes, also in WITH. `isMain`: not there. `newKey`: of the rows of an INSERT. */
+  readonly written: {
+    readonly name: string;
+    readonly relation: Relation | undefined;
+    isMain?: true;
+    newKey?: Column;
+  }[] = [];
   /** The names of the tables that it reads, also through views. */
   readonly read = new Set<string>();
   readonly traits = new Set<Trait>();

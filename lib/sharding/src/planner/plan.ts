@@ -1,8 +1,8 @@
 /** The planner: a statement's parse tree and the map give its plan. */
-import type { Node, SelectStmt } from "libpg-query";
+import type { InsertStmt, Node, SelectStmt } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
-import { withById } from "./by-id.ts";
+import { withById, withTried } from "./by-id.ts";
 import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
 import { orComputed } from "./computed.ts";
 import { readExpressions } from "./expressions.ts";
@@ -86,7 +86,13 @@ function planWith(needs: Needs, node: Node): ShardPlan {
 function planMain(statement: Node, setting: Setting): ShardPlan {
   const needs = new Needs(setting);
   needs.main = as(statement, "SelectStmt") ?? as(statement, "UpdateStmt") ?? as(statement, "DeleteStmt");
-  return orFromOne(withById(planWith(needs, statement), needs), statement, setting);
+  const plan = withTried(withById(planWith(needs, statement), needs), needs, statement);
+  return orFromOne(plan, statement, setting);
+}
+
+function planInsert(insert: InsertStmt, setting: Setting, plan: (node: Node) => ShardPlan): ShardPlan {
+  const [needs, statement] = [new Needs(setting), { InsertStmt: insert }];
+  return withTried(orComputed(planWith(needs, statement), insert, setting, plan), needs, statement);
 }
 
 /** If each copy of a reference table would get other rows from an UPDATE or DELETE, one shard may compute them for all. */
@@ -145,7 +151,7 @@ export function planStatement(statement: Node, setting: Setting): ShardPlan {
       ? (planFilled(statement, setting) ??
           planSameCall(statement, setting) ??
           orInParts(planMain(statement, setting), statement, setting))
-      : orInParts(orComputed(plan(statement), insert, setting, plan), statement, setting);
+      : orInParts(planInsert(insert, setting, plan), statement, setting);
   } catch (error) {
     if (error instanceof Refused) {
       return { kind: "refused", refusal: error.refusal };

@@ -95,7 +95,8 @@ const storedAs = ({ under }: Target, name: string | undefined): string | undefin
 function readTarget(needs: Needs, target: Target): { item: Item; key: Column | undefined; stored: Shape } {
   const { name, alias, relation, sharded, under, rewritten } = target;
   const [first, keys] = [needs.flows.next, needs.keys.length];
-  const stored = relation === undefined ? unknownShape : readRelation(needs, name, relation, false);
+  const stored =
+    relation === undefined ? unknownShape : readRelation(needs, name, relation, false, under?.name.relname);
   const key = sharded && needs.keys.at(-1)?.column;
   if (rewritten !== undefined) {
     // Without a key, a trigger or a rule could write rows of any shard.
@@ -526,6 +527,6 @@ export function readWrite(needs: Needs, node: Node | undefined, outer: Scope, is
     : merge
       ? readMerge(needs, merge, scope)
       : readChange(needs, change ?? {}, scope);
-  Object.assign(needs.written[own] ?? {}, isMain && { isMain });
+  Object.assign(needs.written[own] ?? {}, isMain && { isMain }, insert && { newKey: write.spread?.key });
   return write;
 }
