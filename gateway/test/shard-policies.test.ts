@@ -346,6 +346,40 @@ test("policies and views", async (t) => {
     );
   });
 
+  await t.test("the functions of policies may read other shards", async (t) => {
+    const person = "current_setting('app.person')::int";
+    await same(t, [
+      `create table boards (id int primary key, org int not null, n int default 0); create table admins (person int);
+        insert into admins values (7);
+        create function my_orgs() returns setof int stable security definer language sql
+          as $$ select org from members where person = ${person} $$;
+        create function is_admin() returns bool language plpgsql as $$ begin return ${person} in (table admins); end $$`,
+    ]);
+    await place(t, "shard_table('boards', 'org')");
+    const boards = "select id from boards order by id";
+    await same(t, [
+      `insert into boards values (1, 1), (2, 2), (4, 4); alter table boards enable row level security;
+        create policy mine on boards using (org in (select my_orgs()))`,
+      "set role clerk; set app.person = 1",
+      boards,
+      "select id > 0 from boards",
+      bound("select count(*) from boards where org in ($1, $2)", "2", "4"),
+      "select sum(length(text)) from (select repeat(id::text, 700000) as text from boards order by id offset 0) wide",
+      ...[2, 4, 9].flatMap((id) => [
+        `select n from boards where id = ${id}`,
+        `update boards set n = 1 where id = ${id}`,
+        `with m as (update boards set n = 2 where id = ${id} returning *) table m`,
+      ]),
+      `begin; insert into members values (4, 1); ${boards} for update; declare own cursor for ${boards}; fetch all own; rollback`,
+      `begin isolation level repeatable read; ${boards}; commit`,
+      "reset role; create policy admins on boards using (is_admin()); set role clerk",
+      boards,
+      "set app.person = 7",
+      boards,
+      "reset role",
+    ]);
+  });
+
   await t.test("views with triggers and rules", async (t) => {
     await same(t, [
       `create view texts as select d.org, d.id, p.words from docs d join pages p on p.doc = d.id;

@@ -36,6 +36,9 @@
 
 #define PIECES_CALL		"SELECT quorate.pieces()"
 
+/* A gateway adds this to a statement whose shards run their pieces one after the other, see pieces.c. */
+#define TURNS_MARK		"\n/* quorate: in turn */"
+
 /* The last parameters of a request for pieces */
 typedef enum Argument
 {
@@ -64,6 +67,7 @@ typedef struct Asker
 
 /* pieces.c */
 extern bool shard_is_in_call;
+extern bool shard_pieces_may_ask;
 extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);

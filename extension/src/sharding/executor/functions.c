@@ -119,7 +119,7 @@ static void share_snapshot(Snapshot snapshot);
 static bool
 is_being_asked(void)
 {
-	return shard_is_in_call || (debug_query_string != NULL && strcmp(debug_query_string, PIECES_CALL) == 0);
+	return !shard_pieces_may_ask && (shard_is_in_call || (debug_query_string != NULL && strcmp(debug_query_string, PIECES_CALL) == 0));
 }
 
 static bool

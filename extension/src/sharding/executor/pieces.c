@@ -13,6 +13,8 @@
  *		must keep its snapshot for a function.  "whole": it would be "final",
  *		and its text ends with WHOLE_MARK.  Each shard then awaits the statement
  *		itself as its rest, which is how a portal or COPY needs no staged rows.
+ *		"turns": the function of a policy is expected to ask other shards, which must
+ *		be free then.  So the gateway asks one after the other, with TURNS_MARK.
  *		For the repeats, see shard_repeats_for_part().  "wide" is 1 if a function is
  *		expected to ask all shards, which should therefore all get the snapshot,
  *		and no VOLATILE function forbids running the pieces again for that.
@@ -130,6 +132,9 @@ typedef struct Receiver
 
 /* Code of the user must not call us in the gateway's name, nor run the rest meanwhile. */
 bool		shard_is_in_call = false;
+
+/* The running pieces are a client's, and no other shard runs its own meanwhile. */
+bool		shard_pieces_may_ask = false;
 
 /* Gives the last parameters of the request. */
 ParamExternData *
@@ -704,6 +709,37 @@ reading_queries(Split *split)
 	return queries;
 }
 
+/*
+ * A function couldn't be shown the rows from before an earlier shard's write.  All shards must agree, so this
+ * waits for version 1.3 of the extension's SQL, which earlier releases lack.
+ */
+static bool
+needs_turns(Split *split)
+{
+	bool		found = false;
+
+	foreach_ptr(Piece, piece, split->pieces)
+	{
+		if (piece->query->commandType != CMD_SELECT || piece->query->hasModifyingCTE || piece->takes_turns)
+			return false;
+		found = found || shard_has_gathering_policy((Node *) piece->query, NULL);
+	}
+	return found && shard_gathers_in_functions && shard_gateway_tells_session() && OidIsValid(get_relname_relid("own_ids", this_shard.schema));
+}
+
+/* The functions of earlier shards will ask for the held snapshot before this shard has its turn. */
+static void
+keep_held_snapshot(void)
+{
+	int64		stamp = shard_held_stamp();
+	Snapshot	held = shard_take_held_snapshot();
+
+	if (held == NULL)
+		return;
+	shard_keep_snapshot(held, stamp, false);
+	(void) shard_swap_held_snapshot((HeldSnapshot) {held, stamp, false, GetCurrentSubTransactionId()});
+}
+
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
 static void
 run_request(Request *request)
@@ -722,6 +758,7 @@ run_request(Request *request)
 	bool		may_change_context = shard_may_change_context((Node *) query, NULL);
 	List	   *early = NIL;
 	List	   *plans;
+	bool		takes_turns;
 
 	/* A follower's functions can't ask, but those on another shard's leader may ask it. */
 	if (may_ask && (!RecoveryInProgress() || can_borrow_snapshot()))
@@ -735,11 +772,22 @@ run_request(Request *request)
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
 						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
 						 strstr(request->text, UPGRADE_MARK) == NULL);
-	if (is_alone && (split->rounds > 1 || may_write || may_ask || request->keeping != KEEP_NOT))
+	takes_turns = !in_function && needs_turns(split);
+	if (is_alone && (split->rounds > 1 || may_write || may_ask || takes_turns || request->keeping != KEEP_NOT))
 	{
 		tell_outcome(request, "transaction");
 		return;
 	}
+	if (takes_turns && shard_keeps_snapshots() && !RecoveryInProgress())
+		request->keeping = KEEP_FIRST;
+	if (takes_turns && strstr(request->text, TURNS_MARK) == NULL)
+	{
+		if (request->keeping == KEEP_FIRST)
+			keep_held_snapshot();
+		tell_outcome(request, "turns");
+		return;
+	}
+	shard_pieces_may_ask = takes_turns;
 	if (request->round == 0 && !in_function)
 		shard_forget_inserted_rows();
 	if (request->round > 0)
@@ -780,6 +828,7 @@ answer(Request *request)
 {
 	ParamExternData *arguments = &request->params->params[request->params->numParams - ARGUMENT_COUNT];
 	const char *executed = shard_executed_text;
+	bool		is_in_piece = shard_pieces_may_ask;
 
 	request->arguments = arguments;
 	request->runs = request->is_statement = true;
@@ -787,15 +836,17 @@ answer(Request *request)
 	request->gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
 	request->round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
 	shard_is_in_call = true;
+	shard_pieces_may_ask = false;
 	shard_executed_text = request->text;
 	PG_TRY();
 	{
 		run_request(request);
-		shard_end_as_owner();
+		if (!is_in_piece)
+			shard_end_as_owner();
 	}
 	PG_FINALLY();
 	{
-		shard_is_in_call = false;
+		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
 		shard_executed_text = executed;
 	}
 	PG_END_TRY();
@@ -817,12 +868,23 @@ shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void 
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
 }
 
+/* The function may be that of a policy, whose statement has already staged rows here. */
 static void
 answer_function(void *request)
 {
+	void	   *outer = shard_suspend_staging();
+
 	if (shard_is_serving())
 		shard_search_temporary_last();
-	answer(request);
+	PG_TRY();
+	{
+		answer(request);
+	}
+	PG_FINALLY();
+	{
+		shard_resume_staging(outer);
+	}
+	PG_END_TRY();
 	shard_note_function_read();
 }
 
@@ -863,7 +925,10 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 void
 shard_stage_chunks(StringInfo all)
 {
+	bool		is_in_piece = shard_pieces_may_ask;
+
 	shard_is_in_call = true;
+	shard_pieces_may_ask = false;
 	PG_TRY();
 	{
 		shard_begin_as_owner();
@@ -888,11 +953,12 @@ shard_stage_chunks(StringInfo all)
 					shard_stage_rows(&chunk);
 			}
 		}
-		shard_end_as_owner();
+		if (!is_in_piece)
+			shard_end_as_owner();
 	}
 	PG_FINALLY();
 	{
-		shard_is_in_call = false;
+		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
 	}
 	PG_END_TRY();
 }

@@ -422,12 +422,14 @@ shard_check_files(Snapshot snapshot, List *relations)
 /*
  * Is this the text of the rest that the waiting Staging expects?  Anybody could
  * send such a text, but it includes the shape, so any plan for it, also a cached
- * one, fits the staged rows.
+ * one, fits the staged rows.  While pieces run, only the query of a function that
+ * they call may be a rest, and never their own statement.
  */
 static bool
 is_awaited(const char *text)
 {
-	return waiting != NULL && !shard_is_in_call && text != NULL && strncmp(text, waiting->text, strlen(waiting->text)) == 0;
+	return waiting != NULL && text != NULL && strncmp(text, waiting->text, strlen(waiting->text)) == 0 &&
+		(!shard_is_in_call || (shard_pieces_may_ask && strstr(waiting->text, TURNS_MARK) == NULL));
 }
 
 static bool

@@ -253,7 +253,7 @@ check_nested_read(Oid relation)
 							get_func_name(function), get_rel_name(relation)),
 					 get_func_rettype(function) == TRIGGEROID ?
 					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
-					 errhint("A policy can read the row itself, settings and reference tables."),
+					 errhint("The function of a policy cannot ask other shards in this statement. Let the statement name one key or one id, or put the function's query into the policy."),
 					 shard_note_refusal()));
 	}
 	else if (!shard_functions_may_read())

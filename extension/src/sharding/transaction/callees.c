@@ -12,6 +12,9 @@
  * No answer depends on the guess.  A wrong yes costs one request to each shard.
  * After a wrong no, the statement may have to be repeated.
  *
+ * The functions of policies run in pieces, where they can ask only if the shards take
+ * turns (executor/pieces.c).  There a wrong yes is slower, and a wrong no is a refusal.
+ *
  * Runs in client backends of a shard, while they plan.  Locks: AccessShareLock on
  * a view for a moment, if that needs no wait.
  *
@@ -40,40 +43,59 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/transaction/transaction.h"
 
+/* Which tables make a function ask other shards */
+typedef enum Caller
+{
+	CALLER_STATEMENT,			/* sharded ones */
+	CALLER_POLICY,				/* sharded and single ones */
+	CALLER_POLICY_FOR_ROW,		/* single ones, because its arguments probably lead to rows with that row's key */
+	CALLER_COUNT
+} Caller;
+
 typedef struct Guess
 {
 	Oid			function;
-	int64		version;		/* of the map and the definitions */
-	bool		gathers;
+	int64		version[CALLER_COUNT];	/* of the map and the definitions */
+	bool		gathers[CALLER_COUNT];
 } Guess;
+
+typedef struct Search
+{
+	Caller		caller;
+	List	   *seen;			/* the functions and views that have been entered, because they may name each other */
+} Search;
 
 static HTAB *guesses = NULL;
 
-/* "seen" lists the functions and views that have been entered, because they may name each other. */
-static bool function_gathers(Oid function, void *seen);
-static bool query_gathers(Node *node, List **seen);
+static bool function_gathers(Oid function, void *search);
+static bool query_gathers(Node *node, Search *search);
 
 static bool
-is_new(Oid object, List **seen)
+is_new(Oid object, Search *search)
 {
-	if (object < FirstNormalObjectId || list_member_oid(*seen, object))
+	if (object < FirstNormalObjectId || list_member_oid(search->seen, object))
 		return false;
-	*seen = lappend_oid(*seen, object);
+	search->seen = lappend_oid(search->seen, object);
 	return true;
 }
 
 static bool
-relation_gathers(Oid relation, void *seen)
+relation_gathers(Oid relation, void *search)
 {
+	Caller		caller = ((Search *) search)->caller;
+	char		kind = get_rel_relkind(relation);
 	Relation	view;
 	bool		gathers;
 
-	if (get_rel_relkind(relation) != RELKIND_VIEW)
-		return shard_rows_of(relation).kind == ROWS_SHARDED;
-	if (!is_new(relation, seen) || !ConditionalLockRelationOid(relation, AccessShareLock))
+	if (shard_rows_of(relation).kind == ROWS_SHARDED)
+		return caller != CALLER_POLICY_FOR_ROW;
+	if (kind != RELKIND_VIEW)
+		return caller != CALLER_STATEMENT && shard_rows_of(relation).kind == ROWS_SINGLE &&
+			(kind == RELKIND_RELATION || kind == RELKIND_PARTITIONED_TABLE || kind == RELKIND_MATVIEW);
+	if (!is_new(relation, search) || !ConditionalLockRelationOid(relation, AccessShareLock))
 		return false;
 	view = try_relation_open(relation, NoLock);
-	gathers = view != NULL && query_gathers((Node *) copyObject(get_view_query(view)), seen);
+	gathers = view != NULL && query_gathers((Node *) copyObject(get_view_query(view)), search);
 	if (view != NULL)
 		relation_close(view, NoLock);
 	UnlockRelationOid(relation, AccessShareLock);
@@ -81,26 +103,26 @@ relation_gathers(Oid relation, void *seen)
 }
 
 static bool
-query_gathers(Node *node, List **seen)
+query_gathers(Node *node, Search *search)
 {
 	if (node == NULL)
 		return false;
 	if (IsA(node, RangeTblEntry))
-		return ((RangeTblEntry *) node)->rtekind == RTE_RELATION && relation_gathers(((RangeTblEntry *) node)->relid, seen);
+		return ((RangeTblEntry *) node)->rtekind == RTE_RELATION && relation_gathers(((RangeTblEntry *) node)->relid, search);
 	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, query_gathers, seen, QTW_EXAMINE_RTES_BEFORE);
-	return check_functions_in_node(node, function_gathers, seen) || expression_tree_walker(node, query_gathers, seen);
+		return query_tree_walker((Query *) node, query_gathers, search, QTW_EXAMINE_RTES_BEFORE);
+	return check_functions_in_node(node, function_gathers, search) || expression_tree_walker(node, query_gathers, search);
 }
 
 /* In any schema.  Both catalogs begin with the object's id. */
 static bool
-any_named(int cache, const char *name, check_function_callback gathers, List **seen)
+any_named(int cache, const char *name, check_function_callback gathers, Search *search)
 {
 	CatCList   *all = SearchSysCacheList1(cache, CStringGetDatum(name));
 	bool		found = false;
 
 	for (int i = 0; !found && i < all->n_members; i++)
-		found = gathers(*(Oid *) GETSTRUCT(&all->members[i]->tuple), seen);
+		found = gathers(*(Oid *) GETSTRUCT(&all->members[i]->tuple), search);
 	ReleaseSysCacheList(all);
 	return found;
 }
@@ -113,7 +135,7 @@ is_part_of_word(char c)
 
 /* Strings are read like the rest, because they may be the text of an EXECUTE. */
 static bool
-text_gathers(const char *at, List **seen)
+text_gathers(const char *at, Search *search)
 {
 	bool		may_be_table = false;
 
@@ -145,11 +167,11 @@ text_gathers(const char *at, List **seen)
 			at++;
 			continue;
 		}
-		if (at[strspn(at, " \t\r\n")] == '(' && any_named(PROCNAMEARGSNSP, word, function_gathers, seen))
+		if (at[strspn(at, " \t\r\n")] == '(' && any_named(PROCNAMEARGSNSP, word, function_gathers, search))
 			return true;
 		if (*at == '.')
 			continue;
-		if (may_be_table && any_named(RELNAMENSP, word, relation_gathers, seen))
+		if (may_be_table && any_named(RELNAMENSP, word, relation_gathers, search))
 			return true;
 		may_be_table = strcmp(word, "from") == 0 || strcmp(word, "join") == 0 || strcmp(word, "table") == 0 ||
 			strcmp(word, "only") == 0;
@@ -157,9 +179,9 @@ text_gathers(const char *at, List **seen)
 	return false;
 }
 
-/* A VOLATILE function has snapshots of its own.  Declared functions and those of policies never ask other shards. */
+/* A statement needn't share its snapshot for a VOLATILE function, which has its own, nor for a declared one or that of a policy. */
 static bool
-function_gathers(Oid function, void *seen)
+function_gathers(Oid function, void *search)
 {
 	HeapTuple	row;
 	Form_pg_proc form;
@@ -167,37 +189,43 @@ function_gathers(Oid function, void *seen)
 	bool		is_null;
 
 	check_stack_depth();
-	if (!is_new(function, seen) || (row = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(function))) == NULL)
+	if (!is_new(function, search) || (row = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(function))) == NULL)
 		return false;
 	form = (Form_pg_proc) GETSTRUCT(row);
-	if (form->provolatile == PROVOLATILE_VOLATILE || form->pronamespace == this_shard.schema ||
-		form->prolang == ClanguageId || form->prolang == INTERNALlanguageId ||
-		shard_use_of(function).declared || shard_use_of(function).in_policy)
+	if (form->pronamespace == this_shard.schema || form->prolang == ClanguageId || form->prolang == INTERNALlanguageId)
+		return false;
+	if (((Search *) search)->caller == CALLER_STATEMENT &&
+		(form->provolatile == PROVOLATILE_VOLATILE || shard_use_of(function).declared || shard_use_of(function).in_policy))
 		return false;
 	body = SysCacheGetAttr(PROCOID, row, Anum_pg_proc_prosqlbody, &is_null);
 	if (!is_null)
-		return query_gathers(stringToNode(TextDatumGetCString(body)), seen);
-	return text_gathers(TextDatumGetCString(SysCacheGetAttrNotNull(PROCOID, row, Anum_pg_proc_prosrc)), seen);
+		return query_gathers(stringToNode(TextDatumGetCString(body)), search);
+	return text_gathers(TextDatumGetCString(SysCacheGetAttrNotNull(PROCOID, row, Anum_pg_proc_prosrc)), search);
 }
 
 static bool
 is_guessed_to_gather(Oid function, void *context)
 {
+	Caller		caller = *(Caller *) context;
 	int64		version = this_shard.version + this_shard.schema_version;
 	Guess	   *known;
+	bool		is_known;
 	bool		gathers;
 
-	if (function < FirstNormalObjectId)
+	if (function < FirstNormalObjectId || (caller != CALLER_STATEMENT && !shard_use_of(function).in_policy))
 		return false;
 	if (guesses == NULL)
 		guesses = hash_create("quorate callees", 64, &(HASHCTL) {.keysize = sizeof(Oid),.entrysize = sizeof(Guess)},
 							  HASH_ELEM | HASH_BLOBS);
 	known = hash_search(guesses, &function, HASH_FIND, NULL);
-	if (known != NULL && known->version == version)
-		return known->gathers;
-	gathers = function_gathers(function, &(List *) {NIL});
-	*(Guess *) hash_search(guesses, &function, HASH_ENTER, NULL) = (Guess) {function, version, gathers};
-	return gathers;
+	if (known != NULL && known->version[caller] == version)
+		return known->gathers[caller];
+	gathers = function_gathers(function, &(Search) {caller});
+	known = hash_search(guesses, &function, HASH_ENTER, &is_known);
+	if (!is_known)
+		*known = (Guess) {function};
+	known->version[caller] = version;
+	return known->gathers[caller] = gathers;
 }
 
 bool
@@ -207,6 +235,26 @@ shard_calls_gathering_function(Node *node, void *context)
 		return false;
 	if (IsA(node, Query))
 		return query_tree_walker((Query *) node, shard_calls_gathering_function, NULL, 0);
-	return check_functions_in_node(node, is_guessed_to_gather, NULL) ||
+	return check_functions_in_node(node, is_guessed_to_gather, &(Caller) {CALLER_STATEMENT}) ||
 		expression_tree_walker(node, shard_calls_gathering_function, NULL);
+}
+
+static bool
+has_column(Node *node, void *context)
+{
+	return node != NULL && (IsA(node, Var) || IsA(node, SubLink) || expression_tree_walker(node, has_column, context));
+}
+
+/* The query has been rewritten, so it has its policies. */
+bool
+shard_has_gathering_policy(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, shard_has_gathering_policy, NULL, 0);
+	if (check_functions_in_node(node, is_guessed_to_gather, &(Caller) {CALLER_POLICY}) &&
+		(!has_column(node, NULL) || check_functions_in_node(node, is_guessed_to_gather, &(Caller) {CALLER_POLICY_FOR_ROW})))
+		return true;
+	return expression_tree_walker(node, shard_has_gathering_policy, NULL);
 }

@@ -120,6 +120,7 @@ extern void shard_release_kept_snapshots(void);
 
 /* callees.c */
 extern bool shard_calls_gathering_function(Node *node, void *context);
+extern bool shard_has_gathering_policy(Node *node, void *context);
 
 /* copies.c */
 extern void shard_note_copy(Oid relation);

@@ -31,7 +31,16 @@ import type { End } from "./context.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
-import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
+import {
+  call,
+  kindAt,
+  type Outcome,
+  piecesCall,
+  type Question,
+  Round,
+  stageCall,
+  whenOthersAreFree,
+} from "./pieces.ts";
 import type { Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
 import type { Routed } from "./spread.ts";
@@ -87,9 +96,11 @@ const stageOn = (
   shardSessions: readonly ShardSession[],
   rows: readonly Buffer[],
 ): Promise<End[]> =>
-  allOf(
-    shardSessions.map((shardSession) =>
-      reply.run(shardSession, Buffer.concat([stageCall(rows), syncBytes]), unheard),
+  whenOthersAreFree(reply.context, () =>
+    allOf(
+      shardSessions.map((shardSession) =>
+        reply.run(shardSession, Buffer.concat([stageCall(rows), syncBytes]), unheard),
+      ),
     ),
   );
 
@@ -281,6 +292,8 @@ type Asked = {
 
 /** WHOLE_MARK in extension/src/sharding/executor/pieces.c. */
 const wholeMark = "\n/* quorate: may stay whole */";
+/** TURNS_MARK in executor.h beside it. */
+const turnsMark = "\n/* quorate: in turn */";
 
 export type Gathered =
   /** Without an end: it is an INSERT that each shard can't do by itself. */
@@ -314,21 +327,22 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const hold = effect === "locks" ? holdForWrite : holdSnapshot;
   const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, asked.text) });
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
-  const text = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${mayStayWhole ? wholeMark : ""}`;
+  const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
-  const question: Question = {
-    text,
+  const question: Omit<Question, "text"> = {
     parameters: values?.parameters ?? [],
     gatherer: gatherer.shard,
     formats,
     temporary,
   };
   let bytes = 0;
+  let takesTurns = false;
   for (let number = 0; ; number++) {
-    const ask = piecesCall(question, number);
-    const round = new Round(reply, shardSessions, () => ask, effect === "locks");
+    const text: string = `${marked}${takesTurns ? turnsMark : ""}${mayStayWhole ? wholeMark : ""}`;
+    const ask = piecesCall({ ...question, text }, number);
+    const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns);
     try {
       const outcome = await round.outcome();
       if (mayStayWhole && !round.agrees) {
@@ -339,13 +353,17 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
       const all = [...new Set([...shards, ...inOrder(routed.scope.map)])];
       const onlyReads = effect !== "locks" && outcome.kind === "staged" && writers === undefined;
       if (
-        outcome.isWide &&
-        onlyReads &&
+        ((outcome.isWide && onlyReads) || (outcome.kind === "turns" && writers === undefined)) &&
         all.length > shards.length &&
         !onlyExplains(reply.work.statement.node)
       ) {
         await round.end(() => true);
         return await runRounds(reply, way, routed, { ...asked, shards: all });
+      }
+      if (outcome.kind === "turns") {
+        await stageAll(reply, [], round.rows()); // it has none, but each shard must have answered
+        [takesTurns, number] = [true, number - 1];
+        continue;
       }
       if (outcome.kind === "whole" && !mayStayWhole) {
         throw unsupported("this comment", "Remove the statement's last line. Only a gateway writes it.");

@@ -106,6 +106,23 @@ export const misunderstood = failure({
   hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
 });
 
+const lastWork = new WeakMap<object, Promise<unknown>>();
+
+/**
+ * While a shard has its turn, the gateway stages its rows on the others, and the functions of its policies ask those. A shard
+ * session takes one request at a time, so each kind of work waits for the other.
+ */
+export function whenOthersAreFree<Result>(
+  { shardSessions }: Pick<Reply["context"], "shardSessions">,
+  work: () => Promise<Result>,
+): Promise<Result> {
+  const result = (lastWork.get(shardSessions) ?? Promise.resolve()).then(work);
+  lastWork.set(shardSessions, result.then(ignore, ignore));
+  return result;
+}
+
+const ignore = (): void => {};
+
 type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "setRowsFrom">>;
 
 export class Round {

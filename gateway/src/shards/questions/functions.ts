@@ -15,7 +15,15 @@ import { lostAnswer, noMoreQuestions, type ShardSession } from "../connections/s
 import { answerBlock } from "../ddl/blocks.ts";
 import { shareTemporaryRoutines } from "../ddl/temporary-routines.ts";
 import type { Context } from "../execution/context.ts";
-import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
+import {
+  call,
+  chunksOf,
+  deliverCall,
+  misunderstood,
+  piecesSql,
+  Round,
+  whenOthersAreFree,
+} from "../execution/pieces.ts";
 import { missedInStatement, sharingAdvice } from "../transactions/late-snapshots.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import type { Member } from "../transactions/transaction.ts";
@@ -46,6 +54,12 @@ const inWrite = failure({
   code: "QR012",
   message: "a function can't read several shards while its statement writes several",
   hint: "Call it in a statement of its own, or write the rows of one key.",
+});
+
+const besideOthers = failure({
+  code: "QR012",
+  message: "a function can't read other shards while they run its statement",
+  hint: "Call it in a statement of its own, or name one key.",
 });
 
 const beginSql = "BEGIN ISOLATION LEVEL READ COMMITTED";
@@ -117,6 +131,9 @@ async function answerTo(
   }
   if (context.transactions.isHalfDone) {
     throw inWrite;
+  }
+  if ([...(transaction?.members.keys() ?? [])].some((member) => member !== asker && member.isBusy)) {
+    throw besideOthers;
   }
   if (snapshot === "transaction") {
     requireSnapshotOnAll(context, asker);
@@ -225,7 +242,7 @@ export async function answerFunction(
         parameters.map(({ bytes }) => bytes?.toString() ?? ""),
         failed,
       )
-    : answerTo(context, asker, words, parameters, failed)
+    : whenOthersAreFree(context, () => answerTo(context, asker, words, parameters, failed))
   ).catch(asAnswer);
   try {
     const { spec } = context.shardSessions;
