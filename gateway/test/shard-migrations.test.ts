@@ -6,7 +6,7 @@ const placesSql = `select string_agg(c.relname || ' ' || coalesce(quorate.placin
   order by c.relname) from quorate.tables t join pg_class c on c.oid = t.relation`;
 
 test("migrations of an application whose tenants are a reference table", async (t) => {
-  const { same, errorsOf, onEach } = await startTwins(t);
+  const { same, errorsOf, onEach, client, servers } = await startTwins(t);
   const places = async (): Promise<string> => [...new Set(await onEach(placesSql))].join(" | ");
   await same(t, [
     `create table orgs (id int primary key); create table features (id int primary key);
@@ -60,4 +60,17 @@ test("migrations of an application whose tenants are a reference table", async (
   );
   t.equal(await places(), before, "these stay single");
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+
+  await t.test("a migration that has waited for an unrelated one keeps its earlier work", async (t) => {
+    const [first, second] = [await client(), await client()];
+    t.teardown(() => Promise.all([first.end(), second.end()]));
+    await first.query("begin; create index on outbox (org_id)");
+    await second.query("begin; insert into features values (2); update projects set color = 1");
+    const altered = second.query("alter table features add name text");
+    await servers[0]?.untilValue("select count(*) from pg_locks where not granted", "1");
+    await first.query("commit");
+    await t.resolves(altered);
+    await second.query("commit");
+    t.same((await first.query("select name from features where id = 2")).rows, [{ name: null }]);
+  });
 });

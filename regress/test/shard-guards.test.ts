@@ -219,6 +219,17 @@ test("guards of a shard", async (t) => {
       "but not with what has changed",
     );
     await old.run("rollback");
+    await old.run(`set quorate.map = '${await version()}'`);
+    await old.run("begin; table countries");
+    const define =
+      "create or replace function unrelated() returns int language plpgsql as 'begin return 1; end'";
+    await everywhere(define);
+    await t.resolves(old.run("table customers; select nothing()"), "another function doesn't matter");
+    await old.run(`set local quorate.map = '${await version()}'`);
+    await everywhere(define);
+    await t.resolves(old.run("table customers"), "nor does a newer map that is outdated, too");
+    await t.rejects(old.run("select unrelated()"), { code: "QR010" }, "but the function itself does");
+    await old.run("rollback");
     await t.rejects(old.run("begin; commit; table customers"), { code: "QR010", detail: "committed" });
 
     for (const text of ["table orders", forAll("truncate orders"), forAll("create table t ()")]) {

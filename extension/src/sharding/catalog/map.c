@@ -130,11 +130,14 @@ static struct
 	LocalTransactionId transaction;
 	char		map[MAP_VERSION_LEN];
 	int64		version;
+	int64		schema_version;
 	int64		low;
 	int64		high;
 	uint64		more_hash;
 	int			nchanged;
 	Oid			changed[MAX_CHANGED];
+	int			nfunctions;
+	uint32		functions[MAX_CHANGED]; /* by their hashes in the system cache */
 }			passed;
 
 static bool
@@ -168,10 +171,25 @@ forget_relation(Datum arg, Oid relation)
 		passed.changed[passed.nchanged++] = relation;
 }
 
+static bool
+has_function_changed(uint32 hash)
+{
+	for (int i = 0; i < passed.nfunctions; i++)
+	{
+		if (passed.functions[i] == hash)
+			return true;
+	}
+	return false;
+}
+
+/* After a change of a schema, a name may mean another object that hasn't changed itself. */
 static void
 forget_names(Datum arg, int cache, uint32 hash)
 {
-	passed.transaction = InvalidLocalTransactionId;
+	if (cache != PROCOID || hash == 0 || passed.nfunctions == MAX_CHANGED)
+		passed.transaction = InvalidLocalTransactionId;
+	else if (!has_function_changed(hash))
+		passed.functions[passed.nfunctions++] = hash;
 }
 
 /*
@@ -614,10 +632,11 @@ shard_compare_map(void)
 		passed.transaction = MyProc->vxid.lxid;
 		strlcpy(passed.map, map_version, sizeof(passed.map));
 		passed.version = this_shard.version;
+		passed.schema_version = this_shard.schema_version;
 		passed.low = this_shard.low;
 		passed.high = this_shard.high;
 		passed.more_hash = this_shard.more_hash;
-		passed.nchanged = 0;
+		passed.nchanged = passed.nfunctions = 0;
 	}
 }
 
@@ -629,13 +648,34 @@ has_other_keys(Oid relation)
 		shard_rows_of(relation).kind == ROWS_SHARDED;
 }
 
-/* Is it right about this relation, which is locked?  InvalidOid: about functions. */
+/* What hasn't changed since the map that has passed is the same in all maps from that one to ours. */
+static bool
+has_passed(void)
+{
+	int64		version;
+	int64		schema_version;
+
+	if (passed.transaction != MyProc->vxid.lxid)
+		return false;
+	if (likely(strcmp(passed.map, shard_gateway_map) == 0))
+		return true;
+	parse_gateways_map(&version, &schema_version);
+	return version == passed.version && schema_version > passed.schema_version && is_shard() && schema_version < this_shard.schema_version;
+}
+
+/* Is it right about this relation, which is locked? */
 void
 shard_compare_map_for(Oid relation)
 {
+	if (has_map_to_compare() && (!has_passed() || has_changed(relation) || has_other_keys(relation)))
+		shard_compare_map();
+}
+
+void
+shard_compare_map_for_function(Oid function)
+{
 	if (has_map_to_compare() &&
-		(passed.transaction != MyProc->vxid.lxid || strcmp(passed.map, shard_gateway_map) != 0 ||
-		 has_changed(relation) || has_other_keys(relation)))
+		(!has_passed() || (passed.nfunctions > 0 && has_function_changed(GetSysCacheHashValue1(PROCOID, ObjectIdGetDatum(function))))))
 		shard_compare_map();
 }
 

@@ -31,16 +31,25 @@ const unheard = (): void => {};
 
 /** Each server connection remembers the ids of types that it has rolled back. A lease is above all of them. */
 export async function leaseIds(
-  { transactions, shardSessions }: Pick<Context, "shardSessions" | "transactions">,
+  {
+    transactions,
+    shardSessions,
+    catalog,
+    pool,
+  }: Pick<Context, "shardSessions" | "transactions" | "catalog" | "pool">,
   guards: Guards,
 ): Promise<Guards> {
   const { touched, marks } = await transactions.ensure();
   const canRepeat = touched.size === 0 && !marks.has("defines") && !transactions.isInCall;
   const home = await transactions.enter(shardSessions.home, guards, true);
   const [[oid, version] = []] = await home.ask(leaseSql);
-  // If home refused the statement for a shard that has just been added, the transaction would lose its earlier work.
-  if (canRepeat && Number.parseInt(version ?? "", 10) > Number.parseInt(guards["quorate.map"] ?? "", 10)) {
-    throw new OtherShardsNow();
+  // The map may have changed while this waited. If home refused the statement for that, the transaction would lose its earlier work.
+  if (canRepeat && version !== guards["quorate.map"]) {
+    await catalog.refresh(pool);
+    // Home's version may also count a change by this transaction's own code, which no other session sees.
+    if (catalog.map?.version !== guards["quorate.map"]) {
+      throw new OtherShardsNow();
+    }
   }
   return { ...guards, "quorate.next_oid": oid ?? "" };
 }

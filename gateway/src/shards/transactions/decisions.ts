@@ -39,7 +39,7 @@ export type FailureCause =
   | "unknown shard"
   /** The planner has refused the statement, perhaps only because the map is old. */
   | "refused by planner"
-  /** Shards were added or removed while the statement waited for its first lock. */
+  /** Shards or definitions have changed while the statement waited for its first lock. */
   | "shards changed"
   /** The statement has done nothing, and would work in a transaction block. */
   | "needs transaction"

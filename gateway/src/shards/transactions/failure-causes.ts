@@ -6,7 +6,7 @@ import { wantsTransaction } from "./relays.ts";
 /** The planner has refused the statement. */
 export class PlannerRefusal extends Failure {}
 
-/** Shards have come or gone while a statement waited for the lock. It has done nothing else yet. */
+/** The map has changed while a statement waited for the lock. It has done nothing else yet. */
 export class OtherShardsNow extends Failure {
   constructor() {
     super(failure({ code: "QR010", message: "the map of the shards has changed" }).bytes);
