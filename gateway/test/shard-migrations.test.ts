@@ -1,6 +1,6 @@
 /** The tables of a later migration get the places that their foreign keys call for. */
 import { test } from "tap";
-import { startTwins } from "./lib/twins.ts";
+import { bound, startTwins } from "./lib/twins.ts";
 
 const placesSql = `select string_agg(c.relname || ' ' || coalesce(quorate.placing_column(quorate.place_of(c.oid)), t.kind), ', '
   order by c.relname) from quorate.tables t join pg_class c on c.oid = t.relation`;
@@ -60,6 +60,22 @@ test("migrations of an application whose tenants are a reference table", async (
   );
   t.equal(await places(), before, "these stay single");
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+
+  await t.test("get or create in a reference table with drawn ids", async (t) => {
+    await same(t, [
+      "create table users (id int generated always as identity primary key, email text unique)",
+    ]);
+    t.equal(await errorsOf("select quorate.reference_table('users')"), "");
+    const getOrCreate = (email: string): string =>
+      `with new as (insert into users (email) values (${email}) on conflict do nothing returning id),
+        old as (select id from users where email = ${email}) select id from new union all table old`;
+    await same(t, [
+      ...["'a'", "'a'"].map(getOrCreate),
+      ...["b", "b"].map((email) => bound(getOrCreate("$1"), email)),
+      "with new as (insert into users (email) values ('c'), ('d')) select count(*) from users",
+      "select * from users order by id",
+    ]);
+  });
 
   await t.test("a migration that has waited for an unrelated one keeps its earlier work", async (t) => {
     const [first, second] = [await client(), await client()];

@@ -87,9 +87,9 @@ export type Parts = {
  * INSERT in two steps. "values": the first one computes the keys of VALUES. "query": it computes whole rows.
  * "changes": one shard runs an UPDATE or DELETE of a reference table, and the others get its rows.
  * "parts": it runs as several statements.
- * `refusal`: what to say if a default can't be computed first.
+ * `refusal`: what to say if a default can't be computed first. `isInWith`: the INSERT is the first WITH query of a SELECT.
  */
-export type Computed = { readonly kind: "computed"; readonly refusal: Refusal } & (
+export type Computed = { readonly kind: "computed"; readonly refusal: Refusal; readonly isInWith?: true } & (
   | { readonly form: "values" | "query" | "changes" }
   | { readonly form: "parts"; readonly parts: Parts }
 );

@@ -7,6 +7,7 @@ import {
   type Gathering,
   type Parameter,
   type Route,
+  splitWith,
   type Values,
 } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
@@ -27,7 +28,7 @@ import {
 } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Row, ShardSession } from "../connections/shard-session.ts";
-import { as, planned } from "../routing/statements.ts";
+import { as, type Parsed, planned } from "../routing/statements.ts";
 import { guardsFor } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import { askDescription } from "./descriptions.ts";
@@ -178,11 +179,28 @@ async function drawValues(
   return { type: name ?? "", values: rows.map(([value]) => value ?? null) };
 }
 
+/** The INSERT of the client's statement, and what puts another text in its place. */
+async function insertIn(
+  { context, work }: Reply,
+  way: Computed,
+): Promise<{ own: Parsed; whole: (text: string) => string }> {
+  if (way.isInWith !== true) {
+    return { own: work.statement, whole: (text) => text };
+  }
+  const { queries: [first] = [], rest = "" } = splitWith(work.statement.text, 1) ?? {};
+  const [own] = (first && (await context.texts.statementsOf(first.body))) ?? [];
+  if (own === undefined) {
+    throw failure(errorOf(way.refusal));
+  }
+  return { own, whole: (text) => `WITH ${first?.head} (${text}) ${rest.replace(/^WITH /, ", ")}` };
+}
+
 export async function runComputed(reply: Reply, way: Computed, routed: Routed): Promise<End> {
   const { transactions, shardSessions, lastValues } = reply.context;
   lastValues.runsInSteps();
   const { statement, binding, text } = reply.work;
-  const insert = new ComputedInsert(statement, routed.scope);
+  const { own, whole } = await insertIn(reply, way);
+  const insert = new ComputedInsert(own, routed.scope);
   const transaction = await transactions.ensure();
   transaction.needs(routed.scope.map.shards.map(({ name }) => name)); // its rows may belong anywhere
   await (insert.table.kind === "reference" && lockReferences(reply, routed));
@@ -241,7 +259,8 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
       routed.values?.parameters ?? [],
       count > 1 && (await needsRuns(reply, insert.runsSql, count)),
     );
-    const run = () => runDeal(reply, deal, insert.table.kind === "reference", routed);
+    const pieces = deal.pieces.map((piece) => ({ ...piece, text: whole(piece.text) }));
+    const run = () => runDeal(reply, { ...deal, pieces }, insert.table.kind === "reference", routed);
     const end = await (deal.pieces.length > 1 ? transactions.inParts(run) : run());
     lastValues.checkSteps();
     return end;
@@ -252,7 +271,9 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
 
 async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed): Promise<End> {
   const { statement, binding } = reply.work;
-  const describes = binding?.describes ?? as(statement.node, "InsertStmt")?.returningClause !== undefined;
+  const describes =
+    binding?.describes ??
+    ("SelectStmt" in statement.node || as(statement.node, "InsertStmt")?.returningClause !== undefined);
   const requests = deal.pieces.map(({ text, parameters }) =>
     request(asPart(text), parameters, routed.values?.results ?? [], describes),
   );

@@ -36,11 +36,16 @@ function mayMultiply(rows: readonly Node[][] | undefined, setting: Setting): boo
   return found;
 }
 
-/** Whether the table's shards can run the statement with these rows, which have a value for each column. */
-function restFits(insert: InsertStmt, table: Relation, rows: Node[][], plan: Planner): boolean {
+/** `rows`: they have a value for each column. */
+function withRows(insert: InsertStmt, rows: Node[][]): Node {
   const { cols: _, withClause: __, ...own } = insert;
   const valuesLists = rows.map((items) => ({ List: { items } }));
-  const rest = plan({ InsertStmt: { ...own, selectStmt: { SelectStmt: { valuesLists } } } });
+  return { InsertStmt: { ...own, selectStmt: { SelectStmt: { valuesLists } } } };
+}
+
+/** Whether the table's shards can run the statement with these rows. */
+function restFits(insert: InsertStmt, table: Relation, rows: Node[][], plan: Planner): boolean {
+  const rest = plan(withRows(insert, rows));
   if (table.kind === "sharded") {
     return rest.kind === "one" && rest.otherwise.kind === "rows";
   }
@@ -146,4 +151,28 @@ export function orComputed(first: ShardPlan, insert: InsertStmt, setting: Settin
     default:
       return first;
   }
+}
+
+/**
+ * A SELECT whose first WITH query inserts VALUES into a reference table, as the usual "get or create" does. With the
+ * defaults in its text, each copy can run the whole statement, and so its rest doesn't see the new rows.
+ */
+export function orComputedInWith(first: ShardPlan, node: Node, setting: Setting, plan: Planner): ShardPlan {
+  const query = as(node, "SelectStmt");
+  const [head, ...others] = query?.withClause?.recursive === true ? [] : (query?.withClause?.ctes ?? []);
+  const named = as(head, "CommonTableExpr");
+  const insert = as(named?.ctequery, "InsertStmt");
+  if (first.kind !== "refused" || insert?.selectStmt === undefined) {
+    return first;
+  }
+  const { table } = insertedTable(insert.relation, setting);
+  const own = table?.kind === "reference" ? computed(insert, first.refusal, setting, plan) : undefined;
+  if (table === undefined || own?.kind !== "computed" || own.form !== "values") {
+    return first;
+  }
+  const ctequery = withRows(insert, [table.columns.map(() => nothing)]);
+  const ctes = [{ CommonTableExpr: { ...named, ctequery } }, ...others];
+  return plan({ SelectStmt: { ...query, withClause: { ctes } } }).kind === "everywhere"
+    ? { ...own, isInWith: true }
+    : first;
 }

@@ -4,7 +4,7 @@ import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
 import { withById, withTried } from "./by-id.ts";
 import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
-import { orComputed } from "./computed.ts";
+import { orComputed, orComputedInWith } from "./computed.ts";
 import { readExpressions } from "./expressions.ts";
 import { intoOf, planFilled } from "./filled.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
@@ -150,7 +150,12 @@ export function planStatement(statement: Node, setting: Setting): ShardPlan {
     return insert === undefined
       ? (planFilled(statement, setting) ??
           planSameCall(statement, setting) ??
-          orInParts(planMain(statement, setting), statement, setting))
+          orComputedInWith(
+            orInParts(planMain(statement, setting), statement, setting),
+            statement,
+            setting,
+            plan,
+          ))
       : orInParts(planInsert(insert, setting, plan), statement, setting);
   } catch (error) {
     if (error instanceof Refused) {
