@@ -364,15 +364,54 @@ test("a write of one key may make calls, although it doesn't name that key", asy
     );
   });
 
+  await t.test("a miss doesn't take back what the statement has done before", async (t) => {
+    await same(t, [
+      "create function noted() returns int language sql as $$ insert into log (what) values ('argument') returning 3 $$",
+      "prepare tried (int, int) as update tasks set n = $1 where id = $2",
+      "prepare plain (int, int) as select n + $1 from projects where id = $2",
+      "execute tried (noted(), 34)",
+      "execute tried (noted(), 19)",
+      "begin isolation level repeatable read; execute plain (noted(), 4); commit",
+      `begin; create function pg_temp.nine() returns int language plpgsql as 'begin return 9; end';
+       update tasks set n = pg_temp.nine() where id = 32 returning n; rollback`,
+      ...state,
+    ]);
+  });
+
+  await t.test("rows whose parent has appeared on another shard are found", async (t) => {
+    const [app, other] = [await client(), await client()];
+    t.teardown(() => Promise.all([app.end(), other.end()]));
+    await app.query(`create table guests (org int not null, project int references projects deferrable initially deferred);
+      select quorate.shard_table('guests', 'org');
+      create function idle() returns trigger language plpgsql as 'begin return null; end';
+      create trigger idle after delete on guests for each statement execute function idle()`);
+    for (const [project, more] of [
+      [8, 0],
+      [9, 1],
+    ] as const) {
+      await app.query(`begin; insert into guests values (4, ${project})`);
+      await other.query(`insert into projects (id, org) values (${project}, 1)`);
+      await (more > 0 && other.query(`insert into guests values (1, ${project})`));
+      t.equal((await app.query(`delete from guests where project = ${project}`)).rowCount, 1 + more);
+      await app.query("rollback");
+    }
+  });
+
   await t.test("a trigger may still choose another key for a row that the statement joins", async (t) => {
     await same(t, [
       `create table marks (id int primary key, org int not null)`,
       `create function adopt() returns trigger language plpgsql as $$ begin new.org := 4; return new; end $$`,
+      "create function returned(m marks) returns marks language sql immutable as 'select m.id, 2'",
+      "create function send_back() returns trigger language plpgsql as 'begin return returned(new); end'",
     ]);
     t.equal(await errorsOf("select quorate.shard_table('marks', 'org')"), "");
+    const joined =
+      "with m as (update marks set id = 1 where id = 1 returning org) select p.id from m join projects p using (org) order by 1";
     await same(t, [
       "insert into marks values (1, 2); create trigger adopt before update on marks for each row execute function adopt()",
-      "with m as (update marks set id = 1 where id = 1 returning org) select p.id from m join projects p using (org) order by 1",
+      joined,
+      "create or replace trigger adopt before update on marks for each row execute function send_back()",
+      joined,
     ]);
   });
 

@@ -26,7 +26,8 @@
  *
  * The look-ups ignore privileges and policies.  So only a gateway may give the order.
  *
- * Runs in client backends of a shard.  Locks: AccessShareLock on the table of an id.
+ * Runs in client backends of a shard.  Locks: AccessShareLock on the table of an id, and on
+ * the partitions of a written table.
  *
  *-------------------------------------------------------------------------
  */
@@ -36,7 +37,6 @@
 #include "access/table.h"
 #include "catalog/pg_am.h"
 #include "catalog/pg_inherits.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "executor/executor.h"
 #include "nodes/makefuncs.h"
@@ -52,7 +52,6 @@
 #include "utils/rel.h"
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
-#include "utils/syscache.h"
 #include "utils/typcache.h"
 
 #include "sharding/executor/executor.h"
@@ -355,27 +354,25 @@ find_new_rows(QueryDesc *write, int64 *hash)
  * The try
  */
 
-/* Does a BEFORE trigger of this sharded table name the column that places its rows? */
+/* Can a trigger of this table, or of one of its partitions, change a row before it is written? */
 static bool
 may_choose_key(Oid relation)
 {
-	Rows		rows = shard_rows_of(relation);
-	char	   *column = get_attname(relation, rows.follows != InvalidAttrNumber ? rows.follows : rows.key, false);
-	Relation	table = table_open(relation, NoLock);
 	bool		found = false;
 
-	for (int i = 0; !found && table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	foreach_oid(each, find_all_inheritors(relation, AccessShareLock, NULL))
 	{
-		Trigger		trigger = table->trigdesc->triggers[i];
+		Relation	table = table_open(each, NoLock);
 
-		if (!trigger.tgisinternal && TRIGGER_FOR_ROW(trigger.tgtype) && TRIGGER_FOR_BEFORE(trigger.tgtype))
+		for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 		{
-			HeapTuple	function = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(trigger.tgfoid));
+			Trigger    *trigger = &table->trigdesc->triggers[i];
 
-			found = strcasestr(TextDatumGetCString(SysCacheGetAttrNotNull(PROCOID, function, Anum_pg_proc_prosrc)), column) != NULL;
+			found |= !trigger->tgisinternal && TRIGGER_FOR_ROW(trigger->tgtype) && TRIGGER_FOR_BEFORE(trigger->tgtype) &&
+				(TRIGGER_FOR_INSERT(trigger->tgtype) || TRIGGER_FOR_UPDATE(trigger->tgtype));
 		}
+		table_close(table, NoLock);
 	}
-	table_close(table, NoLock);
 	return found;
 }
 
@@ -384,16 +381,22 @@ static bool
 may_join_leaving_row(PlannedStmt *plan)
 {
 	int			tables = 0;
-	bool		may_leave = false;
+	List	   *written = NIL;
 
 	foreach_node(RTEPermissionInfo, table, plan->hasModifyingCTE ? plan->permInfos : NIL)
 	{
 		if (shard_rows_of(table->relid).kind != ROWS_SHARDED)
 			continue;
 		tables++;
-		may_leave |= (table->requiredPerms & (ACL_INSERT | ACL_UPDATE)) != 0 && may_choose_key(table->relid);
+		if ((table->requiredPerms & (ACL_INSERT | ACL_UPDATE)) != 0)
+			written = lappend_oid(written, table->relid);
 	}
-	return tables > 1 && may_leave;
+	foreach_oid(each, tables > 1 ? written : NIL)
+	{
+		if (may_choose_key(each))
+			return true;
+	}
+	return false;
 }
 
 /* Is this the write that an order has announced? */

@@ -90,6 +90,7 @@ export async function runById(
   const shards = inOrder(map, shardsOf(group));
   const transaction = transactions.current;
   transaction?.needs(shards); // as without an id, REPEATABLE READ then begins on all of them
+  const mayUndo = transaction?.hasTouched !== true; // or the undo of a miss would take back more than that
   const bound = transaction?.workers.find((each) => each.hasOneSnapshot && !transaction.isShared);
   const first = missed ?? likeliestShard(context, group, found.row, bound?.shard ?? found.likely);
   const left = [first, ...shards.filter((shard) => shard !== first)].slice(missed === undefined ? 0 : 1);
@@ -107,7 +108,7 @@ export async function runById(
     // If this was its first query, it can begin again on another shard, and needn't become a distributed transaction.
     if (shards.length > 1 && transaction?.memberAt(shard)?.hasOneSnapshot === true && !transaction.isShared) {
       keepsToOne = true;
-      void ((await transactions.undoStatement()) || left.splice(0));
+      void ((mayUndo && (await transactions.undoStatement())) || left.splice(0));
     }
     return false;
   };

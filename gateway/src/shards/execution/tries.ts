@@ -142,6 +142,8 @@ export async function runTried(
   }
   const transaction = await transactions.ensure();
   transaction.needs(shards); // as on all shards, REPEATABLE READ then begins on all of them
+  // The undo of a miss takes back all that the client's statement has done so far.
+  const mayUndo = !transaction.hasTouched && reply.work.isPart !== true;
   const bound = transaction.workers.find((each) => each.hasOneSnapshot && !transaction.isShared);
   const first = likeliestShard(context, group, found?.row ?? 0, bound?.shard ?? found?.likely);
   const sought = tried.by === "id" ? soughtBy(tried) : undefined;
@@ -154,15 +156,16 @@ export async function runTried(
     return last.answer === "here" ? last.end : everywhere();
   };
 
-  // With `byId`, it has missed on all shards already.
-  let left = byId === undefined ? [first, ...shards.filter((shard) => shard !== first)] : [];
+  // With `byId`, it has missed on all shards already. In a loose transaction, the parent doesn't tell where the rows are.
+  const onlySearches = byId !== undefined || (sought !== undefined && transaction.isLoose);
+  let left = onlySearches ? [] : [first, ...shards.filter((shard) => shard !== first)];
   for (let shard = left.shift(); shard !== undefined; shard = left.shift()) {
     const last = await on(shard, sought === undefined ? "new" : `id ${sought}`);
     if (last.answer !== "elsewhere") {
       return ended(shard, last);
     }
     // Unless the shard has earlier work, it leaves. Its locks could deadlock with a schema change, which takes them in another order.
-    await (reply.work.isPart !== true && !transaction.isShared && transactions.undoStatement());
+    await (mayUndo && !transaction.isShared && transactions.undoStatement());
     const { hash } = last;
     left = left.filter((each) => hash === undefined || each === shardOf(group, hash));
   }
@@ -176,7 +179,7 @@ export async function runTried(
       answers.push((await on(shard, `look ${sought}`)).answer);
     }
     const shard = shards[answers.indexOf("here")];
-    if (answers.includes("unknown")) {
+    if (answers.includes("unknown") || answers.indexOf("here") !== answers.lastIndexOf("here")) {
       break;
     }
     if (shard === undefined) {

@@ -137,6 +137,11 @@ export class Transaction {
     return this.#touched;
   }
 
+  /** The present statement has used a shard already, for example to compute the arguments of EXECUTE. */
+  get hasTouched(): boolean {
+    return (this.#touched?.size ?? 0) > 0;
+  }
+
   get reports(): Reports {
     this.#reports ??= new Reports();
     return this.#reports;
@@ -230,6 +235,11 @@ export class Transaction {
     if (this.#looseReport !== undefined) {
       this.marks.add("apart");
     }
+  }
+
+  /** One of its rows may lack its parent on its shard. */
+  get isLoose(): boolean {
+    return this.#looseReport !== undefined;
   }
 
   /** A shard has reported this of the transaction's rows. */
