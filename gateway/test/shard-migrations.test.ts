@@ -1,4 +1,5 @@
 /** The tables of a later migration get the places that their foreign keys call for. */
+import { poll } from "@quorate/common";
 import { test } from "tap";
 import { bound, startTwins } from "./lib/twins.ts";
 
@@ -88,5 +89,22 @@ test("migrations of an application whose tenants are a reference table", async (
     await t.resolves(altered);
     await second.query("commit");
     t.same((await first.query("select name from features where id = 2")).rows, [{ name: null }]);
+  });
+
+  await t.test("PAUSE lets such a migration finish", async (t) => {
+    const asAdmin = { user: "postgres", database: "quorate" };
+    const [first, second] = [await client(), await client()];
+    const [pauser, admin] = [await client(asAdmin), await client(asAdmin)];
+    t.teardown(() => Promise.all([first, second, pauser, admin].map((each) => each.end())));
+    const isPaused = async () => (await admin.query("show databases")).rows.some((row) => row.paused === "t");
+    await first.query("begin; create index on outbox (org_id)");
+    await second.query("begin; insert into features values (3)");
+    const altered = second.query("alter table features add title text");
+    await servers[0]?.untilValue("select count(*) from pg_locks where not granted", "1");
+    const paused = pauser.query("pause");
+    await poll(isPaused, { what: "the pause", timeoutMs: 60_000 });
+    const committed = first.query("commit");
+    await t.resolves(altered);
+    await Promise.all([committed, second.query("commit"), paused.then(() => admin.query("resume"))]);
   });
 });

@@ -219,16 +219,20 @@ test("guards of a shard", async (t) => {
       "but not with what has changed",
     );
     await old.run("rollback");
+    const tag = "create or replace function tag() returns float8 language sql";
+    await everywhere(`${tag} immutable as 'select 1::float8'`);
     await old.run(`set quorate.map = '${await version()}'`);
     await old.run("begin; table countries");
-    const define =
-      "create or replace function unrelated() returns int language plpgsql as 'begin return 1; end'";
-    await everywhere(define);
-    await t.resolves(old.run("table customers; select nothing()"), "another function doesn't matter");
+    await everywhere("alter table orders alter note set default 'a'");
     await old.run(`set local quorate.map = '${await version()}'`);
-    await everywhere(define);
-    await t.resolves(old.run("table customers"), "nor does a newer map that is outdated, too");
-    await t.rejects(old.run("select unrelated()"), { code: "QR010" }, "but the function itself does");
+    await everywhere("alter table orders alter note drop default");
+    await t.resolves(old.run("table customers"), "it also goes on with a newer map that is outdated, too");
+    await everywhere(`${tag} volatile as 'select random()'`);
+    await t.rejects(
+      old.run("select tag() from customers"),
+      { code: "QR010" },
+      "an inlined function has changed",
+    );
     await old.run("rollback");
     await t.rejects(old.run("begin; commit; table customers"), { code: "QR010", detail: "committed" });
 

@@ -485,7 +485,9 @@ async function prepareRetry(
   let retry = decide(undefined);
   if (retry === "check-map") {
     // If the map is known to be outdated, failing to read it is the error. Otherwise the statement's own says more.
-    await (cause === "shards changed" ? catalog.refresh(pool) : catalog.refresh(pool).catch(() => {}));
+    await (cause === "shards changed"
+      ? catalog.refreshInTransaction(pool)
+      : catalog.refresh(pool).catch(() => {}));
     retry = decide(catalog.map !== start.map);
   }
   if (cause === "needs transaction") {

@@ -111,7 +111,6 @@ extern FullTransactionId shard_moved_by(Oid relation);
 extern bool shard_has_changed_definitions(void);
 extern void shard_compare_map(void);
 extern void shard_compare_map_for(Oid relation);
-extern void shard_compare_map_for_function(Oid function);
 extern void shard_compare_shards(void);
 extern void shard_announce_change(void);
 extern void shard_raise_schema_version(void);

@@ -136,8 +136,6 @@ static struct
 	uint64		more_hash;
 	int			nchanged;
 	Oid			changed[MAX_CHANGED];
-	int			nfunctions;
-	uint32		functions[MAX_CHANGED]; /* by their hashes in the system cache */
 }			passed;
 
 static bool
@@ -171,25 +169,14 @@ forget_relation(Datum arg, Oid relation)
 		passed.changed[passed.nchanged++] = relation;
 }
 
-static bool
-has_function_changed(uint32 hash)
-{
-	for (int i = 0; i < passed.nfunctions; i++)
-	{
-		if (passed.functions[i] == hash)
-			return true;
-	}
-	return false;
-}
-
-/* After a change of a schema, a name may mean another object that hasn't changed itself. */
+/*
+ * Any statement may depend on a changed function or schema.  No hook sees the call of an inlined
+ * function, the map describes a table by the code of its triggers, and a name may now mean another object.
+ */
 static void
 forget_names(Datum arg, int cache, uint32 hash)
 {
-	if (cache != PROCOID || hash == 0 || passed.nfunctions == MAX_CHANGED)
-		passed.transaction = InvalidLocalTransactionId;
-	else if (!has_function_changed(hash))
-		passed.functions[passed.nfunctions++] = hash;
+	passed.transaction = InvalidLocalTransactionId;
 }
 
 /*
@@ -636,7 +623,7 @@ shard_compare_map(void)
 		passed.low = this_shard.low;
 		passed.high = this_shard.high;
 		passed.more_hash = this_shard.more_hash;
-		passed.nchanged = passed.nfunctions = 0;
+		passed.nchanged = 0;
 	}
 }
 
@@ -663,19 +650,11 @@ has_passed(void)
 	return version == passed.version && schema_version > passed.schema_version && is_shard() && schema_version < this_shard.schema_version;
 }
 
-/* Is it right about this relation, which is locked? */
+/* Is it right about this relation, which is locked?  InvalidOid: about functions. */
 void
 shard_compare_map_for(Oid relation)
 {
 	if (has_map_to_compare() && (!has_passed() || has_changed(relation) || has_other_keys(relation)))
-		shard_compare_map();
-}
-
-void
-shard_compare_map_for_function(Oid function)
-{
-	if (has_map_to_compare() &&
-		(!has_passed() || (passed.nfunctions > 0 && has_function_changed(GetSysCacheHashValue1(PROCOID, ObjectIdGetDatum(function))))))
 		shard_compare_map();
 }
 

@@ -708,7 +708,7 @@ check_call(Oid function)
 		 * catch that error.  So we compare before it starts.
 		 */
 		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
-			shard_compare_map_for_function(function);
+			shard_compare_map_for(InvalidOid);
 	}
 	else if (function == F_SET_CONFIG)
 		shard_note_set_config();

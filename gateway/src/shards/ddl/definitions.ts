@@ -45,7 +45,7 @@ export async function leaseIds(
   const [[oid, version] = []] = await home.ask(leaseSql);
   // The map may have changed while this waited. If home refused the statement for that, the transaction would lose its earlier work.
   if (canRepeat && version !== guards["quorate.map"]) {
-    await catalog.refresh(pool);
+    await catalog.refreshInTransaction(pool);
     // Home's version may also count a change by this transaction's own code, which no other session sees.
     if (catalog.map?.version !== guards["quorate.map"]) {
       throw new OtherShardsNow();

@@ -53,6 +53,8 @@ export class Catalog {
   #definitions: { readonly sinceMs: number } | undefined;
   #scopes = new Map<string, Scope>();
   readonly #readings = new Map<Pool, Reading>();
+  /** Those that pass a pause can't wait for one that doesn't. */
+  readonly #passingReadings = new Map<Pool, Reading>();
   readonly #unfinished = new WeakMap<Pool, Unfinished>();
   #askedAtMs = Number.NEGATIVE_INFINITY;
   #confirmedAtMs = Number.NEGATIVE_INFINITY;
@@ -150,28 +152,34 @@ export class Catalog {
     });
   }
 
-  #refreshAtHome(pool: Pool): Promise<void> {
-    const reading = this.#readings.get(pool);
+  /** The same for a session whose transaction has a connection to home. PAUSE waits for that, so it can't hold this reading. */
+  refreshInTransaction(pool: Pool): Promise<void> {
+    return this.#refreshAtHome(pool, true);
+  }
+
+  #refreshAtHome(pool: Pool, passesPause = false): Promise<void> {
+    const readings = passesPause ? this.#passingReadings : this.#readings;
+    const reading = readings.get(pool);
     if (reading !== undefined) {
-      const again = () => this.#refreshAtHome(pool);
+      const again = () => this.#refreshAtHome(pool, passesPause);
       reading.next ??= reading.now.then(again, again);
       return reading.next;
     }
-    const now = this.#read(pool).finally(() => this.#readings.delete(pool));
-    this.#readings.set(pool, { now });
+    const now = this.#read(pool, passesPause).finally(() => readings.delete(pool));
+    readings.set(pool, { now });
     return now;
   }
 
-  async #read(pool: Pool): Promise<void> {
+  async #read(pool: Pool, passesPause: boolean): Promise<void> {
     const number = ++this.#begun;
     const nowMs = this.#transport.nowMs();
     this.#askedAtMs = nowMs;
-    const oid = await this.#askHomeForOid(pool);
-    const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
+    const askHome = (sql: string) => this.#ask(pool, sql, passesPause);
+    const oid = await this.#askHomeForOid(pool, passesPause);
+    const version = oid && (await askHome("SELECT quorate.map_version()"));
     const same = oid === this.#oid && version === this.#map?.version;
     const before = oid === this.#oid ? this.#map : undefined;
-    const map =
-      same || version === undefined ? undefined : await askMap((sql) => this.#ask(pool, sql), before);
+    const map = same || version === undefined ? undefined : await askMap(askHome, before);
     if (number < this.#taken) {
       return;
     }
@@ -185,10 +193,10 @@ export class Catalog {
   }
 
   /** This question waits for no lock, so it also tells whether home is up. */
-  async #askHomeForOid(pool: Pool): Promise<string | undefined> {
+  async #askHomeForOid(pool: Pool, passesPause: boolean): Promise<string | undefined> {
     void (pool.gate.open && this.#outages.homeIsAsked());
     try {
-      const oid = await this.#ask(pool, shardedSql);
+      const oid = await this.#ask(pool, shardedSql, passesPause);
       this.#outages.homeAnswers(undefined);
       return oid;
     } catch (error) {
@@ -223,8 +231,8 @@ export class Catalog {
     this.#scopes = new Map();
   }
 
-  async #ask(pool: Pool, sql: string): Promise<string | undefined> {
-    const rows = await ask(this.#transport, pool, sql);
+  async #ask(pool: Pool, sql: string, passesPause = false): Promise<string | undefined> {
+    const rows = await ask(this.#transport, pool, sql, passesPause);
     return rows[0]?.[0] ?? undefined;
   }
 }
