@@ -1,12 +1,13 @@
 /** The tables of a later migration get the places that their foreign keys call for. */
+import { poll } from "@quorate/common";
 import { test } from "tap";
-import { startTwins } from "./lib/twins.ts";
+import { bound, startTwins } from "./lib/twins.ts";
 
 const placesSql = `select string_agg(c.relname || ' ' || coalesce(quorate.placing_column(quorate.place_of(c.oid)), t.kind), ', '
   order by c.relname) from quorate.tables t join pg_class c on c.oid = t.relation`;
 
 test("migrations of an application whose tenants are a reference table", async (t) => {
-  const { same, errorsOf, onEach } = await startTwins(t);
+  const { same, errorsOf, onEach, client, servers } = await startTwins(t);
   const places = async (): Promise<string> => [...new Set(await onEach(placesSql))].join(" | ");
   await same(t, [
     `create table orgs (id int primary key); create table features (id int primary key);
@@ -60,4 +61,50 @@ test("migrations of an application whose tenants are a reference table", async (
   );
   t.equal(await places(), before, "these stay single");
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+
+  await t.test("get or create in a reference table with drawn ids", async (t) => {
+    await same(t, [
+      "create table users (id int generated always as identity primary key, email text unique)",
+    ]);
+    t.equal(await errorsOf("select quorate.reference_table('users')"), "");
+    const getOrCreate = (email: string): string =>
+      `with new as (insert into users (email) values (${email}) on conflict do nothing returning id),
+        old as (select id from users where email = ${email}) select id from new union all table old`;
+    await same(t, [
+      ...["'a'", "'a'"].map(getOrCreate),
+      ...["b", "b"].map((email) => bound(getOrCreate("$1"), email)),
+      "with new as (insert into users (email) values ('c'), ('d')) select count(*) from users",
+      "select * from users order by id",
+    ]);
+  });
+
+  await t.test("a migration that has waited for an unrelated one keeps its earlier work", async (t) => {
+    const [first, second] = [await client(), await client()];
+    t.teardown(() => Promise.all([first.end(), second.end()]));
+    await first.query("begin; create index on outbox (org_id)");
+    await second.query("begin; insert into features values (2); update projects set color = 1");
+    const altered = second.query("alter table features add name text");
+    await servers[0]?.untilValue("select count(*) from pg_locks where not granted", "1");
+    await first.query("commit");
+    await t.resolves(altered);
+    await second.query("commit");
+    t.same((await first.query("select name from features where id = 2")).rows, [{ name: null }]);
+  });
+
+  await t.test("PAUSE lets such a migration finish", async (t) => {
+    const asAdmin = { user: "postgres", database: "quorate" };
+    const [first, second] = [await client(), await client()];
+    const [pauser, admin] = [await client(asAdmin), await client(asAdmin)];
+    t.teardown(() => Promise.all([first, second, pauser, admin].map((each) => each.end())));
+    const isPaused = async () => (await admin.query("show databases")).rows.some((row) => row.paused === "t");
+    await first.query("begin; create index on outbox (org_id)");
+    await second.query("begin; insert into features values (3)");
+    const altered = second.query("alter table features add title text");
+    await servers[0]?.untilValue("select count(*) from pg_locks where not granted", "1");
+    const paused = pauser.query("pause");
+    await poll(isPaused, { what: "the pause", timeoutMs: 60_000 });
+    const committed = first.query("commit");
+    await t.resolves(altered);
+    await Promise.all([committed, second.query("commit"), paused.then(() => admin.query("resume"))]);
+  });
 });

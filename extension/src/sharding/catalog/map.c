@@ -130,6 +130,7 @@ static struct
 	LocalTransactionId transaction;
 	char		map[MAP_VERSION_LEN];
 	int64		version;
+	int64		schema_version;
 	int64		low;
 	int64		high;
 	uint64		more_hash;
@@ -168,6 +169,10 @@ forget_relation(Datum arg, Oid relation)
 		passed.changed[passed.nchanged++] = relation;
 }
 
+/*
+ * Any statement may depend on a changed function or schema.  No hook sees the call of an inlined
+ * function, the map describes a table by the code of its triggers, and a name may now mean another object.
+ */
 static void
 forget_names(Datum arg, int cache, uint32 hash)
 {
@@ -614,6 +619,7 @@ shard_compare_map(void)
 		passed.transaction = MyProc->vxid.lxid;
 		strlcpy(passed.map, map_version, sizeof(passed.map));
 		passed.version = this_shard.version;
+		passed.schema_version = this_shard.schema_version;
 		passed.low = this_shard.low;
 		passed.high = this_shard.high;
 		passed.more_hash = this_shard.more_hash;
@@ -629,13 +635,26 @@ has_other_keys(Oid relation)
 		shard_rows_of(relation).kind == ROWS_SHARDED;
 }
 
+/* What hasn't changed since the map that has passed is the same in all maps from that one to ours. */
+static bool
+has_passed(void)
+{
+	int64		version;
+	int64		schema_version;
+
+	if (passed.transaction != MyProc->vxid.lxid)
+		return false;
+	if (likely(strcmp(passed.map, shard_gateway_map) == 0))
+		return true;
+	parse_gateways_map(&version, &schema_version);
+	return version == passed.version && schema_version > passed.schema_version && is_shard() && schema_version < this_shard.schema_version;
+}
+
 /* Is it right about this relation, which is locked?  InvalidOid: about functions. */
 void
 shard_compare_map_for(Oid relation)
 {
-	if (has_map_to_compare() &&
-		(passed.transaction != MyProc->vxid.lxid || strcmp(passed.map, shard_gateway_map) != 0 ||
-		 has_changed(relation) || has_other_keys(relation)))
+	if (has_map_to_compare() && (!has_passed() || has_changed(relation) || has_other_keys(relation)))
 		shard_compare_map();
 }
 

@@ -30,7 +30,7 @@ export type Scope = Setting & {
 export type Description = { readonly types: Buffer; readonly rows: Buffer };
 
 /** How the shards can answer a statement that reads several of them, see execution/pieces.ts. */
-export type GatherOutcome = "late" | "transaction" | "staged" | "final" | "whole" | "apart";
+export type GatherOutcome = "late" | "transaction" | "turns" | "staged" | "final" | "whole" | "apart";
 
 export type Planned = {
   readonly plan: ShardPlan;
@@ -49,6 +49,8 @@ export type Planned = {
   readonly descriptions: Map<string, Description>;
   /** What the shards made of it when it last ran on several. */
   outcome?: GatherOutcome;
+  /** A shard has said that it can't tell where the rows of this statement are, see execution/tries.ts. */
+  cannotBeTried?: true;
 };
 
 export type Parsed = Statement & { readonly plans: WeakMap<Scope, Planned> };
