@@ -185,6 +185,7 @@ start_guarded(QueryDesc *query, int eflags)
 		shard_watch_parents(query->estate, query->estate->es_opened_result_relations);
 		shard_watch_conflicts(query);
 		shard_watch_policies(query);
+		shard_watch_far_action(query);
 	}
 	shard_await_parts_in_scans(query, eflags);
 }

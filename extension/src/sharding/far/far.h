@@ -100,6 +100,7 @@ extern char *shard_take_far_batch(uint64 number);
 extern void shard_require_far_work_done(void);
 
 /* steps.c */
+extern void shard_watch_far_action(QueryDesc *query);
 extern void shard_end_far_action(QueryDesc *query);
 
 /* In other folders */

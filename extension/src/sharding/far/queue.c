@@ -34,6 +34,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
+#include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
 
 #define BATCH_BYTES		60000
@@ -48,6 +49,7 @@ typedef struct FarBatch
 	NameData	name;
 	Duty		duty;
 	bool		shows_values;	/* in an error */
+	int			depth;			/* of PostgreSQL's trigger */
 	bool		crosses;		/* the foreign key must become far if the parents exist */
 	StringInfoData rows;
 } FarBatch;
@@ -112,7 +114,7 @@ static FarBatch *
 batch_for(const ForeignKey *key, Duty duty, Oid user)
 {
 	FarBatch	wanted = {next_number, GetCurrentSubTransactionId(), key->form->oid, key->form->conrelid, key->form->conname, duty,
-	may_see_values(key, duty, user)};
+	may_see_values(key, duty, user), shard_trigger_depth()};
 	MemoryContext old;
 
 	for (int i = list_length(batches) - 1; i >= Max(0, list_length(batches) - OPEN_BATCHES); i--)
@@ -120,7 +122,7 @@ batch_for(const ForeignKey *key, Duty duty, Oid user)
 		FarBatch   *batch = list_nth(batches, i);
 
 		if (batch->number >= first_open && batch->made_in == wanted.made_in && batch->constraint == wanted.constraint &&
-			batch->duty == duty && batch->shows_values == wanted.shows_values && batch->rows.len < BATCH_BYTES)
+			batch->duty == duty && batch->shows_values == wanted.shows_values && batch->depth == wanted.depth && batch->rows.len < BATCH_BYTES)
 			return batch;
 	}
 	if (!shard_gateway_has_calls() || shard_gateway_map[0] == '\0')
@@ -253,11 +255,12 @@ append_place(StringInfo json, const char *field, Oid table)
 	appendStringInfoChar(json, '}');
 }
 
-/* "subject" is what steps.c needs: the duty, whether errors show values, and the names of the foreign key. */
+/* "subject" is what steps.c needs: the duty, whether errors show values, the names of the foreign key, and the trigger depth. */
 static char *
 describe_batch(const FarBatch *batch, const ForeignKey *key)
 {
-	const char *names[] = {get_namespace_name(get_rel_namespace(batch->child)), get_rel_name(batch->child), NameStr(key->form->conname)};
+	const char *names[] = {get_namespace_name(get_rel_namespace(batch->child)), get_rel_name(batch->child), NameStr(key->form->conname),
+	psprintf("%d", batch->depth)};
 	StringInfoData json;
 
 	initStringInfo(&json);

@@ -26,7 +26,6 @@
 #include "miscadmin.h"
 #include "optimizer/clauses.h"
 #include "storage/lmgr.h"
-#include "utils/fmgrprotos.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -38,6 +37,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
+#include "sharding/triggers/triggers.h"
 
 /* Takes the rows that a validation finds, in the place of SPI */
 typedef struct Strays
@@ -250,7 +250,7 @@ begin_join(QueryDesc *query, uint64 *count)
 static bool
 is_validating_rows(void)
 {
-	return DatumGetInt32(DirectFunctionCall1(pg_trigger_depth, 0)) == 0 && is_shard();
+	return shard_trigger_depth() == 0 && is_shard();
 }
 
 /* The tables and partitions that refer to this one, and that the running command has locked */
