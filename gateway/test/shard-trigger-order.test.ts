@@ -63,4 +63,122 @@ test("the order of triggers", async (t) => {
       ],
     );
   });
+
+  await t.test("a trigger sees what a far action has done, and the children's triggers come after it", (t) =>
+    stories(
+      t,
+      [
+        trigger(
+          "after delete or update on p for each row",
+          note("(select count(*) from c where p = old.id)"),
+        ),
+        trigger("after delete or update on c for each row", note("old.p")),
+        trigger(
+          "after delete on p for each row when (old.id = 2)",
+          "insert into p values (old.k, old.id, 1); insert into c values (4, 50, old.id)",
+        ),
+        `create function undone() returns bigint language plpgsql as $$ begin
+           delete from p where k = 1; perform 1 / 0; exception when division_by_zero then
+           delete from p where k = 4; return (select count(*) from log); end $$`,
+      ],
+      [
+        ["delete from p where k = 2", rows, logged],
+        ["update p set id = id + 10", rows, logged],
+        ["select undone()", rows, logged],
+      ],
+    ),
+  );
+
+  await t.test("a check of a far key comes at its moment", async (t) => {
+    await same(t, [
+      `create table d (k int not null, first int references p, second int references p on delete restrict,
+         last int references p on delete cascade)`,
+    ]);
+    t.equal(
+      await errorsOf(
+        `select quorate.shard_table('d', 'k'), ${["first", "second", "last"].map((each) => far("d", each))}`,
+      ),
+      "",
+    );
+    await stories(
+      t,
+      [],
+      [
+        ["insert into d values (4, 2, null, 2)", "delete from p where k = 2"],
+        ["insert into d values (2, 2, null, 2)", "delete from p where id in (2, 9)"],
+        ["insert into d values (4, null, 2, 3)", "delete from p"],
+        ["insert into d values (4, 3, 3, 2)", "delete from p", "table d"],
+      ],
+      3,
+    );
+    await same(t, ["drop table d"]);
+  });
+
+  await t.test("a parent that has left its children still acts on them", async (t) => {
+    await same(t, [
+      `create table q (k int not null, id int primary key);
+       create table near (k int not null, gone int references q on delete cascade, kept int references q on delete restrict)`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('q', 'k'), quorate.shard_table('near', 'k')"), "");
+    await stories(
+      t,
+      ["insert into q values (2, 1), (2, 2); insert into near values (2, 1, null), (2, null, 2)"],
+      [1, 2].map((id) => [
+        `update q set k = 4 where id = ${id}`,
+        `delete from q where id = ${id}`,
+        "select count(*) from near",
+      ]),
+      2,
+    );
+  });
+
+  await t.test("all rows are written before the first AFTER trigger fires", (t) =>
+    stories(
+      t,
+      [
+        trigger("before insert or update on p for each row", note("new.id")),
+        trigger("before delete on p for each row", note("(select count(*) from c)")),
+        trigger(
+          "after insert or update or delete on p for each row",
+          `declare n int; begin execute 'select sum(id + v) from ' || tg_table_name into n; ${note("new.id, n")}; end`,
+        ),
+        "create function seen(int) returns int stable language plpgsql as 'begin return (select count(*) from p where k = $1); end'",
+      ],
+      [
+        [
+          "insert into p values (2, 11, seen(2)), (4, 12, seen(4)), (2, 13, seen(2)), (1, 14, 0)",
+          rows,
+          logged,
+        ],
+        ["insert into p select k, 20 + k from unnest(array[4, 1, 2]) k", logged],
+        ["insert into p values (2, 2), (4, 3), (1, 9) on conflict (id) do update set v = 7", rows, logged],
+        ["update p set v = 1", logged],
+        ["delete from p", logged],
+      ],
+    ),
+  );
+
+  await t.test("the parts of a function's statement share their settings", (t) =>
+    stories(
+      t,
+      [
+        trigger(
+          "before update on p for each row",
+          "perform set_config('app.n', (current_setting('app.n')::int + 1)::text, true)",
+        ),
+      ],
+      [["set local app.n = 0", "do 'begin update p set v = 1; end'", "show app.n"]],
+    ),
+  );
+
+  await t.test("the trigger of an audit table fires at its insert", (t) =>
+    stories(
+      t,
+      [
+        trigger("before update on p for each row", note("new.id")),
+        trigger("before insert on log for each row", "new.what := (select sum(v) from p)"),
+      ],
+      [["update p set v = 9 where k = 2", logged]],
+    ),
+  );
 });

@@ -110,6 +110,14 @@ may_see_values(const ForeignKey *key, Duty duty, Oid user)
 	return !has_policies && (has_columns || pg_class_aclcheck(table, user, ACL_SELECT) == ACLCHECK_OK);
 }
 
+/* Tells the gateway of a new batch, and returns its number. */
+uint64
+shard_announce_far_batch(Duty duty)
+{
+	shard_report(psprintf("far " UINT64_FORMAT " %c", next_number, duty));
+	return next_number++;
+}
+
 static FarBatch *
 batch_for(const ForeignKey *key, Duty duty, Oid user)
 {
@@ -130,25 +138,28 @@ batch_for(const ForeignKey *key, Duty duty, Oid user)
 	if (!IsTransactionBlock())
 		refuse_without_block(NameStr(wanted.name));
 	/* The definition itself gives any other child a place beside its parent, or makes the key far. */
-	wanted.crosses = !shard_is_far(wanted.constraint) && (duty != DUTY_VALIDATE || shard_rows_of(wanted.child).kind == ROWS_SHARDED);
+	wanted.crosses = is_of_children(duty) && !shard_is_far(wanted.constraint) &&
+		(duty != DUTY_VALIDATE || shard_rows_of(wanted.child).kind == ROWS_SHARDED);
 	old = MemoryContextSwitchTo(TopTransactionContext);
 	initStringInfo(&wanted.rows);
 	batches = lappend(batches, memcpy(palloc(sizeof(wanted)), &wanted, sizeof(wanted)));
 	MemoryContextSwitchTo(old);
-	shard_report(psprintf("far " UINT64_FORMAT " %c", next_number++, duty));
+	(void) shard_announce_far_batch(duty);
 	return llast(batches);
 }
 
-/* "user" is the one who would get the error. */
-void
+/* "user" is the one who would get the error.  Returns the number of the batch, or 0 if none is needed. */
+uint64
 shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values)
 {
+	FarBatch   *batch;
 	StringInfo	rows;
 
 	/* Every copy gets the same rows, so one check is enough. */
 	if (is_of_children(duty) && !this_shard.is_home && shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE)
-		return;
-	rows = &batch_for(key, duty, user)->rows;
+		return 0;
+	batch = batch_for(key, duty, user);
+	rows = &batch->rows;
 	appendStringInfoString(rows, rows->len > 0 ? "," : "");
 	for (int i = 0; i < values->numParams; i++)
 	{
@@ -158,6 +169,7 @@ shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values
 		appendStringInfo(rows, "%s%c", i == key->count ? "=" : "", value->isnull ? 'n' : 'x');
 		shard_append_hex(rows, text, strlen(text));
 	}
+	return batch->number;
 }
 
 /* A row has a parent with another key on this shard.  So nothing is left to check, but the foreign key must become far. */
@@ -226,9 +238,9 @@ shard_has_far_work_since(uint64 first)
  * of the client's statement.
  */
 void
-shard_settle_far_since(uint64 first)
+shard_settle_far_since(uint64 first, bool has_later_levels)
 {
-	Call		call = {.shard = NameStr(this_shard.name),.is_optional = true,.only_reads = true};
+	Call		call = {.shard = NameStr(this_shard.name),.is_optional = !has_later_levels,.only_reads = !has_later_levels};
 	bool		crosses = false;
 
 	if (!shard_may_call())

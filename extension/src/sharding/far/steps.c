@@ -9,6 +9,8 @@
  *	parents		Locks the parents that are here, and returns the other rows.
  *	children	Raises PostgreSQL's error if one of the rows has a child here.
  *	act			Runs ON DELETE or ON UPDATE for the children here.
+ *	write		The same, but their AFTER triggers wait (triggers/waiting.c).
+ *	fire		Fires the waiting triggers of the batch whose number is the subject.
  *	convert		Makes the foreign key far.
  *
  * The queries take the owner, the locks and the snapshots that PostgreSQL's own would.
@@ -55,6 +57,7 @@ typedef struct Step
 	Oid			source;			/* the table whose values the rows have */
 	AttrNumber *columns;		/* and their columns there */
 	int			depth;			/* of the trigger that has queued them */
+	bool		lets_triggers_wait;
 	List	   *rows;			/* of texts, as in a batch */
 } Step;
 
@@ -65,6 +68,7 @@ typedef struct Action
 	Oid			user;
 	int			security;
 	int			depth;
+	bool		lets_triggers_wait;
 	ExecProcNodeMtd write;
 } Action;
 
@@ -191,6 +195,7 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 	SetUserIdAndSecContext(owner_of(table), acting.security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
 	acting.sql = shard_executed_text = is_action ? sql : NULL;
 	acting.depth = is_action ? action->depth : 0;
+	acting.lets_triggers_wait = is_action && action->lets_triggers_wait;
 	PG_TRY();
 	{
 		SPIPlanPtr	plan = SPI_prepare(sql, 0, NULL);
@@ -214,6 +219,13 @@ static bool
 is_action(QueryDesc *query)
 {
 	return unlikely(acting.sql != NULL) && strcmp(query->sourceText, acting.sql) == 0;
+}
+
+/* Returns 0 unless this is an action whose AFTER triggers must wait. */
+int
+shard_depth_of_waiting_action(QueryDesc *query)
+{
+	return is_action(query) && acting.lets_triggers_wait ? acting.depth : 0;
 }
 
 static void
@@ -408,13 +420,19 @@ quorate_sql_far_step(PG_FUNCTION_ARGS)
 
 		PG_RETURN_TEXT_P(cstring_to_text(json != NULL ? json : ""));
 	}
+	if (strcmp(name, "fire") == 0)
+	{
+		shard_fire_waiting(strtou64(subject, NULL, 10), text_to_cstring(PG_GETARG_TEXT_PP(2)));
+		PG_RETURN_TEXT_P(cstring_to_text(""));
+	}
 	step = read_step(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)));
+	step.lets_triggers_wait = strcmp(name, "write") == 0;
 	SPI_connect();
 	if (strcmp(name, "parents") == 0)
 		lock_parents(&step, answer);
 	else if (strcmp(name, "children") == 0)
 		refuse_children(&step);
-	else if (strcmp(name, "act") == 0)
+	else if (strcmp(name, "act") == 0 || step.lets_triggers_wait)
 		shard_run_at_depth(step.depth - 1, act, &step);
 	else if (strcmp(name, "convert") == 0)
 		convert(&step);
