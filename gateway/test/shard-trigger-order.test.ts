@@ -1,5 +1,6 @@
 /** Triggers and the actions of foreign keys, when their rows are on several shards. One plain server is the oracle. */
 import { type Test, test } from "tap";
+import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
 import { startTwins } from "./lib/twins.ts";
 
 let triggers = 0;
@@ -13,6 +14,13 @@ const note = (what: string): string =>
   `insert into log (what) values (concat_ws(' ', tg_when, tg_table_name, pg_trigger_depth(), ${what}))`;
 
 const logged = "select what from log order by id";
+
+test("a reused value is noticed although only one shard tells its trigger depth", async (t) => {
+  const seen = new Map<string, string>();
+  checkNotReused(seen, { from: "s1", subject: "u1x61x62x63", rows: "x32=x31" });
+  t.throws(() => checkNotReused(seen, { from: "s2", subject: "u1x61x62x63x32", rows: "x33=x32" }));
+  t.doesNotThrow(() => checkNotReused(seen, { from: "s2", subject: "u1x61x62x64x32", rows: "x33=x32" }));
+});
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("the order of triggers", async (t) => {

@@ -179,12 +179,17 @@ async function fire(
  * Each shard has handed its parents' new values to its own children. If such a value is the old one of a parent elsewhere,
  * those children would be changed again. `seen` has the shard on which each value was met.
  */
-function checkNotReused(seen: Map<string, ShardName>, { subject, rows, from }: Batch): void {
+export function checkNotReused(
+  seen: Map<string, ShardName>,
+  { subject, rows, from }: Pick<Batch, "subject" | "rows" | "from">,
+): void {
+  // The duty and the three names of the foreign key, without the trigger depth that may follow them.
+  const key = subject.split("x", 4).join("x");
   for (const value of rows.includes("=") ? rows.split(/[,=]/).filter((each) => !each.includes("n")) : []) {
-    if ((seen.get(subject + value) ?? from) !== from) {
+    if ((seen.get(key + value) ?? from) !== from) {
       throw reusesValue;
     }
-    seen.set(subject + value, from);
+    seen.set(key + value, from);
   }
 }
 
