@@ -178,15 +178,4 @@ test("the order of triggers", async (t) => {
       [["set local app.n = 0", "do 'begin update p set v = 1; end'", "show app.n"]],
     ),
   );
-
-  await t.test("the trigger of an audit table fires at its insert", (t) =>
-    stories(
-      t,
-      [
-        trigger("before update on p for each row", note("new.id")),
-        trigger("before insert on log for each row", "new.what := (select sum(v) from p)"),
-      ],
-      [["update p set v = 9 where k = 2", logged]],
-    ),
-  );
 });

@@ -53,7 +53,6 @@
 #include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/triggers/triggers.h"
 
 /*
  * The name of both entries.  "subquery" is the query for other shards, or NULL.  In a
@@ -305,7 +304,7 @@ note_tables(Facts *facts, QueryDesc *query, List *sharded)
 		bool		is_relayed = table == relayed || (relayed != NULL && table == shard_excluded_of(plan));
 
 		facts->needs_other_shard |= (is_elsewhere(&rows) && !is_relayed) || (rows.kind == ROWS_REFERENCE && shard_is_written(table));
-		facts->relay_would_show |= is_elsewhere(&rows) && is_relayed && (shard_is_in_exception_block() || shard_relays_to_trigger(query));
+		facts->relays_in_block |= is_elsewhere(&rows) && is_relayed && shard_is_in_exception_block();
 	}
 	facts->needs_other_shard |= shard_locks_copies(plan) && (!this_shard.is_home || shard_runs_for_key(true));
 }

@@ -52,7 +52,6 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/shipping/shipping.h"
-#include "sharding/triggers/triggers.h"
 
 typedef struct AnswerScan
 {
@@ -501,18 +500,6 @@ declare_cursor(Call *call)
 	return name;
 }
 
-/* Like a relay, it must not keep the statement's STABLE functions from reading other shards afterwards. */
-static bool
-call_instead_of_relay(Call *call)
-{
-	bool		is_answered;
-
-	call->only_reads = true;
-	is_answered = shard_call(call);
-	call->only_reads = false;
-	return is_answered;
-}
-
 /*
  * Makes the call for a query, and starts the executor for its answer.  Returns false, and has done nothing, if it can't.
  * "is_lazy": the rows are fetched only when they are needed.
@@ -535,12 +522,10 @@ shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional
 		PreventCommandIfReadOnly(CreateCommandName((Node *) own));
 	shard_check_query_of_trigger(own, NULL);
 	call.effect = shard_effect_of(source);
-	/* The table's triggers couldn't use a table that is partly written, but they can after a relay. */
-	call.needs_idle_shards = is_optional && !shard_is_in_exception_block() && shard_relays_to_trigger(query);
 	is_answered = describe_query(query, source, &call);
 	if (is_answered && is_lazy)
 		((AnswerScan *) plan->planTree)->cursor = declare_cursor(&call);
-	is_answered = is_answered && (call.needs_idle_shards ? call_instead_of_relay(&call) : shard_call(&call));
+	is_answered = is_answered && shard_call(&call);
 	MemoryContextSwitchTo(old);
 	if (is_answered)
 	{

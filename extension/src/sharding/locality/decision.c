@@ -124,7 +124,7 @@ shard_decide(const Pins *pins, const Facts *facts)
 	Decision	decision = {.way = WAY_HERE,.need_of_rows = need_of_rows(pins, facts)};
 
 	decision.need = facts->needs_other_shard ? NEEDS_OTHERS : decision.need_of_rows;
-	if (decision.need < NEEDS_OTHERS_PERHAPS && (facts->relay_would_show || (pins->values.id_is_gone && !facts->has_all_keys)))
+	if (decision.need < NEEDS_OTHERS_PERHAPS && (facts->relays_in_block || (pins->values.id_is_gone && !facts->has_all_keys)))
 		decision.need = NEEDS_OTHERS_PERHAPS;
 	if (decision.need >= NEEDS_OTHERS_PERHAPS)
 		decision.way = way_to_others(facts, decision.need == NEEDS_OTHERS_PERHAPS);

@@ -64,7 +64,7 @@ typedef struct Facts
 	bool		has_null_keys;
 	bool		has_far_keys;
 	bool		needs_other_shard;	/* for a single or a reference table */
-	bool		relay_would_show;	/* a relayed insert would come too late for an EXCEPTION block, or for its table's triggers */
+	bool		relays_in_block;	/* the error of a relayed insert would come too late for an EXCEPTION block */
 
 	/* The ways to other shards */
 	bool		has_text;		/* the query can be written down for them */

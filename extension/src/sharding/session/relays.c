@@ -52,7 +52,6 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
-#include "sharding/triggers/triggers.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_notify);
 
@@ -471,24 +470,6 @@ RTEPermissionInfo *
 shard_relayed_target(QueryDesc *query)
 {
 	return way_of_insert(query) != WAY_NONE ? target_of(query->plannedstmt) : NULL;
-}
-
-/*
- * Would this insert be relayed to a table with triggers?  Those could tell that it comes late, so a call is tried first.
- * But above READ COMMITTED a call may lack a snapshot there, and rows with positions must be sorted by the gateway.
- */
-bool
-shard_relays_to_trigger(QueryDesc *query)
-{
-	Relation	table;
-	bool		has_triggers;
-
-	if (way_of_insert(query) != WAY_RELAYED || IsolationUsesXactSnapshot() || shard_position().phase != PHASE_NONE)
-		return false;
-	table = RelationIdGetRelation(target_of(query->plannedstmt)->relid);
-	has_triggers = has_user_triggers(table);
-	RelationClose(table);
-	return has_triggers;
 }
 
 /* Is a relayed insert being started?  Its values go into no reference table, so they may be volatile. */

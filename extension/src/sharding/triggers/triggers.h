@@ -80,6 +80,5 @@ extern void shard_require_triggers_fired(void);
 /* In other folders */
 extern uint64 shard_relation_invalidations(void);	/* catalog/map.c */
 extern void shard_forget_written_by_call(void); /* calls/call.c */
-extern bool shard_relays_to_trigger(QueryDesc *query);	/* session/relays.c */
 
 #endif							/* QUORATE_SHARDING_TRIGGERS_H */
