@@ -1,6 +1,7 @@
 /** Triggers and the actions of foreign keys, when their rows are on several shards. One plain server is the oracle. */
 import { type Test, test } from "tap";
 import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
+import { wire } from "./lib/raw-client.ts";
 import { startTwins } from "./lib/twins.ts";
 
 let triggers = 0;
@@ -25,6 +26,50 @@ test("a reused value is noticed although only one shard tells its trigger depth"
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("the order of triggers", async (t) => {
   const { same, errorsOf } = await startTwins(t);
+  const place = async (t: Test, ...calls: string[]) =>
+    t.equal(await errorsOf(`select ${calls.map((call) => `quorate.${call}`)}`), "");
+
+  // It comes first, because a far key keeps all pipelines off the fast path.
+  await t.test("a pipeline that parts rows finds its cascades done", async (t) => {
+    await same(t, [
+      `create table projects (k int not null, id int primary key);
+       create table tasks (k int not null, id int primary key, project int references projects on delete cascade);
+       create table notes (k int not null, task int references tasks on delete cascade)`,
+    ]);
+    await place(t, ...["projects", "tasks", "notes"].map((table) => `shard_table('${table}', 'k')`));
+    const pipeline = [
+      "update projects set k = 4 where k = 2 and id = 1",
+      "delete from projects where k = 2 and id = 5",
+      "select count(*) from notes where k = 2",
+    ].flatMap((sql) => [wire.parse("", sql), wire.bind("", ""), wire.describe("P", ""), wire.execute("")]);
+    await same(t, [
+      trigger("after delete on tasks for each row", "null"),
+      "insert into projects values (2, 1), (2, 5); insert into tasks values (2, 1, 1), (2, 5, 5); insert into notes values (2, 5)",
+      ...[1, 2, 3].flatMap(() => ["begin", [...pipeline, wire.sync()], "rollback"]),
+    ]);
+  });
+
+  await t.test("what follows a cascade doesn't overtake it", async (t) => {
+    await same(t, [
+      `create table products (id int primary key);
+       create table orders (k int not null, id int primary key, product int)`,
+    ]);
+    await place(t, "reference_table('products')", "shard_table('orders', 'k')");
+    await same(t, [
+      "create table lines (o int not null references orders on update cascade on delete cascade, product int references products)",
+      trigger("before update or delete on orders for each row", "null"),
+      // Of four keys, two share a shard. Each order with an odd id takes the place of one with lines.
+      `insert into products values (7);
+       insert into orders select k, 100 * a + 10 * b + n, 7 from generate_series(1, 4) a, generate_series(1, 4) b,
+         lateral (values (a, 2), (b, 3)) v (k, n) order by 2`,
+      "insert into lines select id, 7 from orders where id % 2 = 0",
+      "update orders set id = id - 1",
+      "select * from lines order by 1",
+      "with d as (delete from orders where product = 7 returning product) delete from products where id in (select product from d)",
+      "table lines",
+    ]);
+  });
+
   await same(t, [
     `create table log (id serial, what text);
      create table p (k int not null, id int primary key, v int default 0);
@@ -120,6 +165,30 @@ test("the order of triggers", async (t) => {
       3,
     );
     await same(t, ["drop table d"]);
+  });
+
+  await t.test("a check doesn't overtake an action that comes late", async (t) => {
+    await same(t, [
+      `create table top (k int not null, id int primary key);
+       create table r (owner int, creator int);
+       create table c2 (k int not null, id int primary key, top int references top on delete cascade);
+       create table c1 (k int not null, id int primary key, top int references top on delete cascade);
+       create table g (k int not null, c2 int references c2 on delete cascade, c1 int references c1 on delete restrict)`,
+    ]);
+    const keys = [far("c2", "top"), far("c1", "top"), far("g", "c2"), far("g", "c1")];
+    await place(t, ...["top", "c2", "c1", "g"].map((table) => `shard_table('${table}', 'k')`), "reference_table('r')");
+    t.equal(await errorsOf(`select ${keys}`), "");
+    await same(t, [
+      "alter table r add foreign key (owner) references top on delete cascade, add foreign key (creator) references top",
+      "insert into top values (1, 1), (2, 2); insert into r values (2, 2)",
+      "delete from top where k = 2 and id = 2",
+      "table r",
+      "insert into c2 values (2, 1, 1); insert into c1 values (2, 1, 1); insert into g values (4, 1, 1)",
+      trigger("after delete on top for each statement", "null"),
+      trigger("after delete on c1 for each row", "null"),
+      "delete from top where k = 1",
+      "table g",
+    ]);
   });
 
   await t.test("a parent that has left its children still acts on them", async (t) => {

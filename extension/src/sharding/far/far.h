@@ -114,12 +114,14 @@ extern void shard_settle_before_action(QueryDesc *query, Oid child);
 extern void shard_settle_if_urgent(void);
 
 /* steps.c */
+extern bool shard_is_far_action(QueryDesc *query);
 extern int	shard_depth_of_waiting_action(QueryDesc *query);
 extern void shard_watch_far_action(QueryDesc *query);
 extern void shard_end_far_action(QueryDesc *query);
 
 /* In other folders */
 extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/declarations.c */
+extern bool shard_is_told_of_parted_rows(void); /* shipping/parted.c */
 extern void shard_queue_parted_rows(void);	/* shipping/parted.c */
 extern void shard_await_prepared_parts(void);	/* transaction/snapshots.c */
 

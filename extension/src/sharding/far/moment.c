@@ -12,7 +12,7 @@
  * next level, so they wait (triggers/waiting.c), and from the first call on this shard's do too.
  *
  * The gateway declines the call while a write has reached only some of its shards, for
- * example.  The work then stays in the queue.
+ * example, or if a check would overtake a queued action.  The work then stays in the queue.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -42,7 +42,10 @@ typedef struct Due
 	bool		is_urgent;		/* it can't wait for anything after PostgreSQL's query */
 } Due;
 
-/* For the level of a query.  NO ACTION only raises an error, which isn't worth a call for each row unless a cascade could hide it. */
+/*
+ * For the level of a query.  NO ACTION only raises an error, which isn't worth a call for each row unless a
+ * cascade could hide it.  The rows of a far action are of a later level, whose checks are never early.
+ */
 static const char *
 duties_of(TriggerLevel *level)
 {
@@ -52,7 +55,9 @@ duties_of(TriggerLevel *level)
 	if (!shard_may_call() || !shard_can_keep_triggers())
 		return "";
 	reach = shard_reach_of(level->state->es_plannedstmt);
-	return reach.cannot_wait ? "" : reach.has_second_path ? all : reach.has_user_code ? all + 1 : "";
+	if (reach.cannot_wait || !(reach.has_second_path || reach.has_user_code))
+		return "";
+	return strchr(all, level->is_of_action ? DUTY_ON_DELETE : reach.has_second_path ? DUTY_NO_ACTION : DUTY_RESTRICT);
 }
 
 static void
@@ -72,7 +77,7 @@ note_place(Due *due, Oid table)
 	}
 }
 
-/* PostgreSQL's query has queued this duty in that batch.  An action on a reference table is never due, because its triggers can't wait. */
+/* PostgreSQL's query has queued this duty in that batch.  Nothing is due for a reference table, because its triggers can't wait. */
 void
 shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch)
 {
@@ -84,7 +89,7 @@ shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch)
 
 	if (level != NULL && level->duties == NULL)
 		level->duties = duties_of(level);
-	if (level == NULL || strchr(level->duties, duty) == NULL || (is_action && shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE))
+	if (level == NULL || strchr(level->duties, duty) == NULL || shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE)
 		return;
 	is_urgent = !level->is_waiting || (is_action && shard_reach_of(query->plannedstmt).fires_before);
 	if (level->due == NULL)

@@ -215,8 +215,8 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 	PG_END_TRY();
 }
 
-static bool
-is_action(QueryDesc *query)
+bool
+shard_is_far_action(QueryDesc *query)
 {
 	return unlikely(acting.sql != NULL) && strcmp(query->sourceText, acting.sql) == 0;
 }
@@ -225,7 +225,7 @@ is_action(QueryDesc *query)
 int
 shard_depth_of_waiting_action(QueryDesc *query)
 {
-	return is_action(query) && acting.lets_triggers_wait ? acting.depth : 0;
+	return shard_is_far_action(query) && acting.lets_triggers_wait ? acting.depth : 0;
 }
 
 static void
@@ -249,7 +249,7 @@ write_inside_trigger(PlanState *plan)
 void
 shard_watch_far_action(QueryDesc *query)
 {
-	if (!is_action(query))
+	if (!shard_is_far_action(query))
 		return;
 	acting.write = query->planstate->ExecProcNodeReal;
 	ExecSetExecProcNode(query->planstate, write_inside_trigger);
@@ -259,7 +259,7 @@ shard_watch_far_action(QueryDesc *query)
 void
 shard_end_far_action(QueryDesc *query)
 {
-	if (is_action(query))
+	if (shard_is_far_action(query))
 		SetUserIdAndSecContext(acting.user, acting.security);
 }
 

@@ -39,7 +39,6 @@
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
@@ -114,11 +113,14 @@ queue_for_children(QueryDesc *query, const ForeignKey *key, Duty duty)
 
 static bool decides_shard(const ForeignKey *key);
 
-/* A deferred check has no level.  It is left to the commit's own check of such rows. */
+/*
+ * A deferred check has no level.  It is left to the commit's own check of such rows.  So is the rest of
+ * a pipeline that has parted them, because the gateway can't take the queue between its statements.
+ */
 static bool
 may_be_parted(const ForeignKey *key)
 {
-	return shard_may_have_parted_rows() && shard_own_level() != NULL && shard_can_keep_triggers() &&
+	return shard_is_told_of_parted_rows() && shard_own_level() != NULL && shard_can_keep_triggers() &&
 		shard_rows_of(key->form->conrelid).kind == ROWS_SHARDED && !decides_shard(key);
 }
 
@@ -355,7 +357,7 @@ begin_for_row(QueryDesc *query, ScanDirection *direction)
 {
 	Oid			table = table_of(query, 0);
 	Oid			parent = missed_in;
-	bool		is_of_far = shard_is_in_far_key(table) || shard_may_have_parted_rows();
+	bool		is_of_far = shard_is_in_far_key(table) || shard_is_told_of_parted_rows();
 	const char *conditions = is_of_far || shard_expects_lookup() || is_validating_rows() ?
 		after(query->sourceText, psprintf("SELECT 1 FROM %s x WHERE ", shard_quoted_table(table))) : NULL;
 	bool		is_lookup = conditions != NULL && conditions[0] == '"';
@@ -403,7 +405,7 @@ shard_begin_key_query(QueryDesc *query, ScanDirection *direction, uint64 *count)
 {
 	if (likely(query != started))
 		return NULL;
-	if (query->params != NULL && (shard_has_far_keys() || shard_may_have_parted_rows() || shard_expects_lookup() || is_validating_rows()))
+	if (query->params != NULL && (shard_has_far_keys() || shard_is_told_of_parted_rows() || shard_expects_lookup() || is_validating_rows()))
 		return begin_for_row(query, direction);
 	if (query->params == NULL && after(query->sourceText, "SELECT fk.\"") != NULL && is_shard())
 		return begin_join(query, count);

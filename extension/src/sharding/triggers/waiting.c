@@ -209,7 +209,8 @@ can_wait(const Trigger *trigger)
 		trigger->tgoldtable != NULL || trigger->tgnewtable != NULL)
 		return false;
 	return !trigger->tgisinternal || trigger->tgdeferrable || RI_FKey_trigger_type(trigger->tgfoid) != RI_TRIGGER_NONE ||
-		shard_is_link_trigger(trigger, "child") || shard_is_link_trigger(trigger, "parent") || shard_is_link_trigger(trigger, "far child");
+		shard_is_link_trigger(trigger, "child") || shard_is_link_trigger(trigger, "parent") ||
+		shard_is_link_trigger(trigger, "followed") || shard_is_link_trigger(trigger, "far child");
 }
 
 /* PostgreSQL finds the functions of a table's triggers in the same way. */
@@ -278,7 +279,7 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	int			action_depth = shard_depth_of_waiting_action(query);
 	bool		waits = action_depth > 0 || shard_part_must_wait(query);
 
-	if (likely(!waits && !shard_has_far_keys() && !shard_may_have_parted_rows()))
+	if (likely(!waits && !shard_has_far_keys() && !shard_is_told_of_parted_rows()))
 	{
 		override_variable(level, NULL);
 		return;
@@ -286,7 +287,7 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	override_variable(level, new_level(query->estate, action_depth > 0 ? action_depth : shard_trigger_depth() + 1, first_batch));
 	level->is_waiting = waits;
 	level->fires_own = !waits;
-	level->is_of_action = action_depth > 0;
+	level->is_of_action = shard_is_far_action(query);
 	if (waits)
 		let_rows_wait(query->estate);
 }

@@ -46,7 +46,8 @@ export async function runEach(
   const { transactions } = reply.context;
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
-  const mark = await markForParts(await holdForWrite(reply.context, inOrder(scope.map, shards), guards));
+  const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
+  const mark = await markForParts(reply.work, members);
   const request = reply.request(false, { text: reply.work.text + mark });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
@@ -207,7 +208,7 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
   for (const shard of deal.inRuns && shards.length > 1 ? new Set(shards) : []) {
     members.push(await reply.context.transactions.enter(shard, guards));
   }
-  const ending = await markForParts(members);
+  const ending = await markForParts(reply.work, members);
   const mark = (text: string): string => (ending === "" ? asPart(text) : text + ending);
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {

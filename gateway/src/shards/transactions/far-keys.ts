@@ -215,11 +215,24 @@ async function convert(
 
 /** Whether the work can be done while its statement is running. A snapshot for the whole transaction can't be extended then. */
 export async function canSettleDue(
-  { transactions, names }: Context,
+  { client, transactions, names }: Context,
   transaction: Transaction,
   asker: ShardSession,
-  { needsKeys, places }: Due,
+  { batches, needsKeys, places }: Due,
 ): Promise<boolean> {
+  // Without far keys the fast path takes pipelines, whose later statements would overtake the triggers that wait.
+  if (client.lent && names.map.hasFarKeys !== true) {
+    return false;
+  }
+  const isDue = ({ from, number }: FarWork): boolean => from === asker.shard && batches.includes(number);
+  const { farWork } = transaction.reports;
+  // An action that was left in the queue may remove the children that a check would find.
+  if (
+    farWork.some((work) => "du".includes(work.duty) && !isDue(work)) &&
+    farWork.some((work) => "rn".includes(work.duty) && isDue(work))
+  ) {
+    return false;
+  }
   const members: ShardSession[] = [];
   for (const shard of inOrder(names.map, [
     ...new Set([...places, ...(needsKeys ? names.map.keyShards : [])]),

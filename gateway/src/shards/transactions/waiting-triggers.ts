@@ -32,8 +32,11 @@ let writes = 0;
  * Returns what must follow the text of each part of one write, see extension/src/sharding/triggers/parts.c. The semicolon
  * keeps the comment out of pg_stat_statements.
  */
-export async function markForParts(members: readonly ShardSession[]): Promise<string> {
-  return members.length > 1 && (await letTriggersWait(members))
+export async function markForParts(
+  { hasRest }: { readonly hasRest?: boolean },
+  members: readonly ShardSession[],
+): Promise<string> {
+  return hasRest !== true && members.length > 1 && (await letTriggersWait(members))
     ? `\n;\n/* quorate: a part of write ${++writes} */`
     : "";
 }
