@@ -34,7 +34,9 @@ export async function holdAt(pid: number, ...functions: readonly string[]): Prom
     await closed;
   };
   const steps = functions.flatMap((name) => [`tbreak ${name}`, "continue"]);
-  gdb.stdin.write(["set confirm off", "handle all nostop noprint pass", ...steps, ""].join("\n"));
+  // "all" leaves out SIGINT, by which PostgreSQL 17 asks for a checkpoint.
+  const signals = ["all", "SIGINT"].map((which) => `handle ${which} nostop noprint pass`);
+  gdb.stdin.write(["set confirm off", ...signals, ...steps, ""].join("\n"));
   await until(/Continuing/);
   return {
     reached: () => until(new RegExp(`Temporary breakpoint ${functions.length}(\\.\\d+)?, `)),

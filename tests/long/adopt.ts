@@ -233,11 +233,13 @@ await t.test("a running primary", async (t) => {
     );
     t.match(first.output, /^copying /m, "the promoted copy is not used again");
     t.match(await on.sql(1, "select 1", "shop").catch(messageOf), /not currently accepting connections/);
-    for (const login of ["shop:shop", "admin:secret"]) {
-      const url = on.url(1, login, "postgres");
-      await on.until("a refusal in the database postgres", async () =>
-        /not currently accepting connections/.test(await refusal(url)),
-      );
+    for (const [user, password] of Object.entries({ shop: "shop", admin: "secret" })) {
+      // The gateway keeps its client waiting, so the server's refusal shows only in the log.
+      const refused = new RegExp(`"user":"${user}","database":"postgres".*not currently accepting`);
+      await on.until(`the refusal of ${user} in the database postgres`, async () => {
+        void refusal(on.url(1, `${user}:${password}`, "postgres"));
+        return refused.test(first.output);
+      });
     }
     const closed = await on.run(1, ["status", "--check"]);
     t.comment(closed.output);
