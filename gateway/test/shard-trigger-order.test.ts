@@ -176,7 +176,11 @@ test("the order of triggers", async (t) => {
        create table g (k int not null, c2 int references c2 on delete cascade, c1 int references c1 on delete restrict)`,
     ]);
     const keys = [far("c2", "top"), far("c1", "top"), far("g", "c2"), far("g", "c1")];
-    await place(t, ...["top", "c2", "c1", "g"].map((table) => `shard_table('${table}', 'k')`), "reference_table('r')");
+    await place(
+      t,
+      ...["top", "c2", "c1", "g"].map((table) => `shard_table('${table}', 'k')`),
+      "reference_table('r')",
+    );
     t.equal(await errorsOf(`select ${keys}`), "");
     await same(t, [
       "alter table r add foreign key (owner) references top on delete cascade, add foreign key (creator) references top",
