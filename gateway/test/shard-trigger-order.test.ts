@@ -58,10 +58,9 @@ test("the order of triggers", async (t) => {
     await same(t, [
       "create table lines (o int not null references orders on update cascade on delete cascade, product int references products)",
       trigger("before update or delete on orders for each row", "null"),
-      // Of four keys, two share a shard. Each order with an odd id takes the place of one with lines.
+      // The keys 2 and 3 share a shard, and so do 4 and 5. Each order with an odd id takes the place of one with lines.
       `insert into products values (7);
-       insert into orders select k, 100 * a + 10 * b + n, 7 from generate_series(1, 4) a, generate_series(1, 4) b,
-         lateral (values (a, 2), (b, 3)) v (k, n) order by 2`,
+       insert into orders values (2, 12, 7), (3, 13, 7), (4, 22, 7), (5, 23, 7), (1, 32, 7)`,
       "insert into lines select id, 7 from orders where id % 2 = 0",
       "update orders set id = id - 1",
       "select * from lines order by 1",

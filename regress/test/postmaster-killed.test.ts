@@ -6,7 +6,11 @@ import { test } from "tap";
 test("whoever waits for a lock of a process that has left ends, too", async (t) => {
   const cluster = await threeNodes(t);
   const leader = cluster.node("n1");
-  const [watcher, vacuuming, checkpointing] = [await leader.connect(), await leader.connect(), await leader.connect()];
+  const [watcher, vacuuming, checkpointing] = [
+    await leader.connect(),
+    await leader.connect(),
+    await leader.connect(),
+  ];
   const isBefore18 = Number(await leader.value("show server_version_num")) < 180_000;
   const untilSeen = (condition: string) =>
     poll(
@@ -28,7 +32,11 @@ test("whoever waits for a lock of a process that has left ends, too", async (t) 
   // … and which each new session needs.
   const late = leader.connect();
   // PostgreSQL 17 doesn't list a session that is starting, but it lists the checkpointer, which needs that lock, too.
-  const ended = Promise.allSettled([vacuum, late, ...(isBefore18 ? [checkpointing.query("checkpoint")] : [])]);
+  const ended = Promise.allSettled([
+    vacuum,
+    late,
+    ...(isBefore18 ? [checkpointing.query("checkpoint")] : []),
+  ]);
   await untilSeen("wait_event = 'RelationMapping'");
 
   const processes = descendants(leader.pid());
