@@ -194,6 +194,27 @@ test("the order of triggers", async (t) => {
     ]);
   });
 
+  await t.test("a value that a parent on another shard gives up is reused only in a later statement", async (t) => {
+    await same(t, [
+      `create table elder (k int not null, id int primary key);
+       create table heir (k int not null, elder int references elder on update cascade)`,
+    ]);
+    await place(t, "shard_table('elder', 'k')", "shard_table('heir', 'k')");
+    t.equal(await errorsOf(`select ${far("heir", "elder")}`), "");
+    await same(t, [
+      trigger("before update on elder for each row", "null"),
+      "insert into elder values (1, 2), (2, 1); insert into heir values (1, 2), (2, 1)",
+    ]);
+    t.match(await errorsOf("update elder set id = id + 1"), /0A000/);
+    await same(t, [
+      "begin",
+      "update elder set id = 3 where k = 1",
+      "update elder set id = 2 where k = 2",
+      "commit",
+      "select * from heir order by 1",
+    ]);
+  });
+
   await t.test("a parent that has left its children still acts on them", async (t) => {
     await same(t, [
       `create table q (k int not null, id int primary key);

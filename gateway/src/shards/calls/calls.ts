@@ -322,7 +322,10 @@ export class Calls implements CallListener {
       const { from, number } = due === undefined ? (work.cause ?? work) : work;
       return from === asker.shard && (due?.batches.includes(number) ?? number >= Number(farFrom));
     };
-    const putBack = transaction.reports.setAside((due ?? farFrom) === undefined ? undefined : isOwn);
+    const putBack = transaction.reports.setAside(
+      (due ?? farFrom) === undefined ? undefined : isOwn,
+      due !== undefined,
+    );
     try {
       const run = async (): Promise<End> => {
         if (due !== undefined) {

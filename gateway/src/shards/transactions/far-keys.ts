@@ -256,7 +256,10 @@ export async function settleDue(
   const { reports } = transaction;
   for (const work of reports.takeFarWork(() => true)) {
     const batch = await take(context, work);
-    await (batch && (batch.duty === "n" ? check(context, batch) : act(context, transaction, batch, "write")));
+    if (batch !== undefined) {
+      checkNotReused(reports.parentValues, batch);
+      await (batch.duty === "n" ? check(context, batch) : act(context, transaction, batch, "write"));
+    }
   }
   await probePostponed(context);
   await runErrands(context);
@@ -269,7 +272,6 @@ export async function settleDue(
  */
 export async function settleFarKeys(context: Context, hasPassed = false): Promise<void> {
   const transaction = context.transactions.current;
-  const seen = new Map<string, ShardName>();
   const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
   const hasTriggers = ({ duty }: FarWork): boolean => "at".includes(duty);
   for (let round = 0; transaction?.phase === "open" && transaction.hasFarWork; round++) {
@@ -282,7 +284,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
       await (hasTriggers(work) && fire(context, transaction, work, level));
       const batch = hasTriggers(work) ? undefined : await take(context, work);
       if (batch !== undefined) {
-        checkNotReused(seen, batch);
+        checkNotReused(transaction.reports.parentValues, batch);
         try {
           await (isAction(batch) ? act(context, transaction, batch, "act") : check(context, batch));
           await (batch.crosses && convert(context, transaction, batch, hasPassed));
@@ -296,6 +298,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     await probePostponed(context);
     await runErrands(context);
   }
+  transaction?.reports.parentValues.clear();
 }
 
 /** The client hears that its statement is complete only if the foreign keys hold. */

@@ -131,6 +131,8 @@ export class Reports {
   readonly parentless = new Set<ShardName>();
   /** What a failed statement has left here does no harm, because the rollback removes it from its shard. */
   #farWork: FarWork[] = [];
+  /** The old and new values of parents that the present statement has changed, each with its shard (far-keys.ts). */
+  #parentValues = new Map<string, ShardName>();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
   #unsettled: Unsettled | undefined;
@@ -266,6 +268,10 @@ export class Reports {
     return this.#farWork;
   }
 
+  get parentValues(): Map<string, ShardName> {
+    return this.#parentValues;
+  }
+
   /** All far work that is left stems from this batch. */
   noteCause(cause: Pick<FarWork, "from" | "number">): void {
     this.#farWork = this.#farWork.map((work) => ({ ...work, cause }));
@@ -299,19 +305,23 @@ export class Reports {
     )?.[0];
   }
 
-  /** A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work. */
-  setAside(isOwn?: (work: FarWork) => boolean): () => void {
+  /**
+   * A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work.
+   * `isDue`: that work is a part of the calling statement.
+   */
+  setAside(isOwn?: (work: FarWork) => boolean, isDue = false): () => void {
     const ownWork = isOwn === undefined ? [] : this.takeFarWork(isOwn);
     const farWork = this.#farWork;
     this.#farWork = ownWork;
-    const own = [this.#dealt, this.#worded, this.#fired] as const;
+    const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues] as const;
+    this.#parentValues = isDue ? this.#parentValues : new Map();
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
     const relocating = this.relocating.splice(0);
     [this.#dealt, this.#fired] = [new Map(), new Map()];
     this.#worded = undefined;
     this.postponed.clear();
     return () => {
-      [this.#dealt, this.#worded, this.#fired] = own;
+      [this.#dealt, this.#worded, this.#fired, this.#parentValues] = own;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));
@@ -341,5 +351,6 @@ export class Reports {
     this.loadedLinks.length = 0;
     this.relocating.length = 0;
     this.#fired.clear();
+    this.#parentValues.clear();
   }
 }
