@@ -298,7 +298,7 @@ t.test("exit_on_error ends a session for its own errors only", async (t) => {
   for (const text of ["listen a", "notify a", "do $$ begin notify a; commit; end $$", "unlisten a"]) {
     await t.resolves(client.query(text), text);
   }
-  await t.rejects(client.query("select 1 / 0"), { severity: "FATAL" });
+  t.has(await client.query("select 1 / 0").catch((error: unknown) => error), { severity: "FATAL" });
 });
 
 t.test("a client that uses the hub's setting leaves no channel to the next client", async (t) => {

@@ -194,7 +194,7 @@ test("the order of triggers", async (t) => {
     ]);
   });
 
-  await t.test("a value that a parent on another shard gives up is reused only in a later statement", async (t) => {
+  await t.test("only a later statement can reuse the id of a parent on another shard", async (t) => {
     await same(t, [
       `create table elder (k int not null, id int primary key);
        create table heir (k int not null, elder int references elder on update cascade)`,
