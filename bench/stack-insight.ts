@@ -26,8 +26,11 @@ export type InsightStage = {
 
 export type InsightLoad = {
   readonly title: string;
-  readonly builtin: string;
-  readonly mode: "prepared" | "simple";
+  /** Of pgbench. */
+  readonly args: readonly string[];
+  /** In one transaction. */
+  readonly statements: number;
+  readonly mode: "prepared" | "simple" | "unnamed";
   readonly clients: number;
 };
 
@@ -74,7 +77,7 @@ async function sample(stage: InsightStage, leader: pg.Client, load: InsightLoad)
     pgbench,
     url: side.urls.leader,
     countCpu: () => countCpu(side.cgroup),
-    args: [`--builtin=${load.builtin}`, `--protocol=${load.mode}`],
+    args: load.args,
     clients: load.clients,
     // Switching takes time too, and much of it on a busy machine.
     seconds: 10 * (warmUp + rounds * seconds),
@@ -118,10 +121,9 @@ function checkSwitch(samples: readonly Sample[], load: InsightLoad, atGateways: 
     throw new Error(`pg_stat_statements has counted ${callsOn} calls while on, and ${callsOff} while off`);
   }
   // Gateways are asked only at the end, so their count includes a part of the pauses between the turns.
-  const statements = load.builtin === "tpcb-like" ? 7 : 1;
   const seconds = sum(samples.map((each) => each.seconds));
   const spanSeconds = ((samples.at(-1)?.fromMs ?? 0) - (samples[0]?.fromMs ?? 0)) / 1_000 + turnSeconds;
-  const share = atGateways / ((statements * (on + off) * spanSeconds) / seconds);
+  const share = atGateways / ((load.statements * (on + off) * spanSeconds) / seconds);
   if (!(share > 0.25 && share < 0.8)) {
     throw new Error(`the gateways have counted ${figure(100 * share)} % of the statements, instead of half`);
   }

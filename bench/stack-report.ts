@@ -10,7 +10,7 @@ type Figure = (turn: Turn<Cpu>) => number;
 
 export const throughput: Figure = ({ transactions, seconds }) => transactions / seconds;
 const p50: Figure = ({ p50Ms }) => p50Ms;
-const p99: Figure = ({ p99Ms }) => p99Ms;
+export const p99: Figure = ({ p99Ms }) => p99Ms;
 const proxyCpu: Figure = ({ cpu, transactions }) => cpu.proxy / transactions;
 const backendCpu: Figure = ({ cpu, transactions }) => cpu.backends / transactions;
 const allCpu: Figure = ({ cpu, transactions }) => totalOf(cpu) / transactions;

@@ -21,6 +21,9 @@ export type StockPrograms = {
   readonly versions: string;
 };
 
+/** Patroni's profile `frozen` keeps its lease for several times as long, which leaves room for a repeated turn. */
+export const longestFreezeSeconds = 120;
+
 /** Stock gets the values that our leader has chosen for this machine. */
 const sharedSettings = [
   ...["shared_buffers", "effective_cache_size", "maintenance_work_mem", "work_mem", "max_connections"],
@@ -54,7 +57,7 @@ export async function startStock(test: Teardown, programs: StockPrograms, ours: 
     bin: programs.bin,
     nodes: 3,
     etcdMembers: 3,
-    profile: "defaults",
+    profile: "frozen",
     quorum: true,
     initdb: ["--encoding=UTF8", "--data-checksums", "--no-sync", ...initdbLocale()],
     parameters: {

@@ -20,17 +20,23 @@ import { count, counts, runBenchmark, someOf } from "./lib/program.ts";
 import { type Turn, takeTurn } from "./lib/turn.ts";
 import { compareInsight } from "./stack-insight.ts";
 import { startQuorate } from "./stack-quorate.ts";
-import { type Line, loadTables, type Pair, ratioOf, throughput } from "./stack-report.ts";
+import { type Line, loadTables, type Pair, p99, ratioOf, throughput } from "./stack-report.ts";
 import { ask, type Side, untilArchived, untilReplayed } from "./stack-side.ts";
-import { startStock, stockPrograms } from "./stack-stock.ts";
+import { longestFreezeSeconds, startStock, stockPrograms } from "./stack-stock.ts";
 
 const loads = {
-  tpcb: { title: "TPC-B", builtin: "tpcb-like", clients: [1, 8, 32] },
-  read: { title: "point reads", builtin: "select-only", clients: [1, 32] },
+  tpcb: { title: "TPC-B", script: "--builtin=tpcb-like", statements: 7, clients: [1, 8, 32] },
+  read: { title: "point reads", script: "--builtin=select-only", statements: 1, clients: [1, 32] },
+  web: {
+    title: "a web request",
+    script: `--file=${import.meta.dirname}/web-request.sql`,
+    statements: 8,
+    clients: [8],
+  },
 } as const;
-const loadNames = ["tpcb", "read"] as const;
+const loadNames = ["tpcb", "read", "web"] as const;
 const modes = ["prepared", "simple"] as const;
-const cases = ["leader", "follower", "far", "control", "status"] as const;
+const cases = ["leader", "follower", "far", "latency", "control", "status"] as const;
 const caseTitles = { leader: "", follower: ", at a follower's gateway", far: ", followers 1 ms away" };
 
 type Options = {
@@ -41,6 +47,7 @@ type Options = {
   readonly rounds: number;
   readonly seconds: number;
   readonly warmUp: number;
+  readonly latencySeconds: number;
   readonly controlSeconds: number;
   readonly rate: number;
   readonly scale: number;
@@ -51,40 +58,50 @@ type Options = {
 type Load = {
   readonly where: keyof typeof caseTitles;
   readonly load: (typeof loadNames)[number];
-  readonly mode: (typeof modes)[number];
+  /** `unnamed` parses each statement anew in the extended protocol, as node-postgres does. */
+  readonly mode: (typeof modes)[number] | "unnamed";
   readonly clients: number;
+  /** Transactions a second. Without it, the clients send as many as they can. */
+  readonly rate?: number;
 };
 
 type Stage = {
   readonly ours: Side;
   readonly stock: Side;
   readonly pgbench: string;
+  readonly scale: number;
   /** What each side's `leadership` said at first. */
   readonly leaders: ReadonlyMap<Side, string>;
   readonly far: FarPorts | undefined;
 };
 
-/** Patroni renews its lease of 30 s every 10 s, so it can't be frozen for much longer. */
-const longestTurnSeconds = 12;
+const scriptOf = ({ load, mode, rate }: Load, scale: number): string[] => [
+  loads[load].script,
+  `--protocol=${mode === "unnamed" ? "extended" : mode}`,
+  ...(load === "web" ? [`--scale=${scale}`] : []),
+  ...(rate === undefined ? [] : [`--rate=${rate}`]),
+];
 
 const say = (text: string): void =>
   console.error(`[${(performance.now() / 1_000).toFixed(0).padStart(4)} s] ${text}`);
 
 /** Only the first of the modes is used away from the leader, and only commits wait for far followers. */
 function plan(options: Options): Load[] {
-  return (["leader", "follower", "far"] as const)
+  const modesOf = (where: Load["where"], load: Load["load"]): readonly Load["mode"][] =>
+    load === "web" ? ["unnamed"] : options.modes.slice(0, where === "leader" ? undefined : 1);
+  const unlimited = (["leader", "follower", "far"] as const)
     .filter((where) => options.cases.includes(where))
     .flatMap((where) =>
-      options.modes
-        .slice(0, where === "leader" ? undefined : 1)
-        .flatMap((mode) =>
-          options.loads
-            .filter((load) => where !== "far" || load === "tpcb")
-            .flatMap((load) =>
-              (options.clients ?? loads[load].clients).map((clients) => ({ where, load, mode, clients })),
-            ),
+      options.loads
+        .filter((load) => where !== "far" || load === "tpcb")
+        .flatMap((load) =>
+          modesOf(where, load).flatMap((mode) =>
+            (options.clients ?? loads[load].clients).map((clients) => ({ where, load, mode, clients })),
+          ),
         ),
     );
+  const limited: Load = { where: "leader", load: "web", mode: "unnamed", clients: 8, rate: options.rate };
+  return options.cases.includes("latency") ? [...unlimited, limited] : unlimited;
 }
 
 async function checkLeader({ leaders }: Stage, side: Side): Promise<void> {
@@ -104,6 +121,13 @@ async function giveMachineTo(stage: Stage, side: Side): Promise<number[]> {
   return untilReplayed(side);
 }
 
+/** A light load meets a checkpoint and a full WAL segment only every few minutes, so each turn is given one of each. */
+async function checkpointAfter(side: Side, seconds: number): Promise<void> {
+  await delay(seconds * 1_000);
+  await ask(side, "checkpoint");
+  await ask(side, "select pg_switch_wal()");
+}
+
 async function turnOf(
   stage: Stage,
   side: Side,
@@ -114,22 +138,23 @@ async function turnOf(
   const ports = await giveMachineTo(stage, side);
   await stage.far?.choose(each.where === "far" ? ports : []);
   const delayedBefore = stage.far?.packets() ?? 0;
-  const turn = await takeTurn({
-    pgbench: stage.pgbench,
-    url: side.urls[each.where === "follower" ? "follower" : "leader"],
-    countCpu: () => countCpu(side.cgroup),
-    args: [`--builtin=${loads[each.load].builtin}`, `--protocol=${each.mode}`],
-    clients: each.clients,
-    seconds,
-  });
+  const [turn] = await Promise.all([
+    takeTurn({
+      pgbench: stage.pgbench,
+      url: side.urls[each.where === "follower" ? "follower" : "leader"],
+      countCpu: () => countCpu(side.cgroup),
+      args: scriptOf(each, stage.scale),
+      clients: each.clients,
+      seconds,
+    }),
+    each.rate === undefined ? undefined : checkpointAfter(side, seconds / 2),
+  ]);
   if (String(await untilReplayed(side)) !== String(ports)) {
     // After a long freeze, a replication connection may time out just when the turn begins.
     if (isRepeated) {
       throw new Error(`a follower of ${side.name} reconnected in two turns in a row, so the run is void`);
     }
     say(`a follower of ${side.name} reconnected, so the turn is repeated`);
-    // The other side must not stay frozen for two turns.
-    await giveMachineTo(stage, side === stage.ours ? stage.stock : stage.ours);
     return turnOf(stage, side, each, seconds, true);
   }
   if (turn.cpu.proxy === 0 || turn.cpu.backends === 0) {
@@ -158,18 +183,23 @@ async function compareLoads(stage: Stage, options: Options): Promise<Line[]> {
     if (!warm.has(entry)) {
       warm.add(entry);
       say(`warming up: ${entry}`);
-      await pairOf(stage, { ...each, clients: 32 }, options.warmUp);
+      await pairOf(
+        stage,
+        { where: each.where, load: each.load, mode: each.mode, clients: 32 },
+        options.warmUp,
+      );
     }
+    const isLimited = each.rate !== undefined;
     const pairs: Pair[] = [];
     for (let round = 0; round < options.rounds; round++) {
-      pairs.push(await pairOf(stage, each, options.seconds));
+      pairs.push(await pairOf(stage, each, isLimited ? options.latencySeconds : options.seconds));
     }
     const clients = `${each.clients} ${each.clients === 1 ? "client" : "clients"}`;
     const line = {
-      title: `${loads[each.load].title}, ${each.mode}, ${clients}${caseTitles[each.where]}`,
+      title: `${loads[each.load].title}, ${each.mode}, ${isLimited ? `${each.rate} a second` : clients}${caseTitles[each.where]}`,
       pairs,
     };
-    say(`${line.title}: throughput ${ratioOf(line, throughput)}`);
+    say(`${line.title}: throughput ${ratioOf(line, throughput)}, p99 ${ratioOf(line, p99)}`);
     lines.push(line);
   }
   return lines;
@@ -279,8 +309,9 @@ async function measureInsight(test: Teardown, options: Options): Promise<void> {
   await untilFirstBackup(ours.cluster);
   await fill(ours, pgbench, options.scale);
   const lines = plan({ ...options, cases: ["leader"], clients: options.clients ?? [8] }).map((each) => ({
-    ...each,
     ...loads[each.load],
+    mode: each.mode,
+    args: scriptOf(each, options.scale),
     clients: each.clients,
   }));
   const { rounds, seconds, warmUp } = options;
@@ -291,8 +322,10 @@ async function measureInsight(test: Teardown, options: Options): Promise<void> {
 }
 
 async function measure(test: Teardown, options: Options): Promise<void> {
-  if (Math.max(options.seconds, options.warmUp) > longestTurnSeconds) {
-    throw new Error(`a turn can take at most ${longestTurnSeconds} s, or the frozen Patroni loses its lease`);
+  if (Math.max(options.seconds, options.warmUp, options.latencySeconds) > longestFreezeSeconds) {
+    throw new Error(
+      `a turn can take at most ${longestFreezeSeconds} s, or the frozen Patroni loses its lease`,
+    );
   }
   await ensurePostgres();
   const programs = await stockPrograms();
@@ -319,7 +352,7 @@ async function measure(test: Teardown, options: Options): Promise<void> {
     [ours as Side, await ours.leadership()],
     [stock, await stock.leadership()],
   ]);
-  const stage: Stage = { ours, stock, pgbench, leaders, far };
+  const stage: Stage = { ours, stock, pgbench, scale: options.scale, leaders, far };
   const [server] = await ask<{ server_version: string }>(stock, "show server_version");
   console.log(
     `${availableParallelism()} cores, PostgreSQL ${server?.server_version}, ${programs.versions}. ` +
@@ -343,18 +376,26 @@ const options = new Command("npm run bench -- stack")
   )
   .option(
     "--cases <list>",
-    "leader and follower: where clients enter; far: followers 1 ms away; control: the control plane's CPU; status",
+    "leader and follower: where clients enter; far: followers 1 ms away; latency: a web request at a fixed rate; control: the control plane's CPU; status",
     someOf(cases),
     [...cases],
   )
-  .option("--loads <list>", "pgbench's TPC-B and its point reads", someOf(loadNames), [...loadNames])
-  .option("--modes <list>", "the cases follower and far use only the first", someOf(modes), [...modes])
-  .option("--clients <list>", "(default: 1,8,32 for tpcb and 1,32 for read)", counts)
+  .option("--loads <list>", "pgbench's TPC-B, its point reads, and a web request", someOf(loadNames), [
+    ...loadNames,
+  ])
+  .option(
+    "--modes <list>",
+    "of pgbench's loads; the cases follower and far use only the first",
+    someOf(modes),
+    [...modes],
+  )
+  .option("--clients <list>", "(default: 1,8,32 for tpcb, 1,32 for read and 8 for web)", counts)
   .option("--rounds <count>", "pairs of turns for each line", count, 3)
   .option("--seconds <count>", "measured in each turn", count, 2)
   .option("--warm-up <seconds>", "for each load and entry", count, 8)
+  .option("--latency-seconds <count>", "measured in each turn of the case latency", count, 30)
   .option("--control-seconds <count>", "under load, and again at rest", count, 20)
-  .option("--rate <count>", "transactions a second in the case control", count, 200)
+  .option("--rate <count>", "transactions a second in the cases latency and control", count, 150)
   .option("--scale <count>", "of pgbench", count, 10)
   .option("--insight", "compare Quorate with itself, with and without its statistics; use 15 rounds or more")
   .option("--keep", "measure nothing: start both sides, print their URLs and processes, and wait")

@@ -19,6 +19,8 @@ import type { PatroniPrograms } from "./patroni-programs.ts";
 export const patroniProfiles = {
   defaults: {},
   fastest: { ttl: 20, loop_wait: 1, retry_timeout: 3, primary_start_timeout: 0 },
+  /** It does the work of the defaults, but keeps its leader while a benchmark freezes it. */
+  frozen: { ttl: 900, retry_timeout: 400 },
 } as const;
 
 export type PatroniOptions = {
