@@ -38,6 +38,8 @@ export type Check = Job & {
   readonly tier: Tier;
   readonly needs: readonly Need[];
   readonly requires: readonly Requirement[];
+  /** The entries of harms.ts that name it. */
+  readonly harms?: readonly string[];
   /** Only a long suite names it. */
   readonly isLong?: boolean;
   /** It is a cluster test for the gate, and its present text hasn't passed ten times in a row. */
@@ -56,6 +58,8 @@ export const timedSuite = { name: "timed", what: "the gate's files with bounds o
 
 const hasTimeBound = (file: string): boolean =>
   /^import \{[^}]*\bassertWithin\b/m.test(readFileSync(path.join(repoRoot, file), "utf8"));
+
+const harmsOf = (name: string): string[] => Object.keys(harms).filter((harm) => harms[harm]?.includes(name));
 
 const timeoutOf = (minutes: number | undefined): Pick<Job, "timeoutMs"> =>
   minutes === undefined ? {} : { timeoutMs: minutes * 60_000 };
@@ -111,7 +115,7 @@ function withAdmission(check: Check, admitted: Table<string>): Check {
   if (file === undefined || !isClusterTest || !isInGate(check) || admitted[name] === textHash(file)) {
     return check;
   }
-  const stays = name in admitted || Object.values(harms).flat().includes(name);
+  const stays = name in admitted || harmsOf(name).length > 0;
   return { ...check, owesTenRuns: true, tier: stays ? check.tier : "rotation" };
 }
 
@@ -183,5 +187,5 @@ export function tableOfChecks(admitted = readTable<string>(path.join(repoRoot, a
   return [...byName.values()]
     .map(withMinor)
     .flatMap(withTimedRun)
-    .map((check) => withAdmission(check, admitted));
+    .map((check) => withAdmission({ ...check, harms: harmsOf(check.name) }, admitted));
 }

@@ -68,7 +68,7 @@ const defaults: PoolOptions = {
 };
 
 /** A case that is skipped with this reason belongs to a larger size of its file, which is a check of its own. */
-const inOtherCheck = /^(only )?in the suite /;
+export const inOtherCheck = /^(only )?in the suite /;
 
 function totalsOf({ format = "tap" }: Job, outcome: Outcome): Totals {
   if (format === "exit-code") {

@@ -4,6 +4,7 @@ import { Worker } from "node:worker_threads";
 import { messageOf } from "@quorate/common";
 import type { Check } from "./checks.ts";
 import { type Costs, costOf } from "./costs.ts";
+import { gapsOf } from "./gaps.ts";
 import { isPartlyIdle } from "./idle.ts";
 import type { Need, Requirement } from "./needs.ts";
 import { digestOf, type Job, type JobResult, type PoolOptions, runJobs } from "./pool.ts";
@@ -23,7 +24,12 @@ export interface Surroundings {
   print(text: string): void;
 }
 
-export type Summary = { readonly totals: Totals; readonly isInterrupted: boolean };
+export type Summary = {
+  readonly totals: Totals;
+  readonly isInterrupted: boolean;
+  /** The run lacks something that gaps.ts names. */
+  readonly hasGaps: boolean;
+};
 
 const stopSignals = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 
@@ -131,13 +137,14 @@ const totalsOf = (results: readonly JobResult[]): Totals =>
 
 /**
  * A failed check doesn't keep the rest from running, and never runs again. The last lines name the failures, and the very
- * last is `N passed, N failed`, which counts assertions.
+ * last is `N passed, N failed`, which counts assertions, and the gaps that are failures.
  */
 export async function runStages(plan: RunPlan, around: Surroundings): Promise<Summary> {
   const prepare = preparer(around);
   const all: JobResult[] = [];
   const summary: string[] = [];
   let isInterrupted = false;
+  let undone = 0;
   for (const planned of plan.stages) {
     const isOut = ({ name }: Check) => all.some((each) => each.name === name && each.result !== "passed");
     const stage = { ...planned, checks: planned.checks.filter((check) => !isOut(check)) };
@@ -156,6 +163,7 @@ export async function runStages(plan: RunPlan, around: Surroundings): Promise<Su
       `${stage.what}: ${done} of ${stage.checks.length} ran (${seconds} s, ${processorSeconds} s of CPU)${rest}`,
     );
     all.push(...results);
+    undone += stage.checks.length - done;
   }
   for (const [reason, each] of Map.groupBy(
     all.flatMap(({ skipped }) => skipped),
@@ -167,7 +175,10 @@ export async function runStages(plan: RunPlan, around: Surroundings): Promise<Su
   for (const { name, output } of all.filter(({ result }) => result === "failed")) {
     summary.push(`failed: ${name}`, ...failureLines(output).map((line) => `    ${line}`));
   }
-  const totals = totalsOf(all);
+  const chosen = plan.stages.flatMap(({ checks }) => checks);
+  const gaps = gapsOf(chosen, all, undone);
+  summary.push(...gaps.flatMap(({ lines }) => lines));
+  const totals = add(totalsOf(all), { passed: 0, failed: gaps.filter(({ isFailure }) => isFailure).length });
   around.print(`\n${[...summary, `${totals.passed} passed, ${totals.failed} failed`].join("\n")}\n`);
-  return { totals, isInterrupted };
+  return { totals, isInterrupted, hasGaps: gaps.length > 0 };
 }

@@ -114,12 +114,15 @@ export async function runChecks(argv: readonly string[], site: Site): Promise<nu
     }
   };
   await site.prepare();
-  const { totals, isInterrupted } = await runStages(plan, { ...site, costs, printed, ended });
+  const { totals, isInterrupted, hasGaps } = await runStages(plan, { ...site, costs, printed, ended });
   if (plan.repeats && plan.stages[0]?.checks.some(({ name }) => passes.get(name) !== runsInARow)) {
     return 1;
   }
   // Unless it resumes earlier work, a run that has tested nothing is a failure.
-  return totals.failed === 0 && (totals.passed > 0 || plan.resumes) && !isInterrupted ? 0 : 1;
+  if (totals.failed > 0 || (totals.passed === 0 && !plan.resumes) || isInterrupted) {
+    return 1;
+  }
+  return hasGaps ? verdictCodes.onlySkipped : 0;
 }
 
 /**

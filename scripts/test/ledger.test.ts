@@ -6,6 +6,7 @@ import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
 import { admittedPath, type Check, textHash } from "../lib/checks.ts";
 import { costsPath } from "../lib/costs.ts";
+import { hostLimits } from "../lib/host-limits.ts";
 import { type Entry, readTable, resultsPath, writeTable } from "../lib/ledger.ts";
 import { runChecks, type Site } from "../lib/run-tests.ts";
 
@@ -194,7 +195,7 @@ test("an interrupted run has recorded what was done, and the next one goes on", 
   t.same(Object.keys(ledger()), ["first"], "the ledger is written after every check");
   // Only the runner's listener is called, because tap has its own for this signal.
   process.listeners("SIGTERM").at(-1)?.("SIGTERM");
-  t.match(await running, { code: 1, output: /1 of 3 ran .*interrupted/, last: "1 passed, 0 failed" });
+  t.match(await running, { code: 1, output: /1 of 3 ran .*interrupted/, last: "1 passed, 1 failed" });
   t.has(await npmTest("--everything"), { code: 0, ran: "second third" });
 });
 
@@ -222,7 +223,11 @@ test("CI runs the gate and the changed tests, the same before and after a commit
   });
   commit();
   t.equal((await npmTest("--all --list")).output, listed, "neither results nor a commit change the list");
-  t.has(await npmTest("--all --minutes 0"), { code: 0, ran: "gate" }, "a deadline doesn't cut the gate");
+  t.has(
+    await npmTest("--all --minutes 0"),
+    { code: 1, ran: "gate", last: "1 passed, 1 failed" },
+    "a deadline doesn't cut the gate, but the changed tests are missing",
+  );
   t.notOk(existsSync(at(verdictPath)));
 
   writeFileSync(at(".ci/base"), "0123abc\n");
@@ -234,9 +239,46 @@ test("a run ends at its deadline, and starts no check that is known not to fit",
   const clock = { elapsedMs: () => 0 };
   const first = await npmTest("--everything --minutes 0.01", clock);
   t.match(first.output, /stopped slow .*rotation: 0 of 1 ran .*no time for the others/s);
+  t.match(first, {
+    code: 1,
+    output: /\nfailed: the run ended before 1 of its checks did\n0 passed, 1 failed\n$/,
+  });
   t.match(await npmTest("--verdict"), { last: "0 passed, 0 failed, 1 stale, 0 skipped" });
   writeTable(at(costsPath), { slow: [600, 1] });
-  t.notMatch((await npmTest("--everything --minutes 0.01", clock)).output, /slow/);
+  const second = await npmTest("--everything --minutes 0.01", clock);
+  t.notMatch(second.output, /slow/);
+  t.equal(second.code, 1);
+});
+
+test("a run fails if it has skipped the check of a harm, unless no package could have helped", async (t) => {
+  const skipping = (...reasons: string[]): Fake => {
+    const points = reasons.map((reason, at) => `ok ${at + 1} - a case # SKIP ${reason}`);
+    const totals = `# { total: ${reasons.length}, pass: 0, skip: ${reasons.length} }`;
+    return { format: "tap", script: `cat <<'END'\n${[...points, totals].join("\n")}\nEND` };
+  };
+  const noKernel = `${hostLimits.noNamespaces}: permission denied`;
+  const harms = ["I1", "rows are lost"];
+  const { npmTest } = repository(t, {
+    good: { harms },
+    bad: { script: "false" },
+    harmless: skipping("needs helm"),
+    root: { harms, ...skipping("needs root") },
+    java: { harms, requires: ["java"] },
+    kernel: { harms, ...skipping(noKernel, 'only in the suite "larger"') },
+    both: { harms, ...skipping(noKernel, "needs root") },
+  });
+  t.has(await npmTest("good harmless"), { code: 0, last: "1 passed, 0 failed" }, "control");
+  t.match(await npmTest("good root"), {
+    code: 1,
+    output:
+      /\nfailed: root was skipped, but must try I1; rows are lost\n {4}needs root\n1 passed, 1 failed\n$/,
+  });
+  t.has(await npmTest("good java both"), { code: 1, last: "1 passed, 2 failed" });
+  t.match(await npmTest("good kernel"), {
+    code: 3,
+    output: /\nincomplete: kernel was skipped, .*\n {4}network namespaces .*\n1 passed, 0 failed\n$/,
+  });
+  t.has(await npmTest("good kernel bad"), { code: 1 });
 });
 
 test("the last lines name each failed check and its assertion; a failed build is a failure", async (t) => {

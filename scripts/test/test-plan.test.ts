@@ -47,6 +47,11 @@ test("flags choose tiers, and suites choose their files at their size", async (t
   t.throws(() => chosen("--suite", "lint", "--tier", "gate"), /no check matches/);
 });
 
+test("a check knows the harms that it tries", async (t) => {
+  t.same(chosen("regress/test/power-cut.test.ts")[0]?.harms, ["all nodes lose their power"]);
+  t.same(chosen("regress/test/control.test.ts")[0]?.harms, []);
+});
+
 test("a cluster test enters the gate after ten runs, and a debt of them removes none from it", async (t) => {
   const standing = (name: string, admitted: Record<string, string>) => {
     const { tier, owesTenRuns = false } = tableOfChecks(admitted).find((check) => check.name === name) ?? {};

@@ -16,6 +16,7 @@ import {
 import path from "node:path";
 import { promisify } from "node:util";
 import { poll, sendSignal } from "@quorate/common";
+import { hostLimits } from "../../../../scripts/lib/host-limits.ts";
 import type { Teardown } from "../told.ts";
 
 const runFile = promisify(execFile);
@@ -67,7 +68,7 @@ export async function whyNoLab(): Promise<string | undefined> {
     await runFile("ip", ["netns", "exec", probe, "iptables", "-w", "-S"]);
     return undefined;
   } catch (error) {
-    return `network namespaces are not possible here: ${String((error as { stderr?: string }).stderr ?? error).trim()}`;
+    return `${hostLimits.noNamespaces}: ${String((error as { stderr?: string }).stderr ?? error).trim()}`;
   } finally {
     if (existsSync(`/run/netns/${probe}`)) {
       await runFile("ip", ["netns", "del", probe]);

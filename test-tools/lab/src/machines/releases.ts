@@ -4,6 +4,7 @@ import path from "node:path";
 import { messageOf, run } from "@quorate/common";
 import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/internal/cache.ts";
 import { Command } from "commander";
+import { hostLimits } from "../../../../scripts/lib/host-limits.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
 
 export type Release = {
@@ -63,7 +64,7 @@ const buildTimeoutMs = 3_600_000;
 export async function whyNoRelease({ commit }: Release): Promise<string | undefined> {
   return run("git", ["cat-file", "-e", `${commit}^{commit}`], { cwd: repoRoot }).then(
     () => undefined,
-    () => `this clone's history lacks the release ${commit}: "git fetch --unshallow" gets it`,
+    () => `${hostLimits.noHistory} ${commit}: "git fetch --unshallow" gets it`,
   );
 }
 
