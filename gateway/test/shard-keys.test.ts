@@ -304,9 +304,13 @@ test("keys change", async (t) => {
       for (const alone of [project(org), tasks(org), `${project(org)}; delete from projects where id = 1`]) {
         const errors = await errorsOf(alone);
         const [count] = (await one.query("select count(*)::int from tasks where id < 20")).rows;
-        // The cascade of the delete reaches the tasks only if they are on the same shard.
-        const hasCascaded = org === beside && alone.includes("delete");
+        const hasCascaded = alone.includes("delete");
         t.match([errors, count], hasCascaded ? [/^$/, { count: 0 }] : [/23503/, { count: 2 }], alone);
+        if (hasCascaded && org === apart) {
+          await one.query(
+            "insert into projects values (1, 1); insert into tasks values (11, 1, 1), (12, 1, 1)",
+          );
+        }
       }
     }
   });

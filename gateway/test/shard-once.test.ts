@@ -338,11 +338,9 @@ test("a statement takes effect once", async (t) => {
         `insert into mails values ${rows.map(([k, mail]) => `(${k}, '${mail}')`)}`,
       ]) {
         await same(t, [`${helper(body)}; delete from mails`, load, "select * from mails order by 2"]);
-        t.same(
-          await onEach("select count(distinct cmin::text)::int from mails"),
-          [statements, statements, 0],
-          body,
-        );
+        // The runs of an INSERT share one command id, as its rows do on one server. Those of COPY have one each.
+        const ids = typeof load === "string" ? 1 : statements;
+        t.same(await onEach("select count(distinct cmin::text)::int from mails"), [ids, ids, 0], body);
       }
     }
     await same(t, ["select array_agg(mail order by id) from said"]);

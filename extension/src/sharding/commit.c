@@ -33,6 +33,7 @@
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
 
 /* Before a commit or a prepare, after the deferred triggers.  An error in any stage aborts the transaction. */
@@ -59,6 +60,7 @@ before_commit(bool prepares)
 
 	/* 3. Finish the work with other shards, or refuse to commit without it. */
 	shard_require_far_work_done();
+	shard_require_triggers_fired();
 	/* Deferred triggers draw from sequences, too. */
 	shard_finish_last_values();
 	shard_require_relays_done();
@@ -127,6 +129,8 @@ roll_back_to_savepoint(SubTransactionId ending)
 	 *	locality/tries.c		the order for the next write
 	 *	session/errands.c		messages to the gateway
 	 *	transaction/changes.c	the digest of changes to reference tables
+	 *	triggers/parts.c		the commands of inserts that come in runs
+	 *	triggers/waiting.c		AFTER triggers that wait
 	 *	unique/collect.c		probes that were put off
 	 */
 	shard_shorten_queues(ending);

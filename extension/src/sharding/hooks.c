@@ -48,6 +48,7 @@
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
 
@@ -185,6 +186,7 @@ start_guarded(QueryDesc *query, int eflags)
 		shard_watch_parents(query->estate, query->estate->es_opened_result_relations);
 		shard_watch_conflicts(query);
 		shard_watch_policies(query);
+		shard_watch_far_action(query);
 	}
 	shard_await_parts_in_scans(query, eflags);
 }
@@ -210,6 +212,8 @@ shard_start_plan(QueryDesc *query, int eflags)
 		shard_watch_rest(query, eflags, staging);
 	else if (shard_known && query->operation == CMD_INSERT)
 		shard_watch_share(query);
+	if (shard_known && query->operation == CMD_INSERT)
+		shard_continue_command(query);
 }
 
 /* The first step.  A call replaces the whole plan, so the choice comes first, and no other stage sees that query. */
@@ -362,6 +366,7 @@ finish_on_shard(QueryDesc *query)
 	/* The action of a foreign key leaves its triggers to the query that has caused it. */
 	bool		fires_triggers = (query->estate->es_top_eflags & EXEC_FLAG_SKIP_TRIGGERS) == 0;
 	uint64		first_far_batch = fires_triggers ? shard_begin_far_keys(query) : 0;
+	bool		has_later_levels = false;
 	int			overrides;
 
 	if (writes)
@@ -371,9 +376,13 @@ finish_on_shard(QueryDesc *query)
 	{
 		shard_note_finishing_command(query);
 		shard_pack_changed_rows(query);
+		if (fires_triggers)
+			shard_begin_level(query, first_far_batch);
+		else
+			shard_note_action(query);
 	}
 
-	/* The AFTER triggers collect unique values, and queue relays and the work of far keys. */
+	/* The AFTER triggers collect unique values, and queue relays and the work of far keys.  Or they are kept, to wait for other shards. */
 	next_finish(query);
 
 	/*
@@ -381,7 +390,10 @@ finish_on_shard(QueryDesc *query)
 	 * foreign key leaves its rows to the query that has caused it, so that they arrive with their parents.
 	 */
 	if (writes && fires_triggers)
+	{
 		shard_send_outbox();
+		has_later_levels = shard_end_level();
+	}
 	shard_undo_overrides(overrides);
 
 	/* 2. Relays, and the other messages to the gateway */
@@ -393,7 +405,7 @@ finish_on_shard(QueryDesc *query)
 
 	/* 4. Far keys come last, because they must find the statement's rows on their new shards. */
 	if (fires_triggers)
-		shard_settle_far_keys(query, first_far_batch);
+		shard_settle_far_keys(query, first_far_batch, has_later_levels);
 }
 
 static void

@@ -48,6 +48,7 @@
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/triggers/triggers.h"
 
 /* The first byte of what a gateway delivers */
 #define DELIVERED_REQUEST	'S'
@@ -161,6 +162,13 @@ shard_check_not_behind_call(Snapshot snapshot)
 				 errmsg("a STABLE function cannot read other shards after its statement has written there"),
 				 errhint("Call the function in a statement of its own, or make it VOLATILE."),
 				 shard_note_refusal()));
+}
+
+/* A later run of an INSERT begins, with the command of the first one. */
+void
+shard_forget_written_by_call(void)
+{
+	written_in = InvalidLocalTransactionId;
 }
 
 /*

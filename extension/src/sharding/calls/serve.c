@@ -32,9 +32,7 @@
 #include "catalog/namespace.h"
 #include "catalog/partition.h"
 #include "catalog/pg_authid.h"
-#include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
-#include "commands/trigger.h"
 #include "common/hmac.h"
 #include "common/sha2.h"
 #include "executor/executor.h"
@@ -43,13 +41,11 @@
 #include "libpq/protocol.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
-#include "pgstat.h"
 #include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
 #include "tcop/utility.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
-#include "utils/fmgroids.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -64,6 +60,7 @@
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/triggers/triggers.h"
 
 #define ANSWER_CHUNK_BYTES	(64 * 1024)
 #define KEY_HASH_LENGTH		(2 * PG_SHA256_DIGEST_LENGTH)
@@ -526,8 +523,10 @@ read_part(StringInfo from, int length)
 }
 
 static void
-run_messages(Request *request)
+run_messages(void *argument)
 {
+	Request    *request = argument;
+
 	while (request->messages.cursor < request->messages.len)
 	{
 		char		type = pq_getmsgbyte(&request->messages);
@@ -554,12 +553,6 @@ run_messages(Request *request)
  * The caller
  */
 
-static int
-trigger_depth(void)
-{
-	return DatumGetInt32(OidFunctionCall0(F_PG_TRIGGER_DEPTH));
-}
-
 /* The gateway sets these for each statement, so those of the calling statement must not replace them. */
 static bool
 is_about_one_statement(const char *name)
@@ -575,7 +568,7 @@ shard_describe_caller(StringInfo into)
 
 	pq_sendbytes(into, role, strlen(role) + 1);
 	pq_sendbytes(into, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
-	pq_sendint32(into, trigger_depth());
+	pq_sendint32(into, shard_trigger_depth());
 	shard_describe_cascades(into);
 	foreach_ptr(ContextItem, item, shard_add_stack(shard_own_context().items))
 	{
@@ -675,39 +668,6 @@ shard_take_changed_settings(StringInfo from)
 	}
 }
 
-static void run_at_trigger_depth(Request *request);
-
-static Datum
-go_one_deeper(PG_FUNCTION_ARGS)
-{
-	run_at_trigger_depth(fcinfo->flinfo->fn_extra);
-	return PointerGetDatum(NULL);
-}
-
-/*
- * Triggers stop their own recursion by pg_trigger_depth(), so that must count the caller's
- * triggers.  PostgreSQL raises it only while it fires one, so we make one up.
- */
-static void
-run_at_trigger_depth(Request *request)
-{
-	Trigger		trigger = {.tgfoid = F_PG_TRIGGER_DEPTH, .tgenabled = TRIGGER_FIRES_ALWAYS,
-	.tgtype = TRIGGER_TYPE_BEFORE | TRIGGER_TYPE_TRUNCATE};
-	TriggerDesc triggers = {.triggers = &trigger, .numtriggers = 1, .trig_truncate_before_statement = true};
-	FmgrInfo	function = {.fn_addr = go_one_deeper, .fn_oid = trigger.tgfoid, .fn_stats = TRACK_FUNC_ALL, .fn_extra = request};
-	EState	   *state;
-
-	check_stack_depth();
-	if (trigger_depth() >= request->trigger_depth)
-	{
-		run_messages(request);
-		return;
-	}
-	state = CreateExecutorState();
-	ExecBSTruncateTriggers(state, &(ResultRelInfo) {.ri_TrigDesc = &triggers, .ri_TrigFunctions = &function});
-	FreeExecutorState(state);
-}
-
 static void
 run_for_caller(void *argument)
 {
@@ -717,7 +677,7 @@ run_for_caller(void *argument)
 	if (namestrcmp(&this_shard.name, request->callers_shard) != 0)
 		shard_search_temporary_last();
 	before = settings_now();
-	run_at_trigger_depth(request);
+	shard_run_at_depth(request->trigger_depth, run_messages, request);
 	tell_changed_settings(before);
 }
 
@@ -915,7 +875,10 @@ shard_serve(StringInfo envelope, Waiting *waiting)
 		waiting->has_run_statement |= request->caller.len > 0;
 	PG_TRY();
 	{
-		(request->caller.len > 0 ? run_as_caller : run_messages) (request);
+		if (request->caller.len > 0)
+			run_as_caller(request);
+		else
+			run_messages(request);
 		resume_statement(request, frame);
 	}
 	PG_CATCH();

@@ -60,6 +60,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/triggers/triggers.h"
 
 #define MAX_CHANGED			256
 
@@ -149,9 +150,19 @@ has_changed(Oid relation)
 	return false;
 }
 
+static uint64 relation_invalidations = 0;
+
+/* It grows when any table may have changed, once is_shard() has been asked. */
+uint64
+shard_relation_invalidations(void)
+{
+	return relation_invalidations;
+}
+
 static void
 forget_relation(Datum arg, Oid relation)
 {
+	relation_invalidations++;
 	if (!OidIsValid(relation) || relation == shard_table)
 	{
 		is_current = false;

@@ -4,13 +4,14 @@
  *	  Foreign keys whose rows may be on different shards.
  *
  * PostgreSQL enforces a far key with this shard's rows, as it does any other.  What
- * that leaves open is queued, and the gateway has it done on the other shards when
- * the statement ends (gateway/src/shards/transactions/far-keys.ts).
+ * that leaves open is queued, and the gateway has it done on the other shards, at the
+ * latest when the statement ends (gateway/src/shards/transactions/far-keys.ts).
  *
  *	far_keys.c	Which foreign keys are far, and what they consist of.
  *	watch.c		Recognize PostgreSQL's queries for foreign keys, and queue what they leave open.
  *	children.c	Find out for which row and foreign key PostgreSQL looks for a parent.
  *	queue.c		Keep that work until the gateway takes it.
+ *	moment.c	Have it done at PostgreSQL's moment, if something can tell.
  *	steps.c		Do this shard's part of the work.
  *
  * docs/internals/decisions/0065-far-foreign-keys.md has the reasons.
@@ -33,6 +34,8 @@ typedef enum Duty
 	DUTY_RESTRICT = 'r',
 	DUTY_ON_DELETE = 'd',
 	DUTY_ON_UPDATE = 'u',		/* for CASCADE, the new values come first */
+	DUTY_FIRST_TRIGGERS = 'a',	/* these two are batches of triggers/waiting.c: for a statement's own rows, */
+	DUTY_LATER_TRIGGERS = 't',	/* and for those of its cascades */
 } Duty;
 
 static inline bool
@@ -77,7 +80,8 @@ extern void shard_note_key_query(QueryDesc *query, int eflags);
 extern KeyQuery *shard_begin_key_query(QueryDesc *query, ScanDirection *direction, uint64 *count);
 extern void shard_end_key_query(QueryDesc *query, KeyQuery *own);
 extern uint64 shard_begin_far_keys(QueryDesc *query);
-extern void shard_settle_far_keys(QueryDesc *query, uint64 first);
+extern uint64 shard_begin_far_keys_of_batch(bool may_join_new_rows);
+extern void shard_settle_far_keys(QueryDesc *query, uint64 first, bool has_later_levels);
 
 /* children.c */
 extern bool shard_may_cross(TriggerData *event);
@@ -88,22 +92,36 @@ extern bool shard_excuse_lookup(QueryDesc *query, Oid parent, const char *condit
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
 
 /* queue.c */
-extern void shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
+extern uint64 shard_announce_far_batch(Duty duty);
+extern uint64 shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
 extern void shard_queue_crossing(Oid constraint);
 extern bool shard_has_crossing(void);
 extern void shard_announce_far_later(void);
 extern void shard_announce_deferred_far(Relation table);
 extern uint64 shard_begin_far_scope(void);
 extern bool shard_has_far_work_since(uint64 first);
-extern void shard_settle_far_since(uint64 first);
+extern void shard_settle_far_since(uint64 first, bool has_later_levels);
 extern char *shard_take_far_batch(uint64 number);
 extern void shard_require_far_work_done(void);
 
+/* moment.c */
+struct TriggerLevel;
+
+extern void shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch);
+extern void shard_settle_due(struct TriggerLevel *level);
+extern void shard_settle_before_code(struct TriggerLevel *level);
+extern void shard_settle_before_action(QueryDesc *query, Oid child);
+extern void shard_settle_if_urgent(void);
+
 /* steps.c */
+extern bool shard_is_far_action(QueryDesc *query);
+extern int	shard_depth_of_waiting_action(QueryDesc *query);
+extern void shard_watch_far_action(QueryDesc *query);
 extern void shard_end_far_action(QueryDesc *query);
 
 /* In other folders */
 extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/declarations.c */
+extern bool shard_is_told_of_parted_rows(void); /* shipping/parted.c */
 extern void shard_queue_parted_rows(void);	/* shipping/parted.c */
 extern void shard_await_prepared_parts(void);	/* transaction/snapshots.c */
 

@@ -34,6 +34,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
+#include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
 
 #define BATCH_BYTES		60000
@@ -48,6 +49,7 @@ typedef struct FarBatch
 	NameData	name;
 	Duty		duty;
 	bool		shows_values;	/* in an error */
+	int			depth;			/* of PostgreSQL's trigger */
 	bool		crosses;		/* the foreign key must become far if the parents exist */
 	StringInfoData rows;
 } FarBatch;
@@ -108,11 +110,19 @@ may_see_values(const ForeignKey *key, Duty duty, Oid user)
 	return !has_policies && (has_columns || pg_class_aclcheck(table, user, ACL_SELECT) == ACLCHECK_OK);
 }
 
+/* Tells the gateway of a new batch, and returns its number. */
+uint64
+shard_announce_far_batch(Duty duty)
+{
+	shard_report(psprintf("far " UINT64_FORMAT " %c", next_number, duty));
+	return next_number++;
+}
+
 static FarBatch *
 batch_for(const ForeignKey *key, Duty duty, Oid user)
 {
 	FarBatch	wanted = {next_number, GetCurrentSubTransactionId(), key->form->oid, key->form->conrelid, key->form->conname, duty,
-	may_see_values(key, duty, user)};
+	may_see_values(key, duty, user), shard_trigger_depth()};
 	MemoryContext old;
 
 	for (int i = list_length(batches) - 1; i >= Max(0, list_length(batches) - OPEN_BATCHES); i--)
@@ -120,7 +130,7 @@ batch_for(const ForeignKey *key, Duty duty, Oid user)
 		FarBatch   *batch = list_nth(batches, i);
 
 		if (batch->number >= first_open && batch->made_in == wanted.made_in && batch->constraint == wanted.constraint &&
-			batch->duty == duty && batch->shows_values == wanted.shows_values && batch->rows.len < BATCH_BYTES)
+			batch->duty == duty && batch->shows_values == wanted.shows_values && batch->depth == wanted.depth && batch->rows.len < BATCH_BYTES)
 			return batch;
 	}
 	if (!shard_gateway_has_calls() || shard_gateway_map[0] == '\0')
@@ -128,25 +138,28 @@ batch_for(const ForeignKey *key, Duty duty, Oid user)
 	if (!IsTransactionBlock())
 		refuse_without_block(NameStr(wanted.name));
 	/* The definition itself gives any other child a place beside its parent, or makes the key far. */
-	wanted.crosses = !shard_is_far(wanted.constraint) && (duty != DUTY_VALIDATE || shard_rows_of(wanted.child).kind == ROWS_SHARDED);
+	wanted.crosses = is_of_children(duty) && !shard_is_far(wanted.constraint) &&
+		(duty != DUTY_VALIDATE || shard_rows_of(wanted.child).kind == ROWS_SHARDED);
 	old = MemoryContextSwitchTo(TopTransactionContext);
 	initStringInfo(&wanted.rows);
 	batches = lappend(batches, memcpy(palloc(sizeof(wanted)), &wanted, sizeof(wanted)));
 	MemoryContextSwitchTo(old);
-	shard_report(psprintf("far " UINT64_FORMAT " %c", next_number++, duty));
+	(void) shard_announce_far_batch(duty);
 	return llast(batches);
 }
 
-/* "user" is the one who would get the error. */
-void
+/* "user" is the one who would get the error.  Returns the number of the batch, or 0 if none is needed. */
+uint64
 shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values)
 {
+	FarBatch   *batch;
 	StringInfo	rows;
 
 	/* Every copy gets the same rows, so one check is enough. */
 	if (is_of_children(duty) && !this_shard.is_home && shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE)
-		return;
-	rows = &batch_for(key, duty, user)->rows;
+		return 0;
+	batch = batch_for(key, duty, user);
+	rows = &batch->rows;
 	appendStringInfoString(rows, rows->len > 0 ? "," : "");
 	for (int i = 0; i < values->numParams; i++)
 	{
@@ -156,6 +169,7 @@ shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values
 		appendStringInfo(rows, "%s%c", i == key->count ? "=" : "", value->isnull ? 'n' : 'x');
 		shard_append_hex(rows, text, strlen(text));
 	}
+	return batch->number;
 }
 
 /* A row has a parent with another key on this shard.  So nothing is left to check, but the foreign key must become far. */
@@ -224,9 +238,9 @@ shard_has_far_work_since(uint64 first)
  * of the client's statement.
  */
 void
-shard_settle_far_since(uint64 first)
+shard_settle_far_since(uint64 first, bool has_later_levels)
 {
-	Call		call = {.shard = NameStr(this_shard.name),.is_optional = true,.only_reads = true};
+	Call		call = {.shard = NameStr(this_shard.name),.is_optional = !has_later_levels,.only_reads = !has_later_levels};
 	bool		crosses = false;
 
 	if (!shard_may_call())
@@ -253,16 +267,18 @@ append_place(StringInfo json, const char *field, Oid table)
 	appendStringInfoChar(json, '}');
 }
 
-/* "subject" is what steps.c needs: the duty, whether errors show values, and the names of the foreign key. */
+/* "subject" is what steps.c needs: the duty, whether errors show values, the names of the foreign key, and the trigger depth. */
 static char *
 describe_batch(const FarBatch *batch, const ForeignKey *key)
 {
-	const char *names[] = {get_namespace_name(get_rel_namespace(batch->child)), get_rel_name(batch->child), NameStr(key->form->conname)};
+	const char *names[] = {get_namespace_name(get_rel_namespace(batch->child)), get_rel_name(batch->child), NameStr(key->form->conname),
+	psprintf("%d", batch->depth)};
 	StringInfoData json;
 
 	initStringInfo(&json);
 	appendStringInfo(&json, "{\"subject\":\"%c%d", batch->duty, batch->shows_values);
-	for (int i = 0; i < lengthof(names); i++)
+	/* PEER(0.3): The usual depth is left out, because such a gateway compares the whole subject with those of its own release. */
+	for (int i = 0; i < lengthof(names) - (batch->depth == 1); i++)
 	{
 		appendStringInfoChar(&json, 'x');
 		shard_append_hex(&json, names[i], strlen(names[i]));

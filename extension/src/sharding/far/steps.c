@@ -9,6 +9,8 @@
  *	parents		Locks the parents that are here, and returns the other rows.
  *	children	Raises PostgreSQL's error if one of the rows has a child here.
  *	act			Runs ON DELETE or ON UPDATE for the children here.
+ *	write		The same, but their AFTER triggers wait (triggers/waiting.c).
+ *	fire		Fires the waiting triggers of the batch whose number is the subject.
  *	convert		Makes the foreign key far.
  *
  * The queries take the owner, the locks and the snapshots that PostgreSQL's own would.
@@ -27,6 +29,7 @@
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_inherits.h"
+#include "executor/executor.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
@@ -41,6 +44,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_far_step);
@@ -52,6 +56,8 @@ typedef struct Step
 	ForeignKey *key;
 	Oid			source;			/* the table whose values the rows have */
 	AttrNumber *columns;		/* and their columns there */
+	int			depth;			/* of the trigger that has queued them */
+	bool		lets_triggers_wait;
 	List	   *rows;			/* of texts, as in a batch */
 } Step;
 
@@ -61,6 +67,9 @@ typedef struct Action
 	const char *sql;
 	Oid			user;
 	int			security;
+	int			depth;
+	bool		lets_triggers_wait;
+	ExecProcNodeMtd write;
 } Action;
 
 static Action acting;
@@ -98,6 +107,8 @@ read_step(const char *subject, char *rows)
 		elog(ERROR, "a gateway has named a constraint that is no foreign key");
 	LockRelationOid(step.key->form->confrelid, AccessShareLock);
 	shard_compare_map_for(step.key->form->confrelid);
+	/* The depth 1 is left out.  PEER(0.3): Such a shard sends none at all. */
+	step.depth = *at != '\0' ? pg_strtoint32(read_value(&at)) : 1;
 	step.source = is_of_children(step.duty) ? child : step.key->form->confrelid;
 	step.columns = is_of_children(step.duty) ? step.key->columns : step.key->referenced;
 	for (char *row = strtok_r(rows, ",", &rest); row != NULL; row = strtok_r(NULL, ",", &rest))
@@ -172,8 +183,9 @@ owner_of(Oid table)
  * is the client's own statement.  After an error, the abort restores the role.
  */
 static void
-run_as_owner(Oid table, const char *sql, bool sees_latest, bool is_action)
+run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 {
+	bool		is_action = action != NULL;
 	bool		has_two_snapshots = sees_latest && IsolationUsesXactSnapshot();
 	const char *outer_text = shard_executed_text;
 	Action		outer = acting;
@@ -182,6 +194,8 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, bool is_action)
 	GetUserIdAndSecContext(&acting.user, &acting.security);
 	SetUserIdAndSecContext(owner_of(table), acting.security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
 	acting.sql = shard_executed_text = is_action ? sql : NULL;
+	acting.depth = is_action ? action->depth : 0;
+	acting.lets_triggers_wait = is_action && action->lets_triggers_wait;
 	PG_TRY();
 	{
 		SPIPlanPtr	plan = SPI_prepare(sql, 0, NULL);
@@ -201,11 +215,51 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, bool is_action)
 	PG_END_TRY();
 }
 
+bool
+shard_is_far_action(QueryDesc *query)
+{
+	return unlikely(acting.sql != NULL) && strcmp(query->sourceText, acting.sql) == 0;
+}
+
+/* Returns 0 unless this is an action whose AFTER triggers must wait. */
+int
+shard_depth_of_waiting_action(QueryDesc *query)
+{
+	return shard_is_far_action(query) && acting.lets_triggers_wait ? acting.depth : 0;
+}
+
+static void
+write_children(void *plan)
+{
+	(void) acting.write(plan);
+}
+
+/* Without RETURNING, the plan's top node writes all rows in one call. */
+static TupleTableSlot *
+write_inside_trigger(PlanState *plan)
+{
+	shard_run_at_depth(acting.depth, write_children, plan);
+	return NULL;
+}
+
+/*
+ * A query has started.  PostgreSQL writes the rows of an action inside its own trigger, and fires their
+ * AFTER triggers beside that one.  So the BEFORE triggers are one level deeper than those.
+ */
+void
+shard_watch_far_action(QueryDesc *query)
+{
+	if (!shard_is_far_action(query))
+		return;
+	acting.write = query->planstate->ExecProcNodeReal;
+	ExecSetExecProcNode(query->planstate, write_inside_trigger);
+}
+
 /* This write is about to fire its AFTER triggers.  Those of an action aren't exempt from row-level security. */
 void
 shard_end_far_action(QueryDesc *query)
 {
-	if (unlikely(acting.sql != NULL) && strcmp(query->sourceText, acting.sql) == 0)
+	if (shard_is_far_action(query))
 		SetUserIdAndSecContext(acting.user, acting.security);
 }
 
@@ -222,7 +276,7 @@ lock_parents(const Step *step, StringInfo missing)
 	Bitmapset  *found = NULL;
 
 	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s FOR KEY SHARE OF x", shard_quoted_table(table), join_sql(step, step->rows, true)),
-				 step->duty != DUTY_NEW_CHILD, false);
+				 step->duty != DUTY_NEW_CHILD, NULL);
 	for (uint64 i = 0; i < SPI_processed; i++)
 		found = bms_add_member(found, found_position(i));
 	foreach_ptr(char, row, step->rows)
@@ -270,7 +324,7 @@ refuse_children(const Step *step)
 	Oid			table = step->key->form->conrelid;
 
 	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s ORDER BY 1 LIMIT 1 FOR KEY SHARE OF x", shard_quoted_table(table),
-								 join_sql(step, step->rows, false)), true, false);
+								 join_sql(step, step->rows, false)), true, NULL);
 	if (SPI_processed > 0)
 		report_violation(step, list_nth(step->rows, found_position(0)));
 }
@@ -282,13 +336,15 @@ act_for(const Step *step, List *rows)
 
 	if (head == NULL)
 		elog(ERROR, "foreign key \"%s\" has no such action", NameStr(step->key->form->conname));
-	run_as_owner(step->key->form->conrelid, psprintf("%s %s %s", head, head[0] == 'D' ? "USING" : "FROM", join_sql(step, rows, false)), true, true);
+	run_as_owner(step->key->form->conrelid, psprintf("%s %s %s", head, head[0] == 'D' ? "USING" : "FROM", join_sql(step, rows, false)), true, step);
 }
 
 /* One parent may get the old value of another, so new values are handed down in their order. */
 static void
-act(const Step *step)
+act(void *argument)
 {
+	const Step *step = argument;
+
 	if (!shard_takes_new_values(step->key, step->duty))
 	{
 		act_for(step, step->rows);
@@ -364,14 +420,20 @@ quorate_sql_far_step(PG_FUNCTION_ARGS)
 
 		PG_RETURN_TEXT_P(cstring_to_text(json != NULL ? json : ""));
 	}
+	if (strcmp(name, "fire") == 0)
+	{
+		shard_fire_waiting(strtou64(subject, NULL, 10), text_to_cstring(PG_GETARG_TEXT_PP(2)));
+		PG_RETURN_TEXT_P(cstring_to_text(""));
+	}
 	step = read_step(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)));
+	step.lets_triggers_wait = strcmp(name, "write") == 0;
 	SPI_connect();
 	if (strcmp(name, "parents") == 0)
 		lock_parents(&step, answer);
 	else if (strcmp(name, "children") == 0)
 		refuse_children(&step);
-	else if (strcmp(name, "act") == 0)
-		act(&step);
+	else if (strcmp(name, "act") == 0 || step.lets_triggers_wait)
+		shard_run_at_depth(step.depth - 1, act, &step);
 	else if (strcmp(name, "convert") == 0)
 		convert(&step);
 	else

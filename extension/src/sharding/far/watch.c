@@ -13,6 +13,9 @@
  *	NO ACTION			It runs only later, because another shard may have a new parent.
  *	a validation		The rows without a parent here are checked later.
  *
+ * moment.c says how much later.  The parent of a near key is treated in the same way while a change
+ * of a key may have left its children on another shard (shipping/parted.c).
+ *
  * Runs in all backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -26,7 +29,6 @@
 #include "miscadmin.h"
 #include "optimizer/clauses.h"
 #include "storage/lmgr.h"
-#include "utils/fmgrprotos.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -38,6 +40,7 @@
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
+#include "sharding/triggers/triggers.h"
 
 /* Takes the rows that a validation finds, in the place of SPI */
 typedef struct Strays
@@ -52,8 +55,9 @@ typedef struct Strays
 /* The write whose triggers are firing */
 typedef struct Finishing
 {
-	QueryDesc  *query;
+	QueryDesc  *query;			/* NULL if they have waited */
 	Oid			user;
+	bool		may_join_new_rows;	/* in that case */
 } Finishing;
 
 static Finishing finishing;
@@ -103,8 +107,21 @@ queue_for_children(QueryDesc *query, const ForeignKey *key, Duty duty)
 		duty == DUTY_RESTRICT || shard_rows_of(child).kind != ROWS_REFERENCE;
 
 	if (!runs_here || !shard_has_all_rows(child))
-		shard_queue_far(key, duty, finishing.query != NULL ? finishing.user : GetOuterUserId(), query->params);
+		shard_note_due(query, key, duty, shard_queue_far(key, duty, OidIsValid(finishing.user) ? finishing.user : GetOuterUserId(), query->params));
 	return runs_here;
+}
+
+static bool decides_shard(const ForeignKey *key);
+
+/*
+ * A deferred check has no level.  It is left to the commit's own check of such rows.  So is the rest of
+ * a pipeline that has parted them, because the gateway can't take the queue between its statements.
+ */
+static bool
+may_be_parted(const ForeignKey *key)
+{
+	return shard_is_told_of_parted_rows() && shard_own_level() != NULL && shard_can_keep_triggers() &&
+		shard_rows_of(key->form->conrelid).kind == ROWS_SHARDED && !decides_shard(key);
 }
 
 /* "parent": see missed_in.  Returns whether the query is to run here. */
@@ -116,7 +133,7 @@ watch_children(QueryDesc *query, Oid parent)
 		Duty		duty;
 
 		/* Each shard changes its own copy of a reference table, and so meets its own children. */
-		if (!shard_is_far(key->form->oid) || shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
+		if (!(shard_is_far(key->form->oid) || may_be_parted(key)) || shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
 			continue;
 		if (query->operation == CMD_SELECT)
 			duty = OidIsValid(parent) ? DUTY_NO_ACTION : DUTY_RESTRICT;
@@ -250,7 +267,7 @@ begin_join(QueryDesc *query, uint64 *count)
 static bool
 is_validating_rows(void)
 {
-	return DatumGetInt32(DirectFunctionCall1(pg_trigger_depth, 0)) == 0 && is_shard();
+	return shard_trigger_depth() == 0 && is_shard();
 }
 
 /* The tables and partitions that refer to this one, and that the running command has locked */
@@ -340,12 +357,14 @@ begin_for_row(QueryDesc *query, ScanDirection *direction)
 {
 	Oid			table = table_of(query, 0);
 	Oid			parent = missed_in;
-	bool		is_of_far = shard_is_in_far_key(table);
+	bool		is_of_far = shard_is_in_far_key(table) || shard_is_told_of_parted_rows();
 	const char *conditions = is_of_far || shard_expects_lookup() || is_validating_rows() ?
 		after(query->sourceText, psprintf("SELECT 1 FROM %s x WHERE ", shard_quoted_table(table))) : NULL;
 	bool		is_lookup = conditions != NULL && conditions[0] == '"';
 	KeyQuery   *own = palloc_object(KeyQuery);
 
+	if (query->operation != CMD_SELECT)
+		shard_settle_before_action(query, table);
 	if (is_of_far && !is_lookup && !watch_children(query, parent))
 		*direction = NoMovementScanDirection;
 	missed_in = InvalidOid;
@@ -364,6 +383,7 @@ end_for_row(QueryDesc *query, Oid table, const char *conditions)
 		(void) query->dest->receiveSlot(ExecStoreAllNullTuple(MakeSingleTupleTableSlot(query->tupDesc, &TTSOpsVirtual)), query->dest);
 		query->estate->es_processed = 1;
 	}
+	shard_settle_if_urgent();
 	missed_in = is_lookup && query->estate->es_processed == 0 ? table : InvalidOid;
 }
 
@@ -385,7 +405,7 @@ shard_begin_key_query(QueryDesc *query, ScanDirection *direction, uint64 *count)
 {
 	if (likely(query != started))
 		return NULL;
-	if (query->params != NULL && (shard_has_far_keys() || shard_expects_lookup() || is_validating_rows()))
+	if (query->params != NULL && (shard_has_far_keys() || shard_is_told_of_parted_rows() || shard_expects_lookup() || is_validating_rows()))
 		return begin_for_row(query, direction);
 	if (query->params == NULL && after(query->sourceText, "SELECT fk.\"") != NULL && is_shard())
 		return begin_join(query, count);
@@ -420,13 +440,21 @@ shard_begin_far_keys(QueryDesc *query)
 	return first;
 }
 
+/* The same for a batch of triggers that have waited.  The gateway does their work afterwards. */
+uint64
+shard_begin_far_keys_of_batch(bool may_join_new_rows)
+{
+	override_variable(finishing, ((Finishing) {NULL, GetUserId(), may_join_new_rows}));
+	return shard_begin_far_scope();
+}
+
 /* Does that work for the statement of a function.  For a client's statement, the gateway does it afterwards. */
 void
-shard_settle_far_keys(QueryDesc *query, uint64 first)
+shard_settle_far_keys(QueryDesc *query, uint64 first, bool has_later_levels)
 {
 	restore_variable(finishing);
-	if (shard_has_far_work_since(first) && !shard_is_clients_text(query->sourceText))
-		shard_settle_far_since(first);
+	if ((has_later_levels || shard_has_far_work_since(first)) && !shard_is_clients_text(query->sourceText))
+		shard_settle_far_since(first, has_later_levels);
 }
 
 /* May the write whose triggers are firing have joined its new rows with those of sharded tables? */
@@ -435,9 +463,11 @@ shard_may_join_new_rows(void)
 {
 	PlannedStmt *plan = finishing.query != NULL ? finishing.query->plannedstmt : NULL;
 
-	if (plan == NULL || !(plan->hasModifyingCTE ||
-						  (plan->hasReturning && IsA(plan->planTree, ModifyTable) &&
-						   contain_subplans((Node *) ((ModifyTable *) plan->planTree)->returningLists))))
+	if (plan == NULL)
+		return finishing.may_join_new_rows;
+	if (!(plan->hasModifyingCTE ||
+		  (plan->hasReturning && IsA(plan->planTree, ModifyTable) &&
+		   contain_subplans((Node *) ((ModifyTable *) plan->planTree)->returningLists))))
 		return false;
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{

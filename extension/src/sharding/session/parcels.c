@@ -44,9 +44,11 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/triggers/triggers.h"
 
-/* This flag travels among the items of a parcel's context. */
+/* These travel among the items of a parcel's context. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
+#define DEPTH_NAME		"quorate_parcel.depth"
 
 /* A parcel that is being opened */
 typedef struct Parcel
@@ -54,6 +56,7 @@ typedef struct Parcel
 	char		kind;
 	const char **at;
 	bool		needs_all_rows; /* the sender has called shard_require_all_rows() */
+	int			trigger_depth;
 } Parcel;
 
 static bool is_in_statement = false;
@@ -125,15 +128,28 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	shard_end_list(parcel);
 }
 
+static void
+add_last_item(StringInfo parcel, const char *name, const char *value)
+{
+	Assert(parcel->data[0] == PARCEL_INSERT && parcel->data[parcel->len - 1] == ';');
+	parcel->data[--parcel->len] = '\0';
+	shard_add_field(parcel, name);
+	shard_add_field(parcel, value);
+	shard_end_list(parcel);
+}
+
 /* Right after shard_begin_parcel(): the function that inserts has been told that all of its rows were stored. */
 void
 shard_require_all_rows(StringInfo parcel)
 {
-	Assert(parcel->data[0] == PARCEL_INSERT && parcel->data[parcel->len - 1] == ';');
-	parcel->data[--parcel->len] = '\0';
-	shard_add_field(parcel, ALL_ROWS_NAME);
-	shard_add_field(parcel, "on");
-	shard_end_list(parcel);
+	add_last_item(parcel, ALL_ROWS_NAME, "on");
+}
+
+/* At the same moment: the table has triggers, which must count those that are running here. */
+void
+shard_add_trigger_depth(StringInfo parcel)
+{
+	add_last_item(parcel, DEPTH_NAME, psprintf("%d", shard_trigger_depth()));
 }
 
 static bool
@@ -169,6 +185,8 @@ take_items(Parcel *parcel)
 
 		if (strcmp(name, ALL_ROWS_NAME) == 0)
 			parcel->needs_all_rows = true;
+		else if (strcmp(name, DEPTH_NAME) == 0)
+			parcel->trigger_depth = pg_strtoint32(value);
 		else
 			items = shard_add_item(items, name, value, true);
 	}
@@ -291,6 +309,12 @@ run_parcel(void *argument)
 		run_statement(take_field(parcel->at));
 }
 
+static void
+run_parcel_at_depth(void *parcel)
+{
+	shard_run_at_depth(((Parcel *) parcel)->trigger_depth, run_parcel, parcel);
+}
+
 /*
  * Runs one parcel in the context that its sender had when it made it.  This shard may have got later
  * settings meanwhile, so those that the parcel doesn't name get their "initial" values.
@@ -318,7 +342,7 @@ open_parcel(const char **at, List *initial)
 	/* A forwarded statement runs at once. */
 	context.is_earlier = parcel.kind != PARCEL_STATEMENT;
 	context.initial = context.is_earlier ? initial : NIL;
-	shard_run_in_context(&context, run_parcel, &parcel);
+	shard_run_in_context(&context, run_parcel_at_depth, &parcel);
 }
 
 /* Resets the current memory context after each parcel. */

@@ -29,7 +29,9 @@
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "catalog/objectaccess.h"
+#include "catalog/pg_trigger.h"
 #include "commands/async.h"
+#include "commands/trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
@@ -421,6 +423,20 @@ is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
 	return is_plain;
 }
 
+/* Those that only a partition has aren't counted. */
+static bool
+has_user_triggers(Relation table)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+
+		if (!trigger->tgisinternal && TRIGGER_FOR_INSERT(trigger->tgtype) && trigger->tgenabled != TRIGGER_DISABLED)
+			return true;
+	}
+	return false;
+}
+
 /*
  * Decides how an INSERT gets to its table.  One with RETURNING can't be relayed,
  * because the function would have to wait for the result.
@@ -550,6 +566,8 @@ relay_rows(PlanState *node)
 	shard_begin_parcel(&parcel, PARCEL_INSERT);
 	if (may_skip_rows(table) && shard_may_use_count(node->state->es_sourceText))
 		shard_require_all_rows(&parcel);
+	if (has_user_triggers(table))
+		shard_add_trigger_depth(&parcel);
 	shard_add_field(&parcel, get_namespace_name(RelationGetNamespace(table)));
 	shard_add_field(&parcel, RelationGetRelationName(table));
 	foreach_int(number, given)

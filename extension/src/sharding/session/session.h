@@ -232,6 +232,7 @@ extern char *shard_exact_text(Datum value, Oid type);
 extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 extern void shard_begin_parcel(StringInfo parcel, char kind);
 extern void shard_require_all_rows(StringInfo parcel);
+extern void shard_add_trigger_depth(StringInfo parcel);
 extern void shard_add_field(StringInfo parcel, const char *text);
 extern void shard_end_list(StringInfo parcel);
 extern void shard_end_parcel(StringInfo parcel);

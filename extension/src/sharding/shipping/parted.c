@@ -60,13 +60,20 @@ shard_linked_row(Relation table, Oid constraint, ItemPointer place)
 	return shard_copy_linked_row(&(LinkedRow) {RelationGetRelid(table), table->rd_locator.relNumber, constraint, *place});
 }
 
+/* The gateway has said so with a request.  From then on it sends the transaction's statements one at a time. */
+bool
+shard_is_told_of_parted_rows(void)
+{
+	const char *without_ids = shard_has_shipped_rows() ? GetConfigOption(WITHOUT_IDS_NAME, true, false) : NULL;
+
+	return without_ids != NULL && strcmp(without_ids, "on") == 0;
+}
+
 /* Only the shard of the children has them in its list.  The gateway tells the others. */
 bool
 shard_may_have_parted_rows(void)
 {
-	const char *without_ids = shard_has_shipped_rows() ? GetConfigOption(WITHOUT_IDS_NAME, true, false) : NULL;
-
-	return parted != NIL || (without_ids != NULL && strcmp(without_ids, "on") == 0);
+	return parted != NIL || shard_is_told_of_parted_rows();
 }
 
 /* Returns whether the row is parted.  "queues": the other shards are then asked for its parent, as for any row of a key that is far by now. */

@@ -19,14 +19,16 @@ import { countOf } from "../execution/reply.ts";
 import { runCalled } from "../run.ts";
 import { mayEndTransaction } from "../transactions/decisions.ts";
 import { probePostponed, runErrands } from "../transactions/errands.ts";
-import { settleFarKeys } from "../transactions/far-keys.ts";
+import { canSettleDue, type Due, settleDue, settleFarKeys } from "../transactions/far-keys.ts";
 import { openParcels } from "../transactions/relays.ts";
+import type { FarWork } from "../transactions/reports.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
 import { guardsFor } from "../transactions/transactions.ts";
 import { Collector } from "./collector.ts";
 import {
   type Call,
   callerWith,
+  callerWithSettings,
   declined,
   envelopeOf,
   errorOf,
@@ -152,9 +154,18 @@ export class Calls implements CallListener {
       const { transactions } = this.#contextOf();
       transactions.current?.defersOn(from.shard, transactions.rowOrder.arrival);
     } else if (word === "set") {
-      frame?.settings.push(bytes);
+      this.#noteSettings(bytes);
     } else if (word === "refused" && frame !== undefined) {
       frame.isRefused = true;
+    }
+  }
+
+  /** The caller gets them with its answer, and the call's further requests at once, because members share none meanwhile. */
+  #noteSettings(bytes: Buffer): void {
+    const frame = this.#frames.at(-1);
+    frame?.settings.push(bytes);
+    if (frame?.asker !== undefined && frame.caller.length > 0) {
+      frame.caller = callerWithSettings(frame.caller, bytes);
     }
   }
 
@@ -244,6 +255,10 @@ export class Calls implements CallListener {
     if (obstacle !== undefined || !othersOf(transaction, asker).every((other) => this.#isFree(other))) {
       return declined;
     }
+    const due = dueIn(call);
+    if (due !== undefined && !(await canSettleDue(context, transaction, asker, due))) {
+      return declined;
+    }
     tally.functionCalled();
     context.meter.called();
     joinsForGood(transaction, member);
@@ -302,11 +317,21 @@ export class Calls implements CallListener {
     const seesAll = call.effect === "defines" && asker.shard === outer.shardSessions.home;
     // A function's own statement has queued work for far foreign keys, from this batch on.
     const farFrom = call.shard === undefined ? undefined : /^far (\d+)$/.exec(call.text)?.[1];
+    const due = dueIn(call);
+    const isOwn = (work: FarWork): boolean => {
+      const { from, number } = due === undefined ? (work.cause ?? work) : work;
+      return from === asker.shard && (due?.batches.includes(number) ?? number >= Number(farFrom));
+    };
     const putBack = transaction.reports.setAside(
-      ({ from, number }) => farFrom !== undefined && from === asker.shard && number >= Number(farFrom),
+      (due ?? farFrom) === undefined ? undefined : isOwn,
+      due !== undefined,
     );
     try {
       const run = async (): Promise<End> => {
+        if (due !== undefined) {
+          await settleDue(context, transaction, asker.shard, due);
+          return undefined;
+        }
         if (call.shard !== undefined && farFrom === undefined) {
           return runAt(context, call.shard, call.text);
         }
@@ -348,6 +373,9 @@ export class Calls implements CallListener {
     }
   }
 }
+
+const dueIn = ({ shard, text }: Call): Due | undefined =>
+  shard !== undefined && text.startsWith("due ") ? (JSON.parse(text.slice(4)) as Due) : undefined;
 
 /** The backend changes these by itself: for a trigger that fires only there, and back to the calling statement's after a call. */
 function forgetStatementGuards(member: Member): void {

@@ -62,6 +62,20 @@ export type Sender = {
 export const callerWith = (role: string, shard: string): Buffer =>
   Buffer.concat([Buffer.from(`${role}\0${shard}\0`), int32Bytes(0)]);
 
+/** `changes`: of the notice "set". Later items of a caller replace earlier ones. Those that aren't ordinary settings are left out. */
+export function callerWithSettings(caller: Buffer, changes: Buffer): Buffer {
+  const fields = changes.toString("latin1").split("\0");
+  const items: string[] = [];
+  for (let at = 0; at + 1 < fields.length; at += 2) {
+    const [first = "", value] = fields.slice(at, at + 2);
+    const name = first.slice(1);
+    if (!/^(role$|session_authorization$|transaction_read_only$|quorate_sharding\.)/.test(name)) {
+      items.push(`${first.startsWith("A") ? "\x01" : "\0"}${name}\0${value}\0`);
+    }
+  }
+  return Buffer.concat([caller, Buffer.from(items.join(""), "latin1")]);
+}
+
 /** The only backend for which a signature holds. `cancelKey`: the body of its BackendKeyData. */
 export type Addressee = { readonly shard: string; readonly cancelKey: Buffer | undefined };
 

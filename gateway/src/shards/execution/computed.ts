@@ -37,7 +37,7 @@ import { findParents } from "./parents.ts";
 import { lockReferences, writeReferences } from "./references.ts";
 import { asPart, type Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
-import { draw, needsRuns, type Routed, runPieces } from "./spread.ts";
+import { draw, needsRuns, type RequestFor, type Routed, runPieces } from "./spread.ts";
 
 type Computed = Extract<Route, { kind: "computed" }>;
 type Found = {
@@ -274,10 +274,11 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
   const describes =
     binding?.describes ??
     ("SelectStmt" in statement.node || as(statement.node, "InsertStmt")?.returningClause !== undefined);
-  const requests = deal.pieces.map(({ text, parameters }) =>
-    request(asPart(text), parameters, routed.values?.results ?? [], describes),
-  );
+  const requestFor: RequestFor = (piece, mark) => {
+    const { text, parameters } = deal.pieces[piece] as Deal["pieces"][number];
+    return request(mark(text), parameters, routed.values?.results ?? [], describes);
+  };
   return onAll
-    ? writeReferences(reply, routed, { request: requests[0] })
-    : runPieces(reply, deal, requests, routed);
+    ? writeReferences(reply, routed, { request: deal.pieces.length > 0 ? requestFor(0, asPart) : undefined })
+    : runPieces(reply, deal, requestFor, routed);
 }

@@ -148,7 +148,8 @@ async function rowsOf(
   const rows: Buffer[] = [];
   let description: Buffer | undefined;
   let bytes = 0;
-  await runText(reply, run, withRows(body, earlier, routed.values?.parameters ?? []), [], (message) => {
+  const runFirst: RunPart = (context, work) => run(context, { ...work, hasRest: true });
+  await runText(reply, runFirst, withRows(body, earlier, routed.values?.parameters ?? []), [], (message) => {
     if (message[0] === be.rowDescription) {
       description = message;
     } else if (message[0] === be.dataRow) {

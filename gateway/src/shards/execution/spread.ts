@@ -17,7 +17,7 @@ import {
 import { be } from "@quorate/wire/codec.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
-import type { Row } from "../connections/shard-session.ts";
+import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { aboutOf, isPlannedAside } from "../routing/large.ts";
 import { askPlanner } from "../routing/planner-threads.ts";
@@ -25,6 +25,7 @@ import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
+import { markForParts } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
@@ -45,10 +46,12 @@ export async function runEach(
   const { transactions } = reply.context;
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
-  await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
+  const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
+  const mark = await markForParts(reply.work, members);
+  const request = reply.request(false, { text: reply.work.text + mark });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
-    ends.push(await reply.run(await transactions.enter(shard, guards), reply.request(false)));
+    ends.push(await reply.run(await transactions.enter(shard, guards), request));
   }
   return totalOf(ends);
 }
@@ -145,10 +148,11 @@ export async function runRows(
   // More rows than the limit fail the statement, so it must not have committed by then.
   await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) &&
     reply.context.transactions.ensure());
-  const requests = insteads.map((instead) =>
-    reply.request(false, { ...instead, text: asPart(instead.text) }),
-  );
-  return runPieces(reply, deal, requests, routed).catch(withoutPosition);
+  const requestFor: RequestFor = (piece, mark) => {
+    const instead = insteads[piece] as Instead;
+    return reply.request(false, { ...instead, text: mark(instead.text) });
+  };
+  return runPieces(reply, deal, requestFor, routed).catch(withoutPosition);
 }
 
 const maxReturnedBytes = 32 * 1024 * 1024;
@@ -177,29 +181,35 @@ export async function withPositions({ work, context }: Reply, { scope, guards }:
   return { ...guards, ...countsRows };
 }
 
-/** `requests`: one for each piece. The rows that several return are held, to give them the order of VALUES. */
+/** `mark` completes the text of the piece. */
+export type RequestFor = (piece: number, mark: (text: string) => string) => Buffer;
+
+/** The rows that several return are held, to give them the order of VALUES. */
 export function runPieces(
   reply: Reply,
   deal: Deal,
-  requests: readonly Buffer[],
+  requests: RequestFor | readonly Buffer[],
   routed: Routed,
 ): Promise<End> {
+  // Earlier releases published it with a request for each piece.
+  const requestFor = typeof requests === "function" ? requests : (piece: number) => requests[piece] as Buffer;
   const arrival = deal.inRuns || deal.pieces.length === 1 ? "in order" : "by shard";
-  return reply.context.transactions.withRows(arrival, () => runInTurn(reply, deal, requests, routed));
+  return reply.context.transactions.withRows(arrival, () => runInTurn(reply, deal, requestFor, routed));
 }
 
-async function runInTurn(
-  reply: Reply,
-  deal: Deal,
-  requests: readonly Buffer[],
-  routed: Routed,
-): Promise<End> {
+async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, routed: Routed): Promise<End> {
   const shards = deal.pieces.map(({ shard }) => shard);
   const returned = shards.map((): Buffer[] => []);
   const ends: End[] = [];
   let bytes = 0;
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
   const guards = shards.length > 1 ? await withPositions(reply, routed) : routed.guards;
+  const members: ShardSession[] = [];
+  for (const shard of deal.inRuns && shards.length > 1 ? new Set(shards) : []) {
+    members.push(await reply.context.transactions.enter(shard, guards));
+  }
+  const ending = await markForParts(reply.work, members);
+  const mark = (text: string): string => (ending === "" ? asPart(text) : text + ending);
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {
     rows ??= Map.groupBy(deal.order.keys(), (row) => deal.order[row]);
@@ -221,7 +231,7 @@ async function runInTurn(
     await (deal.inRuns && runErrandsFor(reply.context, shard));
     const shardSession = await reply.context.transactions.enter(shard, guards);
     reply.context.transactions.current?.reports.getsRows(shard, (row) => (rowsOf(at)[row - 1] ?? row) + 1);
-    ends.push(await reply.run(shardSession, requests[at] as Buffer, hear));
+    ends.push(await reply.run(shardSession, requestFor(at, mark), hear));
     if (bytes > maxReturnedBytes) {
       throw returnsTooMuch;
     }

@@ -1,6 +1,7 @@
 /**
  * Foreign keys whose rows may be on different shards. A shard queues what it can't do alone, and the gateway has that done
- * when the statement has run on all its shards. extension/src/sharding/far/steps.c describes the steps.
+ * when the statement has run on all its shards, or earlier if the shard says that it is due. The AFTER triggers that wait
+ * are batches of the same queue. extension/src/sharding/far/steps.c describes the steps.
  */
 import type { ShardName } from "@quorate/sharding";
 import { ownLockKeys } from "@quorate/sharding/internal/advisory-locks.ts";
@@ -12,12 +13,15 @@ import { Failure, failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { TransactionContext } from "./context.ts";
-import { probePostponed, runErrands } from "./errands.ts";
+import { probePostponed, runErrands, runErrandsFor } from "./errands.ts";
 import type { FarWork } from "./reports.ts";
 import type { Transaction } from "./transaction.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
+import { letTriggersWait } from "./waiting-triggers.ts";
 
-type Context = Pick<TransactionContext, "client" | "transactions" | "names">;
+type Context = Pick<TransactionContext, "client" | "transactions" | "names" | "shardSessions"> & {
+  readonly checkCancel?: () => void;
+};
 
 type Place = { readonly kind: "sharded" | "reference" | "single"; readonly shard: ShardName };
 
@@ -31,7 +35,17 @@ type Batch = FarWork & {
   readonly parents: Place;
 };
 
-type Step = "take" | "parents" | "children" | "act" | "convert";
+/** The batches that a shard needs now, see extension/src/sharding/far/moment.c. */
+export type Due = {
+  /** The number of its statement's first batch. */
+  readonly first: number;
+  readonly batches: readonly number[];
+  /** They need the shards that have keys, and those of these single tables. */
+  readonly needsKeys: boolean;
+  readonly places: readonly ShardName[];
+};
+
+type Step = "take" | "parents" | "children" | "act" | "write" | "fire" | "convert";
 
 /** The triggers of an action may cause further actions without end. */
 const maxRounds = 100_000;
@@ -85,7 +99,7 @@ async function ask(
     void (message[0] === be.notice && client.send(message));
   };
   // Inside a call, a request that began with SET would lack the role and the settings of the calling function.
-  const sql = `/* far */ SET LOCAL quorate.deciding = 'far'; SELECT quorate.far_step('${step}', '${subject}', '${rows}')`;
+  const sql = `/* far */ SET LOCAL quorate.deciding = 'far'; SELECT quorate.far_step('${step}', '${subject}', '${rows}')\n/* quorate: a part */`;
   const { error } = await member.request(query(sql), { hear });
   if (error !== undefined || typeof answer !== "string") {
     throw error ?? failure({ code: "XX000", message: `shard ${shard} has not answered for a foreign key` });
@@ -116,7 +130,12 @@ async function check(context: Context, batch: Batch): Promise<void> {
 }
 
 /** ON DELETE or ON UPDATE, also with RESTRICT. The parent's shard has done its own part, except in a reference table. */
-async function act(context: Context, transaction: Transaction, batch: Batch): Promise<void> {
+async function act(
+  context: Context,
+  transaction: Transaction,
+  batch: Batch,
+  step: "act" | "write",
+): Promise<void> {
   const { transactions, names } = context;
   const writesCopies = batch.children.kind === "reference";
   const others = shardsOf(context, batch.children).filter((shard) => shard !== batch.from);
@@ -127,21 +146,50 @@ async function act(context: Context, transaction: Transaction, batch: Batch): Pr
     await member.ask(referenceLockSql.replace("lock(", "lock_shared("));
   }
   for (const shard of writesCopies ? inOrder(names.map) : others) {
-    await ask(context, shard, batch.duty === "r" ? "children" : "act", batch, writesCopies);
+    await runErrandsFor(context, shard);
+    await ask(context, shard, batch.duty === "r" ? "children" : step, batch, writesCopies);
     transaction.ranCode(transaction.memberAt(shard) as ShardSession);
   }
+}
+
+/**
+ * `level`: all batches whose turn has come. A check of a far key is due only for a statement's own rows, because one server
+ * orders the later levels by their causes. NO ACTION also must not depend on which shard comes first.
+ */
+async function fire(
+  context: Context,
+  transaction: Transaction,
+  work: FarWork,
+  level: readonly FarWork[],
+): Promise<void> {
+  const member = transaction.memberAt(work.from);
+  if (member === undefined) {
+    return;
+  }
+  const isAlone = !level.some((other) => other.duty === "a" && other.from !== work.from);
+  const checks = work.duty === "t" ? "" : isAlone ? "rn" : "r";
+  context.checkCancel?.();
+  await runErrandsFor(context, work.from);
+  await ask(context, work.from, "fire", { ...work, subject: `${work.number}`, rows: checks });
+  context.shardSessions.used(member);
+  transaction.ranOn(member);
 }
 
 /**
  * Each shard has handed its parents' new values to its own children. If such a value is the old one of a parent elsewhere,
  * those children would be changed again. `seen` has the shard on which each value was met.
  */
-function checkNotReused(seen: Map<string, ShardName>, { subject, rows, from }: Batch): void {
+export function checkNotReused(
+  seen: Map<string, ShardName>,
+  { subject, rows, from }: Pick<Batch, "subject" | "rows" | "from">,
+): void {
+  // The duty and the three names of the foreign key, without the trigger depth that may follow them.
+  const key = subject.split("x", 4).join("x");
   for (const value of rows.includes("=") ? rows.split(/[,=]/).filter((each) => !each.includes("n")) : []) {
-    if ((seen.get(subject + value) ?? from) !== from) {
+    if ((seen.get(key + value) ?? from) !== from) {
       throw reusesValue;
     }
-    seen.set(subject + value, from);
+    seen.set(key + value, from);
   }
 }
 
@@ -165,23 +213,80 @@ async function convert(
   names.changed(transaction, "defines");
 }
 
-/** Does all that the shards have queued. Checks come last, because an action or a relay may still bring or remove their rows. */
+/** Whether the work can be done while its statement is running. A snapshot for the whole transaction can't be extended then. */
+export async function canSettleDue(
+  { client, transactions, names }: Context,
+  transaction: Transaction,
+  asker: ShardSession,
+  { batches, needsKeys, places }: Due,
+): Promise<boolean> {
+  // Without far keys the fast path takes pipelines, whose later statements would overtake the triggers that wait.
+  if (client.lent && names.map.hasFarKeys !== true) {
+    return false;
+  }
+  const isDue = ({ from, number }: FarWork): boolean => from === asker.shard && batches.includes(number);
+  const { farWork } = transaction.reports;
+  // An action that was left in the queue may remove the children that a check would find.
+  if (
+    farWork.some((work) => "du".includes(work.duty) && !isDue(work)) &&
+    farWork.some((work) => "rn".includes(work.duty) && isDue(work))
+  ) {
+    return false;
+  }
+  const members: ShardSession[] = [];
+  for (const shard of inOrder(names.map, [
+    ...new Set([...places, ...(needsKeys ? names.map.keyShards : [])]),
+  ])) {
+    const member = transaction.memberAt(shard);
+    if (asker.hasOneSnapshot && (member && transaction.members.get(member)?.snapshot) !== "shared") {
+      return false;
+    }
+    members.push(member ?? (await transactions.join(transaction, shard)));
+  }
+  return letTriggersWait(members);
+}
+
+/** The transaction's far work is only that which is due. What that causes is left for the end of the statement. */
+export async function settleDue(
+  context: Context,
+  transaction: Transaction,
+  from: ShardName,
+  { first }: Due,
+): Promise<void> {
+  const { reports } = transaction;
+  for (const work of reports.takeFarWork(() => true)) {
+    const batch = await take(context, work);
+    if (batch !== undefined) {
+      checkNotReused(reports.parentValues, batch);
+      await (batch.duty === "n" ? check(context, batch) : act(context, transaction, batch, "write"));
+    }
+  }
+  await probePostponed(context);
+  await runErrands(context);
+  reports.noteCause({ from, number: first });
+}
+
+/**
+ * Does all that the shards have queued. Each round has one level of triggers and actions. Checks come last, because those
+ * or a relay may still bring or remove their rows.
+ */
 export async function settleFarKeys(context: Context, hasPassed = false): Promise<void> {
   const transaction = context.transactions.current;
-  const seen = new Map<string, ShardName>();
   const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
+  const hasTriggers = ({ duty }: FarWork): boolean => "at".includes(duty);
   for (let round = 0; transaction?.phase === "open" && transaction.hasFarWork; round++) {
     if (round === maxRounds) {
       throw endless;
     }
     await runErrands(context);
-    const actions = transaction.reports.takeFarWork(isAction);
-    for (const work of actions.length > 0 ? actions : transaction.reports.takeFarWork(() => true)) {
-      const batch = await take(context, work);
+    const level = transaction.reports.takeFarWork((work) => isAction(work) || hasTriggers(work));
+    for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
+      await (hasTriggers(work) && fire(context, transaction, work, level));
+      const batch = hasTriggers(work) ? undefined : await take(context, work);
       if (batch !== undefined) {
-        checkNotReused(seen, batch);
+        checkNotReused(transaction.reports.parentValues, batch);
         try {
-          await (isAction(batch) ? act(context, transaction, batch) : check(context, batch));
+          await (isAction(batch) ? act(context, transaction, batch, "act") : check(context, batch));
           await (batch.crosses && convert(context, transaction, batch, hasPassed));
         } catch (error) {
           // Another first crossing row may have locked the tables. The application's order of locks is not at fault.
@@ -193,6 +298,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     await probePostponed(context);
     await runErrands(context);
   }
+  transaction?.reports.parentValues.clear();
 }
 
 /** The client hears that its statement is complete only if the foreign keys hold. */

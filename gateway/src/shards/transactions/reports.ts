@@ -15,7 +15,13 @@ export type Relay = {
 };
 
 /** A batch that a shard has queued, see far-keys.ts. `duty` is a letter of extension/src/sharding/far/far.h. */
-export type FarWork = { readonly from: ShardName; readonly number: number; readonly duty: string };
+export type FarWork = {
+  readonly from: ShardName;
+  readonly number: number;
+  readonly duty: string;
+  /** It stems from work that was due, so it belongs to the statement that has queued this batch. */
+  readonly cause?: Pick<FarWork, "from" | "number">;
+};
 
 /** A request of the fast path whose statements have ended while such work was left. */
 type Unsettled = {
@@ -124,7 +130,9 @@ export class Reports {
   /** The shards on which a table may have lost the foreign key that it follows, see relocation.ts. */
   readonly parentless = new Set<ShardName>();
   /** What a failed statement has left here does no harm, because the rollback removes it from its shard. */
-  readonly farWork: FarWork[] = [];
+  #farWork: FarWork[] = [];
+  /** The old and new values of parents that the present statement has changed, each with its shard (far-keys.ts). */
+  #parentValues = new Map<string, ShardName>();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
   #unsettled: Unsettled | undefined;
@@ -172,7 +180,7 @@ export class Reports {
       const [number, duty = ""] = rest.split(" ");
       void (rest === "later"
         ? this.farLater.add(from)
-        : this.farWork.push({ from, number: Number(number), duty }));
+        : this.#farWork.push({ from, number: Number(number), duty }));
     } else if (kind === "moves") {
       this.relocating.push(from);
     } else if (kind === "parentless") {
@@ -256,9 +264,22 @@ export class Reports {
     return unsettled;
   }
 
+  get farWork(): readonly FarWork[] {
+    return this.#farWork;
+  }
+
+  get parentValues(): Map<string, ShardName> {
+    return this.#parentValues;
+  }
+
+  /** All far work that is left stems from this batch. */
+  noteCause(cause: Pick<FarWork, "from" | "number">): void {
+    this.#farWork = this.#farWork.map((work) => ({ ...work, cause }));
+  }
+
   takeFarWork(isWanted: (work: FarWork) => boolean): FarWork[] {
-    const all = this.farWork.splice(0);
-    this.farWork.push(...all.filter((work) => !isWanted(work)));
+    const all = this.#farWork.splice(0);
+    all.forEach((work) => void (isWanted(work) || this.#farWork.push(work)));
     return all.filter(isWanted);
   }
 
@@ -284,20 +305,27 @@ export class Reports {
     )?.[0];
   }
 
-  /** A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work. */
-  setAside(isOwn: (work: FarWork) => boolean = () => false): () => void {
-    const farWork = this.takeFarWork((work) => !isOwn(work));
-    const own = [this.#dealt, this.#worded, this.#fired] as const;
+  /**
+   * A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work.
+   * `isDue`: that work is a part of the calling statement.
+   */
+  setAside(isOwn?: (work: FarWork) => boolean, isDue = false): () => void {
+    const ownWork = isOwn === undefined ? [] : this.takeFarWork(isOwn);
+    const farWork = this.#farWork;
+    this.#farWork = ownWork;
+    const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues] as const;
+    this.#parentValues = isDue ? this.#parentValues : new Map();
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
     const relocating = this.relocating.splice(0);
     [this.#dealt, this.#fired] = [new Map(), new Map()];
     this.#worded = undefined;
     this.postponed.clear();
     return () => {
-      [this.#dealt, this.#worded, this.#fired] = own;
+      [this.#dealt, this.#worded, this.#fired, this.#parentValues] = own;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
-      this.farWork.unshift(...farWork);
+      this.#farWork.splice(0).forEach((work) => void farWork.push(work));
+      this.#farWork = farWork;
       postponed.forEach((shard) => void this.postponed.add(shard));
     };
   }
@@ -323,5 +351,6 @@ export class Reports {
     this.loadedLinks.length = 0;
     this.relocating.length = 0;
     this.#fired.clear();
+    this.#parentValues.clear();
   }
 }

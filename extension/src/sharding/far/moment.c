@@ -1,0 +1,199 @@
+/*-------------------------------------------------------------------------
+ *
+ * moment.c
+ *	  Have the work of far keys done at PostgreSQL's moment, if something can tell.
+ *
+ * The work usually waits in the queue until the statement ends.  But a user's trigger, or
+ * another foreign key of the same child, would then find children that one server has
+ * already removed.  So in such a statement the work is "due": a call has it done before
+ * the next thing that could tell.  Until then, further parents join the same batch.
+ *
+ * The other shards only write their children.  The AFTER triggers of those belong to the
+ * next level, so they wait (triggers/waiting.c), and from the first call on this shard's do too.
+ *
+ * The gateway declines the call while a write has reached only some of its shards, for
+ * example, or if a check would overtake a queued action.  The work then stays in the queue.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "miscadmin.h"
+#include "utils/json.h"
+#include "utils/memutils.h"
+
+#include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/far/far.h"
+#include "sharding/shipping/shipping.h"
+#include "sharding/triggers/triggers.h"
+
+typedef struct Due
+{
+	MemoryContext memory;
+	List	   *batches;		/* their distance from the level's first one */
+	List	   *checked;		/* the children's tables of the checks among them */
+	List	   *places;			/* of the single tables that they need */
+	bool		needs_keys;		/* they need the shards that have keys */
+	bool		has_action;
+	bool		has_restrict;
+	bool		is_urgent;		/* it can't wait for anything after PostgreSQL's query */
+} Due;
+
+/*
+ * For the level of a query.  NO ACTION only raises an error, which isn't worth a call for each row unless a
+ * cascade could hide it.  The rows of a far action are of a later level, whose checks are never early.
+ */
+static const char *
+duties_of(TriggerLevel *level)
+{
+	static const char all[] = {DUTY_NO_ACTION, DUTY_RESTRICT, DUTY_ON_DELETE, DUTY_ON_UPDATE, '\0'};
+	TriggerReach reach;
+
+	if (!shard_may_call() || !shard_can_keep_triggers())
+		return "";
+	reach = shard_reach_of(level->state->es_plannedstmt);
+	if (reach.cannot_wait || !(reach.has_second_path || reach.has_user_code))
+		return "";
+	return strchr(all, level->is_of_action ? DUTY_ON_DELETE : reach.has_second_path ? DUTY_NO_ACTION : DUTY_RESTRICT);
+}
+
+static void
+note_place(Due *due, Oid table)
+{
+	Rows		rows = shard_rows_of(table);
+
+	if (rows.kind == ROWS_SHARDED)
+		due->needs_keys = true;
+	else
+	{
+		String	   *place = makeString(rows.kind == ROWS_SINGLE ? NameStr(rows.place) : NameStr(this_shard.home));
+
+		if (!list_member(due->places, place))
+			due->places = lappend(due->places, copyObject(place));
+		pfree(place);
+	}
+}
+
+/* PostgreSQL's query has queued this duty in that batch.  Nothing is due for a reference table, because its triggers can't wait. */
+void
+shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch)
+{
+	TriggerLevel *level = shard_own_level();
+	bool		is_action = duty == DUTY_ON_DELETE || duty == DUTY_ON_UPDATE;
+	bool		is_urgent;
+	MemoryContext old;
+	Due		   *due;
+
+	if (level != NULL && level->duties == NULL)
+		level->duties = duties_of(level);
+	if (level == NULL || strchr(level->duties, duty) == NULL || shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE)
+		return;
+	is_urgent = !level->is_waiting || (is_action && shard_reach_of(query->plannedstmt).fires_before);
+	if (level->due == NULL)
+	{
+		MemoryContext memory = AllocSetContextCreate(level->state->es_query_cxt, "quorate due work", ALLOCSET_SMALL_SIZES);
+
+		level->due = MemoryContextAllocZero(memory, sizeof(Due));
+		level->due->memory = memory;
+	}
+	due = level->due;
+	old = MemoryContextSwitchTo(due->memory);
+	due->batches = list_append_unique_int(due->batches, batch - level->first_batch);
+	due->checked = is_action ? due->checked : list_append_unique_oid(due->checked, key->form->conrelid);
+	note_place(due, key->form->conrelid);
+	if (duty == DUTY_NO_ACTION)
+		note_place(due, key->form->confrelid);
+	due->has_action |= is_action;
+	due->has_restrict |= duty == DUTY_RESTRICT;
+	due->is_urgent |= is_urgent;
+	MemoryContextSwitchTo(old);
+}
+
+/* gateway/src/shards/transactions/far-keys.ts reads this. */
+static char *
+describe_due(TriggerLevel *level, Due *due)
+{
+	StringInfoData text;
+
+	initStringInfo(&text);
+	appendStringInfo(&text, "due {\"first\":" UINT64_FORMAT ",\"needsKeys\":%s,\"batches\":[", level->first_batch, due->needs_keys ? "true" : "false");
+	foreach_int(distance, due->batches)
+		appendStringInfo(&text, "%s" UINT64_FORMAT, foreach_current_index(distance) > 0 ? "," : "", level->first_batch + distance);
+	appendStringInfoString(&text, "],\"places\":[");
+	foreach_node(String, place, due->places)
+	{
+		appendStringInfoString(&text, foreach_current_index(place) > 0 ? "," : "");
+		escape_json(&text, strVal(place));
+	}
+	appendStringInfoString(&text, "]}");
+	return text.data;
+}
+
+/* Has all that is due done now, with the role of the statement instead of a table's owner.  After an error, the abort restores the role. */
+void
+shard_settle_due(TriggerLevel *level)
+{
+	Due		   *due = level->due;
+	Call		call = {.shard = NameStr(this_shard.name),.effect = EFFECT_WRITES,.is_optional = true,.needs_idle_shards = true};
+	ErrorContextCallback *callers = error_context_stack;
+	MemoryContext old;
+	Oid			user;
+	int			security;
+
+	if (likely(due == NULL))
+		return;
+	level->due = NULL;
+	old = MemoryContextSwitchTo(due->memory);
+	call.text = describe_due(level, due);
+	call.only_reads = !due->has_action;
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(level->user, level->security);
+	/* An error of the other shards isn't one of the query that is running here. */
+	error_context_stack = level->callers;
+	/* The work must find the statement's rows on their new shards. */
+	if (shard_may_call())
+		shard_send_outbox();
+	if (!shard_may_call() || !shard_call(&call))
+		level->duties = "";
+	else if (!level->is_waiting)
+		shard_let_later_levels_wait(shard_reach_of(level->state->es_plannedstmt).tables);
+	error_context_stack = callers;
+	SetUserIdAndSecContext(user, security);
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(due->memory);
+}
+
+/* A user's trigger is about to run. */
+void
+shard_settle_before_code(TriggerLevel *level)
+{
+	if (level->due != NULL && (level->due->has_action || level->due->has_restrict))
+		shard_settle_due(level);
+}
+
+/* PostgreSQL is about to run an action here.  That may remove the children that a check must find, or fire BEFORE triggers. */
+void
+shard_settle_before_action(QueryDesc *query, Oid child)
+{
+	TriggerLevel *level = shard_own_level();
+
+	if (level == NULL || level->due == NULL)
+		return;
+	if (list_member_oid(level->due->checked, child))
+		shard_settle_due(level);
+	else if (shard_reach_of(query->plannedstmt).fires_before)
+		shard_settle_before_code(level);
+}
+
+/* PostgreSQL's query for a foreign key has run here. */
+void
+shard_settle_if_urgent(void)
+{
+	TriggerLevel *level = shard_own_level();
+
+	if (level != NULL && level->due != NULL && level->due->is_urgent)
+		shard_settle_due(level);
+}

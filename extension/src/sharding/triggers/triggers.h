@@ -1,0 +1,84 @@
+/*-------------------------------------------------------------------------
+ *
+ * triggers.h
+ *	  Fire triggers as one server does, although their statement is on several shards.
+ *
+ * PostgreSQL fires the AFTER triggers of a statement in levels: first those of its own rows,
+ * then those of the rows that their cascades have changed, and so on.  A shard by itself
+ * would go through all levels before another shard has written its first row.  So where
+ * something can tell, the triggers wait, and the gateway has them fired level by level.
+ *
+ *	depth.c		Run code at the trigger depth that it would have on one server.
+ *	reach.c		Find out whether anything can tell in which order a write's triggers fire.
+ *	parts.c		Recognize a part of a write, and give all parts one command.
+ *	waiting.c	Keep AFTER triggers until the gateway has them fired.
+ *
+ * docs/internals/decisions/0071-triggers-wait.md has the reasons.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_TRIGGERS_H
+#define QUORATE_SHARDING_TRIGGERS_H
+
+#include "quorate.h"
+
+#include "commands/trigger.h"
+#include "executor/execdesc.h"
+
+/* What a write may set off, directly or by the actions of foreign keys */
+typedef struct TriggerReach
+{
+	bool		has_user_code;
+	bool		fires_before;	/* the written table itself has a user's BEFORE trigger */
+	bool		has_second_path;	/* an action and another foreign key lead to one table */
+	bool		cannot_wait;	/* a trigger needs its query, for its transition tables or its snapshot */
+	List	   *tables;			/* those that it may write */
+} TriggerReach;
+
+/* AFTER triggers that are firing here: those of a query, or a batch that has waited */
+typedef struct TriggerLevel
+{
+	EState	   *state;
+	int			depth;			/* as pg_trigger_depth() gives it in them */
+	Oid			user;
+	int			security;
+	ErrorContextCallback *callers;
+	uint64		first_batch;	/* see far/queue.c */
+
+	/* waiting.c */
+	bool		is_waiting;		/* the triggers that PostgreSQL has queued must wait */
+	bool		fires_own;		/* except those of the query's own rows */
+	bool		is_of_action;
+	struct WaitingBatch *batch;
+
+	/* far/moment.c */
+	const char *duties;			/* those that are done at PostgreSQL's moment.  NULL: undecided. */
+	struct Due *due;
+} TriggerLevel;
+
+/* depth.c */
+extern int	shard_trigger_depth(void);
+extern void shard_run_at_depth(int depth, void (*run) (void *), void *argument);
+
+/* reach.c */
+extern TriggerReach shard_reach_of(PlannedStmt *plan);
+
+/* parts.c */
+extern bool shard_can_keep_triggers(void);
+extern void shard_continue_command(QueryDesc *query);
+extern bool shard_part_must_wait(QueryDesc *query);
+
+/* waiting.c */
+extern void shard_begin_level(QueryDesc *query, uint64 first_batch);
+extern bool shard_end_level(void);
+extern TriggerLevel *shard_own_level(void);
+extern void shard_let_later_levels_wait(List *tables);
+extern void shard_note_action(QueryDesc *query);
+extern void shard_fire_waiting(uint64 number, const char *checks);
+extern void shard_require_triggers_fired(void);
+
+/* In other folders */
+extern uint64 shard_relation_invalidations(void);	/* catalog/map.c */
+extern void shard_forget_written_by_call(void); /* calls/call.c */
+
+#endif							/* QUORATE_SHARDING_TRIGGERS_H */

@@ -1,0 +1,451 @@
+/*-------------------------------------------------------------------------
+ *
+ * waiting.c
+ *	  Keep AFTER triggers until the gateway has them fired.
+ *
+ * PostgreSQL's queue must be emptied when its query ends.  So we let it fire the triggers,
+ * but put a stand-in in the place of their functions, for that execution only.  It notes
+ * the trigger and the places of its rows in a batch.  PostgreSQL has evaluated the WHEN
+ * conditions by then, and has set the deferred triggers aside.
+ *
+ * The gateway hears of a batch as of one of far/queue.c, and has the batches fired in the
+ * order in which they were made.  The cascades of a batch queue the next level of triggers,
+ * which waits in the same way.  Our own triggers that ship rows and collect unique values
+ * don't wait, because one server has no such step.
+ *
+ * Runs in client backends of a shard.  Locks: those that the writes have taken.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/pg_trigger.h"
+#include "executor/executor.h"
+#include "miscadmin.h"
+#include "pgstat.h"
+#include "storage/lmgr.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/far/far.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
+#include "sharding/triggers/triggers.h"
+#include "sharding/unique/unique.h"
+
+#define BATCH_BYTES		(256 * 1024 * 1024)
+
+/* What many events have in common */
+typedef struct Kind
+{
+	Oid			table;
+	RelFileNumber file;
+	Oid			trigger;
+	Oid			user;
+	TriggerEvent event;
+	Bitmapset  *updated;
+	HeapTuple	rows[2];		/* only for a partitioned table, whose foreign keys act if a row changes its partition */
+	FmgrInfo   *function;		/* while the batch is fired */
+} Kind;
+
+typedef struct Event
+{
+	int			kind;
+	ItemPointerData places[2];
+} Event;
+
+typedef struct WaitingBatch
+{
+	SubTransactionId made_in;
+	MemoryContext memory;
+	uint64		number;
+	int			depth;
+	TimestampTz statement_time;
+	bool		may_join_new_rows;
+	List	   *kinds;
+	StringInfoData events;
+} WaitingBatch;
+
+typedef struct StandIn
+{
+	FmgrInfo	original;
+	uint64		batch;			/* in which it has noted its last event */
+	int			kind;
+} StandIn;
+
+static void
+release_batch(void *batch)
+{
+	MemoryContextDelete(((WaitingBatch *) batch)->memory);
+}
+
+static List *batches = NIL;
+SHORTENED_BY_ROLLBACK(batches, WaitingBatch, release_batch);
+
+/* The innermost one.  It is NULL for a query whose triggers concern no other shard. */
+static TriggerLevel *level = NULL;
+BELONGS_TO_FRAME(level);
+
+/* The level whose own trigger is running, or NULL.  COPY and SET CONSTRAINTS in a trigger begin none, but fire deeper ones. */
+TriggerLevel *
+shard_own_level(void)
+{
+	return level != NULL && level->depth == shard_trigger_depth() ? level : NULL;
+}
+
+/* As ExecCallTriggerFunc() does, but the trigger depth is right already. */
+static Datum
+call_trigger(TriggerData *event, FmgrInfo *function)
+{
+	LOCAL_FCINFO(call, 0);
+	PgStat_FunctionCallUsage usage;
+	Datum		result;
+
+	if (!event->tg_trigger->tgisinternal)
+		shard_settle_before_code(level);
+	if (!OidIsValid(function->fn_oid))
+		fmgr_info_cxt(event->tg_trigger->tgfoid, function, level->state->es_query_cxt);
+	InitFunctionCallInfoData(*call, function, 0, InvalidOid, (Node *) event, NULL);
+	pgstat_init_function_usage(call, &usage);
+	result = FunctionCallInvoke(call);
+	pgstat_end_function_usage(&usage, true);
+	if (call->isnull)
+		ereport(ERROR,
+				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
+				 errmsg("trigger function %u returned null value", function->fn_oid)));
+	return result;
+}
+
+/*
+ * Keeping
+ */
+
+static WaitingBatch *
+open_batch(void)
+{
+	MemoryContext memory;
+	MemoryContext old;
+	uint64		number;
+
+	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
+		return level->batch;
+	number = shard_announce_far_batch(level->is_of_action || level->fires_own ? DUTY_LATER_TRIGGERS : DUTY_FIRST_TRIGGERS);
+	memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
+	old = MemoryContextSwitchTo(memory);
+	level->batch = palloc_object(WaitingBatch);
+	*level->batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth,
+	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows()};
+	/* An INSERT may have a batch for each row. */
+	level->batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
+	MemoryContextSwitchTo(TopTransactionContext);
+	batches = lappend(batches, level->batch);
+	MemoryContextSwitchTo(old);
+	return level->batch;
+}
+
+static void
+keep(TriggerData *event, StandIn *own)
+{
+	WaitingBatch *batch = open_batch();
+	Relation	table = event->tg_relation;
+	bool		has_storage = table->rd_rel->relkind != RELKIND_PARTITIONED_TABLE;
+	Kind	   *kind = own->batch == batch->number && has_storage ? list_nth(batch->kinds, own->kind) : NULL;
+	Event		kept = {0, {event->tg_trigslot->tts_tid}};
+
+	if (kind == NULL || kind->event != event->tg_event || kind->user != GetUserId() || !bms_equal(kind->updated, event->tg_updatedcols))
+	{
+		MemoryContext old = MemoryContextSwitchTo(batch->memory);
+
+		kind = palloc_object(Kind);
+		*kind = (Kind) {RelationGetRelid(table), table->rd_locator.relNumber, event->tg_trigger->tgoid, GetUserId(), event->tg_event,
+		bms_copy(event->tg_updatedcols)};
+		kind->rows[0] = has_storage ? NULL : heap_copytuple(event->tg_trigtuple);
+		kind->rows[1] = has_storage ? NULL : heap_copytuple(event->tg_newtuple);
+		own->batch = batch->number;
+		own->kind = list_length(batch->kinds);
+		batch->kinds = lappend(batch->kinds, kind);
+		MemoryContextSwitchTo(old);
+	}
+	kept.kind = own->kind;
+	if (TRIGGER_FIRED_BY_UPDATE(event->tg_event))
+		kept.places[1] = event->tg_newslot->tts_tid;
+	appendBinaryStringInfo(&batch->events, &kept, sizeof(kept));
+}
+
+/* Has the query itself written this row, and not one of its cascades? */
+static bool
+is_of_own_row(TriggerData *event)
+{
+	HeapTupleHeader row = (TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_data;
+
+	return event->tg_relation->rd_rel->relkind == RELKIND_PARTITIONED_TABLE ||
+		(TRIGGER_FIRED_BY_DELETE(event->tg_event) ? HeapTupleHeaderGetCmax(row) : HeapTupleHeaderGetCmin(row)) == level->state->es_output_cid;
+}
+
+static Datum
+stand_in(PG_FUNCTION_ARGS)
+{
+	TriggerData *event = (TriggerData *) fcinfo->context;
+	StandIn    *own = fcinfo->flinfo->fn_extra;
+
+	if (level->fires_own && is_of_own_row(event))
+		return call_trigger(event, &own->original);
+	keep(event, own);
+	return PointerGetDatum(NULL);
+}
+
+/* The triggers of links and far keys work together with PostgreSQL's, so they keep their place among those. */
+static bool
+can_wait(const Trigger *trigger)
+{
+	if (!TRIGGER_FOR_ROW(trigger->tgtype) || !TRIGGER_FOR_AFTER(trigger->tgtype) || trigger->tgoid < FirstNormalObjectId ||
+		trigger->tgoldtable != NULL || trigger->tgnewtable != NULL)
+		return false;
+	return !trigger->tgisinternal || trigger->tgdeferrable || RI_FKey_trigger_type(trigger->tgfoid) != RI_TRIGGER_NONE ||
+		shard_is_link_trigger(trigger, "child") || shard_is_link_trigger(trigger, "parent") ||
+		shard_is_link_trigger(trigger, "followed") || shard_is_link_trigger(trigger, "far child");
+}
+
+/* PostgreSQL finds the functions of a table's triggers in the same way. */
+static void
+place_stand_ins(Oid relation)
+{
+	ResultRelInfo *table = ExecGetTriggerResultRel(level->state, relation, NULL);
+	MemoryContext memory = level->state->es_query_cxt;
+
+	for (int i = 0; table->ri_TrigDesc != NULL && i < table->ri_TrigDesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->ri_TrigDesc->triggers[i];
+
+		if (table->ri_TrigFunctions[i].fn_addr != stand_in && can_wait(trigger) && table->ri_RelationDesc->rd_rel->relkind != RELKIND_FOREIGN_TABLE)
+			table->ri_TrigFunctions[i] = (FmgrInfo) {.fn_addr = stand_in, .fn_oid = trigger->tgfoid, .fn_stats = TRACK_FUNC_ALL,
+			.fn_extra = MemoryContextAllocZero(memory, sizeof(StandIn)), .fn_mcxt = memory};
+	}
+}
+
+static void
+let_rows_wait(EState *writer)
+{
+	foreach_ptr(ResultRelInfo, table, list_concat_copy(writer->es_opened_result_relations, writer->es_tuple_routing_result_relations))
+	{
+		place_stand_ins(RelationGetRelid(table->ri_RelationDesc));
+		if (table->ri_RootResultRelInfo != NULL)
+			place_stand_ins(RelationGetRelid(table->ri_RootResultRelInfo->ri_RelationDesc));
+	}
+}
+
+/* A cascade of the query has reached another shard.  "tables": those that its cascades here may have written so far. */
+void
+shard_let_later_levels_wait(List *tables)
+{
+	level->is_waiting = true;
+	let_rows_wait(level->state);
+	foreach_oid(table, tables)
+	{
+		if (CheckRelationOidLockedByMe(table, RowExclusiveLock, false))
+			place_stand_ins(table);
+	}
+}
+
+/* The action of a foreign key has written its rows, and has left their triggers to the query that has caused it. */
+void
+shard_note_action(QueryDesc *query)
+{
+	if (unlikely(shard_own_level() != NULL) && level->is_waiting)
+		let_rows_wait(query->estate);
+}
+
+static TriggerLevel *
+new_level(EState *state, int depth, uint64 first_batch)
+{
+	TriggerLevel *own = MemoryContextAlloc(state->es_query_cxt, sizeof(TriggerLevel));
+
+	*own = (TriggerLevel) {state, depth,.callers = error_context_stack,.first_batch = first_batch};
+	GetUserIdAndSecContext(&own->user, &own->security);
+	return own;
+}
+
+/* The AFTER triggers of this write are about to fire.  The level lasts until the overrides are undone. */
+void
+shard_begin_level(QueryDesc *query, uint64 first_batch)
+{
+	int			action_depth = shard_depth_of_waiting_action(query);
+	bool		waits = action_depth > 0 || shard_part_must_wait(query);
+
+	if (likely(!waits && !shard_has_far_keys() && !shard_is_told_of_parted_rows()))
+	{
+		override_variable(level, NULL);
+		return;
+	}
+	override_variable(level, new_level(query->estate, action_depth > 0 ? action_depth : shard_trigger_depth() + 1, first_batch));
+	level->is_waiting = waits;
+	level->fires_own = !waits;
+	level->is_of_action = shard_is_far_action(query);
+	if (waits)
+		let_rows_wait(query->estate);
+}
+
+/* The triggers have fired.  Returns whether the gateway may have to fire later levels, here or on other shards. */
+bool
+shard_end_level(void)
+{
+	if (likely(level == NULL))
+		return false;
+	shard_settle_due(level);
+	return level->is_waiting;
+}
+
+/*
+ * Firing
+ */
+
+static HeapTuple
+fetch_row(Relation table, HeapTuple copy, ItemPointer place, TupleTableSlot *slot)
+{
+	if (copy != NULL)
+		ExecForceStoreHeapTuple(copy, slot, false);
+	else if (!table_tuple_fetch_row_version(table, place, SnapshotAny, slot))
+		elog(ERROR, "could not fetch the row of a trigger of \"%s\"", RelationGetRelationName(table));
+	return copy != NULL ? copy : ExecFetchSlotHeapTuple(slot, false, NULL);
+}
+
+/* As AfterTriggerExecute() does.  After an error, the abort restores the role. */
+static void
+fire_event(Kind *kind, Event *kept)
+{
+	EState	   *state = level->state;
+	ResultRelInfo *table = get_rel_relkind(kind->table) != '\0' ? ExecGetTriggerResultRel(state, kind->table, NULL) : NULL;
+	TriggerData event = {T_TriggerData, kind->event,.tg_updatedcols = kind->updated};
+
+	/* One server would have refused the command that has done that. */
+	if (table == NULL || table->ri_RelationDesc->rd_locator.relNumber != kind->file)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_IN_USE),
+				 errmsg("cannot drop, truncate or rewrite a table that has pending trigger events")));
+	for (int i = 0; table->ri_TrigDesc != NULL && i < table->ri_TrigDesc->numtriggers; i++)
+	{
+		if (table->ri_TrigDesc->triggers[i].tgoid == kind->trigger)
+			event.tg_trigger = &table->ri_TrigDesc->triggers[i];
+	}
+	if (event.tg_trigger == NULL)
+		return;
+	event.tg_relation = table->ri_RelationDesc;
+	event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
+	event.tg_trigtuple = fetch_row(event.tg_relation, kind->rows[0], &kept->places[0], event.tg_trigslot);
+	if (TRIGGER_FIRED_BY_UPDATE(kind->event))
+	{
+		event.tg_newslot = ExecGetTriggerNewSlot(state, table);
+		event.tg_newtuple = fetch_row(event.tg_relation, kind->rows[1], &kept->places[1], event.tg_newslot);
+	}
+	if (kind->function == NULL)
+		kind->function = MemoryContextAllocZero(state->es_query_cxt, sizeof(FmgrInfo));
+	if (kind->user != level->user)
+		SetUserIdAndSecContext(kind->user, level->security | SECURITY_LOCAL_USERID_CHANGE);
+	(void) call_trigger(&event, kind->function);
+	if (kind->user != level->user)
+		SetUserIdAndSecContext(level->user, level->security);
+	ExecClearTuple(event.tg_trigslot);
+	if (event.tg_newslot != NULL)
+		ExecClearTuple(event.tg_newslot);
+}
+
+static void
+fire_events(void *argument)
+{
+	WaitingBatch *batch = argument;
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate trigger", ALLOCSET_DEFAULT_SIZES);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+
+	level->depth = shard_trigger_depth();
+	for (Event *event = (Event *) batch->events.data; (char *) event < batch->events.data + batch->events.len; event++)
+	{
+		CHECK_FOR_INTERRUPTS();
+		fire_event(list_nth(batch->kinds, event->kind), event);
+		MemoryContextReset(memory);
+	}
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+}
+
+typedef struct Firing
+{
+	WaitingBatch *batch;
+	const char *checks;
+} Firing;
+
+/* The same steps as at the end of a query, see finish_on_shard() in hooks.c */
+static void
+fire_batch(void *argument)
+{
+	Firing	   *firing = argument;
+	WaitingBatch *batch = firing->batch;
+	EState	   *state = CreateExecutorState();
+	uint64		first_batch = shard_begin_far_keys_of_batch(batch->may_join_new_rows);
+
+	shard_begin_collecting(NULL);
+	override_variable(level, new_level(state, batch->depth, first_batch));
+	level->is_waiting = level->is_of_action = true;
+	level->duties = psprintf("%c%c%s", DUTY_ON_DELETE, DUTY_ON_UPDATE, firing->checks);
+
+	AfterTriggerBeginQuery();
+	shard_run_at_depth(batch->depth, fire_events, batch);
+	AfterTriggerEndQuery(state);
+	shard_send_outbox();
+	(void) shard_end_level();
+
+	restore_variable(level);
+	shard_probe_collected(false);
+	ExecCloseResultRelations(state);
+	ExecResetTupleTable(state->es_tupleTable, false);
+	FreeExecutorState(state);
+}
+
+/* The present context, with the time of the batch's statement */
+static Context
+context_for(WaitingBatch *batch)
+{
+	TimestampTz own_time = GetCurrentStatementStartTimestamp();
+	Context		context = {GetUserId()};
+
+	shard_set_start_times(GetCurrentTransactionStartTimestamp(), batch->statement_time);
+	context.items = shard_state_items();
+	shard_set_start_times(GetCurrentTransactionStartTimestamp(), own_time);
+	return context;
+}
+
+/* The step "fire".  The batch may have been rolled back.  "checks": the further duties that far/moment.c does at once. */
+void
+shard_fire_waiting(uint64 number, const char *checks)
+{
+	foreach_ptr(WaitingBatch, batch, batches)
+	{
+		Context		context;
+
+		if (batch->number != number)
+			continue;
+		batches = foreach_delete_current(batches, batch);
+		MemoryContextSetParent(batch->memory, CurrentMemoryContext);
+		context = context_for(batch);
+		undoing_overrides(shard_run_in_context(&context, fire_batch, &((Firing) {batch, checks})));
+		release_batch(batch);
+		return;
+	}
+}
+
+/* Before a commit */
+void
+shard_require_triggers_fired(void)
+{
+	if (unlikely(batches != NIL))
+		ereport(ERROR,
+				(errcode(ERRCODE_INTERNAL_ERROR),
+				 errmsg("the AFTER triggers of a statement on several shards have not fired"),
+				 shard_note_refusal()));
+}

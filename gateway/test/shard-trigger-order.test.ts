@@ -1,0 +1,274 @@
+/** Triggers and the actions of foreign keys, when their rows are on several shards. One plain server is the oracle. */
+import { type Test, test } from "tap";
+import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
+import { wire } from "./lib/raw-client.ts";
+import { startTwins } from "./lib/twins.ts";
+
+let triggers = 0;
+
+/** They fire in the order in which they are made, and after those of foreign keys. */
+const trigger = (when: string, body: string): string =>
+  `create function t${++triggers + 100}() returns trigger language plpgsql as $$ begin ${body}; return coalesce(new, old); end $$;
+   create trigger t${triggers + 100} ${when} execute function t${triggers + 100}()`;
+
+const note = (what: string): string =>
+  `insert into log (what) values (concat_ws(' ', tg_when, tg_table_name, pg_trigger_depth(), ${what}))`;
+
+const logged = "select what from log order by id";
+
+test("a reused value is noticed although only one shard tells its trigger depth", async (t) => {
+  const seen = new Map<string, string>();
+  checkNotReused(seen, { from: "s1", subject: "u1x61x62x63", rows: "x32=x31" });
+  t.throws(() => checkNotReused(seen, { from: "s2", subject: "u1x61x62x63x32", rows: "x33=x32" }));
+  t.doesNotThrow(() => checkNotReused(seen, { from: "s2", subject: "u1x61x62x64x32", rows: "x33=x32" }));
+});
+
+// The keys 1, 2 and 4 are on s1, s2 and s3.
+test("the order of triggers", async (t) => {
+  const { same, errorsOf } = await startTwins(t);
+  const place = async (t: Test, ...calls: string[]) =>
+    t.equal(await errorsOf(`select ${calls.map((call) => `quorate.${call}`)}`), "");
+
+  // It comes first, because a far key keeps all pipelines off the fast path.
+  await t.test("a pipeline that parts rows finds its cascades done", async (t) => {
+    await same(t, [
+      `create table projects (k int not null, id int primary key);
+       create table tasks (k int not null, id int primary key, project int references projects on delete cascade);
+       create table notes (k int not null, task int references tasks on delete cascade)`,
+    ]);
+    await place(t, ...["projects", "tasks", "notes"].map((table) => `shard_table('${table}', 'k')`));
+    const pipeline = [
+      "update projects set k = 4 where k = 2 and id = 1",
+      "delete from projects where k = 2 and id = 5",
+      "select count(*) from notes where k = 2",
+    ].flatMap((sql) => [wire.parse("", sql), wire.bind("", ""), wire.describe("P", ""), wire.execute("")]);
+    await same(t, [
+      trigger("after delete on tasks for each row", "null"),
+      "insert into projects values (2, 1), (2, 5); insert into tasks values (2, 1, 1), (2, 5, 5); insert into notes values (2, 5)",
+      ...[1, 2, 3].flatMap(() => ["begin", [...pipeline, wire.sync()], "rollback"]),
+    ]);
+  });
+
+  await t.test("what follows a cascade doesn't overtake it", async (t) => {
+    await same(t, [
+      `create table products (id int primary key);
+       create table orders (k int not null, id int primary key, product int)`,
+    ]);
+    await place(t, "reference_table('products')", "shard_table('orders', 'k')");
+    await same(t, [
+      "create table lines (o int not null references orders on update cascade on delete cascade, product int references products)",
+      trigger("before update or delete on orders for each row", "null"),
+      // The keys 2 and 3 share a shard, and so do 4 and 5. Each order with an odd id takes the place of one with lines.
+      `insert into products values (7);
+       insert into orders values (2, 12, 7), (3, 13, 7), (4, 22, 7), (5, 23, 7), (1, 32, 7)`,
+      "insert into lines select id, 7 from orders where id % 2 = 0",
+      "update orders set id = id - 1",
+      "select * from lines order by 1",
+      "with d as (delete from orders where product = 7 returning product) delete from products where id in (select product from d)",
+      "table lines",
+    ]);
+  });
+
+  await same(t, [
+    `create table log (id serial, what text);
+     create table p (k int not null, id int primary key, v int default 0);
+     create table c (k int not null, id int primary key, p int references p on delete cascade on update cascade, v int default 0)`,
+  ]);
+  const far = (table: string, column: string) =>
+    `quorate.far_foreign_key('${table}', '${table}_${column}_fkey')`;
+  t.equal(
+    await errorsOf(`select quorate.shard_table('p', 'k'), quorate.shard_table('c', 'k'), ${far("c", "p")}`),
+    "",
+  );
+  await same(t, [
+    "insert into p values (1, 1), (2, 2), (4, 3); insert into c values (2, 1, 1), (4, 2, 2), (1, 3, 3), (2, 4, 2)",
+  ]);
+  const rows = "select 'p', k, id, 0, v from p union all select 'c', * from c order by 1, 3";
+
+  /** Runs each story after the definitions, and takes everything back. */
+  const stories = (t: Test, definitions: readonly string[], all: readonly (readonly string[])[], fails = 0) =>
+    same(
+      t,
+      [
+        ["begin", ...definitions, "savepoint s"].join(";"),
+        ...all.flatMap((steps) => [...steps, "rollback to s"]),
+        "rollback",
+      ],
+      fails,
+    );
+
+  await t.test("an action and a relayed insert have their trigger depth", async (t) => {
+    await stories(
+      t,
+      [
+        trigger(
+          "before delete on c for each row",
+          `${note("old.id")}; if pg_trigger_depth() = 1 then return null; end if`,
+        ),
+        trigger("after delete on c for each row", note("old.id")),
+        trigger("before insert on log for each row", "new.what := new.what || ' at ' || pg_trigger_depth()"),
+        trigger("after update on p for each row", "delete from p where k = new.k and id = new.id"),
+      ],
+      [
+        ["delete from p where k = 1", rows, logged],
+        ["update p set v = 1 where k = 4", rows, logged],
+      ],
+    );
+  });
+
+  await t.test("a trigger sees what a far action has done, and the children's triggers come after it", (t) =>
+    stories(
+      t,
+      [
+        trigger(
+          "after delete or update on p for each row",
+          note("(select count(*) from c where p = old.id)"),
+        ),
+        trigger("after delete or update on c for each row", note("old.p")),
+        trigger(
+          "after delete on p for each row when (old.id = 2)",
+          "insert into p values (old.k, old.id, 1); insert into c values (4, 50, old.id)",
+        ),
+        `create function undone() returns bigint language plpgsql as $$ begin
+           delete from p where k = 1; perform 1 / 0; exception when division_by_zero then
+           delete from p where k = 4; return (select count(*) from log); end $$`,
+      ],
+      [
+        ["delete from p where k = 2", rows, logged],
+        ["update p set id = id + 10", rows, logged],
+        ["select undone()", rows, logged],
+      ],
+    ),
+  );
+
+  await t.test("a check of a far key comes at its moment", async (t) => {
+    await same(t, [
+      `create table d (k int not null, first int references p, second int references p on delete restrict,
+         last int references p on delete cascade)`,
+    ]);
+    t.equal(
+      await errorsOf(
+        `select quorate.shard_table('d', 'k'), ${["first", "second", "last"].map((each) => far("d", each))}`,
+      ),
+      "",
+    );
+    await stories(
+      t,
+      [],
+      [
+        ["insert into d values (4, 2, null, 2)", "delete from p where k = 2"],
+        ["insert into d values (2, 2, null, 2)", "delete from p where id in (2, 9)"],
+        ["insert into d values (4, null, 2, 3)", "delete from p"],
+        ["insert into d values (4, 3, 3, 2)", "delete from p", "table d"],
+      ],
+      3,
+    );
+    await same(t, ["drop table d"]);
+  });
+
+  await t.test("a check doesn't overtake an action that comes late", async (t) => {
+    await same(t, [
+      `create table top (k int not null, id int primary key);
+       create table r (owner int, creator int);
+       create table c2 (k int not null, id int primary key, top int references top on delete cascade);
+       create table c1 (k int not null, id int primary key, top int references top on delete cascade);
+       create table g (k int not null, c2 int references c2 on delete cascade, c1 int references c1 on delete restrict)`,
+    ]);
+    const keys = [far("c2", "top"), far("c1", "top"), far("g", "c2"), far("g", "c1")];
+    await place(
+      t,
+      ...["top", "c2", "c1", "g"].map((table) => `shard_table('${table}', 'k')`),
+      "reference_table('r')",
+    );
+    t.equal(await errorsOf(`select ${keys}`), "");
+    await same(t, [
+      "alter table r add foreign key (owner) references top on delete cascade, add foreign key (creator) references top",
+      "insert into top values (1, 1), (2, 2); insert into r values (2, 2)",
+      "delete from top where k = 2 and id = 2",
+      "table r",
+      "insert into c2 values (2, 1, 1); insert into c1 values (2, 1, 1); insert into g values (4, 1, 1)",
+      trigger("after delete on top for each statement", "null"),
+      trigger("after delete on c1 for each row", "null"),
+      "delete from top where k = 1",
+      "table g",
+    ]);
+  });
+
+  await t.test("only a later statement can reuse the id of a parent on another shard", async (t) => {
+    await same(t, [
+      `create table elder (k int not null, id int primary key);
+       create table heir (k int not null, elder int references elder on update cascade)`,
+    ]);
+    await place(t, "shard_table('elder', 'k')", "shard_table('heir', 'k')");
+    t.equal(await errorsOf(`select ${far("heir", "elder")}`), "");
+    await same(t, [
+      trigger("before update on elder for each row", "null"),
+      "insert into elder values (1, 2), (2, 1); insert into heir values (1, 2), (2, 1)",
+    ]);
+    t.match(await errorsOf("update elder set id = id + 1"), /0A000/);
+    await same(t, [
+      "begin",
+      "update elder set id = 3 where k = 1",
+      "update elder set id = 2 where k = 2",
+      "commit",
+      "select * from heir order by 1",
+    ]);
+  });
+
+  await t.test("a parent that has left its children still acts on them", async (t) => {
+    await same(t, [
+      `create table q (k int not null, id int primary key);
+       create table near (k int not null, gone int references q on delete cascade, kept int references q on delete restrict)`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('q', 'k'), quorate.shard_table('near', 'k')"), "");
+    await stories(
+      t,
+      ["insert into q values (2, 1), (2, 2); insert into near values (2, 1, null), (2, null, 2)"],
+      [1, 2].map((id) => [
+        `update q set k = 4 where id = ${id}`,
+        `delete from q where id = ${id}`,
+        "select count(*) from near",
+      ]),
+      2,
+    );
+  });
+
+  await t.test("all rows are written before the first AFTER trigger fires", (t) =>
+    stories(
+      t,
+      [
+        trigger("before insert or update on p for each row", note("new.id")),
+        trigger("before delete on p for each row", note("(select count(*) from c)")),
+        trigger(
+          "after insert or update or delete on p for each row",
+          `declare n int; begin execute 'select sum(id + v) from ' || tg_table_name into n; ${note("new.id, n")}; end`,
+        ),
+        "create function seen(int) returns int stable language plpgsql as 'begin return (select count(*) from p where k = $1); end'",
+      ],
+      [
+        [
+          "insert into p values (2, 11, seen(2)), (4, 12, seen(4)), (2, 13, seen(2)), (1, 14, 0)",
+          rows,
+          logged,
+        ],
+        ["insert into p select k, 20 + k from unnest(array[4, 1, 2]) k", logged],
+        ["insert into p values (2, 2), (4, 3), (1, 9) on conflict (id) do update set v = 7", rows, logged],
+        ["update p set v = 1", logged],
+        ["delete from p", logged],
+      ],
+    ),
+  );
+
+  await t.test("the parts of a function's statement share their settings", (t) =>
+    stories(
+      t,
+      [
+        trigger(
+          "before update on p for each row",
+          "perform set_config('app.n', (current_setting('app.n')::int + 1)::text, true)",
+        ),
+      ],
+      [["set local app.n = 0", "do 'begin update p set v = 1; end'", "show app.n"]],
+    ),
+  );
+});
