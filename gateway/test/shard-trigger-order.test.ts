@@ -259,6 +259,35 @@ test("the order of triggers", async (t) => {
     ),
   );
 
+  /** Rows of `p` with ids from 101, whose shards alternate. */
+  const many = (count: number): string =>
+    `select (array[4, 1, 2, 2])[n % 4 + 1] k, 100 + n id from generate_series(1, ${count}) n`;
+  const merges = (count: number): string[] => [
+    `insert into p ${many(count)}`,
+    "delete from log",
+    `merge into p using (${many(count)} order by n desc) s on p.k = s.k and p.id = s.id
+     when matched and s.id % 3 = 0 then delete when matched then update set v = 1`,
+    logged,
+  ];
+
+  await t.test("the AFTER triggers of a MERGE wait, and keep the order of its source", async (t) => {
+    const after = (body: string) => trigger("after update or delete on p for each row", body);
+    const plan = "set local enable_hashjoin = off; set local enable_mergejoin = off";
+    for (const [definition, count] of [
+      [after(note("old.id, (select count(*) from p where v = 1)")), 7],
+      [after(`delete from log where what like '% ' || old.id + 2; ${note("old.id")}`), 7],
+      // So many rows stop taking turns, unless a trigger needs that.
+      [after(note("old.id")), 200],
+      [after(`${note("old.id")}; raise notice '%', old.id`), 200],
+    ] as const) {
+      await stories(
+        t,
+        [plan, trigger("before update on p for each row", note("old.id")), definition],
+        [merges(count)],
+      );
+    }
+  });
+
   await t.test("the parts of a function's statement share their settings", (t) =>
     stories(
       t,

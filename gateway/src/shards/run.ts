@@ -203,6 +203,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
 export async function runCalled(context: Context, work: Work): Promise<End> {
   const transaction = context.transactions.current as Transaction;
   context.checkCancel();
+  transaction.reports.forgetRows();
   const end = await attempt(new Reply(context, work));
   await (transaction.reports.relocating.length > 0 && relocate(context));
   await probePostponed(context);

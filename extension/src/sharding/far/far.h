@@ -92,7 +92,7 @@ extern bool shard_excuse_lookup(QueryDesc *query, Oid parent, const char *condit
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
 
 /* queue.c */
-extern uint64 shard_announce_far_batch(Duty duty);
+extern uint64 shard_announce_far_batch(Duty duty, const char *details);
 extern uint64 shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
 extern void shard_queue_crossing(Oid constraint);
 extern bool shard_has_crossing(void);

@@ -110,11 +110,11 @@ may_see_values(const ForeignKey *key, Duty duty, Oid user)
 	return !has_policies && (has_columns || pg_class_aclcheck(table, user, ACL_SELECT) == ACLCHECK_OK);
 }
 
-/* Tells the gateway of a new batch, and returns its number. */
+/* Tells the gateway of a new batch, and returns its number.  "details" are appended to the report. */
 uint64
-shard_announce_far_batch(Duty duty)
+shard_announce_far_batch(Duty duty, const char *details)
 {
-	shard_report(psprintf("far " UINT64_FORMAT " %c", next_number, duty));
+	shard_report(psprintf("far " UINT64_FORMAT " %c%s", next_number, duty, details));
 	return next_number++;
 }
 
@@ -144,7 +144,7 @@ batch_for(const ForeignKey *key, Duty duty, Oid user)
 	initStringInfo(&wanted.rows);
 	batches = lappend(batches, memcpy(palloc(sizeof(wanted)), &wanted, sizeof(wanted)));
 	MemoryContextSwitchTo(old);
-	(void) shard_announce_far_batch(duty);
+	(void) shard_announce_far_batch(duty, "");
 	return llast(batches);
 }
 

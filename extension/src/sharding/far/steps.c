@@ -10,7 +10,7 @@
  *	children	Raises PostgreSQL's error if one of the rows has a child here.
  *	act			Runs ON DELETE or ON UPDATE for the children here.
  *	write		The same, but their AFTER triggers wait (triggers/waiting.c).
- *	fire		Fires the waiting triggers of the batch whose number is the subject.
+ *	fire		Fires waiting triggers of the batch that the subject names.
  *	convert		Makes the foreign key far.
  *
  * The queries take the owner, the locks and the snapshots that PostgreSQL's own would.
@@ -421,10 +421,7 @@ quorate_sql_far_step(PG_FUNCTION_ARGS)
 		PG_RETURN_TEXT_P(cstring_to_text(json != NULL ? json : ""));
 	}
 	if (strcmp(name, "fire") == 0)
-	{
-		shard_fire_waiting(strtou64(subject, NULL, 10), text_to_cstring(PG_GETARG_TEXT_PP(2)));
-		PG_RETURN_TEXT_P(cstring_to_text(""));
-	}
+		PG_RETURN_TEXT_P(cstring_to_text(shard_fire_waiting(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)))));
 	step = read_step(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)));
 	step.lets_triggers_wait = strcmp(name, "write") == 0;
 	SPI_connect();

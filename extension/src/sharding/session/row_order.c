@@ -68,14 +68,14 @@
 typedef struct Watch
 {
 	Oid			table;
-	ModifyTableState *write;	/* NULL for a COPY */
+	ModifyTableState *write;	/* NULL for a COPY, and for triggers that have waited */
 	ExecProcNodeMtd next_row;
 	TupleTableSlot *last;		/* the row that it has given last */
 	AttrNumber	column;			/* of a MERGE with numbers, or InvalidAttrNumber */
 	int64		count;			/* of the rows that an INSERT has got */
 	Instrumentation *scan;		/* of its staged rows, or NULL */
 	bool		skips_conflicts;	/* it is an INSERT of staged rows with DO NOTHING */
-	HTAB	   *numbers;		/* of WrittenBlock */
+	HTAB	   *numbers;		/* of WrittenBlock, or NULL for triggers that have waited */
 	Position	position;
 	MemoryContextCallback ends;
 } Watch;
@@ -406,7 +406,7 @@ shard_note_position(TriggerData *event)
 {
 	int64		row;
 
-	if (likely(watch == NULL))
+	if (likely(watch == NULL) || watch->numbers == NULL)
 		return;
 	if (watch->write == NULL && watch->position.phase == PHASE_WRITING && TRIGGER_FIRED_AFTER(event->tg_event) && shard_reading_copy() == NULL)
 		watch->position = (Position) {PHASE_AFTER, watch->position.write, 0};
@@ -421,6 +421,15 @@ shard_note_position(TriggerData *event)
 	if (shard_find_written_row(watch->numbers, RelationGetRelid(event->tg_relation),
 							   &(TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_self, &row))
 		watch->position.row = Max(watch->position.row, row);
+}
+
+/* An AFTER trigger of this row has waited (triggers/waiting.c), and now fires out of turn.  That lasts as long as "memory". */
+void
+shard_resume_position(int64 row, MemoryContext memory)
+{
+	if (watch == NULL)
+		begin_watch(InvalidOid, LAST_POSITION, NULL, memory);
+	watch->position = (Position) {PHASE_AFTER, LAST_POSITION, row};
 }
 
 /* Its phase is PHASE_NONE outside of such a write. */

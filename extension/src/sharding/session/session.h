@@ -197,6 +197,7 @@ extern void shard_number_source(Query *write);
 extern void shard_watch_order(QueryDesc *query, int number, bool among_others);
 extern void shard_watch_share(QueryDesc *query);
 extern void shard_note_position(struct TriggerData *event);
+extern void shard_resume_position(int64 row, MemoryContext memory);
 extern Position shard_position(void);
 extern bool shard_writes_numbered_rows(void);
 extern int	shard_insert_number(void);

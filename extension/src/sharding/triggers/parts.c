@@ -3,10 +3,10 @@
  * parts.c
  *	  Recognize a part of a write, and give all parts one command.
  *
- * The gateway sends an UPDATE or a DELETE to one shard after the other, and an INSERT in
- * runs of rows.  It ends the text of each such part with a comment that has its number
- * for the write.  A shard may get many runs.  The later ones take the command of the first,
- * so a STABLE function sees none of the statement's rows, and an upsert can't change one twice.
+ * The gateway ends the text of each part with a comment.  Usually a shard gets one part.  But
+ * an INSERT may come in many runs of rows, whose comments have numbers for the run and for
+ * the write.  The later runs take the command of the first, so a STABLE function sees none
+ * of the statement's rows, and an upsert can't change one twice.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -15,6 +15,7 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "common/string.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 
@@ -26,7 +27,9 @@
 #include "sharding/triggers/triggers.h"
 
 /* See markForParts() in gateway/src/shards/transactions/waiting-triggers.ts. */
-#define PART_MARK	"\n/* quorate: a part of write "
+#define PART_MARK	" a part of a write */"
+#define RUN_MARK	"\n/* quorate: run "
+#define WRITE_MARK	" of write "
 
 typedef struct Write
 {
@@ -47,23 +50,29 @@ shard_can_keep_triggers(void)
 		OidIsValid(get_relname_relid("far_keys", this_shard.schema));
 }
 
-/* Returns 0 unless the query is such a part. */
-static uint64
-number_of_write(QueryDesc *query)
+WritePart
+shard_part_in(const char *text)
 {
-	const char *end = query->sourceText != NULL && IsTransactionBlock() ? strrchr(query->sourceText, '\n') : NULL;
+	const char *line = text != NULL && IsTransactionBlock() ? strrchr(text, '\n') : NULL;
+	bool		is_run = line != NULL && strncmp(line, RUN_MARK, strlen(RUN_MARK)) == 0;
+	WritePart	part = {true};
+	char	   *rest;
 
-	if (likely(end == NULL || strncmp(end, PART_MARK, strlen(PART_MARK)) != 0) ||
-		!shard_is_clients_text(query->sourceText) || !shard_can_keep_triggers())
-		return 0;
-	return strtou64(end + strlen(PART_MARK), NULL, 10);
+	if (likely(line == NULL || !(is_run || pg_str_endswith(line, PART_MARK))) || !shard_is_clients_text(text) || !shard_can_keep_triggers())
+		return (WritePart) {false};
+	if (is_run)
+	{
+		part.run = strtoi64(line + strlen(RUN_MARK), &rest, 10);
+		part.write = strncmp(rest, WRITE_MARK, strlen(WRITE_MARK)) == 0 ? strtou64(rest + strlen(WRITE_MARK), NULL, 10) : 0;
+	}
+	return part;
 }
 
 /* An INSERT has started. */
 void
 shard_continue_command(QueryDesc *query)
 {
-	uint64		number = number_of_write(query);
+	uint64		number = shard_part_in(query->sourceText).write;
 	MemoryContext old;
 
 	/* Otherwise the AFTER triggers of earlier runs have fired, and this one may have to change their rows. */
@@ -93,7 +102,7 @@ shard_part_must_wait(QueryDesc *query)
 {
 	TriggerReach reach;
 
-	if (likely(number_of_write(query) == 0))
+	if (likely(!shard_part_in(query->sourceText).is_marked))
 		return false;
 	reach = shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&

@@ -35,6 +35,14 @@ typedef struct TriggerReach
 	List	   *tables;			/* those that it may write */
 } TriggerReach;
 
+/* What a shard gets of a write on several shards */
+typedef struct WritePart
+{
+	bool		is_marked;		/* the gateway will have its AFTER triggers fired when all parts are written */
+	uint64		write;			/* these two are 0 unless the rows come in runs */
+	int64		run;
+} WritePart;
+
 /* AFTER triggers that are firing here: those of a query, or a batch that has waited */
 typedef struct TriggerLevel
 {
@@ -49,6 +57,7 @@ typedef struct TriggerLevel
 	bool		is_waiting;		/* the triggers that PostgreSQL has queued must wait */
 	bool		fires_own;		/* except those of the query's own rows */
 	bool		is_of_action;
+	WritePart	part;
 	struct WaitingBatch *batch;
 
 	/* far/moment.c */
@@ -65,6 +74,7 @@ extern TriggerReach shard_reach_of(PlannedStmt *plan);
 
 /* parts.c */
 extern bool shard_can_keep_triggers(void);
+extern WritePart shard_part_in(const char *text);
 extern void shard_continue_command(QueryDesc *query);
 extern bool shard_part_must_wait(QueryDesc *query);
 
@@ -74,7 +84,7 @@ extern bool shard_end_level(void);
 extern TriggerLevel *shard_own_level(void);
 extern void shard_let_later_levels_wait(List *tables);
 extern void shard_note_action(QueryDesc *query);
-extern void shard_fire_waiting(uint64 number, const char *checks);
+extern char *shard_fire_waiting(const char *turn, const char *checks);
 extern void shard_require_triggers_fired(void);
 
 /* In other folders */

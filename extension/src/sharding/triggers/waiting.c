@@ -13,6 +13,10 @@
  * which waits in the same way.  Our own triggers that ship rows and collect unique values
  * don't wait, because one server has no such step.
  *
+ * The triggers of the statement's own rows must fire in the order of those rows, which may
+ * alternate between the shards.  So each event keeps the number of its row (session/row_order.c)
+ * or of its run, and the gateway has a batch fired in turns, each up to some number.
+ *
  * Runs in client backends of a shard.  Locks: those that the writes have taken.
  *
  *-------------------------------------------------------------------------
@@ -42,6 +46,9 @@
 
 #define BATCH_BYTES		(256 * 1024 * 1024)
 
+/* Each run of a write has the same kinds of events, so we look among this many earlier ones. */
+#define RECENT_KINDS	32
+
 /* What many events have in common */
 typedef struct Kind
 {
@@ -52,13 +59,15 @@ typedef struct Kind
 	TriggerEvent event;
 	Bitmapset  *updated;
 	HeapTuple	rows[2];		/* only for a partitioned table, whose foreign keys act if a row changes its partition */
-	FmgrInfo   *function;		/* while the batch is fired */
+	FmgrInfo   *function;
+	int64		function_turn;	/* the function lasts only for this turn of the batch */
 } Kind;
 
 typedef struct Event
 {
 	int			kind;
 	ItemPointerData places[2];
+	int64		row;			/* it never falls within a batch.  0: the rows have no order. */
 } Event;
 
 typedef struct WaitingBatch
@@ -70,7 +79,9 @@ typedef struct WaitingBatch
 	TimestampTz statement_time;
 	bool		may_join_new_rows;
 	List	   *kinds;
-	StringInfoData events;
+	StringInfoData events;		/* its cursor is at the first one that hasn't fired */
+	uint64		write;			/* whose further runs may join it, or 0 */
+	int64		turns;
 } WaitingBatch;
 
 typedef struct StandIn
@@ -127,22 +138,39 @@ call_trigger(TriggerData *event, FmgrInfo *function)
  * Keeping
  */
 
-static WaitingBatch *
-open_batch(void)
+static int64
+row_of(TriggerData *event)
 {
+	if (level->is_of_action || level->fires_own)
+		return 0;
+	if (level->part.run > 0)
+		return level->part.run;
+	shard_note_position(event);
+	return shard_position().row;
+}
+
+/* "row": that of the next event */
+static WaitingBatch *
+open_batch(int64 row)
+{
+	WaitingBatch *last = batches != NIL ? llast(batches) : NULL;
 	MemoryContext memory;
 	MemoryContext old;
 	uint64		number;
 
+	if (level->batch == NULL && level->part.write != 0 && last != NULL && last->write == level->part.write &&
+		last->made_in == GetCurrentSubTransactionId())
+		level->batch = last;
 	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
 		return level->batch;
-	number = shard_announce_far_batch(level->is_of_action || level->fires_own ? DUTY_LATER_TRIGGERS : DUTY_FIRST_TRIGGERS);
+	number = level->is_of_action || level->fires_own ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, "") :
+		shard_announce_far_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT, level->part.run > 0 ? "run" : "row", row));
 	memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
 	level->batch = palloc_object(WaitingBatch);
 	*level->batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth,
-	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows()};
-	/* An INSERT may have a batch for each row. */
+	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows(),.write = level->part.write};
+	/* In a call, each run has a batch of its own. */
 	level->batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
 	MemoryContextSwitchTo(TopTransactionContext);
 	batches = lappend(batches, level->batch);
@@ -150,30 +178,49 @@ open_batch(void)
 	return level->batch;
 }
 
+static bool
+is_of_kind(TriggerData *event, Kind *kind)
+{
+	return kind->trigger == event->tg_trigger->tgoid && kind->rows[0] == NULL && kind->file == event->tg_relation->rd_locator.relNumber &&
+		kind->event == event->tg_event && kind->user == GetUserId() && bms_equal(kind->updated, event->tg_updatedcols);
+}
+
+/* Returns its index in the batch. */
+static int
+kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
+{
+	Relation	table = event->tg_relation;
+	bool		has_storage = table->rd_rel->relkind != RELKIND_PARTITIONED_TABLE;
+	int			count = list_length(batch->kinds);
+	MemoryContext old;
+	Kind	   *kind;
+
+	if (own->batch == batch->number && is_of_kind(event, list_nth(batch->kinds, own->kind)))
+		return own->kind;
+	for (int i = count - 1; i >= Max(0, count - RECENT_KINDS); i--)
+	{
+		if (is_of_kind(event, list_nth(batch->kinds, i)))
+			return i;
+	}
+	old = MemoryContextSwitchTo(batch->memory);
+	kind = palloc_object(Kind);
+	*kind = (Kind) {RelationGetRelid(table), table->rd_locator.relNumber, event->tg_trigger->tgoid, GetUserId(), event->tg_event,
+	bms_copy(event->tg_updatedcols)};
+	kind->rows[0] = has_storage ? NULL : heap_copytuple(event->tg_trigtuple);
+	kind->rows[1] = has_storage ? NULL : heap_copytuple(event->tg_newtuple);
+	batch->kinds = lappend(batch->kinds, kind);
+	MemoryContextSwitchTo(old);
+	return count;
+}
+
 static void
 keep(TriggerData *event, StandIn *own)
 {
-	WaitingBatch *batch = open_batch();
-	Relation	table = event->tg_relation;
-	bool		has_storage = table->rd_rel->relkind != RELKIND_PARTITIONED_TABLE;
-	Kind	   *kind = own->batch == batch->number && has_storage ? list_nth(batch->kinds, own->kind) : NULL;
-	Event		kept = {0, {event->tg_trigslot->tts_tid}};
+	Event		kept = {0, {event->tg_trigslot->tts_tid}, row_of(event)};
+	WaitingBatch *batch = open_batch(kept.row);
 
-	if (kind == NULL || kind->event != event->tg_event || kind->user != GetUserId() || !bms_equal(kind->updated, event->tg_updatedcols))
-	{
-		MemoryContext old = MemoryContextSwitchTo(batch->memory);
-
-		kind = palloc_object(Kind);
-		*kind = (Kind) {RelationGetRelid(table), table->rd_locator.relNumber, event->tg_trigger->tgoid, GetUserId(), event->tg_event,
-		bms_copy(event->tg_updatedcols)};
-		kind->rows[0] = has_storage ? NULL : heap_copytuple(event->tg_trigtuple);
-		kind->rows[1] = has_storage ? NULL : heap_copytuple(event->tg_newtuple);
-		own->batch = batch->number;
-		own->kind = list_length(batch->kinds);
-		batch->kinds = lappend(batch->kinds, kind);
-		MemoryContextSwitchTo(old);
-	}
-	kept.kind = own->kind;
+	kept.kind = own->kind = kind_of(event, batch, own);
+	own->batch = batch->number;
 	if (TRIGGER_FIRED_BY_UPDATE(event->tg_event))
 		kept.places[1] = event->tg_newslot->tts_tid;
 	appendBinaryStringInfo(&batch->events, &kept, sizeof(kept));
@@ -289,7 +336,10 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	level->fires_own = !waits;
 	level->is_of_action = shard_is_far_action(query);
 	if (waits)
+	{
+		level->part = shard_part_in(query->sourceText);
 		let_rows_wait(query->estate);
+	}
 }
 
 /* The triggers have fired.  Returns whether the gateway may have to fire later levels, here or on other shards. */
@@ -318,8 +368,9 @@ fetch_row(Relation table, HeapTuple copy, ItemPointer place, TupleTableSlot *slo
 
 /* As AfterTriggerExecute() does.  After an error, the abort restores the role. */
 static void
-fire_event(Kind *kind, Event *kept)
+fire_event(WaitingBatch *batch, Event *kept)
 {
+	Kind	   *kind = list_nth(batch->kinds, kept->kind);
 	EState	   *state = level->state;
 	ResultRelInfo *table = get_rel_relkind(kind->table) != '\0' ? ExecGetTriggerResultRel(state, kind->table, NULL) : NULL;
 	TriggerData event = {T_TriggerData, kind->event,.tg_updatedcols = kind->updated};
@@ -344,8 +395,9 @@ fire_event(Kind *kind, Event *kept)
 		event.tg_newslot = ExecGetTriggerNewSlot(state, table);
 		event.tg_newtuple = fetch_row(event.tg_relation, kind->rows[1], &kept->places[1], event.tg_newslot);
 	}
-	if (kind->function == NULL)
+	if (kind->function_turn != batch->turns)
 		kind->function = MemoryContextAllocZero(state->es_query_cxt, sizeof(FmgrInfo));
+	kind->function_turn = batch->turns;
 	if (kind->user != level->user)
 		SetUserIdAndSecContext(kind->user, level->security | SECURITY_LOCAL_USERID_CHANGE);
 	(void) call_trigger(&event, kind->function);
@@ -356,29 +408,44 @@ fire_event(Kind *kind, Event *kept)
 		ExecClearTuple(event.tg_newslot);
 }
 
+/* One turn of a batch */
+typedef struct Firing
+{
+	WaitingBatch *batch;
+	int64		last_row;
+	bool		is_out_of_turn; /* the gateway sorts what the triggers send, by their rows */
+	const char *checks;
+} Firing;
+
+/* NULL if all have fired */
+static Event *
+next_event(WaitingBatch *batch)
+{
+	return batch->events.cursor < batch->events.len ? (Event *) (batch->events.data + batch->events.cursor) : NULL;
+}
+
 static void
 fire_events(void *argument)
 {
-	WaitingBatch *batch = argument;
+	Firing	   *firing = argument;
+	WaitingBatch *batch = firing->batch;
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate trigger", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 
 	level->depth = shard_trigger_depth();
-	for (Event *event = (Event *) batch->events.data; (char *) event < batch->events.data + batch->events.len; event++)
+	batch->turns++;
+	for (Event *event; (event = next_event(batch)) != NULL && event->row <= firing->last_row;)
 	{
 		CHECK_FOR_INTERRUPTS();
-		fire_event(list_nth(batch->kinds, event->kind), event);
+		batch->events.cursor += sizeof(Event);
+		if (firing->is_out_of_turn)
+			shard_resume_position(event->row, level->state->es_query_cxt);
+		fire_event(batch, event);
 		MemoryContextReset(memory);
 	}
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
 }
-
-typedef struct Firing
-{
-	WaitingBatch *batch;
-	const char *checks;
-} Firing;
 
 /* The same steps as at the end of a query, see finish_on_shard() in hooks.c */
 static void
@@ -395,7 +462,7 @@ fire_batch(void *argument)
 	level->duties = psprintf("%c%c%s", DUTY_ON_DELETE, DUTY_ON_UPDATE, firing->checks);
 
 	AfterTriggerBeginQuery();
-	shard_run_at_depth(batch->depth, fire_events, batch);
+	shard_run_at_depth(batch->depth, fire_events, firing);
 	AfterTriggerEndQuery(state);
 	shard_send_outbox();
 	(void) shard_end_level();
@@ -420,23 +487,34 @@ context_for(WaitingBatch *batch)
 	return context;
 }
 
-/* The step "fire".  The batch may have been rolled back.  "checks": the further duties that far/moment.c does at once. */
-void
-shard_fire_waiting(uint64 number, const char *checks)
+/*
+ * The step "fire".  "turn" has the number of a batch, which may have been rolled back, and then the last row that is
+ * due, or "rest" for all rows although other shards have earlier ones.  "checks": the further duties that far/moment.c
+ * does at once.  Returns the numbers of the first and the last row that are left, or an empty string.
+ */
+char *
+shard_fire_waiting(const char *turn, const char *checks)
 {
+	char	   *limit;
+	uint64		number = strtou64(turn, &limit, 10);
+	bool		is_rest = strcmp(limit, " rest") == 0;
+
 	foreach_ptr(WaitingBatch, batch, batches)
 	{
+		Firing		firing = {batch, is_rest ? PG_INT64_MAX : strtoi64(limit, NULL, 10), is_rest, checks};
 		Context		context;
 
 		if (batch->number != number)
 			continue;
-		batches = foreach_delete_current(batches, batch);
-		MemoryContextSetParent(batch->memory, CurrentMemoryContext);
 		context = context_for(batch);
-		undoing_overrides(shard_run_in_context(&context, fire_batch, &((Firing) {batch, checks})));
+		undoing_overrides(shard_run_in_context(&context, fire_batch, &firing));
+		if (next_event(batch) != NULL)
+			return psprintf(INT64_FORMAT " " INT64_FORMAT, next_event(batch)->row, ((Event *) (batch->events.data + batch->events.len))[-1].row);
+		batches = list_delete_ptr(batches, batch);
 		release_batch(batch);
-		return;
+		break;
 	}
+	return "";
 }
 
 /* Before a commit */

@@ -198,6 +198,7 @@ export class Calls implements CallListener {
 
   /** The requests that `gather` makes run with the role and the settings of this caller. */
   async gatherAs<Result>(caller: Buffer | undefined, gather: () => Promise<Result>): Promise<Result> {
+    this.#contextOf().transactions.current?.reports.noteAsked();
     if (caller === undefined) {
       return gather();
     }
@@ -259,6 +260,7 @@ export class Calls implements CallListener {
     if (due !== undefined && !(await canSettleDue(context, transaction, asker, due))) {
       return declined;
     }
+    transaction.reports.noteAsked();
     tally.functionCalled();
     context.meter.called();
     joinsForGood(transaction, member);

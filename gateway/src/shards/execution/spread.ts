@@ -25,7 +25,7 @@ import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
-import { markForParts } from "../transactions/waiting-triggers.ts";
+import { marksForParts } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
@@ -47,8 +47,8 @@ export async function runEach(
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
   const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
-  const mark = await markForParts(reply.work, members);
-  const request = reply.request(false, { text: reply.work.text + mark });
+  const marks = await marksForParts(reply.work, members);
+  const request = reply.request(false, { text: reply.work.text + (marks?.part ?? "") });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
     ends.push(await reply.run(await transactions.enter(shard, guards), request));
@@ -208,8 +208,8 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
   for (const shard of deal.inRuns && shards.length > 1 ? new Set(shards) : []) {
     members.push(await reply.context.transactions.enter(shard, guards));
   }
-  const ending = await markForParts(reply.work, members);
-  const mark = (text: string): string => (ending === "" ? asPart(text) : text + ending);
+  const marks = await marksForParts(reply.work, members);
+  const mark = (text: string): string => (marks === undefined ? asPart(text) : text + marks.run());
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {
     rows ??= Map.groupBy(deal.order.keys(), (row) => deal.order[row]);

@@ -17,7 +17,7 @@ import { probePostponed, runErrands, runErrandsFor } from "./errands.ts";
 import type { FarWork } from "./reports.ts";
 import type { Transaction } from "./transaction.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
-import { letTriggersWait } from "./waiting-triggers.ts";
+import { allRows, type Fire, fireInOrder, letTriggersWait } from "./waiting-triggers.ts";
 
 type Context = Pick<TransactionContext, "client" | "transactions" | "names" | "shardSessions"> & {
   readonly checkCancel?: () => void;
@@ -89,6 +89,7 @@ async function ask(
   step: Step,
   { duty, subject, rows }: Pick<Batch, "duty" | "subject" | "rows">,
   isEverywhere = false,
+  noticed?: () => void,
 ): Promise<string> {
   const { transactions, names, client } = context;
   const guards = { ...guardsFor(names.map.version), ...(isEverywhere && everywhere) };
@@ -96,7 +97,10 @@ async function ask(
   let answer: string | null | undefined;
   const hear = (message: Buffer): void => {
     answer = message[0] === be.dataRow ? readRow(message, 0)[0] : answer;
-    void (message[0] === be.notice && client.send(message));
+    if (message[0] === be.notice) {
+      client.send(message);
+      noticed?.();
+    }
   };
   // Inside a call, a request that began with SET would lack the role and the settings of the calling function.
   const sql = `/* far */ SET LOCAL quorate.deciding = 'far'; SELECT quorate.far_step('${step}', '${subject}', '${rows}')\n/* quorate: a part */`;
@@ -153,26 +157,26 @@ async function act(
 }
 
 /**
- * `level`: all batches whose turn has come. A check of a far key is due only for a statement's own rows, because one server
- * orders the later levels by their causes. NO ACTION also must not depend on which shard comes first.
+ * A check of a far key is due only for a statement's own rows, because one server orders the later levels by their causes.
+ * NO ACTION also must not depend on which shard comes first.
  */
-async function fire(
-  context: Context,
-  transaction: Transaction,
-  work: FarWork,
-  level: readonly FarWork[],
-): Promise<void> {
-  const member = transaction.memberAt(work.from);
-  if (member === undefined) {
-    return;
-  }
-  const isAlone = !level.some((other) => other.duty === "a" && other.from !== work.from);
-  const checks = work.duty === "t" ? "" : isAlone ? "rn" : "r";
-  context.checkCancel?.();
-  await runErrandsFor(context, work.from);
-  await ask(context, work.from, "fire", { ...work, subject: `${work.number}`, rows: checks });
-  context.shardSessions.used(member);
-  transaction.ranOn(member);
+function firing(context: Context, transaction: Transaction, ofOwnRows: readonly FarWork[]): Fire {
+  const isAlone = ofOwnRows.every(({ from }) => from === ofOwnRows[0]?.from);
+  return async ({ from, number, duty }, upTo) => {
+    const member = transaction.memberAt(from);
+    let hasNoticed = false;
+    if (member === undefined) {
+      return { left: [], hasNoticed };
+    }
+    context.checkCancel?.();
+    const turn = { duty, subject: `${number} ${upTo}`, rows: duty === "t" ? "" : isAlone ? "rn" : "r" };
+    const left = await ask(context, from, "fire", turn, false, () => {
+      hasNoticed = true;
+    });
+    context.shardSessions.used(member);
+    transaction.ranOn(member);
+    return { left: left === "" ? [] : left.split(" ").map(Number), hasNoticed };
+  };
 }
 
 /**
@@ -280,8 +284,15 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     }
     await runErrands(context);
     const level = transaction.reports.takeFarWork((work) => isAction(work) || hasTriggers(work));
+    const ofOwnRows = level.filter(({ duty }) => duty === "a");
+    const fire = firing(context, transaction, ofOwnRows);
     for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
-      await (hasTriggers(work) && fire(context, transaction, work, level));
+      if (work === ofOwnRows[0]) {
+        await fireInOrder(context, transaction, ofOwnRows, fire);
+      } else if (work.duty === "t") {
+        await runErrandsFor(context, work.from);
+        await fire(work, allRows);
+      }
       const batch = hasTriggers(work) ? undefined : await take(context, work);
       if (batch !== undefined) {
         checkNotReused(transaction.reports.parentValues, batch);

@@ -19,6 +19,8 @@ export type FarWork = {
   readonly from: ShardName;
   readonly number: number;
   readonly duty: string;
+  /** Of the triggers of a statement's own rows, see waiting-triggers.ts. */
+  readonly order?: Order;
   /** It stems from work that was due, so it belongs to the statement that has queued this batch. */
   readonly cause?: Pick<FarWork, "from" | "number">;
 };
@@ -33,6 +35,12 @@ type Unsettled = {
 
 /** For the number of a shard's own row, from 1, that among all rows. */
 type RowNumbers = (row: number) => number;
+
+/** `portion`: a COPY may be dealt out in several, and the shards number the rows of each from 1. */
+type Dealt = { readonly numbers: RowNumbers; readonly portion: object | undefined };
+
+/** The shard numbers the triggers of a batch by their rows or by their runs, and begins with `first`. */
+export type Order = { readonly inRuns: boolean; readonly first: number; readonly dealt: Dealt | undefined };
 
 /**
  * A shard that keeps parcels for itself, see extension/src/sharding/session/held_parcels.c. If the rows of the main write
@@ -54,6 +62,24 @@ type Fired = {
 /** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
 const lastPosition = 2 ** 31 - 1;
 
+/** For the number that a shard has given a row, that among all rows. */
+export const placeOf = (numbers: RowNumbers | undefined, row: number): number =>
+  row === 0 || row === lastPosition ? row : (numbers?.(row) ?? row);
+
+/** The last of a shard's rows from `low` to `high` that comes before this place, or else `low`. */
+export function lastBefore(
+  numbers: RowNumbers | undefined,
+  place: number,
+  low: number,
+  high: number,
+): number {
+  while (low < high) {
+    const middle = Math.ceil((low + high) / 2);
+    [low, high] = placeOf(numbers, middle) < place ? [middle, high] : [low, middle - 1];
+  }
+  return low;
+}
+
 function byPosition({ position: one }: Relay, { position: other }: Relay): number {
   if (one === undefined || other === undefined) {
     return Number(one === undefined) - Number(other === undefined);
@@ -67,12 +93,7 @@ function heldUpTo({ numbers, lastRow }: Holder, position?: readonly number[]): s
   if (numbers === undefined || write !== lastPosition || row === lastPosition) {
     return `H${phase} ${write} ${row}.`;
   }
-  let [low, high] = [0, lastRow];
-  while (low < high) {
-    const middle = Math.ceil((low + high) / 2);
-    [low, high] = numbers(middle) < row ? [middle, high] : [low, middle - 1];
-  }
-  return `H${phase} ${write} ${low}.`;
+  return `H${phase} ${write} ${lastBefore(numbers, row, 0, lastRow)}.`;
 }
 
 /** Puts the holders' own parcels between the sorted ones of the other shards. */
@@ -143,7 +164,8 @@ export class Reports {
   /** Of the next relay of each shard. */
   readonly #positions = new Map<ShardName, number[]>();
   /** Of a dealt INSERT or COPY: where each shard's present rows are among the client's. */
-  #dealt = new Map<ShardName, RowNumbers>();
+  #dealt = new Map<ShardName, Dealt>();
+  #asked = 0;
   #holders = new Map<ShardName, Holder>();
   #worded: string | undefined;
   #characters = 0;
@@ -165,10 +187,9 @@ export class Reports {
       this.#positions.delete(from);
     } else if (kind === "position") {
       const [phase = 0, write = 0, row = 0] = rest.split(" ").map(Number);
-      const numbers = row === 0 || row === lastPosition ? undefined : this.#dealt.get(from);
-      this.#positions.set(from, [phase, write, numbers?.(row) ?? row]);
+      this.#positions.set(from, [phase, write, placeOf(this.#dealt.get(from)?.numbers, row)]);
     } else if (kind === "held") {
-      this.#holders.set(from, { numbers: this.#dealt.get(from), lastRow: Number(rest) });
+      this.#holders.set(from, { numbers: this.#dealt.get(from)?.numbers, lastRow: Number(rest) });
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "arrived") {
@@ -177,10 +198,16 @@ export class Reports {
     } else if (kind === "link") {
       this.loadedLinks.push({ from, json: rest });
     } else if (kind === "far") {
-      const [number, duty = ""] = rest.split(" ");
+      const [number, duty = "", unit, first] = rest.split(" ");
+      const inRuns = unit === "run";
+      const order = unit && {
+        inRuns,
+        first: Number(first),
+        dealt: inRuns ? undefined : this.#dealt.get(from),
+      };
       void (rest === "later"
         ? this.farLater.add(from)
-        : this.#farWork.push({ from, number: Number(number), duty }));
+        : this.#farWork.push({ from, number: Number(number), duty, ...(order && { order }) }));
     } else if (kind === "moves") {
       this.relocating.push(from);
     } else if (kind === "parentless") {
@@ -215,8 +242,22 @@ export class Reports {
     return fired;
   }
 
-  getsRows(shard: ShardName, numbers: RowNumbers): void {
-    this.#dealt.set(shard, numbers);
+  getsRows(shard: ShardName, numbers: RowNumbers, portion?: object): void {
+    this.#dealt.set(shard, { numbers, portion });
+  }
+
+  /** Another part of the statement begins, whose rows have numbers of their own. */
+  forgetRows(): void {
+    this.#dealt.clear();
+  }
+
+  /** How often the transaction's code has used other shards. */
+  get asked(): number {
+    return this.#asked;
+  }
+
+  noteAsked(): void {
+    this.#asked++;
   }
 
   get #isTooMuch(): boolean {

@@ -3,6 +3,10 @@
  * so far-keys.ts has them fired. See docs/internals/decisions/0071-triggers-wait.md.
  */
 import type { ShardSession } from "../connections/shard-session.ts";
+import type { TransactionContext } from "./context.ts";
+import { runErrands, runErrandsFor } from "./errands.ts";
+import { type FarWork, lastBefore, placeOf } from "./reports.ts";
+import type { Transaction } from "./transaction.ts";
 
 /** For each connection to a server. */
 const known = new WeakMap<object, boolean>();
@@ -28,15 +32,107 @@ export async function letTriggersWait(members: readonly ShardSession[]): Promise
 
 let writes = 0;
 
-/**
- * Returns what must follow the text of each part of one write, see extension/src/sharding/triggers/parts.c. The semicolon
- * keeps the comment out of pg_stat_statements.
- */
-export async function markForParts(
+/** What follows the text of each part of one write, see extension/src/sharding/triggers/parts.c. */
+export type Marks = {
+  /** For a shard's only part. */
+  readonly part: string;
+  /** For the next run of rows. */
+  run(): string;
+};
+
+/** Undefined: the triggers can't wait. The semicolon keeps the comment out of pg_stat_statements. */
+export async function marksForParts(
   { hasRest }: { readonly hasRest?: boolean },
   members: readonly ShardSession[],
-): Promise<string> {
-  return hasRest !== true && members.length > 1 && (await letTriggersWait(members))
-    ? `\n;\n/* quorate: a part of write ${++writes} */`
-    : "";
+): Promise<Marks | undefined> {
+  if (hasRest === true || members.length < 2 || !(await letTriggersWait(members))) {
+    return undefined;
+  }
+  const write = ++writes;
+  let runs = 0;
+  return {
+    part: "\n;\n/* quorate: a part of a write */",
+    run: () => `\n;\n/* quorate: run ${++runs} of write ${write} */`,
+  };
+}
+
+/**
+ * Fires the triggers of a batch up to one of its rows, or all the `rest`. `left`: the first and the last row that have yet
+ * to fire, if there are any.
+ */
+export type Fire = (
+  work: FarWork,
+  upTo: number | "rest",
+) => Promise<{ readonly left: readonly number[]; readonly hasNoticed: boolean }>;
+
+export const allRows: number = Number.MAX_SAFE_INTEGER;
+
+/** A shard's present batch, which has the rows from `row` to at least `lastRow` left, and its `later` ones, the last first. */
+type Queue = { readonly work: FarWork; readonly later: FarWork[]; row: number; lastRow: number };
+
+function queueFrom(later: FarWork[]): Queue[] {
+  const work = later.pop();
+  const row = work?.order?.first ?? 0;
+  return work === undefined ? [] : [{ work, later, row, lastRow: row }];
+}
+
+const placeIn = ({ work, row }: Queue): number => placeOf(work.order?.dealt?.numbers, row);
+
+/** Each turn costs a round trip. If the triggers have needed no order for so many, a load goes on without turns. */
+const maxQuietTurns = 64;
+
+type Firing = Pick<TransactionContext, "transactions" | "names">;
+
+/** Each shard fires all that it has left. It may only make calls whose order doesn't matter, and its relays are sorted. */
+async function fireRests(
+  context: Firing,
+  { reports }: Transaction,
+  queues: Queue[],
+  fire: Fire,
+): Promise<void> {
+  await runErrands(context);
+  await context.transactions.inParts(async () => {
+    for (const work of queues.flatMap(({ work, later }) => [work, ...later.toReversed()])) {
+      const { dealt } = work.order ?? {};
+      void (dealt && reports.getsRows(work.from, dealt.numbers, dealt.portion));
+      await fire(work, "rest");
+    }
+  });
+  await runErrands(context);
+}
+
+/** The triggers of a statement's own rows fire in the order of those rows, so the shards take turns. */
+export async function fireInOrder(
+  context: Firing,
+  transaction: Transaction,
+  all: readonly FarWork[],
+  fire: Fire,
+): Promise<void> {
+  const { asked } = transaction.reports;
+  // Runs have always admitted any call, so they keep their turns.
+  let needsOrder = all.some(({ order }) => order?.inRuns);
+  let turns = 0;
+  for (const portion of Map.groupBy(all, ({ order }) => order?.dealt?.portion).values()) {
+    const byShard = Map.groupBy(portion, ({ from }) => from).values();
+    const queues = [...byShard].flatMap((works) => queueFrom(works.reverse()));
+    while (queues.length > 0) {
+      needsOrder ||= transaction.reports.asked > asked || transaction.marks.has("sets");
+      if (!needsOrder && turns >= maxQuietTurns && queues.length > 1) {
+        await fireRests(context, transaction, queues.splice(0), fire);
+        break;
+      }
+      const [own, next] = queues.sort((one, other) => placeIn(one) - placeIn(other)) as [Queue, Queue?];
+      const { work, row, lastRow } = own;
+      const upTo = next ? lastBefore(work.order?.dealt?.numbers, placeIn(next), row, lastRow) : allRows;
+      await runErrandsFor(context, work.from);
+      const { left, hasNoticed } = await fire(work, upTo);
+      needsOrder ||= hasNoticed;
+      if (left.length === 0) {
+        queues.splice(0, 1, ...queueFrom(own.later));
+      } else {
+        [own.row = row, own.lastRow = lastRow] = left;
+        turns++;
+      }
+    }
+  }
 }
