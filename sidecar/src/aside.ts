@@ -4,12 +4,12 @@
  * itself, because an admitted incarnation has everything that was committed. That is not so across eras, so only an
  * operator removes the data from before an era.
  */
-import { existsSync, readdirSync } from "node:fs";
-import { lstat, opendir, rename } from "node:fs/promises";
+import { constants, existsSync, readdirSync } from "node:fs";
+import { access, lstat, opendir, readdir, rename } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { codeOf, syncDirectory } from "@quorate/common";
 import type { Aside } from "@quorate/proto";
-import { removeData } from "./backup/tablespaces.ts";
+import { removeData, tablespacesOf } from "./backup/tablespaces.ts";
 import type { LifeStore } from "./life-store.ts";
 
 const maxAside = 9;
@@ -73,6 +73,27 @@ export async function putAside(directory: string, data: string, lives: LifeStore
   await rename(directory, free);
   await syncDirectory(dirname(data));
   return free;
+}
+
+/** Returns a directory in these data directories or their tablespaces whose files this process may not delete. */
+export async function findUndeletable(directories: readonly string[]): Promise<string | undefined> {
+  const toVisit = [...directories];
+  for (const directory of directories) {
+    toVisit.push(...(await tablespacesOf(dirname(directory), directory).catch(() => [])));
+  }
+  for (const directory of toVisit) {
+    try {
+      await access(directory, constants.W_OK | constants.X_OK);
+      const entries = await readdir(directory, { withFileTypes: true });
+      toVisit.push(...entries.filter((each) => each.isDirectory()).map(({ name }) => join(directory, name)));
+    } catch (error) {
+      // Other faults, such as a directory that has vanished, are for the removal to judge.
+      if (codeOf(error) === "EACCES") {
+        return directory;
+      }
+    }
+  }
+  return undefined;
 }
 
 export async function listAside(directories: readonly string[], lives: LifeStore): Promise<readonly Aside[]> {

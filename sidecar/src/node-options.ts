@@ -38,6 +38,8 @@ export type SidecarNodeOptions = {
   readonly job?: () => JobReport | undefined;
   /** Returns why the node starts no Postgres and refuses coordinators, for example during an upgrade in place. */
   readonly hold?: () => string | undefined;
+  /** Returns the place of the stock server for which `quorate leave` has stopped this node. */
+  readonly leftFor?: () => string | undefined;
   readonly wakeTurn?: WakeTurn | undefined;
   readonly postgresNiceness?: number | undefined;
   /** Tells the sidecar's parts what has happened. */

@@ -242,6 +242,7 @@ async function loadCore(
     warnings: () => list.warnings(),
     job: () => list.job(),
     hold: () => inPlace.hold ?? removalWatch.hold ?? departure.hold,
+    leftFor: () => removalWatch.leftFor,
     wakeTurn: processHost.wakeTurn,
     postgresNiceness: processHost.postgresNiceness,
     onEvent: (event) => {

@@ -8,6 +8,7 @@ import { assertNever, codeOf, messageOf } from "@quorate/common";
 import { isFormerData, retiredControlFile } from "@quorate/config/node-paths.ts";
 import { controlProblem, formatLsn, isIncarnation, needsRestart } from "@quorate/consensus";
 import type { ControlRequest } from "@quorate/proto";
+import { findUndeletable } from "./aside.ts";
 import { releaseLastFile } from "./disk/reserve.ts";
 import type { SidecarNode } from "./sidecar-node.ts";
 
@@ -118,12 +119,24 @@ export async function control(
     case "put_back":
       return await putBack(node, request);
     case "clear":
-      await node.data.clearAside();
-      node.dataWatch.lookAside();
-      return null;
+      return await clear(node);
     default:
       return assertNever(action);
   }
+}
+
+/** Looks before it deletes, because half of a data directory would still be offered for putting back. */
+async function clear(node: SidecarNode): Promise<ControlProblem | null> {
+  const locked = await findUndeletable(node.data.aside());
+  if (locked !== undefined) {
+    return {
+      code: "wrong_state",
+      message: `the user who runs this node may not delete the files in ${locked}, so nothing was removed. On the node's machine, make that user their owner, let it write there, and run the command again`,
+    };
+  }
+  await node.data.clearAside();
+  node.dataWatch.lookAside();
+  return null;
 }
 
 /** Data that can't be started is put aside: the node has none then. */

@@ -319,6 +319,7 @@ export class SidecarNode {
       checks: this.#options.checks?.(),
       warnings: this.#options.warnings?.(),
       job: this.#options.job?.(),
+      leftFor: this.#options.leftFor?.(),
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),

@@ -39,6 +39,7 @@ export type StatusParts = {
   readonly checks?: NodeStatus["checks"];
   readonly warnings?: NodeStatus["warnings"];
   readonly job?: NodeStatus["job"];
+  readonly leftFor?: string | undefined;
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
   readonly slots?: readonly string[] | undefined;
@@ -127,6 +128,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
       ? { stalenessMs: Math.round(control.stalenessMs) }
       : {}),
     ...(parts.job !== undefined && control?.state === "leader" ? { job: parts.job } : {}),
+    ...(parts.leftFor !== undefined && { leftFor: parts.leftFor }),
     ...(control?.awaitsSnapshot === true && { awaitsSnapshot: true }),
     ...(control?.lastError !== undefined && { lastError: control.lastError.replace(/\s+/g, " ").trim() }),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),

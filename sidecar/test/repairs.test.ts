@@ -1,11 +1,21 @@
 /** What a sidecar does with data that goes and comes, that is put aside and wanted back; over fake programs. */
 import { once } from "node:events";
-import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
 import { poll, writeCheckedJson } from "@quorate/common";
 import { coordinatorId, nodeId, term } from "@quorate/consensus";
 import { SidecarUnderTest } from "@quorate/lab/sidecars/harness.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
 import t, { type Test } from "tap";
 
 const o1 = coordinatorId("o1");
@@ -69,11 +79,33 @@ t.test(
     t.equal(back.promisedTerm, 3, "the promise is the node's, whatever its data");
     const kept = await sidecar.until("the copy aside", (s) => s.aside[0]?.incarnation === copy.incarnation);
     t.equal(kept.aside.length, 1);
+    const copyAside = join(sidecar.root, kept.aside[0]?.directory ?? "");
+    const locked = join(copyAside, "locked");
+    mkdirSync(locked);
+    writeFileSync(join(locked, "file"), "");
+    chmodSync(locked, 0o555);
+    const refusal = await sidecar.client.control({ action: "clear" }).catch((error: unknown) => error);
+    t.match(refusal, {
+      refusal: { message: /may not delete the files in \S+locked, so nothing was removed/ },
+    });
+    t.ok(existsSync(join(copyAside, "PG_VERSION")), "no half of the directory is removed");
+    chmodSync(locked, 0o777);
     await sidecar.client.control({ action: "clear" });
     await sidecar.until("nothing aside", (status) => status.aside.length === 0);
-    t.notOk(existsSync(join(sidecar.root, "data.lost")));
+    t.notOk(existsSync(copyAside));
   },
 );
+
+t.test("a node that was left says so in its status", async (t) => {
+  const { sidecar } = await bootstrapped(t);
+  const take = (step: "stop" | "undo") =>
+    manage(`127.0.0.1:${sidecar.ports.grpc}`, "leave", { step, into: "m4:/stock", attempt: 1 });
+  t.equal((await sidecar.client.getStatus()).leftFor, undefined);
+  await take("stop");
+  t.equal((await sidecar.client.getStatus()).leftFor, "m4:/stock");
+  await take("undo");
+  t.equal((await sidecar.client.getStatus()).leftFor, undefined);
+});
 
 t.test("an operator lets a copy count for the life that the ruleset names", async (t) => {
   const sidecar = await SidecarUnderTest.make(t);

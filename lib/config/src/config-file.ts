@@ -65,6 +65,11 @@ export function parseConfigFile<T>(file: string, schema: z.ZodType<T>, format?: 
   try {
     json = readJsonFile(file);
   } catch (error) {
+    if (codeOf(error) === "EACCES") {
+      throw new ConfigError(
+        `can't read ${file}, because this user may not: run the command as the file's owner, or with sudo`,
+      );
+    }
     const isMalformed = codeOf(error) === "file_malformed";
     throw new ConfigError(isMalformed ? messageOf(error) : `can't read ${file}: ${messageOf(error)}`);
   }

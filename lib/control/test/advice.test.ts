@@ -139,6 +139,17 @@ t.test("nodes that are missing are named, with the way back", async (test) => {
   test.match(formatPicture(made), /^NO WRITE IS POSSIBLE: .*\n.*\n.*\n\ncluster main: leader n1/);
 });
 
+t.test("a cluster that was left says so, and advises no repair", async (test) => {
+  const left = (node: NodeStatus) =>
+    ({ ...node, postgres: "stopped", state: null, receiver: null, leftFor: "m4:/stock" }) as const;
+  const all = picture(left(n1), left(n2), left(n3));
+  test.match(formatPicture(all.made), /^THE CLUSTER HAS BEEN LEFT: .* stopped n1, n2, n3 .* in m4:\/stock\./);
+  test.notMatch(all.advice, /NO WRITE IS POSSIBLE|cluster recover/);
+  const one = picture(n1, n2, left(n3));
+  test.equal(one.advice, "", "the operator has gone back to the cluster on a quorum of the nodes");
+  test.match(formatPicture(one.made), /\nn3 .* stopped by "quorate leave"/);
+});
+
 t.test("machines that don't answer may be gone for good", async (test) => {
   const problem = "its sidecar doesn't answer: no answer within 3 s";
   const place = { zone: "a", host: "127.0.0.1", port: 5501 };

@@ -325,6 +325,8 @@ export type NodeStatus = {
   readonly awaitsSnapshot?: true;
   /** The latest error of the startup process or the WAL receiver in the last minute, in PostgreSQL's words. */
   readonly lastError?: string;
+  /** The machine and the directory of the stock server for which `quorate leave` has stopped this node. */
+  readonly leftFor?: string;
   /** Absent from sidecars of older releases. */
   readonly leadership?: Leadership;
   /** On a leader: a job works on this shard, and has last begun a step or printed a line this long ago. */

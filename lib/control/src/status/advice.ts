@@ -262,8 +262,25 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
   return leader === null && (silent.size === nodes.length || mayWork);
 }
 
+/** Empty unless the cluster has stopped because of `quorate leave`. Nothing has to be repaired then. */
+function leftLines({ nodes }: ClusterPicture, goesOn: boolean): string[] {
+  const left = nodes.filter(({ leftFor }) => leftFor !== undefined);
+  const [first] = left;
+  if (goesOn || first === undefined) {
+    return [];
+  }
+  return [
+    `THE CLUSTER HAS BEEN LEFT: "quorate leave" has stopped ${left.map(({ id }) => id).join(", ")} for good, and has given the database to stock PostgreSQL in ${first.leftFor}.`,
+    `  If that command was interrupted, run it again. Otherwise use that server, and stop the nodes' services. To return to the cluster, see "Go back" in docs/leave.md.`,
+  ];
+}
+
 /** They are shown first. */
 export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  const left = leftLines(picture, goesOn);
+  if (left.length > 0) {
+    return left;
+  }
   return [
     ...failingClientLines(picture),
     ...hindrancesOf(picture, goesOn),
@@ -277,6 +294,10 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
 
 /** Why the nodes can't commit together, and the way out. */
 export function outageLines(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  const left = leftLines(picture, goesOn);
+  if (left.length > 0) {
+    return left;
+  }
   const unconfirmed = goesOn ? [] : unconfirmedQuorum(picture);
   // Elections also fail while nodes replay their logs, which only needs time.
   const recovered = picture.nodes.filter((node) => node.state !== "starting" || hasCrashedWithError(node));

@@ -107,6 +107,8 @@ export type NodePicture = {
   readonly lastExit: string | null;
   /** The latest error of its startup process or its WAL receiver. Absent: none in the last minute. */
   readonly lastError?: string;
+  /** The place of the stock server for which `quorate leave` has stopped it. Absent: it hasn't. */
+  readonly leftFor?: string;
   readonly problem: string | null;
   /** The kind of `problem`, for programs. Absent: there is no problem, or its kind has no name. */
   readonly condition?: Condition;
@@ -275,6 +277,7 @@ function pictureOfNode(
     clone: status?.clone ?? null,
     lastExit: status?.lastExit ?? null,
     ...(status?.lastError !== undefined && { lastError: status.lastError }),
+    ...(status?.leftFor !== undefined && { leftFor: status.leftFor }),
     problem: status === undefined ? (sighting.problem ?? "its sidecar doesn't answer") : null,
     ...(sighting.condition && { condition: sighting.condition }),
   };
@@ -414,6 +417,9 @@ export function noteOf(node: NodePicture): string {
 function stateNote(node: NodePicture): string {
   if (node.problem !== null) {
     return node.acknowledges === true ? `${node.problem}, but its Postgres streams` : node.problem;
+  }
+  if (node.leftFor !== undefined) {
+    return 'stopped by "quorate leave"';
   }
   if (node.operatorStopped) {
     return "stopped by an operator";
