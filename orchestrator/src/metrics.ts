@@ -1,4 +1,4 @@
-/** Prometheus metrics of one orchestrator; docs/operating.md lists them. */
+/** Prometheus metrics of one orchestrator; docs/metrics.md lists them. */
 import type { Decision, NodeId, Observation, Outcome } from "@quorate/consensus";
 import type { CallRecord } from "@quorate/proto/internal/coordinator-shell.ts";
 import { Counter, Gauge, Histogram, Registry } from "prom-client";

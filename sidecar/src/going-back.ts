@@ -1,5 +1,5 @@
 /**
- * What the first release leaves behind when it runs a node of a later one (docs/formats.md). It doesn't know quorate.life,
+ * What the first release leaves behind when it runs a node of a later one (docs/upgrade.md). It doesn't know quorate.life,
  * so it makes up a life in state/incarnation.json. It keeps every promise, but drops the name of promise.json.
  */
 import { readdirSync, statSync } from "node:fs";

@@ -1,4 +1,4 @@
-/** What /metrics shows; the names are documented in docs/internals/sidecar.md and don't change without a word there. */
+/** What /metrics shows; the names are documented in docs/metrics.md and don't change without a word there. */
 import { pauseLeftMs, replayDelayOf, strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";

@@ -13,8 +13,7 @@ function between(text: string, mark: string, content: string): string {
 }
 
 const page = readFileSync(path, "utf8");
-const diagram = `\`\`\`mermaid\n${failureTableDiagram()}\n\`\`\``;
-const wanted = between(between(page, "table", failureTableMarkdown()), "diagram", diagram);
+const wanted = between(page, "table", failureTableMarkdown());
 if (process.env.REWRITE === "1") {
   writeFileSync(path, wanted);
 }
@@ -25,5 +24,10 @@ t.same(
   names.filter((name, at) => names.indexOf(name) !== at),
   ["dead_promise"],
   "only the row that is about the leader and about a node has its name twice",
+);
+t.same(
+  names.filter((name) => !failureTableDiagram().includes(`  ${name} --> decision`)),
+  [],
+  "the diagram leads from each row to its decision",
 );
 t.end();

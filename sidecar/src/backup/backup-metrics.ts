@@ -1,4 +1,4 @@
-/** Backups in /metrics; the names are documented in docs/backup-details.md. */
+/** Backups in /metrics; the names are documented in docs/metrics.md. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
