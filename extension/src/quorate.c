@@ -34,9 +34,9 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/hooks.h"
-#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
@@ -69,6 +69,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shard_gates_size());
 	RequestAddinShmemSpace(shard_samples_size());
 	RequestAddinShmemSpace(shard_marks_size());
+	RequestAddinShmemSpace(shard_setvals_size());
 	RequestAddinShmemSpace(shard_seats_size());
 	RequestAddinShmemSpace(shard_waiters_size());
 	RequestAddinShmemSpace(quorate_timing_size());
@@ -115,6 +116,7 @@ start_shmem(void)
 	shard_attach_gates();
 	shard_attach_samples();
 	shard_attach_marks();
+	shard_attach_setvals();
 	shard_attach_seats();
 	shard_attach_waiters();
 	shard_attach_stamps();

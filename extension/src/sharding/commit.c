@@ -22,13 +22,11 @@
 
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
-#include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/hooks.h"
-#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
@@ -48,7 +46,7 @@ before_commit(bool prepares)
 	shard_finish_relocation();
 	shard_check_postponed_keys();
 	shard_finish_late_checks();
-	shard_check_parted_rows();
+	shard_check_parted_rows(shard_queue_child);
 	shard_reserve_deleted_parents();
 
 	/* 2. Release what statements have kept for each other. */
@@ -96,7 +94,8 @@ after_transaction(XactEvent event)
 		/* A failed statement has drawn from sequences, too. */
 		shard_finish_last_values();
 		shard_reset_exception_blocks();
-		shard_note_rollback();
+		if (shard_note_rollback())
+			shard_release_session_locks();
 	}
 
 	shard_end_commit_time(event == XACT_EVENT_PREPARE);
@@ -147,7 +146,8 @@ roll_back_to_savepoint(SubTransactionId ending)
 	shard_undo_relays(ending);
 	shard_undo_block(ending);
 	/* A refusal that a function has caught stays, and fails the client's statement. */
-	shard_note_rollback();
+	if (shard_note_rollback())
+		shard_release_session_locks();
 	shard_undo_outbox(ending);
 	shard_undo_held_snapshot(ending);
 }

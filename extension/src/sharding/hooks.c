@@ -192,8 +192,8 @@ start_guarded(QueryDesc *query, int eflags)
 }
 
 /* The second step.  executor/functions.c enters here with the rest of a query that it has gathered. */
-void
-shard_start_plan(QueryDesc *query, int eflags)
+static void
+start_plan(QueryDesc *query, int eflags)
 {
 	bool		is_try = shard_is_try(query);
 
@@ -211,7 +211,7 @@ shard_start_plan(QueryDesc *query, int eflags)
 	if (staging != NULL)
 		shard_watch_rest(query, eflags, staging);
 	else if (shard_known && query->operation == CMD_INSERT)
-		shard_watch_share(query);
+		shard_watch_share(query, shard_keep_first_rows);
 	if (shard_known && query->operation == CMD_INSERT)
 		shard_continue_command(query);
 }
@@ -220,7 +220,7 @@ shard_start_plan(QueryDesc *query, int eflags)
 static void
 start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 {
-	Choice		choice = shard_choose_place(query, eflags, wanted);
+	Choice		choice = shard_choose_place(query, eflags, start_plan, wanted);
 	int			relay;
 
 	if (choice.is_started)
@@ -229,11 +229,11 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 	/* The other shards must have caught up before a gathered query asks them. */
 	shard_catch_up_with_block();
 
-	if (!shard_known || !shard_start_if_gathered(query, eflags))
+	if (!shard_known || !shard_start_if_gathered(query, eflags, start_plan))
 	{
 		if (shard_known)
 			shard_share_snapshot_for(query, eflags);
-		shard_start_plan(query, eflags);
+		start_plan(query, eflags);
 	}
 
 	shard_forward_write(query, eflags);
@@ -374,7 +374,7 @@ finish_on_shard(QueryDesc *query)
 	overrides = shard_count_overrides();
 	if (writes)
 	{
-		shard_note_finishing_command(query);
+		shard_note_finishing_command(query, shard_forwards_write(query, query->estate->es_top_eflags));
 		shard_pack_changed_rows(query);
 		if (fires_triggers)
 			shard_begin_level(query, first_far_batch);
@@ -475,16 +475,15 @@ run_guarded_utility(UTILITY_PARAMETERS)
 
 	/* ddl/statements.c decides by the kind of statement whether and how it runs. */
 	if (!ends_or_begins && is_shard())
-		shard_run_utility(next_utility, UTILITY_ARGUMENTS);
+		shard_run_utility(next_utility, (CopyStages) {shard_check_copy, shard_watch_copy}, UTILITY_ARGUMENTS);
 	else
 		next_utility(UTILITY_ARGUMENTS);
 
 	if (IsA(plan->utilityStmt, CreatedbStmt))
 		shard_mark_copy((CreatedbStmt *) plan->utilityStmt);
 	quorate_note_utility_done(plan->utilityStmt);
-	/* A gateway's orders run here. */
-	if ((is_control || IsA(plan->utilityStmt, LockStmt)) && context == PROCESS_UTILITY_TOPLEVEL)
-		shard_after_utility(plan->utilityStmt);
+	if ((is_control || IsA(plan->utilityStmt, LockStmt)) && context == PROCESS_UTILITY_TOPLEVEL && shard_after_utility(plan->utilityStmt))
+		shard_run_order(shard_stamp_order);
 }
 
 static void

@@ -10,12 +10,9 @@
 
 #include "quorate.h"
 
-#include "executor/execdesc.h"
-
 /* hooks.c */
 extern void shard_install_utility_hook(void);
 extern void shard_install_hooks(void);
-extern void shard_start_plan(QueryDesc *query, int eflags);
 
 /* commit.c */
 extern void shard_install_callbacks(void);

@@ -35,7 +35,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "workflows/give_way.h"
 #include "workflows/rights.h"

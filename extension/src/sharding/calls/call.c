@@ -44,7 +44,6 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -253,7 +252,7 @@ describe_steps(StringInfo json)
 	{
 		SubTransactionId before = i < list_length(blocks) ? lfirst_xid(list_nth_cell(blocks, i)) : PG_UINT32_MAX;
 
-		foreach_ptr(char, report, shard_errands_between(from, before))
+		foreach_ptr(char, report, list_concat(shard_relays_between(from, before), shard_errands_between(from, before)))
 		{
 			add_name(json, report);
 			has_reports = true;
@@ -311,6 +310,14 @@ describe_call(StringInfo json, Call *call)
 	return has_reports;
 }
 
+/* The gateway has got them with the call. */
+static void
+forget_reports(void)
+{
+	shard_forget_relays();
+	shard_drop_errands();
+}
+
 /* Sends a message that invites one delivery, and replaces its bytes by that delivery. */
 static void
 exchange(const char *word, StringInfo bytes)
@@ -364,7 +371,7 @@ abandon_call(uint32 number, Waiting *waiting, bool has_reports)
 	/* Nobody knows whether the reports were carried out, so the statement must not go on. */
 	if (has_reports && !waiting->has_run_statement)
 		shard_note_refusal();
-	shard_forget_errands();
+	forget_reports();
 	error = CopyErrorData();
 	FlushErrorState();
 	shard_stop_waiting(waiting);
@@ -381,7 +388,7 @@ await_answer(uint32 number, StringInfo message, Waiting *waiting)
 {
 	exchange(psprintf("call %u", number), message);
 	if (message->data[0] != DELIVERED_DECLINE)
-		shard_forget_errands();
+		forget_reports();
 	while (message->data[0] == DELIVERED_REQUEST)
 	{
 		message->cursor = 1;

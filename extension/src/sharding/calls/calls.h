@@ -38,6 +38,8 @@
 #include "tcop/utility.h"
 #include "utils/portal.h"
 
+#include "sharding/executor/executor.h"
+
 typedef enum Effect
 {
 	EFFECT_READS,
@@ -88,10 +90,11 @@ extern bool shard_is_proven_local(QueryDesc *query);
 extern void shard_keep_unrewritten(Query *query, const char *text);
 extern RangeTblEntry *shard_notes_for_choice(Query *query, const char *text);
 extern void shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes);
-extern Choice shard_choose_place(QueryDesc *query, int eflags, uint64 wanted);
+extern Choice shard_choose_place(QueryDesc *query, int eflags, StartPlan start, uint64 wanted);
 extern void shard_watch_choice(QueryDesc *query, Choice choice);
 extern void shard_forget_postponed_call(void);
 extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
+extern QueryDesc *shard_proven_local;
 
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
@@ -164,7 +167,7 @@ extern bool shard_is_last(void);
 extern void shard_announce_deferred(Relation table);
 extern void shard_announce_declared_deferred(void);
 extern bool shard_fires_before_commit(void);
-extern void shard_fire_before_commit(void);
+extern void shard_fire_before_commit(void (*fire) (void));
 extern void shard_end_turn(void);
 extern void shard_undo_turn(SubTransactionId ending);
 extern void shard_announce_deferred_of(QueryDesc *query);
@@ -241,5 +244,6 @@ extern char *shard_name_of_root(Oid table);
 extern void shard_check_unfinished(PlannedStmt *plan);
 extern ProcessUtilityContext shard_utility_context(PlannedStmt *plan, ProcessUtilityContext context);
 extern void shard_release_leftovers(void);
+extern void shard_begin_serving(Portal *unnamed_portal, bool is_signed);
 
 #endif							/* QUORATE_SHARDING_CALLS_H */

@@ -75,13 +75,13 @@ static struct
 	int			eflags;
 }			postponed;
 
-static QueryDesc *proven_local = NULL;
+QueryDesc  *shard_proven_local = NULL;
 
 /* The guards ask this while the query starts. */
 bool
 shard_is_proven_local(QueryDesc *query)
 {
-	return query == proven_local;
+	return query == shard_proven_local;
 }
 
 static bool
@@ -464,14 +464,14 @@ start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, uint
 
 /* Returns false if that way is closed, which it adds to the facts. */
 static bool
-start_with_others(QueryDesc *query, int eflags, Query *source, uint64 wanted, Decision decision, Facts *facts)
+start_with_others(QueryDesc *query, int eflags, StartPlan start, Query *source, uint64 wanted, Decision decision, Facts *facts)
 {
 	PlannedStmt *own = query->plannedstmt;
 	bool		is_optional = decision.reason == REASON_DOUBT;
 
 	if (decision.way == WAY_GATHER)
 	{
-		facts->gathering_has_failed = !shard_start_gathering(query, eflags, source, is_optional);
+		facts->gathering_has_failed = !shard_start_gathering(query, eflags, start, source, is_optional);
 		return !facts->gathering_has_failed;
 	}
 	if (facts->is_plain_read && !facts->has_own_snapshot)
@@ -507,7 +507,7 @@ may_be_refused(QueryDesc *query, int eflags, RangeTblEntry *notes)
  * number of rows that will be fetched: 0 for all, or WANTED_UNKNOWN.
  */
 Choice
-shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
+shard_choose_place(QueryDesc *query, int eflags, StartPlan start, uint64 wanted)
 {
 	RangeTblEntry *notes = unlikely(shard_known) ? notes_of(query->plannedstmt) : NULL;
 	QueryPins	found;
@@ -538,14 +538,14 @@ shard_choose_place(QueryDesc *query, int eflags, uint64 wanted)
 		shard_check_cascade_order(query->plannedstmt, true);
 	while (decision.way == WAY_CALL || (decision.way == WAY_GATHER && !facts.is_gathered_anyway))
 	{
-		if (start_with_others(query, eflags, notes->subquery, wanted, decision, &facts))
+		if (start_with_others(query, eflags, start, notes->subquery, wanted, decision, &facts))
 			return (Choice) {.is_started = true};
 		decision = shard_decide(&found.pins, &facts);
 	}
 	/* The checks of scans may refuse what other shards can answer, so they are the last resort. */
 	if (limit == LIMIT_CHECKED)
 		decision = decide_as_limited(&found.pins, &facts);
-	override_variable(proven_local, decision.reason == REASON_PROOF ? query : NULL);
+	override_variable(shard_proven_local, decision.reason == REASON_PROOF ? query : NULL);
 	return (Choice) {.notes = notes,.is_refused = decision.way == WAY_REFUSE,.reason = decision.reason};
 }
 
@@ -570,7 +570,7 @@ shard_watch_choice(QueryDesc *query, Choice choice)
 
 	if (likely(notes == NULL))
 		return;
-	restore_variable(proven_local);
+	restore_variable(shard_proven_local);
 	if (notes_of(query->plannedstmt) == NULL)
 		return;
 	found = pins_in(notes, query->plannedstmt);

@@ -24,8 +24,8 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
-#include "sharding/unique/unique.h"
 
 /* A gateway ends each text that isn't exactly the client's with a comment that begins like this. */
 #define GATEWAYS_MARK	"\n/* quorate: "

@@ -31,7 +31,7 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/calls/calls.h"
-#include "sharding/guards/guards.h"
+#include "sharding/catalog/catalog.h"
 #include "sharding/session/session.h"
 
 /* In each of the catalogs below */

@@ -44,7 +44,6 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 
 /* The first token of PostgreSQL's scanner, see parser/scanner.h */
 #define TOKEN_IDENTIFIER	258

@@ -104,6 +104,15 @@ typedef struct Request
 static Request *current = NULL;
 BELONGS_TO_FRAME(current);
 
+/* The request that calls/serve.c is running.  All zero if there is none. */
+static struct
+{
+	Portal	   *unnamed_portal;
+	bool		is_signed;
+}			served;
+
+BELONGS_TO_FRAME(served);
+
 /* Of the calls that are between two requests.  In TopTransactionContext. */
 static List *leftovers = NIL;
 ENDS_WITH_TRANSACTION(leftovers);
@@ -115,16 +124,24 @@ INHERITED_BY_FRAME(PqCommMethods);
 static const PQcommMethods *socket_methods = NULL;
 static StringInfoData answer;
 
+/* Until the present frame ends, this backend serves a request of a call, which keeps its unnamed portal at that address. */
+void
+shard_begin_serving(Portal *unnamed_portal, bool is_signed)
+{
+	served.unnamed_portal = unnamed_portal;
+	served.is_signed = is_signed;
+}
+
 bool
 shard_is_serving(void)
 {
-	return current != NULL;
+	return served.unnamed_portal != NULL;
 }
 
 bool
 shard_is_serving_signed(void)
 {
-	return current != NULL && current->is_signed;
+	return served.is_signed;
 }
 
 List *
@@ -137,7 +154,7 @@ shard_cascades_of_callers(void)
 bool
 shard_is_unnamed_portal(Portal portal)
 {
-	return portal->name[0] == '\0' || (current != NULL && portal == current->portal);
+	return portal->name[0] == '\0' || (shard_is_serving() && portal == *served.unnamed_portal);
 }
 
 /*
@@ -827,6 +844,7 @@ interrupt_statement(Request *request)
 	}
 	request->interrupted = swap_leftovers(own);
 	current = request;
+	shard_begin_serving(&request->portal, request->is_signed);
 	capture_answers();
 	return frame;
 }

@@ -43,7 +43,7 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/guards/guards.h"
-#include "sharding/unique/unique.h"
+#include "sharding/session/session.h"
 
 /* A cursor WITH HOLD of this session.  In TopMemoryContext. */
 typedef struct HeldCursor

@@ -302,15 +302,14 @@ shard_fires_before_commit(void)
 	return fires_before_commit;
 }
 
-/* The order "fire 1" */
+/* The order "fire 1": runs "fire", and lets the triggers that it fires make calls. */
 void
-shard_fire_before_commit(void)
+shard_fire_before_commit(void (*fire) (void))
 {
 	fires_before_commit = true;
 	PG_TRY();
 	{
-		AfterTriggerFireDeferred();
-		shard_queue_parted_rows();
+		fire();
 	}
 	PG_FINALLY();
 	{

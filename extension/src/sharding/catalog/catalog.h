@@ -140,6 +140,7 @@ extern Oid	shard_schema_of(Oid relation);
 extern bool shard_is_marked(Oid database);
 extern bool shard_is_empty(Oid relation);
 extern int64 shard_count_rows(Oid relation);
+extern int64 shard_count_own_rows(Oid relation, int64 limit);
 
 /* first_version.c */
 extern bool shard_began_at_first_version(void);

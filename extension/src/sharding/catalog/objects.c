@@ -121,8 +121,9 @@ shard_is_marked(Oid database)
 	return found;
 }
 
-static int64
-count_own_rows(Oid relation, int64 limit)
+/* Counts the rows of a table without its partitions, up to the limit. */
+int64
+shard_count_own_rows(Oid relation, int64 limit)
 {
 	Relation	table = table_open(relation, AccessShareLock);
 	int64		found = 0;
@@ -151,7 +152,7 @@ shard_is_empty(Oid relation)
 
 	foreach_oid(member, family)
 	{
-		if (count_own_rows(member, 1) > 0)
+		if (shard_count_own_rows(member, 1) > 0)
 			return false;
 	}
 	return true;
@@ -164,7 +165,7 @@ shard_count_rows(Oid relation)
 	int64		count = 0;
 
 	foreach_oid(member, find_all_inheritors(relation, AccessExclusiveLock, NULL))
-		count += count_own_rows(member, PG_INT64_MAX);
+		count += shard_count_own_rows(member, PG_INT64_MAX);
 	return count;
 }
 
@@ -178,7 +179,7 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 	shard_check_not_held(relation);
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);
-	PG_RETURN_BOOL(count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
+	PG_RETURN_BOOL(shard_count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
 }
 
 Datum

@@ -52,19 +52,9 @@
 /* The entry that has a write's text, at the end of its plan's range table */
 #define TEXT_ENTRY		"quorate: to forward"
 
-typedef struct Block
-{
-	MemoryContext memory;
-	SubTransactionId begun_in;
-	List	   *savepoints;		/* of subtransactions, rising */
-	SubTransactionId back_to;	/* a savepoint that the others must still go back to */
-	bool		is_busy;		/* a statement runs that the others will run, too */
-	List	   *built;			/* the relations that it has made */
-} Block;
-
 static bool is_ordered = false;
 ENDS_WITH_TRANSACTION(is_ordered);
-static Block *block = NULL;
+LedBlock   *shard_block = NULL;
 
 static ExecProcNodeMtd modify_table = NULL;
 
@@ -79,15 +69,15 @@ shard_lead_next_block(void)
 bool
 shard_leads_block(void)
 {
-	return block != NULL && !block->is_busy && !shard_is_in_sharded_trigger() && !shard_is_in_reference_trigger();
+	return shard_block != NULL && !shard_block->is_busy && !shard_is_in_sharded_trigger() && !shard_is_in_reference_trigger();
 }
 
 static void
 catch_up(void)
 {
-	SubTransactionId savepoint = block->back_to;
+	SubTransactionId savepoint = shard_block->back_to;
 
-	block->back_to = InvalidSubTransactionId;
+	shard_block->back_to = InvalidSubTransactionId;
 	if (savepoint != InvalidSubTransactionId)
 		(void) shard_forward("back", psprintf("%u", savepoint), NULL);
 }
@@ -99,11 +89,11 @@ forward(const char *request, const char *text)
 	StringInfoData parcel;
 
 	catch_up();
-	if (current != block->begun_in && (block->savepoints == NIL || llast_xid(block->savepoints) < current))
+	if (current != shard_block->begun_in && (shard_block->savepoints == NIL || llast_xid(shard_block->savepoints) < current))
 	{
-		MemoryContext old = MemoryContextSwitchTo(block->memory);
+		MemoryContext old = MemoryContextSwitchTo(shard_block->memory);
 
-		block->savepoints = lappend_xid(block->savepoints, current);
+		shard_block->savepoints = lappend_xid(shard_block->savepoints, current);
 		MemoryContextSwitchTo(old);
 		(void) shard_forward("save", psprintf("%u", current), NULL);
 	}
@@ -117,10 +107,10 @@ void
 shard_undo_block(SubTransactionId ending)
 {
 	is_ordered = false;
-	while (block != NULL && block->savepoints != NIL && llast_xid(block->savepoints) >= ending)
+	while (shard_block != NULL && shard_block->savepoints != NIL && llast_xid(shard_block->savepoints) >= ending)
 	{
-		block->back_to = llast_xid(block->savepoints);
-		block->savepoints = list_delete_last(block->savepoints);
+		shard_block->back_to = llast_xid(shard_block->savepoints);
+		shard_block->savepoints = list_delete_last(shard_block->savepoints);
 	}
 }
 
@@ -128,7 +118,7 @@ shard_undo_block(SubTransactionId ending)
 void
 shard_run_block(void (*run) (void *), void *argument)
 {
-	Block		own = {CurrentMemoryContext, GetCurrentSubTransactionId()};
+	LedBlock	own = {CurrentMemoryContext, GetCurrentSubTransactionId()};
 	int			mode = plan_cache_mode;
 
 	if (!is_ordered)
@@ -137,7 +127,7 @@ shard_run_block(void (*run) (void *), void *argument)
 		return;
 	}
 	is_ordered = false;
-	block = &own;
+	shard_block = &own;
 	plan_cache_mode = PLAN_CACHE_MODE_FORCE_CUSTOM_PLAN;
 	PG_TRY();
 	{
@@ -146,7 +136,7 @@ shard_run_block(void (*run) (void *), void *argument)
 	}
 	PG_FINALLY();
 	{
-		block = NULL;
+		shard_block = NULL;
 		if (plan_cache_mode == PLAN_CACHE_MODE_FORCE_CUSTOM_PLAN)
 			plan_cache_mode = mode;
 	}
@@ -168,18 +158,18 @@ shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
 {
 	List	   *built;
 
-	block->is_busy = true;
-	block->built = NIL;
+	shard_block->is_busy = true;
+	shard_block->built = NIL;
 	PG_TRY();
 	{
 		run(argument);
 	}
 	PG_FINALLY();
 	{
-		block->is_busy = false;
+		shard_block->is_busy = false;
 	}
 	PG_END_TRY();
-	built = block->built;
+	built = shard_block->built;
 	(void) forward("define", text);
 	foreach_oid(relation, built)
 		shard_check_built(relation);
@@ -191,10 +181,10 @@ shard_checks_built_now(Oid relation)
 {
 	MemoryContext old;
 
-	if (block == NULL || !block->is_busy)
-		return block != NULL;
-	old = MemoryContextSwitchTo(block->memory);
-	block->built = lappend_oid(block->built, relation);
+	if (shard_block == NULL || !shard_block->is_busy)
+		return shard_block != NULL;
+	old = MemoryContextSwitchTo(shard_block->memory);
+	shard_block->built = lappend_oid(shard_block->built, relation);
 	MemoryContextSwitchTo(old);
 	return false;
 }
@@ -434,14 +424,14 @@ write_everywhere(PlanState *node)
 	const char *text = text_in(node->state->es_plannedstmt);
 
 	check_write(text);
-	block->is_busy = true;
+	shard_block->is_busy = true;
 	PG_TRY();
 	{
 		(void) modify_table(node);
 	}
 	PG_FINALLY();
 	{
-		block->is_busy = false;
+		shard_block->is_busy = false;
 	}
 	PG_END_TRY();
 	node->state->es_processed += forward("write", text);

@@ -47,6 +47,14 @@ extern void shard_check_temporary_uses(void);
 extern void shard_mark_copy(CreatedbStmt *statement);
 
 /* definitions.c */
+
+/* What a COPY of a table must pass, because it has no plan.  These are shard_check_copy() and shard_watch_copy(). */
+typedef struct CopyStages
+{
+	Oid			(*check) (CopyStmt *copy, const char *text);
+	void		(*watch) (Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument);
+} CopyStages;
+
 extern bool shard_is_defining(void);
 extern bool shard_is_in_definition(void);
 extern bool shard_is_defining_temporary(void);
@@ -55,11 +63,12 @@ extern bool shard_truncates_nested;
 extern void shard_note_created(Oid catalog, Oid object);
 extern void shard_check_function_in_definition(Oid function);
 extern void shard_run_declaration(const char *sql, Oid catalog, Oid object, NullableDatum *argument);
-extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
+extern void shard_run_utility(ProcessUtility_hook_type next, CopyStages copy, PlannedStmt *pstmt,
 							  const char *text, bool readOnlyTree,
 							  ProcessUtilityContext context, ParamListInfo params,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
+extern struct Definition *shard_definition;
 
 /* declarations.c */
 extern bool shard_has_postponed_foreign_keys(void);
@@ -79,6 +88,17 @@ extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
 
 /* blocks.c */
+/* A DO block that only home runs, see ddl/blocks.c */
+typedef struct LedBlock
+{
+	MemoryContext memory;
+	SubTransactionId begun_in;
+	List	   *savepoints;		/* of subtransactions, rising */
+	SubTransactionId back_to;	/* a savepoint that the others must still go back to */
+	bool		is_busy;		/* a statement runs that the others will run, too */
+	List	   *built;			/* the relations that it has made */
+} LedBlock;
+
 extern void shard_lead_next_block(void);
 extern bool shard_leads_block(void);
 extern bool shard_uses_local_ids(Query *query);
@@ -91,6 +111,7 @@ extern void shard_undo_block(SubTransactionId ending);
 extern RangeTblEntry *shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params);
 extern void shard_catch_up_with_block(void);
 extern void shard_forward_write(QueryDesc *query, int eflags);
+extern LedBlock *shard_block;
 
 /* filled.c */
 extern bool shard_is_filling(Node *statement);

@@ -37,9 +37,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
-#include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 /* So many rows are searched for one that shows a declaration to be false. */

@@ -51,7 +51,6 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
-#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
@@ -64,6 +63,7 @@
 typedef struct Utility
 {
 	ProcessUtility_hook_type next;
+	CopyStages	copy;
 	PlannedStmt *pstmt;
 	const char *text;
 	bool		readOnlyTree;
@@ -87,7 +87,8 @@ typedef struct Definition
 	int			serial_calls;	/* how many calls of nextval() its serial columns have yet to prepare */
 } Definition;
 
-static Definition *definition = NULL;
+/* The innermost running statement that changes definitions, or NULL.  Only ddl/definitions.c knows its fields. */
+struct Definition *shard_definition = NULL;
 
 /* Also counts those that a statement about temporary objects hides. */
 static int	definitions_running = 0;
@@ -310,10 +311,10 @@ tables_altered_with(Oid relation)
 void
 shard_check_function_in_definition(Oid function)
 {
-	if (OidIsValid(definition->altered) && shard_function_varies(function))
+	if (OidIsValid(shard_definition->altered) && shard_function_varies(function))
 	{
-		List	   *tables = tables_altered_with(definition->altered);
-		bool		from_own_sequence = function == F_NEXTVAL && (this_shard.is_home ? !shard_may_relocate() : --definition->serial_calls < 0);
+		List	   *tables = tables_altered_with(shard_definition->altered);
+		bool		from_own_sequence = function == F_NEXTVAL && (this_shard.is_home ? !shard_may_relocate() : --shard_definition->serial_calls < 0);
 
 		foreach_oid(table, tables)
 			check_new_values(table, from_own_sequence);
@@ -363,20 +364,20 @@ keep_logged(PlannedStmt *pstmt, Oid table)
 bool
 shard_is_defining(void)
 {
-	return definition != NULL && !definition->fills;
+	return shard_definition != NULL && !shard_definition->fills;
 }
 
 /* Unlike shard_is_defining(), this is also true while a query fills a new table. */
 bool
 shard_is_in_definition(void)
 {
-	return definition != NULL;
+	return shard_definition != NULL;
 }
 
 bool
 shard_is_defining_temporary(void)
 {
-	return in_temporary && definition == NULL;
+	return in_temporary && shard_definition == NULL;
 }
 
 static void
@@ -399,7 +400,7 @@ void
 shard_note_created(Oid catalog, Oid object)
 {
 	/* EXPLAIN ANALYZE runs a prepared SELECT INTO without ProcessUtility(). */
-	if (in_explain && definition == NULL && catalog == RelationRelationId)
+	if (in_explain && shard_definition == NULL && catalog == RelationRelationId)
 	{
 		Relation	relation = RelationIdGetRelation(object);
 
@@ -409,9 +410,9 @@ shard_note_created(Oid catalog, Oid object)
 	}
 
 	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
-	if (definition != NULL &&
+	if (shard_definition != NULL &&
 		(catalog != TypeRelationId || !SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
-		add_created(definition, catalog, object);
+		add_created(shard_definition, catalog, object);
 }
 
 static void
@@ -451,7 +452,7 @@ static void
 run_definition(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
-	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
+	Definition	own = {shard_definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
 	AlterTableStmt *alter = NULL;
 	List	   *unguarded = NIL;
 	List	   *unwatched = NIL;
@@ -500,7 +501,7 @@ run_definition(Utility *u)
 		shard_is_after_writes |= was_everywhere && !shard_is_clients_text(u->text);
 	}
 
-	definition = &own;
+	shard_definition = &own;
 	definitions_running++;
 	PG_TRY();
 	{
@@ -508,7 +509,7 @@ run_definition(Utility *u)
 	}
 	PG_FINALLY();
 	{
-		definition = own.outer;
+		shard_definition = own.outer;
 		definitions_running--;
 		shard_is_after_writes = was_after_writes;
 		if (own.fills)
@@ -580,7 +581,7 @@ run_other(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
 	const char *outer_text = shard_executed_text;
-	Definition *outer = definition;
+	Definition *outer = shard_definition;
 	bool		was_in_explain = in_explain;
 	bool		was_in_temporary = in_temporary;
 	bool		restarted = shard_restarts_identity;
@@ -596,7 +597,7 @@ run_other(Utility *u)
 		shard_see_commits(GetActiveSnapshot());
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
 	{
-		Oid			table = shard_check_copy((CopyStmt *) node, u->text);
+		Oid			table = u->copy.check((CopyStmt *) node, u->text);
 
 		has_snapshot = !((CopyStmt *) node)->is_from && shard_begin_copy_to(table);
 		u->filled = ((CopyStmt *) node)->is_from ? table : InvalidOid;
@@ -629,24 +630,24 @@ run_other(Utility *u)
 	/* Temporary types keep their ids.  A DO block may define more. */
 	in_temporary = shard_changes_definitions(node);
 	if (in_temporary)
-		definition = NULL;
+		shard_definition = NULL;
 	in_explain |= IsA(node, ExplainStmt);
 	shard_restarts_identity = IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs;
 	shard_truncates_nested = IsA(node, TruncateStmt) && u->context != PROCESS_UTILITY_TOPLEVEL;
 	PG_TRY();
 	{
 		if (OidIsValid(u->filled))
-			shard_watch_copy(u->filled, &u->pstmt, u->text, run_copy_from, u);
+			u->copy.watch(u->filled, &u->pstmt, u->text, run_copy_from, u);
 		else if (IsA(node, DoStmt) && u->context == PROCESS_UTILITY_TOPLEVEL)
 			shard_run_block(run_given, u);
 		else if (IsA(node, NotifyStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)
-			shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload);
+			shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload, shard_notify_by_call);
 		else
 			run(u);
 	}
 	PG_FINALLY();
 	{
-		definition = outer;
+		shard_definition = outer;
 		in_explain = was_in_explain;
 		in_temporary = was_in_temporary;
 		shard_restarts_identity = restarted;
@@ -678,7 +679,7 @@ run_again(void *utility)
 {
 	Utility    *u = utility;
 
-	shard_run_utility(u->next, u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
+	shard_run_utility(u->next, u->copy, u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
 }
 
 /* In a block that only home runs.  All shards get the statement's own text, which is a part of their digests. */
@@ -785,12 +786,13 @@ is_called(Utility *u)
 	return true;
 }
 
+/* Runs a utility statement on a shard by calling "next", or hands it to the other shards. */
 void
-shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char *text,
+shard_run_utility(ProcessUtility_hook_type next, CopyStages copy, PlannedStmt *pstmt, const char *text,
 				  bool readOnlyTree, ProcessUtilityContext context, ParamListInfo params,
 				  QueryEnvironment *queryEnv, DestReceiver *dest, QueryCompletion *qc)
 {
-	Utility		u = {next, pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc};
+	Utility		u = {next, copy, pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc};
 	Node	   *node = pstmt->utilityStmt;
 
 	if (is_forwarded(&u) || is_called(&u))
@@ -802,7 +804,7 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 		shard_make_way_for(node, text, context == PROCESS_UTILITY_TOPLEVEL);
 	if (IsA(node, VacuumStmt))
 		u.pstmt = shard_analyze_without_own(pstmt, context == PROCESS_UTILITY_TOPLEVEL);
-	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))
+	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && shard_definition == NULL))
 		run(&u);
 	else if (context == PROCESS_UTILITY_SUBCOMMAND)
 		run_definition(&u);
@@ -812,7 +814,7 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	{
 		shard_require_everywhere(psprintf("run %s", CreateCommandName(node)));
 		/* All shards run a DO block that defines, or get its definitions (blocks.c). */
-		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL && !shard_runs_parcel() &&
+		if (context != PROCESS_UTILITY_TOPLEVEL && shard_definition == NULL && !shard_runs_parcel() &&
 			(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_DO))
 			refuse("changing definitions in a function", "Send the statement by itself.");
 		if (context != PROCESS_UTILITY_TOPLEVEL && !creating_extension)

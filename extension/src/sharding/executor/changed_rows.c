@@ -35,6 +35,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 
 /* The answer to a probe has one character for each row, and must fit into its seat. */
 #define ROWS_PER_QUESTION	500

@@ -36,7 +36,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_version_at_home);

@@ -29,7 +29,7 @@
 
 #include "commands/explain.h"
 
-#include "sharding/gateway/gateway.h"
+#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
@@ -71,7 +71,7 @@ extern bool shard_pieces_may_ask;
 extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
-extern void shard_stage_chunks(StringInfo all);
+extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order));
 extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind);
 
@@ -120,18 +120,22 @@ extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo int
 extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
 
 /* functions.c */
+
+/* Starts the rest of a gathered query, with the stages that hooks.c runs after the choice of a place. */
+typedef void (*StartPlan) (QueryDesc *query, int eflags);
+
 extern bool shard_gathers_in_functions;
 extern int	shard_write_exactly(void);
 extern void shard_read_stored_values(void);
 extern bool shard_would_gather(QueryDesc *query, int eflags);
-extern bool shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined);
+extern bool shard_start_gathering(QueryDesc *query, int eflags, StartPlan start, Query *source, bool may_be_declined);
 extern int64 shard_forward(const char *request, const char *text, const char *more);
 extern void shard_before_fetch(QueryDesc *query);
 extern Asker shard_read_asker(Datum settings, bool is_own);
 extern RangeTblEntry *shard_text_for_gathering(Query *query, const char *text, ParamListInfo params);
 extern void shard_note_planning(void);
 extern void shard_share_snapshot_for(QueryDesc *query, int eflags);
-extern bool shard_start_if_gathered(QueryDesc *query, int eflags);
+extern bool shard_start_if_gathered(QueryDesc *query, int eflags, StartPlan start);
 
 /* sequences.c */
 extern Size shard_blocks_size(void);

@@ -61,7 +61,6 @@
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/hooks.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
@@ -101,6 +100,7 @@ typedef struct Opened
 	QueryDesc  *query;
 	QueryDesc	own;			/* as the function has made it */
 	int			eflags;
+	StartPlan	start;
 	const char *text;
 	List	   *fetcher;		/* more items for ARGUMENT_SETTINGS, once it is gathered again */
 	MemoryContextCallback at_end;
@@ -496,7 +496,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 			if (kind == 'L')
 				least = pq_getmsgint64(&answer);
 			else if (kind == 'R')
-				shard_stage_chunks(&answer);
+				shard_stage_chunks(&answer, NULL);
 		}
 		dsm_detach(question.delivery.segment);
 		if (kind == 'R')
@@ -556,7 +556,7 @@ require_same_money(List *planned)
 
 /* Returns false if the gateway has declined, which only "is_guess" allows. */
 static bool
-start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess, List *fetcher)
+start_gathered(QueryDesc *query, int eflags, StartPlan start, const char *text, bool is_guess, List *fetcher)
 {
 	int64		stamp = 0;
 	Keeping		keeping = shard_keeps_snapshots() && !is_planning ? shard_keeping_for(query->snapshot, &stamp) : KEEP_NOT;
@@ -590,20 +590,20 @@ start_gathered(QueryDesc *query, int eflags, const char *text, bool is_guess, Li
 	query->sourceText = text;
 	query->params = params;
 	query->queryEnv = NULL;
-	shard_start_plan(query, eflags);
+	start(query, eflags);
 	return true;
 }
 
 /* The planner of another rest may be calling the function, so that one's Staging is put aside. */
 static bool
-gather_for(QueryDesc *query, int eflags, const char *text, bool is_guess, List *fetcher)
+gather_for(QueryDesc *query, int eflags, StartPlan start, const char *text, bool is_guess, List *fetcher)
 {
 	void	   *outer = shard_suspend_staging();
 	volatile bool is_started = false;
 
 	PG_TRY();
 	{
-		is_started = start_gathered(query, eflags, text, is_guess, fetcher);
+		is_started = start_gathered(query, eflags, start, text, is_guess, fetcher);
 	}
 	PG_FINALLY();
 	{
@@ -620,18 +620,18 @@ forget_cursor(void *opened)
 }
 
 static bool
-gather(QueryDesc *query, int eflags, const char *text, bool is_guess)
+gather(QueryDesc *query, int eflags, StartPlan start, const char *text, bool is_guess)
 {
 	QueryDesc	own = *query;
 	Opened	   *opened;
 
-	if (!gather_for(query, eflags, text, is_guess, NIL))
+	if (!gather_for(query, eflags, start, text, is_guess, NIL))
 		return false;
 	/* A portal's query has no receiver until it is fetched from. */
 	if (query->dest->mydest != DestNone)
 		return true;
 	opened = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(Opened));
-	*opened = (Opened) {.query = query, .own = own, .eflags = eflags, .text = text, .at_end = {forget_cursor, opened}};
+	*opened = (Opened) {.query = query, .own = own, .eflags = eflags, .start = start, .text = text, .at_end = {forget_cursor, opened}};
 	dlist_push_head(&opened_cursors, &opened->link);
 	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, &opened->at_end);
 	return true;
@@ -669,7 +669,7 @@ shard_would_gather(QueryDesc *query, int eflags)
 
 /* Gathers any other SELECT, of which "source" is a copy.  Returns false, and has done nothing, if that isn't possible. */
 bool
-shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_declined)
+shard_start_gathering(QueryDesc *query, int eflags, StartPlan start, Query *source, bool may_be_declined)
 {
 	char	   *text;
 	int			level;
@@ -682,7 +682,7 @@ shard_start_gathering(QueryDesc *query, int eflags, Query *source, bool may_be_d
 	level = shard_write_exactly();
 	text = pg_get_querydef(source, false);
 	AtEOXact_GUC(true, level);
-	return gather(query, eflags, text, may_be_declined);
+	return gather(query, eflags, start, text, may_be_declined);
 }
 
 /* Runs in the context in which the cursor was opened. */
@@ -698,7 +698,7 @@ reopen(void *argument)
 	query->sourceText = opened->own.sourceText;
 	query->params = opened->own.params;
 	query->queryEnv = opened->own.queryEnv;
-	(void) gather_for(query, opened->eflags, opened->text, false, opened->fetcher);
+	(void) gather_for(query, opened->eflags, opened->start, opened->text, false, opened->fetcher);
 	/* The portal has borrowed this from the executor that has ended. */
 	ActivePortal->tupDesc = query->tupDesc;
 }
@@ -756,12 +756,12 @@ shard_share_snapshot_for(QueryDesc *query, int eflags)
 
 /* Gathers an undeclared function's SELECT, and starts its rest.  Returns false, and has done nothing, for any other query. */
 bool
-shard_start_if_gathered(QueryDesc *query, int eflags)
+shard_start_if_gathered(QueryDesc *query, int eflags, StartPlan start)
 {
 	if (shard_is_proven_local(query) || !shard_would_gather(query, eflags))
 		return false;
 	require_same_money(llast_node(RangeTblEntry, query->plannedstmt->rtable)->eref->colnames);
-	(void) gather(query, eflags, text_in(query->plannedstmt), false);
+	(void) gather(query, eflags, start, text_in(query->plannedstmt), false);
 	return true;
 }
 

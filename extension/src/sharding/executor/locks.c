@@ -52,6 +52,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
 
 /* The first batch has so many candidates more than the query wants, because other workers may take some. */

@@ -47,10 +47,11 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/unique/unique.h"
 
 /* See lib/sharding/src/feed/shard-log.ts */
 #define REPEAT_PREFIX		"quorate repeat"

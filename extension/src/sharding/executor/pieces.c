@@ -79,6 +79,7 @@
 #include "sharding/session/session.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_pieces);
 PG_FUNCTION_INFO_V1(quorate_sql_stage);
@@ -546,7 +547,7 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
-	shard_watch_order(query, piece, true);
+	shard_watch_order(query, piece, true, shard_keep_first_rows);
 	if (request->fetcher != NULL)
 	{
 		request->fetcher->initial = shard_initial_settings();
@@ -921,9 +922,9 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_RETURN_NULL();
 }
 
-/* Values of the kinds S and A, and those of locks.c and ddl/relocation.c, each behind its length */
+/* Takes values of the kinds S and A, and those of locks.c, each behind its length.  "relocate" is NULL, or gets the orders for ddl/relocation.c. */
 void
-shard_stage_chunks(StringInfo all)
+shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order))
 {
 	bool		is_in_piece = shard_pieces_may_ask;
 
@@ -947,7 +948,9 @@ shard_stage_chunks(StringInfo all)
 					shard_follow_lock_order(&chunk);
 					break;
 				case 'M':
-					shard_follow_relocation_order(&chunk);
+					if (relocate == NULL)
+						elog(ERROR, "a gateway has sent an order to move rows among the rows of a query");
+					relocate(&chunk);
 					break;
 				default:
 					shard_stage_rows(&chunk);
@@ -970,6 +973,6 @@ quorate_sql_stage(PG_FUNCTION_ARGS)
 	StringInfoData all;
 
 	initReadOnlyStringInfo(&all, VARDATA_ANY(values), VARSIZE_ANY_EXHDR(values));
-	shard_stage_chunks(&all);
+	shard_stage_chunks(&all, shard_follow_relocation_order);
 	PG_RETURN_NULL();
 }

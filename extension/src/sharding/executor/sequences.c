@@ -59,8 +59,8 @@
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
-#include "utils/rel.h"
 #include "utils/regproc.h"
+#include "utils/rel.h"
 #include "utils/syscache.h"
 #include "utils/tuplestore.h"
 #include "utils/wait_event.h"
@@ -69,6 +69,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
@@ -102,11 +103,11 @@ PG_FUNCTION_INFO_V1(quorate_sql_drop_blocks);
 PG_FUNCTION_INFO_V1(quorate_sql_forget_draws);
 PG_FUNCTION_INFO_V1(quorate_sql_draws);
 
-typedef struct Block
+typedef struct ValueBlock
 {
 	int64		next;
 	int64		left;
-} Block;
+} ValueBlock;
 
 /* What this server has of one sequence */
 typedef struct Supply
@@ -116,8 +117,8 @@ typedef struct Supply
 	RelFileNumber file;
 	int64		version;		/* of the map, at the last draw */
 	bool		asked;			/* wanted_blocks() has listed it */
-	Block		current;
-	Block		spare;
+	ValueBlock	current;
+	ValueBlock	spare;
 	int64		size;			/* of the next block */
 	int64		last_low;		/* of the last block; above last_high if none */
 	int64		last_high;

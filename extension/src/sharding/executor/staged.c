@@ -39,11 +39,12 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/planner/planner.h"
 #include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 
 /* How the comment begins, see gateway/src/shards/execution/gather.ts */
 #define REST_MARK	"\n/* quorate: the rest "
@@ -549,7 +550,7 @@ shard_watch_rest(QueryDesc *query, int eflags, Staging *staging)
 	at_end->arg = (void *) staging->number;
 	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
 	staging->rest = query;
-	shard_watch_order(query, LAST_POSITION, staging->has_writes);
+	shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
 	if (staging->early != NULL && staging->may_change_context && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		shard_watch_scans(query, check_context, staging);
 }

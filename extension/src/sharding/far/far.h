@@ -25,6 +25,8 @@
 #include "commands/trigger.h"
 #include "executor/execdesc.h"
 
+#include "sharding/triggers/triggers.h"
+
 /* What is to be done for some values of a foreign key.  The gateway knows these letters. */
 typedef enum Duty
 {
@@ -71,6 +73,7 @@ extern bool shard_names_columns(const char *text, Oid table, const AttrNumber *c
 extern bool shard_takes_new_values(const ForeignKey *key, Duty duty);
 extern char *shard_action_sql(const ForeignKey *key, Duty duty, const char *alias, const char *value_prefix);
 extern void shard_define_far_keys(void);
+extern Oid	shard_far_keys_table(void);
 
 /* watch.c */
 typedef struct KeyQuery KeyQuery;
@@ -122,7 +125,6 @@ extern void shard_end_far_action(QueryDesc *query);
 /* In other folders */
 extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/declarations.c */
 extern bool shard_is_told_of_parted_rows(void); /* shipping/parted.c */
-extern void shard_queue_parted_rows(void);	/* shipping/parted.c */
 extern void shard_await_prepared_parts(void);	/* transaction/snapshots.c */
 
 #endif							/* QUORATE_SHARDING_FAR_H */

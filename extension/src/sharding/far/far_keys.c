@@ -76,8 +76,8 @@ read_listed(Oid relation)
 }
 
 /* InvalidOid before version 1.2 of the extension's SQL */
-static Oid
-own_table(void)
+Oid
+shard_far_keys_table(void)
 {
 	return get_relname_relid("far_keys", this_shard.schema);
 }
@@ -95,8 +95,8 @@ shard_has_far_keys(void)
 
 		list_free_deep(listed);
 		listed = NIL;
-		if (OidIsValid(own_table()))
-			read_listed(own_table());
+		if (OidIsValid(shard_far_keys_table()))
+			read_listed(shard_far_keys_table());
 		known_since = before;
 	}
 	return listed != NIL;
@@ -138,7 +138,7 @@ show_automatic(void)
 bool
 shard_may_become_far(void)
 {
-	return shard_is_on(AUTOMATIC_NAME, is_automatic) && shard_gateway_has_calls() && is_shard() && OidIsValid(own_table());
+	return shard_is_on(AUTOMATIC_NAME, is_automatic) && shard_gateway_has_calls() && is_shard() && OidIsValid(shard_far_keys_table());
 }
 
 bool

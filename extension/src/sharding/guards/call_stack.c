@@ -155,7 +155,6 @@ shard_writes_copies(void)
 void
 shard_note_copies_written(void)
 {
-	shard_forget_common_time();
 	writes_copies_at = quorate_request_time();
 }
 

@@ -46,16 +46,8 @@
 QueryDesc  *shard_running_query = NULL;
 BELONGS_TO_FRAME(shard_running_query);
 
-/* The innermost running trigger */
-typedef struct FiredTrigger
-{
-	RowsKind	on;				/* its table; ROWS_LOCAL, which is 0, also without a trigger */
-	bool		is_in_sharded;	/* it or an outer one has fired for a sharded table */
-	TriggerData *event;			/* or NULL */
-} FiredTrigger;
-
-static FiredTrigger fired;
-BELONGS_TO_FRAME(fired);
+FiredTrigger shard_fired;
+BELONGS_TO_FRAME(shard_fired);
 
 /* The code of the trigger function that is about to be called */
 static PGFunction trigger_code = NULL;
@@ -68,7 +60,7 @@ hash_of_fired_row(FunctionCallInfo fcinfo)
 	Datum		value;
 	bool		is_null;
 
-	if (!CALLED_AS_TRIGGER(fcinfo) || fired.on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
+	if (!CALLED_AS_TRIGGER(fcinfo) || shard_fired.on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
 		return ANY_KEY_HERE;
 	key = shard_rows_of(RelationGetRelid(trigger->tg_relation)).key;
 	if (key == InvalidAttrNumber)
@@ -123,7 +115,7 @@ static RowsKind
 kind_for_trigger(Relation table)
 {
 	RowsKind	kind = shard_rows_of(RelationGetRelid(table)).kind;
-	bool		has_key = fired.is_in_sharded || shard_is_in_keyed_function();
+	bool		has_key = shard_fired.is_in_sharded || shard_is_in_keyed_function();
 
 	if (kind != ROWS_NONE)
 		return kind;
@@ -135,7 +127,7 @@ kind_for_trigger(Relation table)
 static Datum
 run_trigger(PG_FUNCTION_ARGS)
 {
-	FiredTrigger outer = fired;
+	FiredTrigger outer = shard_fired;
 	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
 	RowsKind	kind = event != NULL ? shard_rows_of(RelationGetRelid(event->tg_relation)).kind : ROWS_NONE;
 	Turn		turn = shard_turn;
@@ -159,19 +151,19 @@ run_trigger(PG_FUNCTION_ARGS)
 	}
 	if (event != NULL)
 	{
-		fired.event = event;
-		fired.on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
+		shard_fired.event = event;
+		shard_fired.on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
 		outer_firing = shard_enter_trigger(event);
-		if (!fired.is_in_sharded)
+		if (!shard_fired.is_in_sharded)
 			shard_note_position(event);
 	}
-	fired.is_in_sharded |= fired.on == ROWS_SHARDED;
+	shard_fired.is_in_sharded |= shard_fired.on == ROWS_SHARDED;
 	PG_TRY();
 	{
 		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
-		if (event != NULL && fired.on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
+		if (event != NULL && shard_fired.on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
 			report_skipped_row(event);
-		else if (event != NULL && fired.on == ROWS_SHARDED)
+		else if (event != NULL && shard_fired.on == ROWS_SHARDED)
 			shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
 		if (event != NULL)
 			shard_report_firing(event);
@@ -180,7 +172,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	{
 		if (event != NULL)
 			shard_leave_trigger(outer_firing);
-		fired = outer;
+		shard_fired = outer;
 		if (is_after_others)
 		{
 			shard_everywhere = was_everywhere;
@@ -207,32 +199,32 @@ shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
 TriggerData *
 shard_fired_event(void)
 {
-	return fired.event;
+	return shard_fired.event;
 }
 
 /* A declaration says nothing about a trigger of a single table, or of a view without sharded tables. */
 bool
 shard_trigger_can_be_declared(void)
 {
-	return fired.on == ROWS_SHARDED || fired.on == ROWS_REFERENCE;
+	return shard_fired.on == ROWS_SHARDED || shard_fired.on == ROWS_REFERENCE;
 }
 
 bool
 shard_trigger_has_key(void)
 {
-	return fired.on == ROWS_SHARDED;
+	return shard_fired.on == ROWS_SHARDED;
 }
 
 bool
 shard_is_in_sharded_trigger(void)
 {
-	return fired.is_in_sharded;
+	return shard_fired.is_in_sharded;
 }
 
 bool
 shard_is_in_reference_trigger(void)
 {
-	return fired.on == ROWS_REFERENCE;
+	return shard_fired.on == ROWS_REFERENCE;
 }
 
 /*
@@ -243,11 +235,11 @@ shard_is_in_reference_trigger(void)
 bool
 shard_may_await_cascaded_rows(void)
 {
-	if (fired.event != NULL && shard_turn.cascaded != NULL &&
+	if (shard_fired.event != NULL && shard_turn.cascaded != NULL &&
 		(TRIGGER_FIRED_BY_UPDATE(shard_turn.cascaded->tg_event) || TRIGGER_FIRED_AFTER(shard_turn.cascaded->tg_event)))
 		return true;
-	return fired.on == ROWS_SINGLE && fired.event != NULL && !TRIGGER_FIRED_BY_INSERT(fired.event->tg_event) &&
-		shard_rows_of(RelationGetRelid(fired.event->tg_relation)).kind == ROWS_REFERENCE;
+	return shard_fired.on == ROWS_SINGLE && shard_fired.event != NULL && !TRIGGER_FIRED_BY_INSERT(shard_fired.event->tg_event) &&
+		shard_rows_of(RelationGetRelid(shard_fired.event->tg_relation)).kind == ROWS_REFERENCE;
 }
 
 /* With SET quorate.shard the client has chosen the shard. */
@@ -281,7 +273,7 @@ bool
 shard_runs_for_key(bool is_nested)
 {
 	return shard_has_only_some_keys() &&
-		(fired.is_in_sharded || shard_is_in_keyed_function() || (is_nested && is_statement_for_key()));
+		(shard_fired.is_in_sharded || shard_is_in_keyed_function() || (is_nested && is_statement_for_key()));
 }
 
 /*
@@ -304,8 +296,8 @@ shard_refuse_for_key(const char *what, bool is_nested)
 bool
 shard_may_insert_own_rows(void)
 {
-	return !shard_has_only_some_keys() || fired.is_in_sharded || shard_everywhere || shard_is_in_declared_function() ||
-		((fired.on == ROWS_LOCAL || fired.on == ROWS_NONE) && (!this_shard.is_home || is_statement_for_key()));
+	return !shard_has_only_some_keys() || shard_fired.is_in_sharded || shard_everywhere || shard_is_in_declared_function() ||
+		((shard_fired.on == ROWS_LOCAL || shard_fired.on == ROWS_NONE) && (!this_shard.is_home || is_statement_for_key()));
 }
 
 /* A function or trigger inserts into this sharded table.  Gateways send undeclared functions home. */

@@ -54,6 +54,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
@@ -94,8 +95,9 @@ shard_read_key_path(KeyPath *path, const char *text)
  * Finding rows
  */
 
-static Form_pg_attribute
-column_of(Relation table, AttrNumber number)
+/* Fails if the table has no such column. */
+Form_pg_attribute
+shard_attribute_of(Relation table, AttrNumber number)
 {
 	if (number < 1 || number > RelationGetNumberOfAttributes(table))
 		elog(ERROR, "\"%s\" has no column %d", RelationGetRelationName(table), number);
@@ -103,8 +105,8 @@ column_of(Relation table, AttrNumber number)
 }
 
 /* Gives the unique index of that column, and its condition.  A column that follows may have another size of integer. */
-static Oid
-index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition)
+Oid
+shard_unique_index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition)
 {
 	type = getBaseType(type) == VARCHAROID ? TEXTOID : getBaseType(type);
 	foreach_oid(id, RelationGetIndexList(table))
@@ -126,7 +128,7 @@ index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey cond
 	ereport(ERROR,
 			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 			 errmsg("a table follows \"%s\" by its column \"%s\", which has no unique index",
-					RelationGetRelationName(table), NameStr(column_of(table, column)->attname)),
+					RelationGetRelationName(table), NameStr(shard_attribute_of(table, column)->attname)),
 			 errhint("Add the foreign key of that table again.")));
 }
 
@@ -144,11 +146,11 @@ is_replaced_by_us(SysScanDesc scan, HeapTuple row)
 }
 
 /* Copies of the rows with that value.  "former": the versions that this transaction has deleted or updated, instead. */
-static List *
-rows_with(Relation table, AttrNumber column, Datum value, Oid type, bool former)
+List *
+shard_rows_with(Relation table, AttrNumber column, Datum value, Oid type, bool former)
 {
 	ScanKeyData condition;
-	Relation	index = index_open(index_for(table, column, value, type, &condition), NoLock);
+	Relation	index = index_open(shard_unique_index_for(table, column, value, type, &condition), NoLock);
 	Snapshot	snapshot = former ? SnapshotAny : RegisterSnapshot(GetLatestSnapshot());
 	SysScanDesc scan;
 	List	   *rows = NIL;
@@ -175,10 +177,10 @@ hash_from(const KeyPath *path, int step, Datum value, Oid type)
 	for (; step < path->steps; step++)
 	{
 		Relation	parent = table_open(path->parents[step], AccessShareLock);
-		List	   *rows = rows_with(parent, path->referenced[step], value, type, false);
+		List	   *rows = shard_rows_with(parent, path->referenced[step], value, type, false);
 		bool		is_null = rows == NIL;
 
-		type = column_of(parent, path->columns[step + 1])->atttypid;
+		type = shard_attribute_of(parent, path->columns[step + 1])->atttypid;
 		if (rows != NIL)
 			value = heap_getattr((HeapTuple) linitial(rows), path->columns[step + 1], RelationGetDescr(parent), &is_null);
 		table_close(parent, NoLock);
@@ -211,19 +213,19 @@ shard_hash_of_row(Relation table, TupleTableSlot *row)
 		path.referenced[path.steps++] = rows.referenced;
 	}
 	path.columns[path.steps] = rows.key;
-	value = slot_getattr(row, column_of(table, path.columns[0])->attnum, &is_null);
-	return is_null ? NULL_KEY_HASH : hash_from(&path, 0, value, column_of(table, path.columns[0])->atttypid);
+	value = slot_getattr(row, shard_attribute_of(table, path.columns[0])->attnum, &is_null);
+	return is_null ? NULL_KEY_HASH : hash_from(&path, 0, value, shard_attribute_of(table, path.columns[0])->atttypid);
 }
 
 static bool has_led_elsewhere(const KeyPath *path, int step, Datum value, Oid type, int64 hash);
 
-/* Of rows of the table in which that step begins */
-static bool
-any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int64 hash)
+/* Does any of these rows lead to a key with another hash?  They are of the table in which that step begins. */
+bool
+shard_any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int64 hash)
 {
 	foreach_ptr(HeapTupleData, row, rows)
 	{
-		Oid			type = column_of(table, path->columns[step])->atttypid;
+		Oid			type = shard_attribute_of(table, path->columns[step])->atttypid;
 		bool		is_null;
 		Datum		value = heap_getattr(row, path->columns[step], RelationGetDescr(table), &is_null);
 
@@ -244,9 +246,9 @@ has_led_elsewhere(const KeyPath *path, int step, Datum value, Oid type, int64 ha
 	if (step == path->steps)
 		return shard_hash_of_key(value, type) != hash;
 	parent = table_open(path->parents[step], AccessShareLock);
-	rows = list_concat(rows_with(parent, path->referenced[step], value, type, false),
-					   rows_with(parent, path->referenced[step], value, type, true));
-	result = any_has_other_key(path, step + 1, parent, rows, hash);
+	rows = list_concat(shard_rows_with(parent, path->referenced[step], value, type, false),
+					   shard_rows_with(parent, path->referenced[step], value, type, true));
+	result = shard_any_has_other_key(path, step + 1, parent, rows, hash);
 	table_close(parent, NoLock);
 	return result;
 }
@@ -267,7 +269,7 @@ check_parent_not_shipped(const KeyPath *path, Datum value, Oid type)
 	Relation	parent = table_open(path->parents[0], AccessShareLock);
 	TupleTableSlot *row = table_slot_create(parent, NULL);
 	ScanKeyData condition;
-	Relation	index = index_open(index_for(parent, path->referenced[0], value, type, &condition), NoLock);
+	Relation	index = index_open(shard_unique_index_for(parent, path->referenced[0], value, type, &condition), NoLock);
 	IndexScanDesc scan = index_beginscan(parent, index, SnapshotAny, NULL, 1, 0);
 
 	condition.sk_attno = 1;
@@ -309,7 +311,7 @@ static void
 refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
 {
 	Relation	table = trigger->tg_relation;
-	Form_pg_attribute column = column_of(table, path->columns[0]);
+	Form_pg_attribute column = shard_attribute_of(table, path->columns[0]);
 	char	   *name = get_constraint_name(trigger->tg_trigger->tgconstraint);
 	bool		may_see = check_enable_rls(RelationGetRelid(table), InvalidOid, true) != RLS_ENABLED &&
 		pg_class_aclcheck(RelationGetRelid(table), GetUserId(), ACL_SELECT) == ACLCHECK_OK;
@@ -347,7 +349,7 @@ may_be_elsewhere(Relation table, ForeignKeyCacheInfo *key, Oid index_id, TupleTa
 	{
 		int			at = i / key->nkeys;
 		AttrNumber	own = key->conkey[i % key->nkeys];
-		Oid			type = getBaseType(column_of(table, own)->atttypid);
+		Oid			type = getBaseType(shard_attribute_of(table, own)->atttypid);
 		Oid			wanted = reader->index.types[at];
 
 		if (reader->index.columns[at] != key->confkey[i % key->nkeys])
@@ -446,7 +448,7 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 	if (shard_as_plain)
 		return PointerGetDatum(NULL);
 	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
-	type = column_of(trigger->tg_relation, path.columns[0])->atttypid;
+	type = shard_attribute_of(trigger->tg_relation, path.columns[0])->atttypid;
 	has_changed = shard_has_changed(trigger, path.columns[0], &old, &was_null);
 	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event) || shard_has_left(trigger->tg_relation, new_row_of(trigger)))
 		return PointerGetDatum(NULL);
@@ -459,12 +461,12 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 		return PointerGetDatum(NULL);
 	}
 	CommandCounterIncrement();
-	hash = hash_from(&path, 0, value, type);
+	hash = shard_hash_by_path(&path, value, type);
 	if (hash != NO_PARENT && has_changed)
 	{
 		check_foreign_keys(trigger, true);
-		hash = hash_from(&path, 0, value, type);
-		if ((was_null || has_led_elsewhere(&path, 0, old, type, hash)) && !shard_ship_row(trigger->tg_relation, &new_row_of(trigger)->tts_tid))
+		hash = shard_hash_by_path(&path, value, type);
+		if ((was_null || shard_has_led_elsewhere(&path, old, type, hash)) && !shard_ship_row(trigger->tg_relation, &new_row_of(trigger)->tts_tid))
 			refuse_parent(trigger, &path, value);
 	}
 	/* The statement may have removed the row again, with its parent. */
@@ -490,10 +492,10 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 {
 	TriggerData *trigger = shard_link_trigger(fcinfo);
 	Relation	table = trigger->tg_relation;
-	Form_pg_attribute column = column_of(table, pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]));
+	Form_pg_attribute column = shard_attribute_of(table, pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]));
 	bool		is_null;
 	Datum		value = slot_getattr(new_row_of(trigger), column->attnum, &is_null);
-	List	   *former = is_null || shard_as_plain ? NIL : rows_with(table, column->attnum, value, column->atttypid, true);
+	List	   *former = is_null || shard_as_plain ? NIL : shard_rows_with(table, column->attnum, value, column->atttypid, true);
 	KeyPath		path;
 	Datum		first;
 	int64		hash;
@@ -502,9 +504,9 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 		return PointerGetDatum(NULL);
 	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_PARENT_KEY]);
 	CommandCounterIncrement();
-	first = slot_getattr(new_row_of(trigger), column_of(table, path.columns[0])->attnum, &is_null);
-	hash = is_null ? NULL_KEY_HASH : hash_from(&path, 0, first, column_of(table, path.columns[0])->atttypid);
-	if (any_has_other_key(&path, 0, table, former, hash))
+	first = slot_getattr(new_row_of(trigger), shard_attribute_of(table, path.columns[0])->attnum, &is_null);
+	hash = is_null ? NULL_KEY_HASH : shard_hash_by_path(&path, first, shard_attribute_of(table, path.columns[0])->atttypid);
+	if (shard_any_has_other_key(&path, 0, table, former, hash))
 	{
 		Oid			types[] = {OIDOID, INT2OID, TEXTOID};
 		Datum		values[] = {ObjectIdGetDatum(RelationGetRelid(table)), Int16GetDatum(column->attnum),
@@ -568,7 +570,7 @@ quorate_sql_find_parent(PG_FUNCTION_ARGS)
 	/* The statement may have inserted it. */
 	CommandCounterIncrement();
 	parent = table_open(rows.parent, AccessShareLock);
-	is_here = rows_with(parent, rows.referenced, PG_GETARG_DATUM(1), type, false) != NIL;
+	is_here = shard_rows_with(parent, rows.referenced, PG_GETARG_DATUM(1), type, false) != NIL;
 	table_close(parent, NoLock);
 	if (!is_here)
 		PG_RETURN_NULL();
@@ -601,7 +603,7 @@ quorate_sql_find_parents(PG_FUNCTION_ARGS)
 	if (!shard_may_find_parents(child))
 		require_insert(child, rows.follows);
 	parent = open_briefly(rows.parent);
-	type = getBaseType(column_of(parent, rows.referenced)->atttypid);
+	type = getBaseType(shard_attribute_of(parent, rows.referenced)->atttypid);
 	getTypeInputInfo(type, &input, &parameter);
 	fmgr_info(input, &reader);
 	initStringInfo(&answer);
@@ -611,7 +613,7 @@ quorate_sql_find_parents(PG_FUNCTION_ARGS)
 		ErrorSaveContext errors = {T_ErrorSaveContext};
 		bool		is_here = !is_null &&
 			InputFunctionCallSafe(&reader, TextDatumGetCString(value), parameter, -1, (Node *) &errors, &value) &&
-			rows_with(parent, rows.referenced, value, type, false) != NIL;
+			shard_rows_with(parent, rows.referenced, value, type, false) != NIL;
 
 		MemoryContextSwitchTo(old);
 		MemoryContextReset(memory);

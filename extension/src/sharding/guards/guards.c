@@ -110,8 +110,9 @@ shard_is_clients_text(const char *text)
 		same_text(text, shard_executed_text);
 }
 
-static bool
-has_gateway(void)
+/* A gateway has planned the statement. */
+bool
+shard_has_gateway(void)
 {
 	return shard_gateway_map[0] != '\0';
 }
@@ -123,7 +124,7 @@ shard_require_everywhere(const char *what)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s on only one shard", what),
-				 has_gateway() && shard_nested != NESTED_ALLOW ?
+				 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
 				 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
 				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
 				 shard_note_refusal()));
@@ -176,7 +177,7 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 void
 shard_require_home(const char *what)
 {
-	if (!this_shard.is_home && has_gateway())
+	if (!this_shard.is_home && shard_has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
@@ -290,16 +291,16 @@ check_use(Oid relation, Use use)
 	}
 	shard_compare_map_for(relation);
 	shard_check_rows_arrived(relation);
-	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !has_gateway())
+	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !shard_has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
 				 errdetail("Its gateway does not know that the database has shards."),
 				 errhint("Connect again, through a gateway whose configuration names the shards."),
 				 shard_note_refusal()));
-	if (rows.kind == ROWS_SHARDED && !has_gateway())
+	if (rows.kind == ROWS_SHARDED && !shard_has_gateway())
 		shard_check_direct_use(relation);
-	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && has_gateway())
+	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && shard_has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot use a sharded table with this value of \"%s\"",
@@ -317,8 +318,11 @@ check_use(Oid relation, Use use)
 	{
 		require_same_on_all("write the reference table", relation, use.nested);
 		shard_compare_shards();
-		if (has_gateway() && !creating_extension)
+		if (shard_has_gateway() && !creating_extension)
+		{
+			shard_forget_common_time();
 			shard_note_copies_written();
+		}
 	}
 	else if (use.is_local)
 		return;
@@ -521,7 +525,7 @@ shard_check_copy(CopyStmt *copy, const char *text)
 		shard_check_not_moved(GetActiveSnapshot(), relation);
 	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
 		check_copied_identities(copy, table,
-								kind != ROWS_SINGLE && !use.nested && has_gateway() && shard_nested != NESTED_ALLOW);
+								kind != ROWS_SINGLE && !use.nested && shard_has_gateway() && shard_nested != NESTED_ALLOW);
 	table_close(table, NoLock);
 	return relation;
 }
@@ -707,7 +711,7 @@ check_call(Oid function)
 		 * The function's statements compare the map, too, but the function could
 		 * catch that error.  So we compare before it starts.
 		 */
-		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
+		if (shard_has_gateway() && get_func_namespace(function) != this_shard.schema)
 			shard_compare_map_for(InvalidOid);
 	}
 	else if (function == F_SET_CONFIG)
@@ -722,7 +726,7 @@ check_call(Oid function)
 		if (!shard_everywhere && !(this_shard.is_home && shard_may_call() && !shard_is_in_call))
 			shard_require_home("advisory locks");
 	}
-	else if (function == F_LASTVAL && has_gateway())
+	else if (function == F_LASTVAL && shard_has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("lastval() is not supported here in a sharded database"),

@@ -35,10 +35,12 @@
 #include "quorate.h"
 
 #include "catalog/objectaccess.h"
+#include "commands/trigger.h"
 #include "executor/execdesc.h"
 #include "nodes/parsenodes.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/unique/unique.h"
 
 struct Reference;
 struct Trigger;
@@ -94,6 +96,7 @@ extern bool shard_function_varies(Oid function);
 extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
 extern void shard_require_everywhere(const char *what);
+extern bool shard_has_gateway(void);
 
 /* call_stack.c */
 extern bool shard_is_in_hidden_function(void);
@@ -113,6 +116,15 @@ extern bool shard_must_watch(Oid function);
 extern void shard_watch_call(FmgrHookEventType event, FmgrInfo *function);
 
 /* callers.c */
+
+/* The innermost running trigger */
+typedef struct FiredTrigger
+{
+	RowsKind	on;				/* its table; ROWS_LOCAL, which is 0, also without a trigger */
+	bool		is_in_sharded;	/* it or an outer one has fired for a sharded table */
+	struct TriggerData *event;	/* or NULL */
+} FiredTrigger;
+
 extern QueryDesc *shard_running_query;
 extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
 extern bool shard_trigger_can_be_declared(void);
@@ -128,6 +140,7 @@ extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
 extern void shard_note_running_query(QueryDesc *query);
+extern FiredTrigger shard_fired;
 
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
@@ -142,7 +155,7 @@ extern void shard_note_unknown_effect(void);
 extern void shard_judge_triggers_test(QueryDesc *query);
 extern void shard_note_triggers_set_config(ObjectAccessType access, Oid object);
 extern void shard_note_triggers_set(ObjectAccessType access, Oid catalog);
-extern void shard_note_finishing_command(QueryDesc *query);
+extern void shard_note_finishing_command(QueryDesc *query, bool is_forwarded);
 
 /* early_rows.c */
 typedef struct EarlyRows EarlyRows;
@@ -160,6 +173,7 @@ extern void shard_prepare_guards(EState *estate);
 extern PlannedStmt *shard_spare_own_triggers(PlannedStmt *pstmt);
 extern List *shard_lift_guards(AlterTableStmt *alter);
 extern void shard_restore_guards(List *tables);
+extern bool shard_has_guards_condition(const struct Trigger *trigger);
 
 /* ids.c */
 extern void shard_check_ids(Query *query);
@@ -189,6 +203,8 @@ extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
 extern bool shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row);
 extern bool shard_is_parted(Relation table, Oid constraint, TupleTableSlot *row);
 extern void shard_check_loaded_link(struct Trigger *trigger);
+extern bool shard_check_link(struct TriggerData *trigger, TupleTableSlot *row, bool (*accepts) (struct TriggerData *), struct Reference *missed);
+extern bool shard_check_linked_rows(Oid constraint, const char *child_path, const char *parent_path, bool may_cross);
 
 /* orphans.c */
 extern void shard_note_orphan(struct TriggerData *event, TupleTableSlot *row, const struct Reference *reference);
@@ -219,6 +235,10 @@ extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
 extern bool shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash);
 extern char *shard_text_of(Datum value, Oid type);
 extern bool shard_may_find_parents(Oid child);
+extern Form_pg_attribute shard_attribute_of(Relation table, AttrNumber number);
+extern Oid	shard_unique_index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition);
+extern List *shard_rows_with(Relation table, AttrNumber column, Datum value, Oid type, bool former);
+extern bool shard_any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int64 hash);
 
 /* moved_rows.c */
 extern bool shard_has_changed(struct TriggerData *trigger, AttrNumber number, Datum *old, bool *was_null);
@@ -249,7 +269,6 @@ extern void shard_check_lock(LockStmt *statement);
 extern PlannedStmt *shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level);
 extern void shard_check_own_locks(Node *statement);
 
-/* calls/traces.c, for whoever refuses a statement that the gateway may repeat */
 extern void shard_take_back_traces(void);
 extern void shard_check_parsed_locks(Query *query);
 
@@ -262,7 +281,8 @@ extern void shard_forget_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);
 extern void shard_raise_caught_refusal(void);
 extern void shard_raise_refusal_of(QueryDesc *query);
-extern void shard_note_rollback(void);
+extern bool shard_note_rollback(void);
 extern void shard_note_workers_refusal(QueryDesc *query);
+extern void shard_settle_refusal(void (*prepare) (void));
 
 #endif							/* QUORATE_SHARDING_GUARDS_H */

@@ -435,19 +435,20 @@ read_fired(Fired *fired, Link *link, TupleTableSlot *row)
 	return true;
 }
 
-/* The row may have changed again since.  So only the tables as they are now can fail it. */
-Datum
-quorate_sql_check_link(PG_FUNCTION_ARGS)
+/*
+ * Fails if the row that a link's trigger has fired for is linked to one with another key, unless it is the child and
+ * "accepts" returns true.  The row may have changed again since, so only the tables as they are now count.
+ * Returns true if the child's parent isn't on this shard, and then describes the foreign key in "missed".
+ */
+bool
+shard_check_link(TriggerData *trigger, TupleTableSlot *row, bool (*accepts) (TriggerData *), Reference *missed)
 {
-	TriggerData *trigger = shard_link_trigger(fcinfo);
 	char	  **arguments = trigger->tg_trigger->tgargs;
 	bool		is_child = strcmp(arguments[LINK_ROLE], "child") == 0;
 	Link		link;
 	Fired		fired = {is_child ? &link.child : &link.parent};
-	TupleTableSlot *row = is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
+	bool		lacks_parent = false;
 
-	if (shard_as_plain || (is_child && shard_has_left(trigger->tg_relation, row)))
-		return PointerGetDatum(NULL);
 	open_link(&link, trigger->tg_trigger->tgconstraint, arguments[LINK_CHILD_KEY], arguments[LINK_PARENT_KEY]);
 	if (RelationGetRelid(fired.end->table) != RelationGetRelid(trigger->tg_relation))
 		elog(ERROR, "trigger \"%s\" is not on the table of its foreign key", trigger->tg_trigger->tgname);
@@ -457,25 +458,46 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 
 		SPI_connect();
 		parent = find_parent(&link, &fired, trigger->tg_trigger->tgoid, true);
-		if (parent != NULL && may_have_other_key(&link, &fired, parent))
-		{
-			if (is_child && shard_may_cross(trigger))
-				shard_queue_crossing(trigger->tg_trigger->tgconstraint);
-			else
-				refuse_crossing(&link, &fired);
-		}
+		if (parent != NULL && may_have_other_key(&link, &fired, parent) && !(is_child && accepts(trigger)))
+			refuse_crossing(&link, &fired);
 		SPI_finish();
-		if (parent == NULL && is_child)
-		{
-			Reference	reference = {RelationGetRelid(link.parent.table), link.count};
-
-			memcpy(reference.columns, link.child.columns, sizeof(reference.columns));
-			memcpy(reference.referenced, link.parent.columns, sizeof(reference.referenced));
-			shard_note_orphan(trigger, row, &reference);
-			shard_expect_crossing(trigger);
-		}
+		lacks_parent = parent == NULL && is_child;
+	}
+	if (lacks_parent)
+	{
+		*missed = (Reference) {RelationGetRelid(link.parent.table), link.count};
+		memcpy(missed->columns, link.child.columns, sizeof(missed->columns));
+		memcpy(missed->referenced, link.parent.columns, sizeof(missed->referenced));
 	}
 	close_link(&link);
+	return lacks_parent;
+}
+
+static bool
+accepts_crossing(TriggerData *trigger)
+{
+	if (!shard_may_cross(trigger))
+		return false;
+	shard_queue_crossing(trigger->tg_trigger->tgconstraint);
+	return true;
+}
+
+/* The trigger of a link, on its child or on its parent */
+Datum
+quorate_sql_check_link(PG_FUNCTION_ARGS)
+{
+	TriggerData *trigger = shard_link_trigger(fcinfo);
+	bool		is_child = strcmp(trigger->tg_trigger->tgargs[LINK_ROLE], "child") == 0;
+	TupleTableSlot *row = is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
+	Reference	missed;
+
+	if (shard_as_plain || (is_child && shard_has_left(trigger->tg_relation, row)))
+		return PointerGetDatum(NULL);
+	if (shard_check_link(trigger, row, accepts_crossing, &missed))
+	{
+		shard_note_orphan(trigger, row, &missed);
+		shard_expect_crossing(trigger);
+	}
 	return PointerGetDatum(NULL);
 }
 
@@ -643,19 +665,30 @@ quorate_sql_add_link_trigger(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
+/* Returns whether any row of this link has a parent with another key.  Such a row is an error, unless "may_cross". */
+bool
+shard_check_linked_rows(Oid constraint, const char *child_path, const char *parent_path, bool may_cross)
+{
+	Link		link;
+	bool		crosses = false;
+
+	open_link(&link, constraint, child_path, parent_path);
+	SPI_connect();
+	if (may_cross)
+		crosses = find_crossing(&link, NULL) != NULL;
+	else
+		refuse_crossing(&link, NULL);
+	SPI_finish();
+	close_link(&link);
+	return crosses;
+}
+
 /* (foreign key, child's path, parent's path): all rows */
 Datum
 quorate_sql_check_linked_rows(PG_FUNCTION_ARGS)
 {
-	Link		link;
-
-	open_link(&link, PG_GETARG_OID(0), text_to_cstring(PG_GETARG_TEXT_PP(1)), text_to_cstring(PG_GETARG_TEXT_PP(2)));
-	SPI_connect();
-	if (!shard_everywhere || !shard_may_become_far())
-		refuse_crossing(&link, NULL);
-	else if (find_crossing(&link, NULL) != NULL)
+	if (shard_check_linked_rows(PG_GETARG_OID(0), text_to_cstring(PG_GETARG_TEXT_PP(1)), text_to_cstring(PG_GETARG_TEXT_PP(2)),
+								shard_everywhere && shard_may_become_far()))
 		shard_queue_crossing(PG_GETARG_OID(0));
-	SPI_finish();
-	close_link(&link);
 	PG_RETURN_VOID();
 }

@@ -22,11 +22,8 @@
 #include "tcop/pquery.h"
 #include "utils/memutils.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 
 static MemoryContext memory = NULL;
 static ErrorData *refusal = NULL;
@@ -59,19 +56,20 @@ shard_forget_refusal(void)
 /*
  * Finds out who rolls back.  If the error has reached the client, PostgreSQL has
  * already cleared the error context stack and the active portal.  Otherwise a
- * function has caught it.
+ * function has caught it.  Returns true if a refusal has reached the client.
  */
-void
+bool
 shard_note_rollback(void)
 {
+	bool		is_refused = refusal != NULL;
+
 	if (error_context_stack == NULL && ActivePortal == NULL)
 	{
-		if (refusal != NULL)
-			shard_release_session_locks();
 		shard_forget_refusal();
+		return is_refused;
 	}
-	else
-		is_caught = refusal != NULL;
+	is_caught = is_refused;
+	return false;
 }
 
 /*
@@ -158,18 +156,14 @@ shard_refuse_setting(const char *name)
 	MemoryContextSwitchTo(old);
 }
 
-/*
- * Raises a refusal again if a function has caught it.  It is called when the
- * client's statement ends, and before a commit.
- */
+/* Forgets the last refusal.  But if a function has caught it, this calls "prepare" and raises it again. */
 void
-shard_raise_caught_refusal(void)
+shard_settle_refusal(void (*prepare) (void))
 {
 	Assert(refusal != NULL || !is_caught);
 	if (is_caught)
 	{
-		/* The function has gone on since the refusal. */
-		shard_take_back_traces();
+		prepare();
 		ereport(ERROR,
 				(errcode(refusal->sqlerrcode),
 				 errmsg_internal("%s", refusal->message),
@@ -181,11 +175,22 @@ shard_raise_caught_refusal(void)
 	shard_forget_refusal();
 }
 
+/*
+ * Raises a refusal again if a function has caught it.  It is called when the
+ * client's statement ends, and before a commit.
+ */
+void
+shard_raise_caught_refusal(void)
+{
+	/* The function has gone on since the refusal. */
+	shard_settle_refusal(shard_take_back_traces);
+}
+
 /* A query has run or finished.  If it is the client's, raises a refusal again that a function has caught. */
 void
 shard_raise_refusal_of(QueryDesc *query)
 {
-	if (unlikely(refusal != NULL) && shard_is_clients_text(query->sourceText))
+	if (unlikely(shard_has_refusal()) && shard_is_clients_text(query->sourceText))
 		shard_raise_caught_refusal();
 }
 

@@ -75,6 +75,13 @@ condition_of(const Trigger *trigger)
 	return lsecond(llast(known));
 }
 
+/* Unlike shard_is_guard(), this is also true of a trigger with arguments. */
+bool
+shard_has_guards_condition(const Trigger *trigger)
+{
+	return condition_of(trigger) != NIL;
+}
+
 bool
 shard_is_guard(const Trigger *trigger)
 {
@@ -248,7 +255,7 @@ shard_restore_guards(List *tables)
 		/* A table has a guard only if its own key decides where a row is. */
 		for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 		{
-			if (condition_of(&table->trigdesc->triggers[i]) == NIL)
+			if (!shard_has_guards_condition(&table->trigdesc->triggers[i]))
 				continue;
 			if (!shard_claim_new_keys(table, has_misplaced_rows(table, shard_rows_of(id).key)))
 				ereport(ERROR,

@@ -50,7 +50,6 @@
 #include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
@@ -636,11 +635,11 @@ shard_note_triggers_set(ObjectAccessType access, Oid catalog)
 		has_set_in = MyProc->vxid.lxid;
 }
 
-/* The AFTER triggers of this write fire from now on, until its overrides are undone. */
+/* The AFTER triggers of this write fire from now on, until its overrides are undone.  A forwarded write counts as the client's. */
 void
-shard_note_finishing_command(QueryDesc *query)
+shard_note_finishing_command(QueryDesc *query, bool is_forwarded)
 {
-	bool		is_clients = shard_is_clients_text(query->sourceText) || shard_forwards_write(query, query->estate->es_top_eflags);
+	bool		is_clients = shard_is_clients_text(query->sourceText) || is_forwarded;
 
 	override_variable(finishing_command, is_clients ? query->estate->es_output_cid : InvalidCommandId);
 }

@@ -38,7 +38,6 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
-#include "sharding/session/session.h"
 
 typedef struct Check
 {

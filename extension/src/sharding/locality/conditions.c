@@ -37,6 +37,7 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"

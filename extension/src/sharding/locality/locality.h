@@ -74,6 +74,7 @@ extern bool shard_misses_try(QueryDesc *query);
 extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
 extern void shard_watch_keys(QueryDesc *query, int eflags);
 pg_noreturn extern void shard_refuse_promise(Reason reason, Oid table);
+extern int64 shard_hash_of_own_key(void);
 
 /* policies.c */
 extern void shard_watch_policies(QueryDesc *query);

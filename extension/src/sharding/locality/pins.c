@@ -28,6 +28,7 @@
 #include "parser/parsetree.h"
 #include "utils/lsyscache.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 

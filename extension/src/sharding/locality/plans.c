@@ -21,6 +21,7 @@
 #include "nodes/pathnodes.h"
 #include "utils/rel.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"

@@ -34,6 +34,7 @@
 #include "utils/rel.h"
 
 #include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
@@ -72,6 +73,14 @@ typedef struct Watch
 /* Of the key that the innermost declared function or trigger runs for */
 static int64 own_hash = ANY_KEY_HERE;
 
+/* Returns the hash of the key that the innermost declared function or trigger runs for, or ANY_KEY_HERE. */
+int64
+shard_hash_of_own_key(void)
+{
+	return own_hash;
+}
+
+/* Makes the call, and lets it run for the key with this hash. */
 Datum
 shard_call_for_key(FunctionCallInfo fcinfo, int64 hash)
 {
@@ -389,7 +398,7 @@ watch_scan(ScanState *scan, Node *conditions, Bitmapset *joined)
 {
 	Oid			table = RelationGetRelid(scan->ss_currentRelation);
 	AttrNumber	key = shard_rows_of(table).key;
-	Watch		watch = {scan,.own_hash = own_hash};
+	Watch		watch = {scan,.own_hash = shard_hash_of_own_key()};
 
 	if (key != InvalidAttrNumber)
 		watch.keys = read_filter(scan, conditions, bms_make_singleton(key), NULL);

@@ -54,10 +54,14 @@
 #include "utils/snapmgr.h"
 #include "utils/typcache.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
+#include "sharding/transaction/transaction.h"
 
 typedef enum Answer
 {

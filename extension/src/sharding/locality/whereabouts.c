@@ -42,6 +42,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/guards/null_keys.h"
 #include "sharding/locality/locality.h"

@@ -33,10 +33,8 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
-#include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 /* A running COPY.  Both lists have a text for each default of its table. */

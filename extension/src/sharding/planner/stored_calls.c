@@ -54,8 +54,6 @@
 #include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
 

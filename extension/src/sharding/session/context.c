@@ -45,13 +45,13 @@
 #define LONGEST_STACK_BYTES	4096
 
 /* While statement_timestamp() is that of another shard: its own value.  Otherwise 0. */
-static TimestampTz request_time = 0;
+TimestampTz shard_request_time = 0;
 
 /* When this backend got its present request.  It tells one request from the next, also inside another context. */
 TimestampTz
 quorate_request_time(void)
 {
-	return request_time != 0 ? request_time : GetCurrentStatementStartTimestamp();
+	return shard_request_time != 0 ? shard_request_time : GetCurrentStatementStartTimestamp();
 }
 
 /* PostgreSQL's function for this asserts that a parallel worker calls it, so we pose as one for a moment. */
@@ -319,7 +319,7 @@ enter(Context *context, int security)
 		security &= ~SECURITY_LOCAL_USERID_CHANGE;
 		SetUserIdAndSecContext(GetOuterUserId(), security);
 		take_roles(context->items);
-		request_time = quorate_request_time();
+		shard_request_time = quorate_request_time();
 		shard_set_start_times(GetCurrentTransactionStartTimestamp(), pg_strtoint64(time));
 		XactReadOnly = state_in(context->items, STATE_READ_ONLY) != NULL || (XactReadOnly && !context->is_earlier);
 	}
@@ -360,7 +360,7 @@ void
 shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 {
 	TimestampTz statement_time = GetCurrentStatementStartTimestamp();
-	TimestampTz outer_request_time = request_time;
+	TimestampTz outer_request_time = shard_request_time;
 	bool		was_read_only = XactReadOnly;
 	int			level = NewGUCNestLevel();
 	volatile bool has_changed_read_only = false;
@@ -390,7 +390,7 @@ shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 		if (has_changed_read_only || !has_succeeded)
 			XactReadOnly = was_read_only;
 		shard_set_start_times(GetCurrentTransactionStartTimestamp(), statement_time);
-		request_time = outer_request_time;
+		shard_request_time = outer_request_time;
 	}
 	PG_END_TRY();
 }

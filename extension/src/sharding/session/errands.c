@@ -37,7 +37,6 @@
 #include "utils/rel.h"
 
 #include "sharding/calls/calls.h"
-#include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
@@ -151,11 +150,11 @@ shard_add_constraints_errand(ConstraintsSetStmt *statement)
 	add_errand("set SET CONSTRAINTS", names.len > 0 ? names.data : "ALL", statement->deferred ? "DEFERRED" : "IMMEDIATE");
 }
 
-/* Returns the reports that shard_send_errands() would send for these subtransactions, so that a call can carry them. */
+/* Returns the reports that shard_flush_errands() would send for these subtransactions, so that a call can carry them. */
 List *
 shard_errands_between(SubTransactionId from, SubTransactionId before)
 {
-	List	   *reports = shard_relays_between(from, before);
+	List	   *reports = NIL;
 
 	foreach_ptr(Errand, errand, errands)
 	{
@@ -165,10 +164,23 @@ shard_errands_between(SubTransactionId from, SubTransactionId before)
 	return reports;
 }
 
-void
-shard_forget_errands(void)
+bool
+shard_has_errands(void)
 {
-	shard_forget_relays();
+	return errands != NIL;
+}
+
+/* Sends the errands, and forgets them. */
+void
+shard_flush_errands(void)
+{
+	foreach_ptr(Errand, errand, errands)
+	{
+		char	   *message = psprintf("%s %s %s", errand->head, errand->conditions.data, errand->tail);
+
+		shard_report(message);
+		pfree(message);
+	}
 	shard_drop_errands();
 }
 
@@ -183,17 +195,10 @@ shard_send_errands(const char *text)
 
 	if (shard_has_last_values() && shard_is_clients_text(text))
 		shard_finish_last_values();
-	if (likely(errands == NIL && !has_written && !shard_has_relays()) || !shard_is_clients_text(text))
+	if (likely(!shard_has_errands() && !has_written && !shard_has_relays()) || !shard_is_clients_text(text))
 		return;
 	if (has_written)
 		shard_tell_changes();
 	shard_send_relays();
-	foreach_ptr(Errand, errand, errands)
-	{
-		char	   *message = psprintf("%s %s %s", errand->head, errand->conditions.data, errand->tail);
-
-		shard_report(message);
-		pfree(message);
-	}
-	shard_drop_errands();
+	shard_flush_errands();
 }

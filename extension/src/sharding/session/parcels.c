@@ -43,7 +43,6 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/triggers/triggers.h"
 
 /* These travel among the items of a parcel's context. */
@@ -55,6 +54,7 @@ typedef struct Parcel
 {
 	char		kind;
 	const char **at;
+	ReceiveRows receive;
 	bool		needs_all_rows; /* the sender has called shard_require_all_rows() */
 	int			trigger_depth;
 } Parcel;
@@ -261,14 +261,14 @@ insert_rows(const char **at, bool needs_all_rows)
 
 /* A shipment names the role for each of its tables (shipping/departure.c). */
 static void
-receive_rows(const char **at)
+receive_rows(const char **at, ReceiveRows receive)
 {
 	char	   *fields[5];
 
 	(void) skip_char(at, '.');
 	for (int i = 0; i < lengthof(fields); i++)
 		fields[i] = take_field(at);
-	shard_receive_rows(fields[0], pg_strtoint32(fields[1]), pg_strtoint32(fields[2]), fields[3], fields[4]);
+	receive(fields[0], pg_strtoint32(fields[1]), pg_strtoint32(fields[2]), fields[3], fields[4]);
 }
 
 /* Runs a forwarded statement.  The guards treat it as the client's own, and not as a nested one. */
@@ -304,7 +304,7 @@ run_parcel(void *argument)
 	if (parcel->kind == PARCEL_INSERT)
 		insert_rows(parcel->at, parcel->needs_all_rows);
 	else if (parcel->kind == PARCEL_ROWS)
-		receive_rows(parcel->at);
+		receive_rows(parcel->at, parcel->receive);
 	else
 		run_statement(take_field(parcel->at));
 }
@@ -320,9 +320,9 @@ run_parcel_at_depth(void *parcel)
  * settings meanwhile, so those that the parcel doesn't name get their "initial" values.
  */
 static void
-open_parcel(const char **at, List *initial)
+open_parcel(const char **at, List *initial, ReceiveRows receive)
 {
-	Parcel		parcel = {*(*at)++, at};
+	Parcel		parcel = {*(*at)++, at, receive};
 	Oid			user = get_role_oid(take_field(at), false);
 	Context		context = {parcel.kind == PARCEL_ROWS ? GetUserId() : user, take_items(&parcel)};
 
@@ -347,7 +347,7 @@ open_parcel(const char **at, List *initial)
 
 /* Resets the current memory context after each parcel. */
 static void
-open_held_parcels(const char **at, List *initial)
+open_held_parcels(const char **at, List *initial, ReceiveRows receive)
 {
 	MemoryContext memory = CurrentMemoryContext;
 	char	   *end;
@@ -362,7 +362,7 @@ open_held_parcels(const char **at, List *initial)
 		elog(ERROR, "a gateway has sent a damaged parcel");
 	while ((parcel = shard_take_held_parcel(true, &(Position) {phase, write, row}, &made_in)) != NULL)
 	{
-		open_parcel(&parcel, initial);
+		open_parcel(&parcel, initial, receive);
 		MemoryContextSwitchTo(memory);
 		MemoryContextReset(memory);
 	}
@@ -398,9 +398,9 @@ note_settings_of_parcels(List *before)
 	}
 }
 
-/* Carries out the order "relay". */
+/* Carries out the order "relay".  "receive" gets the shipped rows among the parcels. */
 void
-shard_open_parcels(const char *parcels)
+shard_open_parcels(const char *parcels, ReceiveRows receive)
 {
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parcel", ALLOCSET_DEFAULT_SIZES);
 	const char *at = pstrdup(parcels);
@@ -410,9 +410,9 @@ shard_open_parcels(const char *parcels)
 	while (*at != '\0')
 	{
 		if (skip_char(&at, PARCEL_HELD))
-			open_held_parcels(&at, initial);
+			open_held_parcels(&at, initial, receive);
 		else
-			open_parcel(&at, initial);
+			open_parcel(&at, initial, receive);
 		MemoryContextSwitchTo(memory);
 		MemoryContextReset(memory);
 	}

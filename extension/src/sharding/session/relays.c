@@ -339,9 +339,9 @@ shard_confirm_relays(int64 count)
  * Notifications
  */
 
-/* A deferred trigger can't relay, but it can make a call. */
-static bool
-notify_by_call(const char *channel, const char *payload)
+/* A deferred trigger can't relay, but it can make a call.  Returns false if that isn't needed, or not possible. */
+bool
+shard_notify_by_call(const char *channel, const char *payload)
 {
 	return (!this_shard.is_home || shard_runs_for_key(true)) &&
 		shard_call_home(psprintf("SELECT pg_catalog.pg_notify(%s, %s), pg_catalog.pg_current_xact_id()" OWN_QUESTION,
@@ -352,16 +352,16 @@ notify_by_call(const char *channel, const char *payload)
 /*
  * Sends a notification for a function or trigger.  A transaction that has notified
  * can't be prepared, so home must be the shard that decides its commit.  Assigning
- * a transaction ID there ensures that.
+ * a transaction ID there ensures that.  "by_call" is tried if no relay is possible.
  */
 void
-shard_notify(const char *channel, const char *payload)
+shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload))
 {
 	Way			way = way_to(&this_shard.home);
 	StringInfoData parcel;
 
 	shard_note_notification(channel, payload);
-	if (way == WAY_NONE && notify_by_call(channel, payload))
+	if (way == WAY_NONE && by_call(channel, payload))
 		return;
 	if (way == WAY_NONE)
 		shard_check_notify();
@@ -388,7 +388,7 @@ quorate_sql_notify(PG_FUNCTION_ARGS)
 	if (!is_shard())
 		return pg_notify(fcinfo);
 	shard_notify(PG_ARGISNULL(0) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(0)),
-				 PG_ARGISNULL(1) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(1)));
+				 PG_ARGISNULL(1) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(1)), shard_notify_by_call);
 	PG_RETURN_VOID();
 }
 

@@ -51,11 +51,11 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
-#include "sharding/unique/unique.h"
 
 #define NUMBER_COLUMN	"quorate_row_number"
 
@@ -319,10 +319,11 @@ new_inserted_rows(int write)
 /*
  * The executor has started a write that runs on several shards.  "number": its place among
  * the writes of the client's statement.  "among_others": there are several, so that the
- * order matters even if its rows have no numbers.
+ * order matters even if its rows have no numbers.  "keep_first" is called for an INSERT
+ * with DO NOTHING that reads staged rows.
  */
 void
-shard_watch_order(QueryDesc *query, int number, bool among_others)
+shard_watch_order(QueryDesc *query, int number, bool among_others, KeepFirstRows keep_first)
 {
 	ModifyTableState *write = (ModifyTableState *) query->planstate;
 	MemoryContext memory = query->estate->es_query_cxt;
@@ -344,7 +345,7 @@ shard_watch_order(QueryDesc *query, int number, bool among_others)
 	watch->column = column;
 	watch->skips_conflicts = skips;
 	if (skips)
-		shard_keep_first_rows(write);
+		keep_first(write);
 	for (PlanState *plan = outerPlanState(write); write->operation == CMD_INSERT && plan != NULL; plan = outerPlanState(plan))
 	{
 		if (!IsA(plan, NamedTuplestoreScanState))
@@ -367,10 +368,10 @@ counts_rows(const char *text)
 
 /* The executor has started an INSERT that may have this shard's share of the client's rows. */
 void
-shard_watch_share(QueryDesc *query)
+shard_watch_share(QueryDesc *query, KeepFirstRows keep_first)
 {
 	if (counts_rows(query->sourceText))
-		shard_watch_order(query, LAST_POSITION, true);
+		shard_watch_order(query, LAST_POSITION, true, keep_first);
 }
 
 bool

@@ -13,6 +13,7 @@
  *	held_parcels.c	Keep the parcels that a shard makes for itself until their turn comes.
  *	written_rows.c	Find out where a write has stored each of its rows.
  *	parcels.c	Serialize work (a "parcel") on one shard, and run it on another.
+ *	setvals.c	Count the calls of setval() on this server.
  *
  *-------------------------------------------------------------------------
  */
@@ -162,6 +163,7 @@ extern List *shard_add_stack(List *items);
 extern List *shard_initial_settings(void);
 extern int	shard_changes_since(Context *earlier);
 extern void shard_run_in_context(Context *context, void (*run) (void *), void *argument);
+extern TimestampTz shard_request_time;
 
 /* errands.c */
 extern void shard_report(const char *text);
@@ -170,11 +172,13 @@ extern void shard_add_lock_errand(const char *table, const char *condition, cons
 extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
 extern void shard_send_errands(const char *text);
 extern List *shard_errands_between(SubTransactionId from, SubTransactionId before);
-extern void shard_forget_errands(void);
 extern void shard_drop_errands(void);
+extern bool shard_has_errands(void);
+extern void shard_flush_errands(void);
 
 /* relays.c */
-extern void shard_notify(const char *channel, const char *payload);
+extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
+extern bool shard_notify_by_call(const char *channel, const char *payload);
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
 extern bool shard_is_starting_relay(void);
 extern void shard_check_original(FmgrInfo *call, Oid original);
@@ -193,9 +197,11 @@ extern void shard_define_relays(void);
 
 /* row_order.c */
 struct TriggerData;
+typedef void (*KeepFirstRows) (ModifyTableState *insert);
+
 extern void shard_number_source(Query *write);
-extern void shard_watch_order(QueryDesc *query, int number, bool among_others);
-extern void shard_watch_share(QueryDesc *query);
+extern void shard_watch_order(QueryDesc *query, int number, bool among_others, KeepFirstRows keep_first);
+extern void shard_watch_share(QueryDesc *query, KeepFirstRows keep_first);
 extern void shard_note_position(struct TriggerData *event);
 extern void shard_resume_position(int64 row, MemoryContext memory);
 extern Position shard_position(void);
@@ -229,6 +235,8 @@ extern void shard_add_conflicts(StringInfo parcel, PlannedStmt *plan, ParamListI
 extern char *shard_conflict_target(Oid table, const char *name);
 
 /* parcels.c */
+typedef void (*ReceiveRows) (const char *source, int offset, int length, const char *deleted_at, const char *base64);
+
 extern char *shard_exact_text(Datum value, Oid type);
 extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 extern void shard_begin_parcel(StringInfo parcel, char kind);
@@ -237,7 +245,12 @@ extern void shard_add_trigger_depth(StringInfo parcel);
 extern void shard_add_field(StringInfo parcel, const char *text);
 extern void shard_end_list(StringInfo parcel);
 extern void shard_end_parcel(StringInfo parcel);
-extern void shard_open_parcels(const char *parcels);
+extern void shard_open_parcels(const char *parcels, ReceiveRows receive);
 extern bool shard_runs_parcel(void);
+
+/* setvals.c */
+extern uint32 shard_count_setvals(bool adds);
+extern Size shard_setvals_size(void);
+extern void shard_attach_setvals(void);
 
 #endif							/* QUORATE_SHARDING_SESSION_H */

@@ -327,10 +327,7 @@ assign_branch(const char *newval, void *extra)
 	SpinLockRelease(&branch->mutex);
 }
 
-/*
- * Returns that backend's "quorate.branch", or else the name that it has while it
- * waits in a probe, or NULL.
- */
+/* Returns that backend's "quorate.branch", or NULL. */
 char *
 shard_branch_of(int pid)
 {
@@ -344,13 +341,13 @@ shard_branch_of(int pid)
 		if (branch.pid == pid && NameStr(branch.name)[0] != '\0')
 			return pstrdup(NameStr(branch.name));
 	}
-	return shard_name_of_waiter(pid);
+	return NULL;
 }
 
 Datum
 quorate_sql_branch_of(PG_FUNCTION_ARGS)
 {
-	char	   *name = shard_branch_of(PG_GETARG_INT32(0));
+	char	   *name = shard_name_of_backend(PG_GETARG_INT32(0));
 
 	if (name == NULL)
 		PG_RETURN_NULL();

@@ -46,6 +46,7 @@
 #include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
@@ -449,6 +450,7 @@ shard_receive_rows(const char *source, int offset, int length, const char *delet
 	shard_require_shard();
 	shard_enter_block(debug_query_string, NULL);
 	shard_note_shipped_rows();
+	shard_announce_declared_deferred();
 	if (deleted_at[0] != '\0')
 		shard_report(psprintf("arrived %s %s %X/%X", source, deleted_at, LSN_FORMAT_ARGS(XactLastRecEnd)));
 	state = CreateExecutorState();

@@ -100,7 +100,6 @@ void
 shard_note_shipped_rows(void)
 {
 	shipped_in = MyProc->vxid.lxid;
-	shard_announce_declared_deferred();
 }
 
 /*
@@ -298,6 +297,7 @@ shard_shipment_for(const char *shard, Relation table)
 	outbox->shipments = lappend(outbox->shipments, shipment);
 	MemoryContextSwitchTo(old);
 	shard_note_shipped_rows();
+	shard_announce_declared_deferred();
 	return &shipment->bytes;
 }
 

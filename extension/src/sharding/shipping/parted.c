@@ -76,32 +76,32 @@ shard_may_have_parted_rows(void)
 	return parted != NIL || shard_is_told_of_parted_rows();
 }
 
-/* Returns whether the row is parted.  "queues": the other shards are then asked for its parent, as for any row of a key that is far by now. */
+/* Returns whether the row is parted.  With "queue", the other shards are then asked for its parent, as for any row of a key that is far by now. */
 static bool
-look_at_row(Relation table, Oid constraint, TupleTableSlot *row, bool queues)
+look_at_row(Relation table, Oid constraint, TupleTableSlot *row, QueueChild queue)
 {
 	bool		found = shard_is_parted(table, constraint, row);
 
-	if (queues && (shard_is_far(constraint) || (found && shard_may_become_far())))
-		shard_queue_child(constraint, row);
+	if (queue != NULL && (shard_is_far(constraint) || (found && shard_may_become_far())))
+		queue(constraint, row);
 	return found;
 }
 
 static bool
-has_parted_row(Relation table, Oid constraint, TupleTableSlot *slot, bool queues)
+has_parted_row(Relation table, Oid constraint, TupleTableSlot *slot, QueueChild queue)
 {
 	TableScanDesc scan = table_beginscan(table, SnapshotSelf, 0, NULL);
 	bool		found = false;
 
-	while ((queues || !found) && table_scan_getnextslot(scan, ForwardScanDirection, slot))
-		found |= look_at_row(table, constraint, slot, queues);
+	while ((queue != NULL || !found) && table_scan_getnextslot(scan, ForwardScanDirection, slot))
+		found |= look_at_row(table, constraint, slot, queue);
 	table_endscan(scan);
 	return found;
 }
 
 /* If the table has been rewritten since, all of its rows count.  "rewritten" has the foreign keys for which they have passed. */
 static bool
-is_parted(LinkedRow *row, List **rewritten, bool queues)
+is_parted(LinkedRow *row, List **rewritten, QueueChild queue)
 {
 	Relation	table = list_member_oid(*rewritten, row->constraint) ? NULL : try_table_open(row->table, AccessShareLock);
 	MemoryContext memory;
@@ -119,8 +119,8 @@ is_parted(LinkedRow *row, List **rewritten, bool queues)
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parted row", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
 	slot = table_slot_create(table, NULL);
-	found = is_rewritten ? has_parted_row(table, row->constraint, slot, queues) :
-		shard_fetch_latest(table, row->place, slot) && look_at_row(table, row->constraint, slot, queues);
+	found = is_rewritten ? has_parted_row(table, row->constraint, slot, queue) :
+		shard_fetch_latest(table, row->place, slot) && look_at_row(table, row->constraint, slot, queue);
 	ExecDropSingleTupleTableSlot(slot);
 	table_close(table, NoLock);
 	MemoryContextSwitchTo(old);
@@ -145,7 +145,7 @@ refuse_parted(LinkedRow *row)
 
 /* Before a commit: raises an error if a row is still on another shard than its parent. */
 void
-shard_check_parted_rows(void)
+shard_check_parted_rows(QueueChild queue)
 {
 	List	   *rows = parted;
 	List	   *rewritten = NIL;
@@ -157,7 +157,7 @@ shard_check_parted_rows(void)
 	foreach_ptr(LinkedRow, row, rows)
 	{
 		/* Outside of a block, queuing has the statement repeated in one. */
-		if (is_parted(row, &rewritten, !IsTransactionBlock()))
+		if (is_parted(row, &rewritten, IsTransactionBlock() ? NULL : queue))
 			refuse_parted(row);
 	}
 	PopActiveSnapshot();
@@ -192,7 +192,7 @@ shard_remember_parted_rows(List *rows)
 
 /* The commit is about to begin.  The foreign keys of the rows that are still parted become far. */
 void
-shard_queue_parted_rows(void)
+shard_queue_parted_rows(QueueChild queue)
 {
 	List	   *rewritten = NIL;
 
@@ -200,6 +200,6 @@ shard_queue_parted_rows(void)
 		return;
 	PushActiveSnapshot(GetTransactionSnapshot());
 	foreach_ptr(LinkedRow, row, parted)
-		(void) is_parted(row, &rewritten, true);
+		(void) is_parted(row, &rewritten, queue);
 	PopActiveSnapshot();
 }

@@ -127,9 +127,14 @@ extern List *shard_insert_shipment(StringInfo shipment, EState *state);
 extern void shard_free_arrival_state(EState *state);
 
 /* parted.c */
+
+/* Queues the search for the parent of this row on the other shards (far/children.c). */
+typedef void (*QueueChild) (Oid constraint, TupleTableSlot *row);
+
 extern void *shard_linked_row(Relation table, Oid constraint, ItemPointer place);
 extern void *shard_copy_linked_row(void *row);
 extern void shard_remember_parted_rows(List *rows);
-extern void shard_check_parted_rows(void);
+extern void shard_check_parted_rows(QueueChild queue);
+extern void shard_queue_parted_rows(QueueChild queue);
 
 #endif							/* QUORATE_SHARDING_SHIPPING_H */

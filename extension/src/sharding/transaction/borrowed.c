@@ -39,7 +39,7 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"

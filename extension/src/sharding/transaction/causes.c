@@ -32,7 +32,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/session/session.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/transaction/transaction.h"
 
 bool		shard_orders_commits = false;

@@ -73,9 +73,11 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
@@ -549,8 +551,9 @@ shard_undo_held_snapshot(SubTransactionId ending)
 		drop_held();
 }
 
-static int64
-parse_stamp(const char *text)
+/* Fails unless the whole text is a stamp. */
+int64
+shard_parse_stamp(const char *text)
 {
 	size_t		digits = strspn(text, "0123456789");
 	uint64		stamp = digits <= 19 ? strtou64(text, NULL, 10) : PG_UINT64_MAX;
@@ -568,7 +571,7 @@ begin_finishing(TransactionStmt *statement)
 {
 	char	   *exact = strstr(statement->gid, ":at:");
 	char	   *suffix = exact != NULL ? exact : strstr(statement->gid, ":by:");
-	int64		stamp = suffix != NULL ? parse_stamp(suffix + 4) : 0;
+	int64		stamp = suffix != NULL ? shard_parse_stamp(suffix + 4) : 0;
 	Flight	   *flight;
 
 	if (suffix != NULL)
@@ -814,6 +817,13 @@ shard_begin_copy_to(Oid relation)
  * ------------------------------------------------------------------------
  */
 
+static void
+fire_with_calls(void)
+{
+	AfterTriggerFireDeferred();
+	shard_queue_parted_rows(shard_queue_child);
+}
+
 /*
  * Unlike after SET CONSTRAINTS, what the triggers write is checked after them.
  * PostgreSQL recycles the events, so no subtransaction may bring them back.
@@ -825,7 +835,7 @@ fire_deferred(bool may_call)
 		elog(ERROR, "cannot run deferred triggers in a subtransaction");
 	if (may_call)
 	{
-		shard_fire_before_commit();
+		shard_fire_before_commit(fire_with_calls);
 		return;
 	}
 	AfterTriggerFireDeferred();
@@ -834,16 +844,52 @@ fire_deferred(bool may_call)
 	shard_tell_copies();
 }
 
-/* The setting's check has made sure that a gateway has sent it. */
-static void
-run_order(const char *order)
+/* Returns the order's stamp. */
+static int64
+begin_order(const char *argument)
+{
+	int64		stamp = shard_parse_stamp(argument);
+
+	own.in_use = true;
+	return stamp;
+}
+
+/* Runs an order about a snapshot or a stamp.  Returns false, and does nothing, for any other order. */
+bool
+shard_run_stamp_order(const char *order)
+{
+	if (strncmp(order, "check ", 6) == 0)
+	{
+		/* A follower doesn't know the order of sessions' commits, so it must assume the worst. */
+		if (RecoveryInProgress())
+			tell_snapshot(true, 0, 0);
+		else
+			tell_snapshot(follows_lacking_commit(order + 6), shard_read_clock(), 0);
+	}
+	else if (strncmp(order, "hold ", 5) == 0 || strncmp(order, "copy ", 5) == 0)
+		hold_as_of(begin_order(order + 5), order[0] == 'c');
+	else if (strncmp(order, "open ", 5) == 0 || strncmp(order, "keep ", 5) == 0)
+		share_as_of(begin_order(order + 5), order[0] == 'k');
+	else if (strncmp(order, "decide ", 7) == 0)
+	{
+		own.bound = begin_order(order + 7);
+		own.decides = true;
+	}
+	else
+		return false;
+	return true;
+}
+
+/* Runs the order that a top-level SET has put into "quorate.stamp".  The setting's check has made sure that a gateway has sent it. */
+void
+shard_run_order(const char *order)
 {
 	const char *space = strchr(order, ' ');
-	int64		stamp;
+	int64		number;
 
 	if (strncmp(order, "relay ", 6) == 0)
 	{
-		shard_open_parcels(space + 1);
+		shard_open_parcels(space + 1, shard_receive_rows);
 		return;
 	}
 	if (strncmp(order, "try ", 4) == 0)
@@ -851,36 +897,19 @@ run_order(const char *order)
 		shard_try_next_write(space + 1);
 		return;
 	}
-	if (strncmp(order, "check ", 6) == 0)
-	{
-		/* A follower doesn't know the order of sessions' commits, so it must assume the worst. */
-		if (RecoveryInProgress())
-			tell_snapshot(true, 0, 0);
-		else
-			tell_snapshot(follows_lacking_commit(space + 1), shard_read_clock(), 0);
+	if (shard_run_stamp_order(order))
 		return;
-	}
-	stamp = parse_stamp(space != NULL ? space + 1 : "");
-	own.in_use = true;
-	if (strncmp(order, "hold ", 5) == 0 || strncmp(order, "copy ", 5) == 0)
-		hold_as_of(stamp, order[0] == 'c');
-	else if (strncmp(order, "open ", 5) == 0 || strncmp(order, "keep ", 5) == 0)
-		share_as_of(stamp, order[0] == 'k');
-	else if (strncmp(order, "fire ", 5) == 0)
-		fire_deferred(stamp == 1);
+	number = shard_parse_stamp(space != NULL ? space + 1 : "");
+	if (strncmp(order, "fire ", 5) == 0)
+		fire_deferred(number == 1);
 	else if (strncmp(order, "relayed ", 8) == 0)
-		shard_confirm_relays(stamp);
+		shard_confirm_relays(number);
 	else if (strncmp(order, "lead ", 5) == 0)
 		shard_lead_next_write();
-	else if (strncmp(order, "turn ", 5) == 0 && stamp <= TURN_LAST)
-		shard_take_turn((TurnKind) stamp);
+	else if (strncmp(order, "turn ", 5) == 0 && number <= TURN_LAST)
+		shard_take_turn((TurnKind) number);
 	else if (strncmp(order, "block ", 6) == 0)
 		shard_lead_next_block();
-	else if (strncmp(order, "decide ", 7) == 0)
-	{
-		own.decides = true;
-		own.bound = stamp;
-	}
 	else
 		elog(ERROR, "unknown order \"%s\"", order);
 }
@@ -957,8 +986,8 @@ shard_before_control(PlannedStmt *pstmt)
 	return pstmt;
 }
 
-/* A statement of the client has succeeded. */
-void
+/* A statement of the client has succeeded.  Returns true if it has left a gateway's order in "shard_stamp_order". */
+bool
 shard_after_utility(Node *node)
 {
 	shard_note_early_id();
@@ -980,7 +1009,8 @@ shard_after_utility(Node *node)
 			GetTransactionSnapshot()->speculativeToken = TOKEN_SHARED;
 		if (set->kind != VAR_SET_VALUE || pg_strcasecmp(set->name, "quorate.stamp") != 0)
 			tell_sharing_mode();
-		else if (shard_stamp_order[0] != '\0' && is_shard())
-			run_order(shard_stamp_order);
+		else
+			return shard_stamp_order[0] != '\0' && is_shard();
 	}
+	return false;
 }

@@ -18,6 +18,7 @@
  *	scans.c			Find out whether a statement meets rows of the parts that it awaits.
  *	serializable.c	SERIALIZABLE transactions on several shards (S9).
  *	commit_times.c	Tell whether a row of another shard was committed after a snapshot.
+ *	borrowed.c		A follower has no clock, so it borrows the snapshot as of a stamp from its leader.
  *
  *-------------------------------------------------------------------------
  */
@@ -92,7 +93,7 @@ extern void shard_check_shared_plan(QueryDesc *query);
 extern bool shard_begin_copy_to(Oid relation);
 extern void shard_tell_clock(bool has_dependents);
 extern PlannedStmt *shard_before_control(PlannedStmt *pstmt);
-extern void shard_after_utility(Node *node);
+extern bool shard_after_utility(Node *node);
 extern int64 shard_life(void);
 extern void shard_resume_stamps(int64 ceiling);
 extern void shard_request_stamps(void);
@@ -100,6 +101,9 @@ extern void shard_attach_stamps(void);
 extern void shard_stamp_transaction(bool prepares);
 extern void shard_end_stamp(XactEvent event);
 extern void shard_undo_held_snapshot(SubTransactionId ending);
+extern int64 shard_parse_stamp(const char *text);
+extern bool shard_run_stamp_order(const char *order);
+extern void shard_run_order(const char *order);
 
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);

@@ -37,7 +37,6 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
-#include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"

@@ -46,6 +46,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/unique/unique.h"
 

@@ -23,6 +23,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/unique/unique.h"
 
 #define KEY_BYTES	16
@@ -92,20 +93,17 @@ is_key(const char *given)
 	return differences == 0;
 }
 
-/* (key, routine, texts): calls that routine with the lines of "texts". */
+/* Calls the routine with an array of the lines of "texts".  It fails if the key is wrong, or if the routine is NULL. */
 Datum
-quorate_sql_call_on_line(PG_FUNCTION_ARGS)
+shard_call_on_line(const char *given_key, PGFunction routine, char *texts)
 {
-	char	   *name = text_to_cstring(PG_GETARG_TEXT_PP(1));
-	PGFunction	routine = strcmp(name, "probe") == 0 ? quorate_sql_probe :
-		strcmp(name, "answer_probes") == 0 ? quorate_sql_answer_probes : NULL;
 	ArrayBuildState *lines;
 	Datum		array;
 
-	if (routine == NULL || !is_key(text_to_cstring(PG_GETARG_TEXT_PP(0))))
+	if (routine == NULL || !is_key(given_key))
 		refuse();
 	lines = initArrayResultWithSize(TEXTOID, CurrentMemoryContext, false, 8);
-	for (char *line = text_to_cstring(PG_GETARG_TEXT_PP(2)), *end; line != NULL; line = end != NULL ? end + 1 : NULL)
+	for (char *line = texts, *end; line != NULL; line = end != NULL ? end + 1 : NULL)
 	{
 		end = strchr(line, '\n');
 		accumArrayResult(lines, PointerGetDatum(cstring_to_text_with_len(line, end != NULL ? end - line : strlen(line))),
@@ -116,4 +114,15 @@ quorate_sql_call_on_line(PG_FUNCTION_ARGS)
 	/* Each routine begins with shard_require_gateways_call(). */
 	has_key = true;
 	return DirectFunctionCall1(routine, array);
+}
+
+/* (key, routine, texts): calls that routine with the lines of "texts". */
+Datum
+quorate_sql_call_on_line(PG_FUNCTION_ARGS)
+{
+	char	   *name = text_to_cstring(PG_GETARG_TEXT_PP(1));
+	PGFunction	routine = strcmp(name, "probe") == 0 ? quorate_sql_probe :
+		strcmp(name, "answer_probes") == 0 ? quorate_sql_answer_probes : NULL;
+
+	return shard_call_on_line(text_to_cstring(PG_GETARG_TEXT_PP(0)), routine, text_to_cstring(PG_GETARG_TEXT_PP(2)));
 }

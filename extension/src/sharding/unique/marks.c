@@ -41,6 +41,8 @@
 #include "utils/uuid.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
 #define BUCKETS				256
@@ -90,7 +92,6 @@ typedef struct Bucket
 /* The marks come last, so that their pages stay untouched until they are used. */
 typedef struct Marks
 {
-	pg_atomic_uint32 setvals;
 	Bucket		buckets[BUCKETS];
 	Mark		marks[BUCKETS][MARKS_PER_BUCKET];
 } Marks;
@@ -175,15 +176,6 @@ static Draw *
 find_draw(Drawn drawn)
 {
 	return present_draws() != NULL ? draws_lookup(draws.all, drawn) : NULL;
-}
-
-/* After a setval(), home may give a value again.  So one that was drawn before it counts as given. */
-uint32
-shard_count_setvals(bool adds)
-{
-	if (shared == NULL)
-		return 0;
-	return adds ? pg_atomic_add_fetch_u32(&shared->setvals, 1) : pg_atomic_read_membarrier_u32(&shared->setvals);
 }
 
 /* "setvals": the count before the draw */
@@ -403,7 +395,6 @@ shard_attach_marks(void)
 	shared = ShmemInitStruct("quorate marks", shard_marks_size(), &found);
 	if (found)
 		return;
-	pg_atomic_init_u32(&shared->setvals, 0);
 	memset(shared->buckets, 0, sizeof(shared->buckets));
 	for (int i = 0; i < BUCKETS; i++)
 		SpinLockInit(&shared->buckets[i].mutex);

@@ -48,7 +48,6 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
@@ -254,12 +253,15 @@ shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row)
 	return found;
 }
 
-/* NULL: it doesn't wait in a probe. */
+/* Returns that backend's "quorate.branch", or else the name that it has while it waits in a probe, or NULL. */
 char *
-shard_name_of_waiter(int pid)
+shard_name_of_backend(int pid)
 {
+	char	   *branch = shard_branch_of(pid);
 	Waiter		waiter;
 
+	if (branch != NULL)
+		return branch;
 	return find_waiter(pid, &waiter) && waiter.since != 0 ? pstrdup(NameStr(waiter.name)) : NULL;
 }
 
@@ -457,7 +459,7 @@ probe(Batch *batch, Purpose purpose)
 		MemoryContextReset(CurrentMemoryContext);
 		initStringInfo(&question);
 		write_question(&question, batch, purpose);
-		answer = shard_ask_gateway(purposes[purpose], &question, looks ? shard_branch_of(MyProcPid) : "")->data;
+		answer = shard_ask_gateway(purposes[purpose], &question, looks ? shard_name_of_backend(MyProcPid) : "")->data;
 		looked_at = looks ? GetCurrentTimestamp() : looked_at;
 		if ((rest = after(answer, "error")) != NULL && strlen(rest) > 6)
 			raise_trouble(MAKE_SQLSTATE(rest[0], rest[1], rest[2], rest[3], rest[4]), rest + 6);

@@ -62,6 +62,7 @@
 
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
@@ -222,7 +223,7 @@ bounds_of(Relation table, const UniqueIndex *unique, StrategyNumber side, int64 
 static char *
 name_of(int pid)
 {
-	char	   *name = shard_branch_of(pid);
+	char	   *name = shard_name_of_backend(pid);
 
 	return name != NULL ? name : psprintf("on %s: %d", NameStr(this_shard.name), pid);
 }

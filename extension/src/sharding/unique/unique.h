@@ -173,7 +173,6 @@ extern void shard_probe_deferred(void);
 /* marks.c */
 extern Size shard_marks_size(void);
 extern void shard_attach_marks(void);
-extern uint32 shard_count_setvals(bool adds);
 extern void shard_forget_marks(void);
 extern void shard_note_draw(Oid sequence, int64 value, uint32 setvals);
 extern bool shard_is_random_uuid(Oid function);
@@ -190,7 +189,7 @@ extern char *shard_question_as_hex(Batch *batch, Purpose purpose);
 extern Size shard_waiters_size(void);
 extern void shard_attach_waiters(void);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
-extern char *shard_name_of_waiter(int pid);
+extern char *shard_name_of_backend(int pid);
 
 /* search.c */
 extern Presence shard_find_value(Relation table, const UniqueIndex *index, Datum *values, bool *nulls,
@@ -206,6 +205,7 @@ extern const char *shard_text_for_feeds(bool has_freed);
 
 /* line.c */
 extern void shard_require_gateways_call(void);
+extern Datum shard_call_on_line(const char *given_key, PGFunction routine, char *texts);
 
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
