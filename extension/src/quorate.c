@@ -33,7 +33,6 @@
 #include "sharding/calls/calls.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
-#include "sharding/far/far.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/hooks.h"

@@ -59,7 +59,7 @@
 #include "clients/clients.h"
 #include "clients/receipts.h"
 #include "quorum/quorum.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 #define TRANCHE				"quorate listeners"
 #define VOUCHER_PARAMETER	"quorate_own.voucher"

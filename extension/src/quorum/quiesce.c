@@ -47,7 +47,7 @@
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/session/session.h"
-#include "sharding/transaction/transaction.h"
+#include "sharding/state/state.h"
 
 /* the transaction that this backend declared last */
 static LocalTransactionId declared = InvalidLocalTransactionId;

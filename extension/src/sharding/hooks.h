@@ -17,4 +17,7 @@ extern void shard_install_hooks(void);
 /* commit.c */
 extern void shard_install_callbacks(void);
 
+/* orders.c */
+extern void shard_run_order(const char *order);
+
 #endif							/* QUORATE_SHARDING_HOOKS_H */

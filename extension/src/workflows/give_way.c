@@ -35,7 +35,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "workflows/give_way.h"
 #include "workflows/rights.h"
 

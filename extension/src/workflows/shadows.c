@@ -39,7 +39,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "workflows/workflows.h"
 
 /* See services/materializer/src/shards/move.ts */

@@ -25,25 +25,13 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
 /* Empty until the gateway has been asked, see gateway/src/shards/questions/backend.ts */
 static char answer[16];
 ENDS_WITH_TRANSACTION(answer);
-
-/*
- * Is this another shard than home, whose code must behave as if it ran there?  Code that all shards run
- * has its run at home, too.  With SET quorate.shard, the client has chosen this shard.
- */
-bool
-shard_acts_for_home(void)
-{
-	return shard_known && !this_shard.is_home && shard_nested != NESTED_ALLOW && (!shard_everywhere || shard_is_in_sharded_trigger());
-}
 
 /* False: this backend answers for itself. */
 static bool

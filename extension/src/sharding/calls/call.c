@@ -20,20 +20,17 @@
  */
 #include "quorate.h"
 
-#include "access/parallel.h"
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "catalog/namespace.h"
 #include "libpq/libpq.h"
 #include "libpq/pqformat.h"
 #include "libpq/pqmq.h"
-#include "libpq/protocol.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "parser/parser.h"
 #include "storage/proc.h"
 #include "tcop/pquery.h"
-#include "tcop/tcopprot.h"
 #include "utils/guc.h"
 #include "utils/json.h"
 #include "utils/lsyscache.h"
@@ -43,11 +40,10 @@
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-#include "sharding/triggers/triggers.h"
+#include "sharding/state/state.h"
 
 /* The first byte of what a gateway delivers */
 #define DELIVERED_REQUEST	'S'
@@ -55,8 +51,6 @@
 #define DELIVERED_ERROR		'E'
 #define DELIVERED_REFUSAL	'F' /* an error that no EXCEPTION block may hide */
 #define DELIVERED_DECLINE	'D' /* the gateway has done nothing, not even the call's steps */
-
-bool		shard_calls_enabled = true;
 
 /* The open subtransactions that functions have begun.  The first "saved_blocks" of them have a savepoint on the other shards. */
 static List *blocks = NIL;
@@ -66,12 +60,6 @@ static bool begins_own_savepoint = false;
 /* The last command of this transaction in which a call may have written */
 static LocalTransactionId written_in = InvalidLocalTransactionId;
 static CommandId written_by;
-
-bool
-shard_gateway_has_calls(void)
-{
-	return shard_gateway_answers() && shard_calls_enabled && shard_is_gateways_session() && !IsParallelWorker();
-}
 
 /*
  * A gateway's order takes no calls, unless it fires deferred triggers for that purpose.  A trigger that runs without a portal
@@ -99,35 +87,6 @@ bool
 shard_is_in_exception_block(void)
 {
 	return blocks != NIL;
-}
-
-static void
-send_field(StringInfo message, char field, const char *text)
-{
-	pq_sendbyte(message, field);
-	pq_sendbytes(message, text, strlen(text) + 1);
-}
-
-/*
- * Sends the gateway a word, and then the bytes in hex.  It doesn't use ereport(), because
- * it also runs while an error is being raised, and the log must not get the values.
- */
-void
-shard_tell_caller(const char *word, const char *bytes, int length)
-{
-	StringInfoData message;
-
-	if (whereToSendOutput != DestRemote)
-		return;
-	pq_beginmessage(&message, PqMsg_NoticeResponse);
-	send_field(&message, PG_DIAG_SEVERITY, "INFO");
-	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
-	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
-	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CALL);
-	appendStringInfo(&message, "%c%s ", PG_DIAG_MESSAGE_PRIMARY, word);
-	shard_append_hex(&message, bytes, length);
-	pq_sendint16(&message, 0);
-	pq_endmessage(&message);
 }
 
 /*

@@ -22,6 +22,7 @@
  *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
+ *	statement_end.c	Send the gateway what the client's statement has left for it.
  *
  * docs/internals/decisions/0053-calls.md has the reasons, and docs/internals/shard-protocol.md the messages.
  *
@@ -36,7 +37,6 @@
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
 #include "tcop/utility.h"
-#include "utils/portal.h"
 
 #include "sharding/executor/executor.h"
 
@@ -86,7 +86,6 @@ typedef struct Choice
 	int			reason;			/* a Reason of locality/decision.h */
 } Choice;
 
-extern bool shard_is_proven_local(QueryDesc *query);
 extern void shard_keep_unrewritten(Query *query, const char *text);
 extern RangeTblEntry *shard_notes_for_choice(Query *query, const char *text);
 extern void shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes);
@@ -94,12 +93,10 @@ extern Choice shard_choose_place(QueryDesc *query, int eflags, StartPlan start, 
 extern void shard_watch_choice(QueryDesc *query, Choice choice);
 extern void shard_forget_postponed_call(void);
 extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
-extern QueryDesc *shard_proven_local;
 
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
 extern void shard_expect_fetch(QueryDesc *query, uint64 count);
-extern TupleTableSlot *shard_read_transition_table(EphemeralNamedRelation table);
 extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
 
 /* effects.c */
@@ -124,7 +121,6 @@ extern void shard_define_hidden_tables(void);
 extern void shard_check_catalog_query(QueryDesc *query, int eflags);
 
 /* built_ins.c */
-extern bool shard_acts_for_home(void);
 extern Datum shard_value_of_backend(Oid function, FunctionCallInfo fcinfo);
 extern void shard_check_built_in(Oid function);
 
@@ -171,6 +167,7 @@ extern void shard_fire_before_commit(void (*fire) (void));
 extern void shard_end_turn(void);
 extern void shard_undo_turn(SubTransactionId ending);
 extern void shard_announce_deferred_of(QueryDesc *query);
+extern bool shard_may_await_cascaded_rows(void);
 
 /* maintenance.c */
 extern bool shard_maintains_rows_elsewhere(Node *statement);
@@ -194,6 +191,9 @@ extern void shard_before_draw(Oid sequence);
 extern void shard_before_setval(Oid sequence, int64 value, bool is_called);
 extern void shard_note_current_value(Oid sequence);
 extern bool shard_is_current_value_outdated(Oid sequence);
+extern void shard_raise_caught_refusal(void);
+extern void shard_raise_refusal_of(QueryDesc *query);
+extern void shard_take_back_traces(void);
 
 /* stand_ins.c */
 extern Query *shard_with_stand_ins(Query *query, const char *text);
@@ -202,6 +202,8 @@ extern bool shard_is_stand_in(Oid function);
 extern bool shard_may_need_stand_in(const char *body, bool is_sql);
 extern bool shard_call_home(const char *text, bool *is_true);
 extern void shard_forget_common_time(void);
+extern bool shard_notify_by_call(const char *channel, const char *payload);
+extern bool shard_must_not_inline(Oid function);
 
 /* last_values.c */
 extern bool shard_has_unseen_draws;
@@ -214,36 +216,32 @@ extern bool shard_can_ask_for_last_values(void);
 extern int64 shard_last_value(Oid sequence);
 
 /* call.c */
-extern bool shard_calls_enabled;
 extern void shard_define_calls(void);
-extern bool shard_gateway_has_calls(void);
 extern bool shard_may_call(void);
 extern bool shard_is_in_exception_block(void);
 extern bool shard_call(Call *call);
 extern void shard_check_not_behind_call(Snapshot snapshot);
-extern void shard_tell_caller(const char *word, const char *bytes, int length);
 extern void shard_announce_caller(const char *ticket, bool needs_signature);
 extern void shard_begin_own_savepoint(void);
 extern void shard_begin_exception_block(SubTransactionId own);
 extern void shard_end_exception_block(SubTransactionId own, bool is_kept);
 extern void shard_reset_exception_blocks(void);
+extern void shard_forget_written_by_call(void);
 
 /* serve.c */
 extern void shard_describe_caller(StringInfo into);
-extern void shard_search_temporary_last(void);
 extern void shard_take_changed_settings(StringInfo from);
 extern void shard_write_error(StringInfo into, ErrorData *error);
 extern void shard_serve(StringInfo envelope, Waiting *waiting);
 extern void shard_take_served_answer(StringInfo into);
 extern void shard_stop_waiting(Waiting *waiting);
-extern bool shard_is_serving(void);
-extern bool shard_is_serving_signed(void);
 extern List *shard_cascades_of_callers(void);
-extern bool shard_is_unnamed_portal(Portal portal);
 extern char *shard_name_of_root(Oid table);
 extern void shard_check_unfinished(PlannedStmt *plan);
 extern ProcessUtilityContext shard_utility_context(PlannedStmt *plan, ProcessUtilityContext context);
 extern void shard_release_leftovers(void);
-extern void shard_begin_serving(Portal *unnamed_portal, bool is_signed);
+
+/* statement_end.c */
+extern void shard_send_errands(const char *text);
 
 #endif							/* QUORATE_SHARDING_CALLS_H */

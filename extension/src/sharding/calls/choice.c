@@ -44,8 +44,8 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
@@ -74,15 +74,6 @@ static struct
 	PlannedStmt *plan;
 	int			eflags;
 }			postponed;
-
-QueryDesc  *shard_proven_local = NULL;
-
-/* The guards ask this while the query starts. */
-bool
-shard_is_proven_local(QueryDesc *query)
-{
-	return query == shard_proven_local;
-}
 
 static bool
 is_of_function(const char *text)

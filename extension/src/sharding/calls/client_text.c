@@ -23,9 +23,8 @@
 #include "utils/memutils.h"
 
 #include "sharding/calls/calls.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* A gateway ends each text that isn't exactly the client's with a comment that begins like this. */
 #define GATEWAYS_MARK	"\n/* quorate: "

@@ -32,7 +32,7 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* In each of the catalogs below */
 #define OID_COLUMN		1

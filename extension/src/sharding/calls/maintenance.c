@@ -29,10 +29,8 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
-#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 static bool
 is_also_elsewhere(Oid relation)

@@ -51,8 +51,9 @@
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
+#include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
-#include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 
 typedef struct AnswerScan
 {
@@ -405,15 +406,6 @@ describe_parameters(List *variables, ParamListInfo params)
 	}
 	FreeExprContext(context, true);
 	return json.data;
-}
-
-/* Returns a slot for the table's rows, which tuplestore_gettupleslot() then gives from the first one. */
-TupleTableSlot *
-shard_read_transition_table(EphemeralNamedRelation table)
-{
-	tuplestore_select_read_pointer(table->reldata, tuplestore_alloc_read_pointer(table->reldata, EXEC_FLAG_REWIND));
-	tuplestore_rescan(table->reldata);
-	return MakeSingleTupleTableSlot(ENRMetadataGetTupDesc(&table->md), &TTSOpsMinimalTuple);
 }
 
 /* Replaces each transition table by unnest() of an array with its rows. */

@@ -29,7 +29,6 @@
 
 #include "access/printtup.h"
 #include "access/xact.h"
-#include "catalog/namespace.h"
 #include "catalog/partition.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_type.h"
@@ -50,12 +49,12 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
-#include "utils/varlena.h"
 
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
@@ -104,15 +103,6 @@ typedef struct Request
 static Request *current = NULL;
 BELONGS_TO_FRAME(current);
 
-/* The request that calls/serve.c is running.  All zero if there is none. */
-static struct
-{
-	Portal	   *unnamed_portal;
-	bool		is_signed;
-}			served;
-
-BELONGS_TO_FRAME(served);
-
 /* Of the calls that are between two requests.  In TopTransactionContext. */
 static List *leftovers = NIL;
 ENDS_WITH_TRANSACTION(leftovers);
@@ -124,37 +114,10 @@ INHERITED_BY_FRAME(PqCommMethods);
 static const PQcommMethods *socket_methods = NULL;
 static StringInfoData answer;
 
-/* Until the present frame ends, this backend serves a request of a call, which keeps its unnamed portal at that address. */
-void
-shard_begin_serving(Portal *unnamed_portal, bool is_signed)
-{
-	served.unnamed_portal = unnamed_portal;
-	served.is_signed = is_signed;
-}
-
-bool
-shard_is_serving(void)
-{
-	return served.unnamed_portal != NULL;
-}
-
-bool
-shard_is_serving_signed(void)
-{
-	return served.is_signed;
-}
-
 List *
 shard_cascades_of_callers(void)
 {
 	return current != NULL ? current->cascades : NIL;
-}
-
-/* The real unnamed portal is in use by the interrupted statement, so a served one has a generated name. */
-bool
-shard_is_unnamed_portal(Portal portal)
-{
-	return portal->name[0] == '\0' || (shard_is_serving() && portal == *served.unnamed_portal);
 }
 
 /*
@@ -592,35 +555,6 @@ shard_describe_caller(StringInfo into)
 		if (!is_about_one_statement(item->name))
 			appendStringInfo(into, "%c%s%c%s%c", item->is_authorized, item->name, '\0', item->value, '\0');
 	}
-}
-
-/*
- * The caller's shard has written the statement's text, and has left out each schema that
- * it didn't need there.  It doesn't see this backend's temporary objects.  If one of them
- * took the place of a table, the session's own triggers or views would run with the
- * caller's role.  The new path holds until AtEOXact_GUC().
- */
-void
-shard_search_temporary_last(void)
-{
-	Oid			own_schema;
-	Oid			toast_schema;
-	List	   *schemas;
-	StringInfoData path;
-
-	GetTempNamespaceState(&own_schema, &toast_schema);
-	if (!OidIsValid(own_schema))
-		return;
-	if (!SplitIdentifierString(pstrdup(namespace_search_path), ',', &schemas))
-		elog(ERROR, "invalid list syntax in \"search_path\"");
-	initStringInfo(&path);
-	foreach_ptr(char, schema, schemas)
-	{
-		if (strcmp(schema, "pg_temp") != 0 && get_namespace_oid(schema, true) != own_schema)
-			appendStringInfo(&path, "%s, ", quote_identifier(schema));
-	}
-	appendStringInfoString(&path, "pg_temp");
-	(void) set_config_option("search_path", path.data, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 }
 
 /* Returns each setting that the transaction has changed, followed by its value.  A new session user resets the role, so it comes first. */

@@ -30,7 +30,8 @@
 #include "utils/memutils.h"
 
 #include "sharding/calls/calls.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/state/state.h"
 
 typedef struct TakenLock
 {

@@ -24,9 +24,11 @@
  */
 #include "quorate.h"
 
+#include "access/htup_details.h"
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "catalog/objectaccess.h"
+#include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/sequence.h"
@@ -46,12 +48,14 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_stand_in);
+PG_FUNCTION_INFO_V1(quorate_sql_notify);
 
 /* The arguments of quorate.stand_in() are a null, the original function, and then these. */
 #define FIRST_ARGUMENT	2
@@ -383,6 +387,38 @@ shard_may_need_stand_in(const char *body, bool is_sql)
  * Running
  */
 
+static bool
+body_has_call(HeapTuple row)
+{
+	bool		is_sql;
+	Datum		tree = SysCacheGetAttr(PROCOID, row, Anum_pg_proc_prosqlbody, &is_sql);
+	char	   *body = TextDatumGetCString(is_sql ? SysCacheGetAttrNotNull(PROCOID, row, Anum_pg_proc_prosrc) : tree);
+	bool		found;
+
+	for (char *at = body; is_sql && *at != '\0'; at++)
+		*at = pg_ascii_tolower(*at);
+	found = shard_may_have_call(body, is_sql) || shard_may_need_stand_in(body, is_sql) ||
+		(!this_shard.is_home && strstr(body, is_sql ? "xmin" : ":varattno -2 ") != NULL);
+	pfree(body);
+	return found;
+}
+
+/* The planner inlines SQL functions after we have seen the query.  One that needs substitutes must get a plan of its own. */
+bool
+shard_must_not_inline(Oid function)
+{
+	HeapTuple	row;
+	bool		found = false;
+
+	if (likely(!shard_known) || function < FirstNormalObjectId || !IsTransactionState() ||
+		(row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function))) == NULL)
+		return false;
+	if (((Form_pg_proc) GETSTRUCT(row))->prolang == SQLlanguageId)
+		found = body_has_call(row);
+	ReleaseSysCache(row);
+	return found;
+}
+
 /* Has home run a SELECT of ours, and tells whether its first value is true.  Returns false if no call is possible. */
 bool
 shard_call_home(const char *text, bool *is_true)
@@ -396,6 +432,27 @@ shard_call_home(const char *text, bool *is_true)
 		return false;
 	*is_true = call.rows.cursor + first_value < call.rows.len && call.rows.data[call.rows.cursor + first_value] == 't';
 	return true;
+}
+
+/* A deferred trigger can't relay, but it can make a call.  Returns false if that isn't needed, or not possible. */
+bool
+shard_notify_by_call(const char *channel, const char *payload)
+{
+	return (!this_shard.is_home || shard_runs_for_key(true)) &&
+		shard_call_home(psprintf("SELECT pg_catalog.pg_notify(%s, %s), pg_catalog.pg_current_xact_id()" OWN_QUESTION,
+								 quote_literal_cstr(channel), quote_literal_cstr(payload != NULL ? payload : "")),
+						&(bool) {false});
+}
+
+/* The planner substitutes this function for a call of pg_notify() inside a function. */
+Datum
+quorate_sql_notify(PG_FUNCTION_ARGS)
+{
+	if (!is_shard())
+		return pg_notify(fcinfo);
+	shard_notify(PG_ARGISNULL(0) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(0)),
+				 PG_ARGISNULL(1) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(1)), shard_notify_by_call);
+	PG_RETURN_VOID();
 }
 
 static bool

@@ -44,6 +44,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* A cursor WITH HOLD of this session.  In TopMemoryContext. */
 typedef struct HeldCursor
@@ -330,4 +331,23 @@ shard_take_back_traces(void)
 	old = MemoryContextSwitchTo(TopMemoryContext);
 	outdated = list_concat_unique_oid(outdated, traces.drawn);
 	MemoryContextSwitchTo(old);
+}
+
+/*
+ * Raises a refusal again if a function has caught it.  It is called when the
+ * client's statement ends, and before a commit.
+ */
+void
+shard_raise_caught_refusal(void)
+{
+	/* The function has gone on since the refusal. */
+	shard_settle_refusal(shard_take_back_traces);
+}
+
+/* A query has run or finished.  If it is the client's, raises a refusal again that a function has caught. */
+void
+shard_raise_refusal_of(QueryDesc *query)
+{
+	if (unlikely(shard_has_refusal()) && shard_is_clients_text(query->sourceText))
+		shard_raise_caught_refusal();
 }

@@ -43,9 +43,9 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 
 /* Of quorate.shards */
 enum
@@ -111,6 +111,21 @@ shard_is_last(void)
 	UnregisterSnapshot(snapshot);
 	table_close(table, AccessShareLock);
 	return namestrcmp(&last, NameStr(this_shard.name)) == 0;
+}
+
+/*
+ * The trigger of a reference table that fires once runs after the cascades of all shards.  The
+ * rows that those have shipped wait in the gateway, which delivers them before it serves a call.
+ * The same holds for a trigger that a cascade fires on the last shard.
+ */
+bool
+shard_may_await_cascaded_rows(void)
+{
+	if (shard_fired.event != NULL && shard_turn.cascaded != NULL &&
+		(TRIGGER_FIRED_BY_UPDATE(shard_turn.cascaded->tg_event) || TRIGGER_FIRED_AFTER(shard_turn.cascaded->tg_event)))
+		return true;
+	return shard_fired.on == ROWS_SINGLE && shard_fired.event != NULL && !TRIGGER_FIRED_BY_INSERT(shard_fired.event->tg_event) &&
+		shard_rows_of(RelationGetRelid(shard_fired.event->tg_relation)).kind == ROWS_REFERENCE;
 }
 
 /* A turn doesn't outlast its transaction. */

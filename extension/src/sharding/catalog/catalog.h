@@ -10,6 +10,8 @@
  *	first_version.c	Recognize what was made while the extension's SQL had version 1.0.
  *	earlier_rules.c	What a database has kept from the time before version 1.2.
  *	own_code.c	Run the extension's own SQL, which keeps the map.
+ *	foreign_keys.c	What foreign keys consist of, and which of them are links or far.
+ *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us.
  *
  * The tables, and the rules for definitions, are in sql/quorate_sharding/.
  *
@@ -24,7 +26,10 @@
 #include "access/transam.h"
 #include "access/tupdesc.h"
 #include "access/xact.h"
+#include "catalog/pg_constraint.h"
 #include "common/relpath.h"
+#include "executor/execdesc.h"
+#include "nodes/parsenodes.h"
 #include "nodes/pg_list.h"
 
 #define MAP_VERSION_LEN		48
@@ -98,7 +103,6 @@ extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
 extern bool shard_possible;		/* false: known to be no shard */
 extern bool shard_has_no_row;	/* the extension is there, but the database is no shard */
-extern bool shard_as_plain;		/* see sharding/ddl/twin.c */
 extern bool shard_refresh(void);
 extern void shard_require_shard(void);
 extern uint64 shard_map_invalidations(void);
@@ -117,13 +121,19 @@ extern void shard_raise_schema_version(void);
 extern int64 shard_kept_since(void);
 extern bool shard_has_row(const char *name, Oid key);
 extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
+extern uint64 shard_relation_invalidations(void);
 
 /* keys.c */
 extern int64 shard_hash_of_key(Datum key, Oid type);
 extern bool shard_key_is_here(Datum key, Oid type);
 extern char *shard_ranges_text(void);
+extern bool shard_has_all_keys(void);
+extern bool shard_is_integer(Oid type);
+extern int64 shard_integer_of(Datum value, Oid type);
 
 /* id_columns.c */
+#define WITHOUT_IDS_NAME	"quorate_sharding.without_ids"
+
 extern List *shard_id_columns(Oid relation);
 extern bool shard_has_heirs(Oid relation);
 
@@ -145,6 +155,7 @@ extern int64 shard_count_own_rows(Oid relation, int64 limit);
 /* first_version.c */
 extern bool shard_began_at_first_version(void);
 extern bool shard_is_of_first_version(Oid object);
+extern bool shard_has_probes(void);
 
 /* earlier_rules.c */
 typedef struct OwnIds
@@ -174,5 +185,63 @@ is_plain_with_shadows(void)
 {
 	return !is_shard() && unlikely(shard_has_no_row) && IsTransactionState();
 }
+
+/* foreign_keys.c */
+typedef struct ForeignKey
+{
+	Form_pg_constraint form;
+	int			count;
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	AttrNumber	referenced[INDEX_MAX_KEYS];
+	Oid			parent_with_child[INDEX_MAX_KEYS];	/* the operators for equality */
+	Oid			parent_with_parent[INDEX_MAX_KEYS];
+	Oid			child_with_child[INDEX_MAX_KEYS];
+	int			nreset;			/* the columns that ON DELETE SET lists */
+	AttrNumber	reset[INDEX_MAX_KEYS];
+} ForeignKey;
+
+/* A table or partition whose rows refer to a parent by a foreign key that lacks the keys */
+typedef struct Referrer
+{
+	Oid			table;
+	Oid			constraint;
+	bool		follows;		/* otherwise the foreign key is a link */
+} Referrer;
+
+/* Of the triggers of links and followers */
+enum
+{
+	LINK_ROLE, LINK_CHILD_KEY, LINK_PARENT_KEY, LINK_ARGUMENTS = 5
+};
+
+/* A foreign key, as its own table sees it */
+typedef struct Reference
+{
+	Oid			parent;
+	int			count;
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	AttrNumber	referenced[INDEX_MAX_KEYS];
+} Reference;
+
+extern bool shard_has_far_keys(void);
+extern bool shard_is_far(Oid constraint);
+extern bool shard_is_in_far_key(Oid table);
+extern ForeignKey *shard_read_foreign_key(Oid constraint);
+extern List *shard_foreign_keys_of(Oid table);
+extern Oid	shard_far_keys_table(void);
+extern bool shard_has_disabled_check(Oid constraint);
+extern struct FormData_pg_constraint *shard_declared_key(Oid constraint);
+extern bool shard_is_link_trigger(const Trigger *trigger, const char *role);
+extern List *shard_referrers_of(Relation parent);
+
+/* queries.c */
+extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
+extern bool shard_is_written(RTEPermissionInfo *table);
+extern bool shard_locks_copies(PlannedStmt *plan);
+extern RTEPermissionInfo *shard_excluded_of(PlannedStmt *plan);
+extern bool shard_takes_advisory_lock(Oid function);
+extern bool shard_function_varies(Oid function);
+extern Node *shard_without_casts(Node *node);
+extern bool shard_is_object_id(Oid type);
 
 #endif							/* QUORATE_SHARDING_CATALOG_H */

@@ -28,7 +28,9 @@
 
 #include "catalog/namespace.h"
 #include "catalog/pg_constraint.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
+#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 
@@ -76,4 +78,12 @@ bool
 shard_began_at_first_version(void)
 {
 	return shard_is_of_first_version(WHOLE_SHARD);
+}
+
+/* Version 1.0 of the extension's SQL refuses these indexes. */
+bool
+shard_has_probes(void)
+{
+	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("probe_postponed"),
+								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
 }

@@ -31,8 +31,6 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
 
 /* Foreign keys may form a circle. */
 #define MAX_STEPS	8

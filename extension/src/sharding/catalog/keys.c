@@ -17,13 +17,10 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
 
 /* See lib/sharding/src/key-hash.ts */
 #define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
 
-PG_FUNCTION_INFO_V1(quorate_sql_here);
 PG_FUNCTION_INFO_V1(quorate_sql_is_here);
 
 int64
@@ -96,31 +93,28 @@ shard_ranges_text(void)
 	return text.data;
 }
 
-/*
- * (table, key): the condition of a sharded table's guard.  In version 1.0 it is
- * a constraint.  LIKE and pg_dump copy that to tables that aren't sharded, and
- * there it must hold for all rows.  Logical replication doesn't tell it its table.
- */
-Datum
-quorate_sql_here(PG_FUNCTION_ARGS)
-{
-	Oid			table = PG_GETARG_OID(0);
-	Oid			type = get_fn_expr_argtype(fcinfo->flinfo, 1);
-
-	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
-		PG_RETURN_BOOL(true);
-	if (unlikely(shard_sample != NULL))
-		shard_note_key(PG_GETARG_DATUM(1), type);
-	if (shard_key_is_here(PG_GETARG_DATUM(1), type))
-		PG_RETURN_BOOL(true);
-	shard_note_misplaced_row();
-	PG_RETURN_BOOL(false);
-}
-
 /* (key): the same question, where "no" is no fault */
 Datum
 quorate_sql_is_here(PG_FUNCTION_ARGS)
 {
 	PG_RETURN_BOOL(PG_ARGISNULL(0) || !is_shard() ||
 				   shard_key_is_here(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0)));
+}
+
+bool
+shard_has_all_keys(void)
+{
+	return this_shard.low == 0 && this_shard.high > PG_UINT32_MAX;
+}
+
+bool
+shard_is_integer(Oid type)
+{
+	return type == INT2OID || type == INT4OID || type == INT8OID;
+}
+
+int64
+shard_integer_of(Datum value, Oid type)
+{
+	return type == INT2OID ? DatumGetInt16(value) : type == INT4OID ? DatumGetInt32(value) : DatumGetInt64(value);
 }

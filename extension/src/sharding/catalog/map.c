@@ -58,9 +58,8 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/triggers/triggers.h"
 
 #define MAX_CHANGED			256
 

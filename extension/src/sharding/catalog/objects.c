@@ -22,19 +22,13 @@
 #include "catalog/pg_policy.h"
 #include "catalog/pg_rewrite.h"
 #include "catalog/pg_trigger.h"
-#include "storage/lmgr.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
-#include "utils/inval.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
-#include "workflows/give_way.h"
-#include "workflows/workflows.h"
 
-PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
 PG_FUNCTION_INFO_V1(quorate_sql_is_new);
 
 /* A short column of an object's row, or 0.  The row may be newer than this command. */
@@ -167,19 +161,6 @@ shard_count_rows(Oid relation)
 	foreach_oid(member, find_all_inheritors(relation, AccessExclusiveLock, NULL))
 		count += shard_count_own_rows(member, PG_INT64_MAX);
 	return count;
-}
-
-/* This table is about to get another place.  Is it empty, or can its rows go there (ddl/relocation.c)? */
-Datum
-quorate_sql_claim_table(PG_FUNCTION_ARGS)
-{
-	Oid			relation = PG_GETARG_OID(0);
-
-	shard_make_way_for_table(relation);
-	shard_check_not_held(relation);
-	LockRelationOid(relation, AccessExclusiveLock);
-	CacheInvalidateRelcacheByRelid(relation);
-	PG_RETURN_BOOL(shard_count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
 }
 
 Datum

@@ -54,7 +54,6 @@
 
 static bool is_ordered = false;
 ENDS_WITH_TRANSACTION(is_ordered);
-LedBlock   *shard_block = NULL;
 
 static ExecProcNodeMtd modify_table = NULL;
 
@@ -63,13 +62,6 @@ void
 shard_lead_next_block(void)
 {
 	is_ordered = true;
-}
-
-/* The running code is such a block's, and no other shard runs it. */
-bool
-shard_leads_block(void)
-{
-	return shard_block != NULL && !shard_block->is_busy && !shard_is_in_sharded_trigger() && !shard_is_in_reference_trigger();
 }
 
 static void
@@ -173,20 +165,6 @@ shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
 	(void) forward("define", text);
 	foreach_oid(relation, built)
 		shard_check_built(relation);
-}
-
-/* At home.  It can't answer probes while it runs a block.  So it checks a new index last, against all other shards. */
-bool
-shard_checks_built_now(Oid relation)
-{
-	MemoryContext old;
-
-	if (shard_block == NULL || !shard_block->is_busy)
-		return shard_block != NULL;
-	old = MemoryContextSwitchTo(shard_block->memory);
-	shard_block->built = lappend_oid(shard_block->built, relation);
-	MemoryContextSwitchTo(old);
-	return false;
 }
 
 /*

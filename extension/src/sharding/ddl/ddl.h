@@ -15,6 +15,7 @@
  *	types.c			Give new types the same ids on all shards.
  *	trigger_order.c	Let the triggers of foreign keys fire in the same order on all shards.
  *	twin.c			Let a major upgrade copy each shard as if it were a plain database.
+ *	key_guards.c	Keep a table's guard out of the way of ALTER TABLE.
  *
  *-------------------------------------------------------------------------
  */
@@ -56,7 +57,6 @@ typedef struct CopyStages
 } CopyStages;
 
 extern bool shard_is_defining(void);
-extern bool shard_is_in_definition(void);
 extern bool shard_is_defining_temporary(void);
 extern bool shard_restarts_identity;
 extern bool shard_truncates_nested;
@@ -68,11 +68,11 @@ extern void shard_run_utility(ProcessUtility_hook_type next, CopyStages copy, Pl
 							  ProcessUtilityContext context, ParamListInfo params,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
-extern struct Definition *shard_definition;
 
 /* declarations.c */
 extern bool shard_has_postponed_foreign_keys(void);
 extern void shard_check_postponed_keys(void);
+extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);
 
 /* touched.c */
 extern void shard_begin_touching(void);
@@ -82,36 +82,24 @@ extern void shard_note_written(Oid table);
 extern void shard_check_touched(List *created, bool with_foreign_keys, bool may_place);
 extern void shard_check_foreign_keys(void);
 extern void shard_touch_all(void);
+extern void shard_touch_linked_tables(AlterTableStmt *alter, Oid relation);
 
 /* nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
 
 /* blocks.c */
-/* A DO block that only home runs, see ddl/blocks.c */
-typedef struct LedBlock
-{
-	MemoryContext memory;
-	SubTransactionId begun_in;
-	List	   *savepoints;		/* of subtransactions, rising */
-	SubTransactionId back_to;	/* a savepoint that the others must still go back to */
-	bool		is_busy;		/* a statement runs that the others will run, too */
-	List	   *built;			/* the relations that it has made */
-} LedBlock;
 
 extern void shard_lead_next_block(void);
-extern bool shard_leads_block(void);
 extern bool shard_uses_local_ids(Query *query);
 extern void shard_run_block(void (*run) (void *), void *argument);
 extern char *shard_text_of_statement(const char *text, int location, int length);
 extern void shard_run_and_forward(void (*run) (void *), void *argument, const char *text);
-extern bool shard_checks_built_now(Oid relation);
 extern bool shard_forwards_write(QueryDesc *query, int eflags);
 extern void shard_undo_block(SubTransactionId ending);
 extern RangeTblEntry *shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params);
 extern void shard_catch_up_with_block(void);
 extern void shard_forward_write(QueryDesc *query, int eflags);
-extern LedBlock *shard_block;
 
 /* filled.c */
 extern bool shard_is_filling(Node *statement);
@@ -155,5 +143,10 @@ extern void shard_define_twin(void);
 extern void shard_note_twins_object(ObjectAccessType access, Oid catalog, Oid object, int part);
 extern bool shard_begin_twins_statement(Node *statement, ProcessUtilityContext context);
 extern void shard_end_twins_statement(Node *statement);
+
+/* key_guards.c */
+extern PlannedStmt *shard_spare_own_triggers(PlannedStmt *pstmt);
+extern List *shard_lift_guards(AlterTableStmt *alter);
+extern void shard_restore_guards(List *tables);
 
 #endif							/* QUORATE_SHARDING_DDL_H */

@@ -35,7 +35,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"

@@ -54,6 +54,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 #include "workflows/give_way.h"
@@ -86,9 +87,6 @@ typedef struct Definition
 	int			new_sequences;	/* of its new serial and identity columns, which it has yet to create */
 	int			serial_calls;	/* how many calls of nextval() its serial columns have yet to prepare */
 } Definition;
-
-/* The innermost running statement that changes definitions, or NULL.  Only ddl/definitions.c knows its fields. */
-struct Definition *shard_definition = NULL;
 
 /* Also counts those that a statement about temporary objects hides. */
 static int	definitions_running = 0;
@@ -365,13 +363,6 @@ bool
 shard_is_defining(void)
 {
 	return shard_definition != NULL && !shard_definition->fills;
-}
-
-/* Unlike shard_is_defining(), this is also true while a query fills a new table. */
-bool
-shard_is_in_definition(void)
-{
-	return shard_definition != NULL;
 }
 
 bool

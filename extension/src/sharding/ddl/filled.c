@@ -37,7 +37,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* Of the materialized view whose pieces have run last, and what to go back to */
 static struct

@@ -54,6 +54,7 @@
 #include "storage/predicate.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
+#include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -64,16 +65,18 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/unique/unique.h"
+#include "workflows/give_way.h"
+#include "workflows/workflows.h"
 
 #define BATCH_BYTES		(1024 * 1024)
 
 PG_FUNCTION_INFO_V1(quorate_sql_is_with_parents);
+PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
+PG_FUNCTION_INFO_V1(quorate_sql_deal_again);
 
 /* A table that has rows on this shard, and may get another place */
 typedef struct Claim
@@ -735,4 +738,26 @@ shard_follow_relocation_order(StringInfo order)
 		shard_run_late_checks(false);
 	if (answer.len > 0)
 		shard_send_value('R', &answer);
+}
+
+/* This table is about to get another place.  Is it empty, or can its rows go there (ddl/relocation.c)? */
+Datum
+quorate_sql_claim_table(PG_FUNCTION_ARGS)
+{
+	Oid			relation = PG_GETARG_OID(0);
+
+	shard_make_way_for_table(relation);
+	shard_check_not_held(relation);
+	LockRelationOid(relation, AccessExclusiveLock);
+	CacheInvalidateRelcacheByRelid(relation);
+	PG_RETURN_BOOL(shard_count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
+}
+
+/* (table): has the gateway deal its rows out again when the statement ends (ddl/relocation.c).  Returns false if it can't. */
+Datum
+quorate_sql_deal_again(PG_FUNCTION_ARGS)
+{
+	if (shard_may_relocate() && !shard_is_empty(PG_GETARG_OID(0)))
+		shard_claim_copies(PG_GETARG_OID(0));
+	PG_RETURN_BOOL(shard_may_relocate());
 }

@@ -15,18 +15,23 @@
  */
 #include "quorate.h"
 
+#include "access/htup_details.h"
+#include "access/table.h"
 #include "access/xact.h"
 #include "catalog/catalog.h"
 #include "catalog/pg_attrdef.h"
 #include "catalog/pg_class.h"
+#include "catalog/pg_constraint.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_type.h"
 #include "commands/extension.h"
+#include "commands/trigger.h"
 #include "miscadmin.h"
 #include "utils/array.h"
 #include "utils/hsearch.h"
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
+#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
@@ -194,4 +199,43 @@ shard_note_written(Oid table)
 		table == get_relname_relid("functions", this_shard.schema) ||
 		table == get_relname_relid("schemas", this_shard.schema))
 		shard_run_own("DELETE FROM quorate.described_sums", 0, NULL, NULL, NULL);
+}
+
+static bool
+is_switch(AlterTableType kind)
+{
+	return kind == AT_EnableTrig || kind == AT_EnableAlwaysTrig || kind == AT_EnableReplicaTrig || kind == AT_DisableTrig ||
+		kind == AT_EnableTrigAll || kind == AT_DisableTrigAll;
+}
+
+/* The table that has declared this foreign key.  PostgreSQL derives other constraints from it for partitions. */
+static Oid
+declaring_table(Oid constraint)
+{
+	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
+	Form_pg_constraint form = row != NULL ? (Form_pg_constraint) GETSTRUCT(row) : NULL;
+
+	return form == NULL ? InvalidOid : OidIsValid(form->conparentid) ? declaring_table(form->conparentid) : form->conrelid;
+}
+
+/* After an ALTER TABLE.  The ids of a child depend on the triggers of its parent, so it is described again. */
+void
+shard_touch_linked_tables(AlterTableStmt *alter, Oid relation)
+{
+	bool		switches = false;
+
+	foreach_node(AlterTableCmd, command, alter->cmds)
+		switches |= is_switch(command->subtype);
+	foreach_oid(member, switches && shard_rows_of(relation).kind == ROWS_SHARDED ? find_all_inheritors(relation, NoLock, NULL) : NIL)
+	{
+		Relation	table = table_open(member, AccessShareLock);
+		TriggerDesc *triggers = CopyTriggerDesc(table->trigdesc);
+
+		table_close(table, AccessShareLock);
+		for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+		{
+			if (RI_FKey_trigger_type(triggers->triggers[i].tgfoid) != RI_TRIGGER_NONE)
+				shard_touch_object(RelationRelationId, declaring_table(triggers->triggers[i].tgconstraint));
+		}
+	}
 }

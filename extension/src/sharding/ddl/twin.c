@@ -24,11 +24,8 @@
 #include "utils/memutils.h"
 #include "utils/syscache.h"
 
-#include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/state/state.h"
-
-bool		shard_as_plain = false;
 
 static char *type_ids = NULL;
 

@@ -35,9 +35,9 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/session/session.h"
+#include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_version_at_home);
 

@@ -34,8 +34,6 @@
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 
-#define PIECES_CALL		"SELECT quorate.pieces()"
-
 /* A gateway adds this to a statement whose shards run their pieces one after the other, see pieces.c. */
 #define TURNS_MARK		"\n/* quorate: in turn */"
 
@@ -55,8 +53,6 @@ typedef enum Argument
 
 typedef void (*AskOthers) (const char *shape, void *context);
 
-typedef struct RowCoder RowCoder;
-
 /* What ARGUMENT_SETTINGS says about a function's query */
 typedef struct Asker
 {
@@ -66,7 +62,11 @@ typedef struct Asker
 } Asker;
 
 /* pieces.c */
-extern bool shard_is_in_call;
+
+/* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items.  Release 0.3 ignores them. */
+#define FETCHER_NAME	"quorate_fetcher.user"
+#define FETCHER_PREFIX	"quorate_fetch."
+
 extern bool shard_pieces_may_ask;
 extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
@@ -74,6 +74,7 @@ extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthe
 extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order));
 extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind);
+extern Asker shard_read_asker(Datum settings, bool is_own);
 
 /* locks.c */
 extern void shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
@@ -88,8 +89,6 @@ extern void shard_number_locked_rows(QueryDesc *query);
 extern void shard_note_fetch(void);
 
 /* staged.c */
-extern bool shard_is_rest(const char *text);
-extern int	shard_staged_limit_kb;
 extern bool shard_is_after_writes;
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
 extern Snapshot shard_go_on_staging(const char *text, Split split);
@@ -113,25 +112,28 @@ extern bool shard_enter_rest(QueryDesc *query);
 extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 
 /* rows.c */
+typedef struct RowCoder RowCoder;
+
 extern bool shard_can_travel(Oid type);
 extern bool shard_has_binary_format(Oid type);
 extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
 extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
 extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
+extern int	shard_write_exactly(void);
+extern void shard_read_stored_values(void);
+extern int	shard_use_plain_settings(void);
+extern char *shard_exact_text(Datum value, Oid type);
+extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 
 /* functions.c */
 
 /* Starts the rest of a gathered query, with the stages that hooks.c runs after the choice of a place. */
 typedef void (*StartPlan) (QueryDesc *query, int eflags);
 
-extern bool shard_gathers_in_functions;
-extern int	shard_write_exactly(void);
-extern void shard_read_stored_values(void);
 extern bool shard_would_gather(QueryDesc *query, int eflags);
 extern bool shard_start_gathering(QueryDesc *query, int eflags, StartPlan start, Query *source, bool may_be_declined);
 extern int64 shard_forward(const char *request, const char *text, const char *more);
 extern void shard_before_fetch(QueryDesc *query);
-extern Asker shard_read_asker(Datum settings, bool is_own);
 extern RangeTblEntry *shard_text_for_gathering(Query *query, const char *text, ParamListInfo params);
 extern void shard_note_planning(void);
 extern void shard_share_snapshot_for(QueryDesc *query, int eflags);
@@ -144,9 +146,6 @@ extern void shard_reserve_values(Oid sequence, int64 count);
 
 /* numbers.c */
 extern void shard_define_numbers(void);
-extern bool shard_gateway_has_numbers(void);
-extern bool shard_speaks_for_database(void);
-extern bool shard_can_ask_for_numbers(void);
 extern bool shard_is_fetched_id(uint64 id);
 extern bool shard_take_original_check(void);
 extern void shard_check_number_call(Oid function, bool is_original);

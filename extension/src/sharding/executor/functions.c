@@ -43,7 +43,6 @@
 #include "storage/proc.h"
 #include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
-#include "utils/acl.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
@@ -57,7 +56,6 @@
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
@@ -81,10 +79,6 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 /* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
 #define TEXT_ENTRY		"quorate: its text"
 
-/* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items.  Release 0.3 ignores them. */
-#define FETCHER_NAME	"quorate_fetcher.user"
-#define FETCHER_PREFIX	"quorate_fetch."
-
 /* A query for the other shards */
 typedef struct Question
 {
@@ -105,8 +99,6 @@ typedef struct Opened
 	List	   *fetcher;		/* more items for ARGUMENT_SETTINGS, once it is gathered again */
 	MemoryContextCallback at_end;
 } Opened;
-
-bool		shard_gathers_in_functions = true;
 
 static dlist_head opened_cursors = DLIST_STATIC_INIT(opened_cursors);
 
@@ -141,33 +133,6 @@ static bool
 may_ask(void)
 {
 	return shard_needs_all_rows() && can_ask();
-}
-
-static void
-set_for_now(const char *name, const char *value)
-{
-	(void) set_config_option(name, value, superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-}
-
-/* Until AtEOXact_GUC(), the text of a value means the same value again. */
-int
-shard_write_exactly(void)
-{
-	int			level = NewGUCNestLevel();
-
-	set_for_now("extra_float_digits", "3");
-	set_for_now("datestyle", "ISO");
-	set_for_now("intervalstyle", "postgres");
-	set_for_now("standard_conforming_strings", "on");
-	return level;
-}
-
-/* Until the caller's level of settings ends, the input functions accept every value that a table may have stored. */
-void
-shard_read_stored_values(void)
-{
-	set_for_now("xmloption", "content");
-	set_for_now("array_nulls", "on");
 }
 
 /*
@@ -277,47 +242,6 @@ own_settings(Keeping keeping, List *fetcher)
 		add_text(texts, item->value);
 	}
 	return makeArrayResult(texts, CurrentMemoryContext);
-}
-
-static Oid
-allowed_user(const char *name, bool is_genuine)
-{
-	Oid			user = get_role_oid(name, false);
-
-	if (!is_genuine && user != GetUserId() && !member_can_set_role(GetSessionUserId(), user))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a function cannot read several shards with a role that a function has set"),
-				 errhint("Set the role in a statement of its own.")));
-	return user;
-}
-
-/* Reads what own_settings() has written.  "is_own": this backend has done that. */
-Asker
-shard_read_asker(Datum settings, bool is_own)
-{
-	bool		is_genuine = is_own || shard_is_serving_signed();
-	Asker		asker = {KEEP_NOT};
-	Datum	   *texts;
-	int			count;
-
-	deconstruct_array_builtin(DatumGetArrayTypeP(settings), TEXTOID, &texts, NULL, &count);
-	asker.context.user = allowed_user(count > 0 ? TextDatumGetCString(texts[0]) : "", is_genuine);
-	for (int i = 1; i + 1 < count; i += 2)
-	{
-		char	   *name = TextDatumGetCString(texts[i]);
-		char	   *value = TextDatumGetCString(texts[i + 1]);
-
-		if (strcmp(name, KEEPING_NAME) == 0)
-			asker.keeping = pg_strtoint32(value);
-		else if (strcmp(name, FETCHER_NAME) == 0)
-			asker.fetcher.user = value[0] != '\0' ? allowed_user(value, is_genuine) : InvalidOid;
-		else if (strncmp(name, FETCHER_PREFIX, strlen(FETCHER_PREFIX)) == 0)
-			asker.fetcher.items = shard_add_item(asker.fetcher.items, name + strlen(FETCHER_PREFIX), value, true);
-		else
-			asker.context.items = shard_add_item(asker.context.items, name, value, true);
-	}
-	return asker;
 }
 
 /*

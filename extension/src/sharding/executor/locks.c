@@ -51,7 +51,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
 

@@ -19,7 +19,8 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/null_keys.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_takes_follower);

@@ -22,17 +22,14 @@
 
 #include "access/htup_details.h"
 #include "access/xact.h"
-#include "access/xlog.h"
 #include "catalog/objectaccess.h"
 #include "catalog/pg_proc.h"
-#include "common/string.h"
 #include "executor/executor.h"
 #include "funcapi.h"
 #include "miscadmin.h"
 #include "replication/message.h"
 #include "storage/proc.h"
 #include "tcop/pquery.h"
-#include "tcop/tcopprot.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
@@ -45,12 +42,14 @@
 #include "varatt.h"
 
 #include "clients/clients.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 /* See lib/sharding/src/feed/shard-log.ts */
@@ -87,34 +86,6 @@ static struct
 
 /* A substitute is showing its original to the other guards. */
 static bool is_checking_original = false;
-
-/* The session is a gateway's, on the leader of a shard. */
-bool
-shard_gateway_has_numbers(void)
-{
-	return is_shard() && shard_can_probe() && !RecoveryInProgress();
-}
-
-static bool
-is_clients_call(void)
-{
-	return !shard_wants_a_part() && !shard_in_own_code &&
-		debug_query_string != NULL && !pg_str_endswith(debug_query_string, OWN_QUESTION) &&
-		strcmp(GetConfigOption("quorate.deciding", false, false), "mark") != 0;
-}
-
-bool
-shard_speaks_for_database(void)
-{
-	return shard_gateway_has_numbers() && is_clients_call();
-}
-
-/* The same for the questions that change nothing, which a follower can ask too */
-bool
-shard_can_ask_for_numbers(void)
-{
-	return is_shard() && shard_can_probe() && is_clients_call();
-}
 
 /* This transaction has got that id from home. */
 bool

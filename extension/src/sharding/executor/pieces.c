@@ -77,12 +77,12 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_pieces);
-PG_FUNCTION_INFO_V1(quorate_sql_stage);
 
 #define CHUNK_BYTES		(32 * 1024)
 
@@ -131,9 +131,6 @@ typedef struct Receiver
 	uint32		rows;
 } Receiver;
 
-/* Code of the user must not call us in the gateway's name, nor run the rest meanwhile. */
-bool		shard_is_in_call = false;
-
 /* The running pieces are a client's, and no other shard runs its own meanwhile. */
 bool		shard_pieces_may_ask = false;
 
@@ -169,6 +166,47 @@ send_value(char kind, StringInfo head, StringInfo body)
 	if (body != NULL)
 		pq_sendbytes(&message, body->data, body->len);
 	pq_endmessage(&message);
+}
+
+static Oid
+allowed_user(const char *name, bool is_genuine)
+{
+	Oid			user = get_role_oid(name, false);
+
+	if (!is_genuine && user != GetUserId() && !member_can_set_role(GetSessionUserId(), user))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a function cannot read several shards with a role that a function has set"),
+				 errhint("Set the role in a statement of its own.")));
+	return user;
+}
+
+/* Reads what own_settings() has written.  "is_own": this backend has done that. */
+Asker
+shard_read_asker(Datum settings, bool is_own)
+{
+	bool		is_genuine = is_own || shard_is_serving_signed();
+	Asker		asker = {KEEP_NOT};
+	Datum	   *texts;
+	int			count;
+
+	deconstruct_array_builtin(DatumGetArrayTypeP(settings), TEXTOID, &texts, NULL, &count);
+	asker.context.user = allowed_user(count > 0 ? TextDatumGetCString(texts[0]) : "", is_genuine);
+	for (int i = 1; i + 1 < count; i += 2)
+	{
+		char	   *name = TextDatumGetCString(texts[i]);
+		char	   *value = TextDatumGetCString(texts[i + 1]);
+
+		if (strcmp(name, KEEPING_NAME) == 0)
+			asker.keeping = pg_strtoint32(value);
+		else if (strcmp(name, FETCHER_NAME) == 0)
+			asker.fetcher.user = value[0] != '\0' ? allowed_user(value, is_genuine) : InvalidOid;
+		else if (strncmp(name, FETCHER_PREFIX, strlen(FETCHER_PREFIX)) == 0)
+			asker.fetcher.items = shard_add_item(asker.fetcher.items, name + strlen(FETCHER_PREFIX), value, true);
+		else
+			asker.context.items = shard_add_item(asker.context.items, name, value, true);
+	}
+	return asker;
 }
 
 void
@@ -964,15 +1002,4 @@ shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order))
 		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
 	}
 	PG_END_TRY();
-}
-
-Datum
-quorate_sql_stage(PG_FUNCTION_ARGS)
-{
-	bytea	   *values = DatumGetByteaPP(shard_arguments_of("SELECT quorate.stage()", (Oid[]) {BYTEAOID}, 1)->value);
-	StringInfoData all;
-
-	initReadOnlyStringInfo(&all, VARDATA_ANY(values), VARSIZE_ANY_EXHDR(values));
-	shard_stage_chunks(&all, shard_follow_relocation_order);
-	PG_RETURN_NULL();
 }

@@ -19,6 +19,7 @@
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "utils/builtins.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 #include "utils/typcache.h"
@@ -193,4 +194,75 @@ shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls)
 			values[i] = ReceiveFunctionCall(&column->function, &bytes, column->parameter, -1);
 		}
 	}
+}
+
+static void
+set_for_now(const char *name, const char *value)
+{
+	(void) set_config_option(name, value, superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+}
+
+/* Until AtEOXact_GUC(), the text of a value means the same value again. */
+int
+shard_write_exactly(void)
+{
+	int			level = NewGUCNestLevel();
+
+	set_for_now("extra_float_digits", "3");
+	set_for_now("datestyle", "ISO");
+	set_for_now("intervalstyle", "postgres");
+	set_for_now("standard_conforming_strings", "on");
+	return level;
+}
+
+/* Until the caller's level of settings ends, the input functions accept every value that a table may have stored. */
+void
+shard_read_stored_values(void)
+{
+	set_for_now("xmloption", "content");
+	set_for_now("array_nulls", "on");
+}
+
+/* Until AtEOXact_GUC(), texts and bytes of values are the same in all sessions. */
+int
+shard_use_plain_settings(void)
+{
+	static const char *const settings[][2] = {
+		{"extra_float_digits", "3"}, {"datestyle", "ISO, YMD"}, {"intervalstyle", "postgres"}, {"timezone", "GMT"},
+		{"standard_conforming_strings", "on"}, {"quote_all_identifiers", "off"}, {"bytea_output", "hex"},
+		{"lc_monetary", "C"}, {"client_encoding", "UTF8"},
+	};
+	int			level = NewGUCNestLevel();
+
+	RestrictSearchPath();
+	for (int i = 0; i < lengthof(settings); i++)
+		(void) set_config_option(settings[i][0], settings[i][1], PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	return level;
+}
+
+/* A text that is read back as this value, whatever the session's styles */
+char *
+shard_exact_text(Datum value, Oid type)
+{
+	int			level = NewGUCNestLevel();
+	Oid			output;
+	bool		is_varlena;
+	char	   *text;
+
+	(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	if (DateStyle != USE_ISO_DATES)
+		(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	getTypeOutputInfo(type, &output, &is_varlena);
+	text = OidOutputFunctionCall(output, value);
+	AtEOXact_GUC(true, level);
+	return text;
+}
+
+char *
+shard_literal(Datum value, bool is_null, Oid type, bool with_type)
+{
+	char	   *text = is_null ? "NULL" : quote_literal_cstr(shard_exact_text(value, type));
+
+	return !with_type ? text :
+		psprintf("%s::%s", text, format_type_extended(type, -1, FORMAT_TYPE_TYPEMOD_GIVEN | FORMAT_TYPE_FORCE_QUALIFY));
 }

@@ -72,6 +72,7 @@
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* Buckets fill unevenly.  The first one is full at about half of all places. */

@@ -47,7 +47,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 #define PAUSE_MS			50

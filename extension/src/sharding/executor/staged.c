@@ -46,11 +46,6 @@
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
-/* How the comment begins, see gateway/src/shards/execution/gather.ts */
-#define REST_MARK	"\n/* quorate: the rest "
-
-int			shard_staged_limit_kb = 256 * 1024;
-
 /* A rest is running whose pieces have written.  Only this shard could hide that from a function's query. */
 bool		shard_is_after_writes = false;
 BELONGS_TO_FRAME(shard_is_after_writes);
@@ -181,12 +176,6 @@ make_store(Piece *piece)
 	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
 	CurrentResourceOwner = owner;
 	return store;
-}
-
-bool
-shard_is_rest(const char *text)
-{
-	return strstr(text, REST_MARK) != NULL;
 }
 
 char *

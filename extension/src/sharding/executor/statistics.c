@@ -66,7 +66,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* This is above the numbers that gateways tell clients.  With 64 shards the highest one still fits an integer. */

@@ -21,10 +21,10 @@
 #ifndef QUORATE_SHARDING_FAR_H
 #define QUORATE_SHARDING_FAR_H
 
-#include "catalog/pg_constraint.h"
 #include "commands/trigger.h"
 #include "executor/execdesc.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/triggers/triggers.h"
 
 /* What is to be done for some values of a foreign key.  The gateway knows these letters. */
@@ -46,34 +46,13 @@ is_of_children(Duty duty)
 	return duty == DUTY_NEW_CHILD || duty == DUTY_VALIDATE;
 }
 
-typedef struct ForeignKey
-{
-	Form_pg_constraint form;
-	int			count;
-	AttrNumber	columns[INDEX_MAX_KEYS];
-	AttrNumber	referenced[INDEX_MAX_KEYS];
-	Oid			parent_with_child[INDEX_MAX_KEYS];	/* the operators for equality */
-	Oid			parent_with_parent[INDEX_MAX_KEYS];
-	Oid			child_with_child[INDEX_MAX_KEYS];
-	int			nreset;			/* the columns that ON DELETE SET lists */
-	AttrNumber	reset[INDEX_MAX_KEYS];
-} ForeignKey;
-
 /* far_keys.c */
-extern bool shard_has_far_keys(void);
-extern bool shard_is_far(Oid constraint);
-extern bool shard_is_in_far_key(Oid table);
-extern bool shard_may_become_far(void);
 extern bool shard_has_all_rows(Oid table);
-extern ForeignKey *shard_read_foreign_key(Oid constraint);
-extern List *shard_foreign_keys_of(Oid table);
 extern char *shard_quoted_column(Oid table, AttrNumber column);
 extern char *shard_quoted_table(Oid table);
 extern bool shard_names_columns(const char *text, Oid table, const AttrNumber *columns, int count);
 extern bool shard_takes_new_values(const ForeignKey *key, Duty duty);
 extern char *shard_action_sql(const ForeignKey *key, Duty duty, const char *alias, const char *value_prefix);
-extern void shard_define_far_keys(void);
-extern Oid	shard_far_keys_table(void);
 
 /* watch.c */
 typedef struct KeyQuery KeyQuery;
@@ -99,8 +78,6 @@ extern uint64 shard_announce_far_batch(Duty duty, const char *details);
 extern uint64 shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
 extern void shard_queue_crossing(Oid constraint);
 extern bool shard_has_crossing(void);
-extern void shard_announce_far_later(void);
-extern void shard_announce_deferred_far(Relation table);
 extern uint64 shard_begin_far_scope(void);
 extern bool shard_has_far_work_since(uint64 first);
 extern void shard_settle_far_since(uint64 first, bool has_later_levels);
@@ -121,10 +98,5 @@ extern bool shard_is_far_action(QueryDesc *query);
 extern int	shard_depth_of_waiting_action(QueryDesc *query);
 extern void shard_watch_far_action(QueryDesc *query);
 extern void shard_end_far_action(QueryDesc *query);
-
-/* In other folders */
-extern Datum shard_declare_far(Oid table, Datum name, bool is_automatic);	/* ddl/declarations.c */
-extern bool shard_is_told_of_parted_rows(void); /* shipping/parted.c */
-extern void shard_await_prepared_parts(void);	/* transaction/snapshots.c */
 
 #endif							/* QUORATE_SHARDING_FAR_H */

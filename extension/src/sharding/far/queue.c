@@ -23,16 +23,15 @@
 #include "utils/json.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
-#include "utils/rel.h"
 #include "utils/rls.h"
 
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
@@ -188,34 +187,6 @@ shard_has_crossing(void)
 			return true;
 	}
 	return false;
-}
-
-/* The commit may queue work, so the gateway must have the deferred triggers fired before it. */
-void
-shard_announce_far_later(void)
-{
-	static TimestampTz told_at = 0;
-
-	if (!IsTransactionBlock() || !shard_gateway_has_calls() || told_at == quorate_request_time())
-		return;
-	told_at = quorate_request_time();
-	shard_report("far later");
-}
-
-/* Rows of this table have been written.  Unlike PostgreSQL's triggers, ours are only on partitions. */
-void
-shard_announce_deferred_far(Relation table)
-{
-	int			count = table->trigdesc != NULL && shard_is_in_far_key(RelationGetRelid(table)) ? table->trigdesc->numtriggers : 0;
-
-	for (int i = 0; i < count; i++)
-	{
-		if (table->trigdesc->triggers[i].tgdeferrable && shard_is_far(table->trigdesc->triggers[i].tgconstraint))
-		{
-			shard_announce_far_later();
-			return;
-		}
-	}
 }
 
 /* A statement begins to fire its triggers.  Returns the number that its first batch will have. */

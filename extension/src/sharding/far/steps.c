@@ -42,8 +42,10 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
+#include "sharding/state/state.h"
+#include "sharding/transaction/transaction.h"
 #include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
 

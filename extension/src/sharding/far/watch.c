@@ -38,6 +38,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 

@@ -16,6 +16,8 @@
  */
 #include "quorate.h"
 
+#include "access/parallel.h"
+#include "access/xlog.h"
 #include "catalog/pg_type.h"
 #include "common/pg_prng.h"
 #include "libpq/libpq.h"
@@ -33,7 +35,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* "free" has up to 38 bytes for each of 63 other shards, four bounds and a clock. */
@@ -89,6 +91,19 @@ bool
 shard_can_probe(void)
 {
 	return gateway_answers && seats != NULL && shard_is_gateways_session();
+}
+
+bool
+shard_gateway_has_calls(void)
+{
+	return shard_gateway_answers() && shard_calls_enabled && shard_is_gateways_session() && !IsParallelWorker();
+}
+
+/* The session is a gateway's, on the leader of a shard. */
+bool
+shard_gateway_has_numbers(void)
+{
+	return is_shard() && shard_can_probe() && !RecoveryInProgress();
 }
 
 /* False: the library wasn't preloaded. */

@@ -5,6 +5,7 @@
  *
  *	ask.c		Ask the gateway a question, and wait for its answer.
  *	delivery.c	Receive an answer of any length from the gateway.
+ *	reports.c	Tell the gateway something, without waiting for an answer.
  *
  *-------------------------------------------------------------------------
  */
@@ -37,6 +38,8 @@ extern uint32 shard_seat_wait_event(void);
 extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);
 extern char *shard_ask_for_number(const char *purpose, const char *text);
 extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
+extern bool shard_gateway_has_calls(void);
+extern bool shard_gateway_has_numbers(void);
 
 /* delivery.c */
 extern void shard_append_hex(StringInfo text, const char *bytes, int length);
@@ -46,5 +49,10 @@ extern void shard_wait_for_gateway(uint32 event);
 extern StringInfoData shard_await_delivery(Delivery *delivery);
 extern bool shard_deliver(dsm_handle handle, bytea *secret, bytea *answer);
 extern bool shard_deliver_text(char *text);
+
+/* reports.c */
+extern void shard_report(const char *text);
+extern void shard_tell_gateway(const char *what);
+extern void shard_tell_caller(const char *word, const char *bytes, int length);
 
 #endif							/* QUORATE_SHARDING_GATEWAY_H */

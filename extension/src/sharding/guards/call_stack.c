@@ -32,11 +32,9 @@
 #include "utils/memutils.h"
 #include "utils/syscache.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/locality/locality.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
 /*
@@ -68,6 +66,9 @@ BELONGS_TO_FRAME(writes_copies_at);
 /* The start time of the last statement that has called a function which runs identically on all shards. */
 static TimestampTz calls_same_at = 0;
 BELONGS_TO_FRAME(calls_same_at);
+
+/* Of the key that the innermost declared function or trigger runs for */
+static int64 own_hash = ANY_KEY_HERE;
 
 bool
 shard_is_in_hidden_function(void)
@@ -210,6 +211,33 @@ shard_must_watch(Oid function)
 	return unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
 		(shard_in_own_code || is_helper || is_hidden(function) || shard_use_of(function).declared || get_func_retset(function) ||
 		 (shard_gateway_has_calls() && has_stored_writes(function)));
+}
+
+/* Returns the hash of the key that the innermost declared function or trigger runs for, or ANY_KEY_HERE. */
+int64
+shard_hash_of_own_key(void)
+{
+	return own_hash;
+}
+
+/* Makes the call, and lets it run for the key with this hash. */
+Datum
+shard_call_for_key(FunctionCallInfo fcinfo, int64 hash)
+{
+	int64		outer = own_hash;
+	volatile Datum result = (Datum) 0;
+
+	own_hash = hash;
+	PG_TRY();
+	{
+		result = FunctionCallInvoke(fcinfo);
+	}
+	PG_FINALLY();
+	{
+		own_hash = outer;
+	}
+	PG_END_TRY();
+	return result;
 }
 
 /* A call through an operator or a cast doesn't count as declared, because no gateway has routed it by its key. */

@@ -20,181 +20,25 @@
  */
 #include "quorate.h"
 
-#include "access/htup_details.h"
 #include "access/relation.h"
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
 #include "nodes/nodeFuncs.h"
-#include "parser/parsetree.h"
 #include "rewrite/rewriteHandler.h"
 #include "rewrite/rowsecurity.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 #include "utils/rls.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
-#include "sharding/locality/locality.h"
-#include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
-
-/* The client's statement, while its executor runs */
-QueryDesc  *shard_running_query = NULL;
-BELONGS_TO_FRAME(shard_running_query);
 
 FiredTrigger shard_fired;
 BELONGS_TO_FRAME(shard_fired);
 
-/* The code of the trigger function that is about to be called */
-static PGFunction trigger_code = NULL;
-
-static int64
-hash_of_fired_row(FunctionCallInfo fcinfo)
-{
-	TriggerData *trigger = (TriggerData *) fcinfo->context;
-	AttrNumber	key;
-	Datum		value;
-	bool		is_null;
-
-	if (!CALLED_AS_TRIGGER(fcinfo) || shard_fired.on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
-		return ANY_KEY_HERE;
-	key = shard_rows_of(RelationGetRelid(trigger->tg_relation)).key;
-	if (key == InvalidAttrNumber)
-		return ANY_KEY_HERE;
-	value = heap_getattr(trigger->tg_trigtuple, key, RelationGetDescr(trigger->tg_relation), &is_null);
-	return is_null ? ANY_KEY_HERE : shard_hash_of_key(value, TupleDescAttr(RelationGetDescr(trigger->tg_relation), key - 1)->atttypid);
-}
-
-/*
- * A gateway that looks for a row by its id goes on to the next shard if a write
- * counts no row.  It must not if the row is here, and a trigger has skipped it.
- */
-static void
-report_skipped_row(TriggerData *event)
-{
-	static TimestampTz reported_at = 0;
-
-	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BEFORE(event->tg_event) &&
-		reported_at != quorate_request_time())
-	{
-		reported_at = quorate_request_time();
-		shard_report("skipped");
-	}
-}
-
-static bool
-view_reads_sharded(Node *node, void *context)
-{
-	RangeTblEntry *entry = (RangeTblEntry *) node;
-	Relation	view;
-	bool		found;
-
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, view_reads_sharded, context, QTW_EXAMINE_RTES_BEFORE);
-	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, view_reads_sharded, context);
-	if (entry->rtekind != RTE_RELATION || entry->relkind != RELKIND_VIEW)
-		return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED;
-	view = relation_open(entry->relid, AccessShareLock);
-	found = view_reads_sharded((Node *) copyObject(get_view_query(view)), context);
-	relation_close(view, NoLock);
-	return found;
-}
-
-/*
- * A gateway sends a write of a view of sharded tables to the shard of the key that it
- * names.  The view's INSTEAD OF trigger then counts as a trigger of a sharded table.
- */
-static RowsKind
-kind_for_trigger(Relation table)
-{
-	RowsKind	kind = shard_rows_of(RelationGetRelid(table)).kind;
-	bool		has_key = shard_fired.is_in_sharded || shard_is_in_keyed_function();
-
-	if (kind != ROWS_NONE)
-		return kind;
-	foreach_int(written, shard_running_query != NULL ? shard_running_query->plannedstmt->resultRelations : NIL)
-		has_key |= rt_fetch(written, shard_running_query->plannedstmt->rtable)->relid == RelationGetRelid(table);
-	return has_key && view_reads_sharded((Node *) copyObject(get_view_query(table)), NULL) ? ROWS_SHARDED : kind;
-}
-
-static Datum
-run_trigger(PG_FUNCTION_ARGS)
-{
-	FiredTrigger outer = shard_fired;
-	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
-	RowsKind	kind = event != NULL ? shard_rows_of(RelationGetRelid(event->tg_relation)).kind : ROWS_NONE;
-	Turn		turn = shard_turn;
-	bool		fires_once = kind == ROWS_REFERENCE && shard_fires_once(event->tg_trigger);
-	bool		is_after_others = fires_once || (turn.kind == TURN_LAST && (kind == ROWS_SHARDED || kind == ROWS_SINGLE));
-	bool		was_everywhere = shard_everywhere;
-	volatile Oid outer_firing = InvalidOid;
-	Datum		result = (Datum) 0;
-
-	fcinfo->flinfo->fn_addr = trigger_code;
-	if (event != NULL && shard_ship_before_trigger(event))
-		return PointerGetDatum(NULL);
-	if (fires_once && (turn.kind == TURN_USUAL ? !shard_is_last() : turn.kind == TURN_EARLY))
-		return PointerGetDatum(NULL);
-	/* No other shard runs such a trigger, and they have all ended the statement, so it may make calls (calls/triggers.c). */
-	if (is_after_others)
-	{
-		shard_everywhere = false;
-		shard_turn.kind = TURN_USUAL;
-		shard_turn.cascaded = fires_once ? turn.cascaded : event;
-	}
-	if (event != NULL)
-	{
-		shard_fired.event = event;
-		shard_fired.on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
-		outer_firing = shard_enter_trigger(event);
-		if (!shard_fired.is_in_sharded)
-			shard_note_position(event);
-	}
-	shard_fired.is_in_sharded |= shard_fired.on == ROWS_SHARDED;
-	PG_TRY();
-	{
-		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
-		if (event != NULL && shard_fired.on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
-			report_skipped_row(event);
-		else if (event != NULL && shard_fired.on == ROWS_SHARDED)
-			shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
-		if (event != NULL)
-			shard_report_firing(event);
-	}
-	PG_FINALLY();
-	{
-		if (event != NULL)
-			shard_leave_trigger(outer_firing);
-		shard_fired = outer;
-		if (is_after_others)
-		{
-			shard_everywhere = was_everywhere;
-			shard_turn = turn;
-		}
-	}
-	PG_END_TRY();
-	return result;
-}
-
-/* The hook of fmgr doesn't get the trigger's table.  So we step in between it and the function, for this one call. */
-void
-shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
-{
-	if (function->fn_addr == run_trigger)
-		function->fn_addr = trigger_code;
-	if (event == FHET_START && shard_known && get_func_rettype(function->fn_oid) == TRIGGEROID)
-	{
-		trigger_code = function->fn_addr;
-		function->fn_addr = run_trigger;
-	}
-}
+LedBlock   *shard_block = NULL;
 
 TriggerData *
 shard_fired_event(void)
@@ -225,21 +69,6 @@ bool
 shard_is_in_reference_trigger(void)
 {
 	return shard_fired.on == ROWS_REFERENCE;
-}
-
-/*
- * The trigger of a reference table that fires once runs after the cascades of all shards.  The
- * rows that those have shipped wait in the gateway, which delivers them before it serves a call.
- * The same holds for a trigger that a cascade fires on the last shard.
- */
-bool
-shard_may_await_cascaded_rows(void)
-{
-	if (shard_fired.event != NULL && shard_turn.cascaded != NULL &&
-		(TRIGGER_FIRED_BY_UPDATE(shard_turn.cascaded->tg_event) || TRIGGER_FIRED_AFTER(shard_turn.cascaded->tg_event)))
-		return true;
-	return shard_fired.on == ROWS_SINGLE && shard_fired.event != NULL && !TRIGGER_FIRED_BY_INSERT(shard_fired.event->tg_event) &&
-		shard_rows_of(RelationGetRelid(shard_fired.event->tg_relation)).kind == ROWS_REFERENCE;
 }
 
 /* With SET quorate.shard the client has chosen the shard. */
@@ -391,10 +220,90 @@ shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
 				 shard_note_refusal()));
 }
 
-/* The query is about to run.  If it is the client's, it is "shard_running_query" until its overrides are undone. */
 void
-shard_note_running_query(QueryDesc *query)
+shard_require_everywhere(const char *what)
 {
-	if (shard_is_clients_text(query->sourceText))
-		override_variable(shard_running_query, query);
+	if (!shard_everywhere)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot %s on only one shard", what),
+				 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
+				 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
+				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
+				 shard_note_refusal()));
+}
+
+void
+shard_refuse_in_same_call(const char *what)
+{
+	if (shard_is_in_same_call())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function that runs on all shards cannot %s", what),
+				 errhint("It can use only reference tables. Do the rest in a statement of its own."),
+				 shard_note_refusal()));
+}
+
+void
+shard_require_home(const char *what)
+{
+	if (!this_shard.is_home && shard_has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
+						NameStr(this_shard.home), NameStr(this_shard.name)),
+				 errhint("Use them in a statement of its own, not in a trigger or a function."),
+				 shard_note_refusal()));
+	/*
+	 * Large objects are created while the client's statement runs, so their use
+	 * doesn't prove that a function is at work.
+	 */
+	shard_refuse_for_key(what, strcmp(what, "large objects") != 0);
+}
+
+/* All listeners are at home, so a notification on another shard would be lost. */
+void
+shard_check_notify(void)
+{
+	shard_require_home("notifications");
+}
+
+/* Does the running code have a declaration, or the gateway's permission, to take this shard's rows for all that it needs? */
+bool
+shard_may_read_own_rows(void)
+{
+	if (!shard_is_in_hidden_function())
+		return shard_functions_may_read();
+	return get_func_rettype(shard_hidden_function()) == TRIGGEROID && shard_trigger_can_be_declared() &&
+		shard_use_of(shard_hidden_function()).declared;
+}
+
+/*
+ * Is this query allowed to read sharded tables only because its function is
+ * declared?  That is not so in a reference table's trigger, which runs on all
+ * shards.
+ */
+bool
+shard_reads_by_promise(QueryDesc *query, int eflags)
+{
+	return (shard_is_in_hidden_function() ? shard_trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
+		shard_has_only_some_keys() && !shard_in_own_code &&
+		!shard_is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
+}
+
+/* The running code is such a block's, and no other shard runs it. */
+bool
+shard_leads_block(void)
+{
+	return shard_block != NULL && !shard_block->is_busy && !shard_is_in_sharded_trigger() && !shard_is_in_reference_trigger();
+}
+
+/*
+ * Is this another shard than home, whose code must behave as if it ran there?  Code that all shards run
+ * has its run at home, too.  With SET quorate.shard, the client has chosen this shard.
+ */
+bool
+shard_acts_for_home(void)
+{
+	return shard_known && !this_shard.is_home && shard_nested != NESTED_ALLOW && (!shard_everywhere || shard_is_in_sharded_trigger());
 }

@@ -29,6 +29,7 @@
 #include "commands/trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -38,7 +39,6 @@
 #include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
@@ -56,6 +56,18 @@ typedef struct Deleted
 /* In the memory of the transaction */
 static List *pending = NIL;
 ENDS_WITH_TRANSACTION(pending);
+
+/* A client has switched the checks off with session_replication_role. */
+bool
+shard_loads_as_replica(void)
+{
+	const char *applying;
+
+	if (likely(SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA) || shard_in_own_code)
+		return false;
+	applying = GetConfigOption("quorate_stream.applying", true, false);
+	return applying == NULL || strcmp(applying, "on") != 0;
+}
 
 static Reference
 reference_of(Oid constraint)

@@ -21,17 +21,21 @@
 
 #include "access/parallel.h"
 #include "access/xact.h"
+#include "common/string.h"
 #include "libpq/libpq-be.h"
 #include "miscadmin.h"
+#include "tcop/tcopprot.h"
 #include "utils/acl.h"
+#include "utils/guc.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
 
 #include "clients/clients.h"
 #include "logins/logins.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 #define OWN_NAME	"quorate "
 #define SETTING		"quorate_sharding.one_shard"
@@ -77,10 +81,25 @@ shard_has_old_address(void)
 		find_option(SETTING, false, false, ERROR)->source == PGC_S_DEFAULT && shard_began_at_first_version();
 }
 
-bool
-shard_has_all_keys(void)
+static bool
+is_clients_call(void)
 {
-	return this_shard.low == 0 && this_shard.high > PG_UINT32_MAX;
+	return !shard_wants_a_part() && !shard_in_own_code &&
+		debug_query_string != NULL && !pg_str_endswith(debug_query_string, OWN_QUESTION) &&
+		strcmp(GetConfigOption("quorate.deciding", false, false), "mark") != 0;
+}
+
+bool
+shard_speaks_for_database(void)
+{
+	return shard_gateway_has_numbers() && is_clients_call();
+}
+
+/* The same for the questions that change nothing, which a follower can ask too */
+bool
+shard_can_ask_for_numbers(void)
+{
+	return is_shard() && shard_can_probe() && is_clients_call();
 }
 
 /* A session without a gateway uses a sharded table.  ANALYZE runs the functions of indexes. */

@@ -31,7 +31,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* The symbol of a function in C, or NULL.  Unlike the function's name and schema, users can't change it. */
 static char *

@@ -32,19 +32,14 @@
 #include "catalog/pg_aggregate.h"
 #include "catalog/pg_language.h"
 #include "catalog/pg_largeobject.h"
-#include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
 #include "commands/copy.h"
 #include "commands/extension.h"
-#include "common/string.h"
 #include "executor/executor.h"
-#include "executor/spi.h"
 #include "miscadmin.h"
 #include "parser/parse_expr.h"
-#include "parser/parsetree.h"
-#include "tcop/tcopprot.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
@@ -57,15 +52,11 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "workflows/workflows.h"
-
-PG_FUNCTION_INFO_V1(quorate_sql_varies);
 
 /* What a statement does with a table */
 typedef struct Use
@@ -75,71 +66,6 @@ typedef struct Use
 	bool		nested;
 	bool		is_local;		/* calls/choice.c has proven that its rows of sharded tables are all here */
 } Use;
-
-WrittenTables shard_written_tables;
-INHERITED_BY_FRAME(shard_written_tables);
-
-/* The text of the prepared statement that the client's EXECUTE is running, or NULL. */
-const char *shard_executed_text = NULL;
-BELONGS_TO_FRAME(shard_executed_text);
-
-static bool
-same_text(const char *one, const char *other)
-{
-	return one != NULL && other != NULL && (one == other || strcmp(one, other) == 0);
-}
-
-/*
- * SPI has no function that tells whether it is connected, so we make a call that
- * does nothing and read its error code.
- */
-static bool
-is_in_spi(void)
-{
-	return SPI_unregister_relation("") != SPI_ERROR_UNCONNECTED;
-}
-
-/*
- * Is this the text of the client's own statement?  Equal text isn't enough inside
- * SPI, because a function may run the same text with other parameters.
- */
-bool
-shard_is_clients_text(const char *text)
-{
-	return (same_text(text, debug_query_string) && (text == debug_query_string || !is_in_spi())) ||
-		same_text(text, shard_executed_text);
-}
-
-/* A gateway has planned the statement. */
-bool
-shard_has_gateway(void)
-{
-	return shard_gateway_map[0] != '\0';
-}
-
-void
-shard_require_everywhere(const char *what)
-{
-	if (!shard_everywhere)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot %s on only one shard", what),
-				 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
-				 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
-				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
-				 shard_note_refusal()));
-}
-
-void
-shard_refuse_in_same_call(const char *what)
-{
-	if (shard_is_in_same_call())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function that runs on all shards cannot %s", what),
-				 errhint("It can use only reference tables. Do the rest in a statement of its own."),
-				 shard_note_refusal()));
-}
 
 /*
  * A function that runs on all shards may use only reference tables.  That excludes
@@ -174,30 +100,6 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 				 shard_note_refusal()));
 }
 
-void
-shard_require_home(const char *what)
-{
-	if (!this_shard.is_home && shard_has_gateway())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
-						NameStr(this_shard.home), NameStr(this_shard.name)),
-				 errhint("Use them in a statement of its own, not in a trigger or a function."),
-				 shard_note_refusal()));
-	/*
-	 * Large objects are created while the client's statement runs, so their use
-	 * doesn't prove that a function is at work.
-	 */
-	shard_refuse_for_key(what, strcmp(what, "large objects") != 0);
-}
-
-/* All listeners are at home, so a notification on another shard would be lost. */
-void
-shard_check_notify(void)
-{
-	shard_require_home("notifications");
-}
-
 static void
 require_here(Oid relation, Rows *rows)
 {
@@ -212,16 +114,6 @@ require_here(Oid relation, Rows *rows)
 	if (get_rel_relkind(relation) != RELKIND_SEQUENCE &&
 		(shard_is_in_hidden_function() || shard_is_in_declared_function() || shard_running_query != NULL) && !shard_may_call())
 		shard_refuse_for_key(psprintf("the single table \"%s\"", get_rel_name(relation)), true);
-}
-
-/* Does the running code have a declaration, or the gateway's permission, to take this shard's rows for all that it needs? */
-bool
-shard_may_read_own_rows(void)
-{
-	if (!shard_is_in_hidden_function())
-		return shard_functions_may_read();
-	return get_func_rettype(shard_hidden_function()) == TRIGGEROID && shard_trigger_can_be_declared() &&
-		shard_use_of(shard_hidden_function()).declared;
 }
 
 static void
@@ -340,29 +232,6 @@ check_use(Oid relation, Use use)
 }
 
 /*
- * Only foreign keys run queries through SPI without firing triggers.  The rules
- * for definitions ensure that each shard can check its own rows.
- */
-bool
-shard_is_for_foreign_key(QueryDesc *query, int eflags)
-{
-	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
-}
-
-/*
- * Is this query allowed to read sharded tables only because its function is
- * declared?  That is not so in a reference table's trigger, which runs on all
- * shards.
- */
-bool
-shard_reads_by_promise(QueryDesc *query, int eflags)
-{
-	return (shard_is_in_hidden_function() ? shard_trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
-		shard_has_only_some_keys() && !shard_in_own_code &&
-		!shard_is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
-}
-
-/*
  * Does the plan use a temporary view, or a temporary table with rules or policies?
  * The map doesn't describe those, so the gateway hasn't seen their queries.
  */
@@ -385,36 +254,6 @@ has_temporary_query(PlannedStmt *plan)
 		RelationClose(relation);
 	}
 	return found;
-}
-
-/* Two sessions that lock different copies of a row wouldn't wait for each other. */
-bool
-shard_locks_copies(PlannedStmt *plan)
-{
-	foreach_node(PlanRowMark, mark, plan->rowMarks)
-	{
-		if (mark->strength >= LCS_FORNOKEYUPDATE &&
-			shard_rows_of(rt_fetch(mark->rti, plan->rtable)->relid).kind == ROWS_REFERENCE)
-			return true;
-	}
-	return false;
-}
-
-/* FOR UPDATE doesn't count as a write, because it sets no column. */
-bool
-shard_is_written(RTEPermissionInfo *table)
-{
-	return (table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 || !bms_is_empty(table->updatedCols);
-}
-
-/* Returns the permission entry of EXCLUDED in an INSERT with ON CONFLICT DO UPDATE, or NULL. */
-RTEPermissionInfo *
-shard_excluded_of(PlannedStmt *plan)
-{
-	Index		number = castNode(ModifyTable, plan->planTree)->exclRelRTI;
-	Index		rights = number != 0 ? rt_fetch(number, plan->rtable)->perminfoindex : 0;
-
-	return rights != 0 ? list_nth(plan->permInfos, rights - 1) : NULL;
 }
 
 void
@@ -547,72 +386,6 @@ check_truncate(Oid relation)
 		require_same_on_all("truncate", relation, shard_truncates_nested);
 	else if (!shard_everywhere)
 		require_here(relation, &rows);
-}
-
-bool
-shard_takes_advisory_lock(Oid function)
-{
-	switch (function)
-	{
-		case F_PG_ADVISORY_LOCK_INT8:
-		case F_PG_ADVISORY_LOCK_INT4_INT4:
-		case F_PG_ADVISORY_LOCK_SHARED_INT8:
-		case F_PG_ADVISORY_LOCK_SHARED_INT4_INT4:
-		case F_PG_ADVISORY_XACT_LOCK_INT8:
-		case F_PG_ADVISORY_XACT_LOCK_INT4_INT4:
-		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT8:
-		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
-		case F_PG_TRY_ADVISORY_LOCK_INT8:
-		case F_PG_TRY_ADVISORY_LOCK_INT4_INT4:
-		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
-		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
-		case F_PG_TRY_ADVISORY_XACT_LOCK_INT8:
-		case F_PG_TRY_ADVISORY_XACT_LOCK_INT4_INT4:
-		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT8:
-		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
-			return true;
-		default:
-			return false;
-	}
-}
-
-/*
- * Can the function give different results on two shards?  Apart from volatile
- * functions, that is true of some stable ones that describe the server or the
- * backend.
- */
-static bool
-varies(char volatility, Oid schema, const char *name)
-{
-	static const char *const beginnings[] = {
-		"txid_", "pg_current_", "inet_", "pg_stat_", "pg_backend_pid", "pg_my_temp_schema",
-		"statement_timestamp", "mxid_age", "to_reg"
-	};
-
-	if (volatility != PROVOLATILE_STABLE || schema != PG_CATALOG_NAMESPACE)
-		return volatility == PROVOLATILE_VOLATILE;
-	for (int i = 0; i < lengthof(beginnings); i++)
-	{
-		if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
-			return true;
-	}
-	return strncmp(name, "pg_", 3) == 0 && pg_str_endswith(name, "_time");
-}
-
-bool
-shard_function_varies(Oid function)
-{
-	char		volatility = func_volatile(function);
-
-	return volatility != PROVOLATILE_IMMUTABLE &&
-		varies(volatility, get_func_namespace(function), get_func_name(function));
-}
-
-/* It takes columns of pg_proc, because the map's snapshot may show a function that is gone. */
-Datum
-quorate_sql_varies(PG_FUNCTION_ARGS)
-{
-	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
 }
 
 /*

@@ -26,6 +26,11 @@
  *	replication.c	The guards of logical replication, which runs no plans.
  *	own_locks.c		Keep users from holding locks on our tables.
  *	refusals.c		Raise a guard's error again if an EXCEPTION block has caught it.
+ *	trigger_calls.c	What happens around each call of a trigger's function, in order.
+ *	key_paths.c		Find the key of a row that follows its parents.
+ *	link_triggers.c	The triggers that keep a linked row on the shard of its parent.
+ *	crossing.c		Whether a row may refer to a parent with another key.
+ *	copied_rows.c	Show each row of a COPY to the features that need it.
  *
  *-------------------------------------------------------------------------
  */
@@ -40,65 +45,21 @@
 #include "nodes/parsenodes.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/unique/unique.h"
 
 struct Reference;
 struct Trigger;
 struct TriggerData;
 
-#define ANY_KEY_HERE	(-1)
-#define NO_PARENT		(-2)
-
-#define MAX_KEY_STEPS	16
-
-/* The way from a row to its key.  Each step goes by a column to a parent, and the last column is the key. */
-typedef struct KeyPath
-{
-	int			steps;
-	AttrNumber	columns[MAX_KEY_STEPS + 1];
-	Oid			parents[MAX_KEY_STEPS];
-	AttrNumber	referenced[MAX_KEY_STEPS];
-} KeyPath;
-
-/* Of the triggers of links and followers */
-enum
-{
-	LINK_ROLE, LINK_CHILD_KEY, LINK_PARENT_KEY, LINK_ARGUMENTS = 5
-};
-
-#define MAX_WRITTEN_TABLES	8
-
-/* The tables that the client's statement writes.  A count above the maximum means that they aren't known. */
-typedef struct WrittenTables
-{
-	int			count;
-	Oid			tables[MAX_WRITTEN_TABLES];
-} WrittenTables;
-
 /* guards.c */
-extern WrittenTables shard_written_tables;
-extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
-extern bool shard_is_written(RTEPermissionInfo *table);
-extern bool shard_locks_copies(PlannedStmt *plan);
-extern RTEPermissionInfo *shard_excluded_of(PlannedStmt *plan);
-extern bool shard_may_read_own_rows(void);
-extern const char *shard_executed_text;
-extern bool shard_is_clients_text(const char *text);
-extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
-extern void shard_check_notify(void);
-extern bool shard_takes_advisory_lock(Oid function);
 extern void shard_check_own_table(Oid relation);
 extern void shard_check_trusted(Oid function);
-extern void shard_refuse_in_same_call(const char *what);
-extern bool shard_function_varies(Oid function);
-extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
-extern void shard_require_everywhere(const char *what);
-extern bool shard_has_gateway(void);
 
 /* call_stack.c */
+#define ANY_KEY_HERE	(-1)
+
 extern bool shard_is_in_hidden_function(void);
 extern Oid	shard_hidden_function(void);
 extern bool shard_is_in_declared_function(void);
@@ -114,6 +75,8 @@ extern void shard_note_copies_written(void);
 extern void shard_expect_helper(Oid function);
 extern bool shard_must_watch(Oid function);
 extern void shard_watch_call(FmgrHookEventType event, FmgrInfo *function);
+extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
+extern int64 shard_hash_of_own_key(void);
 
 /* callers.c */
 
@@ -125,13 +88,21 @@ typedef struct FiredTrigger
 	struct TriggerData *event;	/* or NULL */
 } FiredTrigger;
 
-extern QueryDesc *shard_running_query;
-extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
+/* A DO block that only home runs, see ddl/blocks.c */
+typedef struct LedBlock
+{
+	MemoryContext memory;
+	SubTransactionId begun_in;
+	List	   *savepoints;		/* of subtransactions, rising */
+	SubTransactionId back_to;	/* a savepoint that the others must still go back to */
+	bool		is_busy;		/* a statement runs that the others will run, too */
+	List	   *built;			/* the relations that it has made */
+} LedBlock;
+
 extern bool shard_trigger_can_be_declared(void);
 extern bool shard_trigger_has_key(void);
 extern bool shard_is_in_sharded_trigger(void);
 extern bool shard_is_in_reference_trigger(void);
-extern bool shard_may_await_cascaded_rows(void);
 extern bool shard_has_only_some_keys(void);
 extern struct TriggerData *shard_fired_event(void);
 extern bool shard_runs_for_key(bool is_nested);
@@ -139,8 +110,16 @@ extern bool shard_may_insert_own_rows(void);
 extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
-extern void shard_note_running_query(QueryDesc *query);
 extern FiredTrigger shard_fired;
+extern bool shard_may_read_own_rows(void);
+extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
+extern void shard_check_notify(void);
+extern void shard_refuse_in_same_call(const char *what);
+extern void shard_require_home(const char *what);
+extern void shard_require_everywhere(const char *what);
+extern bool shard_leads_block(void);
+extern LedBlock *shard_block;
+extern bool shard_acts_for_home(void);
 
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
@@ -170,15 +149,16 @@ extern void shard_watch_scans(QueryDesc *query, ScanCheck check, void *argument)
 /* rows.c */
 extern bool shard_is_guard(const struct Trigger *trigger);
 extern void shard_prepare_guards(EState *estate);
-extern PlannedStmt *shard_spare_own_triggers(PlannedStmt *pstmt);
-extern List *shard_lift_guards(AlterTableStmt *alter);
-extern void shard_restore_guards(List *tables);
 extern bool shard_has_guards_condition(const struct Trigger *trigger);
 
 /* ids.c */
 extern void shard_check_ids(Query *query);
 
 /* versions.c */
+
+/* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
+#define LOWEST_GIVEN_ID	500
+
 extern bool shard_check_versions(Query *query, bool has_several_shards);
 extern void shard_watch_given_versions(Query *query);
 extern bool shard_tests_staged_version(Node *node, List *queries);
@@ -191,9 +171,6 @@ extern void shard_note_translations(TransactionId mark, TransactionId own, Trans
 
 /* bounds.c */
 
-/* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
-#define LOWEST_GIVEN_ID	500
-
 extern void shard_note_given_snapshot(void);
 extern void shard_note_given_id(void);
 extern void shard_note_late_id(void);
@@ -205,40 +182,24 @@ extern bool shard_is_parted(Relation table, Oid constraint, TupleTableSlot *row)
 extern void shard_check_loaded_link(struct Trigger *trigger);
 extern bool shard_check_link(struct TriggerData *trigger, TupleTableSlot *row, bool (*accepts) (struct TriggerData *), struct Reference *missed);
 extern bool shard_check_linked_rows(Oid constraint, const char *child_path, const char *parent_path, bool may_cross);
+extern void shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function);
 
 /* orphans.c */
 extern void shard_note_orphan(struct TriggerData *event, TupleTableSlot *row, const struct Reference *reference);
-extern bool shard_loads_as_replica(void);
-extern struct FormData_pg_constraint *shard_declared_key(Oid constraint);
 extern List *shard_keys_switched_off(AlterTableStmt *alter, Oid table);
 extern void shard_check_switched_on(Oid table, List *were_off);
 
 /* deleted_parents.c */
 extern void shard_watch_parents(EState *state, List *tables);
 extern void shard_reserve_deleted_parents(void);
+extern bool shard_loads_as_replica(void);
 
 /* loose_links.c */
-#define WITHOUT_IDS_NAME	"quorate_sharding.without_ids"
 extern void shard_watch_links(QueryDesc *query);
-extern void shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function);
 extern bool shard_needs_copied_rows(Oid relation);
 extern void shard_look_at_written_rows(HTAB *rows);
 extern void shard_note_unwatched_links(Relation table);
-extern void shard_touch_linked_tables(AlterTableStmt *alter, Oid relation);
-extern bool shard_has_disabled_check(Oid constraint);
-
-/* followers.c */
 extern bool shard_may_have_parent_elsewhere(Relation table, struct Trigger *check, TupleTableSlot *row);
-extern void shard_read_key_path(KeyPath *path, const char *text);
-extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
-extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
-extern bool shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash);
-extern char *shard_text_of(Datum value, Oid type);
-extern bool shard_may_find_parents(Oid child);
-extern Form_pg_attribute shard_attribute_of(Relation table, AttrNumber number);
-extern Oid	shard_unique_index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition);
-extern List *shard_rows_with(Relation table, AttrNumber column, Datum value, Oid type, bool former);
-extern bool shard_any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int64 hash);
 
 /* moved_rows.c */
 extern bool shard_has_changed(struct TriggerData *trigger, AttrNumber number, Datum *old, bool *was_null);
@@ -251,9 +212,10 @@ extern void shard_check_new_keys(Oid table, List *columns);
 extern void shard_define_one_shard(void);
 extern bool shard_wants_a_part(void);
 extern bool shard_has_old_address(void);
-extern bool shard_has_all_keys(void);
 extern void shard_check_direct_use(Oid relation);
 extern void shard_check_unlink(void);
+extern bool shard_speaks_for_database(void);
+extern bool shard_can_ask_for_numbers(void);
 
 /* extensions.c */
 extern void shard_check_extension_call(Oid function);
@@ -268,8 +230,6 @@ extern void shard_watch_decoders(void);
 extern void shard_check_lock(LockStmt *statement);
 extern PlannedStmt *shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level);
 extern void shard_check_own_locks(Node *statement);
-
-extern void shard_take_back_traces(void);
 extern void shard_check_parsed_locks(Query *query);
 
 /* refusals.c */
@@ -279,10 +239,57 @@ extern void shard_forget_refusal(void);
 extern void shard_note_misplaced_row(void);
 extern void shard_forget_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);
-extern void shard_raise_caught_refusal(void);
-extern void shard_raise_refusal_of(QueryDesc *query);
 extern bool shard_note_rollback(void);
 extern void shard_note_workers_refusal(QueryDesc *query);
 extern void shard_settle_refusal(void (*prepare) (void));
+
+/* null_keys.c */
+
+/* See lib/sharding/src/key-hash.ts */
+#define NULL_KEY_HASH	0
+extern bool shard_has_null_key(void);
+extern bool shard_key_may_be_null(Oid table);
+extern bool shard_guards_nulls(Relation table);
+extern bool shard_nulls_are_elsewhere(Relation table);
+extern bool shard_has_other_links(Relation table);
+
+/* trigger_calls.c */
+extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
+
+/* key_paths.c */
+#define NO_PARENT		(-2)
+
+#define MAX_KEY_STEPS	16
+
+/* The way from a row to its key.  Each step goes by a column to a parent, and the last column is the key. */
+typedef struct KeyPath
+{
+	int			steps;
+	AttrNumber	columns[MAX_KEY_STEPS + 1];
+	Oid			parents[MAX_KEY_STEPS];
+	AttrNumber	referenced[MAX_KEY_STEPS];
+} KeyPath;
+
+extern void shard_read_key_path(KeyPath *path, const char *text);
+extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
+extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
+extern bool shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash);
+extern char *shard_text_of(Datum value, Oid type);
+extern bool shard_may_find_parents(Oid child);
+extern Form_pg_attribute shard_attribute_of(Relation table, AttrNumber number);
+extern Oid	shard_unique_index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition);
+extern List *shard_rows_with(Relation table, AttrNumber column, Datum value, Oid type, bool former);
+extern bool shard_any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int64 hash);
+/* Has this version of a row been shipped?  Its checks then run where it has arrived. */
+extern bool shard_has_left(Relation table, TupleTableSlot *row);
+
+/* crossing.c */
+extern bool shard_may_become_far(void);
+extern void shard_define_far_keys(void);
+extern void shard_announce_far_later(void);
+extern void shard_announce_deferred_far(Relation table);
+
+/* copied_rows.c */
+extern void shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument);
 
 #endif							/* QUORATE_SHARDING_GUARDS_H */

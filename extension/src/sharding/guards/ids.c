@@ -25,7 +25,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/planner/planner.h"
 
 /* Where a value comes from.  One of VALUES may have several origins. */
 #define FROM_COLUMN		1		/* of type oid, in a sharded or reference table */

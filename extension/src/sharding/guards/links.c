@@ -24,15 +24,14 @@
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/xact.h"
-#include "catalog/dependency.h"
-#include "catalog/namespace.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
+#include "executor/executor.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
-#include "parser/parser.h"
+#include "pgstat.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
@@ -45,17 +44,9 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
-#include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
-#include "sharding/unique/unique.h"
-
-PG_FUNCTION_INFO_V1(quorate_sql_check_link);
-PG_FUNCTION_INFO_V1(quorate_sql_keep_key);
-PG_FUNCTION_INFO_V1(quorate_sql_add_link_trigger);
-PG_FUNCTION_INFO_V1(quorate_sql_check_linked_rows);
+#include "sharding/state/state.h"
 
 typedef struct End
 {
@@ -473,34 +464,6 @@ shard_check_link(TriggerData *trigger, TupleTableSlot *row, bool (*accepts) (Tri
 	return lacks_parent;
 }
 
-static bool
-accepts_crossing(TriggerData *trigger)
-{
-	if (!shard_may_cross(trigger))
-		return false;
-	shard_queue_crossing(trigger->tg_trigger->tgconstraint);
-	return true;
-}
-
-/* The trigger of a link, on its child or on its parent */
-Datum
-quorate_sql_check_link(PG_FUNCTION_ARGS)
-{
-	TriggerData *trigger = shard_link_trigger(fcinfo);
-	bool		is_child = strcmp(trigger->tg_trigger->tgargs[LINK_ROLE], "child") == 0;
-	TupleTableSlot *row = is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
-	Reference	missed;
-
-	if (shard_as_plain || (is_child && shard_has_left(trigger->tg_relation, row)))
-		return PointerGetDatum(NULL);
-	if (shard_check_link(trigger, row, accepts_crossing, &missed))
-	{
-		shard_note_orphan(trigger, row, &missed);
-		shard_expect_crossing(trigger);
-	}
-	return PointerGetDatum(NULL);
-}
-
 /*
  * For orphans.c: the checks of this child trigger's link are on again.  We compare the rows of
  * this shard.  The gateway gets the queries that find the values without a parent here, and
@@ -622,49 +585,6 @@ shard_is_parted(Relation table, Oid constraint, TupleTableSlot *row)
 	return is_parted;
 }
 
-/* After an update that changes the key, unless shipping/watch.c has seen it.  A partition also has it for inserts and deletes. */
-Datum
-quorate_sql_keep_key(PG_FUNCTION_ARGS)
-{
-	TriggerData *trigger = shard_link_trigger(fcinfo);
-	AttrNumber	key = pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
-	Datum		old;
-	bool		was_null;
-
-	/* If the row can't get to its shard, the table's guard refuses it. */
-	if (is_shard() && shard_has_changed(trigger, key, &old, &was_null))
-		(void) shard_ship_row(trigger->tg_relation, &(TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot)->tts_tid);
-	return PointerGetDatum(NULL);
-}
-
-/*
- * (statement, foreign key or 0, deferrable, deferred), for our own code.  SET
- * CONSTRAINTS finds the trigger by its foreign key.  It goes with that, or with
- * its table, and stands in the way of no change of a column.
- */
-Datum
-quorate_sql_add_link_trigger(PG_FUNCTION_ARGS)
-{
-	char	   *sql = text_to_cstring(PG_GETARG_TEXT_PP(0));
-	CreateTrigStmt *statement = castNode(CreateTrigStmt, linitial_node(RawStmt, raw_parser(sql, RAW_PARSE_DEFAULT))->stmt);
-	Oid			table = RangeVarGetRelid(statement->relation, ShareRowExclusiveLock, false);
-	Oid			constraint = PG_GETARG_OID(1);
-	ObjectAddress trigger;
-	ObjectAddress owner;
-
-	statement->deferrable = PG_GETARG_BOOL(2);
-	statement->initdeferred = PG_GETARG_BOOL(3);
-	trigger = CreateTriggerFiringOn(statement, sql, table, InvalidOid, constraint, InvalidOid, InvalidOid, InvalidOid,
-									NULL, true, false, TRIGGER_FIRES_ALWAYS);
-	CommandCounterIncrement();
-	deleteDependencyRecordsForClass(TriggerRelationId, trigger.objectId, ConstraintRelationId, DEPENDENCY_INTERNAL);
-	deleteDependencyRecordsForClass(TriggerRelationId, trigger.objectId, RelationRelationId, DEPENDENCY_NORMAL);
-	ObjectAddressSet(owner, ConstraintRelationId, constraint);
-	if (OidIsValid(constraint))
-		recordDependencyOn(&trigger, &owner, DEPENDENCY_AUTO);
-	PG_RETURN_VOID();
-}
-
 /* Returns whether any row of this link has a parent with another key.  Such a row is an error, unless "may_cross". */
 bool
 shard_check_linked_rows(Oid constraint, const char *child_path, const char *parent_path, bool may_cross)
@@ -683,12 +603,37 @@ shard_check_linked_rows(Oid constraint, const char *child_path, const char *pare
 	return crosses;
 }
 
-/* (foreign key, child's path, parent's path): all rows */
-Datum
-quorate_sql_check_linked_rows(PG_FUNCTION_ARGS)
+static void
+append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction function)
 {
-	if (shard_check_linked_rows(PG_GETARG_OID(0), text_to_cstring(PG_GETARG_TEXT_PP(1)), text_to_cstring(PG_GETARG_TEXT_PP(2)),
-								shard_everywhere && shard_may_become_far()))
-		shard_queue_crossing(PG_GETARG_OID(0));
-	PG_RETURN_VOID();
+	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
+	TriggerDesc *triggers = table->ri_TrigDesc;
+	int			count = triggers->numtriggers++;
+
+	triggers->triggers = repalloc_array(triggers->triggers, Trigger, count + 1);
+	triggers->triggers[count] = trigger;
+	table->ri_TrigFunctions = repalloc_array(table->ri_TrigFunctions, FmgrInfo, count + 1);
+	table->ri_TrigFunctions[count] = (FmgrInfo) {
+		.fn_addr = function,.fn_oid = trigger.tgfoid,.fn_stats = TRACK_FUNC_ALL,.fn_mcxt = state->es_query_cxt,
+	};
+	table->ri_TrigWhenExprs = repalloc0_array(table->ri_TrigWhenExprs, ExprState *, count, count + 1);
+	if (table->ri_TrigInstrument != NULL)
+		table->ri_TrigInstrument = InstrAlloc(count + 1, state->es_instrument, false);
+	MemoryContextSwitchTo(old);
+}
+
+/*
+ * The description of the triggers is this execution's own.  An event finds its trigger by an ID that no real one has.
+ * For a partition it looks in a second description, and is silently dropped if the trigger isn't there.
+ */
+void
+shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function)
+{
+	ResultRelInfo *firing = ExecGetTriggerResultRel(state, RelationGetRelid(table->ri_RelationDesc), NULL);
+
+	copy.tgoid = firing->ri_TrigDesc->numtriggers + 1;
+	copy.tgdeferrable = copy.tginitdeferred = false;
+	append_trigger(state, table, copy, function);
+	if (firing != table)
+		append_trigger(state, firing, copy, function);
 }

@@ -29,29 +29,27 @@
  */
 #include "quorate.h"
 
-#include "access/genam.h"
-#include "access/htup_details.h"
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
-#include "catalog/pg_constraint.h"
 #include "catalog/pg_inherits.h"
-#include "catalog/pg_trigger.h"
+#include "catalog/pg_type.h"
 #include "commands/trigger.h"
 #include "executor/executor.h"
-#include "pgstat.h"
+#include "miscadmin.h"
 #include "storage/proc.h"
 #include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
-#include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
+#include "sharding/unique/unique.h"
 
 /* Each probe is a round trip.  A load with more rows before their parents does better without ids. */
 #define MOST_PROBES		100
@@ -121,6 +119,52 @@ is_put_off(const Trigger *trigger)
 	return trigger->tgdeferrable || SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA;
 }
 
+/* False only if it is known that no other shard has the row that this foreign key names. */
+static bool
+may_be_elsewhere(Relation table, ForeignKeyCacheInfo *key, Oid index_id, TupleTableSlot *row)
+{
+	Relation	parent = table_open(key->confrelid, AccessShareLock);
+	IndexReader *reader = NULL;
+	Batch	   *batch = shard_new_batch();
+
+	foreach_ptr(UniqueIndex, index, shard_unique_indexes(parent))
+		reader = index->oid == index_id ? shard_index_reader(index) : reader;
+	table_close(parent, NoLock);
+	if (reader == NULL || !shard_can_probe())
+		return true;
+	for (int i = 0; i < key->nkeys * key->nkeys; i++)
+	{
+		int			at = i / key->nkeys;
+		AttrNumber	own = key->conkey[i % key->nkeys];
+		Oid			type = getBaseType(shard_attribute_of(table, own)->atttypid);
+		Oid			wanted = reader->index.types[at];
+
+		if (reader->index.columns[at] != key->confkey[i % key->nkeys])
+			continue;
+		reader->values[at] = slot_getattr(row, own, &reader->nulls[at]);
+		if (shard_is_integer(type) && shard_is_integer(wanted))
+			reader->values[at] = Int64GetDatum(shard_integer_of(reader->values[at], type));
+		else if ((type == VARCHAROID ? TEXTOID : type) != (wanted == VARCHAROID ? TEXTOID : wanted))
+			return true;
+	}
+	(void) shard_add_to_batch(batch, reader, &row->tts_tid);
+	return shard_probe(batch, PROBE_STRAY) >= 0 || batch->is_unknown;
+}
+
+/* A new row without its parent is on any shard, and its other parents may be on another. */
+bool
+shard_may_have_parent_elsewhere(Relation table, Trigger *check, TupleTableSlot *row)
+{
+	if (shard_rows_of(check->tgconstrrelid).kind != ROWS_SHARDED || !shard_lacks_parent(table, check->tgconstraint, row))
+		return false;
+	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
+	{
+		if (key->conoid == check->tgconstraint)
+			return may_be_elsewhere(table, key, check->tgconstrindid, row);
+	}
+	return true;
+}
+
 /* Without ids, a transaction with one snapshot would have to extend that to all shards.  So its probes have no limit. */
 static bool
 may_be_apart(Relation table, Oid constraint, TupleTableSlot *row)
@@ -164,41 +208,6 @@ look_early(PG_FUNCTION_ARGS)
 		look_at_child(event->tg_relation, event->tg_trigger->tgconstraint,
 					  TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newslot : event->tg_trigslot);
 	return PointerGetDatum(NULL);
-}
-
-static void
-append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction function)
-{
-	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
-	TriggerDesc *triggers = table->ri_TrigDesc;
-	int			count = triggers->numtriggers++;
-
-	triggers->triggers = repalloc_array(triggers->triggers, Trigger, count + 1);
-	triggers->triggers[count] = trigger;
-	table->ri_TrigFunctions = repalloc_array(table->ri_TrigFunctions, FmgrInfo, count + 1);
-	table->ri_TrigFunctions[count] = (FmgrInfo) {
-		.fn_addr = function,.fn_oid = trigger.tgfoid,.fn_stats = TRACK_FUNC_ALL,.fn_mcxt = state->es_query_cxt,
-	};
-	table->ri_TrigWhenExprs = repalloc0_array(table->ri_TrigWhenExprs, ExprState *, count, count + 1);
-	if (table->ri_TrigInstrument != NULL)
-		table->ri_TrigInstrument = InstrAlloc(count + 1, state->es_instrument, false);
-	MemoryContextSwitchTo(old);
-}
-
-/*
- * The description of the triggers is this execution's own.  An event finds its trigger by an ID that no real one has.
- * For a partition it looks in a second description, and is silently dropped if the trigger isn't there.
- */
-void
-shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function)
-{
-	ResultRelInfo *firing = ExecGetTriggerResultRel(state, RelationGetRelid(table->ri_RelationDesc), NULL);
-
-	copy.tgoid = firing->ri_TrigDesc->numtriggers + 1;
-	copy.tgdeferrable = copy.tginitdeferred = false;
-	append_trigger(state, table, copy, function);
-	if (firing != table)
-		append_trigger(state, firing, copy, function);
 }
 
 /* Rows of this table are written where no copy of a trigger can look at them, as by COPY. */
@@ -392,73 +401,3 @@ shard_watch_links(QueryDesc *query)
 /*
  * Disabled triggers
  */
-
-static bool
-is_switch(AlterTableType kind)
-{
-	return kind == AT_EnableTrig || kind == AT_EnableAlwaysTrig || kind == AT_EnableReplicaTrig || kind == AT_DisableTrig ||
-		kind == AT_EnableTrigAll || kind == AT_DisableTrigAll;
-}
-
-/* The table that has declared this foreign key.  PostgreSQL derives other constraints from it for partitions. */
-static Oid
-declaring_table(Oid constraint)
-{
-	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
-	Form_pg_constraint form = row != NULL ? (Form_pg_constraint) GETSTRUCT(row) : NULL;
-
-	return form == NULL ? InvalidOid : OidIsValid(form->conparentid) ? declaring_table(form->conparentid) : form->conrelid;
-}
-
-/* After an ALTER TABLE.  The ids of a child depend on the triggers of its parent, so it is described again. */
-void
-shard_touch_linked_tables(AlterTableStmt *alter, Oid relation)
-{
-	bool		switches = false;
-
-	foreach_node(AlterTableCmd, command, alter->cmds)
-		switches |= is_switch(command->subtype);
-	foreach_oid(member, switches && shard_rows_of(relation).kind == ROWS_SHARDED ? find_all_inheritors(relation, NoLock, NULL) : NIL)
-	{
-		Relation	table = table_open(member, AccessShareLock);
-		TriggerDesc *triggers = CopyTriggerDesc(table->trigdesc);
-
-		table_close(table, AccessShareLock);
-		for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
-		{
-			if (RI_FKey_trigger_type(triggers->triggers[i].tgfoid) != RI_TRIGGER_NONE)
-				shard_touch_object(RelationRelationId, declaring_table(triggers->triggers[i].tgconstraint));
-		}
-	}
-}
-
-/* Whether a trigger of this foreign key is disabled, on either table or on a partition */
-bool
-shard_has_disabled_check(Oid constraint)
-{
-	Relation	catalog = table_open(TriggerRelationId, AccessShareLock);
-	bool		found = false;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
-
-	ScanKeyInit(&key, Anum_pg_trigger_tgconstraint, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(constraint));
-	scan = systable_beginscan(catalog, TriggerConstraintIndexId, true, NULL, 1, &key);
-	while (!found && (row = systable_getnext(scan)) != NULL)
-	{
-		char		fires = ((Form_pg_trigger) GETSTRUCT(row))->tgenabled;
-
-		found = fires == TRIGGER_DISABLED || fires == TRIGGER_FIRES_ON_REPLICA;
-	}
-	systable_endscan(scan);
-	table_close(catalog, AccessShareLock);
-
-	catalog = table_open(ConstraintRelationId, AccessShareLock);
-	ScanKeyInit(&key, Anum_pg_constraint_conparentid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(constraint));
-	scan = systable_beginscan(catalog, ConstraintParentIndexId, true, NULL, 1, &key);
-	while (!found && (row = systable_getnext(scan)) != NULL)
-		found = shard_has_disabled_check(((Form_pg_constraint) GETSTRUCT(row))->oid);
-	systable_endscan(scan);
-	table_close(catalog, AccessShareLock);
-	return found;
-}

@@ -22,16 +22,12 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
-#include "sharding/shipping/shipping.h"
 
 #define NULL_GUARD_NAME		"Quorate_ConstraintTrigger_null"
 
 PG_FUNCTION_INFO_V1(quorate_sql_here_if_null);
 PG_FUNCTION_INFO_V1(quorate_sql_has_misplaced_nulls);
-PG_FUNCTION_INFO_V1(quorate_sql_deal_again);
 
 /* The hash is the lowest, so only a shard's first range can have it. */
 bool
@@ -123,13 +119,4 @@ quorate_sql_has_misplaced_nulls(PG_FUNCTION_ARGS)
 
 	table_close(table, NoLock);
 	PG_RETURN_BOOL(found);
-}
-
-/* (table): has the gateway deal its rows out again when the statement ends (ddl/relocation.c).  Returns false if it can't. */
-Datum
-quorate_sql_deal_again(PG_FUNCTION_ARGS)
-{
-	if (shard_may_relocate() && !shard_is_empty(PG_GETARG_OID(0)))
-		shard_claim_copies(PG_GETARG_OID(0));
-	PG_RETURN_BOOL(shard_may_relocate());
 }

@@ -31,7 +31,6 @@
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
 #include "miscadmin.h"
-#include "utils/guc.h"
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
@@ -45,18 +44,6 @@ is_validated(Oid constraint)
 	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
 
 	return row != NULL && ((Form_pg_constraint) GETSTRUCT(row))->convalidated;
-}
-
-/* A client has switched the checks off with session_replication_role. */
-bool
-shard_loads_as_replica(void)
-{
-	const char *applying;
-
-	if (likely(SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA) || shard_in_own_code)
-		return false;
-	applying = GetConfigOption("quorate_stream.applying", true, false);
-	return applying == NULL || strcmp(applying, "on") != 0;
 }
 
 /* The trigger of a link has found no parent.  If PostgreSQL's own check is on, the row has changed or gone since. */
@@ -74,16 +61,6 @@ shard_note_orphan(TriggerData *event, TupleTableSlot *row, const Reference *refe
 /*
  * ENABLE TRIGGER
  */
-
-/* The foreign key as it was declared.  PostgreSQL derives others from it for partitions. */
-Form_pg_constraint
-shard_declared_key(Oid constraint)
-{
-	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
-	Form_pg_constraint form = row != NULL ? (Form_pg_constraint) GETSTRUCT(row) : NULL;
-
-	return form != NULL && OidIsValid(form->conparentid) ? shard_declared_key(form->conparentid) : form;
-}
 
 /* Copies of the triggers of a table and its partitions */
 static List *

@@ -175,25 +175,6 @@ shard_settle_refusal(void (*prepare) (void))
 	shard_forget_refusal();
 }
 
-/*
- * Raises a refusal again if a function has caught it.  It is called when the
- * client's statement ends, and before a commit.
- */
-void
-shard_raise_caught_refusal(void)
-{
-	/* The function has gone on since the refusal. */
-	shard_settle_refusal(shard_take_back_traces);
-}
-
-/* A query has run or finished.  If it is the client's, raises a refusal again that a function has caught. */
-void
-shard_raise_refusal_of(QueryDesc *query)
-{
-	if (unlikely(shard_has_refusal()) && shard_is_clients_text(query->sourceText))
-		shard_raise_caught_refusal();
-}
-
 /* While the error of a query's run is being raised.  A parallel worker's own note of a refusal has ended with it. */
 void
 shard_note_workers_refusal(QueryDesc *query)

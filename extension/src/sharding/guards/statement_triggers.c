@@ -50,9 +50,8 @@
 #include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/planner/planner.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
 /* What a firing needs in order to be right.  Each includes the earlier ones. */

@@ -35,7 +35,6 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 

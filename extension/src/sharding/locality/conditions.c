@@ -38,10 +38,8 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
-#include "sharding/unique/unique.h"
 
 /* promises.c can check a look-up by an identifying column only if each alternative of an OR is one. */
 typedef enum LookUps

@@ -64,6 +64,7 @@ extern Whereabouts shard_locate_pins(List *values, QueryDesc *query, bool looks_
 extern bool shard_has_pin_by_id(List *values);
 extern void shard_note_called_query(PlannedStmt *plan);
 extern void shard_watch_pins(QueryPins *found, QueryDesc *query, bool looks_up_ids, bool may_change_context);
+extern TupleTableSlot *shard_read_transition_table(EphemeralNamedRelation table);
 
 /* tries.c */
 extern void shard_try_next_write(const char *words);
@@ -71,10 +72,8 @@ extern bool shard_is_try(QueryDesc *query);
 extern bool shard_misses_try(QueryDesc *query);
 
 /* promises.c */
-extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
 extern void shard_watch_keys(QueryDesc *query, int eflags);
 pg_noreturn extern void shard_refuse_promise(Reason reason, Oid table);
-extern int64 shard_hash_of_own_key(void);
 
 /* policies.c */
 extern void shard_watch_policies(QueryDesc *query);

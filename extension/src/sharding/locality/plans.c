@@ -22,7 +22,6 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 

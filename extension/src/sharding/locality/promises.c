@@ -33,11 +33,11 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 /* What a filter says about the keys of its rows */
 typedef enum Keys
@@ -69,36 +69,6 @@ typedef struct Watch
 	bool		must_find;
 	bool		has_begun;
 } Watch;
-
-/* Of the key that the innermost declared function or trigger runs for */
-static int64 own_hash = ANY_KEY_HERE;
-
-/* Returns the hash of the key that the innermost declared function or trigger runs for, or ANY_KEY_HERE. */
-int64
-shard_hash_of_own_key(void)
-{
-	return own_hash;
-}
-
-/* Makes the call, and lets it run for the key with this hash. */
-Datum
-shard_call_for_key(FunctionCallInfo fcinfo, int64 hash)
-{
-	int64		outer = own_hash;
-	volatile Datum result = (Datum) 0;
-
-	own_hash = hash;
-	PG_TRY();
-	{
-		result = FunctionCallInvoke(fcinfo);
-	}
-	PG_FINALLY();
-	{
-		own_hash = outer;
-	}
-	PG_END_TRY();
-	return result;
-}
 
 pg_noreturn static void
 refuse_helper(Oid table, const char *detail)

@@ -40,15 +40,12 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
+#include "utils/tuplestore.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
 #include "sharding/locality/locality.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
-#include "sharding/unique/unique.h"
 
 /* The tables to which this transaction's calls may have given new ids */
 static List *renumbered = NIL;
@@ -57,6 +54,15 @@ ENDS_WITH_TRANSACTION(renumbered);
 /*
  * Ids
  */
+
+/* Returns a slot for the table's rows, which tuplestore_gettupleslot() then gives from the first one. */
+TupleTableSlot *
+shard_read_transition_table(EphemeralNamedRelation table)
+{
+	tuplestore_select_read_pointer(table->reldata, tuplestore_alloc_read_pointer(table->reldata, EXEC_FLAG_REWIND));
+	tuplestore_rescan(table->reldata);
+	return MakeSingleTupleTableSlot(ENRMetadataGetTupDesc(&table->md), &TTSOpsMinimalTuple);
+}
 
 /* Other shards have run this query. */
 void

@@ -40,6 +40,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 
 /* The result columns of a piece, while they are collected */

@@ -49,7 +49,6 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 
 static const Place unknown = {SHARE_UNKNOWN};
@@ -100,30 +99,6 @@ shard_is_key_equality(Oid operator, Oid collation)
 			return OidIsValid(collation) && get_collation_isdeterministic(collation);
 		default:
 			return false;
-	}
-}
-
-/* These give the same number, or fail. */
-static bool
-casts_integer(Oid function)
-{
-	return function == F_INT2_INT4 || function == F_INT2_INT8 || function == F_INT4_INT2 ||
-		function == F_INT4_INT8 || function == F_INT8_INT2 || function == F_INT8_INT4;
-}
-
-Node *
-shard_without_casts(Node *node)
-{
-	for (;;)
-	{
-		if (IsA(node, RelabelType))
-			node = (Node *) ((RelabelType *) node)->arg;
-		else if (IsA(node, CoerceToDomain))
-			node = (Node *) ((CoerceToDomain *) node)->arg;
-		else if (IsA(node, FuncExpr) && casts_integer(((FuncExpr *) node)->funcid))
-			node = linitial(((FuncExpr *) node)->args);
-		else
-			return node;
 	}
 }
 
@@ -371,15 +346,6 @@ bool
 shard_can_call(Level *level, Oid function)
 {
 	return !needs_the_rest(function, level);
-}
-
-/* Only the ids of types are the same on all shards. */
-bool
-shard_is_object_id(Oid type)
-{
-	return type == OIDOID || type == REGCLASSOID || type == REGPROCOID || type == REGPROCEDUREOID ||
-		type == REGOPEROID || type == REGOPERATOROID || type == REGNAMESPACEOID || type == REGROLEOID ||
-		type == REGCOLLATIONOID;
 }
 
 static bool

@@ -130,8 +130,6 @@ typedef struct Substitute
 
 /* places.c */
 extern bool shard_is_key_equality(Oid operator, Oid collation);
-extern Node *shard_without_casts(Node *node);
-extern bool shard_is_object_id(Oid type);
 extern void shard_flatten_joins(Node *node, List **members, List **conditions);
 extern List *shard_conjuncts(Node *condition);
 extern List *shard_implied_conditions(List *equalities, List *facts);
@@ -149,7 +147,6 @@ extern bool shard_names_one_row(Query *query, int relation);
 extern bool shard_picks_rows(Query *query);
 
 /* split.c */
-extern bool shard_push_down;
 extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, bool is_cursor);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
 extern void shard_split_sources(Splitter *splitter, Query *query);
@@ -203,7 +200,6 @@ extern const Substitute *shard_substituted_by(Oid function);
 extern bool shard_is_id_function(Oid function);
 extern bool shard_tests_own_version(Node *node);
 extern bool shard_may_have_call(const char *text, bool is_sql);
-extern bool shard_must_not_inline(Oid function);
 
 /* stored_calls.c */
 extern bool shard_definition_takes_call(void);

@@ -43,9 +43,9 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/guards/null_keys.h"
+#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
-#include "sharding/unique/unique.h"
+#include "sharding/state/state.h"
 
 static bool share_values(Node *node, Splitter *splitter);
 

@@ -31,10 +31,10 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* A running COPY.  Both lists have a text for each default of its table. */

@@ -48,11 +48,10 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 /* Raise it when the same query gets other pieces: during an upgrade, shards run different code. */
 #define SPLIT_VERSION	2
-
-bool		shard_push_down = true;
 
 /* A piece that stands for some relations of one level */
 typedef struct Cut

@@ -18,10 +18,7 @@
  */
 #include "quorate.h"
 
-#include "access/htup_details.h"
 #include "access/sysattr.h"
-#include "access/xact.h"
-#include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "nodes/makefuncs.h"
@@ -34,7 +31,6 @@
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
@@ -375,36 +371,4 @@ shard_may_have_call(const char *text, bool is_sql)
 			return true;
 	}
 	return false;
-}
-
-static bool
-body_has_call(HeapTuple row)
-{
-	bool		is_sql;
-	Datum		tree = SysCacheGetAttr(PROCOID, row, Anum_pg_proc_prosqlbody, &is_sql);
-	char	   *body = TextDatumGetCString(is_sql ? SysCacheGetAttrNotNull(PROCOID, row, Anum_pg_proc_prosrc) : tree);
-	bool		found;
-
-	for (char *at = body; is_sql && *at != '\0'; at++)
-		*at = pg_ascii_tolower(*at);
-	found = shard_may_have_call(body, is_sql) || shard_may_need_stand_in(body, is_sql) ||
-		(!this_shard.is_home && strstr(body, is_sql ? "xmin" : ":varattno -2 ") != NULL);
-	pfree(body);
-	return found;
-}
-
-/* The planner inlines SQL functions after we have seen the query.  One that needs substitutes must get a plan of its own. */
-bool
-shard_must_not_inline(Oid function)
-{
-	HeapTuple	row;
-	bool		found = false;
-
-	if (likely(!shard_known) || function < FirstNormalObjectId || !IsTransactionState() ||
-		(row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function))) == NULL)
-		return false;
-	if (((Form_pg_proc) GETSTRUCT(row))->prolang == SQLlanguageId)
-		found = body_has_call(row);
-	ReleaseSysCache(row);
-	return found;
 }

@@ -22,15 +22,18 @@
 
 #include "access/parallel.h"
 #include "access/xact.h"
+#include "catalog/namespace.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
+#include "utils/varlena.h"
 
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 /* Each relayed row carries the first of these, so the names are short.  The others are left out if they have their default. */
 #define STATE_PREFIX		"quorate_ctx."
@@ -43,16 +46,6 @@
 
 /* A stack has the whole text of each enclosing statement, and each call carries it. */
 #define LONGEST_STACK_BYTES	4096
-
-/* While statement_timestamp() is that of another shard: its own value.  Otherwise 0. */
-TimestampTz shard_request_time = 0;
-
-/* When this backend got its present request.  It tells one request from the next, also inside another context. */
-TimestampTz
-quorate_request_time(void)
-{
-	return shard_request_time != 0 ? shard_request_time : GetCurrentStatementStartTimestamp();
-}
 
 /* PostgreSQL's function for this asserts that a parallel worker calls it, so we pose as one for a moment. */
 void
@@ -393,4 +386,33 @@ shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 		shard_request_time = outer_request_time;
 	}
 	PG_END_TRY();
+}
+
+/*
+ * The caller's shard has written the statement's text, and has left out each schema that
+ * it didn't need there.  It doesn't see this backend's temporary objects.  If one of them
+ * took the place of a table, the session's own triggers or views would run with the
+ * caller's role.  The new path holds until AtEOXact_GUC().
+ */
+void
+shard_search_temporary_last(void)
+{
+	Oid			own_schema;
+	Oid			toast_schema;
+	List	   *schemas;
+	StringInfoData path;
+
+	GetTempNamespaceState(&own_schema, &toast_schema);
+	if (!OidIsValid(own_schema))
+		return;
+	if (!SplitIdentifierString(pstrdup(namespace_search_path), ',', &schemas))
+		elog(ERROR, "invalid list syntax in \"search_path\"");
+	initStringInfo(&path);
+	foreach_ptr(char, schema, schemas)
+	{
+		if (strcmp(schema, "pg_temp") != 0 && get_namespace_oid(schema, true) != own_schema)
+			appendStringInfo(&path, "%s, ", quote_identifier(schema));
+	}
+	appendStringInfoString(&path, "pg_temp");
+	(void) set_config_option("search_path", path.data, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 }

@@ -36,11 +36,9 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 
-#include "sharding/calls/calls.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
-#include "sharding/transaction/transaction.h"
 
 /*
  * To save messages, a condition is added to one of the last few errands, as long
@@ -61,14 +59,6 @@ typedef struct Errand
 static MemoryContext memory = NULL;
 static List *errands = NIL;
 SHORTENED_BY_ROLLBACK(errands, Errand, NULL);
-
-/* Sends a report to the gateway, if the session has one. */
-void
-shard_report(const char *text)
-{
-	if (shard_gateway_map[0] != '\0')
-		ereport_on_channel(INFO, CHANNEL_REPORT, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text), errhidecontext(true)));
-}
 
 /*
  * Does this statement need errands?  It doesn't outside of a transaction block,
@@ -182,23 +172,4 @@ shard_flush_errands(void)
 		pfree(message);
 	}
 	shard_drop_errands();
-}
-
-/*
- * Sends the errands if "text" is the client's statement.  It is called when a
- * query has ended, or has returned the rows that were asked for.
- */
-void
-shard_send_errands(const char *text)
-{
-	bool		has_written = shard_everywhere && shard_writes_copies();
-
-	if (shard_has_last_values() && shard_is_clients_text(text))
-		shard_finish_last_values();
-	if (likely(!shard_has_errands() && !has_written && !shard_has_relays()) || !shard_is_clients_text(text))
-		return;
-	if (has_written)
-		shard_tell_changes();
-	shard_send_relays();
-	shard_flush_errands();
 }

@@ -35,6 +35,7 @@
 #include "utils/resowner.h"
 #include "utils/tuplestore.h"
 
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 
 enum

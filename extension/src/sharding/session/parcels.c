@@ -35,14 +35,14 @@
 #include "storage/proc.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
-#include "utils/guc.h"
-#include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
 /* These travel among the items of a parcel's context. */
@@ -64,33 +64,6 @@ static bool is_in_statement = false;
 /* The settings that the triggers of parcels were the first to change in that transaction.  Later parcels must see them. */
 static List *set_by_parcels = NIL;
 static LocalTransactionId set_in = InvalidLocalTransactionId;
-
-/* A text that is read back as this value, whatever the session's styles */
-char *
-shard_exact_text(Datum value, Oid type)
-{
-	int			level = NewGUCNestLevel();
-	Oid			output;
-	bool		is_varlena;
-	char	   *text;
-
-	(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	if (DateStyle != USE_ISO_DATES)
-		(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	getTypeOutputInfo(type, &output, &is_varlena);
-	text = OidOutputFunctionCall(output, value);
-	AtEOXact_GUC(true, level);
-	return text;
-}
-
-char *
-shard_literal(Datum value, bool is_null, Oid type, bool with_type)
-{
-	char	   *text = is_null ? "NULL" : quote_literal_cstr(shard_exact_text(value, type));
-
-	return !with_type ? text :
-		psprintf("%s::%s", text, format_type_extended(type, -1, FORMAT_TYPE_TYPEMOD_GIVEN | FORMAT_TYPE_FORCE_QUALIFY));
-}
 
 void
 shard_add_field(StringInfo parcel, const char *text)

@@ -32,10 +32,11 @@
 #include "utils/ruleutils.h"
 #include "utils/syscache.h"
 
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
-#include "sharding/unique/unique.h"
 
 /* The scanner's first number for a token, which parser/scanner.h promises */
 #define IDENTIFIER	258

@@ -48,12 +48,11 @@
 #include "clients/clients.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
-
-PG_FUNCTION_INFO_V1(quorate_sql_notify);
 
 /* Parcels are joined up to this length. */
 #define MESSAGE_BYTES	65536
@@ -339,16 +338,6 @@ shard_confirm_relays(int64 count)
  * Notifications
  */
 
-/* A deferred trigger can't relay, but it can make a call.  Returns false if that isn't needed, or not possible. */
-bool
-shard_notify_by_call(const char *channel, const char *payload)
-{
-	return (!this_shard.is_home || shard_runs_for_key(true)) &&
-		shard_call_home(psprintf("SELECT pg_catalog.pg_notify(%s, %s), pg_catalog.pg_current_xact_id()" OWN_QUESTION,
-								 quote_literal_cstr(channel), quote_literal_cstr(payload != NULL ? payload : "")),
-						&(bool) {false});
-}
-
 /*
  * Sends a notification for a function or trigger.  A transaction that has notified
  * can't be prepared, so home must be the shard that decides its commit.  Assigning
@@ -379,17 +368,6 @@ shard_notify(const char *channel, const char *payload, bool (*by_call) (const ch
 		shard_add_field(&parcel, payload != NULL ? payload : "");
 		add_relay(&this_shard.home, &parcel);
 	}
-}
-
-/* The planner substitutes this function for a call of pg_notify() inside a function. */
-Datum
-quorate_sql_notify(PG_FUNCTION_ARGS)
-{
-	if (!is_shard())
-		return pg_notify(fcinfo);
-	shard_notify(PG_ARGISNULL(0) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(0)),
-				 PG_ARGISNULL(1) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(1)), shard_notify_by_call);
-	PG_RETURN_VOID();
 }
 
 /*

@@ -49,10 +49,8 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"

@@ -36,27 +36,20 @@
 #include "utils/tuplestore.h"
 
 #include "clients/clients.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-#include "sharding/transaction/transaction.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_transaction_settings);
 PG_FUNCTION_INFO_V1(quorate_sql_as_parameter);
 PG_FUNCTION_INFO_V1(quorate_sql_write_again);
-PG_FUNCTION_INFO_V1(quorate_sql_confirm);
 
 /*
  * The start time of the last statement for which "settings" was sent.  One notice
  * for each statement is enough.
  */
 static TimestampTz told_at = 0;
-
-void
-shard_tell_gateway(const char *what)
-{
-	if (shard_gateway_map[0] != '\0')
-		ereport_on_channel(INFO, CHANNEL_SESSION, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
-}
 
 /*
  * Tells the gateway that code may change settings.  The notice holds for the rest
@@ -216,27 +209,6 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 	}
 	FreeExecutorState(state);
 	return result;
-}
-
-/* See gateway/src/shards/transactions/transactions.ts.  It is no argument, because an older shard must overlook it. */
-#define NO_DEPENDENTS_MARK	"/* quorate: no write depends on its rows */"
-
-/*
- * Wait for the WAL that reserves the sequence values of this transaction, as its
- * commit would.  Another shard may commit rows with them first.
- */
-Datum
-quorate_sql_confirm(PG_FUNCTION_ARGS)
-{
-	bool		has_dependents = debug_query_string == NULL || strstr(debug_query_string, NO_DEPENDENTS_MARK) == NULL;
-
-	if (has_dependents)
-		shard_confirm_causes();
-	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
-		XLogFlushCommit(QuorumSeenLSN);
-	shard_confirm_reads();
-	shard_tell_clock(has_dependents);
-	PG_RETURN_VOID();
 }
 
 /*

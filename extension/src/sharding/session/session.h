@@ -22,6 +22,7 @@
 
 #include "quorate.h"
 
+#include "commands/trigger.h"
 #include "executor/execdesc.h"
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
@@ -29,36 +30,11 @@
 struct config_generic;
 union config_var_val;
 
-/* See ask() in gateway/src/shards/connections/shard-session.ts */
-#define OWN_QUESTION		"/* gateway */"
-
-/* Of one statement.  See gateway/src/shards/transactions/reports.ts. */
-#define MAX_ERRAND_BYTES	(32 * 1024 * 1024)
-
 #define PARCEL_NOTIFY		'N'
 #define PARCEL_INSERT		'I'
 #define PARCEL_STATEMENT	'S'
 #define PARCEL_HELD			'H'
 #define PARCEL_ROWS			'R'
-
-/* "quorate.nested": who may read sharded tables */
-typedef enum Nested
-{
-	NESTED_ALLOW,				/* the client's statement and its functions */
-	NESTED_DECLARED,			/* the statement, and declared functions */
-	NESTED_REFUSE,				/* only the statement */
-	NESTED_NONE,				/* neither */
-	NESTED_SAME,				/* neither, but functions may write reference tables */
-} Nested;
-
-/* "quorate.snapshot" */
-typedef enum ShardSnapshot
-{
-	SHARD_SNAPSHOT_SHARED,
-	SHARD_SNAPSHOT_LOCAL,
-	SHARD_SNAPSHOT_ALWAYS,
-	SHARD_SNAPSHOT_STRICT,
-} ShardSnapshot;
 
 typedef enum Phase
 {
@@ -122,20 +98,19 @@ typedef enum ContextChange
 	CHANGE_ANY = 15,
 } ContextChange;
 
+/* How the names of prepared branches begin, see lib/sharding/src/resolve.ts */
+#define BRANCH_PREFIX		"quorate:"
+
+static inline bool
+is_branch_name(const char *gid)
+{
+	return strncmp(gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) == 0;
+}
+
+#define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
+
 /* settings.c */
-extern char *shard_gateway_map;
-extern int	shard_nested;
-extern bool shard_everywhere;
-extern int	shard_snapshot;
-extern char *shard_stamp_order;
-extern int	shard_next_oid;
-extern int	shard_block_timeout_ms;
-extern bool shard_in_top_level_set;
-extern char *shard_gateway_key_hash;
-extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
-extern bool shard_is_trusted(void);
-extern bool shard_is_gateways_session(void);
 extern bool shard_is_spread(void);
 extern bool shard_superuser_asks(void);
 extern void shard_set_branch(const char *name);
@@ -146,7 +121,6 @@ extern Size shard_branches_size(void);
 extern void shard_attach_branches(void);
 
 /* session.c */
-extern void shard_tell_gateway(const char *what);
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
@@ -163,14 +137,16 @@ extern List *shard_add_stack(List *items);
 extern List *shard_initial_settings(void);
 extern int	shard_changes_since(Context *earlier);
 extern void shard_run_in_context(Context *context, void (*run) (void *), void *argument);
-extern TimestampTz shard_request_time;
+extern void shard_search_temporary_last(void);
 
 /* errands.c */
-extern void shard_report(const char *text);
+
+/* Of one statement.  See gateway/src/shards/transactions/reports.ts. */
+#define MAX_ERRAND_BYTES	(32 * 1024 * 1024)
+
 extern bool shard_takes_errands(void);
 extern void shard_add_lock_errand(const char *table, const char *condition, const char *clause);
 extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
-extern void shard_send_errands(const char *text);
 extern List *shard_errands_between(SubTransactionId from, SubTransactionId before);
 extern void shard_drop_errands(void);
 extern bool shard_has_errands(void);
@@ -178,7 +154,6 @@ extern void shard_flush_errands(void);
 
 /* relays.c */
 extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
-extern bool shard_notify_by_call(const char *channel, const char *payload);
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
 extern bool shard_is_starting_relay(void);
 extern void shard_check_original(FmgrInfo *call, Oid original);
@@ -226,7 +201,6 @@ extern HTAB *shard_new_written_rows(MemoryContext memory);
 extern bool shard_find_written_row(HTAB *rows, Oid table, ItemPointer place, int64 *number);
 extern void shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number);
 extern struct CopyFromStateData *shard_reading_copy(void);
-extern void shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument);
 
 /* relayed_conflicts.c */
 extern bool shard_can_relay_conflicts(QueryDesc *query);
@@ -237,8 +211,6 @@ extern char *shard_conflict_target(Oid table, const char *name);
 /* parcels.c */
 typedef void (*ReceiveRows) (const char *source, int offset, int length, const char *deleted_at, const char *base64);
 
-extern char *shard_exact_text(Datum value, Oid type);
-extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 extern void shard_begin_parcel(StringInfo parcel, char kind);
 extern void shard_require_all_rows(StringInfo parcel);
 extern void shard_add_trigger_depth(StringInfo parcel);

@@ -32,15 +32,11 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
-#include "sharding/transaction/transaction.h"
-#include "sharding/unique/unique.h"
+#include "sharding/state/state.h"
 
-PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
 PG_FUNCTION_INFO_V1(quorate_sql_superuser_asks);
 
 typedef struct Branch
@@ -66,17 +62,6 @@ static const struct config_enum_entry snapshot_choices[] = {
 	{"strict", SHARD_SNAPSHOT_STRICT, false},
 	{NULL, 0, false}
 };
-
-char	   *shard_gateway_map = NULL;
-int			shard_nested = NESTED_ALLOW;
-bool		shard_everywhere = false;
-int			shard_snapshot = SHARD_SNAPSHOT_SHARED;
-char	   *shard_stamp_order = NULL;
-int			shard_next_oid = 0;
-int			shard_block_timeout_ms = 5000;
-char	   *shard_gateway_key_hash = NULL;
-bool		shard_in_top_level_set = false;
-bool		shard_has_shown_key = false;
 
 static char *gateway_key = NULL;
 static char *now_text = NULL;
@@ -104,19 +89,6 @@ check_gateway_key(char **newval, void **extra, GucSource source)
 	}
 	(*newval)[0] = '\0';
 	return true;
-}
-
-/* The session may give the orders of a gateway. */
-bool
-shard_is_trusted(void)
-{
-	return shard_has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
-}
-
-bool
-shard_is_gateways_session(void)
-{
-	return shard_is_trusted() && shard_gateway_map[0] != '\0';
 }
 
 /* The gateway's transaction has reached a second shard. */
@@ -342,16 +314,6 @@ shard_branch_of(int pid)
 			return pstrdup(NameStr(branch.name));
 	}
 	return NULL;
-}
-
-Datum
-quorate_sql_branch_of(PG_FUNCTION_ARGS)
-{
-	char	   *name = shard_name_of_backend(PG_GETARG_INT32(0));
-
-	if (name == NULL)
-		PG_RETURN_NULL();
-	PG_RETURN_TEXT_P(cstring_to_text(name));
 }
 
 Size

@@ -21,35 +21,11 @@
  */
 #include "quorate.h"
 
-#include "access/xact.h"
 #include "commands/copyfrom_internal.h"
-#include "executor/executor.h"
-#include "nodes/makefuncs.h"
 #include "port/pg_bitutils.h"
-#include "utils/builtins.h"
-#include "utils/lsyscache.h"
 #include "utils/memutils.h"
-#include "utils/rel.h"
-#include "utils/syscache.h"
 
-#include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
-
-PG_FUNCTION_INFO_V1(quorate_sql_watch_copied_row);
-
-typedef struct Copy
-{
-	Oid			table;
-	HTAB	   *rows;			/* of WrittenBlock.  The rows are numbered by their lines. */
-	bool		keeps_order;
-	ModifyTableState *write;	/* these three are of the row that is being written */
-	TupleTableSlot *slot;
-	int64		line;
-} Copy;
-
-/* The innermost COPY that is being watched, or NULL */
-static Copy *copying = NULL;
 
 HTAB *
 shard_new_written_rows(MemoryContext memory)
@@ -157,91 +133,4 @@ shard_reading_copy(void)
 			return each->arg;
 	}
 	return NULL;
-}
-
-/* It is also called when the memory of a failed COPY is freed. */
-static void
-end_copied_row(void *copy)
-{
-	if (copy != copying || !IsTransactionState())
-		return;
-	shard_remember_written_row(copying->rows, copying->write, copying->slot, copying->line);
-}
-
-/* Always true.  It does nothing outside of a COPY that we watch. */
-Datum
-quorate_sql_watch_copied_row(PG_FUNCTION_ARGS)
-{
-	CopyFromState state = copying != NULL ? shard_reading_copy() : NULL;
-	MemoryContextCallback *ends;
-	ExprContext *row;
-
-	if (state == NULL || state->qualexpr == NULL || RelationGetRelid(state->rel) != copying->table)
-		PG_RETURN_BOOL(true);
-	row = GetPerTupleExprContext(state->qualexpr->parent->state);
-	if (CurrentMemoryContext != row->ecxt_per_tuple_memory)
-		PG_RETURN_BOOL(true);
-	copying->write = (ModifyTableState *) state->qualexpr->parent;
-	copying->slot = row->ecxt_scantuple;
-	copying->line = state->cur_lineno;
-	ends = MemoryContextAlloc(row->ecxt_per_tuple_memory, sizeof(MemoryContextCallback));
-	*ends = (MemoryContextCallback) {end_copied_row, copying};
-	MemoryContextRegisterResetCallback(row->ecxt_per_tuple_memory, ends);
-	if (copying->keeps_order)
-		shard_note_copied_line(copying->line);
-	PG_RETURN_BOOL(true);
-}
-
-/* Version 1.1 of the extension's SQL lacks the function. */
-static bool
-can_watch_copies(void)
-{
-	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("watch_copied_row"),
-								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
-}
-
-static PlannedStmt *
-with_watch(PlannedStmt *given)
-{
-	PlannedStmt *own = copyObject(given);
-	CopyStmt   *copy = castNode(CopyStmt, own->utilityStmt);
-	Node	   *call = (Node *) makeFuncCall(list_make2(makeString(get_namespace_name(this_shard.schema)), makeString("watch_copied_row")),
-											 NIL, COERCE_EXPLICIT_CALL, -1);
-
-	copy->whereClause = copy->whereClause == NULL ? call : (Node *) makeBoolExpr(AND_EXPR, list_make2(call, copy->whereClause), -1);
-	return own;
-}
-
-/* Runs a COPY FROM by calling "run".  If somebody needs to know its rows, it first replaces the statement. */
-void
-shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument)
-{
-	Copy		own = {table,.keeps_order = shard_needs_order_of_copy(table, text)};
-	bool		checks_links = shard_needs_copied_rows(table);
-	Copy	   *outer = copying;
-	MemoryContext memory;
-
-	if ((!own.keeps_order && !checks_links) || !can_watch_copies())
-	{
-		run(argument);
-		return;
-	}
-	*statement = with_watch(*statement);
-	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
-	own.rows = shard_new_written_rows(memory);
-	copying = &own;
-	PG_TRY();
-	{
-		if (own.keeps_order)
-			shard_watch_order_of_copy(table, own.rows, memory);
-		run(argument);
-		if (checks_links)
-			shard_look_at_written_rows(own.rows);
-	}
-	PG_FINALLY();
-	{
-		copying = outer;
-		MemoryContextDelete(memory);
-	}
-	PG_END_TRY();
 }

@@ -19,11 +19,9 @@
 #include "quorate.h"
 
 #include "access/htup_details.h"
-#include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
 #include "catalog/pg_constraint.h"
-#include "catalog/pg_inherits.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "utils/builtins.h"
@@ -34,7 +32,7 @@
 #include "utils/syscache.h"
 #include "utils/tuplestore.h"
 
-#include "sharding/guards/guards.h"
+#include "sharding/catalog/catalog.h"
 #include "sharding/shipping/shipping.h"
 
 /* The query for the children of some parents, whose values it reads from the relation "parents" */
@@ -44,57 +42,6 @@ typedef struct Search
 	StringInfoData sql;
 	EphemeralNamedRelationData parents;
 } Search;
-
-bool
-shard_is_link_trigger(const Trigger *trigger, const char *role)
-{
-	return trigger->tgisinternal && trigger->tgnargs == LINK_ARGUMENTS && strcmp(trigger->tgargs[LINK_ROLE], role) == 0;
-}
-
-static List *
-add_referrers(List *referrers, Oid table, Oid declared)
-{
-	Relation	child = table_open(table, AccessShareLock);
-	TriggerDesc *triggers = CopyTriggerDesc(child->trigdesc);
-
-	table_close(child, NoLock);
-	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
-	{
-		Trigger    *trigger = &triggers->triggers[i];
-		bool		follows = shard_is_link_trigger(trigger, "follower");
-		Referrer   *referrer;
-
-		if (!TRIGGER_FOR_INSERT(trigger->tgtype) || !(follows || shard_is_link_trigger(trigger, "child")) ||
-			shard_declared_key(trigger->tgconstraint)->oid != declared)
-			continue;
-		referrer = palloc_object(Referrer);
-		*referrer = (Referrer) {table, trigger->tgconstraint, follows};
-		referrers = follows ? lcons(referrer, referrers) : lappend(referrers, referrer);
-	}
-	return referrers;
-}
-
-/* Those that follow come first, so that their rows aren't locked for a link before they are deleted. */
-List *
-shard_referrers_of(Relation parent)
-{
-	TriggerDesc *triggers = CopyTriggerDesc(parent->trigdesc);
-	List	   *referrers = NIL;
-
-	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
-	{
-		Trigger    *action = &triggers->triggers[i];
-		Form_pg_constraint key;
-
-		if (RI_FKey_trigger_type(action->tgfoid) != RI_TRIGGER_PK || !TRIGGER_FOR_DELETE(action->tgtype))
-			continue;
-		key = shard_declared_key(action->tgconstraint);
-		foreach_oid(table, get_rel_relkind(key->conrelid) == RELKIND_PARTITIONED_TABLE ?
-					find_all_inheritors(key->conrelid, AccessShareLock, NULL) : list_make1_oid(key->conrelid))
-			referrers = add_referrers(referrers, table, key->oid);
-	}
-	return referrers;
-}
 
 static void
 store_parents(Search *search, Relation parent, List *parents, AttrNumber *referenced)

@@ -42,7 +42,6 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
 

@@ -38,6 +38,7 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
@@ -78,7 +79,6 @@ typedef struct Start
 
 static Outbox *innermost = NULL;
 ENDS_WITH_TRANSACTION(innermost);
-static LocalTransactionId shipped_in = InvalidLocalTransactionId;
 
 /* A deferred trigger runs during a COMMIT or a gateway's order, after which the gateway delivers nothing. */
 bool
@@ -88,18 +88,6 @@ shard_can_ship(void)
 
 	return shard_gateway_has_calls() && shard_nested != NESTED_ALLOW &&
 		running != CMDTAG_COMMIT && running != CMDTAG_SET && running != CMDTAG_SET_CONSTRAINTS;
-}
-
-bool
-shard_has_shipped_rows(void)
-{
-	return shipped_in == MyProc->vxid.lxid;
-}
-
-void
-shard_note_shipped_rows(void)
-{
-	shipped_in = MyProc->vxid.lxid;
 }
 
 /*

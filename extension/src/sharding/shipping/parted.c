@@ -30,9 +30,9 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
-#include "sharding/far/far.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 

@@ -29,6 +29,8 @@
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
 
+#include "sharding/catalog/catalog.h"
+
 /*
  * For code outside of this folder
  */
@@ -47,19 +49,12 @@ extern bool shard_ship_early(List *tables, Snapshot snapshot);
 /* Makes this started write fail if it gives a row the key of another shard. */
 extern void shard_require_rows_to_stay(EState *state);
 
-/* Has this version of a row been shipped?  Its checks then run where it has arrived. */
-extern bool shard_has_left(Relation table, TupleTableSlot *row);
-
-/* Have rows left this shard or arrived here in this transaction?  A declaration then no longer shows where a row is. */
-extern bool shard_has_shipped_rows(void);
-
 /* May they have left the rows that they are linked to on another shard? */
 extern bool shard_may_have_parted_rows(void);
 
 /* Can the running statement send rows to another shard? */
 extern bool shard_can_ship(void);
 
-extern bool shard_is_link_trigger(const Trigger *trigger, const char *role);
 extern void shard_watch_new_keys(EState *state);
 extern void shard_pack_changed_rows(QueryDesc *query);
 extern void shard_check_chosen_key(TriggerData *event, HeapTuple result);
@@ -93,25 +88,15 @@ typedef struct ChangedRows
 	RTEPermissionInfo *target;	/* the table whose policies apply to rows that owe them */
 } ChangedRows;
 
-/* A table or partition whose rows refer to a parent by a foreign key that lacks the keys */
-typedef struct Referrer
-{
-	Oid			table;
-	Oid			constraint;
-	bool		follows;		/* otherwise the foreign key is a link */
-} Referrer;
-
 /* departure.c */
 extern void shard_pack_rows(List *changes);
 extern TupleDesc shard_stored_columns(Relation table, AttrNumber **numbers);
 extern bool shard_fetch_latest(Relation table, ItemPointerData place, TupleTableSlot *row);
 
 /* children.c */
-extern List *shard_referrers_of(Relation parent);
 extern List *shard_take_children(Relation parent, List *parents, Relation child, Referrer *referrer);
 
 /* outbox.c */
-extern void shard_note_shipped_rows(void);
 extern char *shard_of_hash(int64 hash);
 extern List *shard_find_parents_elsewhere(Relation child, List *values);
 extern StringInfo shard_shipment_for(const char *shard, Relation table);
@@ -136,5 +121,6 @@ extern void *shard_copy_linked_row(void *row);
 extern void shard_remember_parted_rows(List *rows);
 extern void shard_check_parted_rows(QueueChild queue);
 extern void shard_queue_parted_rows(QueueChild queue);
+extern bool shard_is_told_of_parted_rows(void);
 
 #endif							/* QUORATE_SHARDING_SHIPPING_H */

@@ -35,11 +35,9 @@
 #include "utils/datum.h"
 #include "utils/rel.h"
 #include "utils/rls.h"
-#include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
 #include "sharding/shipping/shipping.h"
 
 /* A table that a query writes.  It is in the list "watches" from its first changed row on. */
@@ -78,13 +76,6 @@ static dlist_head watches = DLIST_STATIC_INIT(watches);
 static dlist_head joiners = DLIST_STATIC_INIT(joiners);
 
 static void check_may_leave(Relation table, TupleTableSlot *row, EState *writer);
-
-bool
-shard_has_left(Relation table, TupleTableSlot *row)
-{
-	return TTS_IS_BUFFERTUPLE(row) && HeapTupleHeaderIndicatesMovedPartitions(((BufferHeapTupleTableSlot *) row)->base.tuple->t_data) &&
-		!table_tuple_satisfies_snapshot(table, row, SnapshotSelf);
-}
 
 static void
 end_watch(void *watch)

@@ -13,6 +13,8 @@
  *
  *	lifetimes.c	Variables that end with the transaction, or belong to the running statement.
  *	overrides.c	Give a variable another value while one of PostgreSQL's hooks runs.
+ *	statement.c	What the running statement is.
+ *	setting_values.c	The values of the settings that several features read.
  *
  *-------------------------------------------------------------------------
  */
@@ -21,7 +23,17 @@
 
 #include "quorate.h"
 
+#include "executor/execdesc.h"
 #include "nodes/pg_list.h"
+#include "utils/portal.h"
+
+/* How the comment begins, see gateway/src/shards/execution/gather.ts */
+#define REST_MARK	"\n/* quorate: the rest "
+
+/* See ask() in gateway/src/shards/connections/shard-session.ts */
+#define OWN_QUESTION		"/* gateway */"
+
+#define PIECES_CALL		"SELECT quorate.pieces()"
 
 /* lifetimes.c */
 typedef enum Lifetime
@@ -110,5 +122,76 @@ extern void shard_save_variable(void *variable, size_t size);
 extern void shard_restore_variable(void *variable);
 extern int	shard_count_overrides(void);
 extern void shard_undo_overrides(int remaining);
+
+/* statement.c */
+#define MAX_WRITTEN_TABLES	8
+
+/* The tables that the client's statement writes.  A count above the maximum means that they aren't known. */
+typedef struct WrittenTables
+{
+	int			count;
+	Oid			tables[MAX_WRITTEN_TABLES];
+} WrittenTables;
+
+extern WrittenTables shard_written_tables;
+extern const char *shard_executed_text;
+extern bool shard_is_clients_text(const char *text);
+extern QueryDesc *shard_running_query;
+extern void shard_note_running_query(QueryDesc *query);
+extern TimestampTz shard_request_time;
+extern bool shard_is_in_call;
+extern bool shard_is_rest(const char *text);
+extern bool shard_is_serving(void);
+extern bool shard_is_serving_signed(void);
+extern bool shard_is_unnamed_portal(Portal portal);
+extern void shard_begin_serving(Portal *unnamed_portal, bool is_signed);
+extern bool shard_is_in_definition(void);
+extern struct Definition *shard_definition;
+extern bool shard_is_proven_local(QueryDesc *query);
+extern QueryDesc *shard_proven_local;
+/* Have rows left this shard or arrived here in this transaction?  A declaration then no longer shows where a row is. */
+extern bool shard_has_shipped_rows(void);
+extern void shard_note_shipped_rows(void);
+
+/* setting_values.c */
+
+/* "quorate.nested": who may read sharded tables */
+typedef enum Nested
+{
+	NESTED_ALLOW,				/* the client's statement and its functions */
+	NESTED_DECLARED,			/* the statement, and declared functions */
+	NESTED_REFUSE,				/* only the statement */
+	NESTED_NONE,				/* neither */
+	NESTED_SAME,				/* neither, but functions may write reference tables */
+} Nested;
+
+/* "quorate.snapshot" */
+typedef enum ShardSnapshot
+{
+	SHARD_SNAPSHOT_SHARED,
+	SHARD_SNAPSHOT_LOCAL,
+	SHARD_SNAPSHOT_ALWAYS,
+	SHARD_SNAPSHOT_STRICT,
+} ShardSnapshot;
+
+extern char *shard_gateway_map;
+extern int	shard_nested;
+extern bool shard_everywhere;
+extern int	shard_snapshot;
+extern char *shard_stamp_order;
+extern int	shard_next_oid;
+extern int	shard_block_timeout_ms;
+extern bool shard_in_top_level_set;
+extern char *shard_gateway_key_hash;
+extern bool shard_has_shown_key;
+extern bool shard_is_trusted(void);
+extern bool shard_is_gateways_session(void);
+extern bool shard_has_gateway(void);
+extern bool shard_push_down;
+extern bool shard_gathers_in_functions;
+extern bool shard_orders_commits;
+extern int	shard_staged_limit_kb;
+extern bool shard_calls_enabled;
+extern bool shard_as_plain;		/* see sharding/ddl/twin.c */
 
 #endif							/* QUORATE_SHARDING_STATE_H */

@@ -50,7 +50,6 @@
 #include "utils/wait_event.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"

@@ -40,7 +40,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"

@@ -25,17 +25,23 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "catalog/pg_class.h"
 #include "executor/executor.h"
+#include "replication/quorum.h"
 #include "tcop/pquery.h"
+#include "tcop/tcopprot.h"
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
-bool		shard_orders_commits = false;
+/* See gateway/src/shards/transactions/transactions.ts.  It is no argument, because an older shard must overlook it. */
+#define NO_DEPENDENTS_MARK	"/* quorate: no write depends on its rows */"
+
+PG_FUNCTION_INFO_V1(quorate_sql_confirm);
 
 /* A rollback to a savepoint doesn't reset this, because the client keeps what it has learned. */
 static bool has_read_elsewhere = false;
@@ -98,4 +104,22 @@ shard_note_ordered_write(List *permissions)
 				shard_note_read_everywhere();
 		}
 	}
+}
+
+/*
+ * Wait for the WAL that reserves the sequence values of this transaction, as its
+ * commit would.  Another shard may commit rows with them first.
+ */
+Datum
+quorate_sql_confirm(PG_FUNCTION_ARGS)
+{
+	bool		has_dependents = debug_query_string == NULL || strstr(debug_query_string, NO_DEPENDENTS_MARK) == NULL;
+
+	if (has_dependents)
+		shard_confirm_causes();
+	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
+		XLogFlushCommit(QuorumSeenLSN);
+	shard_confirm_reads();
+	shard_tell_clock(has_dependents);
+	PG_RETURN_VOID();
 }

@@ -35,7 +35,8 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"

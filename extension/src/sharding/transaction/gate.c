@@ -51,7 +51,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_close_gate);

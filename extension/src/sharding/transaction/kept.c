@@ -28,10 +28,9 @@
 #include "utils/snapmgr.h"
 
 #include "clients/clients.h"
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"

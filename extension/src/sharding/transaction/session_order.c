@@ -46,8 +46,8 @@
 #include "utils/timestamp.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/session/session.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 

@@ -29,9 +29,8 @@
 #include "utils/timestamp.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"

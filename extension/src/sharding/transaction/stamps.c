@@ -54,7 +54,6 @@
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "catalog/pg_class.h"
-#include "commands/trigger.h"
 #include "executor/executor.h"
 #include "libpq/pqformat.h"
 #include "libpq/protocol.h"
@@ -70,14 +69,9 @@
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
 
-#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
-#include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
-#include "sharding/locality/locality.h"
 #include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
@@ -817,33 +811,6 @@ shard_begin_copy_to(Oid relation)
  * ------------------------------------------------------------------------
  */
 
-static void
-fire_with_calls(void)
-{
-	AfterTriggerFireDeferred();
-	shard_queue_parted_rows(shard_queue_child);
-}
-
-/*
- * Unlike after SET CONSTRAINTS, what the triggers write is checked after them.
- * PostgreSQL recycles the events, so no subtransaction may bring them back.
- */
-static void
-fire_deferred(bool may_call)
-{
-	if (IsSubTransaction())
-		elog(ERROR, "cannot run deferred triggers in a subtransaction");
-	if (may_call)
-	{
-		shard_fire_before_commit(fire_with_calls);
-		return;
-	}
-	AfterTriggerFireDeferred();
-	shard_reserve_deleted_parents();
-	shard_raise_caught_refusal();
-	shard_tell_copies();
-}
-
 /* Returns the order's stamp. */
 static int64
 begin_order(const char *argument)
@@ -878,40 +845,6 @@ shard_run_stamp_order(const char *order)
 	else
 		return false;
 	return true;
-}
-
-/* Runs the order that a top-level SET has put into "quorate.stamp".  The setting's check has made sure that a gateway has sent it. */
-void
-shard_run_order(const char *order)
-{
-	const char *space = strchr(order, ' ');
-	int64		number;
-
-	if (strncmp(order, "relay ", 6) == 0)
-	{
-		shard_open_parcels(space + 1, shard_receive_rows);
-		return;
-	}
-	if (strncmp(order, "try ", 4) == 0)
-	{
-		shard_try_next_write(space + 1);
-		return;
-	}
-	if (shard_run_stamp_order(order))
-		return;
-	number = shard_parse_stamp(space != NULL ? space + 1 : "");
-	if (strncmp(order, "fire ", 5) == 0)
-		fire_deferred(number == 1);
-	else if (strncmp(order, "relayed ", 8) == 0)
-		shard_confirm_relays(number);
-	else if (strncmp(order, "lead ", 5) == 0)
-		shard_lead_next_write();
-	else if (strncmp(order, "turn ", 5) == 0 && number <= TURN_LAST)
-		shard_take_turn((TurnKind) number);
-	else if (strncmp(order, "block ", 6) == 0)
-		shard_lead_next_block();
-	else
-		elog(ERROR, "unknown order \"%s\"", order);
 }
 
 /* A DEFERRABLE transaction is promised that it never fails, which the rules for several shards can't keep. */

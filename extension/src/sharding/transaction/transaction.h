@@ -30,17 +30,7 @@
 #include "access/xact.h"
 #include "datatype/timestamp.h"
 #include "executor/execdesc.h"
-
-/* How the names of prepared branches begin, see lib/sharding/src/resolve.ts */
-#define BRANCH_PREFIX		"quorate:"
-
-static inline bool
-is_branch_name(const char *gid)
-{
-	return strncmp(gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) == 0;
-}
-
-#define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
+#include "nodes/parsenodes.h"
 
 /* Which snapshot a function's query wants.  The other shards get it as the setting KEEPING_NAME. */
 typedef enum Keeping
@@ -64,7 +54,6 @@ typedef struct HeldSnapshot
 } HeldSnapshot;
 
 /* causes.c */
-extern bool shard_orders_commits;
 extern void shard_note_read_elsewhere(void);
 extern void shard_note_read_everywhere(void);
 extern void shard_confirm_causes(void);
@@ -103,7 +92,6 @@ extern void shard_end_stamp(XactEvent event);
 extern void shard_undo_held_snapshot(SubTransactionId ending);
 extern int64 shard_parse_stamp(const char *text);
 extern bool shard_run_stamp_order(const char *order);
-extern void shard_run_order(const char *order);
 
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
@@ -158,6 +146,7 @@ extern void shard_note_freer(TransactionId xid);
 extern bool shard_shows_more_freers(Snapshot newer, Snapshot older);
 extern bool shard_shows_more_causes(Snapshot newer, Snapshot older);
 extern void shard_note_function_read(void);
+extern void shard_await_prepared_parts(void);
 
 /* awaited.c */
 extern TimestampTz shard_snapshot_time(void);

@@ -21,8 +21,7 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 

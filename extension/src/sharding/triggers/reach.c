@@ -26,8 +26,7 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
-#include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
+#include "sharding/catalog/catalog.h"
 #include "sharding/triggers/triggers.h"
 
 #define ROW_EVENTS	(TRIGGER_TYPE_INSERT | TRIGGER_TYPE_UPDATE | TRIGGER_TYPE_DELETE)

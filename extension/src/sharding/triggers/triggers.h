@@ -87,8 +87,4 @@ extern void shard_note_action(QueryDesc *query);
 extern char *shard_fire_waiting(const char *turn, const char *checks);
 extern void shard_require_triggers_fired(void);
 
-/* In other folders */
-extern uint64 shard_relation_invalidations(void);	/* catalog/map.c */
-extern void shard_forget_written_by_call(void); /* calls/call.c */
-
 #endif							/* QUORATE_SHARDING_TRIGGERS_H */

@@ -51,7 +51,6 @@
 #include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/unique/unique.h"
 

@@ -60,10 +60,9 @@
 #include "utils/timestamp.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/ddl/ddl.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 #define LEAST_TOLD_PAGES	1024
@@ -207,6 +206,20 @@ check_rows(UniqueIndex *index, ReturnSetInfo *questions)
 	table_endscan(scan);
 	UnregisterSnapshot(snapshot);
 	table_close(table, NoLock);
+}
+
+/* At home.  It can't answer probes while it runs a block.  So it checks a new index last, against all other shards. */
+bool
+shard_checks_built_now(Oid relation)
+{
+	MemoryContext old;
+
+	if (shard_block == NULL || !shard_block->is_busy)
+		return shard_block != NULL;
+	old = MemoryContextSwitchTo(shard_block->memory);
+	shard_block->built = lappend_oid(shard_block->built, relation);
+	MemoryContextSwitchTo(old);
+	return false;
 }
 
 /* A definition has made this relation, or has made it valid. */

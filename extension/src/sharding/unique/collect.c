@@ -49,8 +49,6 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 

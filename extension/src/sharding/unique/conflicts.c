@@ -39,7 +39,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/guards/null_keys.h"
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 

@@ -47,7 +47,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/far/far.h"
 #include "sharding/unique/unique.h"
 
 typedef struct KnownTable
@@ -68,31 +67,6 @@ static void
 note_invalidation(Datum arg, Oid relation)
 {
 	invalidations++;
-}
-
-/* Version 1.0 of the extension's SQL refuses these indexes. */
-bool
-shard_has_probes(void)
-{
-	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("probe_postponed"),
-								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
-}
-
-/* Until AtEOXact_GUC(), texts and bytes of values are the same in all sessions. */
-int
-shard_use_plain_settings(void)
-{
-	static const char *const settings[][2] = {
-		{"extra_float_digits", "3"}, {"datestyle", "ISO, YMD"}, {"intervalstyle", "postgres"}, {"timezone", "GMT"},
-		{"standard_conforming_strings", "on"}, {"quote_all_identifiers", "off"}, {"bytea_output", "hex"},
-		{"lc_monetary", "C"}, {"client_encoding", "UTF8"},
-	};
-	int			level = NewGUCNestLevel();
-
-	RestrictSearchPath();
-	for (int i = 0; i < lengthof(settings); i++)
-		(void) set_config_option(settings[i][0], settings[i][1], PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	return level;
 }
 
 /*

@@ -29,7 +29,6 @@
 #define KEY_BYTES	16
 
 PG_FUNCTION_INFO_V1(quorate_sql_open_line);
-PG_FUNCTION_INFO_V1(quorate_sql_call_on_line);
 
 /* In hex.  Empty: no gateway has asked for it. */
 static char key[2 * KEY_BYTES + 1];
@@ -114,15 +113,4 @@ shard_call_on_line(const char *given_key, PGFunction routine, char *texts)
 	/* Each routine begins with shard_require_gateways_call(). */
 	has_key = true;
 	return DirectFunctionCall1(routine, array);
-}
-
-/* (key, routine, texts): calls that routine with the lines of "texts". */
-Datum
-quorate_sql_call_on_line(PG_FUNCTION_ARGS)
-{
-	char	   *name = text_to_cstring(PG_GETARG_TEXT_PP(1));
-	PGFunction	routine = strcmp(name, "probe") == 0 ? quorate_sql_probe :
-		strcmp(name, "answer_probes") == 0 ? quorate_sql_answer_probes : NULL;
-
-	return shard_call_on_line(text_to_cstring(PG_GETARG_TEXT_PP(0)), routine, text_to_cstring(PG_GETARG_TEXT_PP(2)));
 }

@@ -130,18 +130,6 @@ static struct
 	draws_hash *all;
 }			draws;
 
-bool
-shard_is_integer(Oid type)
-{
-	return type == INT2OID || type == INT4OID || type == INT8OID;
-}
-
-int64
-shard_integer_of(Datum value, Oid type)
-{
-	return type == INT2OID ? DatumGetInt16(value) : type == INT4OID ? DatumGetInt32(value) : DatumGetInt64(value);
-}
-
 /*
  * Draws
  */

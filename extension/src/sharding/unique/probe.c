@@ -61,6 +61,7 @@
 #define STALE_MS			30000
 
 PG_FUNCTION_INFO_V1(quorate_sql_probe_waits);
+PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
 
 /* Of a backend that probes */
 typedef struct Waiter
@@ -263,6 +264,16 @@ shard_name_of_backend(int pid)
 	if (branch != NULL)
 		return branch;
 	return find_waiter(pid, &waiter) && waiter.since != 0 ? pstrdup(NameStr(waiter.name)) : NULL;
+}
+
+Datum
+quorate_sql_branch_of(PG_FUNCTION_ARGS)
+{
+	char	   *name = shard_name_of_backend(PG_GETARG_INT32(0));
+
+	if (name == NULL)
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(name));
 }
 
 /* A name begins with the transaction's start, see gateway/src/shards/transactions/deadlocks.ts. */

@@ -63,11 +63,13 @@
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_probe);
+PG_FUNCTION_INFO_V1(quorate_sql_call_on_line);
 
 /* A group of the question */
 typedef struct Target
@@ -466,4 +468,15 @@ quorate_sql_probe(PG_FUNCTION_ARGS)
 	}
 	quorate_prove_leadership();
 	PG_RETURN_TEXT_P(cstring_to_text(answers.data));
+}
+
+/* (key, routine, texts): calls that routine with the lines of "texts". */
+Datum
+quorate_sql_call_on_line(PG_FUNCTION_ARGS)
+{
+	char	   *name = text_to_cstring(PG_GETARG_TEXT_PP(1));
+	PGFunction	routine = strcmp(name, "probe") == 0 ? quorate_sql_probe :
+		strcmp(name, "answer_probes") == 0 ? quorate_sql_answer_probes : NULL;
+
+	return shard_call_on_line(text_to_cstring(PG_GETARG_TEXT_PP(0)), routine, text_to_cstring(PG_GETARG_TEXT_PP(2)));
 }

@@ -31,6 +31,7 @@
 #include "executor/execdesc.h"
 #include "nodes/execnodes.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 
 /* A unique index of a sharded table that lacks the key, and that takes new entries */
@@ -131,15 +132,6 @@ typedef enum Presence
 	VALUE_OPEN,
 } Presence;
 
-/* A foreign key, as its own table sees it */
-typedef struct Reference
-{
-	Oid			parent;
-	int			count;
-	AttrNumber	columns[INDEX_MAX_KEYS];
-	AttrNumber	referenced[INDEX_MAX_KEYS];
-} Reference;
-
 /* How far a backend has written */
 typedef struct WritePoint
 {
@@ -148,13 +140,11 @@ typedef struct WritePoint
 } WritePoint;
 
 /* indexes.c */
-extern bool shard_has_probes(void);
 extern bool shard_is_switched_off(Relation table, Oid constraint);
 extern List *shard_unique_indexes(Relation table);
 extern IndexReader *shard_index_reader(const UniqueIndex *index);
 extern bool shard_read_index_values(IndexReader *reader, TupleTableSlot *row);
 extern TupleDesc shard_index_columns(const UniqueIndex *index);
-extern int	shard_use_plain_settings(void);
 extern Batch *shard_new_batch(void);
 extern void shard_empty_batch(Batch *batch);
 extern ProbeGroup *shard_add_to_batch(Batch *batch, IndexReader *reader, ItemPointer row);
@@ -179,8 +169,6 @@ extern bool shard_is_random_uuid(Oid function);
 extern bool shard_needs_probe(IndexReader *reader, uint64 *unknown_mark);
 extern void shard_complete_mark(const UniqueIndex *index, uint64 mark, const int64 bounds[4]);
 extern void shard_raise_marks(const UniqueIndex *index, Datum value);
-extern bool shard_is_integer(Oid type);
-extern int64 shard_integer_of(Datum value, Oid type);
 
 /* probe.c */
 extern void shard_require_probes(Oid table);
@@ -239,5 +227,6 @@ extern void shard_check_concurrent_drop(DropStmt *statement);
 extern void shard_check_reindex(ReindexStmt *statement);
 extern List *shard_before_concurrent_build(Oid table, Oid existing);
 extern void shard_after_concurrent_build(Oid table, List *before);
+extern bool shard_checks_built_now(Oid relation);
 
 #endif							/* QUORATE_SHARDING_UNIQUE_H */

@@ -1,0 +1,164 @@
+/*-------------------------------------------------------------------------
+ *
+ * queries.c
+ *	  Questions about the queries, plans and functions that PostgreSQL hands us.
+ *
+ * The answers depend only on the tree and on the catalogs.
+ *
+ * Runs in backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "catalog/pg_namespace.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "common/string.h"
+#include "executor/executor.h"
+#include "parser/parsetree.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+
+#include "sharding/catalog/catalog.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_varies);
+
+/*
+ * Only foreign keys run queries through SPI without firing triggers.  The rules
+ * for definitions ensure that each shard can check its own rows.
+ */
+bool
+shard_is_for_foreign_key(QueryDesc *query, int eflags)
+{
+	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
+}
+
+/* Two sessions that lock different copies of a row wouldn't wait for each other. */
+bool
+shard_locks_copies(PlannedStmt *plan)
+{
+	foreach_node(PlanRowMark, mark, plan->rowMarks)
+	{
+		if (mark->strength >= LCS_FORNOKEYUPDATE &&
+			shard_rows_of(rt_fetch(mark->rti, plan->rtable)->relid).kind == ROWS_REFERENCE)
+			return true;
+	}
+	return false;
+}
+
+/* FOR UPDATE doesn't count as a write, because it sets no column. */
+bool
+shard_is_written(RTEPermissionInfo *table)
+{
+	return (table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 || !bms_is_empty(table->updatedCols);
+}
+
+/* Returns the permission entry of EXCLUDED in an INSERT with ON CONFLICT DO UPDATE, or NULL. */
+RTEPermissionInfo *
+shard_excluded_of(PlannedStmt *plan)
+{
+	Index		number = castNode(ModifyTable, plan->planTree)->exclRelRTI;
+	Index		rights = number != 0 ? rt_fetch(number, plan->rtable)->perminfoindex : 0;
+
+	return rights != 0 ? list_nth(plan->permInfos, rights - 1) : NULL;
+}
+
+bool
+shard_takes_advisory_lock(Oid function)
+{
+	switch (function)
+	{
+		case F_PG_ADVISORY_LOCK_INT8:
+		case F_PG_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+			return true;
+		default:
+			return false;
+	}
+}
+
+/*
+ * Can the function give different results on two shards?  Apart from volatile
+ * functions, that is true of some stable ones that describe the server or the
+ * backend.
+ */
+static bool
+varies(char volatility, Oid schema, const char *name)
+{
+	static const char *const beginnings[] = {
+		"txid_", "pg_current_", "inet_", "pg_stat_", "pg_backend_pid", "pg_my_temp_schema",
+		"statement_timestamp", "mxid_age", "to_reg"
+	};
+
+	if (volatility != PROVOLATILE_STABLE || schema != PG_CATALOG_NAMESPACE)
+		return volatility == PROVOLATILE_VOLATILE;
+	for (int i = 0; i < lengthof(beginnings); i++)
+	{
+		if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
+			return true;
+	}
+	return strncmp(name, "pg_", 3) == 0 && pg_str_endswith(name, "_time");
+}
+
+bool
+shard_function_varies(Oid function)
+{
+	char		volatility = func_volatile(function);
+
+	return volatility != PROVOLATILE_IMMUTABLE &&
+		varies(volatility, get_func_namespace(function), get_func_name(function));
+}
+
+/* It takes columns of pg_proc, because the map's snapshot may show a function that is gone. */
+Datum
+quorate_sql_varies(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
+}
+
+/* These give the same number, or fail. */
+static bool
+casts_integer(Oid function)
+{
+	return function == F_INT2_INT4 || function == F_INT2_INT8 || function == F_INT4_INT2 ||
+		function == F_INT4_INT8 || function == F_INT8_INT2 || function == F_INT8_INT4;
+}
+
+Node *
+shard_without_casts(Node *node)
+{
+	for (;;)
+	{
+		if (IsA(node, RelabelType))
+			node = (Node *) ((RelabelType *) node)->arg;
+		else if (IsA(node, CoerceToDomain))
+			node = (Node *) ((CoerceToDomain *) node)->arg;
+		else if (IsA(node, FuncExpr) && casts_integer(((FuncExpr *) node)->funcid))
+			node = linitial(((FuncExpr *) node)->args);
+		else
+			return node;
+	}
+}
+
+/* Only the ids of types are the same on all shards. */
+bool
+shard_is_object_id(Oid type)
+{
+	return type == OIDOID || type == REGCLASSOID || type == REGPROCOID || type == REGPROCEDUREOID ||
+		type == REGOPEROID || type == REGOPERATOROID || type == REGNAMESPACEOID || type == REGROLEOID ||
+		type == REGCOLLATIONOID;
+}

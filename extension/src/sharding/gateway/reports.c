@@ -1,0 +1,65 @@
+/*-------------------------------------------------------------------------
+ *
+ * reports.c
+ *	  Tell the gateway something, without waiting for an answer.
+ *
+ * Each of these is a notice of level INFO with the code QR014, which the gateway
+ * keeps from its client.  docs/internals/shard-protocol.md lists the messages of
+ * the three channels.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "libpq/pqformat.h"
+#include "libpq/protocol.h"
+#include "tcop/tcopprot.h"
+
+#include "sharding/gateway/gateway.h"
+#include "sharding/state/state.h"
+
+/* Sends a report to the gateway, if the session has one. */
+void
+shard_report(const char *text)
+{
+	if (shard_gateway_map[0] != '\0')
+		ereport_on_channel(INFO, CHANNEL_REPORT, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text), errhidecontext(true)));
+}
+
+void
+shard_tell_gateway(const char *what)
+{
+	if (shard_gateway_map[0] != '\0')
+		ereport_on_channel(INFO, CHANNEL_SESSION, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
+}
+
+static void
+send_field(StringInfo message, char field, const char *text)
+{
+	pq_sendbyte(message, field);
+	pq_sendbytes(message, text, strlen(text) + 1);
+}
+
+/*
+ * Sends the gateway a word, and then the bytes in hex.  It doesn't use ereport(), because
+ * it also runs while an error is being raised, and the log must not get the values.
+ */
+void
+shard_tell_caller(const char *word, const char *bytes, int length)
+{
+	StringInfoData message;
+
+	if (whereToSendOutput != DestRemote)
+		return;
+	pq_beginmessage(&message, PqMsg_NoticeResponse);
+	send_field(&message, PG_DIAG_SEVERITY, "INFO");
+	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
+	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
+	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CALL);
+	appendStringInfo(&message, "%c%s ", PG_DIAG_MESSAGE_PRIMARY, word);
+	shard_append_hex(&message, bytes, length);
+	pq_sendint16(&message, 0);
+	pq_endmessage(&message);
+}

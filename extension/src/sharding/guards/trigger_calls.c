@@ -1,0 +1,179 @@
+/*-------------------------------------------------------------------------
+ *
+ * trigger_calls.c
+ *	  What happens around each call of a trigger's function, in order.
+ *
+ * PostgreSQL has no hook that gets the trigger, so we step in between its function
+ * manager and the function.  Shipping, the turns of reference tables, statement
+ * triggers and the order of rows all need that moment.
+ *
+ * Runs in all backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/relation.h"
+#include "catalog/pg_type.h"
+#include "commands/trigger.h"
+#include "nodes/nodeFuncs.h"
+#include "parser/parsetree.h"
+#include "rewrite/rewriteHandler.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+
+#include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
+
+/* The code of the trigger function that is about to be called */
+static PGFunction trigger_code = NULL;
+
+static int64
+hash_of_fired_row(FunctionCallInfo fcinfo)
+{
+	TriggerData *trigger = (TriggerData *) fcinfo->context;
+	AttrNumber	key;
+	Datum		value;
+	bool		is_null;
+
+	if (!CALLED_AS_TRIGGER(fcinfo) || shard_fired.on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
+		return ANY_KEY_HERE;
+	key = shard_rows_of(RelationGetRelid(trigger->tg_relation)).key;
+	if (key == InvalidAttrNumber)
+		return ANY_KEY_HERE;
+	value = heap_getattr(trigger->tg_trigtuple, key, RelationGetDescr(trigger->tg_relation), &is_null);
+	return is_null ? ANY_KEY_HERE : shard_hash_of_key(value, TupleDescAttr(RelationGetDescr(trigger->tg_relation), key - 1)->atttypid);
+}
+
+/*
+ * A gateway that looks for a row by its id goes on to the next shard if a write
+ * counts no row.  It must not if the row is here, and a trigger has skipped it.
+ */
+static void
+report_skipped_row(TriggerData *event)
+{
+	static TimestampTz reported_at = 0;
+
+	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BEFORE(event->tg_event) &&
+		reported_at != quorate_request_time())
+	{
+		reported_at = quorate_request_time();
+		shard_report("skipped");
+	}
+}
+
+static bool
+view_reads_sharded(Node *node, void *context)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+	Relation	view;
+	bool		found;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, view_reads_sharded, context, QTW_EXAMINE_RTES_BEFORE);
+	if (!IsA(node, RangeTblEntry))
+		return expression_tree_walker(node, view_reads_sharded, context);
+	if (entry->rtekind != RTE_RELATION || entry->relkind != RELKIND_VIEW)
+		return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED;
+	view = relation_open(entry->relid, AccessShareLock);
+	found = view_reads_sharded((Node *) copyObject(get_view_query(view)), context);
+	relation_close(view, NoLock);
+	return found;
+}
+
+/*
+ * A gateway sends a write of a view of sharded tables to the shard of the key that it
+ * names.  The view's INSTEAD OF trigger then counts as a trigger of a sharded table.
+ */
+static RowsKind
+kind_for_trigger(Relation table)
+{
+	RowsKind	kind = shard_rows_of(RelationGetRelid(table)).kind;
+	bool		has_key = shard_fired.is_in_sharded || shard_is_in_keyed_function();
+
+	if (kind != ROWS_NONE)
+		return kind;
+	foreach_int(written, shard_running_query != NULL ? shard_running_query->plannedstmt->resultRelations : NIL)
+		has_key |= rt_fetch(written, shard_running_query->plannedstmt->rtable)->relid == RelationGetRelid(table);
+	return has_key && view_reads_sharded((Node *) copyObject(get_view_query(table)), NULL) ? ROWS_SHARDED : kind;
+}
+
+static Datum
+run_trigger(PG_FUNCTION_ARGS)
+{
+	FiredTrigger outer = shard_fired;
+	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
+	RowsKind	kind = event != NULL ? shard_rows_of(RelationGetRelid(event->tg_relation)).kind : ROWS_NONE;
+	Turn		turn = shard_turn;
+	bool		fires_once = kind == ROWS_REFERENCE && shard_fires_once(event->tg_trigger);
+	bool		is_after_others = fires_once || (turn.kind == TURN_LAST && (kind == ROWS_SHARDED || kind == ROWS_SINGLE));
+	bool		was_everywhere = shard_everywhere;
+	volatile Oid outer_firing = InvalidOid;
+	Datum		result = (Datum) 0;
+
+	fcinfo->flinfo->fn_addr = trigger_code;
+	if (event != NULL && shard_ship_before_trigger(event))
+		return PointerGetDatum(NULL);
+	if (fires_once && (turn.kind == TURN_USUAL ? !shard_is_last() : turn.kind == TURN_EARLY))
+		return PointerGetDatum(NULL);
+	/* No other shard runs such a trigger, and they have all ended the statement, so it may make calls (calls/triggers.c). */
+	if (is_after_others)
+	{
+		shard_everywhere = false;
+		shard_turn.kind = TURN_USUAL;
+		shard_turn.cascaded = fires_once ? turn.cascaded : event;
+	}
+	if (event != NULL)
+	{
+		shard_fired.event = event;
+		shard_fired.on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
+		outer_firing = shard_enter_trigger(event);
+		if (!shard_fired.is_in_sharded)
+			shard_note_position(event);
+	}
+	shard_fired.is_in_sharded |= shard_fired.on == ROWS_SHARDED;
+	PG_TRY();
+	{
+		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
+		if (event != NULL && shard_fired.on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
+			report_skipped_row(event);
+		else if (event != NULL && shard_fired.on == ROWS_SHARDED)
+			shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
+		if (event != NULL)
+			shard_report_firing(event);
+	}
+	PG_FINALLY();
+	{
+		if (event != NULL)
+			shard_leave_trigger(outer_firing);
+		shard_fired = outer;
+		if (is_after_others)
+		{
+			shard_everywhere = was_everywhere;
+			shard_turn = turn;
+		}
+	}
+	PG_END_TRY();
+	return result;
+}
+
+/* The hook of fmgr doesn't get the trigger's table.  So we step in between it and the function, for this one call. */
+void
+shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
+{
+	if (function->fn_addr == run_trigger)
+		function->fn_addr = trigger_code;
+	if (event == FHET_START && shard_known && get_func_rettype(function->fn_oid) == TRIGGEROID)
+	{
+		trigger_code = function->fn_addr;
+		function->fn_addr = run_trigger;
+	}
+}
