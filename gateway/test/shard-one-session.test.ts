@@ -291,8 +291,8 @@ await t.test(
         ),
       );
     const replaced = namedIn(
-      ...["planner/substitutes", "planner/sequence_calls", "executor/sizes"],
-      ...["calls/session_locks", "calls/maintenance", "calls/hidden_tables"],
+      ...["planner/substitutes", "sequences/sequence_calls", "statistics/sizes"],
+      ...["session/session_locks", "calls/maintenance", "session/hidden_tables"],
     );
     t.same(
       replaced.filter((name) => classOf(name) !== "carried"),
@@ -302,7 +302,7 @@ await t.test(
     // A context has statement_timestamp().
     const known = [
       ...replaced,
-      ...namedIn("calls/stand_ins", "calls/built_ins", "guards/guards"),
+      ...namedIn("calls/stand_ins", "calls/built_ins", "guards/guards", "catalog/queries"),
       "statement_timestamp",
     ];
     t.same(

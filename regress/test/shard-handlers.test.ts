@@ -1,5 +1,5 @@
 /**
- * What functions and DO blocks could hide from a shard's guards (extension/src/sharding/guards/refusals.c,
+ * What functions and DO blocks could hide from a shard's guards (extension/src/sharding/catalog/refusals.c,
  * ddl/nested.c).
  */
 import { test } from "tap";

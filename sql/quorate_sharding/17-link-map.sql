@@ -41,7 +41,7 @@ END;
 -- new rows decides the result, and gateways write them in runs (lib/sharding/src/texts/runs.ts).  A function that it calls may be
 -- replaced without a new description, so each volatile one counts.  Runs are statements of their own.
 -- "sortedOn": the same, but a foreign key or a trigger may need rows that come later in the client's statement.  So each shard
--- gets all its rows at once, and gateways sort what the triggers send (extension/src/sharding/session/row_order.c).
+-- gets all its rows at once, and gateways sort what the triggers send (extension/src/sharding/relays/row_order.c).
 CREATE FUNCTION quorate.describe_triggers(target oid) RETURNS jsonb
 LANGUAGE plpgsql STABLE
 AS $$

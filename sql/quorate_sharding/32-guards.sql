@@ -3,7 +3,7 @@
  * It is an internal trigger, like those of foreign keys, so that pg_dump and
  * schema tools see only what the application has defined.  Its condition does
  * the work: a row in the right place queues no event.  See also
- * extension/src/sharding/guards/rows.c.
+ * extension/src/sharding/placement/rows.c.
  *
  * Version 1.0 had a constraint instead, and changed the defaults of serial
  * columns.  Taking those back needs a lock, so a table may have them for a while.

@@ -2,7 +2,7 @@
  * A sharded table without a key follows a parent: each row is on the shard of the
  * row that its foreign key names.  Whoever gives it its place names only a column,
  * and its foreign keys decide whether that is a key.  See also
- * extension/src/sharding/guards/followers.c.
+ * extension/src/sharding/links/followers.c.
  */
 
 CREATE FUNCTION quorate.find_parents("table" regclass, "values" text[]) RETURNS text

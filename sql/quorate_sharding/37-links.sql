@@ -1,6 +1,6 @@
 /*
  * The triggers of links (17-link-map.sql).  They demand that a row and its parent
- * have equal keys, and that no key changes: see extension/src/sharding/guards/links.c.
+ * have equal keys, and that no key changes: see extension/src/sharding/placement/links.c.
  * They are internal, so no dump has them.  While a move holds a table, it has
  * those of both sides.
  */
@@ -11,7 +11,7 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_link';
 CREATE FUNCTION quorate.keep_key() RETURNS trigger
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_key';
 
--- See extension/src/sharding/session/written_rows.c.
+-- See extension/src/sharding/relays/written_rows.c.
 CREATE FUNCTION quorate.watch_copied_row() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_watch_copied_row';
 
@@ -164,7 +164,7 @@ END
 $$;
 
 -- This column has values that no trigger has seen.  If the way to a key leads through it, rows may have other keys now.
--- See extension/src/sharding/guards/new_keys.c.
+-- See extension/src/sharding/ddl/new_keys.c.
 CREATE FUNCTION quorate.check_new_keys(target oid, number smallint) RETURNS void
 LANGUAGE plpgsql
 AS $$

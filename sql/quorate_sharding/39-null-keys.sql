@@ -1,7 +1,7 @@
 /*
  * Null is a key with a fixed hash.  A table that may have it gets a second guard
  * (32-guards.sql), so other tables pay nothing.  See
- * extension/src/sharding/guards/null_keys.c and docs/internals/decisions/0066-null-keys.md.
+ * extension/src/sharding/catalog/null_keys.c and docs/internals/decisions/0066-null-keys.md.
  */
 
 CREATE FUNCTION quorate.shard_table_nullable("table" regclass, key text) RETURNS void

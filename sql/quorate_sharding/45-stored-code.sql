@@ -1,6 +1,6 @@
 /*
  * What the guards would refuse in triggers and functions, found before they run
- * (extension/src/sharding/guards/guards.c, guards/callers.c, executor/sequences.c, session/errands.c).  PostgreSQL
+ * (extension/src/sharding/guards/guards.c, callers/callers.c, sequences/sequences.c, session/errands.c).  PostgreSQL
  * doesn't know what a function's text uses, so this reads its words.  It cannot tell which branches run, and it takes a
  * name for the likeliest object.
  */
@@ -380,7 +380,7 @@ BEGIN ATOMIC
 END;
 
 -- Whether this is a statement trigger that gives one server's result if it fires on each shard: it has no effect, except that it
--- may copy the rows of a transition table one by one.  See extension/src/sharding/guards/statement_triggers.c.
+-- may copy the rows of a transition table one by one.  See extension/src/sharding/callers/statement_triggers.c.
 CREATE FUNCTION quorate.may_fire_on_each(g pg_trigger) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN g.tgtype & 1 = 0 AND EXISTS (SELECT FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid = g.tgfoid AND l.lanname = 'plpgsql')

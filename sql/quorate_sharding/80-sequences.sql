@@ -1,5 +1,5 @@
 /*
- * Blocks of sequence values, see extension/src/sharding/executor/sequences.c
+ * Blocks of sequence values, see extension/src/sharding/sequences/sequences.c
  */
 
 -- In a major upgrade: does the other cluster serve?  Until the transaction ends, it cannot begin to (services/materializer/src/import/gate.ts).

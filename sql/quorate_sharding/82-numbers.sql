@@ -1,5 +1,5 @@
 /*
- * The database's transaction ids, WAL positions and slots, see extension/src/sharding/executor/numbers.c
+ * The database's transaction ids, WAL positions and slots, see extension/src/sharding/numbers/numbers.c
  */
 
 -- The planner puts these in the place of PostgreSQL's functions.  With "own", an id is the one that xmin has on this shard.
@@ -58,7 +58,7 @@ RETURN (
 	FROM pg_stat_activity a, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) n (next)
 	WHERE a.backend_xid IS NOT NULL AND a.leader_pid IS NULL AND quorate.branch_of(a.pid) = branch LIMIT 1);
 
--- At most one row, see extension/src/sharding/executor/own_ids.c.  Before version 1.2, this shard gave clients its own
+-- At most one row, see extension/src/sharding/numbers/own_ids.c.  Before version 1.2, this shard gave clients its own
 -- transaction ids, which are "below" this one.  "is_exact": the lower ids that it has given are all its own.
 CREATE TABLE quorate.own_ids (below bigint NOT NULL, is_exact boolean NOT NULL);
 
@@ -71,7 +71,7 @@ END;
 CREATE FUNCTION quorate.skip_ids(up_to bigint) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_skip_ids';
 
--- See extension/src/sharding/guards/bounds.c.
+-- See extension/src/sharding/numbers/bounds.c.
 CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid
 LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_xid';
 CREATE FUNCTION quorate.recall_number(number bigint) RETURNS text
@@ -79,7 +79,7 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_recall_number';
 CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean, needs_evidence boolean, relation oid, key "any") RETURNS anyelement
 LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
 
--- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
+-- On a leader, for its follower: see extension/src/sharding/numbers/home_snapshots.c.
 CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_unseen_ids';
 

@@ -1,5 +1,5 @@
 /*
- * Sizes and load, see extension/src/sharding/executor/sizes.c and load.c
+ * Sizes and load, see extension/src/sharding/statistics/sizes.c and load.c
  */
 
 -- In the place of pg_table_size() and its kin.  "fork" counts only for pg_relation_size().

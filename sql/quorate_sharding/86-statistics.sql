@@ -2,7 +2,7 @@
  * Statistics of all shards.
  */
 
--- In the place of the functions behind PostgreSQL's statistics views: see extension/src/sharding/executor/statistics.c.
+-- In the place of the functions behind PostgreSQL's statistics views: see extension/src/sharding/statistics/statistics.c.
 CREATE FUNCTION quorate.counter_over_shards(function oid, subject oid, of_type anyelement) RETURNS anyelement
 LANGUAGE C STABLE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'quorate_sql_counter_over_shards';
 CREATE FUNCTION quorate.rows_over_shards(function oid, argument "any") RETURNS SETOF record

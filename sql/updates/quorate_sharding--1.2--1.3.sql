@@ -1,6 +1,6 @@
 -- Updates the extension quorate_sharding from 1.2 to 1.3.
 
--- At most one row, see extension/src/sharding/executor/own_ids.c.  Before version 1.2, this shard gave clients its own
+-- At most one row, see extension/src/sharding/numbers/own_ids.c.  Before version 1.2, this shard gave clients its own
 -- transaction ids, which are "below" this one.  "is_exact": the lower ids that it has given are all its own.
 CREATE TABLE quorate.own_ids (below bigint NOT NULL, is_exact boolean NOT NULL);
 

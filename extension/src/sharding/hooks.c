@@ -35,18 +35,26 @@
 
 #include "clients/clients.h"
 #include "quorum/quorum.h"
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/choice/choice.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/guards/guards.h"
 #include "sharding/hooks.h"
 #include "sharding/locality/locality.h"
+#include "sharding/numbers/numbers.h"
+#include "sharding/orphans/orphans.h"
+#include "sharding/placement/placement.h"
 #include "sharding/planner/planner.h"
+#include "sharding/relays/relays.h"
+#include "sharding/sequences/sequences.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
+#include "sharding/statistics/statistics.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/triggers/triggers.h"
 #include "sharding/unique/unique.h"
@@ -191,7 +199,7 @@ start_guarded(QueryDesc *query, int eflags)
 	shard_await_parts_in_scans(query, eflags);
 }
 
-/* The second step.  executor/functions.c enters here with the rest of a query that it has gathered. */
+/* The second step.  calls/functions.c enters here with the rest of a query that it has gathered. */
 static void
 start_plan(QueryDesc *query, int eflags)
 {

@@ -22,12 +22,13 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
 #include "sharding/hooks.h"
 #include "sharding/locality/locality.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_stage);
 

@@ -38,7 +38,6 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 #include "workflows/workflows.h"
 

@@ -1,6 +1,6 @@
 /**
  * Before the shards stop, no distributed transaction may be left in doubt: its decider would be gone, and pg_upgrade
- * carries no prepared transaction. Each leader closes its gates (extension/src/sharding/transaction/gate.c), and gateways
+ * carries no prepared transaction. Each leader closes its gates (extension/src/sharding/catalog/gate.c), and gateways
  * hold their clients. The gates open when these sessions end.
  */
 

@@ -23,10 +23,11 @@
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
 /* Empty until the gateway has been asked, see gateway/src/shards/questions/backend.ts */

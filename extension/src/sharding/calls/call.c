@@ -38,10 +38,11 @@
 #include "utils/plancache.h"
 
 #include "clients/clients.h"
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
@@ -198,7 +199,7 @@ add_name(StringInfo json, const char *name)
 
 /*
  * The statement must see what earlier statements of the function have left to the gateway
- * (session/relays.c, session/errands.c).  Each of those reports belongs before or inside
+ * (relays/relays.c, session/errands.c).  Each of those reports belongs before or inside
  * a block, so they alternate with the savepoints.  Returns whether there are reports.
  */
 static bool

@@ -7,22 +7,15 @@
  * call: the backend hands it to its gateway, which runs it like a statement of
  * the client in the same transaction, and the backend waits for the result.
  *
- *	choice.c	Choose where a function's query runs.
- *	queries.c	Turn a query into a call, and the call's answer into the query's result.
- *	effects.c	Find out what a called statement does besides returning rows.
- *	hidden_tables.c	Keep code away from home from missing a temporary object of the session.
- *	hidden_rows.c	Find the queries of the catalogs that would see those objects at home.
  *	built_ins.c	Built-in functions that would answer for another backend than the session's.
- *	client_text.c	current_query() in code that the gateway has started with another text.
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
  *	maintenance.c	Let a function maintain a table or an index on all shards.
  *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
- *	session_locks.c	Release the advisory locks of a statement that the gateway may repeat.
- *	traces.c	Take back what a rollback would leave of a statement that the gateway starts again.
  *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
  *	serve.c		Run the gateway's requests that belong to a call.
  *	statement_end.c	Send the gateway what the client's statement has left for it.
+ *	functions.c	A function's SELECT that needs the rows of all shards.
  *
  * docs/internals/decisions/0053-calls.md has the reasons, and docs/internals/shard-protocol.md the messages.
  *
@@ -33,12 +26,11 @@
 
 #include "quorate.h"
 
+#include "commands/trigger.h"
 #include "executor/execdesc.h"
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
 #include "tcop/utility.h"
-
-#include "sharding/executor/executor.h"
 
 typedef enum Effect
 {
@@ -74,61 +66,9 @@ typedef struct Waiting
 	bool		has_run_statement;
 } Waiting;
 
-/* choice.c */
-/* How many rows the function will read.  As for ExecutorRun(), 0 means all. */
-#define WANTED_UNKNOWN	PG_UINT64_MAX
-
-typedef struct Choice
-{
-	bool		is_started;		/* as a call, or gathered */
-	RangeTblEntry *notes;		/* NULL: there was nothing to choose */
-	bool		is_refused;
-	int			reason;			/* a Reason of locality/decision.h */
-} Choice;
-
-extern void shard_keep_unrewritten(Query *query, const char *text);
-extern RangeTblEntry *shard_notes_for_choice(Query *query, const char *text);
-extern void shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes);
-extern Choice shard_choose_place(QueryDesc *query, int eflags, StartPlan start, uint64 wanted);
-extern void shard_watch_choice(QueryDesc *query, Choice choice);
-extern void shard_forget_postponed_call(void);
-extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
-
-/* queries.c */
-extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
-extern void shard_expect_fetch(QueryDesc *query, uint64 count);
-extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
-
-/* effects.c */
-extern Effect shard_effect_of(Query *query);
-
-/* hidden_tables.c */
-#define HIDDEN_TABLES_NAME	"quorate_sharding.hidden_tables"
-extern char *shard_hidden_tables;
-extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
-extern bool shard_may_miss_objects(void);
-extern List *shard_missed_names(Oid catalog);
-extern void shard_refuse_temporary(const char *name);
-extern void shard_watch_error(void *argument);
-extern void shard_watch_missing_tables(void);
-extern Oid	shard_catalog_searched_by(Oid function, const char *input_type);
-extern bool shard_means_hidden_object(Oid catalog, const char *given, bool is_found, bool is_only_tested);
-extern Oid	shard_temporary_schema(void);
-extern char *shard_own_temporary_tables(void);
-extern void shard_define_hidden_tables(void);
-
-/* hidden_rows.c */
-extern void shard_check_catalog_query(QueryDesc *query, int eflags);
-
 /* built_ins.c */
 extern Datum shard_value_of_backend(Oid function, FunctionCallInfo fcinfo);
 extern void shard_check_built_in(Oid function);
-
-/* client_text.c */
-extern bool shard_gateway_tells_session(void);
-extern void shard_tell_client_text(void);
-extern const char *shard_client_text(void);
-extern void shard_define_client_text(void);
 
 /* triggers.c */
 
@@ -176,24 +116,6 @@ extern bool shard_wants_maintenance_call(Node *statement);
 extern void shard_warn_of_maintenance(Node *statement);
 extern bool shard_maintains_index(Oid function);
 extern bool shard_maintain_index_by_call(Oid function, NullableDatum *arguments, Datum *result);
-
-/* session_locks.c */
-extern bool shard_is_about_session_locks(Oid function);
-extern void shard_note_session_lock(Oid function, NullableDatum *keys, Datum result);
-extern void shard_forbid_repetition(void);
-extern void shard_unlock_all(void);
-extern void shard_keep_session_locks(const char *ended_text);
-extern void shard_release_session_locks(void);
-
-/* traces.c */
-extern void shard_watch_traces(Node *utility);
-extern void shard_before_draw(Oid sequence);
-extern void shard_before_setval(Oid sequence, int64 value, bool is_called);
-extern void shard_note_current_value(Oid sequence);
-extern bool shard_is_current_value_outdated(Oid sequence);
-extern void shard_raise_caught_refusal(void);
-extern void shard_raise_refusal_of(QueryDesc *query);
-extern void shard_take_back_traces(void);
 
 /* stand_ins.c */
 extern Query *shard_with_stand_ins(Query *query, const char *text);
@@ -243,5 +165,19 @@ extern void shard_release_leftovers(void);
 
 /* statement_end.c */
 extern void shard_send_errands(const char *text);
+
+/* functions.c */
+
+/* Starts the rest of a gathered query, with the stages that hooks.c runs after the choice of a place. */
+typedef void (*StartPlan) (QueryDesc *query, int eflags);
+
+extern bool shard_would_gather(QueryDesc *query, int eflags);
+extern bool shard_start_gathering(QueryDesc *query, int eflags, StartPlan start, Query *source, bool may_be_declined);
+extern int64 shard_forward(const char *request, const char *text, const char *more);
+extern void shard_before_fetch(QueryDesc *query);
+extern RangeTblEntry *shard_text_for_gathering(Query *query, const char *text, ParamListInfo params);
+extern void shard_note_planning(void);
+extern void shard_share_snapshot_for(QueryDesc *query, int eflags);
+extern bool shard_start_if_gathered(QueryDesc *query, int eflags, StartPlan start);
 
 #endif							/* QUORATE_SHARDING_CALLS_H */

@@ -28,7 +28,7 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 

@@ -27,9 +27,10 @@
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
 static bool

@@ -51,15 +51,14 @@
 #include "utils/snapmgr.h"
 
 #include "clients/clients.h"
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/triggers/triggers.h"
 
 #define ANSWER_CHUNK_BYTES	(64 * 1024)
 #define KEY_HASH_LENGTH		(2 * PG_SHA256_DIGEST_LENGTH)

@@ -6,12 +6,12 @@
  * The planner replaces these calls by quorate.stand_in(), which gets the original
  * function and its arguments:
  *
- *	advisory locks		away from home, they become a call that runs at home; there, see session_locks.c
+ *	advisory locks		away from home, they become a call that runs at home; there, see session/session_locks.c
  *	lastval()			asks the gateway, see last_values.c
  *	nextval()			at home it draws as usual, and notes the value
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
- *	current_query()		gives the client's statement, see client_text.c
- *	to_regclass()		away from home, it and its relatives know of the session's temporary objects, see hidden_tables.c
+ *	current_query()		gives the client's statement, see gateway/client_text.c
+ *	to_regclass()		away from home, it and its relatives know of the session's temporary objects, see session/hidden_tables.c
  *	pg_backend_pid()	in a policy that looks for it in a reference table, it is home's, see built_ins.c
  *	large objects		away from home they are refused, as is pg_sequence_last_value(), see built_ins.c
  *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
@@ -46,11 +46,12 @@
 #include "utils/syscache.h"
 #include "utils/timestamp.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
@@ -156,7 +157,7 @@ describes_session(FuncExpr *call, Redirection *how)
 	if (this_shard.is_home)
 		return false;
 	if (call->funcid == F_PG_MY_TEMP_SCHEMA)
-		describes = !how->is_compared;	/* hidden_rows.c tries such a condition */
+		describes = !how->is_compared;	/* session/hidden_rows.c tries such a condition */
 	else if (OidIsValid(shard_catalog_searched_by(call->funcid, input_type_of(call))))
 		describes = may_name_temporary_table(linitial(call->args)) &&
 			!(how->is_compared && (changes_with_rows((Node *) call, NULL) || contain_volatile_functions((Node *) call)));

@@ -12,8 +12,9 @@
  */
 #include "quorate.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
-#include "sharding/guards/guards.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"

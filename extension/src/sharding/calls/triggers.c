@@ -41,10 +41,11 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/state/state.h"
 
 /* Of quorate.shards */

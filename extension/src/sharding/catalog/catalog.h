@@ -12,6 +12,10 @@
  *	own_code.c	Run the extension's own SQL, which keeps the map.
  *	foreign_keys.c	What foreign keys consist of, and which of them are links or far.
  *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us.
+ *	refusals.c	Raise a guard's error again if an EXCEPTION block has caught it.
+ *	null_keys.c	Keep the rows whose key is null on one shard.
+ *	own_locks.c	Keep users from holding locks on our tables.
+ *	gate.c		Drain the gateways' transactions before rows move to another shard.
  *
  * The tables, and the rules for definitions, are in sql/quorate_sharding/.
  *
@@ -243,5 +247,39 @@ extern bool shard_takes_advisory_lock(Oid function);
 extern bool shard_function_varies(Oid function);
 extern Node *shard_without_casts(Node *node);
 extern bool shard_is_object_id(Oid type);
+
+/* refusals.c */
+extern int	shard_note_refusal(void);
+extern bool shard_has_refusal(void);
+extern void shard_forget_refusal(void);
+extern void shard_note_misplaced_row(void);
+extern void shard_forget_misplaced_row(void);
+extern void shard_refuse_setting(const char *name);
+extern bool shard_note_rollback(void);
+extern void shard_note_workers_refusal(QueryDesc *query);
+extern void shard_settle_refusal(void (*prepare) (void));
+
+/* null_keys.c */
+
+/* See lib/sharding/src/key-hash.ts */
+#define NULL_KEY_HASH	0
+extern bool shard_has_null_key(void);
+extern bool shard_key_may_be_null(Oid table);
+extern bool shard_guards_nulls(Relation table);
+extern bool shard_nulls_are_elsewhere(Relation table);
+extern bool shard_has_other_links(Relation table);
+
+/* own_locks.c */
+extern void shard_check_lock(LockStmt *statement);
+extern PlannedStmt *shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level);
+extern void shard_check_own_locks(Node *statement);
+extern void shard_check_parsed_locks(Query *query);
+
+/* gate.c */
+extern void shard_enter(void);
+extern bool shard_is_preparation(QueryDesc *query);
+extern void shard_enter_block(const char *text, QueryDesc *query);
+extern Size shard_gates_size(void);
+extern void shard_attach_gates(void);
 
 #endif							/* QUORATE_SHARDING_CATALOG_H */

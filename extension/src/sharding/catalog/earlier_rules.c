@@ -5,7 +5,7 @@
  *
  * Until then, each shard gave its own transaction ids to clients, and programs have
  * stored them.  The update to version 1.3 notes in quorate.own_ids how far those ids
- * may go (executor/own_ids.c).
+ * may go (numbers/own_ids.c).
  *
  * Version 1.2 also changed two answers where programs of both times send the very same
  * statement: the WAL position beside a change feed, and the error for a row that refers

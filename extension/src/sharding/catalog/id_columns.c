@@ -4,7 +4,7 @@
  *	  The columns of a sharded table whose value belongs to one key.
  *
  * A value of a unique column is in one row of all shards.  A row that refers to
- * it has that row's key (guards/links.c).  So two rows with equal values there
+ * it has that row's key (placement/links.c).  So two rows with equal values there
  * are on one shard.  Each such column is known by the unique one at the end of
  * its foreign keys.  sql/quorate_sharding/17-link-map.sql tells gateways the same.
  *

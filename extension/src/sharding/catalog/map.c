@@ -57,9 +57,7 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
-#include "sharding/transaction/transaction.h"
 
 #define MAX_CHANGED			256
 

@@ -23,7 +23,6 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
 

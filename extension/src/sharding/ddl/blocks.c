@@ -40,12 +40,13 @@
 #include "utils/plancache.h"
 #include "utils/ruleutils.h"
 
+#include "sharding/callers/callers.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
-#include "sharding/session/session.h"
+#include "sharding/relays/relays.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 

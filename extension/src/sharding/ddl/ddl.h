@@ -9,13 +9,14 @@
  *	touched.c		Collect the objects that a DDL statement may have changed, so that only those are checked.
  *	nested.c		Definitions that a DO block or a function makes.
  *	blocks.c		A DO block that changes definitions, and also uses rows.
- *	filled.c		Tables and materialized views that a query fills.
  *	relocation.c	Move the rows of a table that a definition has given another place.
  *	late_checks.c	Validate foreign keys when the rows of their tables have reached their shards.
  *	types.c			Give new types the same ids on all shards.
  *	trigger_order.c	Let the triggers of foreign keys fire in the same order on all shards.
  *	twin.c			Let a major upgrade copy each shard as if it were a plain database.
  *	key_guards.c	Keep a table's guard out of the way of ALTER TABLE.
+ *	new_keys.c		Check links again where rows may have got other keys without a trigger.
+ *	extensions.c	Refuse what other projects' extensions would do on one shard alone.
  *
  *-------------------------------------------------------------------------
  */
@@ -26,7 +27,6 @@
 
 #include "catalog/objectaccess.h"
 #include "executor/execdesc.h"
-#include "parser/parse_node.h"
 #include "tcop/utility.h"
 
 /* Which tables the running definition may move together with their rows */
@@ -101,14 +101,6 @@ extern RangeTblEntry *shard_text_for_forwarding(Query *query, const char *source
 extern void shard_catch_up_with_block(void);
 extern void shard_forward_write(QueryDesc *query, int eflags);
 
-/* filled.c */
-extern bool shard_is_filling(Node *statement);
-extern PlannedStmt *shard_own_part_of_filling(PlannedStmt *pstmt);
-extern void shard_check_refresh(RefreshMatViewStmt *refresh);
-extern Query *shard_analyse_part(ParseState *state, Node *statement, Node *part, bool *runs);
-extern void shard_begin_as_owner(void);
-extern void shard_end_as_owner(void);
-
 /* relocation.c */
 extern void shard_allow_relocation(Relocating which);
 extern bool shard_may_relocate(void);
@@ -148,5 +140,13 @@ extern void shard_end_twins_statement(Node *statement);
 extern PlannedStmt *shard_spare_own_triggers(PlannedStmt *pstmt);
 extern List *shard_lift_guards(AlterTableStmt *alter);
 extern void shard_restore_guards(List *tables);
+
+/* new_keys.c */
+extern List *shard_unwatched_columns(AlterTableStmt *alter, Oid table);
+extern void shard_check_new_keys(Oid table, List *columns);
+
+/* extensions.c */
+extern void shard_check_extension_call(Oid function);
+extern void shard_check_scheduled_maintenance(Node *statement);
 
 #endif							/* QUORATE_SHARDING_DDL_H */

@@ -33,9 +33,9 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 

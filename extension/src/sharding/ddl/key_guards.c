@@ -4,7 +4,7 @@
  *	  Keep a table's guard out of the way of ALTER TABLE.
  *
  * PostgreSQL would refuse two kinds of ALTER TABLE because of the guard
- * (guards/rows.c), although the application could run them without shards.
+ * (placement/rows.c), although the application could run them without shards.
  *
  * Runs in backends of a shard.  Locks: those of ALTER TABLE, a moment earlier.
  *
@@ -29,7 +29,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 
 static bool
 has_internal_trigger_of_others(RangeVar *name)

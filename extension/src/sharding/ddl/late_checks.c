@@ -39,7 +39,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 
 typedef struct LateCheck

@@ -66,7 +66,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "workflows/give_way.h"
@@ -262,7 +262,7 @@ shard_claim_rows(Oid relation)
 
 /*
  * Each shard is about to compute values for its own copy of this reference table.  Home's will replace the others.
- * The rows of a sharded table are dealt out again instead (guards/null_keys.c).
+ * The rows of a sharded table are dealt out again instead (catalog/null_keys.c).
  */
 void
 shard_claim_copies(Oid relation)
@@ -740,7 +740,7 @@ shard_follow_relocation_order(StringInfo order)
 		shard_send_value('R', &answer);
 }
 
-/* This table is about to get another place.  Is it empty, or can its rows go there (ddl/relocation.c)? */
+/* This table is about to get another place.  Is it empty, or can its rows go there (relocation.c)? */
 Datum
 quorate_sql_claim_table(PG_FUNCTION_ARGS)
 {
@@ -753,7 +753,7 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(shard_count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
 }
 
-/* (table): has the gateway deal its rows out again when the statement ends (ddl/relocation.c).  Returns false if it can't. */
+/* (table): has the gateway deal its rows out again when the statement ends (relocation.c).  Returns false if it can't. */
 Datum
 quorate_sql_deal_again(PG_FUNCTION_ARGS)
 {

@@ -31,9 +31,9 @@
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 
 static bool

@@ -56,7 +56,6 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 
 #define MAX_COLUMNS			4

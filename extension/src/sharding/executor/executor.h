@@ -8,17 +8,7 @@
  *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
- *	rows.c			Encode and decode the rows that are sent from one shard to another.
- *	functions.c		A function's SELECT that needs the rows of all shards.
- *	sequences.c		Values of home's sequences on the other shards.
- *	numbers.c		The database's transaction ids, WAL positions, slots and logical messages.
- *	copy_versions.c	The xmin of a reference table's row, for a query away from home.
- *	home_snapshots.c	pg_current_snapshot() away from home, in terms of home's ids.
- *	own_ids.c		Let home's counter pass the transaction ids that another shard has given.
- *	sizes.c			The size of a table or a database on all shards.
- *	statistics.c	PostgreSQL's statistics views describe all shards.
- *	statistics_rows.c	The same for the views that have a row for each process, lock or statement.
- *	load.c			Sample the keys that cause the load on this shard.
+ *	filled.c		Tables and materialized views that a query fills.
  *
  *-------------------------------------------------------------------------
  */
@@ -29,7 +19,6 @@
 
 #include "commands/explain.h"
 
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
@@ -47,7 +36,7 @@ typedef enum Argument
 	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
 	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
 	ARGUMENT_ROUND,
-	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/executor/functions.c */
+	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/calls/functions.c */
 	ARGUMENT_COUNT
 } Argument;
 
@@ -111,81 +100,12 @@ extern void shard_watch_rest(QueryDesc *query, int eflags, struct Staging *stagi
 extern bool shard_enter_rest(QueryDesc *query);
 extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 
-/* rows.c */
-typedef struct RowCoder RowCoder;
-
-extern bool shard_can_travel(Oid type);
-extern bool shard_has_binary_format(Oid type);
-extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
-extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
-extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
-extern int	shard_write_exactly(void);
-extern void shard_read_stored_values(void);
-extern int	shard_use_plain_settings(void);
-extern char *shard_exact_text(Datum value, Oid type);
-extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
-
-/* functions.c */
-
-/* Starts the rest of a gathered query, with the stages that hooks.c runs after the choice of a place. */
-typedef void (*StartPlan) (QueryDesc *query, int eflags);
-
-extern bool shard_would_gather(QueryDesc *query, int eflags);
-extern bool shard_start_gathering(QueryDesc *query, int eflags, StartPlan start, Query *source, bool may_be_declined);
-extern int64 shard_forward(const char *request, const char *text, const char *more);
-extern void shard_before_fetch(QueryDesc *query);
-extern RangeTblEntry *shard_text_for_gathering(Query *query, const char *text, ParamListInfo params);
-extern void shard_note_planning(void);
-extern void shard_share_snapshot_for(QueryDesc *query, int eflags);
-extern bool shard_start_if_gathered(QueryDesc *query, int eflags, StartPlan start);
-
-/* sequences.c */
-extern Size shard_blocks_size(void);
-extern void shard_attach_blocks(void);
-extern void shard_reserve_values(Oid sequence, int64 count);
-
-/* numbers.c */
-extern void shard_define_numbers(void);
-extern bool shard_is_fetched_id(uint64 id);
-extern bool shard_take_original_check(void);
-extern void shard_check_number_call(Oid function, bool is_original);
-
-/* home_snapshots.c */
-extern void shard_note_homes_id(uint64 id);
-extern Datum shard_homes_snapshot(void);
-
-/* own_ids.c */
-extern char *shard_ask_to_skip_ids(uint64 wanted, uint64 *next);
-extern void shard_let_home_reach(uint64 number);
-extern bool shard_gave_own_id(uint64 id);
-
-/* statistics.c */
-extern void shard_define_statistics(void);
-extern void shard_redirect_statistics(Query *query);
-extern bool shard_wants_all_statistics(void);
-extern void shard_send_text(StringInfo into, const char *text);
-extern StringInfo shard_begin_statistics_question(char kind);
-extern List *shard_ask_for_statistics(StringInfo question, bool is_action);
-extern int	shard_pid_for_others(int shard, int pid);
-extern bool shard_is_others_pid(int number);
-extern int	shard_own_pid_in(int shard, int number);
-extern void shard_refuse_statistics_call(void);
-
-/* statistics_rows.c */
-extern Oid	shard_statements_function(const char *name);
-extern bool shard_is_statements_function(Oid function, const char *name);
-extern bool shard_gives_statistics_rows(Oid function);
-extern void shard_answer_statistics_rows(int shard, StringInfo question, StringInfo answer);
-
-/* sizes.c */
-extern void shard_redirect_sizes(Query *query);
-
-/* load.c */
-extern struct Sample *shard_sample;	/* of the running statement, while somebody watches */
-extern void shard_note_key(Datum key, Oid type);
-extern Size shard_samples_size(void);
-extern void shard_attach_samples(void);
-extern bool shard_begin_sample(void);
-extern void shard_add_to_sample(QueryDesc *query, bool is_outermost);
+/* filled.c */
+extern bool shard_is_filling(Node *statement);
+extern PlannedStmt *shard_own_part_of_filling(PlannedStmt *pstmt);
+extern void shard_check_refresh(RefreshMatViewStmt *refresh);
+extern Query *shard_analyse_part(ParseState *state, Node *statement, Node *part, bool *runs);
+extern void shard_begin_as_owner(void);
+extern void shard_end_as_owner(void);
 
 #endif							/* QUORATE_SHARDING_EXECUTOR_H */

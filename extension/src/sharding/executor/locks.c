@@ -51,6 +51,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
 

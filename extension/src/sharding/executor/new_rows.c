@@ -19,9 +19,8 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/relays/relays.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_takes_follower);
 PG_FUNCTION_INFO_V1(quorate_sql_is_first);

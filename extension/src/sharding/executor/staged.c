@@ -39,8 +39,9 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"

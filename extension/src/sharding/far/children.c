@@ -31,7 +31,8 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
+#include "sharding/orphans/orphans.h"
+#include "sharding/placement/placement.h"
 #include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_check_far);
@@ -172,7 +173,7 @@ shard_expect_crossing(TriggerData *event)
 	expect_lookup(event, may_miss);
 }
 
-/* For guards/followers.c, which fires PostgreSQL's checks early.  This one would fail without our trigger before it. */
+/* For links/followers.c, which fires PostgreSQL's checks early.  This one would fail without our trigger before it. */
 bool
 shard_must_await_turn(TriggerData *event, Trigger *check)
 {

@@ -26,14 +26,13 @@
 #include "utils/rls.h"
 
 #include "clients/clients.h"
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
-#include "sharding/triggers/triggers.h"
 
 #define BATCH_BYTES		60000
 #define OPEN_BATCHES	64

@@ -41,6 +41,7 @@
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"

@@ -34,10 +34,11 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"

@@ -34,9 +34,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
-#include "sharding/unique/unique.h"
 
 /* "free" has up to 38 bytes for each of 63 other shards, four bounds and a clock. */
 #define ANSWER_BYTES		2560

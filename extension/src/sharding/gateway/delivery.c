@@ -25,8 +25,8 @@
 #include "utils/wait_event.h"
 #include "varatt.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 
 #define SECRET_BYTES	16
 #define QUEUE_BYTES		(64 * 1024)

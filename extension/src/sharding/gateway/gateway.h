@@ -6,6 +6,9 @@
  *	ask.c		Ask the gateway a question, and wait for its answer.
  *	delivery.c	Receive an answer of any length from the gateway.
  *	reports.c	Tell the gateway something, without waiting for an answer.
+ *	line.c		Take probes and their verdicts without parsing or planning.
+ *	rows.c		Encode and decode the rows that are sent from one shard to another.
+ *	client_text.c	current_query() in code that the gateway has started with another text.
  *
  *-------------------------------------------------------------------------
  */
@@ -14,6 +17,8 @@
 
 #include "quorate.h"
 
+#include "access/tupdesc.h"
+#include "executor/tuptable.h"
 #include "fmgr.h"
 #include "lib/stringinfo.h"
 #include "storage/dsm.h"
@@ -54,5 +59,29 @@ extern bool shard_deliver_text(char *text);
 extern void shard_report(const char *text);
 extern void shard_tell_gateway(const char *what);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
+
+/* line.c */
+extern void shard_require_gateways_call(void);
+extern Datum shard_call_on_line(const char *given_key, PGFunction routine, char *texts);
+
+/* rows.c */
+typedef struct RowCoder RowCoder;
+
+extern bool shard_can_travel(Oid type);
+extern bool shard_has_binary_format(Oid type);
+extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
+extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
+extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
+extern int	shard_write_exactly(void);
+extern void shard_read_stored_values(void);
+extern int	shard_use_plain_settings(void);
+extern char *shard_exact_text(Datum value, Oid type);
+extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
+
+/* client_text.c */
+extern bool shard_gateway_tells_session(void);
+extern void shard_tell_client_text(void);
+extern const char *shard_client_text(void);
+extern void shard_define_client_text(void);
 
 #endif							/* QUORATE_SHARDING_GATEWAY_H */

@@ -27,7 +27,8 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/orphans/orphans.h"
+#include "sharding/relays/relays.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_watch_copied_row);
 

@@ -12,11 +12,11 @@
  *	QR012	a function or a session would take this shard's rows for the whole table
  *	0A000	a reference table would be written only here
  *
- * A row in the wrong place is refused by the table's guard (rows.c).
+ * A row in the wrong place is refused by the table's guard (placement/rows.c).
  *
  * A query is the client's own if it has the text that the client sent.  Every
- * other query is nested, whatever has started it, and call_stack.c knows which
- * function runs it.  If a function catches a refusal, refusals.c raises it again.
+ * other query is nested, whatever has started it, and callers/call_stack.c knows which
+ * function runs it.  If a function catches a refusal, catalog/refusals.c raises it again.
  *
  * Runs in all backends of a shard.  Locks: the table of a COPY, shortly
  * before COPY itself takes the same lock.
@@ -49,10 +49,13 @@
 #include "utils/syscache.h"
 
 #include "clients/clients.h"
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
+#include "sharding/orphans/orphans.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
@@ -64,7 +67,7 @@ typedef struct Use
 	bool		reads;			/* its effect depends on which rows there are */
 	bool		writes;
 	bool		nested;
-	bool		is_local;		/* calls/choice.c has proven that its rows of sharded tables are all here */
+	bool		is_local;		/* choice/choice.c has proven that its rows of sharded tables are all here */
 } Use;
 
 /*
@@ -466,7 +469,7 @@ check_call(Oid function)
 	shard_expect_helper((shard_is_in_declared_function() || shard_is_in_hidden_function()) && !is_opaque(function) ?
 						function : InvalidOid);
 	/*
-	 * The planner has replaced every planned call of these (executor/sequences.c),
+	 * The planner has replaced every planned call of these (sequences/sequences.c),
 	 * so this one has bypassed our check.
 	 */
 	if (this_shard.is_home &&

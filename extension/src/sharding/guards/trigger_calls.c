@@ -23,11 +23,12 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/relays/relays.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 

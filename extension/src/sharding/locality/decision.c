@@ -6,14 +6,14 @@
  *	here		Its pins show that all of its rows are on this shard, or its code is
  *				declared and the pins don't contradict that.
  *	gathered	A SELECT that may have to keep the snapshot of the statement that
- *				calls its function goes to executor/functions.c.
- *	called		Any other query becomes a call (calls/queries.c).
+ *				calls its function goes to calls/functions.c.
+ *	called		Any other query becomes a call (choice/queries.c).
  *
  * A gateway may decline to gather or call.  The caller then notes that among the facts,
  * and asks again.  If no way is left, the query starts here under the guards.  Those
  * let declared code read this shard's rows, so what they would miss is refused here.
  *
- * This file reads no state and uses no backend headers.  calls/choice.c collects the
+ * This file reads no state and uses no backend headers.  choice/choice.c collects the
  * facts, and test/decision_test.c has the table of cases.
  *
  *-------------------------------------------------------------------------

@@ -72,7 +72,7 @@ typedef struct Facts
 	bool		may_try;		/* they may be asked although the query might do without them */
 	bool		may_call;
 	bool		may_gather;
-	bool		is_gathered_anyway; /* by executor/functions.c */
+	bool		is_gathered_anyway; /* by calls/functions.c */
 	bool		has_own_snapshot;	/* as each query of a VOLATILE function has */
 	bool		must_keep_snapshot; /* its statement has read with it */
 	bool		call_has_failed;	/* it was tried, and nothing has happened */

@@ -58,7 +58,6 @@
 
 #include "gateway_protocol.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 

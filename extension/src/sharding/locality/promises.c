@@ -33,8 +33,8 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"

@@ -42,9 +42,10 @@
 #include "utils/snapmgr.h"
 #include "utils/tuplestore.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/locality/locality.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 
 /* The tables to which this transaction's calls may have given new ids */

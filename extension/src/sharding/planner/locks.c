@@ -39,7 +39,6 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 

@@ -29,7 +29,7 @@
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
-#include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 
 typedef struct Partial

@@ -723,7 +723,7 @@ reads_xmin(Query *query, RangeTblEntry *entry)
 					  getRTEPermissionInfo(query->rteperminfos, entry)->selectedCols);
 }
 
-/* See guards/loose_links.c. */
+/* See orphans/loose_links.c. */
 static bool
 may_use_ids(void)
 {

@@ -11,9 +11,9 @@
  *	partial.c			Partial aggregation: the shards compute partial results, and the rest combines them.
  *	query_text.c		Prepare a function's query for being sent to other shards as text.
  *	operators.c			Keep a query's operators when it is turned into text.
- *	sequence_calls.c	Redirect the calls of sequence functions to ours.
  *	substitutes.c		Redirect the calls of functions that would answer for one shard alone.
- *	stored_calls.c		The same in the expressions that have no plan.
+ *	versions.c			Refuse the uses of xmin and of snapshots that mix the counters of shards.
+ *	ids.c				Refuse oid values that identify objects, because those differ between shards.
  *
  * docs/internals/decisions/0019-every-shard-splits.md has the whole way of a statement.
  *
@@ -24,7 +24,6 @@
 
 #include "quorate.h"
 
-#include "executor/execdesc.h"
 #include "nodes/parsenodes.h"
 
 #include "sharding/catalog/catalog.h"
@@ -201,18 +200,17 @@ extern bool shard_is_id_function(Oid function);
 extern bool shard_tests_own_version(Node *node);
 extern bool shard_may_have_call(const char *text, bool is_sql);
 
-/* stored_calls.c */
-extern bool shard_definition_takes_call(void);
-extern void shard_drop_borrowed_defaults(Node *node);
-extern void shard_redirect_domain_calls(void);
-extern void shard_redirect_stored_calls(QueryDesc *query);
-extern PlannedStmt *shard_redirect_utility_calls(PlannedStmt *statement);
-extern bool shard_hide_substitutes_from(Node *node);
+/* versions.c */
 
-/* sequence_calls.c */
-extern void shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument);
-extern Query *shard_redirect_sequences(Query *query);
-extern void shard_redirect_notify(Query *query, const char *text);
-extern void shard_note_draws_of(Query *query);
+/* initdb uses more ids than this, so no client gets a lower one before the counter wraps around. */
+#define LOWEST_GIVEN_ID	500
+
+extern bool shard_check_versions(Query *query, bool has_several_shards);
+extern void shard_watch_given_versions(Query *query);
+extern bool shard_tests_staged_version(Node *node, List *queries);
+extern void shard_check_whole_snapshot(Query *query, bool gives_position);
+
+/* ids.c */
+extern void shard_check_ids(Query *query);
 
 #endif							/* QUORATE_SHARDING_PLANNER_H */

@@ -5,7 +5,7 @@
  *
  * The other shards parse that text, and must get the same query.  This file
  * rewrites what wouldn't come back the same, and finds what can't be written.
- * executor/functions.c sends the text.
+ * calls/functions.c sends the text.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -21,7 +21,7 @@
 #include "utils/lsyscache.h"
 #include "utils/typcache.h"
 
-#include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 
 typedef struct Preparation

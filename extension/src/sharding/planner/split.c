@@ -45,8 +45,7 @@
 #include "varatt.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
 

@@ -4,7 +4,7 @@
  *	  Redirect the calls of functions that would answer for one shard alone.
  *
  * Before a query is planned, each call of such a function becomes a call of
- * quorate.shared_NAME() with the same arguments (executor/numbers.c).  Plans are
+ * quorate.shared_NAME() with the same arguments (numbers/numbers.c).  Plans are
  * cached, so the choice depends only on the query and on the shard.  Whatever
  * depends on the session is decided when the substitute runs.
  *
@@ -32,7 +32,6 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 
 static const Substitute substitutes[] = {
@@ -268,7 +267,7 @@ matching_fetched_id(OpExpr *test, Query *query)
 	return (Node *) makeBoolExpr(name[0] == '=' ? OR_EXPR : AND_EXPR, list_make2(test, other), -1);
 }
 
-/* See executor/copy_versions.c.  The context: the queries around the node, the innermost first. */
+/* See numbers/copy_versions.c.  The context: the queries around the node, the innermost first. */
 static Node *
 with_homes_versions(Node *node, List *queries)
 {

@@ -6,7 +6,7 @@
  * A context is all that a statement can see of its session: the current user, the role,
  * the settings, the read-only state and the time of the client's statement.  That of a call
  * also has the caller's stack of functions.  Calls
- * (calls/serve.c), parcels (parcels.c) and gathered queries (executor/functions.c) each
+ * (calls/serve.c), parcels (relays/parcels.c) and gathered queries (calls/functions.c) each
  * have their own format for it, but only this file says what belongs to it and applies it.
  *
  * All formats have a list of names and values.  It has the settings that the transaction
@@ -31,7 +31,6 @@
 #include "utils/varlena.h"
 
 #include "clients/clients.h"
-#include "sharding/calls/calls.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 

@@ -13,10 +13,10 @@
  *
  * More messages tell the gateway what it must know to act as one server would:
  *
- *	"fires" name, "trigger" name	see guards/statement_triggers.c
- *	"skipped"		see guards/callers.c
- *	"link" JSON		see guards/orphans.c
- *	"loose", "apart"	see guards/loose_links.c
+ *	"fires" name, "trigger" name	see callers/statement_triggers.c
+ *	"skipped"		see callers/callers.c
+ *	"link" JSON		see orphans/orphans.c
+ *	"loose", "apart"	see orphans/loose_links.c
  *	"copies" ...	see transaction/copies.c
  *
  * docs/internals/shard-protocol.md lists all of them.

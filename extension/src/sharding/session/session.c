@@ -36,8 +36,8 @@
 #include "utils/tuplestore.h"
 
 #include "clients/clients.h"
+#include "sharding/callers/callers.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 

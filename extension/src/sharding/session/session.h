@@ -7,13 +7,14 @@
  *	session.c	Help a gateway to keep one session on all shards.
  *	context.c	Give code the context in which it would run on one server.
  *	errands.c	Tell a gateway what only a shard can see of a statement.
- *	relays.c	Let code on any shard notify, and insert into a single table.
- *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
- *	row_order.c	Give the effects of row triggers the order of a write's source.
- *	held_parcels.c	Keep the parcels that a shard makes for itself until their turn comes.
- *	written_rows.c	Find out where a write has stored each of its rows.
- *	parcels.c	Serialize work (a "parcel") on one shard, and run it on another.
  *	setvals.c	Count the calls of setval() on this server.
+ *	direct.c	Keep direct connections from mistaking one shard's rows for the whole table.
+ *	replication.c	The guards of logical replication, which runs no plans.
+ *	early_rows.c	Notice when rows that were read early no longer fit the context.
+ *	traces.c	Take back what a rollback would leave of a statement that the gateway starts again.
+ *	session_locks.c	Release the advisory locks of a statement that the gateway may repeat.
+ *	hidden_tables.c	Keep code away from home from missing a temporary object of the session.
+ *	hidden_rows.c	Find the queries of the catalogs that would see those objects at home.
  *
  *-------------------------------------------------------------------------
  */
@@ -22,53 +23,11 @@
 
 #include "quorate.h"
 
-#include "commands/trigger.h"
 #include "executor/execdesc.h"
-#include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
 
 struct config_generic;
 union config_var_val;
-
-#define PARCEL_NOTIFY		'N'
-#define PARCEL_INSERT		'I'
-#define PARCEL_STATEMENT	'S'
-#define PARCEL_HELD			'H'
-#define PARCEL_ROWS			'R'
-
-typedef enum Phase
-{
-	PHASE_NONE,
-	PHASE_WRITING,				/* BEFORE triggers fire */
-	PHASE_AFTER,
-} Phase;
-
-#define LAST_POSITION	PG_INT32_MAX
-
-/* How far a statement has come.  A gateway sorts by these fields, in this order. */
-typedef struct Position
-{
-	Phase		phase;
-	int			write;			/* the number of its piece, or LAST_POSITION for the rest */
-	int64		row;			/* in the source of that write, from 1 */
-} Position;
-
-/* Rows at neighbouring offsets of a block, whose numbers in the source of their write also follow each other */
-typedef struct WrittenRun
-{
-	OffsetNumber offset;		/* of the first row */
-	uint16		count;
-	int64		number;			/* of the first row */
-} WrittenRun;
-
-/* The versions of rows that a write has stored in one block.  The first two fields are the key of a hash table. */
-typedef struct WrittenBlock
-{
-	Oid			table;
-	BlockNumber block;
-	int			count;
-	WrittenRun *runs;
-} WrittenBlock;
 
 /* A setting, or another part of a context */
 typedef struct ContextItem
@@ -152,77 +111,69 @@ extern void shard_drop_errands(void);
 extern bool shard_has_errands(void);
 extern void shard_flush_errands(void);
 
-/* relays.c */
-extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
-extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
-extern bool shard_is_starting_relay(void);
-extern void shard_check_original(FmgrInfo *call, Oid original);
-extern void shard_relay_last(Name place, const char *parcel);
-extern bool shard_has_relays(void);
-extern void shard_send_relays(void);
-extern List *shard_relays_between(SubTransactionId from, SubTransactionId before);
-extern void shard_forget_relays(void);
-extern void shard_confirm_relays(int64 count);
-extern void shard_require_relays_done(void);
-extern void shard_reset_relays(void);
-extern void shard_undo_relays(SubTransactionId ending);
-extern int	shard_prepare_relay(QueryDesc *query);
-extern void shard_relay_insert(QueryDesc *query, int way);
-extern void shard_define_relays(void);
-
-/* row_order.c */
-struct TriggerData;
-typedef void (*KeepFirstRows) (ModifyTableState *insert);
-
-extern void shard_number_source(Query *write);
-extern void shard_watch_order(QueryDesc *query, int number, bool among_others, KeepFirstRows keep_first);
-extern void shard_watch_share(QueryDesc *query, KeepFirstRows keep_first);
-extern void shard_note_position(struct TriggerData *event);
-extern void shard_resume_position(int64 row, MemoryContext memory);
-extern Position shard_position(void);
-extern bool shard_writes_numbered_rows(void);
-extern int	shard_insert_number(void);
-extern bool shard_needs_order_of_copy(Oid table, const char *text);
-extern void shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory);
-extern void shard_note_copied_line(int64 line);
-extern void shard_forget_inserted_rows(void);
-extern Position shard_position_of_inserted(Oid table, ItemPointer place, int *statement);
-extern Position shard_position_in_insert(ModifyTableState *insert);
-
-/* held_parcels.c */
-extern void shard_hold_parcel(const char *parcel, Position position);
-extern bool shard_holds_parcels(void);
-extern bool shard_report_held_parcels(void);
-extern char *shard_take_held_parcel(bool is_reported, Position *position, SubTransactionId *made_in);
-extern void shard_drop_held_parcels(SubTransactionId ending);
-
-/* written_rows.c */
-extern HTAB *shard_new_written_rows(MemoryContext memory);
-extern bool shard_find_written_row(HTAB *rows, Oid table, ItemPointer place, int64 *number);
-extern void shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number);
-extern struct CopyFromStateData *shard_reading_copy(void);
-
-/* relayed_conflicts.c */
-extern bool shard_can_relay_conflicts(QueryDesc *query);
-extern bool shard_may_use_count(const char *statement);
-extern void shard_add_conflicts(StringInfo parcel, PlannedStmt *plan, ParamListInfo params, Oid table);
-extern char *shard_conflict_target(Oid table, const char *name);
-
-/* parcels.c */
-typedef void (*ReceiveRows) (const char *source, int offset, int length, const char *deleted_at, const char *base64);
-
-extern void shard_begin_parcel(StringInfo parcel, char kind);
-extern void shard_require_all_rows(StringInfo parcel);
-extern void shard_add_trigger_depth(StringInfo parcel);
-extern void shard_add_field(StringInfo parcel, const char *text);
-extern void shard_end_list(StringInfo parcel);
-extern void shard_end_parcel(StringInfo parcel);
-extern void shard_open_parcels(const char *parcels, ReceiveRows receive);
-extern bool shard_runs_parcel(void);
-
 /* setvals.c */
 extern uint32 shard_count_setvals(bool adds);
 extern Size shard_setvals_size(void);
 extern void shard_attach_setvals(void);
+
+/* direct.c */
+extern void shard_define_one_shard(void);
+extern bool shard_wants_a_part(void);
+extern bool shard_has_old_address(void);
+extern void shard_check_direct_use(Oid relation);
+extern void shard_check_unlink(void);
+extern bool shard_speaks_for_database(void);
+extern bool shard_can_ask_for_numbers(void);
+
+/* replication.c */
+extern void shard_check_subscription(Node *statement);
+extern void shard_check_subscribers_writes(void);
+extern void shard_watch_decoders(void);
+
+/* early_rows.c */
+typedef struct EarlyRows EarlyRows;
+typedef void (*ScanCheck) (void *argument);
+extern bool shard_may_change_context(Node *node, void *context);
+extern EarlyRows *shard_note_early_rows(List *queries);
+extern bool shard_are_rows_outdated(EarlyRows *early, ParamListInfo params);
+extern void shard_run_as_early(EarlyRows *early, void (*run) (void *), void *argument);
+pg_noreturn extern void shard_refuse_outdated_rows(void);
+extern void shard_watch_scans(QueryDesc *query, ScanCheck check, void *argument);
+
+/* traces.c */
+extern void shard_watch_traces(Node *utility);
+extern void shard_before_draw(Oid sequence);
+extern void shard_before_setval(Oid sequence, int64 value, bool is_called);
+extern void shard_note_current_value(Oid sequence);
+extern bool shard_is_current_value_outdated(Oid sequence);
+extern void shard_raise_caught_refusal(void);
+extern void shard_raise_refusal_of(QueryDesc *query);
+extern void shard_take_back_traces(void);
+
+/* session_locks.c */
+extern bool shard_is_about_session_locks(Oid function);
+extern void shard_note_session_lock(Oid function, NullableDatum *keys, Datum result);
+extern void shard_forbid_repetition(void);
+extern void shard_unlock_all(void);
+extern void shard_keep_session_locks(const char *ended_text);
+extern void shard_release_session_locks(void);
+
+/* hidden_tables.c */
+#define HIDDEN_TABLES_NAME	"quorate_sharding.hidden_tables"
+extern char *shard_hidden_tables;
+extern void shard_check_hidden_tables(const char *text, PlannedStmt *plan);
+extern bool shard_may_miss_objects(void);
+extern List *shard_missed_names(Oid catalog);
+extern void shard_refuse_temporary(const char *name);
+extern void shard_watch_error(void *argument);
+extern void shard_watch_missing_tables(void);
+extern Oid	shard_catalog_searched_by(Oid function, const char *input_type);
+extern bool shard_means_hidden_object(Oid catalog, const char *given, bool is_found, bool is_only_tested);
+extern Oid	shard_temporary_schema(void);
+extern char *shard_own_temporary_tables(void);
+extern void shard_define_hidden_tables(void);
+
+/* hidden_rows.c */
+extern void shard_check_catalog_query(QueryDesc *query, int eflags);
 
 #endif							/* QUORATE_SHARDING_SESSION_H */

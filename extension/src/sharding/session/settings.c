@@ -33,7 +33,6 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 

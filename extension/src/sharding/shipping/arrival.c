@@ -48,13 +48,11 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/planner/planner.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
-#include "sharding/transaction/transaction.h"
 
 /* A policy's check that has a subquery */
 typedef struct Policy

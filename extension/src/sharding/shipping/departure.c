@@ -40,8 +40,8 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/placement/placement.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/unique/unique.h"
 

@@ -3,7 +3,7 @@
  * outbox.c
  *	  Send the packed rows, and ask other shards for parents.
  *
- * A shipment travels as parcels (session/parcels.c).  Each goes by a call, so that
+ * A shipment travels as parcels (relays/parcels.c).  Each goes by a call, so that
  * the statement's triggers find the rows, and an EXCEPTION block can catch their
  * errors.  While the other shards can't take a call, as during a cascade from a
  * reference table, the parcels are relayed when the client's statement has ended.
@@ -39,8 +39,8 @@
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/placement/placement.h"
+#include "sharding/relays/relays.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"

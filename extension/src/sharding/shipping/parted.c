@@ -3,7 +3,7 @@
  * parted.c
  *	  Let a linked row and its parent get their new key one after the other.
  *
- * A row and the row that it refers to must have equal keys (guards/links.c).  But an
+ * A row and the row that it refers to must have equal keys (placement/links.c).  But an
  * application changes the key of a project in one statement, and those of its tasks
  * in the next.  So the rows that shipping has parted are remembered, and must be with
  * their parents again at the commit.  Until then, the planners don't rely on links.
@@ -32,7 +32,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 

@@ -37,7 +37,7 @@
 #include "utils/rls.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/shipping/shipping.h"
 
 /* A table that a query writes.  It is in the list "watches" from its first changed row on. */

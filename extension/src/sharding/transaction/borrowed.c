@@ -44,7 +44,6 @@
 #include "sharding/transaction/borrowed.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
-#include "sharding/unique/unique.h"
 
 #define LONGEST_PAUSE_MS	16
 

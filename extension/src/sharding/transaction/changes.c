@@ -35,7 +35,6 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"

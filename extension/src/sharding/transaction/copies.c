@@ -41,9 +41,9 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"

@@ -30,7 +30,6 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"

@@ -31,7 +31,7 @@
  *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
- * Others are those of session_order.c, session/relays.c, changes.c, calls/triggers.c, ddl/blocks.c and locality/tries.c.
+ * Others are those of session_order.c, relays/relays.c, changes.c, calls/triggers.c, ddl/blocks.c and locality/tries.c.
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
  * a value that the stamp doesn't exceed.  The answers are messages as in

@@ -12,7 +12,6 @@
  *	callees.c		Guess whether a statement's STABLE functions will read other shards.
  *	copies.c		Make the copies of a reference table behave like one table.
  *	changes.c		What a statement does to this shard's copies of reference tables.
- *	gate.c			Drain the gateways' transactions before rows move to another shard.
  *	snapshots.c		The reader's side of stamps: make a snapshot as of a stamp.
  *	awaited.c		Once a client has seen one part of a distributed commit, it sees all parts (S8).
  *	scans.c			Find out whether a statement meets rows of the parts that it awaits.
@@ -127,13 +126,6 @@ extern void shard_lead_next_write(void);
 extern bool shard_leads_write(void);
 extern void shard_tell_changes(void);
 extern void shard_undo_leading(void);
-
-/* gate.c */
-extern void shard_enter(void);
-extern bool shard_is_preparation(QueryDesc *query);
-extern void shard_enter_block(const char *text, QueryDesc *query);
-extern Size shard_gates_size(void);
-extern void shard_attach_gates(void);
 
 /* snapshots.c */
 extern void shard_see_commits(Snapshot snapshot);

@@ -8,7 +8,6 @@
  * would go through all levels before another shard has written its first row.  So where
  * something can tell, the triggers wait, and the gateway has them fired level by level.
  *
- *	depth.c		Run code at the trigger depth that it would have on one server.
  *	reach.c		Find out whether anything can tell in which order a write's triggers fire.
  *	parts.c		Recognize a part of a write, and give all parts one command.
  *	waiting.c	Keep AFTER triggers until the gateway has them fired.
@@ -64,10 +63,6 @@ typedef struct TriggerLevel
 	const char *duties;			/* those that are done at PostgreSQL's moment.  NULL: undecided. */
 	struct Due *due;
 } TriggerLevel;
-
-/* depth.c */
-extern int	shard_trigger_depth(void);
-extern void shard_run_at_depth(int depth, void (*run) (void *), void *argument);
 
 /* reach.c */
 extern TriggerReach shard_reach_of(PlannedStmt *plan);

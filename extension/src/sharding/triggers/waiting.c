@@ -14,7 +14,7 @@
  * don't wait, because one server has no such step.
  *
  * The triggers of the statement's own rows must fire in the order of those rows, which may
- * alternate between the shards.  So each event keeps the number of its row (session/row_order.c)
+ * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
  *
  * Runs in client backends of a shard.  Locks: those that the writes have taken.
@@ -36,9 +36,10 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
-#include "sharding/guards/guards.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"

@@ -50,8 +50,9 @@
 #include "utils/snapmgr.h"
 #include "utils/typcache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/unique/unique.h"
 
 /* The columns of quorate.awaited_parents */

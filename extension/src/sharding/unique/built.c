@@ -59,9 +59,9 @@
 #include "utils/syscache.h"
 #include "utils/timestamp.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 

@@ -48,7 +48,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/placement/placement.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 

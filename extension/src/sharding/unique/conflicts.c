@@ -38,8 +38,8 @@
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/placement/placement.h"
+#include "sharding/relays/relays.h"
 #include "sharding/unique/unique.h"
 
 /* A table or partition that the plan inserts into */

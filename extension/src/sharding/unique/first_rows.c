@@ -37,8 +37,8 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
-#include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/relays/relays.h"
 #include "sharding/unique/unique.h"
 
 /* One value of an index */

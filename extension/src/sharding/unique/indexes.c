@@ -46,7 +46,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/unique/unique.h"
 
 typedef struct KnownTable

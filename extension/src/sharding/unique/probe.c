@@ -49,7 +49,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/guards/guards.h"
+#include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"

@@ -62,9 +62,8 @@
 
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
-#include "sharding/session/session.h"
+#include "sharding/relays/relays.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 

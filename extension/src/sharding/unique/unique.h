@@ -12,11 +12,11 @@
  *	probe.c		Look for a batch of values on the other shards, and wait for concurrent writers of them.
  *	search.c	Answer the probes of other shards.
  *	handovers.c	Tell a gateway what change feeds must give before a probed value.
- *	line.c		Take probes and their verdicts without parsing or planning.
  *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
  *	first_rows.c	Let DO NOTHING keep the first of the new rows with one value, whichever shard has it.
  *	awaited_parents.c	Reserve a missing parent's value for the key of the rows that refer to it.
  *	built.c		Check the rows of a new or rebuilt index.
+ *	deleted_parents.c	Keep the id of a parent that a replica's session has deleted for its children.
  *
  *-------------------------------------------------------------------------
  */
@@ -32,7 +32,7 @@
 #include "nodes/execnodes.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
+#include "sharding/gateway/gateway.h"
 
 /* A unique index of a sharded table that lacks the key, and that takes new entries */
 typedef struct UniqueIndex
@@ -191,10 +191,6 @@ extern bool shard_has_feeds(void);
 extern TransactionId shard_ender_of(TupleTableSlot *row);
 extern const char *shard_text_for_feeds(bool has_freed);
 
-/* line.c */
-extern void shard_require_gateways_call(void);
-extern Datum shard_call_on_line(const char *given_key, PGFunction routine, char *texts);
-
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
 extern void shard_keep_first_rows(ModifyTableState *insert);
@@ -228,5 +224,10 @@ extern void shard_check_reindex(ReindexStmt *statement);
 extern List *shard_before_concurrent_build(Oid table, Oid existing);
 extern void shard_after_concurrent_build(Oid table, List *before);
 extern bool shard_checks_built_now(Oid relation);
+
+/* deleted_parents.c */
+extern void shard_watch_parents(EState *state, List *tables);
+extern void shard_reserve_deleted_parents(void);
+extern bool shard_loads_as_replica(void);
 
 #endif							/* QUORATE_SHARDING_UNIQUE_H */

@@ -80,7 +80,7 @@ const savepointName = (asker: ShardSession, block: number | string): string =>
 const othersOf = (transaction: Transaction, asker: ShardSession): ShardSession[] =>
   [...transaction.members.keys()].filter((each) => each !== asker);
 
-/** The cursors that calls have declared, see extension/src/sharding/calls/queries.c. The client doesn't see them. */
+/** The cursors that calls have declared, see extension/src/sharding/choice/queries.c. The client doesn't see them. */
 const calledCursors = new WeakMap<Transaction, Context["portals"]>();
 
 export class Calls implements CallListener {

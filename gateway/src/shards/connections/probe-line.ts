@@ -41,7 +41,7 @@ export const asGateway = (sql: string): string => `SET LOCAL quorate.deciding = 
 export const callSql = (routine: Routine, texts: readonly string[]): string =>
   asGateway(`SELECT quorate.${routine}(ARRAY[${texts.map(literal)}])`);
 
-/** What `quorate.open_line()` has said on a connection, see extension/src/sharding/unique/line.c. */
+/** What `quorate.open_line()` has said on a connection, see extension/src/sharding/gateway/line.c. */
 type LineKey = { readonly oid: number; readonly key: string };
 
 const keys = new WeakMap<Connection, LineKey>();

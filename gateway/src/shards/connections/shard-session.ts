@@ -308,7 +308,7 @@ export class ShardSession implements Link {
   }
 
   /**
-   * A query of the gateway's own. Throws its error. By its comment it passes extension/src/sharding/transaction/gate.c.
+   * A query of the gateway's own. Throws its error. By its comment it passes extension/src/sharding/catalog/gate.c.
    */
   async ask(sql: string, firm = false): Promise<Row[]> {
     const rows: Row[] = [];

@@ -1,4 +1,4 @@
-/** A table or a materialized view that a query fills at home, see extension/src/sharding/ddl/filled.c. */
+/** A table or a materialized view that a query fills at home, see extension/src/sharding/executor/filled.c. */
 import type { Route } from "@quorate/sharding";
 import type { End } from "../execution/context.ts";
 import { stageFor } from "../execution/gather.ts";

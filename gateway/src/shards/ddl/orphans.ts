@@ -1,6 +1,6 @@
 /**
  * ENABLE TRIGGER ends a load without the checks of foreign keys. A row whose parent isn't on its own shard may then have one
- * on another shard, which only the gateway can find out. See extension/src/sharding/guards/orphans.c.
+ * on another shard, which only the gateway can find out. See extension/src/sharding/orphans/orphans.c.
  */
 import type { ShardName } from "@quorate/sharding";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";

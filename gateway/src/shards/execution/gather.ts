@@ -307,7 +307,7 @@ let inserts = 0;
 
 /**
  * Numbers a statement that may have ON CONFLICT DO NOTHING, so that the shards can tell its new rows from those of earlier
- * statements. See extension/src/sharding/session/row_order.c.
+ * statements. See extension/src/sharding/relays/row_order.c.
  */
 function insertGuards({ effect, onEach }: Gathering, text: string): Guards {
   if (!(onEach || effect === "locks") || !/\bnothing\b/i.test(text)) {

@@ -2,7 +2,7 @@
  * Sessions that hold something which a first attempt of their statement could spoil.
  *
  * A statement that finds out that it needs another shard is usually repeated inside a transaction block. That is impossible
- * once its code has released a session-level advisory lock (extension/src/sharding/calls/session_locks.c), closed a cursor
+ * once its code has released a session-level advisory lock (extension/src/sharding/session/session_locks.c), closed a cursor
  * WITH HOLD, removed a prepared statement, or drawn from a seeded random(). So a holder's statement that may run such code
  * gets its transaction block in advance. Most databases have no function that unlocks, and then a lock changes nothing.
  */

@@ -1,7 +1,7 @@
 /**
  * The ids of one key rise, whatever form its inserts have. A plain INSERT draws from its shard's block, whose values are
  * below those that home gives now. So other forms leave the ids to the shard, too. Where home must draw them, the shard
- * drops its blocks afterwards. See extension/src/sharding/executor/sequences.c.
+ * drops its blocks afterwards. See extension/src/sharding/sequences/sequences.c.
  */
 import type { ShardName } from "@quorate/sharding";
 import { literal } from "../../backend/settings.ts";

@@ -165,7 +165,7 @@ const returnsTooMuch = failure({
 
 /**
  * For an INSERT or a COPY that is dealt out to several shards. Returns the guards with which they say which row has fired
- * each trigger, if the table needs that. See extension/src/sharding/session/row_order.c.
+ * each trigger, if the table needs that. See extension/src/sharding/relays/row_order.c.
  */
 export async function withPositions({ work, context }: Reply, { scope, guards }: Routed): Promise<Guards> {
   const { node } = work.statement;

@@ -1,5 +1,5 @@
 /**
- * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its shard session
+ * A function on one shard needs rows of the others, see extension/src/sharding/calls/functions.c. Its shard session
  * is in the middle of a request, and keeps back whatever else it hears until this is over. So the session's other shard
  * sessions are free.
  */

@@ -1,5 +1,5 @@
 /**
- * A shard needs a number that only home, or all shards together, can give: see extension/src/sharding/executor/numbers.c.
+ * A shard needs a number that only home, or all shards together, can give: see extension/src/sharding/numbers/numbers.c.
  * Its shard session is in the middle of a request, as in probes.ts.
  */
 

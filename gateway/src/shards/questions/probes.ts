@@ -156,7 +156,7 @@ async function verdictFor(
 }
 
 /**
- * See extension/src/sharding/executor/sizes.c. A member is asked only if the relation is locked there, perhaps by this
+ * See extension/src/sharding/statistics/sizes.c. A member is asked only if the relation is locked there, perhaps by this
  * transaction, or if the transaction has changed the schema, because only its members know a new name. A shard with
  * version 1.0 of the extension can't answer.
  */

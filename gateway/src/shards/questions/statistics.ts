@@ -1,4 +1,4 @@
-/** Home reads a statistics view, and needs the other shards' parts: see extension/src/sharding/executor/statistics.c. */
+/** Home reads a statistics view, and needs the other shards' parts: see extension/src/sharding/statistics/statistics.c. */
 import { int32Bytes } from "@quorate/wire/build.ts";
 import { asFailure, failure } from "../connections/messages.ts";
 import type { ProbeLine } from "../connections/probe-line.ts";

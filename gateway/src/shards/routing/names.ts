@@ -189,7 +189,7 @@ export class Names {
 
   /**
    * After `scope`: a guard with the session's temporary objects, so that code away from home doesn't miss them, or take
-   * permanent tables for them. See extension/src/sharding/calls/hidden_tables.c.
+   * permanent tables for them. See extension/src/sharding/session/hidden_tables.c.
    */
   hiddenTables(): Guards | undefined {
     if (typeof this.#temporary !== "object") {

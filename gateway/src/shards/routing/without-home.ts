@@ -31,7 +31,7 @@ async function keepsToOneShard({
 
 /**
  * The statement returns a snapshot, and no column of a row. That may be the next bound for a tenant's xmin, which only
- * the tenant's shard can translate (extension/src/sharding/guards/translations.c).
+ * the tenant's shard can translate (extension/src/sharding/numbers/translations.c).
  */
 function fetchesBound({ node }: Parsed): boolean {
   const targets = as(node, "SelectStmt")?.targetList ?? [];

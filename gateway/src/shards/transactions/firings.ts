@@ -1,6 +1,6 @@
 /**
  * Whether the firings of a statement trigger on several shards together do what its one firing on one server does. See
- * extension/src/sharding/guards/statement_triggers.c. Pure.
+ * extension/src/sharding/callers/statement_triggers.c. Pure.
  */
 import type { ShardName } from "@quorate/sharding";
 

@@ -1,6 +1,6 @@
 /**
  * Before version 1.2 of the extension's SQL, each shard gave clients its own transaction ids. Home's counter must pass them
- * before its numbers are compared with those. See extension/src/sharding/executor/own_ids.c.
+ * before its numbers are compared with those. See extension/src/sharding/numbers/own_ids.c.
  */
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { asFailure } from "../connections/messages.ts";

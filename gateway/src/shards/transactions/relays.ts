@@ -1,6 +1,6 @@
 /**
  * Notifications and inserts into single tables, which code on one shard leaves to another one: see
- * extension/src/sharding/session/relays.c.
+ * extension/src/sharding/relays/relays.c.
  */
 
 import type { ShardName } from "@quorate/sharding";

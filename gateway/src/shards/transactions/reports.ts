@@ -6,7 +6,7 @@ import { actAsOne, type Firing, readFiring } from "./firings.ts";
 
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
 
-/** `position`: see extension/src/sharding/session/row_order.c. A relay without one comes last. */
+/** `position`: see extension/src/sharding/relays/row_order.c. A relay without one comes last. */
 export type Relay = {
   readonly from: ShardName;
   readonly to: ShardName;
@@ -43,12 +43,12 @@ type Dealt = { readonly numbers: RowNumbers; readonly portion: object | undefine
 export type Order = { readonly inRuns: boolean; readonly first: number; readonly dealt: Dealt | undefined };
 
 /**
- * A shard that keeps parcels for itself, see extension/src/sharding/session/held_parcels.c. If the rows of the main write
+ * A shard that keeps parcels for itself, see extension/src/sharding/relays/held_parcels.c. If the rows of the main write
  * were dealt out, it has `numbers`, and counts its own rows up to `lastRow`. Otherwise all shards count alike.
  */
 type Holder = { readonly numbers: RowNumbers | undefined; readonly lastRow: number };
 
-/** What the present statement has done with one statement trigger, see extension/src/sharding/guards/statement_triggers.c. */
+/** What the present statement has done with one statement trigger, see extension/src/sharding/callers/statement_triggers.c. */
 type Fired = {
   /** The shards on which it may fire, once for each time. */
   readonly announced: ShardName[];

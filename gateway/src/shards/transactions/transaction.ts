@@ -82,7 +82,7 @@ export type Mark =
   | "temporary away"
   /** It has left the shard where it read reference tables, and no other one has shown the same rows. */
   | "uncompared"
-  /** Rows with one id may be on several shards until it ends, see extension/src/sharding/guards/loose_links.c. */
+  /** Rows with one id may be on several shards until it ends, see extension/src/sharding/orphans/loose_links.c. */
   | "apart"
   /** Shards were told to number the rows of a statement, and must not go on with that in later ones. */
   | "counts rows"

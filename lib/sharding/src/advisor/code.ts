@@ -119,7 +119,7 @@ const plainCopy = / insert into [^()]+ (\( [^()]+ \) )?select .*from \S+ (as )?(
 const notRowByRow =
   / select .* select | (distinct|group|having|over|limit|offset|fetch|union|intersect|except|with|join|conflict|returning) | (count|sum|min|max|avg|every|bool_\w+|bit_\w+|\w+_agg) \(/;
 
-/** See extension/src/sharding/guards/statement_triggers.c. What is read and isn't stored may be a transition table. */
+/** See extension/src/sharding/callers/statement_triggers.c. What is read and isn't stored may be a transition table. */
 function noteTransitions(found: Found, words: readonly string[], isStored: (word: string) => boolean): void {
   const line = ` ${words.join(" ")} `;
   const acts = words.map((_, at) => actOf(words[at - 2], words[at - 1]));
@@ -170,7 +170,7 @@ export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
       needsWholeStatement: false,
     };
     const sources = new Set([own.source]);
-    /** `relays`: see extension/src/sharding/session/relayed_conflicts.c. */
+    /** `relays`: see extension/src/sharding/relays/relayed_conflicts.c. */
     const noteTable = (table: string, act: Act, words: readonly string[], relays: boolean): void => {
       const [earlier, line] = [found.tables.get(table) ?? act, ` ${words.join(" ")} `];
       const updates = line.includes(" do update ");

@@ -1,6 +1,6 @@
 /**
  * Lets the transactions of gateways end on all shards, and keeps new ones out. See
- * extension/src/sharding/transaction/gate.c.
+ * extension/src/sharding/catalog/gate.c.
  */
 import { sleep } from "@quorate/common";
 import type pg from "pg";

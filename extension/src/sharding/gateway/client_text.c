@@ -1,0 +1,118 @@
+/*-------------------------------------------------------------------------
+ *
+ * client_text.c
+ *	  current_query() in code that the gateway has started with another text.
+ *
+ * A shard often runs a call, a parcel, a piece or a part of the client's statement.
+ * Sending the whole statement along with each of those would be costly, and few read it.
+ * So current_query() asks the gateway, once for each request.
+ *
+ * The gateway passes short statements on without reading them.  So the shard that
+ * has got such a statement tells its text before it gives work to other shards.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "common/string.h"
+#include "mb/pg_wchar.h"
+#include "tcop/tcopprot.h"
+#include "utils/guc.h"
+#include "utils/memutils.h"
+
+#include "sharding/gateway/gateway.h"
+#include "sharding/state/state.h"
+
+/* A gateway ends each text that isn't exactly the client's with a comment that begins like this. */
+#define GATEWAYS_MARK	"\n/* quorate: "
+
+/* Only this comment leaves the text before it as the client has sent it. */
+#define POLICY_MARK		GATEWAYS_MARK "routed by policies "
+
+/* How a gateway's order begins, such as the one that opens parcels */
+#define ORDER_START		"SET LOCAL quorate."
+
+/* See longestRequest in gateway/src/shards/fast-path/request-matcher.ts. */
+#define LONGEST_UNREAD	(64 * 1024)
+
+/* PEER(0.3): Later gateways always set it.  The name must stay accepted. */
+static bool gateway_has_texts = false;
+
+/* The gateway answers the questions "text" and "backend". */
+bool
+shard_gateway_tells_session(void)
+{
+	return gateway_has_texts;
+}
+
+/* Returns NULL if this backend hasn't got the client's text. */
+static const char *
+own_text(void)
+{
+	const char *text = debug_query_string;
+	const char *mark;
+
+	if (text == NULL || shard_is_serving() || strcmp(text, PIECES_CALL) == 0 || strncmp(text, ORDER_START, strlen(ORDER_START)) == 0 ||
+		pg_str_endswith(text, OWN_QUESTION))
+		return NULL;
+	mark = strstr(text, GATEWAYS_MARK);
+	if (mark == NULL)
+		return text;
+	return strncmp(mark, POLICY_MARK, strlen(POLICY_MARK)) == 0 ? pnstrdup(text, mark - text) : NULL;
+}
+
+/* Comes before this backend gives work to other shards. */
+void
+shard_tell_client_text(void)
+{
+	static TimestampTz told_at = 0;
+	const char *text;
+
+	if (!gateway_has_texts || told_at == quorate_request_time())
+		return;
+	told_at = quorate_request_time();
+	text = own_text();
+	if (text == NULL || strnlen(text, LONGEST_UNREAD + 1) > LONGEST_UNREAD)
+		return;
+	text = pg_server_to_client(text, strlen(text));
+	shard_tell_caller("text", text, strlen(text));
+}
+
+/* The result of current_query(), which may be NULL */
+const char *
+shard_client_text(void)
+{
+	static char *asked = NULL;
+	static TimestampTz asked_at = 0;
+	const char *text = own_text();
+
+	if (text != NULL)
+		return text;
+	if (!gateway_has_texts || !shard_can_probe())
+		return debug_query_string;
+	if (asked_at != quorate_request_time())
+	{
+		StringInfo	question = makeStringInfo();
+		StringInfo	answer = shard_ask_gateway("text", question, "");
+		char	   *last = asked;
+
+		asked = MemoryContextStrdup(TopMemoryContext, pg_client_to_server(answer->data, answer->len));
+		asked_at = quorate_request_time();
+		if (last != NULL)
+			pfree(last);
+	}
+	return asked;
+}
+
+void
+shard_define_client_text(void)
+{
+	DefineCustomBoolVariable("quorate_sharding.texts",
+							 "This connection's gateway tells the text of its client's statement, and describes its backend at home.",
+							 NULL,
+							 &gateway_has_texts, false,
+							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							 NULL, NULL, NULL);
+}
