@@ -57,7 +57,7 @@
 extern void quorate_define_sql_version(void);
 extern void quorate_check_sql_version(Oid extension);
 
-/* sharding/session/context.c */
+/* sharding/state/statement.c */
 extern TimestampTz quorate_request_time(void);
 
 /* admission.c */

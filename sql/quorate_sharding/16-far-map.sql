@@ -4,7 +4,7 @@
  */
 
 -- A key is known by its columns, so it stays far when it is renamed, or when a change of a type creates it anew.  Each
--- constraint that PostgreSQL derives for a partition has a row.  extension/src/sharding/far/far_keys.c reads it by column numbers.
+-- constraint that PostgreSQL derives for a partition has a row.  extension/src/sharding/catalog/foreign_keys.c reads it by column numbers.
 CREATE TABLE quorate.far_keys (
 	relation regclass,
 	parent regclass,

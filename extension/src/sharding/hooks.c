@@ -5,7 +5,8 @@
  *
  * This is the only file of the sharding code that installs PostgreSQL's hooks.
  * It follows a query from the parser to the end of the executor, and then a
- * utility statement.  commit.c does the same for the end of a transaction.
+ * utility statement.  commit.c does the same for the end of a transaction, and
+ * orders.c for a gateway's orders.
  *
  * A database without shards skips the stages, unless a comment says "in any
  * database".  "shard_possible" is false once the database is known to be no shard.

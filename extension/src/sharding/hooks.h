@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * hooks.h
- *	  The entries of the sharding code: hooks.c and commit.c.
+ *	  The entries of the sharding code: hooks.c, commit.c and orders.c.
  *
  *-------------------------------------------------------------------------
  */

@@ -40,6 +40,7 @@ fire_with_calls(void)
 }
 
 /*
+ * The order "fire": runs the deferred triggers now, as the commit would, and tells the copies' digests.
  * Unlike after SET CONSTRAINTS, what the triggers write is checked after them.
  * PostgreSQL recycles the events, so no subtransaction may bring them back.
  */
@@ -93,6 +94,7 @@ shard_run_order(const char *order)
 		elog(ERROR, "unknown order \"%s\"", order);
 }
 
+/* (chunks): rows of pieces, or orders about locks and about rows that move */
 Datum
 quorate_sql_stage(PG_FUNCTION_ARGS)
 {

@@ -13,7 +13,7 @@
  *				the rows of one key, so that a gateway sends the call to that shard
  *	helper		an undeclared function that one of the other two calls
  *
- * Nothing is refused here.  guards/guards.c and the other files of this directory do that.
+ * Nothing is refused here.  callers.c and the guards of each feature do that.
  *
  * Runs in all backends of a shard.  No locks.
  *

@@ -35,9 +35,11 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/state/state.h"
 
+/* guards/trigger_calls.c sets it. */
 FiredTrigger shard_fired;
 BELONGS_TO_FRAME(shard_fired);
 
+/* The DO block that this shard leads, or NULL.  ddl/blocks.c sets it. */
 LedBlock   *shard_block = NULL;
 
 TriggerData *
@@ -53,8 +55,8 @@ shard_trigger_can_be_declared(void)
 	return shard_fired.on == ROWS_SHARDED || shard_fired.on == ROWS_REFERENCE;
 }
 
-bool
-shard_trigger_has_key(void)
+static bool
+trigger_has_key(void)
 {
 	return shard_fired.on == ROWS_SHARDED;
 }
@@ -286,12 +288,12 @@ shard_may_read_own_rows(void)
 bool
 shard_reads_by_promise(QueryDesc *query, int eflags)
 {
-	return (shard_is_in_hidden_function() ? shard_trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
+	return (shard_is_in_hidden_function() ? trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
 		shard_has_only_some_keys() && !shard_in_own_code &&
 		!shard_is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }
 
-/* The running code is such a block's, and no other shard runs it. */
+/* The running code is that of a block that this shard leads, and no other shard runs it. */
 bool
 shard_leads_block(void)
 {

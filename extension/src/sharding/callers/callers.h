@@ -63,7 +63,6 @@ typedef struct LedBlock
 } LedBlock;
 
 extern bool shard_trigger_can_be_declared(void);
-extern bool shard_trigger_has_key(void);
 extern bool shard_is_in_sharded_trigger(void);
 extern bool shard_is_in_reference_trigger(void);
 extern bool shard_has_only_some_keys(void);

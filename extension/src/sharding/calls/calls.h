@@ -3,7 +3,7 @@
  * calls.h
  *	  Run any statement of a function or trigger, wherever its rows are.
  *
- * A statement that needs only this shard's rows runs here.  Any other becomes a
+ * A statement that needs only this shard's rows runs here (choice/).  Any other becomes a
  * call: the backend hands it to its gateway, which runs it like a statement of
  * the client in the same transaction, and the backend waits for the result.
  *
@@ -121,7 +121,6 @@ extern bool shard_maintain_index_by_call(Oid function, NullableDatum *arguments,
 extern Query *shard_with_stand_ins(Query *query, const char *text);
 extern bool shard_has_stand_ins(void);
 extern bool shard_is_stand_in(Oid function);
-extern bool shard_may_need_stand_in(const char *body, bool is_sql);
 extern bool shard_call_home(const char *text, bool *is_true);
 extern void shard_forget_common_time(void);
 extern bool shard_notify_by_call(const char *channel, const char *payload);

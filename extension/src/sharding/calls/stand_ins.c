@@ -360,8 +360,8 @@ may_describe_session(const char *body)
 }
 
 /* A quick look at the body of an SQL function, in lower case or as a stored tree.  If it is inlined, no planner hook sees its calls. */
-bool
-shard_may_need_stand_in(const char *body, bool is_sql)
+static bool
+may_need_stand_in(const char *body, bool is_sql)
 {
 	if (is_sql && (strstr(body, "brin_") != NULL || strstr(body, "gin_clean_pending_list") != NULL))
 		return true;
@@ -398,7 +398,7 @@ body_has_call(HeapTuple row)
 
 	for (char *at = body; is_sql && *at != '\0'; at++)
 		*at = pg_ascii_tolower(*at);
-	found = shard_may_have_call(body, is_sql) || shard_may_need_stand_in(body, is_sql) ||
+	found = shard_may_have_call(body, is_sql) || may_need_stand_in(body, is_sql) ||
 		(!this_shard.is_home && strstr(body, is_sql ? "xmin" : ":varattno -2 ") != NULL);
 	pfree(body);
 	return found;

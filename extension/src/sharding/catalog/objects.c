@@ -6,7 +6,7 @@
  * The answers aren't cached, and don't depend on the transaction's snapshot.
  *
  * Runs in backends.  Locks: AccessShareLock on what is read;
- * AccessExclusiveLock on a table that is claimed.
+ * AccessExclusiveLock on a table whose rows are all counted.
  *
  *-------------------------------------------------------------------------
  */

@@ -104,7 +104,6 @@ extern void shard_forward_write(QueryDesc *query, int eflags);
 /* relocation.c */
 extern void shard_allow_relocation(Relocating which);
 extern bool shard_may_relocate(void);
-extern bool shard_claim_rows(Oid relation);
 extern void shard_claim_copies(Oid relation);
 extern bool shard_claim_new_keys(Relation table, bool must_leave);
 extern void shard_check_rows_arrived(Oid table);

@@ -3,7 +3,7 @@
  * new_keys.c
  *	  Check links again where rows may have got other keys without a trigger.
  *
- * The triggers of placement/links.c and links/followers.c let no row change its key.  But they
+ * The triggers of links/ let no row change its key.  But they
  * don't fire for ALTER COLUMN ... TYPE ... USING, and a table that follows has
  * none between dropping its foreign key and adding it again.
  *

@@ -242,8 +242,8 @@ has_followers(Oid table)
  * the rows can go there.  Those of a table that follows need a valid foreign key.  And the rows
  * that follow this table would have to go along, which takes quorate.take_along().
  */
-bool
-shard_claim_rows(Oid relation)
+static bool
+claim_rows(Oid relation)
 {
 	Rows		rows = shard_rows_of(relation);
 	Relation	table = table_open(relation, NoLock);
@@ -740,7 +740,7 @@ shard_follow_relocation_order(StringInfo order)
 		shard_send_value('R', &answer);
 }
 
-/* This table is about to get another place.  Is it empty, or can its rows go there (relocation.c)? */
+/* This table is about to get another place.  Is it empty, or can its rows go there? */
 Datum
 quorate_sql_claim_table(PG_FUNCTION_ARGS)
 {
@@ -750,10 +750,10 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 	shard_check_not_held(relation);
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);
-	PG_RETURN_BOOL(shard_count_own_rows(relation, 1) == 0 || shard_claim_rows(relation));
+	PG_RETURN_BOOL(shard_count_own_rows(relation, 1) == 0 || claim_rows(relation));
 }
 
-/* (table): has the gateway deal its rows out again when the statement ends (relocation.c).  Returns false if it can't. */
+/* (table): has the gateway deal its rows out again when the statement ends.  Returns false if it can't. */
 Datum
 quorate_sql_deal_again(PG_FUNCTION_ARGS)
 {

@@ -180,7 +180,7 @@ allowed_user(const char *name, bool is_genuine)
 	return user;
 }
 
-/* Reads what own_settings() has written.  "is_own": this backend has done that. */
+/* Reads what own_settings() of calls/functions.c has written.  "is_own": this backend has done that. */
 Asker
 shard_read_asker(Datum settings, bool is_own)
 {

@@ -7,7 +7,7 @@
  * that leaves open is queued, and the gateway has it done on the other shards, at the
  * latest when the statement ends (gateway/src/shards/transactions/far-keys.ts).
  *
- *	far_keys.c	Which foreign keys are far, and what they consist of.
+ *	far_keys.c	The statements of a far foreign key, and its declaration.
  *	watch.c		Recognize PostgreSQL's queries for foreign keys, and queue what they leave open.
  *	children.c	Find out for which row and foreign key PostgreSQL looks for a parent.
  *	queue.c		Keep that work until the gateway takes it.

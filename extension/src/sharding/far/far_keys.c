@@ -1,14 +1,13 @@
 /*-------------------------------------------------------------------------
  *
  * far_keys.c
- *	  Which foreign keys are far, and what they consist of.
+ *	  The statements of a far foreign key, and its declaration.
  *
- * Each backend keeps a copy of quorate.far_keys until the map changes.  The names
- * and statements of this file are written exactly as utils/adt/ri_triggers.c writes
- * them, because watch.c recognizes PostgreSQL's queries by them.
+ * The names and statements of this file are written exactly as utils/adt/ri_triggers.c
+ * writes them, because watch.c recognizes PostgreSQL's queries by them.
+ * catalog/foreign_keys.c knows which foreign keys are far.
  *
- * Runs in all backends of a shard.  Locks: AccessShareLock on quorate.far_keys, for
- * a moment.
+ * Runs in all backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
  */
@@ -32,10 +31,6 @@ shard_has_all_rows(Oid table)
 		return shard_has_all_keys();
 	return rows.kind != ROWS_SINGLE || namestrcmp(&rows.place, NameStr(this_shard.name)) == 0;
 }
-
-/*
- * Texts
- */
 
 static char *
 quoted(const char *name)

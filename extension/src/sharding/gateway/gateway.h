@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * gateway.h
- *	  Ask the gateway in the middle of a request.
+ *	  Ask and tell the gateway in the middle of a request.
  *
  *	ask.c		Ask the gateway a question, and wait for its answer.
  *	delivery.c	Receive an answer of any length from the gateway.

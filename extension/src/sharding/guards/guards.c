@@ -14,9 +14,8 @@
  *
  * A row in the wrong place is refused by the table's guard (placement/rows.c).
  *
- * A query is the client's own if it has the text that the client sent.  Every
- * other query is nested, whatever has started it, and callers/call_stack.c knows which
- * function runs it.  If a function catches a refusal, catalog/refusals.c raises it again.
+ * state/statement.c knows whether a query is the client's own, and callers/call_stack.c
+ * which function runs it.  If a function catches a refusal, catalog/refusals.c raises it again.
  *
  * Runs in all backends of a shard.  Locks: the table of a COPY, shortly
  * before COPY itself takes the same lock.

@@ -1,7 +1,9 @@
 /*-------------------------------------------------------------------------
  *
  * guards.h
- *	  Refuse what one shard would answer wrongly.
+ *	  The checks that every plan, COPY, function and trigger must pass.
+ *
+ * They ask all features.  A guard that protects one feature is in that feature's folder.
  *
  *	guards.c		Refuse statements whose answer would be wrong on this shard.
  *	trigger_calls.c	What happens around each call of a trigger's function, in order.
@@ -15,15 +17,8 @@
 #include "quorate.h"
 
 #include "catalog/objectaccess.h"
-#include "commands/trigger.h"
 #include "executor/execdesc.h"
 #include "nodes/parsenodes.h"
-
-#include "sharding/catalog/catalog.h"
-
-struct Reference;
-struct Trigger;
-struct TriggerData;
 
 /* guards.c */
 extern void shard_check_plan(QueryDesc *query, int eflags);

@@ -15,9 +15,8 @@
  * A row with a null in that column has the null key (catalog/null_keys.c).  But if nothing
  * links its table to other rows, it may be on any shard that has keys.
  *
- * So no update gives a row another key, which streams rely on.  Keys are compared by
- * their hashes: those alone decide where rows are.  Parents are read past rights
- * and policies, as a foreign key does it.
+ * So no update gives a row another key, which streams rely on.
+ * placement/key_paths.c finds and compares the keys.
  * sql/quorate_sharding/37-links.sql says which triggers a table has.
  *
  * Runs in all backends of a shard.  Locks: AccessShareLock on the parents.
@@ -58,10 +57,6 @@
 
 PG_FUNCTION_INFO_V1(quorate_sql_check_follower);
 PG_FUNCTION_INFO_V1(quorate_sql_check_followed);
-
-/*
- * Finding rows
- */
 
 /*
  * The gateway has sent a row here because its parent was here a moment ago.  If the
@@ -264,7 +259,3 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 	}
 	return PointerGetDatum(NULL);
 }
-
-/*
- * For gateways
- */

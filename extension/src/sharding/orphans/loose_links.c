@@ -399,7 +399,3 @@ shard_watch_links(QueryDesc *query)
 			watch_routed_rows(plan);
 	}
 }
-
-/*
- * Disabled triggers
- */

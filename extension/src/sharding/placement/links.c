@@ -7,15 +7,9 @@
  * of its tables, a row could refer to one with another key as long as the two
  * share a shard.  A reshard would part them, and the planners take the keys of
  * joined rows for equal.  So internal triggers demand equal keys.
+ * This file compares the rows, for links/link_triggers.c and for other features.
  *
- * They are deferred with PostgreSQL's own.  That on the child fires before those,
- * because a crossing row may make the foreign key far instead (far/).  That on the
- * parent is for a row that another one replaces.  An update of a key would not wait
- * for the lock of a child that is being inserted, so its row is shipped (shipping/).
- * sql/quorate_sharding/37-links.sql says which triggers a table has.
- *
- * Runs in all backends of a shard.  Locks: FOR KEY SHARE on the parent's row;
- * ShareRowExclusiveLock on a table that gets a trigger.
+ * Runs in all backends of a shard.  Locks: FOR KEY SHARE on the parent's row.
  *
  *-------------------------------------------------------------------------
  */
@@ -390,7 +384,7 @@ refuse_crossing(Link *link, Fired *fired)
 }
 
 /*
- * Triggers
+ * Checks
  */
 
 TriggerData *

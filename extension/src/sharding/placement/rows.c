@@ -3,12 +3,11 @@
  * rows.c
  *	  Help the trigger that keeps each row on its shard.
  *
- * That trigger is the table's guard (sql/quorate_sharding/32-guards.sql).  It
- * needs nothing of this file to refuse a row.  But PostgreSQL would parse and
- * plan its condition for each statement, and would refuse two kinds of ALTER
- * TABLE that the application could run without it.
+ * That trigger is the table's guard (sql/quorate_sharding/32-guards.sql), and
+ * quorate.here() is its condition.  PostgreSQL would parse and plan that
+ * condition for each statement, so we keep it prepared.
  *
- * Runs in backends of a shard.  Locks: those of ALTER TABLE, a moment earlier.
+ * Runs in backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
  */

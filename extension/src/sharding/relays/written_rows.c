@@ -8,10 +8,7 @@
  * the write fetches its next row, the last one is still in one of its slots.
  *
  * For a plan, the caller steps in before the node that gives the write its rows.
- * COPY has no plan, so it gets a call of quorate.watch_copied_row() in its WHERE
- * clause.  That function is volatile, which makes COPY write its rows one by one.
- * It sees a row before that is written, so it leaves the rest to a callback of the
- * row's memory, which COPY resets before it clears its slots.
+ * For COPY, guards/copied_rows.c does the same.
  *
  * A bulk load has any number of rows, so we keep one entry for each block.
  *
@@ -118,10 +115,6 @@ shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *
 	remember_slots(rows, write->ps.state->es_tuple_routing_result_relations, number);
 	remember_slot(rows, write->mt_root_tuple_slot, number);
 }
-
-/*
- * COPY
- */
 
 /* The innermost COPY that is reading its rows, or NULL.  Its AFTER triggers fire when it has read all of them. */
 CopyFromState

@@ -14,7 +14,7 @@
  * More messages tell the gateway what it must know to act as one server would:
  *
  *	"fires" name, "trigger" name	see callers/statement_triggers.c
- *	"skipped"		see callers/callers.c
+ *	"skipped"		see guards/trigger_calls.c
  *	"link" JSON		see orphans/orphans.c
  *	"loose", "apart"	see orphans/loose_links.c
  *	"copies" ...	see transaction/copies.c

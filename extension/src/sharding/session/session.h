@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * session.h
- *	  What a gateway and a shard tell each other besides statements.
+ *	  Keep one session on all shards, and guard the sessions that have no gateway.
  *
  *	settings.c	What a gateway tells a shard.
  *	session.c	Help a gateway to keep one session on all shards.

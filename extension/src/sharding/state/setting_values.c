@@ -3,7 +3,7 @@
  * setting_values.c
  *	  The values of the settings that several features read.
  *
- * session/settings.c defines the settings, and decides who may change them.
+ * session/settings.c defines most of these settings, and decides who may change them.
  *
  * Runs in any backend.  No locks.
  *
@@ -25,17 +25,11 @@ int			shard_block_timeout_ms = 5000;
 char	   *shard_gateway_key_hash = NULL;
 bool		shard_in_top_level_set = false;
 bool		shard_has_shown_key = false;
-
 bool		shard_push_down = true;
-
 bool		shard_gathers_in_functions = true;
-
 bool		shard_orders_commits = false;
-
 int			shard_staged_limit_kb = 256 * 1024;
-
 bool		shard_calls_enabled = true;
-
 bool		shard_as_plain = false;
 
 /* The session may give the orders of a gateway. */

@@ -1,10 +1,10 @@
 /*-------------------------------------------------------------------------
  *
  * state.h
- *	  How long the variables of the sharding code last.
+ *	  How long variables last, and those that all features read.
  *
- * A variable is private to the file that writes it.  Unless it lasts as long as the
- * backend, a line below its definition says when it ends:
+ * A variable is private to the file that writes it, except if a lower folder must read it.
+ * Unless it lasts as long as the backend, a line below its definition says when it ends:
  *
  *	static List *batches = NIL;
  *	ENDS_WITH_TRANSACTION(batches);
@@ -27,12 +27,13 @@
 #include "nodes/pg_list.h"
 #include "utils/portal.h"
 
-/* How the comment begins, see gateway/src/shards/execution/gather.ts */
+/* How the comment begins that marks the rest of a statement, see gateway/src/shards/execution/gather.ts */
 #define REST_MARK	"\n/* quorate: the rest "
 
 /* See ask() in gateway/src/shards/connections/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 
+/* The whole text of a request for pieces, see executor/pieces.c */
 #define PIECES_CALL		"SELECT quorate.pieces()"
 
 /* lifetimes.c */

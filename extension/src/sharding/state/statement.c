@@ -33,10 +33,10 @@ BELONGS_TO_FRAME(shard_executed_text);
 QueryDesc  *shard_running_query = NULL;
 BELONGS_TO_FRAME(shard_running_query);
 
-/* While statement_timestamp() is that of another shard: its own value.  Otherwise 0. */
+/* While statement_timestamp() is that of another shard (session/context.c): its own value.  Otherwise 0. */
 TimestampTz shard_request_time = 0;
 
-/* Code of the user must not call us in the gateway's name, nor run the rest meanwhile. */
+/* executor/pieces.c is running.  Code of the user must not call it in the gateway's name, nor run the rest meanwhile. */
 bool		shard_is_in_call = false;
 
 /* The request that calls/serve.c is running.  All zero if there is none. */
@@ -51,8 +51,10 @@ BELONGS_TO_FRAME(served);
 /* The innermost running statement that changes definitions, or NULL.  Only ddl/definitions.c knows its fields. */
 struct Definition *shard_definition = NULL;
 
+/* The starting query, if choice/choice.c has proven that it needs only this shard's rows */
 QueryDesc  *shard_proven_local = NULL;
 
+/* The last transaction in which rows have left or arrived (shipping/) */
 static LocalTransactionId shipped_in = InvalidLocalTransactionId;
 
 static bool
@@ -97,6 +99,7 @@ quorate_request_time(void)
 	return shard_request_time != 0 ? shard_request_time : GetCurrentStatementStartTimestamp();
 }
 
+/* Is this the text of the rest of a statement over shards (executor/staged.c)? */
 bool
 shard_is_rest(const char *text)
 {

@@ -62,8 +62,8 @@ shard_note_read_everywhere(void)
 }
 
 /* The transaction writes, and is about to commit.  Without a gateway there is nobody to ask. */
-void
-shard_confirm_causes(void)
+static void
+confirm_causes(void)
 {
 	const char *shards = has_read_everywhere ? "all" : "asked";
 
@@ -79,7 +79,7 @@ void
 shard_confirm_causes_of_writes(void)
 {
 	if (unlikely(has_read_elsewhere) && TransactionIdIsValid(GetTopTransactionIdIfAny()))
-		shard_confirm_causes();
+		confirm_causes();
 }
 
 /* The transaction has ended.  With a portal, it is a procedure's, whose variables last into its next transaction. */
@@ -116,7 +116,7 @@ quorate_sql_confirm(PG_FUNCTION_ARGS)
 	bool		has_dependents = debug_query_string == NULL || strstr(debug_query_string, NO_DEPENDENTS_MARK) == NULL;
 
 	if (has_dependents)
-		shard_confirm_causes();
+		confirm_causes();
 	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
 		XLogFlushCommit(QuorumSeenLSN);
 	shard_confirm_reads();

@@ -28,10 +28,9 @@
  *	copy T		keep one for the next COPY TO
  *	open T		make it the snapshot of this REPEATABLE READ or SERIALIZABLE transaction
  *	keep T		check that the snapshot which that transaction has is as good
- *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
- * Others are those of session_order.c, relays/relays.c, changes.c, calls/triggers.c, ddl/blocks.c and locality/tries.c.
+ * orders.c takes all orders, and passes each to its feature.
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
  * a value that the stamp doesn't exceed.  The answers are messages as in

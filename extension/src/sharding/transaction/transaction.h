@@ -55,7 +55,6 @@ typedef struct HeldSnapshot
 /* causes.c */
 extern void shard_note_read_elsewhere(void);
 extern void shard_note_read_everywhere(void);
-extern void shard_confirm_causes(void);
 extern void shard_confirm_causes_of_writes(void);
 extern void shard_end_causes(void);
 extern void shard_note_ordered_write(List *permissions);

@@ -208,9 +208,9 @@ check_rows(UniqueIndex *index, ReturnSetInfo *questions)
 	table_close(table, NoLock);
 }
 
-/* At home.  It can't answer probes while it runs a block.  So it checks a new index last, against all other shards. */
-bool
-shard_checks_built_now(Oid relation)
+/* At home.  It can't answer probes while it leads a DO block (ddl/blocks.c).  So it checks a new index last, against all other shards. */
+static bool
+checks_built_now(Oid relation)
 {
 	MemoryContext old;
 
@@ -226,7 +226,7 @@ shard_checks_built_now(Oid relation)
 void
 shard_check_built(Oid relation)
 {
-	UniqueIndex *index = this_shard.is_home && !shard_checks_built_now(relation) ? NULL : probed_index(relation);
+	UniqueIndex *index = this_shard.is_home && !checks_built_now(relation) ? NULL : probed_index(relation);
 
 	if (index != NULL && index->is_valid)
 		check_rows(index, NULL);

@@ -223,7 +223,6 @@ extern void shard_check_concurrent_drop(DropStmt *statement);
 extern void shard_check_reindex(ReindexStmt *statement);
 extern List *shard_before_concurrent_build(Oid table, Oid existing);
 extern void shard_after_concurrent_build(Oid table, List *before);
-extern bool shard_checks_built_now(Oid relation);
 
 /* deleted_parents.c */
 extern void shard_watch_parents(EState *state, List *tables);
