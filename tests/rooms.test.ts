@@ -1,12 +1,16 @@
-/** Who imports whom: the column "may use" of ARCHITECTURE.md, compared with the imports between the rooms. */
+/**
+ * Who imports whom: the column "may use" of ARCHITECTURE.md, compared with the imports between the rooms, and the
+ * order of the sharding code's folders in quorate.h, compared with what their C files use.
+ */
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { divider, type Exports } from "./interfaces/exports.ts";
 import { readSnapshot } from "./interfaces/surface.ts";
+import { folderOf, upwardUses } from "./lib/c-uses.ts";
 
 /** `program`: it starts the other's main file, and imports nothing of it. */
 type Use = {
@@ -214,4 +218,47 @@ test("control: what isn't allowed is found", async (t) => {
   t.same(found("e/x.ts", 'import { y } from "../a/test/y.ts";'), { "e -> a test": 1 });
   t.same(found("a/test/x.ts", 'import { y } from "@quorate/lab/y.ts";'), {});
   t.same(found("a/src/x.ts", 'import { y } from "@quorate/lab/y.ts";'), { "a -> lab": 1 });
+});
+
+/** Don't add to this list: move the function down, or pass it as an argument. */
+const cycles = [
+  // The triggers that wait include the actions of far keys, so a level settles those keys between its triggers.
+  // The far keys in turn decide which later levels must wait.
+  "triggers/waiting.c -> far/",
+];
+
+test("a folder of the sharding code uses only those that quorate.h lists after it", async (t) => {
+  const root = "extension/src/sharding";
+  const names = globSync("**/*.[ch]", { cwd: path.join(repoRoot, root) });
+  const files = new Map(names.map((name) => [name, read(`${root}/${name}`)]));
+  const listed = read("extension/src/quorate.h").matchAll(/^ \*\tsharding\/(\w+\/)\t/gm);
+  const order = ["./", ...[...listed].map(([, folder = ""]) => folder)];
+  t.same(order.toSorted(), [...new Set(names.map(folderOf))].sort(), "each folder is listed once");
+  const found = upwardUses(files, order);
+  t.same(Object.fromEntries([...found].filter(([arrow]) => !cycles.includes(arrow))), {});
+  t.same(
+    cycles.filter((arrow) => !found.has(arrow)),
+    [],
+    "each exception is still needed",
+  );
+});
+
+test("control: a use of a higher folder's C code is found", async (t) => {
+  const high =
+    "int\t\t\tlevel = 0;\nstatic int\town;\n\nvoid\nrun(void)\n{\n}\n\nstatic void\nhelp(void)\n{\n}\n";
+  const found = (file: string, text: string) => {
+    const files = new Map([
+      ["high/a.c", high],
+      ["low/b.c", "void\nserve(void)\n{\n}\n"],
+      [file, text],
+    ]);
+    return Object.fromEntries(upwardUses(files, ["./", "high/", "low/"]));
+  };
+  t.same(found("low/x.c", '#include "sharding/high/high.h"'), { "low/x.c -> high/": ["high/high.h"] });
+  t.same(found("low/x.c", '#include "../high/high.h"'), { "low/x.c -> high/": ["high/high.h"] });
+  t.same(found("low/x.c", '#include "sharding/hooks.h"'), { "low/x.c -> ./": ["hooks.h"] });
+  t.same(found("low/x.c", "\trun();\n\tlevel++;"), { "low/x.c -> high/": ["run", "level"] });
+  t.same(found("low/low.h", "extern void run(void);"), { "low/low.h -> high/": ["run"] });
+  t.same(found("low/x.c", '\t/* run() */ help("level", own);'), {});
+  t.same(found("high/x.c", '#include "sharding/low/low.h"\n\tserve();\n\trun();'), {});
 });

@@ -12,20 +12,35 @@
  *	workflows/				What moves, imports, online changes and materialised tables need.
  *	sharding/hooks.c		What happens to a statement, in order.  Start here for shards.
  *	sharding/commit.c		What happens when a transaction or a subtransaction ends, in order.
- *	sharding/state/			How long the variables of the sharding code last.
- *	sharding/catalog/		The map: is this database a shard, and where are the rows?
- *	sharding/gateway/		Ask the gateway in the middle of a request.
- *	sharding/session/		What a gateway and a shard tell each other besides statements.
- *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
- *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
- *	sharding/guards/		Refuse what one shard would answer wrongly.
- *	sharding/locality/		Which keys a query is confined to, and where it must run.
- *	sharding/shipping/		Move a row to the shard of its new key, with the rows that follow it.
- *	sharding/calls/			Let stored code run a statement on other shards, through the gateway.
+ *	sharding/orders.c		What happens when a gateway gives an order, or stages rows.
+ *
+ * Those three files call the folders of sharding/.  Each folder may use only those
+ * that are listed after it, which tests/rooms.test.ts checks.
+ *
+ *	sharding/guards/		The checks that every plan, COPY, function and trigger must pass.
+ *	sharding/choice/		Choose where a function's query runs, and start it there.
+ *	sharding/links/			The triggers that keep rows together with the rows that they refer to.
  *	sharding/far/			Foreign keys whose rows may be on different shards.
- *	sharding/unique/		Unique indexes without the key hold over all shards.
- *	sharding/transaction/	Transactions and snapshots that span shards.
+ *	sharding/triggers/		Fire triggers as one server does, although their statement is on several shards.
  *	sharding/ddl/			Keep the definitions of all shards the same.
+ *	sharding/shipping/		Move a row to the shard of its new key, with the rows that follow it.
+ *	sharding/sequences/		Values of home's sequences on all shards.
+ *	sharding/calls/			Run any statement of a function or trigger, wherever its rows are.
+ *	sharding/locality/		Which keys a query is confined to, and where it must run.
+ *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
+ *	sharding/orphans/		Linked rows whose parent is missing on this shard.
+ *	sharding/unique/		Unique indexes without the key hold over all shards.
+ *	sharding/placement/		Where a row belongs: on the shard of its key, or with the rows that it refers to.
+ *	sharding/numbers/		Transaction ids, snapshots and WAL positions that hold for the whole database.
+ *	sharding/relays/		Pass notifications and inserts to other shards, in the order of their rows.
+ *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
+ *	sharding/transaction/	Transactions and snapshots that span shards.
+ *	sharding/statistics/	Statistics and sizes that describe all shards.
+ *	sharding/session/		Keep one session on all shards, and guard the sessions that have no gateway.
+ *	sharding/callers/		Which function or trigger is running, and what it may use.
+ *	sharding/gateway/		Ask and tell the gateway in the middle of a request.
+ *	sharding/catalog/		The map: is this database a shard, and where are the rows?
+ *	sharding/state/			How long variables last, and those that all features read.
  *
  * quorate.c installs them.  updates.c updates their SQL.
  * admission.c lists what every statement must pass, in any database.
