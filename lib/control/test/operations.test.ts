@@ -1,6 +1,7 @@
 /** Performing a row: its input, its refusals, and whose reporter gets its events. */
 import { setImmediate } from "node:timers/promises";
 import t from "tap";
+import { z } from "zod";
 import type { Target } from "../src/deployment/target.ts";
 import { allRows, perform } from "../src/operations/index.ts";
 import { performRow, row } from "../src/operations/row.ts";
@@ -109,4 +110,14 @@ t.test("on Kubernetes a preference belongs in the spec, or the operator would un
   const file = planCluster({ cluster: "shop", binDir: "/" });
   const target = { open: async () => ({ file, provider: kubernetesProvider }) };
   await t.rejects(perform("leader prefer", target, { reset: true }, silent), /change spec.leader/);
+});
+
+t.test("a job stores no empty values, so no job's input requires a field that may be empty", async (t) => {
+  const lost = Object.entries(await allRows()).flatMap(([name, { job, input }]) =>
+    Object.entries(job === undefined ? {} : input.shape)
+      .filter(([, field]) => [[], {}, false].some((empty) => z.safeParse(field, empty).success))
+      .filter(([, field]) => !z.object({ field }).safeParse({}).success)
+      .map(([key]) => `${name}: ${key}`),
+  );
+  t.same(lost, []);
 });

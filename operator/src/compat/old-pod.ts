@@ -6,7 +6,7 @@ export async function inOldPod(
   call: Call<"shard join" | "shard remove">,
   exec: (command: string[]) => Promise<RunResult>,
 ): Promise<unknown> {
-  const names = call.name === "shard join" ? call.input.names : [call.input.name];
+  const names = call.name === "shard join" ? (call.input.names ?? []) : [call.input.name];
   const { code, stdout, stderr } = await exec(["quorate", ...call.name.split(" "), ...names, "--json"]);
   if (code !== 0) {
     throw new Error(stderr.split(/^quorate: /m).at(-1));

@@ -50,7 +50,8 @@ export const rows = {
   "shard join": row({
     isOnThisMachine: true,
     scope: "all",
-    input: { names },
+    // A job stores no empty list.
+    input: { names: names.default([]) },
     requires: [
       ...requires,
       bySpec,

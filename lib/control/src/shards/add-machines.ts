@@ -20,6 +20,7 @@ import { addToResult, counted, say, warn } from "../report.ts";
 import { needOwnGateways } from "./first-shard.ts";
 import { joinListed } from "./join.ts";
 import { checkNewName, chooseName } from "./layout.ts";
+import { isNewMember } from "./new-member.ts";
 
 const limits = { timeoutMs: 120_000, intervalMs: 500 };
 
@@ -156,12 +157,12 @@ export async function addOnMachines(cluster: Deployment, wanted: string | undefi
   const name = await chooseName(wanted, unfinished, [...names, ...topology.formerNames]);
   if (!names.includes(name)) {
     checkNewName(names, name);
-  } else if (!unfinished.includes(name)) {
+  } else if (!unfinished.includes(name) && !isNewMember(name)) {
     say(`${name} is a shard already`);
     return { shard: name, joined: true };
   }
   const home = withTopology(cluster, topology);
-  const invited = members.adding.includes(name) ? undefined : await inviteMissing(home, name);
+  const invited = members.names.includes(name) ? undefined : await inviteMissing(home, name);
   if (invited === undefined) {
     await join(home, [name]);
   } else {

@@ -8,7 +8,6 @@ import { joinedShards, needJoined, notListed, openShard, openShards } from "../d
 import { bad, cliErrors } from "../error-codes.ts";
 import { shareBundles } from "../extensions/rollout.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { inheritPreference } from "../leader/leadership.ts";
 import { say, warn } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
@@ -16,7 +15,8 @@ import { someContentOf } from "./empty-database.ts";
 import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
 import { checkLoginTriggers, checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
-import { keepMomentsRestorable, leaderOf } from "./points.ts";
+import { finishNewMember, isNewMember, rememberNewMember } from "./new-member.ts";
+import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
 
@@ -121,10 +121,9 @@ async function add(home: Deployment, name: string): Promise<void> {
   }
   await shareBundles(home, await openShard(home, name));
   await enlist(members, name, !joined.adding.includes(name));
+  await rememberNewMember(name);
   await change({ ...joined, adding: joined.adding.filter((each) => each !== name) });
-  await keepMomentsRestorable(home);
-  await inheritPreference(home, name);
-  say(`${name} is a shard now`);
+  await finishNewMember(home, name);
 }
 
 /** Home began without shards, and is no member yet. It keeps its databases, and the others join it one by one. */
@@ -155,6 +154,8 @@ export async function joinListed(home: Deployment, named: readonly string[]): Pr
       layouts.some(({ shards }) => !shards.includes(name))
     ) {
       await add(home, name);
+    } else if (isNewMember(name)) {
+      await finishNewMember(home, name);
     }
   }
   const members = [...new Set([...names, ...wanted])];

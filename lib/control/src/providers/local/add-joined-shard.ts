@@ -15,6 +15,7 @@ import { say } from "../../report.ts";
 import { givePolicy } from "../../shards/add-machines.ts";
 import { joinListed } from "../../shards/join.ts";
 import { chooseName, namesOf } from "../../shards/layout.ts";
+import { isNewMember } from "../../shards/new-member.ts";
 import { joinNode } from "../machines/join.ts";
 import { checkName } from "./add-shard-files.ts";
 import { joinLocally, nextPorts, placeOf } from "./as-machines.ts";
@@ -83,7 +84,7 @@ export async function addJoined(
     checkName(home, name);
     home = await found(home, name);
     betweenSteps();
-  } else if (!unfinished.includes(name)) {
+  } else if (!unfinished.includes(name) && !isNewMember(name)) {
     say(`${name} is a shard already`);
     return name;
   }

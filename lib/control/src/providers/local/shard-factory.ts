@@ -6,12 +6,12 @@ import type { Deployment, LocalShard } from "../../deployment/deployment.ts";
 import type { ShardFactory } from "../../deployment/provider.ts";
 import { shareBundles } from "../../extensions/rollout.ts";
 import { betweenSteps } from "../../interrupt.ts";
-import { inheritPreference } from "../../leader/leadership.ts";
 import { bringUp } from "../../nodes/bring-up.ts";
 import { counted, say } from "../../report.ts";
 import { checkLoginTriggers, checkNoneMoves, chooseName, layoutsAt, namesOf } from "../../shards/layout.ts";
 import { enlist } from "../../shards/members.ts";
-import { keepMomentsRestorable, leaderOf } from "../../shards/points.ts";
+import { finishNewMember, isNewMember, rememberNewMember } from "../../shards/new-member.ts";
+import { leaderOf } from "../../shards/points.ts";
 import { Sessions } from "../../shards/sessions.ts";
 import { takeTurn } from "../../shards/turn.ts";
 import { addJoined } from "./add-joined-shard.ts";
@@ -44,7 +44,7 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
     home = writeNames(home, [...namesOf(home), name]);
     betweenSteps();
   } else if (!unfinished.includes(name)) {
-    say(`${name} is a shard already`);
+    await (isNewMember(name) ? finishNewMember(home, name) : say(`${name} is a shard already`));
     return name;
   }
   introduce(shardsOf(home));
@@ -59,10 +59,9 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
   await shareLogins(home, [added]);
   await tellGateways(home, name, "1");
   await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
+  await rememberNewMember(name);
   rmSync(paths.adding(added.dir), { force: true });
-  await keepMomentsRestorable(home);
-  await inheritPreference(home, name);
-  say(`${name} is a shard now`);
+  await finishNewMember(home, name);
   return name;
 }
 
