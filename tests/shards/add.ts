@@ -1,4 +1,7 @@
-/** quorate shard add and remove on real shards, with certificates and backups, interrupted at each step. */
+/**
+ * quorate shard add and remove on real shards, with certificates and backups. Each is killed once,
+ * at its most delicate step. lib/control/test/interrupted-jobs.test.ts has all other steps.
+ */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -31,16 +34,14 @@ test("a shard is added and removed under load", async (t) => {
   const points = [await makePoint()];
   const bank = new Bank(cluster.url, new Random(20));
   t.teardown(() => bank.stop());
-  const interrupt = async (steps: readonly number[], ...verb: string[]): Promise<void> => {
-    for (const step of steps) {
-      t.equal(
-        await endedAt(step, [...verb, "--dir", cluster.dir]),
-        "SIGKILL",
-        `${verb.join(" ")}, step ${step}`,
-      );
-      await cluster.sql("insert into ticks values (1)");
-      await bank.progress();
-    }
+  const interrupt = async (step: number, ...verb: string[]): Promise<void> => {
+    t.equal(
+      await endedAt(step, [...verb, "--dir", cluster.dir]),
+      "SIGKILL",
+      `${verb.join(" ")}, step ${step}`,
+    );
+    await cluster.sql("insert into ticks values (1)");
+    await bank.progress();
   };
 
   t.match(await cluster.try("shard", "add", "east"), { code: 1, stderr: /write s and a number/ });
@@ -54,8 +55,8 @@ test("a shard is added and removed under load", async (t) => {
   await reader.connect();
   const openCursor = "begin; declare c cursor for select count_seen(n) from generate_series(1, 9) n; fetch c";
   await reader.query(openCursor);
-  // An attempt doesn't count the steps that earlier ones have finished. The last two are those of the second database.
-  await interrupt([1, 2, 1, 2, 3, 4, 5, 4, 5], "shard", "add");
+  // s3 has a whole copy of the first database, and s2 has prepared the new map, but home hasn't decided.
+  await interrupt(6, "shard", "add");
   t.match(await cluster.try("database", "create", "third"), { code: 1, stderr: /s3 is being added/ });
   await cluster.run("shard", "add");
   t.same(cluster.names, ["s1", "s2", "s3"]);
@@ -93,7 +94,8 @@ test("a shard is added and removed under load", async (t) => {
   await bank.progress();
   bank.errors.clear();
 
-  await interrupt([1, 2, 2, 1, 2], "shard", "remove", "s3");
+  // Home has committed the first database's new map, and the other shards have only prepared it.
+  await interrupt(2, "shard", "remove", "s3");
   await cluster.run("shard", "remove", "s3");
   t.same(cluster.names, ["s1", "s2"]);
   t.match(await cluster.try("shard", "add", "s3"), { code: 1, stderr: /data of a removed shard/ });

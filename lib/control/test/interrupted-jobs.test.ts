@@ -1,55 +1,24 @@
 /**
- * Jobs that are interrupted at every step, on simulated nodes. A job runs once, and the cluster is saved at each step.
- * That is exactly what a command leaves behind when it is killed there, so each saved state is restored and continued.
- * tests/long/jobs.ts has a real case of each job.
+ * Jobs that are interrupted at every step, on simulated nodes. Each job also has a real case: in tests/long/jobs.ts,
+ * tests/shards/{add,machines}.ts or tests/added-extensions/{restores,removal}.ts.
  */
 import assert from "node:assert/strict";
-import { readdirSync } from "node:fs";
 import path from "node:path";
-import { messageOf, poll } from "@quorate/common";
-import { type Job, runningJob } from "@quorate/config/jobs.ts";
-import { cohortIds } from "@quorate/consensus";
-import { rulesetOf } from "@quorate/lab/internal/fake-cluster.ts";
-import t, { type Test } from "tap";
-import { orphanOf, readRequests } from "../src/jobs/requests.ts";
+import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
+import t from "tap";
 import { Run } from "../src/jobs/runner.ts";
-import { type Call, continueJob, perform } from "../src/operations/index.ts";
-import type { UpOptions } from "../src/providers/local/plan.ts";
-import type { Reporter } from "../src/report.ts";
-import { type Saved, SimulatedCluster } from "./lib/simulated-cluster.ts";
-import { restartSetting, type SimulatedNode } from "./lib/simulated-node.ts";
-
-type Story = {
-  readonly call: Call;
-  readonly cluster?: UpOptions;
-  /** The members at the end, if they differ from those at the beginning. */
-  readonly members?: readonly string[];
-  /** How often each Postgres restarts. */
-  readonly restarts?: number;
-  /** Throws unless the job has done what it is for. */
-  check?(cluster: SimulatedCluster, before: Saved): void;
-};
+import { writeClusterFile } from "../src/providers/local/files.ts";
+import { begin, eachNodeHas, rulesIn, runCommand, type Story } from "./lib/interruptions.ts";
+import { contentsOn, manifestOf, preloadedName } from "./lib/simulated-bundles.ts";
+import { dumpSections, emptyDatabase } from "./lib/simulated-catalog.ts";
+import type { SimulatedCluster } from "./lib/simulated-cluster.ts";
+import { restartSetting } from "./lib/simulated-node.ts";
 
 t.setTimeout(0); // each wait has a limit of its own
 
 const three = ["n1", "n2", "n3"];
-const silent: Reporter = { event: () => undefined };
-const patience = { timeoutMs: 120_000, intervalMs: 10 };
 
-const rulesIn = ({ leader }: SimulatedCluster) => rulesetOf(leader?.status().ruleset ?? null);
-
-function eachNodeHas<T>(
-  { nodes }: SimulatedCluster,
-  what: string,
-  of: (node: SimulatedNode) => T,
-  wanted: T,
-): void {
-  for (const node of nodes) {
-    assert.equal(of(node), wanted, `${what} of ${node.id}: ${of(node)} instead of ${wanted}`);
-  }
-}
-
-const stories = {
+const ofNodes = {
   "node add": { call: { name: "node add", input: {} }, members: [...three, "n4"] },
   "node remove, of a follower": {
     cluster: { nodes: 4 },
@@ -63,150 +32,233 @@ const stories = {
   },
   "node replace": {
     call: { name: "node replace", input: { id: "n3" } },
-    check({ nodes }, before) {
-      const old = before.nodes.map(({ machine }) => machine.disk);
+    check({ home: { nodes } }, before) {
+      const old = before.shards.flatMap((shard) => shard.nodes.map(({ machine }) => machine.disk));
       const copied = nodes.filter(({ machine }) => !old.includes(machine.disk)).map(({ id }) => id);
       assert.deepEqual(copied, ["n3"], "only that node has new data");
     },
   },
   "policy set": {
     call: { name: "policy set", input: { policy: "any-n:n=2" } },
-    check(cluster) {
-      assert.deepEqual([rulesIn(cluster)?.name, cluster.shard.file.policy], ["any-n", "any-n:n=2"]);
+    check({ home }) {
+      assert.deepEqual([rulesIn(home)?.name, home.local.file.policy], ["any-n", "any-n:n=2"]);
     },
   },
   "region switch": {
     cluster: { nodes: 6, regions: ["eu", "us"], policy: "standby-region:primary=eu" },
     call: { name: "region switch", input: { region: "us" } },
-    check({ leader, shard }) {
-      assert.deepEqual([leader?.region, shard.file.policy], ["us", "standby-region:primary=us"]);
+    check({ home: { leader, local } }) {
+      assert.deepEqual([leader?.region, local.file.policy], ["us", "standby-region:primary=us"]);
     },
   },
   "cluster restart": { call: { name: "cluster restart", input: {} }, restarts: 1 },
   "cluster set": {
     call: { name: "cluster set", input: { value: { [restartSetting]: "21MB" } } },
     restarts: 1,
-    check(cluster) {
-      eachNodeHas(cluster, "the value", ({ machine }) => machine.started.settings[restartSetting], "21MB");
-      assert.equal(cluster.shared.record.previousSettings, null, "the rollout has ended");
+    check({ home }) {
+      eachNodeHas(home, "the value", ({ machine }) => machine.started.settings[restartSetting], "21MB");
+      assert.equal(home.shared.record.previousSettings, null, "the rollout has ended");
     },
   },
   "cluster upgrade": {
     call: { name: "cluster upgrade", input: {} },
     restarts: 1,
-    check: (cluster) => eachNodeHas(cluster, "new sidecars", ({ machine }) => machine.sidecarRestarts, 1),
+    check: ({ home }) => eachNodeHas(home, "new sidecars", ({ machine }) => machine.sidecarRestarts, 1),
   },
   "cluster upgrade --bin-dir": {
     call: { name: "cluster upgrade", input: { binDir: "/new/bin" } },
     restarts: 1,
-    check(cluster) {
-      eachNodeHas(cluster, "the programs", ({ machine }) => machine.started.binDir, "/new/bin");
-      assert.equal(cluster.shard.file.binDir, "/new/bin");
+    check({ home }) {
+      eachNodeHas(home, "the programs", ({ machine }) => machine.started.binDir, "/new/bin");
+      assert.equal(home.local.file.binDir, "/new/bin");
     },
   },
 } satisfies Record<string, Story>;
 
-const runCommand = ({ dir }: SimulatedCluster, { call }: Story): Promise<unknown> =>
-  perform(call.name, { dir }, call.input, silent);
+const sources = t.testdir(
+  Object.fromEntries(
+    ["plain", preloadedName].flatMap((name) =>
+      ["1", "2"].map((version) => [name + version, JSON.stringify(manifestOf(name, version))]),
+    ),
+  ),
+);
+const sourceOf = (name: string, version: string) => ({ source: path.join(sources, name + version) });
 
-const rowsOf = ({ log }: Pick<SimulatedNode, "log">): number =>
-  log.filter(({ what }) => what === "data").length;
-
-function changeJob({ shared }: SimulatedCluster, change: (job: Job) => Partial<Job>): void {
-  shared.record = { ...shared.record, jobs: shared.record.jobs?.map((job) => ({ ...job, ...change(job) })) };
+async function addExtension(cluster: SimulatedCluster, name: string): Promise<void> {
+  await runCommand(cluster, { call: { name: "extension add", input: sourceOf(name, "1") } });
 }
 
-/**
- * Runs the job. Returns its states without repetitions: between two steps, after each change on a node, and when the
- * work is done but the job doesn't say so yet.
- */
-async function statesOf(test: Test, cluster: SimulatedCluster, story: Story): Promise<Saved[]> {
-  const states = new Map<string, Saved>();
-  cluster.changed = () => {
-    if (runningJob(cluster.shared.record.jobs ?? []) !== undefined) {
-      const saved = cluster.save();
-      states.set(JSON.stringify(saved), saved);
-    }
-  };
-  for (const method of ["check", "close"] as const) {
-    const original = Run.prototype[method];
-    test.capture(Run.prototype, method, function (this: Run) {
-      cluster.changed();
-      original.call(this);
-    });
+/** `wanted`: the name and the version of each bundle. */
+function hasBundles({ shards }: Pick<SimulatedCluster, "shards">, wanted: string): void {
+  for (const shard of shards) {
+    const { settings, previousSettings } = shard.shared.record;
+    assert.equal(previousSettings, null, "the rollout has ended");
+    const listedOn = (node: (typeof shard.nodes)[number]): string =>
+      bundlesIn(settings)
+        .map(({ name, sha256 }) => `${name} ${contentsOn(node, sha256).version}`)
+        .join();
+    eachNodeHas(shard, "the extensions", listedOn, wanted);
   }
-  await runCommand(cluster, story);
-  cluster.changed = () => undefined;
-  return [...states.values()];
 }
 
-/** Who goes on after the command was killed. */
-const successors = {
-  async "the same command"(cluster, story) {
-    changeJob(cluster, ({ runner }) => ({
-      runner: { ...runner, process: runner.process.replace(/\d+$/, "1") },
-    }));
-    await runCommand(cluster, story);
+const twoShards = { shards: 2, nodes: 1 };
+
+const ofExtensions = {
+  "extension add, with restarts": {
+    call: { name: "extension add", input: sourceOf(preloadedName, "1") },
+    restarts: 1,
+    check: (cluster) => hasBundles(cluster, `${preloadedName} 1`),
   },
-  /** It does what the supervisor and its controller do. */
-  async "a controller"(cluster) {
-    const { dir, shard, shared } = cluster;
-    shared.silentEpoch = runningJob(shared.record.jobs ?? [])?.epoch;
-    const [request] = readRequests(dir);
-    assert.ok(request, "the command has left its request");
-    await poll(() => orphanOf(dir, shard, request), { ...patience, what: "the job to need a runner" });
-    await continueJob(request, { dir }, silent);
+  "extension add, on shards": {
+    cluster: twoShards,
+    call: { name: "extension add", input: sourceOf("plain", "1") },
+    check: (cluster) => hasBundles(cluster, "plain 1"),
   },
-} satisfies Record<string, (cluster: SimulatedCluster, story: Story) => Promise<void>>;
-
-/** Throws unless the cluster is as after one undisturbed run. `rows`: how many were acknowledged. */
-async function judge(cluster: SimulatedCluster, story: Story, before: Saved, rows: number): Promise<void> {
-  const { members = before.nodes.map(({ machine }) => machine.listed.id), restarts = 0 } = story;
-  const { dir, shard, shared } = cluster;
-  const rules = rulesIn(cluster);
-  const cohort = rules && cohortIds(rules).toSorted();
-  assert.deepEqual(cohort, members, `the cohort has ${cohort}`);
-  assert.deepEqual(shard.file.nodes.map(({ id, adding }) => (adding ? `${id}?` : id)).sort(), members);
-  assert.deepEqual(readdirSync(path.join(dir, "nodes")).sort(), members, "the nodes' directories");
-  assert.deepEqual(
-    shared.record.jobs?.map(({ state }) => state),
-    ["done"],
-  );
-  const isLeftover = (name: string): boolean => !(name in before.files) && !/^(nodes\/|jobs$)/.test(name);
-  assert.deepEqual(Object.keys(cluster.save().files).filter(isLeftover), [], "no file of the job is left");
-  await cluster.waitUntilWhole();
-  eachNodeHas(cluster, "restarts", ({ machine }) => machine.restarts, restarts);
-  assert.ok(cluster.maxRestarting <= 1, "no two nodes restart at the same time");
-  assert.ok(cluster.write(), "a client can write");
-  eachNodeHas(cluster, "rows", rowsOf, rows + 1);
-  story.check?.(cluster, before);
-}
-
-async function begin(test: Test, story: Story) {
-  const cluster = await SimulatedCluster.start(story.cluster);
-  test.teardown(() => cluster.stop());
-  const before = cluster.save();
-  const rows = rowsOf(cluster.leader ?? { log: [] });
-  const states = await statesOf(test, cluster, story);
-  await judge(cluster, story, before, rows);
-
-  /** Returns what has gone wrong, for each state in which the command was killed. */
-  const problemsWith = async (successor: keyof typeof successors): Promise<string[]> => {
-    const problems: string[] = [];
-    for (const [at, state] of states.entries()) {
-      try {
-        await cluster.restore(state);
-        await poll(() => cluster.write(), { ...patience, what: "a write after the kill" });
-        await successors[successor](cluster, story);
-        await judge(cluster, story, before, rows + 1);
-      } catch (error) {
-        problems.push(`state ${at + 1}: ${messageOf(error)}`);
+  "extension update": {
+    cluster: twoShards,
+    async prepare(cluster) {
+      await addExtension(cluster, "plain");
+      for (const { databases } of cluster.shards.map(({ shared }) => shared.catalog)) {
+        databases["app"] = { ...emptyDatabase(), extensions: { plain: "1" } };
       }
-    }
-    return problems;
-  };
-  return { count: states.length, problemsWith };
+    },
+    call: { name: "extension update", input: sourceOf("plain", "2") },
+    check(cluster) {
+      hasBundles(cluster, "plain 2");
+      const versions = cluster.shards.map(
+        ({ shared }) => shared.catalog.databases["app"]?.extensions["plain"],
+      );
+      assert.deepEqual(versions, ["2", "2"], `the databases have the versions ${versions}`);
+    },
+  },
+  "extension remove": {
+    cluster: twoShards,
+    prepare: (cluster) => addExtension(cluster, "plain"),
+    call: { name: "extension remove", input: { name: "plain" } },
+    check(cluster) {
+      hasBundles(cluster, "");
+      for (const shard of cluster.shards) {
+        eachNodeHas(shard, "files", ({ machine }) => Object.keys(machine.bundles).length, 0);
+      }
+    },
+  },
+} satisfies Record<string, Story>;
+
+/** A job takes the sharded databases one after the other, so it can die between two of them. */
+const sharded = ["app", "second"];
+const [two, all] = [
+  ["s1", "s2"],
+  ["s1", "s2", "s3"],
+];
+
+/** A sharded database as each of these members must have it. */
+function databaseOn({ shards }: SimulatedCluster, members: readonly string[], shard: string) {
+  const entries = shards.map(({ shared }) => [shared.name, shared.catalog.identifier] as const);
+  const map = Object.fromEntries(entries.filter(([name]) => members.includes(name)));
+  return { ...emptyDatabase(), definitions: [...dumpSections], references: 1, shard, map };
 }
+
+function shardDatabases(cluster: SimulatedCluster, members: readonly string[]): void {
+  for (const { name, catalog } of cluster.shards.slice(0, members.length).map(({ shared }) => shared)) {
+    for (const database of sharded) {
+      catalog.databases[database] = databaseOn(cluster, members, name);
+    }
+  }
+}
+
+function hasMembers(cluster: SimulatedCluster, members: readonly string[]): void {
+  for (const { name, catalog } of cluster.shards.slice(0, members.length).map(({ shared }) => shared)) {
+    for (const database of sharded) {
+      assert.deepEqual(catalog.databases[database], databaseOn(cluster, members, name));
+    }
+  }
+}
+
+/** `names`: the members that home's record lists. */
+function putOnMachines({ home }: SimulatedCluster, names?: string[]): void {
+  writeClusterFile(home.dir, { ...home.local.file, joined: true });
+  home.shared.record = { ...home.shared.record, shards: names && { names, adding: [] } };
+}
+
+/** Home has something for each step of a new shard: an extension, sharded databases, and a preferred zone. */
+async function furnish(cluster: SimulatedCluster): Promise<void> {
+  await addExtension(cluster, "plain");
+  shardDatabases(cluster, two);
+  const { shared, leader } = cluster.home;
+  shared.record = { ...shared.record, leadership: { version: 1, zone: leader?.zone } };
+}
+
+function hasNewMember(cluster: SimulatedCluster): void {
+  hasMembers(cluster, all);
+  hasBundles(cluster, "plain 1");
+  const zones = cluster.shards.map(({ shared }) => shared.record.leadership?.zone);
+  assert.equal(zones[2], zones[0], `s3 prefers the zone ${zones[2]} instead of home's`);
+}
+
+const recordedMembers = ({ home }: SimulatedCluster) => home.shared.record.shards;
+
+const ofShards = {
+  "shard add": {
+    cluster: twoShards,
+    prepare: furnish,
+    call: { name: "shard add", input: {} },
+    shards: all,
+    check: hasNewMember,
+  },
+  "shard join, of a further shard": {
+    cluster: { shards: 3, nodes: 1 },
+    isOnMachines: true,
+    async prepare(cluster) {
+      putOnMachines(cluster, two);
+      await furnish(cluster);
+    },
+    call: { name: "shard join", input: { names: [] } },
+    check(cluster) {
+      hasNewMember(cluster);
+      assert.deepEqual(recordedMembers(cluster), { names: all, adding: [] });
+    },
+  },
+  "shard join, of the first shards": {
+    cluster: twoShards,
+    isOnMachines: true,
+    prepare(cluster) {
+      putOnMachines(cluster);
+      for (const { databases } of cluster.shards.map(({ shared }) => shared.catalog)) {
+        databases["app"] = { ...emptyDatabase(), isWaiting: true };
+      }
+    },
+    call: { name: "shard join", input: { names: [] } },
+    check(cluster) {
+      assert.deepEqual(recordedMembers(cluster), { names: two, adding: [] });
+      for (const { name, catalog } of cluster.shards.map(({ shared }) => shared)) {
+        const { shard, map } = databaseOn(cluster, two, name);
+        assert.deepEqual(catalog.databases["app"], { ...emptyDatabase(), shard, map, isWaiting: false });
+      }
+    },
+  },
+  "shard remove": {
+    cluster: { shards: 3, nodes: 1 },
+    prepare: (cluster) => shardDatabases(cluster, all),
+    call: { name: "shard remove", input: { name: "s3" } },
+    shards: two,
+    check: (cluster) => hasMembers(cluster, two),
+  },
+  "shard remove, on machines": {
+    cluster: { shards: 3, nodes: 1 },
+    isOnMachines: true,
+    prepare(cluster) {
+      putOnMachines(cluster, all);
+      shardDatabases(cluster, all);
+    },
+    call: { name: "shard remove", input: { name: "s3" } },
+    check(cluster) {
+      hasMembers(cluster, two);
+      assert.deepEqual(recordedMembers(cluster), { names: two, adding: [] });
+    },
+  },
+} satisfies Record<string, Story>;
+
+const stories = { ...ofNodes, ...ofExtensions, ...ofShards };
 
 for (const [title, story] of Object.entries(stories)) {
   await t.test(`${title}, killed at every step`, async (test) => {
@@ -220,6 +272,7 @@ for (const [title, story] of Object.entries(stories)) {
 const seededBugs = [
   ["cluster restart", /restarts of n\d: 2 instead of 1/],
   ["node add", /the cohort has n1,n2,n3,n4,n5/],
+  ["shard add", /s1,s2,s3,s4 run/],
 ] as const;
 
 for (const [title, symptom] of seededBugs) {

@@ -2,15 +2,21 @@
 import { isDeepStrictEqual } from "node:util";
 import { runningRelease } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { bundlesSetting } from "@quorate/config/internal/bundle-list.ts";
 import { type JobsView, runningJob } from "@quorate/config/jobs.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { FakeNode } from "@quorate/lab/internal/fake-node.ts";
+import type { NodeStatus } from "@quorate/proto";
 import { changeJobs } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { ClusterNode } from "../../src/deployment/deployment.ts";
+import { preloadsOf } from "./simulated-bundles.ts";
+import type { Catalog } from "./simulated-catalog.ts";
 
-/** What the nodes share. Every node sees a change of the record at once. */
+/** What the nodes of a shard share. Every node sees a change of the record or of the databases at once. */
 export type Shared = {
+  readonly name: string;
+  readonly catalog: Catalog;
   record: ClusterRecord;
   /** The runner of this epoch has let its lease run out. */
   silentEpoch: number | undefined;
@@ -27,27 +33,42 @@ export type Machine = {
   binDir: string;
   /** What its Postgres has read at its last start. */
   started: { readonly binDir: string; readonly settings: Settings };
+  /** The files of extensions in base64, by their checksums. */
+  readonly bundles: Record<string, string>;
 };
 
 export class SimulatedNode extends FakeNode {
   readonly machine: Machine;
+  readonly shared: Shared;
 
-  constructor(machine: Machine) {
+  constructor(machine: Machine, shared: Shared) {
     const { id, zone, region, ports } = machine.listed;
     super(id, zone);
     this.machine = machine;
+    this.shared = shared;
     this.region = region;
     this.grpcPort = ports.grpc;
     this.pgPort = ports.postgres;
   }
+
+  override status(): NodeStatus {
+    const { name, record } = this.shared;
+    const { version, zone } = record.leadership ?? {};
+    const preference = version !== undefined && zone !== undefined && { leadership: { version, zone } };
+    return { ...super.status(), cluster: name, ...preference };
+  }
 }
 
-/** The only setting of the simulation that a reload doesn't change. */
+/** A reload changes all other settings of the simulation, except for the list of extensions if it has other preloads. */
 export const restartSetting = "shared_buffers";
 
-/** `changed` is called after each change that a command has asked for. Other operations fail. */
-export function operationsOf(node: SimulatedNode, shared: Shared, changed: () => void): OperationHandlers {
-  const { machine } = node;
+/** `changed` is called around each change that a command has asked for. Other operations fail. */
+export function operationsOf(
+  node: SimulatedNode,
+  shardNames: () => readonly string[] | undefined,
+  changed: () => void,
+): OperationHandlers {
+  const { machine, shared } = node;
   const run = (): string => `${machine.disk} ${machine.sidecarRestarts}`;
   const need = (condition: boolean, problem: string): void => {
     if (!condition) {
@@ -62,6 +83,7 @@ export function operationsOf(node: SimulatedNode, shared: Shared, changed: () =>
   const commit = (change: Partial<ClusterRecord>): ClusterRecord => {
     need(view().isLeader, "can't commit anything now");
     if (!isDeepStrictEqual({ ...shared.record, ...change }, shared.record)) {
+      changed(); // the command may have changed files since its last step
       shared.record = { ...shared.record, ...change, version: shared.record.version + 1 };
       changed();
     }
@@ -69,7 +91,8 @@ export function operationsOf(node: SimulatedNode, shared: Shared, changed: () =>
   };
   const handlers: Partial<OperationHandlers> = {
     describe: async () => ({
-      cluster: "main",
+      cluster: shared.name,
+      shards: shardNames()?.map((name) => ({ name, sidecars: [] })),
       node: node.id,
       app: { user: "app", database: "app" },
       ports: machine.listed.ports,
@@ -107,7 +130,11 @@ export function operationsOf(node: SimulatedNode, shared: Shared, changed: () =>
       need(node.running, "has no running Postgres");
       return names.map((name) => {
         const wanted = shared.record.settings[name];
-        const value = name === restartSetting ? machine.started.settings[name] : wanted;
+        const isAtStart =
+          name === restartSetting ||
+          (name === bundlesSetting &&
+            preloadsOf(shared.record.settings) !== preloadsOf(machine.started.settings));
+        const value = isAtStart ? machine.started.settings[name] : wanted;
         return { name, value: value === undefined ? null : String(value), needsRestart: value !== wanted };
       });
     },
@@ -125,6 +152,22 @@ export function operationsOf(node: SimulatedNode, shared: Shared, changed: () =>
       }
       return {};
     },
+    async putShards({ from, to }) {
+      need(isDeepStrictEqual(shared.record.shards, from), "has other members than the command thinks");
+      commit({ shards: to });
+      return {};
+    },
+    async putPreference({ from, preference }) {
+      need(
+        (shared.record.leadership?.version ?? 0) === from,
+        "has another preference than the command thinks",
+      );
+      commit({ leadership: { ...preference, version: shared.record.version + 1 } });
+      return {};
+    },
+    refreshRecord: async () => shared.record,
+    secrets: async () => ({ states: {} }),
+    twin: async () => ({ state: null, gateways: [] }),
     ownRoles: async () => ({ script: "", needsRestart: false }),
     prepareHandOver: async () => ({ transactions: [], sinceCheckpointBytes: 0, checkpointing: false }),
   };
