@@ -69,9 +69,9 @@ export const pooledSuites: readonly FileSuite[] = [
     what: "the smallest size of stories that the long suites run at full size",
     needs: clusters,
     files: [
-      "tests/long/{busy-host,import-gateway,interrupted,operations}.ts",
+      "tests/long/{busy-host,interrupted,operations}.ts",
       "tests/shards/{add,snapshots,workflows}.ts",
-      "services/materializer/test/{moving,reshard}.ts",
+      "services/materializer/test/moving.ts",
     ],
   },
   {

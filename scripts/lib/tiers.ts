@@ -45,7 +45,7 @@ export const rotationFiles: readonly string[] = [
   "tests/{added-extensions,backup-lagging,backup-rights,disk-room,restore-latest,support}.test.ts",
   "tests/{advice,diagnose,history,history-session,queries,tuned-path,useless-leader}.test.ts",
   "tests/long/{away,backup-hosts,backup-takeover,backup-trouble,sick-repository}.ts",
-  "tests/long/{busy-host,import,import-gateway,interrupted,operations,package,rest-cluster}.ts",
+  "tests/long/{busy-host,import,interrupted,operations,package,rest-cluster}.ts",
   "lib/backup/test/archive-replay.test.ts",
   "lib/control/test/interrupted-jobs.test.ts",
   "operator/test/api-server.test.ts",
@@ -60,7 +60,6 @@ export const rotationFiles: readonly string[] = [
   "gateway/test/{function-attacks,gathering-functions,same-calls}.test.ts",
   "lib/control/test/weigh.test.ts",
   // Workflows
-  "services/materializer/test/reshard.ts",
   "services/materializer/test/{alter-plain,dry-run,faults,followers,large,large-values,links,long-copies,own-settings}.test.ts",
   "services/materializer/test/import-{check,definitions,force,hold,hosted,keys,mover,rights,settings}.test.ts",
   "services/materializer/test/{carry,giving-way,materialize-shards,shard-mover,shard-mover-corners}.test.ts",

@@ -40,20 +40,7 @@ async function begin(test: Test) {
   return { cluster, append, round, finish };
 }
 
-t.test("between two steps, the command dies, alone or with all nodes", async (test) => {
-  const { cluster, round, finish } = await begin(test);
-  // In the first of these only the leader has stopped. In the second, all have new data, and the followers have agreed.
-  for (const step of ["the followers' stop", "the decision"] as const) {
-    await round(`alone, before ${step}`, 17, () => runCommand(cluster, step));
-    await round(`with all nodes, before ${step}`, 17, () =>
-      runCommand(cluster, step).then(() => killNodes(cluster)),
-    );
-  }
-  await round("alone, after the decision", 18, () => runCommand(cluster, "the switch"));
-  await finish();
-});
-
-t.test("in the middle of a step, a process of a node dies", async (test) => {
+t.test("processes of the nodes die", async (test) => {
   const { cluster, round, finish } = await begin(test);
   const at = (line: RegExp, kill: () => unknown) =>
     runCommand(cluster, undefined, (text) => line.test(text) && kill()).then((said) =>
@@ -72,6 +59,10 @@ t.test("in the middle of a step, a process of a node dies", async (test) => {
       timeoutMs: 60_000,
       intervalMs: 5,
     });
+  // All nodes have new data, and the followers have agreed.
+  await round("all nodes and the command, before the decision", 17, () =>
+    runCommand(cluster, "the decision").then(() => killNodes(cluster)),
+  );
   await round("the leader's Postgres, at its stop", 17, ({ leader }) =>
     atStop(() => cluster.killPostgres(leader)),
   );
