@@ -59,6 +59,9 @@ export function changedTests(checks: readonly Check[], files: readonly string[],
     if (check.name.endsWith("@timed")) {
       return "it measures elapsed time";
     }
+    if (chosen.taken.some(({ file }) => file === check.file)) {
+      return "another size of it runs";
+    }
     const guessed = costs[check.name] === undefined ? ", by a guess" : "";
     return seconds(check) > leftSeconds
       ? `it would add ${Math.round(seconds(check))} s${guessed}, which is more than is left of ${changedTestsSeconds} s`

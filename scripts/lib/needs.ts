@@ -47,6 +47,12 @@ const builders = {
 
 export type Need = keyof typeof builders;
 
+/**
+ * These compile PostgreSQL, and are begun together. Each has phases that use one processor, such as unpacking,
+ * configuring and installing, and another build then uses the rest.
+ */
+export const concurrentNeeds: readonly Need[] = ["postgres", "other-majors", "earlier-release"];
+
 export async function buildNeed(need: Need): Promise<void> {
   await builders[need]();
 }

@@ -6,7 +6,7 @@ import type { Check } from "./checks.ts";
 import { type Costs, costOf } from "./costs.ts";
 import { gapsOf } from "./gaps.ts";
 import { isPartlyIdle } from "./idle.ts";
-import type { Need, Requirement } from "./needs.ts";
+import { concurrentNeeds, type Need, type Requirement } from "./needs.ts";
 import { digestOf, type Job, type JobResult, type PoolOptions, runJobs } from "./pool.ts";
 import type { RunPlan, Stage } from "./test-plan.ts";
 import { add, failureLines, nothing, type Totals } from "./totals.ts";
@@ -76,8 +76,16 @@ async function runStage(
     results.push(result);
     around.ended(byName.get(result.name) as Check, result, stage);
   };
+  const fitting = stage.checks.filter(fits);
+  // If a build fails, the loop below reports that for each check that needs it.
+  await Promise.all(
+    concurrentNeeds.flatMap((need) => {
+      const check = fitting.find(({ needs, requires }) => needs.includes(need) && requires.length === 0);
+      return check === undefined ? [] : prepare({ ...check, needs: [need] });
+    }),
+  );
   const ready: Check[] = [];
-  for (const check of stage.checks.filter(fits)) {
+  for (const check of fitting) {
     const decided = await prepare(check);
     if (decided === undefined) {
       // The caller's own variables win over a suite's, but the check's name says which major version it runs on.

@@ -2,6 +2,7 @@
 import { execFileSync } from "node:child_process";
 import { appendFileSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { setImmediate } from "node:timers/promises";
 import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
 import { admittedPath, type Check, textHash } from "../lib/checks.ts";
@@ -297,6 +298,22 @@ test("the last lines name each failed check and its assertion; a failed build is
     code: 1,
     output: /\nfailed: gate\n.*no compiler\n0 passed, 1 failed\n$/,
   });
+});
+
+test("the builds of PostgreSQL run side by side, each once, and before the other builds", async (t) => {
+  const { npmTest } = repository(t, {
+    first: { needs: ["postgres", "addon"] },
+    second: { needs: ["postgres", "other-majors"] },
+    skipped: { needs: ["earlier-release"], requires: ["java"] },
+  });
+  const events: string[] = [];
+  const build = async (need: string): Promise<void> => {
+    events.push(need);
+    await setImmediate();
+    events.push("done");
+  };
+  t.has(await npmTest("--tier gate", { build }), { code: 0, ran: "first second" });
+  t.same(events, ["postgres", "other-majors", "done", "done", "addon", "done"]);
 });
 
 test("ten passes in a row admit a test, and its first failure ends its runs", async (t) => {

@@ -85,6 +85,14 @@ test("even if every test changes, CI adds no build, no requirement and no more t
   t.same(changedTests(table.toReversed(), files, {}).taken, taken, "the order of the files doesn't matter");
 });
 
+test("CI adds only one size of a changed file", async (t) => {
+  const free = Object.fromEntries(checks.map(({ name }) => [name, [0, 0] as const]));
+  t.match(changedTests(checks, ["tests/shards/move.ts"], free), {
+    taken: { length: 1, 0: { name: "tests/shards/move.ts" } },
+    leftOut: [/move.ts@full-load: another size of it runs/],
+  });
+});
+
 test("paths have features, and every feature has checks", async (t) => {
   t.same(featuresOf("lib/backup/src/restore.ts"), ["backups"]);
   t.same(featuresOf("gateway/src/shards/run.ts"), ["gateway", "shards"]);

@@ -4,6 +4,7 @@ import path from "node:path";
 import { messageOf, run } from "@quorate/common";
 import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/internal/cache.ts";
 import { Command } from "commander";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { hostLimits } from "../../../../scripts/lib/host-limits.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
 
@@ -59,6 +60,8 @@ export type BuiltRelease = Release & {
 };
 
 const buildTimeoutMs = 3_600_000;
+/** No test measures the speed of an earlier release, and most of the time of its build would go into optimization. */
+const quickOptions = "-Og -g0";
 
 /** A reason to skip a test, if this clone lacks the release's commit. */
 export async function whyNoRelease({ commit }: Release): Promise<string | undefined> {
@@ -109,9 +112,11 @@ export async function ensureRelease(release: Release): Promise<BuiltRelease> {
   const node = nodeOf(root);
   // A minor version may be newer than the release.
   const major = /^\d+/.exec(process.env["QUORATE_POSTGRES_VERSION"] ?? "")?.[0];
+  // Until a patch changes, the last release shares its build with this tree, which must get the usual options.
+  await ensurePostgres({ flavour: "patched" });
   const { stdout } = await run(node, ["scripts/build-postgres.ts"], {
     cwd: root,
-    env: { QUORATE_POSTGRES_VERSION: release === firstRelease ? undefined : major },
+    env: { QUORATE_POSTGRES_VERSION: release === firstRelease ? undefined : major, CFLAGS: quickOptions },
     timeoutMs: buildTimeoutMs,
   });
   if (release !== firstRelease) {
