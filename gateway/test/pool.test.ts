@@ -154,3 +154,33 @@ t.test("a connection whose client read too slowly is read again for the next one
   t.notOk(paused);
   t.end();
 });
+
+t.test(
+  "statements of single transactions take one place for each text, and are never mixed up",
+  async (t) => {
+    const statements = new Statements();
+    let analysed = 0;
+    const intern = (text: string, key: string) => {
+      const body = Buffer.from(`${text}\0\0\0`);
+      return statements.intern(body, 0, body.length, key, () => {
+        analysed++;
+        return plainWrite;
+      });
+    };
+    for (const text of ["select 1", `select 1 ${"-".repeat(2_000)}`]) {
+      const [before, shared] = [statements.size, intern(text, "")];
+      const own = Array.from({ length: 500 }, (_, at) => intern(text, `7 ${at}/1`));
+      t.equal(statements.size - before, 2);
+      t.equal(new Set([shared, ...own].map(({ serverName }) => String(serverName))).size, 501);
+      t.same(new Set(own.map(({ seen }) => seen)), new Set([1]));
+      t.equal(intern(text, "7 499/1"), own.at(-1), "a transaction finds its statement again");
+      t.equal(intern(text, ""), shared);
+      const renewed = own.slice(0, 2).map((each) => statements.renew(each));
+      t.same(
+        renewed.map(({ parseKey }) => parseKey),
+        ["7 0/1", "7 1/1"],
+      );
+    }
+    t.equal(analysed, 4, "each text is read once for all transactions");
+  },
+);

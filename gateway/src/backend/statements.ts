@@ -24,11 +24,18 @@ function lacksType(body: Buffer): boolean {
 /** Searching and comparing a longer text would hold up other clients. */
 const longestShared = 1024 * 1024;
 
+/** Such a key begins with the number of a session, and holds for one of its transactions (session/admission.ts). */
+export function isOfOneTransaction(parseKey: string): boolean {
+  const first = parseKey.charCodeAt(0);
+  return first >= 0x30 && first <= 0x39;
+}
+
 export class Statement {
   /** What follows the name in Parse: text, zero, parameter types. */
   readonly body: Buffer;
   readonly bodyWords: DataView;
-  readonly serverName: Buffer;
+  readonly #id: number;
+  #serverName: Buffer | undefined;
   readonly facts: StatementFacts;
   /** Of its text, whatever the database. */
   readonly fingerprint: number;
@@ -42,16 +49,29 @@ export class Statement {
   readonly infersTypes: boolean;
   #current = true;
 
-  constructor(id: number, key: string, parseKey: string, body: Buffer, facts: StatementFacts) {
+  /** `like` has the same body, which then needn't be read again. */
+  constructor(
+    id: number,
+    key: string,
+    parseKey: string,
+    body: Buffer,
+    facts: StatementFacts,
+    like?: Statement,
+  ) {
     this.key = key;
     this.parseKey = parseKey;
     this.body = body;
-    this.bodyWords = wordsOf(body);
-    this.serverName = Buffer.from(`${serverNamePrefix}${id}`);
+    this.bodyWords = like?.bodyWords ?? wordsOf(body);
+    this.#id = id;
     this.facts = facts;
-    this.fingerprint = fingerprintOf(body, 0, body.indexOf(0));
-    this.shared = body.length <= longestShared && !namesMoment(key);
-    this.infersTypes = body.length > longestShared || lacksType(body);
+    this.fingerprint = like?.fingerprint ?? fingerprintOf(body, 0, body.indexOf(0));
+    this.shared = like?.shared ?? (body.length <= longestShared && !namesMoment(key));
+    this.infersTypes = like?.infersTypes ?? (body.length > longestShared || lacksType(body));
+  }
+
+  get serverName(): Buffer {
+    this.#serverName ??= Buffer.from(`${serverNamePrefix}${this.#id}`);
+    return this.#serverName;
   }
 
   /** How often it was parsed; a text that comes only once isn't worth a name. */
@@ -141,18 +161,21 @@ export class Statements {
       recent.parsed();
       return recent;
     }
+    // Of all statements that single transactions have for a text, only the last is kept, because they are so many.
     const key =
       end - start > longestShared
         ? `\0\0${this.#nextId}`
         : parseKey === ""
           ? bytes.latin1Slice(start, end)
-          : `${bytes.latin1Slice(start, end)}\0${parseKey}`;
+          : `${bytes.latin1Slice(start, end)}\0${isOfOneTransaction(parseKey) ? "0" : parseKey}`;
     let statement = this.#known.get(key);
-    if (statement === undefined) {
-      statement = this.#older.get(key);
+    if (statement?.parseKey !== parseKey) {
+      statement ??= this.#older.get(key);
       if (statement === undefined) {
         const body = Buffer.from(bytes.subarray(start, end));
         statement = new Statement(this.#nextId++, key, parseKey, body, facts(body));
+      } else if (statement.parseKey !== parseKey) {
+        statement = this.#another(statement, parseKey);
       }
       this.#remember(statement);
     }
@@ -168,10 +191,10 @@ export class Statements {
   renew(old: Statement): Statement {
     old.outdate();
     const current = this.#known.get(old.key) ?? this.#older.get(old.key);
-    if (current !== undefined && current !== old) {
+    if (current?.parseKey === old.parseKey && current !== old) {
       return current;
     }
-    const made = new Statement(this.#nextId++, old.key, old.parseKey, old.body, old.facts);
+    const made = this.#another(old, old.parseKey);
     made.parsed(old.seen);
     this.#remember(made);
     return made;
@@ -181,6 +204,10 @@ export class Statements {
   outdate(statement: Statement): Statement {
     this.#epoch++;
     return this.renew(statement);
+  }
+
+  #another(like: Statement, parseKey: string): Statement {
+    return new Statement(this.#nextId++, like.key, parseKey, like.body, like.facts, like);
   }
 
   #remember(statement: Statement): void {

@@ -5,7 +5,7 @@
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
-import type { Statement } from "../backend/statements.ts";
+import { isOfOneTransaction, type Statement } from "../backend/statements.ts";
 import { leaving, open } from "./phase.ts";
 import type { Session } from "./session.ts";
 
@@ -111,7 +111,7 @@ function packStatement(session: Session, name: string, statement: Statement): Mo
   const { told } = session.statements;
   const { body, parseKey, seen } = statement;
   // What was parsed in a transaction that had changed what texts mean is nobody else's.
-  const own = /^\d/.test(parseKey) ? `of ${session.processId}: ${parseKey}` : parseKey;
+  const own = isOfOneTransaction(parseKey) ? `of ${session.processId}: ${parseKey}` : parseKey;
   return { name, body, parseKey: own, seen, rows: told?.rows(statement), types: told?.types(statement) };
 }
 
