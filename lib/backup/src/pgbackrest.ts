@@ -133,10 +133,11 @@ export class Pgbackrest {
   }
 
   /** Throws BackupError, also when the repository's directory isn't there: pgBackRest would call it empty. */
-  async info(): Promise<RepositoryInfo> {
+  async info(options: Pick<CommandOptions, "niceness"> = {}): Promise<RepositoryInfo> {
     const what = "reading the repository";
     await this.#probe(what);
     const { stdout } = await this.command(what, ["info", "--output=json", shortIo], {
+      ...options,
       timeoutMs: shortTimeoutMs,
     });
     const info = parseInfo(stdout, this.#options.stanza);

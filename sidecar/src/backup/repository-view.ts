@@ -4,7 +4,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type BackupReport, readReport, shownBackup } from "@quorate/backup/backup-report.ts";
 import { ofPresentHistory } from "@quorate/backup/internal/histories.ts";
-import { BackupError, type Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import { BackupError, backgroundNiceness, type Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { isSound } from "@quorate/backup/retention.ts";
 import type { Timeline } from "@quorate/backup/wal-archive.ts";
@@ -108,7 +108,7 @@ export class RepositoryView {
   async look(): Promise<void> {
     this.#expired = false;
     this.#seenAtMs = null;
-    const info = await this.#options.pgbackrest.info();
+    const info = await this.#options.pgbackrest.info({ niceness: backgroundNiceness });
     const history = (await this.#options.history?.()) ?? [];
     this.#info = info.kind === "ok" ? { ...info, backups: ofPresentHistory(info.backups, history) } : info;
     this.#seenAtMs = this.#options.clock();

@@ -57,8 +57,8 @@ export class Checker {
   #stall = noStall;
   #role = { text: "", sinceMs: 0 };
   #watched: ReadonlySet<string> = new Set();
-  /** This is the state in which the last round began. */
-  #last = { atMs: Number.NEGATIVE_INFINITY, lsn: null as bigint | null, files: "" };
+  /** This is the state in which the last round began. The time leaves out the rounds that only WAL has caused. */
+  #last = { fullAtMs: Number.NEGATIVE_INFINITY, lsn: null as bigint | null, files: "" };
   #next = { atMs: Number.POSITIVE_INFINITY, isNeeded: true };
   #work: Promise<void> | undefined;
 
@@ -88,7 +88,7 @@ export class Checker {
   /** An operator has asked for the node's state. A round begins, so that the next request gets newer results. */
   asked(): void {
     const isWell = this.#list.every(({ state }) => state === "ok");
-    if (this.#nowMs() - this.#last.atMs > (isWell ? askedMs : soonMs)) {
+    if (this.#nowMs() - this.#last.fullAtMs > (isWell ? askedMs : soonMs)) {
       this.#needIn(0);
     }
   }
@@ -136,12 +136,13 @@ export class Checker {
     const lsn = status.inRecovery ? status.appliedLsn : status.commitLsn;
     const files = await signatureOf(this.#watched).catch(messageOf);
     const last = this.#last;
-    const isIdle = !isNeeded && lsn === last.lsn && files === last.files && atMs - last.atMs < idleMs;
-    if (isIdle && (await this.#seemsWell(status))) {
+    const isUneventful = !isNeeded && files === last.files && atMs - last.fullAtMs < idleMs;
+    if (isUneventful && lsn === last.lsn && (await this.#seemsWell(status))) {
       return;
     }
-    this.#last = { atMs, lsn, files };
-    await this.#round(status);
+    const isAfterWrites = isUneventful && lsn !== last.lsn;
+    this.#last = { fullAtMs: isAfterWrites ? last.fullAtMs : atMs, lsn, files };
+    await this.#round(status, isAfterWrites);
     const results = [...this.#results.values()];
     // A server is restarted or replaced for such a failure, so its end must be noticed soon.
     const isUrgent = [...this.#results].some(
@@ -156,15 +157,18 @@ export class Checker {
 
   async #seemsWell(status: NodeStatus): Promise<boolean> {
     const { seemsWell } = this.#options;
-    return seemsWell === undefined || (await this.#withFacts(status, new Set(), seemsWell));
+    return (
+      seemsWell === undefined ||
+      (await this.#withFacts(status, { watched: new Set(), isAfterWrites: false }, seemsWell))
+    );
   }
 
-  async #round(status: NodeStatus): Promise<void> {
+  async #round(status: NodeStatus, isAfterWrites: boolean): Promise<void> {
     const { paths } = this.#options;
     // Postgres logs a pause of replay, and a reload of its files.
     const inData = ["pg_hba.conf", "postgresql.auto.conf"].map((name) => join(paths.data, name));
     const watched = new Set([paths.postgresLog, join(paths.own, "hba.conf"), ...inData]);
-    await this.#withFacts(status, watched, async (facts) => {
+    await this.#withFacts(status, { watched, isAfterWrites }, async (facts) => {
       const patience = patienceMs(unknownAfterMs, status);
       let skipped: Outcome | undefined;
       // A broken server may hang, and a probe that waited for it would delay its replacement.
@@ -188,7 +192,7 @@ export class Checker {
 
   async #withFacts<T>(
     status: NodeStatus,
-    watched: Set<string>,
+    { watched, isAfterWrites }: { watched: Set<string>; isAfterWrites: boolean },
     use: (facts: Facts) => Promise<T>,
   ): Promise<T> {
     const { paths, followed } = this.#options;
@@ -201,6 +205,7 @@ export class Checker {
       status,
       leader: () => (followsLeader(this.#options.status()) ? followed() : null),
       isStalled: this.#stall.isStalled,
+      isAfterWrites,
       sql: session.sql,
       watch: (path) => void watched.add(path),
       again: () => this.#needIn(pollMs),

@@ -78,7 +78,8 @@ async function bothLogins(
     return { reason: reasonOf(own), mend, ...(isOfMachine(own) && ifOfMachine) };
   }
   const leader = facts.leader();
-  if (leader === null) {
+  // The leader has the same catalog, and each login would cost it a process, a TLS handshake and its clients' time.
+  if (leader === null || facts.isAfterWrites === true) {
     return null;
   }
   const name = status.leader ?? "the leader";

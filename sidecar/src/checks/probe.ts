@@ -31,6 +31,10 @@ export type Facts = {
   readonly leader: () => Peer | null;
   /** Replay has stood still for too long, although more is committed. */
   readonly isStalled: boolean;
+  /**
+   * Only WAL has been written since the last round, and all was well. What depends on no catalog needn't be tried again.
+   */
+  readonly isAfterWrites?: boolean;
   /** Runs a statement as the superuser, in the database "postgres". All probes share the session. */
   readonly sql: Sql;
   /** When this file or directory changes, a round begins. */

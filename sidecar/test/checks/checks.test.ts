@@ -83,6 +83,30 @@ t.test("rounds are rare, unless something happens", async (t) => {
   t.equal(await pass(600, () => ({ sleep: "draining" })), 0, "a suspension");
 });
 
+t.test("under steady writes, a round tries everything only as often as on an idle node", async (t) => {
+  const { world, checker, pass } = played(t);
+  const writes = () => at(world.nowMs);
+  await pass(60);
+  let full = 0;
+  world.answer = ({ isAfterWrites }) => {
+    full += isAfterWrites ? 0 : 1;
+    return null;
+  };
+  t.same([await pass(600, writes), full], [50, 2]);
+  writeFileSync(world.file, "changed");
+  await pass(12, writes);
+  t.equal(full, 3, "a watched file");
+  await pass(20, writes);
+  checker.asked();
+  await pass(1, writes);
+  t.equal(full, 4, "an operator looks");
+  world.answer = ({ isAfterWrites }) => (isAfterWrites ? null : broken);
+  await pass(330, writes);
+  t.equal(checker.list[0]?.state, "failed", "what only a full round sees is found");
+  await pass(30, writes);
+  t.equal(checker.list[0]?.state, "failed", "and stays so");
+});
+
 t.test("a failure counts when it is seen twice, and within 30 s", async (t) => {
   const { world, checker, pass, state } = played(t);
   const first = [broken];
