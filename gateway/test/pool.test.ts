@@ -182,5 +182,8 @@ t.test(
       );
     }
     t.equal(analysed, 4, "each text is read once for all transactions");
+    const malformed = Buffer.from("select 2\0\0\0\x000");
+    statements.intern(malformed, 0, malformed.length, "", () => plainWrite);
+    t.equal(String(intern("select 2", "7 1/1").body), "select 2\0\0\0", "further bytes are nobody else's");
   },
 );

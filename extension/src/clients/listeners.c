@@ -370,6 +370,9 @@ issue_voucher(void)
 	if (shared->begun == reading_after)
 	{
 		position = write_record(&record);
+		/* This voids the voucher of an earlier process, which may have been one of another database. */
+		if (my_place()->connection != 0)
+			shared->voided = position;
 		apply_record(&record, position);
 	}
 	LWLockRelease(shared->lock);

@@ -348,7 +348,7 @@ note_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtil
 	answer.is_of_query = !ActivePortal->visible;
 }
 
-/* pg_notify() is about to be called. */
+/* This transaction calls pg_notify(), or what a shard calls in its place. */
 void
 quorate_note_notification(void)
 {

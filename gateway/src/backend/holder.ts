@@ -21,8 +21,8 @@ export type Trouble =
   | { readonly kind: "closed side" }
   /** Only a warning, which the client gets: a signal has found no process. */
   | { readonly kind: "no process"; readonly processId: number }
-  /** It was cancelled because it was taken back. */
-  | { readonly kind: "taken back" };
+  /** It was cancelled because it was taken back. If the leader had held it, nothing of it has run. */
+  | { readonly kind: "taken back"; readonly wasHeld?: boolean };
 
 /** What a server connection reports to the trace of its client's request. */
 export interface ServerTrace {

@@ -2,13 +2,14 @@
  * What a statement can do that no rollback undoes. A trigger or a default may call any function, so the question is asked
  * of the whole database. Drawing from a sequence doesn't count, because a repeat only leaves a gap.
  */
+import type { InternalResult } from "./holder.ts";
 
 /** PostgreSQL's own ways to do that. It is a regular expression for both JavaScript and PostgreSQL. */
 const builtIn = "pg_(terminate|cancel)_backend|pg_logical_|replication_slot|lo_export|(to|from)\\s+program";
 
 export const namesOutsideEffect = (text: string): boolean => new RegExp(builtIn, "i").test(text);
 
-/** Their volatile functions in C only compute, or write to tables. */
+/** The functions of theirs that applications call only compute, or write to tables. */
 const harmlessExtensions =
   "^(quorate.*|pg_cron|pg_stat_statements|pg_trgm|pgaudit|pgcrypto|postgis|uuid-ossp)$";
 
@@ -17,7 +18,11 @@ export const outsideEffectsSql = `SELECT EXISTS (SELECT FROM pg_foreign_server) 
 SELECT FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid >= 16384 AND CASE
 WHEN l.lanpltrusted THEN coalesce(pg_get_function_sqlbody(p.oid), p.prosrc) ~* $$${builtIn}$$
 ELSE p.provolatile = 'v' AND l.lanname <> 'internal' AND 'internal'::regtype <> ALL (p.proargtypes)
-AND p.prorettype <> ALL ('{internal,language_handler,fdw_handler}'::regtype[])
+AND p.prorettype <> ALL ('{internal,language_handler,fdw_handler}'::regtype[]) END
 AND NOT EXISTS (SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
-WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e' AND e.extname ~ '${harmlessExtensions}')
-END) /* gateway */`;
+WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e' AND e.extname ~ '${harmlessExtensions}')) /* gateway */`;
+
+export const outsideEffectsQuery = `SET LOCAL search_path TO pg_catalog; ${outsideEffectsSql}`;
+
+/** Reads the answer to `outsideEffectsQuery`. Without an answer, it can't be ruled out. */
+export const mayActOutside = ({ rows }: InternalResult): boolean => rows[0]?.[0] !== "f";

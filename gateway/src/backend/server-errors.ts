@@ -3,6 +3,7 @@ import { message, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, readError, readErrorFields, severityAt, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
+import { errorCondition } from "./extension-protocol.ts";
 import { owed } from "./ledger.ts";
 import { type Statement, serverNamePrefix } from "./statements.ts";
 
@@ -34,7 +35,7 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
   if (head === owed.execute || head === owed.bind) {
     connection.ran("failed");
   }
-  const { code } = readError(bytes, start, end);
+  const { code, dataType } = readError(bytes, start, end);
   const goesElsewhere = connection.reader
     ? holder?.takesCareOf({ kind: "follower", code })
     : code === closedSide && holder?.takesCareOf({ kind: "closed side" });
@@ -51,13 +52,15 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
   }
   const reason = cancels.reason ?? (cancels.takesBack ? handedOver : undefined);
   if (reason !== undefined && code === "57014") {
-    if (cancels.takesBack && holder?.takesCareOf({ kind: "taken back" })) {
+    // A cancellation has this condition only if it has ended the wait of a transaction that the leader held.
+    const wasHeld = errorCondition({ dataType }) === "nothing_committed";
+    if (cancels.takesBack && holder?.takesCareOf({ kind: "taken back", wasHeld })) {
       if (head !== owed.query) {
         skipToSync(connection, true);
       }
       return false;
     }
-    answers.replace(errorBytes(reason));
+    answers.replace(errorBytes(dataType === undefined ? reason : { ...reason, dataType }));
     if (head === owed.query || head === owed.functionCall) {
       return false;
     }

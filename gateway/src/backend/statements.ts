@@ -171,7 +171,8 @@ export class Statements {
     let statement = this.#known.get(key);
     if (statement?.parseKey !== parseKey) {
       statement ??= this.#older.get(key);
-      if (statement === undefined) {
+      // A malformed Parse may have further bytes, which look like the end of another key.
+      if (statement?.body.length !== end - start) {
         const body = Buffer.from(bytes.subarray(start, end));
         statement = new Statement(this.#nextId++, key, parseKey, body, facts(body));
       } else if (statement.parseKey !== parseKey) {

@@ -39,7 +39,7 @@ import { restoreAll, restoreInTransaction } from "./restore.ts";
 import { noteParts } from "./result-parts.ts";
 import type { Session } from "./session.ts";
 import { failTransaction, tooLarge } from "./too-large.ts";
-import { findWriter, mayHaveWritten, notRepeated, waitedInVain } from "./writers.ts";
+import { askAboutOutside, findWriter, mayHaveWritten, notRepeated, waitedInVain } from "./writers.ts";
 
 /** What nothing can undo: the connection ends with its client. */
 const forGood =
@@ -311,6 +311,21 @@ export class Branch implements Waiter {
     if (request.endedAt !== undefined && sameEndpoint(request.endedAt, server.endpoint)) {
       session.failRequest(endedAlone);
       this.finishRequest();
+    } else if (request.interrupted !== undefined) {
+      const writes = request.interrupted === "write";
+      askAboutOutside(this, server, copy, (mayAct) => {
+        request.setInterrupted(false);
+        // A read may still be harmless, which depends on what it calls.
+        if (mayAct && writes) {
+          this.#refuseRepeat(notRepeated);
+          return;
+        }
+        if (mayAct && !request.mayHaveRun) {
+          request.setMayHaveRun(true, true);
+        }
+        this.goOn();
+      });
+      return false;
     } else if (request.mayHaveRun) {
       findWriter(this, server, copy, (writer) => {
         if (writer === undefined) {
@@ -318,9 +333,7 @@ export class Branch implements Waiter {
           this.goOn();
           return;
         }
-        session.failRequest(request.isRolledBack ? notRepeated : mayHaveWritten(writer));
-        session.to(open);
-        this.finishAndGoOn();
+        this.#refuseRepeat(request.isRolledBack ? notRepeated : mayHaveWritten(writer));
       });
       return false;
     } else {
@@ -328,6 +341,12 @@ export class Branch implements Waiter {
       sendAgain(this, server, request, copy, request.seen);
     }
     return !session.phase.keeps;
+  }
+
+  #refuseRepeat(error: WireError): void {
+    this.session.failRequest(error);
+    this.session.to(open);
+    this.finishAndGoOn();
   }
 
   /** The connection no longer belongs to this session. The caller decides what happens to it. */

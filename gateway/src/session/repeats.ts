@@ -82,10 +82,14 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
         return false;
       }
       request.willBe("elsewhere");
+      if (trouble.wasHeld !== true) {
+        request.setInterrupted(true);
+      }
       return true;
     case "ending":
       if (trouble.code === "57P01" && repeatable(branch, server, "ended")) {
         request.willBe("ended");
+        request.setInterrupted(true);
         return true;
       }
       // idle_session_timeout: the server hasn't read what was on its way.

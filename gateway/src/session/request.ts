@@ -53,6 +53,7 @@ export class Request {
   #waiting: Buffer | undefined;
   #endedAt: Endpoint | undefined;
   #mayHaveRun = false;
+  #interrupted: "read" | "write" | undefined;
   #isRolledBack = false;
   #whenOver: (() => void)[] | undefined;
   #mayEnd: Set<number> | undefined;
@@ -275,6 +276,15 @@ export class Request {
     this.#mayHaveRun = possibly;
   }
 
+  /** Its server has rolled it back, perhaps while it ran. Nobody has asked yet whether it can have acted outside. */
+  get interrupted(): "read" | "write" | undefined {
+    return this.#interrupted;
+  }
+
+  setInterrupted(value: boolean): void {
+    this.#interrupted = !value ? undefined : this.nature === nature.reads ? "read" : "write";
+  }
+
   /** There it was ended: if a connection to there can be had, it isn't made again. */
   get endedAt(): Endpoint | undefined {
     return this.#endedAt;
@@ -326,6 +336,7 @@ export class Request {
     rest.#seen = this.#seen;
     rest.#endedAt = this.#endedAt;
     rest.#mayHaveRun = this.#mayHaveRun;
+    rest.#interrupted = this.#interrupted;
     rest.#isRolledBack = this.#isRolledBack;
     rest.#asked = this.#asked;
     return rest;

@@ -9,6 +9,7 @@ import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { FrontendReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { secondLoss } from "../backend/losses.ts";
+import { mayActOutside, namesOutsideEffect, outsideEffectsQuery } from "../backend/outside-effects.ts";
 import { writersSql } from "../backend/probe.ts";
 import type { Branch } from "./branch.ts";
 import { lostAgain } from "./loss-rows.ts";
@@ -97,6 +98,25 @@ export function findWriter(
       );
     }
     known.writersAnswered(asking, error !== undefined && !lost);
+  });
+}
+
+/** `done` learns whether the request can have acted outside of its database. It isn't called if the server is lost. */
+export function askAboutOutside(
+  branch: Branch,
+  server: Connection,
+  request: Buffer,
+  done: (mayAct: boolean) => void,
+): void {
+  const { session } = branch;
+  if (session.phase !== preparing) {
+    session.to(preparing);
+  }
+  const isNamed = namesOutsideEffect(textsOf(session, request));
+  server.internal(outsideEffectsQuery, (result) => {
+    if (server.phase !== "closed" && branch.server === server) {
+      done(isNamed || mayActOutside(result));
+    }
   });
 }
 

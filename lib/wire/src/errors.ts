@@ -33,6 +33,9 @@ export function errorBytes(error: WireError): Buffer {
   if (error.routine !== undefined) {
     fields += `R${error.routine}\0`;
   }
+  if (error.dataType !== undefined) {
+    fields += `d${error.dataType}\0`;
+  }
   const type = error.severity === "NOTICE" || error.severity === "WARNING" ? be.notice : be.error;
   return message(type, `${fields}\0`);
 }

@@ -46,6 +46,7 @@
 #include "utils/rel.h"
 
 #include "clients/clients.h"
+#include "clients/receipts.h"
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
@@ -359,6 +360,7 @@ shard_notify(const char *channel, const char *payload, bool (*by_call) (const ch
 	{
 		PreventCommandDuringRecovery("NOTIFY");
 		Async_Notify(channel, payload);
+		quorate_note_notification();
 	}
 	else if (way == WAY_RELAYED)
 	{

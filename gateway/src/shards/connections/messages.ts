@@ -53,8 +53,7 @@ export class Failure extends Error {
 
 /** If `error` comes from a shard, it keeps its condition. */
 export function failure(error: ClientError & Pick<WireError, "detail" | "routine" | "dataType">): Failure {
-  const made = new Failure(errorBytes({ ...error, severity: "ERROR" }));
-  return error.dataType === undefined ? made : made.with({ d: error.dataType });
+  return new Failure(errorBytes({ ...error, severity: "ERROR" }));
 }
 
 /** The error is about another text than the client's. */

@@ -27,7 +27,7 @@ import { causeOf } from "../transactions/failure-causes.ts";
 import { wantsTransaction } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
 import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
-import { beginOf, Opening } from "./opening.ts";
+import { beginOf, type Ending, mayHaveActedOutside, Opening } from "./opening.ts";
 import {
   type Control,
   longestRequest,
@@ -378,11 +378,7 @@ export class FastPath implements RoundTripOwner {
     }
     if (error !== undefined || (purpose === "commit" && !trip.committed)) {
       this.#transport.began();
-      void this.#recover(
-        trip,
-        error ?? rolledBack(`it had failed on shard ${shardSession.shard}`),
-        ending?.repeats,
-      );
+      void this.#recover(trip, error ?? rolledBack(`it had failed on shard ${shardSession.shard}`), ending);
       return;
     }
     if (purpose === "join") {
@@ -444,10 +440,11 @@ export class FastPath implements RoundTripOwner {
   }
 
   /**
-   * A request has failed. If decisions.ts allows a retry, the general path makes it. `repeats` says that the BEGIN in front of
-   * the request was void, see opening.ts.
+   * A request has failed. If decisions.ts allows a retry, the general path makes it. `ending` is given if a BEGIN was in
+   * front of the request, see opening.ts.
    */
-  async #recover({ shardSession, purpose, mark }: RoundTrip, error: Failure, repeats = false): Promise<void> {
+  async #recover({ shardSession, purpose, mark }: RoundTrip, error: Failure, ending?: Ending): Promise<void> {
+    const repeats = ending?.repeats === true;
     const { client, shardSessions, transactions, catalog, pool } = this.context;
     const kept = this.#takeKept();
     await undefined; // the shard session is in the middle of its answer
@@ -490,6 +487,9 @@ export class FastPath implements RoundTripOwner {
       }
       if (isRepeated && retry === "undo-and-repeat-with-new-map") {
         await catalog.refresh(pool).catch(() => {});
+      }
+      if (isRepeated && ending?.wasInterrupted === true) {
+        isRepeated = !(await mayHaveActedOutside(shardSession, transaction?.firstQuery ?? ""));
       }
       if (isRepeated && !this.#cancelled) {
         this.context.lastValues.takeBack();

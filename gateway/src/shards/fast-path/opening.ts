@@ -5,6 +5,9 @@
 
 import { query } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
+import type { InternalResult } from "../../backend/holder.ts";
+import { Job } from "../../backend/job.ts";
+import { mayActOutside, namesOutsideEffect, outsideEffectsQuery } from "../../backend/outside-effects.ts";
 import type { Settings } from "../../backend/settings.ts";
 import { bind, execute, type Failure, noTypes, parse } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -69,14 +72,32 @@ export class Opening {
     // Only a server names its routine. The gateway's 40001 has taken the request back from a leader that hands over.
     const own = error?.field("R") === undefined ? error?.code : undefined;
     const repeats = state === "void" || own === "40001" || (own === "08007" && state === "sent");
-    if (own === "08007") {
-      return { repeats, error: rolledBack(`the connection to shard ${this.#shardSession.shard} was lost`) };
+    if (state === "void" && own !== "08007") {
+      return { repeats, wasInterrupted: false, error: rolledBack("its isolation level has changed") };
     }
-    return { repeats, error: state === "void" ? rolledBack("its isolation level has changed") : error };
+    const lost =
+      own === "08007" && rolledBack(`the connection to shard ${this.#shardSession.shard} was lost`);
+    return {
+      repeats,
+      wasInterrupted: repeats && error?.condition !== "nothing_committed",
+      error: lost || error,
+    };
   }
 }
 
-type Ending = { readonly repeats: boolean; readonly error: Failure | undefined };
+export type Ending = {
+  readonly repeats: boolean;
+  /** The statement may have run, and wasn't merely held. */
+  readonly wasInterrupted: boolean;
+  readonly error: Failure | undefined;
+};
+
+/** Whether this request can have done something on that shard which no rollback undoes. It waits for a leader. */
+export async function mayHaveActedOutside({ session }: ShardSession, texts: string): Promise<boolean> {
+  const ask = (resolve: (result: InternalResult) => void) =>
+    new Job(session.branch.from, outsideEffectsQuery, resolve);
+  return namesOutsideEffect(texts) || mayActOutside(await new Promise(ask));
+}
 
 type Mode = Extract<Entry, { kind: "mode" }>;
 

@@ -1,0 +1,132 @@
+/** A write that was cut short while it ran is repeated only if it can't have done anything outside of its database. */
+import { codeOf, poll } from "@quorate/common";
+import { expectOk } from "@quorate/lab/servers/cluster.ts";
+import t from "tap";
+import type { SettableLeaderSource } from "../src/route/leader-source.ts";
+import { startShards } from "./lib/shards.ts";
+
+const { gateway, servers, client } = await startShards(t, { config: { pool: { size: 1 } } });
+const [home] = servers as [(typeof servers)[0]];
+const leaders = gateway.worker.options.leaders as SettableLeaderSource;
+const tables = `create table t (id int primary key, n int); insert into t values (1, 0);
+  create function waits() returns trigger language plpgsql as 'begin perform pg_advisory_xact_lock(1); return new; end';
+  create trigger waits before update on t for each row execute function waits()`;
+const clients = {
+  postgres: await client({ user: "postgres", database: "postgres" }),
+  app: await client(),
+};
+await clients.postgres.query(tables);
+await clients.app.query(tables.replace("insert into", "select quorate.shard_table('t', 'id'); insert into"));
+
+const write = "update t set n = n + 1 where id = 1";
+const waiter = "select pid from pg_locks where locktype = 'advisory' and not granted";
+const nextTerm = () => {
+  const { leader } = leaders.view;
+  leaders.set({ ...leaders.view, holding: false, leader: leader && { ...leader, term: leader.term + 1 } });
+};
+
+/** Returns what the client was told, and how much the write has added. */
+async function cutShort(
+  database: keyof typeof clients,
+  inBlock: boolean,
+  how: "taken back" | "stopped" | "lost",
+) {
+  const [writer, admin] = [clients[database], await home.connect("", database)];
+  const count = async () => Number((await writer.query("select n from t where id = 1")).rows[0].n);
+  const send = async () => {
+    await (inBlock && writer.query("begin"));
+    const told = await writer.query(write).then(() => "ok", codeOf);
+    await (inBlock && writer.query("commit"));
+    return told;
+  };
+  // From the third time on, a sharded session sends BEGIN together with the write.
+  for (let warm = 0; warm < 3; warm++) {
+    await send();
+  }
+  const had = await count();
+  await admin.query("select pg_advisory_lock(1)");
+  const told = send();
+  const waiters = async () => (await admin.query(waiter)).rows.map(({ pid }) => pid);
+  await poll(async () => (await waiters()).length === 1, { what: "the write", timeoutMs: 60_000 });
+  const [pid] = await waiters();
+  if (how === "taken back") {
+    leaders.set({ ...leaders.view, holding: true });
+  } else if (how === "lost") {
+    const busy = [...gateway.worker.pools.values()].flatMap((pool) => [...pool.servers]);
+    gateway.worker.options.transport.turn(() => {
+      busy.find(({ ledger }) => ledger.length > 0)?.lose("the test has cut it");
+    });
+  }
+  if (how !== "taken back") {
+    await admin.query("select pg_terminate_backend($1)", [pid]);
+  }
+  await poll(async () => !(await waiters()).includes(pid), { what: "its end", timeoutMs: 60_000 });
+  nextTerm();
+  await admin.end();
+  return [await told, (await count()) - had];
+}
+
+const cases = [
+  ["postgres", false, "taken back"],
+  ["postgres", false, "stopped"],
+  ["app", false, "taken back"],
+  ["app", true, "taken back"],
+  ["app", true, "lost"],
+] as const;
+
+t.test("without a way to act outside, it is repeated", async (t) => {
+  for (const [database, inBlock, how] of cases) {
+    t.same(await cutShort(database, inBlock, how), ["ok", 1], `${database}, ${inBlock}, ${how}`);
+  }
+});
+
+t.test("with one, the client is told that it was rolled back", async (t) => {
+  for (const each of Object.values(clients)) {
+    await each.query("create function acts() returns bool language sql as 'select pg_cancel_backend(0)'");
+  }
+  for (const [database, inBlock, how] of cases) {
+    t.same(await cutShort(database, inBlock, how), ["40001", 0], `${database}, ${inBlock}, ${how}`);
+  }
+});
+
+t.test("a function that only notifies on a shard leaves a receipt, so that it isn't repeated", async (t) => {
+  await clients.app.query(
+    "create function wake() returns void language plpgsql as $$ begin perform pg_notify('c', ''); end $$",
+  );
+  const wal = "pg_read_binary_file('pg_wal/' || pg_walfile_name(pg_current_wal_insert_lsn()))";
+  const hasReceipt = async (text: string) => {
+    await home.sql("select pg_switch_wal(); create table flushed (); drop table flushed");
+    await clients.app.query(text);
+    await home.sql("checkpoint");
+    return home.value(`select (position('qrcp' in ${wal}) > 0)::text`);
+  };
+  t.same([await hasReceipt("select 1"), await hasReceipt("select wake()")], ["false", "true"]);
+});
+
+t.test("a write that was only held is still repeated", async (t) => {
+  const admin = await home.connect("", "postgres");
+  await admin.query("set quorate.control = on");
+  const held =
+    "select from pg_stat_activity where wait_event = 'QuorateQuiesce' and query ~* '^(update|begin)'";
+  const heldCount = async () => (await admin.query(held)).rowCount;
+  const quiesce = async (on: boolean) =>
+    expectOk(await (await home.control()).request({ cmd: "quiesce", on, timeoutMs: 120_000 }));
+  for (const [database, inBlock] of [
+    ["postgres", false],
+    ["app", true],
+  ] as const) {
+    const writer = clients[database];
+    await writer.query(write); // Now its connection is ready.
+    await (inBlock && writer.query("begin"));
+    await quiesce(true);
+    const told = writer.query(write).then(() => "ok", codeOf);
+    await poll(async () => (await heldCount()) === 1, { what: "it to be held", timeoutMs: 60_000 });
+    leaders.set({ ...leaders.view, holding: true });
+    await poll(async () => (await heldCount()) === 0, { what: "it to be taken back", timeoutMs: 60_000 });
+    await quiesce(false);
+    nextTerm();
+    t.equal(await told, "ok", database);
+    await (inBlock && writer.query("commit"));
+  }
+  await admin.end();
+});
