@@ -128,6 +128,9 @@ async function checkpointAfter(side: Side, seconds: number): Promise<void> {
   await ask(side, "select pg_switch_wal()");
 }
 
+/** After a long freeze, all periodic work of a side is due at once. In a running cluster it never is. */
+const catchUpMs = 5_000;
+
 async function turnOf(
   stage: Stage,
   side: Side,
@@ -137,6 +140,9 @@ async function turnOf(
 ): Promise<Turn<Cpu>> {
   const ports = await giveMachineTo(stage, side);
   await stage.far?.choose(each.where === "far" ? ports : []);
+  if (each.rate !== undefined) {
+    await delay(catchUpMs);
+  }
   const delayedBefore = stage.far?.packets() ?? 0;
   const [turn] = await Promise.all([
     takeTurn({
