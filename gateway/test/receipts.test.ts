@@ -259,7 +259,8 @@ const count = (server: Server, value: number) => server.value(`select count(*) f
 t.test("the leader dies after its followers have got the commits", async (t) => {
   leaders.set(at(n1, 2));
   const { thaw, answers } = await loseLeader(n1, [n2, n3], 100);
-  const end = await n1.value("select pg_current_wal_flush_lsn()::text").catch(() => "");
+  const end = await n1.value("select pg_current_wal_flush_lsn()::text");
+  await n1.untilValue(`select bool_and(sent_lsn >= '${end}')::text from pg_stat_replication`, "true");
   await n1.kill9();
   leaders.set(nobody);
   for (const go of thaw) {
