@@ -106,27 +106,37 @@ t.test("a function that only notifies on a shard leaves a receipt, so that it is
 t.test("a write that was only held is still repeated", async (t) => {
   const admin = await home.connect("", "postgres");
   await admin.query("set quorate.control = on");
-  const held =
-    "select from pg_stat_activity where wait_event = 'QuorateQuiesce' and query ~* '^(update|begin)'";
-  const heldCount = async () => (await admin.query(held)).rowCount;
   const quiesce = async (on: boolean) =>
     expectOk(await (await home.control()).request({ cmd: "quiesce", on, timeoutMs: 120_000 }));
-  for (const [database, inBlock] of [
-    ["postgres", false],
-    ["app", true],
-  ] as const) {
+
+  /** Returns what the client was told, or false if a query of the gateway has taken the pool's only connection first. */
+  async function takeBackHeld(database: keyof typeof clients, inBlock: boolean) {
     const writer = clients[database];
-    await writer.query(write); // Now its connection is ready.
+    const sql = "select query from pg_stat_activity where wait_event = 'QuorateQuiesce' and datname = $1";
+    const held = async (): Promise<string[]> =>
+      (await admin.query(sql, [database])).rows.map((row) => row.query);
+    const holdsWrite = async () => (await held()).some((text) => /^(update t|begin$)/i.test(text));
+    await writer.query(write); // Now the connection has this client's settings.
     await (inBlock && writer.query("begin"));
     await quiesce(true);
     const told = writer.query(write).then(() => "ok", codeOf);
-    await poll(async () => (await heldCount()) === 1, { what: "it to be held", timeoutMs: 60_000 });
-    leaders.set({ ...leaders.view, holding: true });
-    await poll(async () => (await heldCount()) === 0, { what: "it to be taken back", timeoutMs: 60_000 });
+    await poll(async () => (await held()).length > 0, { what: "a held query", timeoutMs: 60_000 });
+    const isHeld = await holdsWrite();
+    if (isHeld) {
+      leaders.set({ ...leaders.view, holding: true });
+      await poll(async () => !(await holdsWrite()), { what: "it to be taken back", timeoutMs: 60_000 });
+    }
     await quiesce(false);
-    nextTerm();
-    t.equal(await told, "ok", database);
+    if (isHeld) {
+      nextTerm();
+    }
+    const answer = await told;
     await (inBlock && writer.query("commit"));
+    return isHeld && answer;
   }
+
+  const limits = { what: "a write that is held", timeoutMs: 120_000 };
+  t.equal(await poll(() => takeBackHeld("postgres", false), limits), "ok");
+  t.equal(await poll(() => takeBackHeld("app", true), limits), "ok", "with shards");
   await admin.end();
 });

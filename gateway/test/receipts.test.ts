@@ -203,6 +203,16 @@ t.test("a database that can act outside doesn't get a write twice", async (t) =>
     [write, hidden, read].map(({ answer }) => told(answer)),
     ["E40001 Z", "E40001 Z", "T D C Z"],
   );
+  t.match(readable(write.answer)[0], /outside of the database/, "the hint doesn't call a repeat safe");
+  await n1.sql("create foreign table remote (a int) server s");
+  const unsure = await run({ send: [query("insert into u values (add(1))")], adds: 0 }, 0);
+  const done = await run({ send: [query("select add(1)")], adds: 1 }, 0);
+  const plain = await run({ send: [query("select 1")], adds: 0 }, 0);
+  t.same(
+    [unsure, done, plain].map(({ answer }) => told(answer)),
+    ["E08007 Z", "T D C Z", "T D C Z"],
+    "a foreign server commits before this one does",
+  );
   await n1.sql("drop foreign data wrapper w cascade");
 });
 

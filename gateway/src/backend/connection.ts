@@ -449,9 +449,13 @@ export class Connection implements LinkOwner {
     if (finding.kind !== "final") {
       return { committed: "unknown", isLate: finding.kind === "late" };
     }
-    return replayReceipts(this, finding.receipts)
-      ? { committed: "nothing", mayActOutside: finding.mayActOutside }
-      : { committed: "something" };
+    if (!replayReceipts(this, finding.receipts)) {
+      return { committed: "something" };
+    }
+    // A foreign server commits its part of a transaction first, and no receipt tells of that.
+    return finding.hasForeignTables === true && this.ledger.length > 0
+      ? { committed: "unknown", isLate: false }
+      : { committed: "nothing", mayActOutside: finding.mayActOutside };
   }
 
   /** Takes bytes that follow the received ones. */

@@ -58,7 +58,8 @@ function sqlOf(questions: readonly Question[], timeoutMs: number): string {
   const requests = questions.map(({ ticket, request }) => `${ticket.connection} ${request}`);
   const text = [`${questions[0]?.ticket.cluster} ${from}`, ...requests].join();
   return `SET LOCAL statement_timeout = ${timeoutMs}; SET LOCAL lock_timeout = 0; SET LOCAL search_path TO pg_catalog;
-SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; ${outsideEffectsSql}`;
+SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; ${outsideEffectsSql};
+SELECT EXISTS (SELECT FROM pg_foreign_table) /* gateway */`;
 }
 
 class Inquiry extends OwnWaiter {
@@ -146,13 +147,18 @@ class Inquiry extends OwnWaiter {
   }
 }
 
-/** If the second statement has failed, effects outside can't be ruled out. */
-function answer(questions: readonly Question[], { rows: [first, second] }: InternalResult): void {
+/** If a later statement has failed, what it asks about can't be ruled out. */
+function answer(questions: readonly Question[], { rows: [first, second, third] }: InternalResult): void {
   const entries = Map.groupBy(first?.[0]?.split(",") ?? [], (entry) => entry.split(" ", 1)[0]);
   for (const each of questions) {
     const receipts = (entries.get(each.ticket.connection) ?? []).map((entry) =>
       readReceipt(entry, each.ticket),
     );
-    finish(each, { kind: "final", receipts, mayActOutside: second?.[0] !== "f" });
+    finish(each, {
+      kind: "final",
+      receipts,
+      mayActOutside: second?.[0] !== "f",
+      hasForeignTables: third?.[0] !== "f",
+    });
   }
 }

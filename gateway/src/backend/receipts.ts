@@ -52,8 +52,13 @@ export type LostRequests = {
 };
 
 export type Finding =
-  /** The requests without a receipt have committed nothing, and never will. See outside-effects.ts for the flag. */
-  | { readonly kind: "final"; readonly receipts: readonly Receipt[]; readonly mayActOutside: boolean }
+  /** The requests without a receipt have committed nothing here, and never will. See outside-effects.ts. */
+  | {
+      readonly kind: "final";
+      readonly receipts: readonly Receipt[];
+      readonly mayActOutside: boolean;
+      readonly hasForeignTables?: boolean;
+    }
   /** The leader can't tell. */
   | { readonly kind: "unknown" }
   /** No leader has answered in time. */

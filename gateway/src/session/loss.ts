@@ -15,7 +15,7 @@ import { type Loss, type LossRow, lossRowOf, type RequestState } from "./loss-ro
 import { lost, skipping } from "./phase.ts";
 import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
-import { textsOf } from "./writers.ts";
+import { checkOutsideFirst, textsOf } from "./writers.ts";
 
 const whatIsLeft = {
   nothing: "The request in flight has committed nothing.",
@@ -198,7 +198,9 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
   session.transactionOver();
   request?.synced(); // nothing of it follows
   session.requestOver(); // a request that waits to be repeated continues
-  const error = row.error?.(reason, server.lastWords?.detail);
+  const usual = row.error?.(reason, server.lastWords?.detail);
+  const mayHaveActed = server.verdict?.committed === "nothing" && server.verdict.mayActOutside;
+  const error = usual?.code === "40001" && mayHaveActed ? { ...usual, hint: checkOutsideFirst } : usual;
   if (error !== undefined && !isInFlight(loss, server)) {
     session.to(lost({ error, begun }));
   } else if (error !== undefined) {

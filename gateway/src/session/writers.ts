@@ -30,6 +30,9 @@ export function mayHaveWritten(name: string): WireError {
   });
 }
 
+export const checkOutsideFirst =
+  "Nothing was committed here. You can repeat the transaction, unless it has acted outside of the database.";
+
 export const notRepeated: WireError = wireError(
   "ERROR",
   "40001",
@@ -37,7 +40,7 @@ export const notRepeated: WireError = wireError(
   {
     detail:
       "The gateway doesn't repeat the request, because it may have had an effect outside of the database.",
-    hint: "Nothing was committed. You can repeat the transaction.",
+    hint: checkOutsideFirst,
   },
 );
 
