@@ -148,6 +148,12 @@ t.test("a cluster that was left says so, and advises no repair", async (test) =>
   const one = picture(n1, n2, left(n3));
   test.equal(one.advice, "", "the operator has gone back to the cluster on a quorum of the nodes");
   test.match(formatPicture(one.made), /\nn3 .* stopped by "quorate leave"/);
+  const later = picture(
+    n1,
+    { ...n2, postgres: "stopped", state: null, receiver: null, operatorStopped: true },
+    left(n3),
+  );
+  test.match(later.advice, /^NO WRITE IS POSSIBLE/, "a later outage isn't blamed on the node that had left");
 });
 
 t.test("machines that don't answer may be gone for good", async (test) => {

@@ -263,10 +263,14 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
 }
 
 /** Empty unless the cluster has stopped because of `quorate leave`. Nothing has to be repaired then. */
-function leftLines({ nodes }: ClusterPicture, goesOn: boolean): string[] {
+function leftLines(picture: ClusterPicture, goesOn: boolean): string[] {
+  const { nodes } = picture;
   const left = nodes.filter(({ leftFor }) => leftFor !== undefined);
   const [first] = left;
-  if (goesOn || first === undefined) {
+  // If the others are a quorum, the operator has gone back, and that server lacks all commits since.
+  const others = new Set(nodes.filter((node) => !left.includes(node)).map(({ id }) => nodeId(id)));
+  const areEnough = () => rulesOf(picture).some(({ id, rule }) => others.has(id) && canFulfil(rule, others));
+  if (goesOn || first === undefined || areEnough()) {
     return [];
   }
   return [
