@@ -15,7 +15,7 @@ const clients = {
   postgres: await client({ user: "postgres", database: "postgres" }),
   app: await client(),
 };
-await clients.postgres.query(tables);
+await clients.postgres.query(`create extension amcheck; ${tables}`);
 await clients.app.query(tables.replace("insert into", "select quorate.shard_table('t', 'id'); insert into"));
 
 const write = "update t set n = n + 1 where id = 1";
@@ -86,6 +86,14 @@ t.test("with one, the client is told that it was rolled back", async (t) => {
   }
   for (const [database, inBlock, how] of cases) {
     t.same(await cutShort(database, inBlock, how), ["40001", 0], `${database}, ${inBlock}, ${how}`);
+  }
+});
+
+t.test("with a foreign table, whose server commits first, the outcome is unknown", async (t) => {
+  await clients.postgres.query(`create foreign data wrapper w; create server s foreign data wrapper w;
+    create foreign table remote (a int) server s`);
+  for (const how of ["taken back", "stopped"] as const) {
+    t.same(await cutShort("postgres", false, how), ["08007", 0], how);
   }
 });
 

@@ -7,7 +7,7 @@ import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import type { Connection } from "./connection.ts";
 import type { InternalResult } from "./holder.ts";
 import { secondLoss } from "./losses.ts";
-import { outsideEffectsSql } from "./outside-effects.ts";
+import { foreignTablesSql, outsideEffectsSql } from "./outside-effects.ts";
 import { OwnWaiter } from "./own-waiter.ts";
 import type { Pool } from "./pool.ts";
 import { retryMs } from "./pool-times.ts";
@@ -58,8 +58,7 @@ function sqlOf(questions: readonly Question[], timeoutMs: number): string {
   const requests = questions.map(({ ticket, request }) => `${ticket.connection} ${request}`);
   const text = [`${questions[0]?.ticket.cluster} ${from}`, ...requests].join();
   return `SET LOCAL statement_timeout = ${timeoutMs}; SET LOCAL lock_timeout = 0; SET LOCAL search_path TO pg_catalog;
-SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; ${outsideEffectsSql};
-SELECT EXISTS (SELECT FROM pg_foreign_table) /* gateway */`;
+SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; ${outsideEffectsSql}; ${foreignTablesSql}`;
 }
 
 class Inquiry extends OwnWaiter {

@@ -9,9 +9,9 @@ const builtIn = "pg_(terminate|cancel)_backend|pg_logical_|replication_slot|lo_e
 
 export const namesOutsideEffect = (text: string): boolean => new RegExp(builtIn, "i").test(text);
 
-/** The functions of theirs that applications call only compute, or write to tables. */
+/** The functions of theirs that applications call only compute, inspect, or write to tables. */
 const harmlessExtensions =
-  "^(quorate.*|pg_cron|pg_stat_statements|pg_trgm|pgaudit|pgcrypto|postgis|uuid-ossp)$";
+  "^(quorate.*|amcheck|pageinspect|pg_(buffercache|cron|freespacemap|prewarm|stat_statements|trgm|walinspect)|pgaudit|pgcrypto|pgstattuple|postgis|uuid-ossp)$";
 
 /** Needs `pg_catalog` as its search path. */
 export const outsideEffectsSql = `SELECT EXISTS (SELECT FROM pg_foreign_server) OR EXISTS (
@@ -22,7 +22,12 @@ AND p.prorettype <> ALL ('{internal,language_handler,fdw_handler}'::regtype[]) E
 AND NOT EXISTS (SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
 WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e' AND e.extname ~ '${harmlessExtensions}')) /* gateway */`;
 
-export const outsideEffectsQuery = `SET LOCAL search_path TO pg_catalog; ${outsideEffectsSql}`;
+/** A foreign server commits its part of a transaction first, so that part may remain of one that has failed here. */
+export const foreignTablesSql = "SELECT EXISTS (SELECT FROM pg_foreign_table) /* gateway */";
+
+export const outsideEffectsQuery = `SET LOCAL search_path TO pg_catalog; ${outsideEffectsSql}; ${foreignTablesSql}`;
 
 /** Reads the answer to `outsideEffectsQuery`. Without an answer, it can't be ruled out. */
 export const mayActOutside = ({ rows }: InternalResult): boolean => rows[0]?.[0] !== "f";
+
+export const hasForeignTables = ({ rows }: InternalResult): boolean => rows[1]?.[0] !== "f";

@@ -313,14 +313,14 @@ export class Branch implements Waiter {
       this.finishRequest();
     } else if (request.interrupted !== undefined) {
       const writes = request.interrupted === "write";
-      askAboutOutside(this, server, copy, (mayAct) => {
+      askAboutOutside(this, server, copy, (refusal) => {
         request.setInterrupted(false);
         // A read may still be harmless, which depends on what it calls.
-        if (mayAct && writes) {
-          this.#refuseRepeat(notRepeated);
+        if (refusal !== undefined && writes) {
+          this.#refuseRepeat(refusal);
           return;
         }
-        if (mayAct && !request.mayHaveRun) {
+        if (refusal !== undefined && !request.mayHaveRun) {
           request.setMayHaveRun(true, true);
         }
         this.goOn();

@@ -9,7 +9,12 @@ import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { FrontendReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { secondLoss } from "../backend/losses.ts";
-import { mayActOutside, namesOutsideEffect, outsideEffectsQuery } from "../backend/outside-effects.ts";
+import {
+  hasForeignTables,
+  mayActOutside,
+  namesOutsideEffect,
+  outsideEffectsQuery,
+} from "../backend/outside-effects.ts";
 import { writersSql } from "../backend/probe.ts";
 import type { Branch } from "./branch.ts";
 import { lostAgain } from "./loss-rows.ts";
@@ -104,12 +109,20 @@ export function findWriter(
   });
 }
 
-/** `done` learns whether the request can have acted outside of its database. It isn't called if the server is lost. */
+const foreignOutcome = wireError("ERROR", "08007", "outcome unknown: the request was interrupted", {
+  detail: "Nothing was committed here, but the server of a foreign table may have committed its part.",
+  hint: "Check before you repeat the request.",
+});
+
+/**
+ * `done` gets the error for a write if the request can have acted outside of its database. It isn't called if the server
+ * is lost.
+ */
 export function askAboutOutside(
   branch: Branch,
   server: Connection,
   request: Buffer,
-  done: (mayAct: boolean) => void,
+  done: (refusal: WireError | undefined) => void,
 ): void {
   const { session } = branch;
   if (session.phase !== preparing) {
@@ -118,7 +131,8 @@ export function askAboutOutside(
   const isNamed = namesOutsideEffect(textsOf(session, request));
   server.internal(outsideEffectsQuery, (result) => {
     if (server.phase !== "closed" && branch.server === server) {
-      done(isNamed || mayActOutside(result));
+      const refusal = hasForeignTables(result) ? foreignOutcome : notRepeated;
+      done(isNamed || mayActOutside(result) ? refusal : undefined);
     }
   });
 }
