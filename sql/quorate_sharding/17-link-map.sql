@@ -37,9 +37,10 @@ END;
 
 -- What gateways must know of a sharded table's triggers.
 -- "statementTriggers": UPDATE or DELETE fires one even if it finds no row.
--- "orderedOn": a row trigger for "insert", or else for "update", may notify, or use rows of another shard.  So the order of
--- new rows decides the result, and gateways write them in runs (lib/sharding/src/texts/runs.ts).  A function that it calls may be
--- replaced without a new description, so each volatile one counts.  Runs are statements of their own.
+-- "orderedOn": a row trigger for "insert", or else for "update", may notify, change a setting, or use rows of another shard.
+-- Or the function of a column's default writes a table.  So the order of new rows decides the result, and gateways write them
+-- in runs (lib/sharding/src/texts/runs.ts).  A function that a trigger calls may be replaced without a new description, so each
+-- volatile one counts.  Runs are statements of their own.
 -- "sortedOn": the same, but a foreign key or a trigger may need rows that come later in the client's statement.  So each shard
 -- gets all its rows at once, and gateways sort what the triggers send (extension/src/sharding/relays/row_order.c).
 CREATE FUNCTION quorate.describe_triggers(target oid) RETURNS jsonb
@@ -48,8 +49,14 @@ AS $$
 DECLARE
 	ordered_on text;
 	needs_whole boolean;
+	default_writes boolean := EXISTS (
+		SELECT FROM pg_attrdef a
+			JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass
+			JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace,
+			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
+		WHERE a.adrelid = target AND n.act IN ('insert', 'change'));
 BEGIN
-	IF NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
+	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
 		RETURN '{}';
 	END IF;
 	WITH triggers AS MATERIALIZED (
@@ -74,7 +81,7 @@ BEGIN
 			SELECT FROM uses o WHERE o.is_for_insert AND (o.tgnewtable IS NOT NULL OR o.is_declared AND NOT o.is_for_row
 				OR o.is_after AND o.act <> 'insert' AND o.name = (SELECT c.relname FROM pg_class c WHERE c.oid = target)))
 	INTO ordered_on, needs_whole FROM uses u
-	WHERE u.is_for_row AND (u.lanname <> 'plpgsql' OR 'execute' = ANY (u.words) OR (u.act, u.name) = ('call', 'pg_notify')
+	WHERE u.is_for_row AND (u.lanname <> 'plpgsql' OR 'execute' = ANY (u.words) OR u.act = 'call' AND u.name IN ('pg_notify', 'set_config')
 			OR u.act = 'call' AND EXISTS (
 				SELECT FROM pg_proc p WHERE p.proname = u.name AND p.oid >= 16384 AND p.provolatile = 'v'
 					AND (SELECT l.lanname NOT IN ('c', 'internal') FROM pg_language l WHERE l.oid = p.prolang))
@@ -84,7 +91,8 @@ BEGIN
 					SELECT FROM quorate.tables t WHERE t.relation = c.oid
 						AND (t.kind = 'sharded' AND u.is_declared OR t.kind = 'reference' AND u.act IN ('read', 'read here'))))
 				FROM pg_class c WHERE c.relname = u.name AND c.oid >= 16384 AND c.relpersistence <> 't'), u.act LIKE 'read%'));
-	RETURN jsonb_strip_nulls(jsonb_build_object(CASE WHEN needs_whole THEN 'sortedOn' ELSE 'orderedOn' END, ordered_on,
+	RETURN jsonb_strip_nulls(jsonb_build_object(CASE WHEN needs_whole THEN 'sortedOn' ELSE 'orderedOn' END,
+		CASE WHEN default_writes THEN 'insert' ELSE ordered_on END,
 		'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END

@@ -29,14 +29,17 @@
 #include "sharding/guards/guards.h"
 #include "sharding/orphans/orphans.h"
 #include "sharding/relays/relays.h"
+#include "sharding/state/state.h"
+#include "sharding/triggers/triggers.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_watch_copied_row);
 
 typedef struct Copy
 {
 	Oid			table;
-	HTAB	   *rows;			/* of WrittenBlock.  The rows are numbered by their lines. */
+	HTAB	   *rows;			/* of WrittenBlock.  The rows are numbered by their lines.  NULL: nobody needs them. */
 	bool		keeps_order;
+	TriggerLevel *waiting;		/* NULL unless its AFTER triggers wait for other shards */
 	ModifyTableState *write;	/* these three are of the row that is being written */
 	TupleTableSlot *slot;
 	int64		line;
@@ -51,7 +54,10 @@ end_copied_row(void *copy)
 {
 	if (copy != copying || !IsTransactionState())
 		return;
-	shard_remember_written_row(copying->rows, copying->write, copying->slot, copying->line);
+	if (copying->rows != NULL)
+		shard_remember_written_row(copying->rows, copying->write, copying->slot, copying->line);
+	if (copying->waiting != NULL)
+		shard_let_copied_row_wait(copying->waiting, copying->write->ps.state);
 }
 
 /* Always true.  It does nothing outside of a COPY that we watch. */
@@ -104,17 +110,20 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 {
 	Copy		own = {table,.keeps_order = shard_needs_order_of_copy(table, text)};
 	bool		checks_links = shard_needs_copied_rows(table);
+	bool		waits = shard_copy_must_wait(table, text);
+	int			overrides = shard_count_overrides();
 	Copy	   *outer = copying;
 	MemoryContext memory;
 
-	if ((!own.keeps_order && !checks_links) || !can_watch_copies())
+	if ((!own.keeps_order && !checks_links && !waits) || !can_watch_copies())
 	{
 		run(argument);
 		return;
 	}
 	*statement = with_watch(*statement);
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
-	own.rows = shard_new_written_rows(memory);
+	own.rows = own.keeps_order || checks_links ? shard_new_written_rows(memory) : NULL;
+	own.waiting = waits ? shard_begin_level_of_copy(text) : NULL;
 	copying = &own;
 	PG_TRY();
 	{
@@ -127,6 +136,7 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	PG_FINALLY();
 	{
 		copying = outer;
+		shard_undo_overrides(overrides);
 		MemoryContextDelete(memory);
 	}
 	PG_END_TRY();

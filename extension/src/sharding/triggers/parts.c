@@ -101,10 +101,22 @@ shard_part_must_wait(QueryDesc *query)
 {
 	TriggerReach reach;
 
-	if (likely(!shard_part_in(query->sourceText).is_marked))
+	if (likely(!shard_part_in(query->sourceText).is_marked) || shard_everywhere)
 		return false;
 	reach = shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&
 		(reach.has_user_code || (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL) ||
 		 (reach.has_second_path && shard_has_far_keys()));
+}
+
+/* The same for a COPY FROM.  Waiting slows it down, so the checks of foreign keys alone are no reason. */
+bool
+shard_copy_must_wait(Oid table, const char *text)
+{
+	TriggerReach reach;
+
+	if (likely(!shard_part_in(text).is_marked))
+		return false;
+	reach = shard_reach_of_copy(table);
+	return !reach.cannot_wait && reach.fires_after;
 }

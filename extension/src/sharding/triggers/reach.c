@@ -85,6 +85,7 @@ note_user_trigger(HeapTuple row, TupleDesc columns, bool by_action, TriggerReach
 
 	reach->has_user_code = true;
 	reach->fires_before |= !by_action && TRIGGER_FOR_BEFORE(trigger->tgtype);
+	reach->fires_after |= !by_action && TRIGGER_FOR_AFTER(trigger->tgtype);
 	reach->cannot_wait |= (!TRIGGER_FOR_ROW(trigger->tgtype) && (by_action || TRIGGER_FOR_AFTER(trigger->tgtype))) ||
 		(TRIGGER_FOR_AFTER(trigger->tgtype) && function != NULL && ((Form_pg_proc) GETSTRUCT(function))->provolatile == PROVOLATILE_STABLE) ||
 		!heap_attisnull(row, Anum_pg_trigger_tgoldtable, columns) || !heap_attisnull(row, Anum_pg_trigger_tgnewtable, columns) ||
@@ -159,6 +160,12 @@ reach_of_table(Oid table, int events)
 }
 
 TriggerReach
+shard_reach_of_copy(Oid table)
+{
+	return *reach_of_table(table, TRIGGER_TYPE_INSERT);
+}
+
+TriggerReach
 shard_reach_of(PlannedStmt *plan)
 {
 	TriggerReach all = {0};
@@ -175,6 +182,7 @@ shard_reach_of(PlannedStmt *plan)
 							 (bms_is_empty(table->updatedCols) ? 0 : TRIGGER_TYPE_UPDATE));
 		all.has_user_code |= own->has_user_code;
 		all.fires_before |= own->fires_before;
+		all.fires_after |= own->fires_after;
 		all.has_second_path |= own->has_second_path;
 		all.cannot_wait |= own->cannot_wait;
 		all.tables = list_concat(all.tables, own->tables);

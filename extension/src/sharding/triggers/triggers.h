@@ -29,6 +29,7 @@ typedef struct TriggerReach
 {
 	bool		has_user_code;
 	bool		fires_before;	/* the written table itself has a user's BEFORE trigger */
+	bool		fires_after;	/* it has a user's AFTER trigger */
 	bool		has_second_path;	/* an action and another foreign key lead to one table */
 	bool		cannot_wait;	/* a trigger needs its query, for its transition tables or its snapshot */
 	List	   *tables;			/* those that it may write */
@@ -57,6 +58,7 @@ typedef struct TriggerLevel
 	bool		fires_own;		/* except those of the query's own rows */
 	bool		is_of_action;
 	WritePart	part;
+	int			partitions;		/* those of a COPY that have stand-ins */
 	struct WaitingBatch *batch;
 
 	/* far/moment.c */
@@ -66,16 +68,20 @@ typedef struct TriggerLevel
 
 /* reach.c */
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
+extern TriggerReach shard_reach_of_copy(Oid table);
 
 /* parts.c */
 extern bool shard_can_keep_triggers(void);
 extern WritePart shard_part_in(const char *text);
 extern void shard_continue_command(QueryDesc *query);
 extern bool shard_part_must_wait(QueryDesc *query);
+extern bool shard_copy_must_wait(Oid table, const char *text);
 
 /* waiting.c */
 extern void shard_begin_level(QueryDesc *query, uint64 first_batch);
 extern bool shard_end_level(void);
+extern TriggerLevel *shard_begin_level_of_copy(const char *text);
+extern void shard_let_copied_row_wait(TriggerLevel *own, EState *state);
 extern TriggerLevel *shard_own_level(void);
 extern void shard_let_later_levels_wait(List *tables);
 extern void shard_note_action(QueryDesc *query);

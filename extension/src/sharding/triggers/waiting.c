@@ -344,6 +344,31 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	}
 }
 
+/* The same for a COPY whose triggers must wait, but before it starts, because no hook sees its end. */
+TriggerLevel *
+shard_begin_level_of_copy(const char *text)
+{
+	override_variable(level, palloc_object(TriggerLevel));
+	*level = (TriggerLevel) {.depth = shard_trigger_depth() + 1,.is_waiting = true,.part = shard_part_in(text),.duties = ""};
+	return level;
+}
+
+/* That COPY has written a row, and may have opened a partition for it. */
+void
+shard_let_copied_row_wait(TriggerLevel *own, EState *state)
+{
+	List	   *partitions = state->es_tuple_routing_result_relations;
+
+	Assert(own == level);
+	if (own->state == NULL)
+	{
+		own->state = state;
+		let_rows_wait(state);
+	}
+	for (; own->partitions < list_length(partitions); own->partitions++)
+		place_stand_ins(RelationGetRelid(list_nth_node(ResultRelInfo, partitions, own->partitions)->ri_RelationDesc));
+}
+
 /* The triggers have fired.  Returns whether the gateway may have to fire later levels, here or on other shards. */
 bool
 shard_end_level(void)

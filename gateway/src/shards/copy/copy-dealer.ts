@@ -102,13 +102,8 @@ export class CopyDealer {
 
   /** Asks what it must know of the session, which can't answer during the COPY. */
   async prepare(shardSession: ShardSession): Promise<void> {
-    const { group, format, shards } = this.#splitter;
-    for (const shard of shards) {
-      this.#reply.context.transactions.current?.reports.getsRows(
-        shard,
-        (line) => this.#splitter.lineInFile(shard, line) ?? line,
-      );
-    }
+    const { group, format } = this.#splitter;
+    this.#tellNumbers();
     if (group.type !== "integer" && group.type !== "uuid") {
       [this.#circumstances = []] = await shardSession.ask(
         circumstancesSql(tableOf(this.#reply).sql, this.#key),
@@ -145,6 +140,16 @@ export class CopyDealer {
   goOnWith(next: (linesBefore: number) => RowSplitter): void {
     this.#rowsBefore += this.#splitter.rows;
     this.#splitter = next(this.#splitter.lines);
+    this.#tellNumbers();
+  }
+
+  /** Triggers that wait need the numbers of their lines after the next splitter has taken over. */
+  #tellNumbers(): void {
+    const splitter = this.#splitter;
+    const { reports } = this.#reply.context.transactions.current ?? {};
+    for (const shard of splitter.shards) {
+      reports?.getsRows(shard, (line) => splitter.lineInFile(shard, line) ?? line, splitter);
+    }
   }
 
   /** Undefined: the data has ended. */

@@ -16,7 +16,8 @@ import { type Routed, withPositions } from "../execution/spread.ts";
 import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
-import { everywhere } from "../transactions/transactions.ts";
+import { countsRows, everywhere } from "../transactions/transactions.ts";
+import { marksParts, partMark } from "../transactions/waiting-triggers.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 
 // Release 0.2 published this name here.
@@ -144,8 +145,10 @@ async function copyToAll(
   const home = shards.length > 1 ? transactions.current?.memberAt(context.shardSessions.home) : undefined;
   await (home && takeIdAtHome(transactions.current as Transaction, home));
   await dealer?.prepare(shardSessions[0] as ShardSession);
+  const isNumbered = Object.entries(countsRows).every(([name, value]) => guards[name] === value);
+  const mark = isNumbered && (await marksParts(reply.work, shardSessions)) ? partMark : "";
   reply.opens();
-  const text = dealer?.textFor(reply.work.text) ?? reply.work.text;
+  const text = (dealer?.textFor(reply.work.text) ?? reply.work.text) + mark;
   const streams: Stream[] = [];
   for (const shardSession of shardSessions) {
     if (!streams.some(({ over }) => over())) {

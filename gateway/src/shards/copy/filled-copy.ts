@@ -21,6 +21,7 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import { literal } from "../../backend/settings.ts";
 import { copyDone, Failure, failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
 import type { End } from "../execution/context.ts";
 import { hearCopies } from "../execution/reference-notices.ts";
 import { lockReferences } from "../execution/references.ts";
@@ -29,7 +30,9 @@ import { countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
 import { draw, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
+import { settleFarKeys } from "../transactions/far-keys.ts";
 import { everywhere } from "../transactions/transactions.ts";
+import { letTriggersWait, markerOfRuns, partMark } from "../transactions/waiting-triggers.ts";
 import { isOutOfPlace } from "./copy.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 
@@ -164,6 +167,20 @@ function dataOf(filler: CopyFiller, { rows, fillings }: Batch): Uint8Array {
   return data;
 }
 
+/** Whether the AFTER triggers of the next batch, which has rows for these shards, wait until the COPY ends. */
+async function letWait({ context }: Reply, shards: readonly ShardName[], routed: Routed): Promise<boolean> {
+  const members: ShardSession[] = [];
+  for (const shard of inOrder(routed.scope.map, [...new Set(shards)])) {
+    members.push(await context.transactions.enter(shard, routed.guards));
+  }
+  const waits = await letTriggersWait(members);
+  // PEER(0.3): This batch's triggers must not overtake those of earlier ones.
+  await (!waits &&
+    context.transactions.current?.reports.farWork.some(({ order }) => order) &&
+    settleFarKeys(context));
+  return waits;
+}
+
 export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Promise<End> {
   const { transactions, client, shardSessions } = reply.context;
   const { statement } = reply.work;
@@ -195,6 +212,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   client.send(message(be.copyIn, Buffer.of(format, width >> 8, width & 255), ...formats));
   client.flush(); // from here on the statement can't be made again
   const ends: End[] = [];
+  const markRun = markerOfRuns();
   for (let last = false; !last; ) {
     const batch = await gather(reply);
     const rows = filler.rowsOf(batch.parts, batch.last);
@@ -215,15 +233,20 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const [data, text] = [dataOf(filler, { rows, fillings }), dealer.textFor(filler.text)];
     const shards = (await scout?.shardsOfRows(data, split)) ?? [];
     if (shards.length === 0) {
-      const loadAll = () => load(reply, dealer, text, data, toAll, loading);
+      const waits =
+        loading.guards !== routed.guards && (await letWait(reply, inOrder(routed.scope.map), loading));
+      const loadAll = () => load(reply, dealer, waits ? text + partMark : text, data, toAll, loading);
       ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));
       // The shards number the lines of the next batch from 1 again. Without runs, notifications would pile up.
       await ((loading.guards !== routed.guards || way.runsSql !== undefined) && runErrands(reply.context));
     }
+    const isOneRun = batch.last && ends.length === 0 && shards.every((shard) => shard === shards[0]);
+    const runsWait = !isOneRun && (await letWait(reply, shards, routed));
     for (const run of runsOf(filler, { rows, fillings }, shards)) {
       dealer.goOnWith((linesBefore) => new RowSplitter(statement, allAt(run.shard), told, linesBefore));
       await runErrandsFor(reply.context, run.shard);
-      const loaded = await load(reply, dealer, text, dataOf(filler, run), false, routed, [run.shard]);
+      const marked = runsWait ? text + markRun() : text;
+      const loaded = await load(reply, dealer, marked, dataOf(filler, run), false, routed, [run.shard]);
       ends.splice(0, ends.length, totalOf([...ends, ...loaded]));
     }
     dealer.goOnWith(split);

@@ -24,9 +24,10 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { as, kindOf, type Planned } from "../routing/statements.ts";
+import { as, hasOneWriteInWith, kindOf, type Planned } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
+import { marksParts, partComment } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
@@ -327,7 +328,9 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const hold = effect === "locks" ? holdForWrite : holdSnapshot;
   const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, asked.text) });
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
-  const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}`;
+  // The triggers of a second write would overtake those that wait.
+  const waits = hasOneWriteInWith(reply.work.statement.node) && (await marksParts(reply.work, shardSessions));
+  const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${waits ? `\n${partComment}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
@@ -467,10 +470,13 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
   if (found.kind !== "staged") {
     return undefined;
   }
+  const members = writers.flatMap((shard) => context.transactions.current?.memberAt(shard) ?? []);
+  // A shard recognizes a rest by its last line, so the mark joins that.
+  const text = (await marksParts(work, members)) ? `${found.text} ${partComment}` : found.text;
   const ends: End[] = [];
   for (const shard of writers) {
     const shardSession = await context.transactions.enter(shard, routed.guards);
-    ends.push(await reply.run(shardSession, reply.request(false, { text: found.text })));
+    ends.push(await reply.run(shardSession, reply.request(false, { text })));
   }
   return explains ? ends[0] : totalOf(ends);
 }

@@ -25,7 +25,7 @@ import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
-import { marksForParts } from "../transactions/waiting-triggers.ts";
+import { markerOfRuns, marksParts, partMark } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
@@ -47,8 +47,8 @@ export async function runEach(
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
   const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
-  const marks = await marksForParts(reply.work, members);
-  const request = reply.request(false, { text: reply.work.text + (marks?.part ?? "") });
+  const mark = (await marksParts(reply.work, members)) ? partMark : "";
+  const request = reply.request(false, { text: reply.work.text + mark });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
     ends.push(await reply.run(await transactions.enter(shard, guards), request));
@@ -205,11 +205,13 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
   const guards = shards.length > 1 ? await withPositions(reply, routed) : routed.guards;
   const members: ShardSession[] = [];
-  for (const shard of deal.inRuns && shards.length > 1 ? new Set(shards) : []) {
+  // Triggers may wait only if their rows have numbers, by which the shards can take turns.
+  const isNumbered = shards.length > 1 && (deal.inRuns || guards !== routed.guards);
+  for (const shard of isNumbered ? inOrder(routed.scope.map, [...new Set(shards)]) : []) {
     members.push(await reply.context.transactions.enter(shard, guards));
   }
-  const marks = await marksForParts(reply.work, members);
-  const mark = (text: string): string => (marks === undefined ? asPart(text) : text + marks.run());
+  const nextMark = deal.inRuns ? markerOfRuns() : () => partMark;
+  const mark = (await marksParts(reply.work, members)) ? (text: string) => text + nextMark() : asPart;
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {
     rows ??= Map.groupBy(deal.order.keys(), (row) => deal.order[row]);

@@ -30,30 +30,26 @@ export async function letTriggersWait(members: readonly ShardSession[]): Promise
   return true;
 }
 
-let writes = 0;
+/** What follows the text of a shard's only part of a write, see extension/src/sharding/triggers/parts.c. */
+export const partComment = "/* quorate: a part of a write */";
 
-/** What follows the text of each part of one write, see extension/src/sharding/triggers/parts.c. */
-export type Marks = {
-  /** For a shard's only part. */
-  readonly part: string;
-  /** For the next run of rows. */
-  run(): string;
-};
+/** The semicolon keeps a comment out of pg_stat_statements. */
+export const partMark: string = `\n;\n${partComment}`;
 
-/** Undefined: the triggers can't wait. The semicolon keeps the comment out of pg_stat_statements. */
-export async function marksForParts(
+let runs = 0;
+
+/** Returns what gives the mark for each run of one write, in their order. */
+export function markerOfRuns(): () => string {
+  const write = ++runs;
+  return () => `\n;\n/* quorate: run ${++runs} of write ${write} */`;
+}
+
+/** Whether the parts of a write on these members may be marked, so that their triggers wait. */
+export async function marksParts(
   { hasRest }: { readonly hasRest?: boolean },
   members: readonly ShardSession[],
-): Promise<Marks | undefined> {
-  if (hasRest === true || members.length < 2 || !(await letTriggersWait(members))) {
-    return undefined;
-  }
-  const write = ++writes;
-  let runs = 0;
-  return {
-    part: "\n;\n/* quorate: a part of a write */",
-    run: () => `\n;\n/* quorate: run ${++runs} of write ${write} */`,
-  };
+): Promise<boolean> {
+  return hasRest !== true && members.length > 1 && (await letTriggersWait(members));
 }
 
 /**

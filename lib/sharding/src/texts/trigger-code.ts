@@ -14,12 +14,22 @@ const functionsSql = (isDeferrable: string, rest: string): string =>
     COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc), ${isDeferrable}
   FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang ${rest}`;
 
-/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions. */
+const defaultsSql = (table: number): string =>
+  functionsSql(
+    "false",
+    `JOIN pg_catalog.pg_depend d ON d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid = p.oid
+    JOIN pg_catalog.pg_attrdef a ON d.classid = 'pg_catalog.pg_attrdef'::pg_catalog.regclass AND d.objid = a.oid
+    WHERE a.adrelid = '${table}' AND p.provolatile = 'v'
+      AND COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* 'insert|update|delete|merge'`,
+  );
+
+/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions, and those of its defaults that may write. */
 export const triggerFunctionsSql = (table: number): string =>
   functionsSql(
     "g.tgdeferrable",
     `JOIN pg_catalog.pg_trigger g ON g.tgfoid = p.oid WHERE NOT g.tgisinternal AND g.tgtype & 20 <> 0 AND (g.tgrelid = '${table}'
-      OR g.tgrelid IN (SELECT relid::pg_catalog.oid FROM pg_catalog.pg_partition_tree('${table}'::pg_catalog.oid)))`,
+      OR g.tgrelid IN (SELECT relid::pg_catalog.oid FROM pg_catalog.pg_partition_tree('${table}'::pg_catalog.oid)))
+    UNION ALL ${defaultsSql(table)}`,
   );
 
 /** All functions with these names. */
