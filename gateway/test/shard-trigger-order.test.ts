@@ -2,7 +2,7 @@
 import { type Test, test } from "tap";
 import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
 import { wire } from "./lib/raw-client.ts";
-import { startTwins } from "./lib/twins.ts";
+import { type Step, startTwins } from "./lib/twins.ts";
 
 let triggers = 0;
 
@@ -86,7 +86,7 @@ test("the order of triggers", async (t) => {
   const rows = "select 'p', k, id, 0, v from p union all select 'c', * from c order by 1, 3";
 
   /** Runs each story after the definitions, and takes everything back. */
-  const stories = (t: Test, definitions: readonly string[], all: readonly (readonly string[])[], fails = 0) =>
+  const stories = (t: Test, definitions: readonly string[], all: readonly (readonly Step[])[], fails = 0) =>
     same(
       t,
       [
@@ -287,6 +287,115 @@ test("the order of triggers", async (t) => {
       );
     }
   });
+
+  const copy = (head: string, lines: readonly string[]): Step => [
+    wire.query(`copy ${head} from stdin with csv`),
+    wire.copyData(`${lines.join("\n")}\n`),
+    wire.copyDone(),
+  ];
+  const lines = (count: number): string[] =>
+    Array.from({ length: count }, (_, n) => `${[4, 1, 2, 2][n % 4]},${101 + n}`);
+
+  await t.test("all forms of a write reach all shards before their AFTER triggers fire", async (t) => {
+    const source = `(${many(7)} order by n desc) s`;
+    const writes = [
+      copy("p (k, id)", lines(7)),
+      `insert into p values (${lines(7).join("), (")})`,
+      `insert into p select * from ${source} order by id desc`,
+      `with i as (insert into p values (${lines(7).join("), (")}) returning id) select count(*) from i`,
+      `merge into p using ${source} on p.k = s.k and p.id = s.id when not matched then insert values (s.k, s.id)`,
+    ];
+    // Runs are used only if the trigger doesn't name its table.
+    for (const count of ["execute 'select count(*) from ' || tg_table_name into n", "n := (select count(*) from p)"]) {
+      await stories(
+        t,
+        [
+          "set local enable_hashjoin = off; set local enable_mergejoin = off",
+          trigger("before insert on p for each row", note("new.id")),
+          trigger("after insert on p for each row", `declare n int; begin ${count}; ${note("new.id, n")}; end`),
+        ],
+        writes.map((write) => [write, logged]),
+      );
+    }
+    await stories(
+      t,
+      [trigger("after update on p for each row", note("(select sum(v) from p)"))],
+      [
+        ["update p set v = (select count(*) from c)", logged],
+        ["with u as (update p set v = 2 returning id) select count(*) from u", logged],
+      ],
+    );
+  });
+
+  await t.test("the triggers of a load keep the order of its lines, also in partitions", async (t) => {
+    await same(t, [
+      `create table tree (k int not null, id int primary key, up int references tree);
+       create table split (k int not null, id int) partition by range (id);
+       create table low partition of split for values from (0) to (104); create table high partition of split default`,
+    ]);
+    await place(t, "shard_table('tree', 'k')", "shard_table('split', 'k')");
+    const own = "(select count(*) from split where k = new.k)";
+    await stories(
+      t,
+      [
+        trigger("after insert on tree for each row", note("new.id")),
+        trigger("after insert on split for each row", note(`new.id, ${own}`)),
+      ],
+      [
+        [copy("tree (k, id)", lines(200)), logged],
+        [copy("tree", ["2,1,3", "4,2,", "2,3,1"]), logged],
+        [copy("split (k, id)", lines(200)), logged],
+      ],
+    );
+  });
+
+  await t.test("a failed trigger that has waited leaves nothing behind its savepoint", (t) =>
+    stories(
+      t,
+      [
+        trigger("after insert on p for each row", `${note("new.id")}; perform 1 / (new.id - 105)`),
+        `create function tried() returns bigint language plpgsql as $$ begin
+           insert into p values (${lines(7).join("), (")}); exception when division_by_zero then
+           insert into p values (${lines(4).join("), (")}); return (select count(*) from log); end $$`,
+      ],
+      [
+        [copy("p (k, id)", lines(7)), "rollback to s", copy("p (k, id)", lines(4)), rows, logged],
+        ["select tried()", rows, logged],
+      ],
+      1,
+    ),
+  );
+
+  await t.test("settings and defaults count the rows in their order", async (t) => {
+    const counted = "set_config('app.n', (current_setting('app.n')::int + 1)::text, true)";
+    const writes = [7, 40].flatMap((count) => [
+      [`insert into p values (${lines(count).join("), (")})`, rows],
+      [copy("p (k, id)", lines(count)), rows],
+    ]);
+    await stories(t, ["set local app.n = 0", trigger("before insert on p for each row", `new.v := ${counted}`)], writes);
+    await stories(
+      t,
+      [
+        "create table counter (n int); insert into counter values (0)",
+        `create function next_number() returns int language plpgsql as
+           'declare x int; begin update counter set n = n + 1 returning n into x; return x; end'`,
+        "alter table p alter v set default next_number()",
+      ],
+      writes,
+    );
+  });
+
+  await t.test("the triggers of an audit table fire when its row is inserted", (t) =>
+    stories(
+      t,
+      [
+        trigger("before update on p for each row", `${note("new.id")}; new.v := (select sum(v) from c where k = 2)`),
+        trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
+        trigger("after insert on log for each row", "update c set v = v + 1 where k = 2"),
+      ],
+      [["update p set v = 99 where k = 2", rows, logged]],
+    ),
+  );
 
   await t.test("the parts of a function's statement share their settings", (t) =>
     stories(

@@ -16,6 +16,61 @@ INSERT INTO quorate.first_objects SELECT 2 FROM quorate.own_ids o WHERE o.is_exa
 
 -- The functions below are copied from the topic files by "npm run sql-version update". Don't edit them.
 
+CREATE OR REPLACE FUNCTION quorate.describe_triggers(target oid) RETURNS jsonb
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	ordered_on text;
+	needs_whole boolean;
+	default_writes boolean := EXISTS (
+		SELECT FROM pg_attrdef a
+			JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass
+			JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace,
+			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
+		WHERE a.adrelid = target AND n.act IN ('insert', 'change'));
+BEGIN
+	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
+		RETURN '{}';
+	END IF;
+	WITH triggers AS MATERIALIZED (
+		SELECT g.tgtype & 1 <> 0 AS is_for_row, g.tgtype & 2 = 0 AS is_after, g.tgtype & 4 <> 0 AS is_for_insert, g.tgnewtable,
+			EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid) AS is_declared, l.lanname, quorate.words_of(p.prosrc) AS words
+		FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_language l ON l.oid = p.prolang
+		WHERE g.tgrelid = target AND NOT g.tgisinternal AND NOT g.tgdeferrable AND g.tgenabled <> 'D' AND g.tgtype & 20 <> 0
+			AND NOT quorate.is_plain_trigger(p.oid) AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_')),
+	own_uses AS MATERIALIZED (
+		SELECT t.*, n.act, translate(split_part(n.name, '.', -1), '"', '')::name AS name FROM triggers t LEFT JOIN quorate.names_in(t.words) n ON true),
+	uses AS MATERIALIZED (
+		TABLE own_uses
+		UNION ALL
+		SELECT o.is_for_row, o.is_after, o.is_for_insert, o.tgnewtable, o.is_declared, o.lanname, o.words,
+			n.act, translate(split_part(n.name, '.', -1), '"', '')::name
+		FROM own_uses o JOIN pg_proc p ON p.proname = o.name AND p.oid >= 16384 AND p.pronamespace <> 'quorate'::regnamespace,
+			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
+		WHERE o.act = 'call' AND n.act <> 'call')
+	SELECT min(CASE WHEN u.is_for_insert THEN 'insert' ELSE 'update' END),
+		EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.confrelid = target AND NOT c.condeferred)
+		OR EXISTS (
+			SELECT FROM uses o WHERE o.is_for_insert AND (o.tgnewtable IS NOT NULL OR o.is_declared AND NOT o.is_for_row
+				OR o.is_after AND o.act <> 'insert' AND o.name = (SELECT c.relname FROM pg_class c WHERE c.oid = target)))
+	INTO ordered_on, needs_whole FROM uses u
+	WHERE u.is_for_row AND (u.lanname <> 'plpgsql' OR 'execute' = ANY (u.words) OR u.act = 'call' AND u.name IN ('pg_notify', 'set_config')
+			OR u.act = 'call' AND EXISTS (
+				SELECT FROM pg_proc p WHERE p.proname = u.name AND p.oid >= 16384 AND p.provolatile = 'v'
+					AND (SELECT l.lanname NOT IN ('c', 'internal') FROM pg_language l WHERE l.oid = p.prolang))
+			-- A table that doesn't exist yet counts if it is written.
+			OR u.act NOT IN ('call', 'set') AND NOT coalesce((
+				SELECT bool_and(EXISTS (
+					SELECT FROM quorate.tables t WHERE t.relation = c.oid
+						AND (t.kind = 'sharded' AND u.is_declared OR t.kind = 'reference' AND u.act IN ('read', 'read here'))))
+				FROM pg_class c WHERE c.relname = u.name AND c.oid >= 16384 AND c.relpersistence <> 't'), u.act LIKE 'read%'));
+	RETURN jsonb_strip_nulls(jsonb_build_object(CASE WHEN needs_whole THEN 'sortedOn' ELSE 'orderedOn' END,
+		CASE WHEN default_writes THEN 'insert' ELSE ordered_on END,
+		'statementTriggers', nullif(EXISTS (
+		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
+END
+$$;
+
 CREATE OR REPLACE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text, nullable boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql
 AS $$
