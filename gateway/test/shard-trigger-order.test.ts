@@ -306,13 +306,19 @@ test("the order of triggers", async (t) => {
       `merge into p using ${source} on p.k = s.k and p.id = s.id when not matched then insert values (s.k, s.id)`,
     ];
     // Runs are used only if the trigger doesn't name its table.
-    for (const count of ["execute 'select count(*) from ' || tg_table_name into n", "n := (select count(*) from p)"]) {
+    for (const count of [
+      "execute 'select count(*) from ' || tg_table_name into n",
+      "n := (select count(*) from p)",
+    ]) {
       await stories(
         t,
         [
           "set local enable_hashjoin = off; set local enable_mergejoin = off",
           trigger("before insert on p for each row", note("new.id")),
-          trigger("after insert on p for each row", `declare n int; begin ${count}; ${note("new.id, n")}; end`),
+          trigger(
+            "after insert on p for each row",
+            `declare n int; begin ${count}; ${note("new.id, n")}; end`,
+          ),
         ],
         writes.map((write) => [write, logged]),
       );
@@ -372,7 +378,11 @@ test("the order of triggers", async (t) => {
       [`insert into p values (${lines(count).join("), (")})`, rows],
       [copy("p (k, id)", lines(count)), rows],
     ]);
-    await stories(t, ["set local app.n = 0", trigger("before insert on p for each row", `new.v := ${counted}`)], writes);
+    await stories(
+      t,
+      ["set local app.n = 0", trigger("before insert on p for each row", `new.v := ${counted}`)],
+      writes,
+    );
     await stories(
       t,
       [
@@ -389,7 +399,10 @@ test("the order of triggers", async (t) => {
     stories(
       t,
       [
-        trigger("before update on p for each row", `${note("new.id")}; new.v := (select sum(v) from c where k = 2)`),
+        trigger(
+          "before update on p for each row",
+          `${note("new.id")}; new.v := (select sum(v) from c where k = 2)`,
+        ),
         trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
         trigger("after insert on log for each row", "update c set v = v + 1 where k = 2"),
       ],

@@ -365,6 +365,7 @@ async function planAndRoute(
   const guards = {
     ...guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow"),
     ...(!isAtHome && names.hiddenTables()),
+    ...names.seed(),
   };
   return { plan, found, way, aim, routed: { scope, guards, values } };
 }

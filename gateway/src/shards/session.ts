@@ -453,6 +453,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       if (shardSession.shard !== this.home) {
         transactions.current?.marks.add("temporary away");
       }
+    } else if (touched === "seed") {
+      names.noteSeed(shardSession.shard);
     } else {
       transactions.current?.setsInCode(shardSession);
     }

@@ -7,7 +7,7 @@
 export type BuiltInClass =
   /** It depends only on rows, definitions and the context that each shard gets: settings, the role and now(). */
   | "same"
-  /** Each call has a value of its own, so any shard may compute it. */
+  /** Each call has a value of its own, so any shard may compute it. After setseed(), the extension carries random(). */
   | "random"
   /** It describes definitions. Those are the same on all shards, but their object ids aren't. */
   | "catalog"
@@ -50,7 +50,7 @@ const table: readonly (readonly [BuiltInClass, readonly Routing[], string])[] = 
   [
     "carried",
     [],
-    `current_query pg_my_temp_schema to_regtype pg_input_is_valid set_config
+    `current_query pg_my_temp_schema to_regtype pg_input_is_valid set_config setseed
     pg_current_wal_(flush_|insert_)?lsn pg_logical_emit_message
     brin_(summarize_new_values|summarize_range|desummarize_range) gin_clean_pending_list`,
   ],
@@ -75,7 +75,7 @@ const table: readonly (readonly [BuiltInClass, readonly Routing[], string])[] = 
     [],
     `inet_(client|server)_(addr|port) pg_(postmaster_start|conf_load)_time pg_config pg_show_all_file_settings pg_reload_conf
     pg_(hba_file_rules|ident_file_mappings) pg_control_(checkpoint|init|recovery|system) pg_(jit|numa)_available
-    pg_cursor pg_prepared_(statement|xact) pg_lock_status pg_(safe_snapshot_)?blocking_pids setseed currtid2
+    pg_cursor pg_prepared_(statement|xact) pg_lock_status pg_(safe_snapshot_)?blocking_pids currtid2
     pg_isolation_test_session_is_blocked pg_export_snapshot mxid_age pg_last_committed_xact
     pg_xact_commit_timestamp(_origin)? pg_stat_(clear_snapshot|force_next_flush|have_stats|reset\\w*)
     pg_(clear|restore)_(attribute|relation)_stats pg_ls_\\w+ pg_read_(binary_)?file pg_stat_file pg_(current|rotate)_logfile

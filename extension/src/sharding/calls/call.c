@@ -446,5 +446,6 @@ shard_define_calls(void)
 							 PGC_SUSET, 0,
 							 NULL, assign_calls, NULL);
 	shard_define_hidden_tables();
+	shard_define_seeds();
 	shard_define_client_text();
 }

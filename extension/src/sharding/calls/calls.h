@@ -8,6 +8,7 @@
  * the client in the same transaction, and the backend waits for the result.
  *
  *	built_ins.c	Built-in functions that would answer for another backend than the session's.
+ *	seeds.c		Let random() continue the series that setseed() has begun on another shard.
  *	triggers.c	Let deferred triggers, and those of reference tables, make calls.
  *	maintenance.c	Let a function maintain a table or an index on all shards.
  *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
@@ -70,6 +71,15 @@ typedef struct Waiting
 /* built_ins.c */
 extern Datum shard_value_of_backend(Oid function, FunctionCallInfo fcinfo);
 extern void shard_check_built_in(Oid function);
+
+/* seeds.c */
+#define SEEDED_ON_NAME	"quorate_sharding.seeded_on"
+extern bool shard_draws_from_seed(Oid function);
+extern bool shard_has_met_seed(void);
+extern void shard_note_seed(void);
+extern bool shard_draw_by_call(Oid function, const NullableDatum *arguments, Datum *value);
+extern void shard_check_own_draw(Oid function);
+extern void shard_define_seeds(void);
 
 /* triggers.c */
 

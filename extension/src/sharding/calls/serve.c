@@ -537,7 +537,7 @@ static bool
 is_about_one_statement(const char *name)
 {
 	return strcmp(name, "quorate_sharding.counts_rows") == 0 || strcmp(name, "quorate_sharding.insert") == 0 ||
-		strcmp(name, HIDDEN_TABLES_NAME) == 0;
+		strcmp(name, HIDDEN_TABLES_NAME) == 0 || strcmp(name, SEEDED_ON_NAME) == 0;
 }
 
 void

@@ -13,6 +13,7 @@
  *	current_query()		gives the client's statement, see gateway/client_text.c
  *	to_regclass()		away from home, it and its relatives know of the session's temporary objects, see session/hidden_tables.c
  *	pg_backend_pid()	in a policy that looks for it in a reference table, it is home's, see built_ins.c
+ *	random()			after setseed() on another shard, it becomes a call that runs there, see seeds.c
  *	large objects		away from home they are refused, as is pg_sequence_last_value(), see built_ins.c
  *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
  *
@@ -70,6 +71,12 @@ static bool
 is_about_advisory_locks(Oid function)
 {
 	return shard_is_about_session_locks(function) || (!this_shard.is_home && shard_takes_advisory_lock(function));
+}
+
+static bool
+is_about_seed(Oid function)
+{
+	return function == F_SETSEED || (shard_draws_from_seed(function) && shard_has_met_seed());
 }
 
 /* It goes by names, because PostgreSQL 17 lacks some of these functions. */
@@ -180,7 +187,7 @@ needs_stand_in(Node *node, Redirection *how)
 		return IsA(node, NextValueExpr);
 	return call->funcid == F_NEXTVAL || call->funcid == F_LASTVAL || call->funcid == F_CURRENT_QUERY || describes_session(call, how) ||
 		(how->shares_clock && call->funcid == F_CLOCK_TIMESTAMP) || is_about_advisory_locks(call->funcid) ||
-		needs_state_at_home(call->funcid);
+		needs_state_at_home(call->funcid) || is_about_seed(call->funcid);
 }
 
 static bool
@@ -329,6 +336,9 @@ replace_originals(Node *node, Redirection *how)
 	if (!IsA(node, FuncExpr))
 		return make_stand_in(F_NEXTVAL, list_make2(make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node), node, how);
 	call = (FuncExpr *) node;
+	/* Its arguments may have names or defaults. */
+	if (shard_draws_from_seed(call->funcid))
+		call->args = expand_function_arguments(call->args, false, call->funcresulttype, SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(call->funcid)));
 	stand_in = make_stand_in(call->funcid, OidIsValid(shard_catalog_searched_by(call->funcid, "")) ?
 							 lappend(list_copy(call->args), makeBoolConst(false, false)) : call->args, node, how);
 	return how->is_compared && describes_session(call, how) ? computed_once(stand_in, how) : stand_in;
@@ -370,13 +380,14 @@ may_need_stand_in(const char *body, bool is_sql)
 	if (is_sql)
 		return strstr(body, "lastval") != NULL || strstr(body, "currval") != NULL || strstr(body, "setval") != NULL ||
 			strstr(body, "advisory") != NULL || strstr(body, "current_query") != NULL ||
+			strstr(body, "setseed") != NULL || (shard_has_met_seed() && strstr(body, "random") != NULL) ||
 			(this_shard.is_home ? strstr(body, "nextval") != NULL : may_describe_session(body));
 	for (const char *at = body; (at = strstr(at, ":funcid ")) != NULL; at++)
 	{
 		Oid			function = atooid(at + strlen(":funcid "));
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
-			shard_maintains_index(function) || is_about_advisory_locks(function) || function == F_CURRENT_QUERY ||
+			shard_maintains_index(function) || is_about_advisory_locks(function) || function == F_CURRENT_QUERY || is_about_seed(function) ||
 			(this_shard.is_home ? function == F_NEXTVAL : function == F_PG_MY_TEMP_SCHEMA || needs_state_at_home(function) ||
 			 OidIsValid(shard_catalog_searched_by(function, "regclass"))))
 			return true;
@@ -579,6 +590,20 @@ look_up_name(Oid function, FunctionCallInfo fcinfo)
 	return is_test ? BoolGetDatum(true) : ObjectIdGetDatum(InvalidOid);
 }
 
+static Datum
+use_generator(Oid function, FunctionCallInfo fcinfo)
+{
+	Datum		value;
+
+	if (function != F_SETSEED && shard_draw_by_call(function, &fcinfo->args[FIRST_ARGUMENT], &value))
+		return value;
+	check_once(fcinfo->flinfo, function);
+	value = call_original(function, fcinfo);
+	if (function == F_SETSEED)
+		shard_note_seed();
+	return value;
+}
+
 Datum
 quorate_sql_stand_in(PG_FUNCTION_ARGS)
 {
@@ -599,6 +624,8 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		shard_note_last_value(PG_GETARG_OID(FIRST_ARGUMENT), PG_GETARG_INT64(FIRST_ARGUMENT + 1), true);
 		return PG_GETARG_DATUM(FIRST_ARGUMENT + 1);
 	}
+	if (is_about_seed(original) && count == get_func_nargs(original))
+		return use_generator(original, fcinfo);
 	if (original == F_CURRENT_QUERY && count == 0)
 		return clients_statement(fcinfo);
 	if (OidIsValid(shard_catalog_searched_by(original, "regclass")) && count == 2)

@@ -491,6 +491,8 @@ check_call(Oid function)
 	}
 	else if (function == F_SET_CONFIG)
 		shard_note_set_config();
+	else if (shard_draws_from_seed(function))
+		shard_check_own_draw(function);
 	else if (function == F_LO_UNLINK && !shard_is_in_hidden_function())
 		shard_check_unlink();
 	else if (function == F_PG_NOTIFY)

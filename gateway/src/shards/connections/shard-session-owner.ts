@@ -35,7 +35,7 @@ export interface ShardSessionOwner extends WholeSession {
   readonly home: ShardName;
   /** A shard session is over, with these words. */
   shardSessionEnded(words: Buffer | undefined): void;
-  /** A shard says what a function or trigger has touched: "settings" or "temporary". */
+  /** A shard says what a function or trigger has touched: "settings", "temporary" or "seed". */
   codeHasRun(shardSession: ShardSession, touched: string): void;
   /** A shard has sent one of the messages of extension/src/sharding/session/errands.c. */
   reported(shardSession: ShardSession, text: string): void;

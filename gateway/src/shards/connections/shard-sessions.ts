@@ -29,7 +29,7 @@ import type { Unfinished } from "./unfinished.ts";
 
 /** Settings that only the gateway makes. */
 export const isGuard = (name: string): boolean =>
-  /^quorate(\.(map|nested|everywhere|next_oid|now|branch|deciding|stamp)|_sharding\.hidden_tables)$/.test(
+  /^quorate(\.(map|nested|everywhere|next_oid|now|branch|deciding|stamp)|_sharding\.(hidden_tables|seeded_on))$/.test(
     name,
   );
 

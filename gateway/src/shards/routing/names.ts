@@ -92,6 +92,7 @@ export class Names {
   #temporary: Temporary | "unknown" | undefined;
   #aim: ShardName | undefined;
   #usual: Usual | undefined;
+  #seededOn: ShardName | undefined;
   #caller: CallersNames | undefined;
   #hasHiddenTables = false;
 
@@ -202,6 +203,19 @@ export class Names {
       : undefined;
   }
 
+  /** setseed() has run there. */
+  noteSeed(shard: ShardName): void {
+    this.#seededOn = shard;
+  }
+
+  /** A guard with the shard that has the session's seeded generator, see extension/src/sharding/calls/seeds.c. */
+  seed(): Guards | undefined {
+    const { home, homeBranch } = this.#parts.shardSessions;
+    // No shard tells of SET seed.
+    const shard = this.#seededOn ?? (((homeBranch?.pinning.pins ?? 0) & pins.seed) === 0 ? undefined : home);
+    return shard === undefined ? undefined : { "quorate_sharding.seeded_on": shard };
+  }
+
   async #askPath(): Promise<string[]> {
     const { transactions } = this.#parts;
     const rows = await (await transactions.visit(transactions.atHand)).ask(pathSql);
@@ -217,7 +231,7 @@ export class Names {
     return searchPath.join("\0") === scope.searchPath.join("\0") ? scope : { ...scope, searchPath };
   }
 
-  /** What `scope` would give, if nothing has changed since, and the session has no role, aim or temporary table. */
+  /** What `scope` would give, if nothing has changed since, and the session has no role, aim, seed or temporary table. */
   get usualScope(): Scope | undefined {
     const { catalog, shardSessions, pool } = this.#parts;
     const usual = this.#usual;
@@ -229,6 +243,7 @@ export class Names {
       usual.told === shardSessions.last.session.settings.told &&
       shardSessions.identity === undefined &&
       this.#temporary === undefined &&
+      this.seed() === undefined &&
       this.aim === undefined;
     return holds ? usual.scope : undefined;
   }
