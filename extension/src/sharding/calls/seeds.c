@@ -26,9 +26,7 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
-#include "sharding/executor/executor.h"
-#include "sharding/guards/guards.h"
-#include "sharding/session/session.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/state/state.h"
 
 /* The shard that has the session's generator, or an empty string */
