@@ -17,6 +17,8 @@ export const bound = (sql: string, ...values: (string | null)[]): Step => [
 export type Twins = TestShards & {
   /** `fails`: how many of the steps end in an error, so that a slip in one of them can't pass. */
   same(t: Test, steps: readonly Step[], fails?: number): Promise<void>;
+  /** That of the sharded one, and that of the plain one. */
+  answersTo(step: Step): Promise<string[][]>;
   /** Only the sharded one gets it. Gives its errors. */
   errorsOf(step: Step): Promise<string>;
 };
@@ -55,6 +57,7 @@ export async function startTwins(
   t.teardown(() => [plain, sharded].forEach((each) => void each.close()));
   return {
     ...shards,
+    answersTo: (step) => Promise.all([answer(sharded, step), answer(plain, step)]),
     errorsOf: async (step) => (await answer(sharded, step)).filter(isError).join(),
     async same(t, steps, fails = 0) {
       const errors: string[] = [];
