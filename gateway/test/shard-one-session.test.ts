@@ -367,7 +367,7 @@ await t.test("random() continues the series of setseed() on every shard", async 
   const drawn = "concat_ws(' ', random(), random(1, 1000), random(max => 9.99, min => 0), random_normal())";
   await same(t, [
     stamps(`new.note := ${drawn}`),
-    ...["select setseed(0.25)", "set seed = 0.75"].flatMap((seeds) => [seeds, ...updates, "select random()"]),
+    ...["select setseed(0.25)", "select setseed(-1)"].flatMap((seeds) => [seeds, ...updates, "select random()"]),
     bound("insert into docs values ($1, random(100, 999)) returning id", "4"),
     "do $$ begin perform setseed(0.5); update accounts set total = 1 where k = 2; end $$",
     "select note from accounts where k = 2",
@@ -378,7 +378,7 @@ await t.test("random() continues the series of setseed() on every shard", async 
   client.on("notice", ({ message }) => warnings.push(message));
   await client.query("select count(*) from accounts where random() < 2");
   t.same(warnings, [], "another session has no seed");
-  await client.query("set seed = 0.5");
+  await client.query("select setseed(0.5)");
   await client.query("select count(*) from accounts where random() < 2");
   t.match(warnings, [/random\(\) on shard "s\d" does not follow/], "shards that work at once can't ask");
   await client.end();

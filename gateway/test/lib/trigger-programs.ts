@@ -60,7 +60,13 @@ function bodyOf(random: Random, table: string, when: string): string {
 function triggerOf(random: Random, number: number): string {
   const table = random.pick(["parents", "parents", "parents", ...children]);
   const when = random.pick(["before", "after", "after"]);
-  const events = random.pick(["insert", "update", "delete", "update or delete", "insert or update or delete"]);
+  const events = random.pick([
+    "insert",
+    "update",
+    "delete",
+    "update or delete",
+    "insert or update or delete",
+  ]);
   return `create function t${number}() returns trigger language plpgsql as $$ declare r record := coalesce(new, old); n int;
       begin ${bodyOf(random, table, when)}; return case tg_op when 'DELETE' then old else new end; end $$;
     create trigger t${number} ${when} ${events} on ${table} for each row execute function t${number}()`;
@@ -90,7 +96,11 @@ function writeOf(random: Random): Write {
     ${random.pick(["", "when not matched then insert values (s.k, s.id)"])}`;
   const sql = random.pick([...inserts, ...changes, ...changes, merge, "copy"]);
   if (sql === "copy") {
-    const step = [wire.query("copy parents (k, id) from stdin csv"), wire.copyData(`${lines.join("\n")}\n`), wire.copyDone()];
+    const step = [
+      wire.query("copy parents (k, id) from stdin csv"),
+      wire.copyData(`${lines.join("\n")}\n`),
+      wire.copyDone(),
+    ];
     return { title: `copy parents: ${lines.join(" ")}`, step, isOrdered: true };
   }
   const step = random.pick([

@@ -210,10 +210,7 @@ export class Names {
 
   /** A guard with the shard that has the session's seeded generator, see extension/src/sharding/calls/seeds.c. */
   seed(): Guards | undefined {
-    const { home, homeBranch } = this.#parts.shardSessions;
-    // No shard tells of SET seed.
-    const shard = this.#seededOn ?? (((homeBranch?.pinning.pins ?? 0) & pins.seed) === 0 ? undefined : home);
-    return shard === undefined ? undefined : { "quorate_sharding.seeded_on": shard };
+    return this.#seededOn === undefined ? undefined : { "quorate_sharding.seeded_on": this.#seededOn };
   }
 
   async #askPath(): Promise<string[]> {
@@ -243,7 +240,7 @@ export class Names {
       usual.told === shardSessions.last.session.settings.told &&
       shardSessions.identity === undefined &&
       this.#temporary === undefined &&
-      this.seed() === undefined &&
+      this.#seededOn === undefined &&
       this.aim === undefined;
     return holds ? usual.scope : undefined;
   }
