@@ -56,7 +56,7 @@ export const rotationFiles: readonly string[] = [
   "tests/shards/{add,bank,commands,import,materialize,members,resolver,snapshots,workflows}.ts",
   "gateway/test/shard-{fast-path,loads,locality,map-copy,operations,sessions,settings,sizes,tenants}.ts",
   "gateway/test/{filled,key-types,large-statements,only-shard,rest-shards}.test.ts",
-  "gateway/test/shard-{context,costs,effects,far-corners,far-keys,ids,migrations,one-server,regression-finds,waits,writers}.test.ts",
+  "gateway/test/shard-{context,costs,effects,far-corners,far-keys,ids,migrations,one-server,programs,regression-finds,waits,writers}.test.ts",
   "gateway/test/{function-attacks,gathering-functions,same-calls}.test.ts",
   "lib/control/test/weigh.test.ts",
   // Workflows
