@@ -367,7 +367,11 @@ await t.test("random() continues the series of setseed() on every shard", async 
   const drawn = "concat_ws(' ', random(), random(1, 1000), random(max => 9.99, min => 0), random_normal())";
   await same(t, [
     stamps(`new.note := ${drawn}`),
-    ...["select setseed(0.25)", "select setseed(-1)"].flatMap((seeds) => [seeds, ...updates, "select random()"]),
+    ...["select setseed(0.25)", "select setseed(-1)"].flatMap((seeds) => [
+      seeds,
+      ...updates,
+      "select random()",
+    ]),
     bound("insert into docs values ($1, random(100, 999)) returning id", "4"),
     "do $$ begin perform setseed(0.5); update accounts set total = 1 where k = 2; end $$",
     "select note from accounts where k = 2",
