@@ -366,7 +366,15 @@ await t.test("a write that can't keep the order of its rows admits only calls th
     ...state,
   ]);
   for (const body of [mixIn, `${counts}; select total into n from totals`]) {
-    await same(t, ["drop function posted cascade", ...trigger("posted", "after insert on posts", body)]);
+    // AFTER triggers wait, and then keep the order. On one server that of MERGE depends on its plan.
+    await same(t, [
+      "drop function posted cascade",
+      ...trigger("posted", "after insert on posts", body),
+      "begin; set local enable_hashjoin = off; set local enable_mergejoin = off",
+      ...writes(3).flatMap((sql) => [sql, ...state]),
+      "rollback",
+      "drop trigger posted on posts; create trigger posted before insert on posts for each row execute function posted()",
+    ]);
     for (const sql of writes(3)) {
       t.match(await errorsOf(sql), /C0A000.*order of their rows/, sql);
     }

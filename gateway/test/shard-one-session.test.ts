@@ -380,11 +380,12 @@ await t.test("random() continues the series of setseed() on every shard", async 
   const client = await twins.client();
   const warnings: unknown[] = [];
   client.on("notice", ({ message }) => warnings.push(message));
-  await client.query("select count(*) from accounts where random() < 2");
+  const write = "with u as (update accounts set total = random(1, 1) returning 1) select count(*) from u";
+  await client.query(write);
   t.same(warnings, [], "another session has no seed");
   await client.query("select setseed(0.5)");
-  await client.query("select count(*) from accounts where random() < 2");
-  t.match(warnings, [/random\(\) on shard "s\d" does not follow/], "shards that work at once can't ask");
+  await client.query(write);
+  t.match(warnings, [/random\(\) on shard "s\d" does not follow/], "a write in WITH can't make calls");
   await client.end();
 });
 
