@@ -182,19 +182,13 @@ await t.test("a policy that reads a temporary table hides no rows silently", asy
   await onShards(t, "rollback");
 });
 
-await t.test("code finds the session's row in a reference table by its backend", async (t) => {
+await t.test("a policy finds the session's row in a reference table by its backend", async (t) => {
   await briefly(t, [
     "alter policy own on docs using (k in (select k from sessions where pid = pg_backend_pid()))",
     "insert into sessions values (pg_backend_pid(), 2)",
     "select id from docs order by 1",
     "select id from docs where k = 2 order by 1",
     "insert into docs values (2, 6)",
-    "select count(*) from accounts a join sessions s using (k) where a.k = 2 and pid = pg_backend_pid()",
-    "create function mine() returns setof int stable language sql as 'select k from sessions where pid = pg_backend_pid()'",
-    "alter policy own on docs using (k in (select * from mine()))",
-    "select id from docs where k = 2 order by 1",
-    stamps("select k into new.note from sessions where pid = pg_backend_pid()"),
-    ...updates,
   ]);
 });
 

@@ -395,21 +395,6 @@ test("the order of triggers", async (t) => {
     );
   });
 
-  await t.test("the triggers of an audit table fire when its row is inserted", (t) =>
-    stories(
-      t,
-      [
-        trigger(
-          "before update on p for each row",
-          `${note("new.id")}; new.v := (select sum(v) from c where k = 2)`,
-        ),
-        trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
-        trigger("after insert on log for each row", "update c set v = v + 1 where k = 2"),
-      ],
-      [["update p set v = 99 where k = 2", rows, logged]],
-    ),
-  );
-
   await t.test("the parts of a function's statement share their settings", (t) =>
     stories(
       t,

@@ -6,7 +6,7 @@
  * lib/sharding/src/built-ins.ts gives each built-in function a class, and a test compares
  * the lists here with it.  A session's backend is the one at home.  So on another shard:
  *
- *	a query that looks for pg_backend_pid() in a reference table gets it from the gateway
+ *	a policy that looks for pg_backend_pid() in a reference table gets it from the gateway
  *	a function whose state only home has is refused when it is called
  *
  * Any other pg_backend_pid() stays this backend's own, because we can't see whether

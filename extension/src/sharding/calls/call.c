@@ -402,9 +402,6 @@ shard_call(Call *call)
 	shard_nested = nested;
 	shard_everywhere = false;
 
-	if (call->replaces_relay)
-		shard_note_call_for_relay(waiting->has_run_statement);
-
 	kind = pq_getmsgbyte(message);
 	if (kind == DELIVERED_DECLINE)
 	{
@@ -418,8 +415,7 @@ shard_call(Call *call)
 	call->count = pq_getmsgint64(message);
 	shard_take_changed_settings(message);
 	call->rows = *message;
-	/* A relay doesn't keep STABLE functions from reading other shards, so neither does a call that is as harmless. */
-	if (!call->only_reads && (!call->replaces_relay || waiting->has_run_statement))
+	if (!call->only_reads)
 	{
 		written_in = MyProc->vxid.lxid;
 		written_by = GetCurrentCommandId(true);

@@ -12,7 +12,7 @@
  *	clock_timestamp()	in a BEFORE trigger of a reference table, all copies get one time
  *	current_query()		gives the client's statement, see gateway/client_text.c
  *	to_regclass()		away from home, it and its relatives know of the session's temporary objects, see session/hidden_tables.c
- *	pg_backend_pid()	in a query that looks for it in a reference table, it is home's, see built_ins.c
+ *	pg_backend_pid()	in a policy that looks for it in a reference table, it is home's, see built_ins.c
  *	random()			after setseed() on another shard, it becomes a call that runs there, see seeds.c
  *	large objects		away from home they are refused, as is pg_sequence_last_value(), see built_ins.c
  *	index maintenance	in a function, it becomes a call that runs on all shards, see maintenance.c
@@ -101,6 +101,7 @@ typedef struct Redirection
 	bool		has_originals;
 	Oid			stand_in;
 	bool		is_compared;	/* with a column, whose index a volatile stand-in would make useless */
+	bool		is_in_policy;
 	Query	   *query;			/* the innermost one */
 	bool		has_sublink;	/* we have added one to that */
 } Redirection;
@@ -213,6 +214,17 @@ backend_in(Node *node, Redirection *how)
 	return NULL;
 }
 
+static bool
+is_policy(Node *node, Query *query)
+{
+	foreach_node(RangeTblEntry, entry, IsA(node, List) ? query->rtable : NIL)
+	{
+		if (node == (Node *) entry->securityQuals)
+			return true;
+	}
+	return IsA(node, WithCheckOption) && ((WithCheckOption *) node)->kind != WCO_VIEW_CHECK;
+}
+
 /* Sets "has_originals". */
 static bool
 find_originals(Node *node, Redirection *how)
@@ -302,6 +314,7 @@ replace_originals(Node *node, Redirection *how)
 	ListCell   *backend;
 	Node	   *stand_in;
 	bool		was_compared = how->is_compared;
+	bool		was_in_policy = how->is_in_policy;
 
 	if (node == NULL)
 		return NULL;
@@ -309,11 +322,13 @@ replace_originals(Node *node, Redirection *how)
 		return replace_in_query((Query *) node, how);
 	if (IsA(node, OpExpr))
 		how->is_compared = contain_var_clause(node);
+	how->is_in_policy |= is_policy(node, how->query);
 	node = expression_tree_mutator(node, replace_originals, how);
+	how->is_in_policy = was_in_policy;
 	how->is_compared = was_compared;
 	if (IsA(node, NullTest))
 		note_test_for_null((Node *) ((NullTest *) node)->arg, how);
-	if ((backend = backend_in(node, how)) != NULL)
+	if (how->is_in_policy && (backend = backend_in(node, how)) != NULL)
 		lfirst(backend) = computed_once(make_stand_in(F_PG_BACKEND_PID, NIL, lfirst(backend), how), how);
 	if (!needs_stand_in(node, how))
 		return node;
@@ -351,8 +366,7 @@ may_describe_session(const char *body)
 {
 	return strstr(body, "to_reg") != NULL || strstr(body, "pg_input_is_valid") != NULL || strstr(body, "pg_my_temp_schema") != NULL ||
 		strstr(body, "lo_get") != NULL || strstr(body, "lo_put") != NULL || strstr(body, "lo_open") != NULL || strstr(body, "lo_unlink") != NULL ||
-		strstr(body, "lo_export") != NULL || strstr(body, "has_largeobject_privilege") != NULL || strstr(body, "pg_sequence_last_value") != NULL ||
-		strstr(body, "pg_backend_pid") != NULL;
+		strstr(body, "lo_export") != NULL || strstr(body, "has_largeobject_privilege") != NULL || strstr(body, "pg_sequence_last_value") != NULL;
 }
 
 /* A quick look at the body of an SQL function, in lower case or as a stored tree.  If it is inlined, no planner hook sees its calls. */
@@ -374,7 +388,7 @@ may_need_stand_in(const char *body, bool is_sql)
 
 		if (function == F_LASTVAL || function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL ||
 			shard_maintains_index(function) || is_about_advisory_locks(function) || function == F_CURRENT_QUERY || is_about_seed(function) ||
-			(this_shard.is_home ? function == F_NEXTVAL : function == F_PG_MY_TEMP_SCHEMA || function == F_PG_BACKEND_PID || needs_state_at_home(function) ||
+			(this_shard.is_home ? function == F_NEXTVAL : function == F_PG_MY_TEMP_SCHEMA || needs_state_at_home(function) ||
 			 OidIsValid(shard_catalog_searched_by(function, "regclass"))))
 			return true;
 	}

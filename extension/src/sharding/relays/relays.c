@@ -16,9 +16,6 @@
  * nobody delivers them.  A statement outside of a transaction block fails with
  * CONDITION_NEEDS_BLOCK, and the gateway repeats it in one.
  *
- * The triggers of the single table would see what this shard has done meanwhile.  So an
- * insert into such a table becomes a call where it can, until that proves to be needless.
- *
  * The trigger of a reference table fires on all shards.  It has its effect only
  * on that one shard.
  *
@@ -66,9 +63,6 @@
 /* An insert that is held has no limit, but a parcel must fit into memory.  So it is cut at this length. */
 #define HELD_PARCEL_BYTES	(4 * 1024 * 1024)
 
-/* A transaction relays again if the triggers of so many inserts have used nothing of this shard. */
-#define MAX_NEEDLESS_CALLS	64
-
 typedef enum Way
 {
 	WAY_NONE,					/* the guards decide */
@@ -98,14 +92,6 @@ static bool is_mixed = false;
  */
 static int64 owed = 0;
 static SubTransactionId owed_in = InvalidSubTransactionId;
-
-/* Of the calls that have taken the place of relays */
-static struct
-{
-	int			count;
-	bool		are_needed;
-}			calls;
-ENDS_WITH_TRANSACTION(calls);
 
 static bool is_starting = false;
 
@@ -463,29 +449,6 @@ RTEPermissionInfo *
 shard_relayed_target(QueryDesc *query)
 {
 	return way_of_insert(query) != WAY_NONE ? target_of(query->plannedstmt) : NULL;
-}
-
-/* Might the triggers of this table notice that a relay comes late?  An insert whose effects are sorted can't be a call. */
-bool
-shard_may_see_delay(Oid relation)
-{
-	Relation	table;
-	bool		has_triggers;
-
-	if ((calls.count >= MAX_NEEDLESS_CALLS && !calls.are_needed) || shard_position().phase != PHASE_NONE)
-		return false;
-	table = RelationIdGetRelation(relation);
-	has_triggers = has_user_triggers(table);
-	RelationClose(table);
-	return has_triggers;
-}
-
-/* Such a call has ended, or was declined. */
-void
-shard_note_call_for_relay(bool has_used_this_shard)
-{
-	calls.count = Min(calls.count + 1, MAX_NEEDLESS_CALLS);
-	calls.are_needed |= has_used_this_shard;
 }
 
 /* Is a relayed insert being started?  Its values go into no reference table, so they may be volatile. */

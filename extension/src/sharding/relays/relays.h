@@ -64,8 +64,6 @@ typedef struct WrittenBlock
 /* relays.c */
 extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
-extern bool shard_may_see_delay(Oid table);
-extern void shard_note_call_for_relay(bool has_used_this_shard);
 extern bool shard_is_starting_relay(void);
 extern void shard_check_original(FmgrInfo *call, Oid original);
 extern void shard_relay_last(Name place, const char *parcel);

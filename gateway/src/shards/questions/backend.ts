@@ -1,4 +1,4 @@
-/** A query on another shard asks for the session's backend, which is the one at home: see extension/src/sharding/calls/built_ins.c. */
+/** A policy on another shard asks for the session's backend, which is the one at home: see extension/src/sharding/calls/built_ins.c. */
 
 import { txIdle } from "@quorate/wire/codec.ts";
 import { Failure } from "../connections/messages.ts";

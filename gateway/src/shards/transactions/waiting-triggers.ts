@@ -130,5 +130,9 @@ export async function fireInOrder(
         turns++;
       }
     }
+    // What the triggers of a load send is limited for each portion, and not for all of them together.
+    if (portion[0]?.order?.dealt?.portion !== undefined) {
+      await runErrands(context);
+    }
   }
 }
