@@ -361,7 +361,7 @@ await t.test("random() continues the series of setseed() on every shard", async 
   const drawn = "concat_ws(' ', random(), random(1, 1000), random(max => 9.99, min => 0), random_normal())";
   await same(t, [
     stamps(`new.note := ${drawn}`),
-    ...["select setseed(0.25)", "select setseed(-1)"].flatMap((seeds) => [
+    ...["select setseed(0.25)", "set seed = 0.75", "select setseed(-1)"].flatMap((seeds) => [
       seeds,
       ...updates,
       "select random()",

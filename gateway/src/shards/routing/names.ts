@@ -210,7 +210,10 @@ export class Names {
 
   /** A guard with the shard that has the session's seeded generator, see extension/src/sharding/calls/seeds.c. */
   seed(): Guards | undefined {
-    return this.#seededOn === undefined ? undefined : { "quorate_sharding.seeded_on": this.#seededOn };
+    const { home, homeBranch } = this.#parts.shardSessions;
+    // No shard tells of SET seed.
+    const shard = this.#seededOn ?? (((homeBranch?.pinning.pins ?? 0) & pins.seed) === 0 ? undefined : home);
+    return shard === undefined ? undefined : { "quorate_sharding.seeded_on": shard };
   }
 
   async #askPath(): Promise<string[]> {
@@ -240,7 +243,7 @@ export class Names {
       usual.told === shardSessions.last.session.settings.told &&
       shardSessions.identity === undefined &&
       this.#temporary === undefined &&
-      this.#seededOn === undefined &&
+      this.seed() === undefined &&
       this.aim === undefined;
     return holds ? usual.scope : undefined;
   }
