@@ -11,6 +11,7 @@ import { commonErrors, messageOf, run } from "@quorate/common";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { archivedPostgres, cachedArchive, installArchive } from "@quorate/config/internal/archive-cache.ts";
 import { copyVerified, parseSource } from "@quorate/config/internal/archive-source.ts";
+import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
 import type { Bundle } from "@quorate/config/internal/bundle-make.ts";
 import { silent } from "@quorate/config/internal/progress.ts";
 import { type Manifest, mismatchOf, thisHost } from "@quorate/config/internal/release-manifest.ts";
@@ -20,6 +21,7 @@ import { packagesIn } from "../lib/release/debian-sources.ts";
 import { writeRelease } from "../lib/release/directory.ts";
 import { addExtensions } from "../lib/release/extensions.ts";
 import { provenanceOf, stateOf } from "../lib/release/provenance.ts";
+import { sbomText } from "../lib/release/sbom.ts";
 import { repoRoot } from "../lib/repo.ts";
 
 const host = thisHost();
@@ -345,4 +347,32 @@ test("a verified release has every small extension, or says which one it lacks f
   await t.rejects(added(true, "missing"), { code: "no_extension_source" });
   t.same(await added(false, "faulty"), all);
   t.same(await added(false, "missing"), { names, omissions: ["pgvector is left out. No source was found."] });
+});
+
+test("scanners find each included extension by its repository and tag, and see its licence", async (t) => {
+  const listed = async (versionOf: (name: string) => string) => {
+    const build = async ([name = ""]: readonly string[]) => [
+      { manifest: { version: versionOf(name), major: 18, warnings: [] as readonly string[] } } as Bundle,
+    ];
+    const { components } = await addExtensions("unused", true, { prefix: "unused", progress: silent }, build);
+    const sbom: { components: { name: string; purl?: string }[] } = JSON.parse(
+      sbomText("1", "c", components),
+    );
+    return sbom.components;
+  };
+  for (const { name, releases } of catalogue.filter(({ small }) => small)) {
+    for (const { version, upstream } of releases) {
+      const [, repository, tag] =
+        /github\.com\/(.+)\/archive\/refs\/tags\/(.+)\.tar\.gz$/.exec(upstream ?? "") ?? [];
+      const entry = (await listed(() => version)).find((each) => each.name === name);
+      t.match(entry, {
+        version,
+        purl: /^pkg:github\//,
+        licenses: [{ expression: /^(PostgreSQL|BSD-3-Clause)$/ }],
+      });
+      if (upstream !== undefined) {
+        t.equal(entry?.purl, `pkg:github/${repository?.toLowerCase()}@${tag}`, `${name} ${version}`);
+      }
+    }
+  }
 });

@@ -5,6 +5,40 @@ import { codeOf, messageOf } from "@quorate/common";
 import { type BundleOptions, shippedBundle } from "@quorate/config/internal/bundle-make.ts";
 import type { Component } from "@quorate/config/internal/release-manifest.ts";
 import { buildBundles, smallExtensions } from "../../build-bundles.ts";
+import { packageUrl } from "./sbom.ts";
+
+type Origin = {
+  /** On GitHub, in lower case as package URLs require. */
+  readonly repository: string;
+  readonly tagOf: (version: string) => string;
+  readonly license: string;
+};
+
+const plain = (version: string): string => version;
+const withV = (version: string): string => `v${version}`;
+
+/** Bundles are compiled from upstream's sources without Debian's patches, so scanners must not take them for its packages. */
+const origins: Readonly<Partial<Record<string, Origin>>> = {
+  hypopg: { repository: "hypopg/hypopg", tagOf: plain, license: "PostgreSQL" },
+  pg_cron: { repository: "citusdata/pg_cron", tagOf: withV, license: "PostgreSQL" },
+  pg_partman: { repository: "pgpartman/pg_partman", tagOf: withV, license: "PostgreSQL" },
+  pg_repack: { repository: "reorg/pg_repack", tagOf: (version) => `ver_${version}`, license: "BSD-3-Clause" },
+  pgaudit: { repository: "pgaudit/pgaudit", tagOf: plain, license: "PostgreSQL" },
+  pgvector: { repository: "pgvector/pgvector", tagOf: withV, license: "PostgreSQL" },
+  wal2json: {
+    repository: "eulerto/wal2json",
+    tagOf: (version) => `wal2json_${version.replaceAll(".", "_")}`,
+    license: "BSD-3-Clause",
+  },
+};
+
+function identityOf(name: string, version: string): Pick<Component, "license" | "purl"> {
+  const origin = origins[name];
+  if (origin === undefined) {
+    throw new Error(`The origin of ${name} is unknown. Add it to scripts/lib/release/extensions.ts.`);
+  }
+  return { license: origin.license, purl: packageUrl("github", origin.repository, origin.tagOf(version)) };
+}
 
 /**
  * They are built for `options.prefix`, and go into its copy, `target`. A verified release leaves out a version with known
@@ -46,6 +80,7 @@ export async function addExtensions(
       components.push({
         name: `${name} (for PostgreSQL ${major})`,
         version,
+        ...identityOf(name, version),
         ...(warnings.length > 0 && { warnings }),
       });
     }

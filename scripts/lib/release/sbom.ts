@@ -4,7 +4,7 @@ import type { Component } from "@quorate/config/internal/release-manifest.ts";
 export const sbomName = "sbom.cdx.json";
 
 /** Scanners look a package up by its package URL. `name` may have several parts, such as `debian/openssl`. */
-export const packageUrl = (type: "deb" | "npm", name: string, version: string): string =>
+export const packageUrl = (type: "deb" | "github" | "npm", name: string, version: string): string =>
   `pkg:${type}/${name.split("/").map(encodeURIComponent).join("/")}@${encodeURIComponent(version)}`;
 
 /** A program that no registry has is looked up by its name in the National Vulnerability Database. */
