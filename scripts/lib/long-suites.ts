@@ -658,7 +658,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "web",
     what: "every action of the web page, and five incidents that are diagnosed with it",
     needs: clusters,
-    files: ["tests/web/{suite,incidents}.ts"],
+    files: ["tests/web/{suite,incidents,layout}.ts"],
     timeoutMinutes: 30,
   },
   {

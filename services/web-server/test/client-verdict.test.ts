@@ -5,6 +5,7 @@ import { type Check, formatRuleset } from "@quorate/consensus";
 import type { Finding } from "@quorate/control/internal/live-types.ts";
 import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";
+import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { entriesOf } from "@quorate/web/internal/findings.ts";
@@ -94,6 +95,39 @@ t.test("the page lists each finding once, the most urgent first, and without cap
     [],
     "what the nodes no longer say is gone at once",
   );
+});
+
+t.test("the page sets a finding's SQL and a program's message apart from its own words", async (t) => {
+  const entryOf = (check: string, summary: string, cause: string) =>
+    entriesOf([], [], [{ severity: "warning", check, summary, cause, command: "quorate status" }])[0];
+  t.match(entryOf("locks", "Sessions wait.", "End it. Its last query: select 'Its last query: 1'"), {
+    lines: [/^End it\. Its last query:$/],
+    statement: "select 'Its last query: 1'",
+  });
+  const disk = {
+    directory: "/data",
+    level: "short",
+    lacksInodes: false,
+    totalBytes: 9_000,
+    freeBytes: 10,
+    minFreeBytes: 20,
+    totalInodes: 9,
+    freeInodes: 9,
+    refusedFor: [],
+  } as const;
+  const [full, refused] = entriesOf([shown({ n1: { disk }, n2: { disk }, n3: { disk } }).view], [], []);
+  t.match(full?.lines, [/^n1 has only/, /^n2 has only/, /^n3 has only/]);
+  t.match(refused, { statement: /^SELECT .* LIMIT 5;$/ });
+  t.notMatch(refused?.lines.join(), "SELECT");
+  const alarm = {
+    code: "backup_failed",
+    message: "pgBackRest failed: HTTP 403: no",
+    todo: "read it",
+    since: "",
+  };
+  const { view } = shown({ n1: { backup: JSON.stringify(testReport({ alarms: [alarm] })) } });
+  const [failure] = entriesOf([view], [], []);
+  t.same([failure?.title, failure?.lines], ["Backups on n1: pgBackRest failed", ["HTTP 403: no", "Read it"]]);
 });
 
 t.test("a node whose disk is full isn't shown as healthy", async (t) => {

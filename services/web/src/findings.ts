@@ -5,6 +5,8 @@ import type { ShardDetails, ShardView } from "./api.ts";
 export type Entry = Omit<Finding, "summary" | "cause"> & {
   readonly title: string;
   readonly lines: readonly string[];
+  /** The SQL with which the last line ended. */
+  readonly statement?: string;
   /** Only if there are several. */
   readonly shard?: string;
 };
@@ -34,11 +36,25 @@ function cut(text: string, at: RegExp): [title: string, rest: string] {
 }
 
 /** A finding of the nodes begins with a heading in capitals, or with a sentence that can serve as its title. */
+function titleEnd({ check, summary }: Pick<Finding, "check" | "summary">): RegExp {
+  if (heading.test(summary)) {
+    return /: |(?<=\.) (?=[A-Z"])/;
+  }
+  // The first colon follows the node's name, and the second one introduces pgBackRest's own message.
+  return check === "backup" ? /(?<=: .*): |(?<=\.) (?=[A-Z"])/ : sentenceEnd;
+}
+
 function ofNodes({ summary, cause, ...finding }: Finding): Entry {
-  const text = withoutCapitals(summary);
-  const [title, rest] = cut(text, heading.test(summary) ? /: |(?<=\.) (?=[A-Z"])/ : sentenceEnd);
-  const lines = [rest, ...(cause?.split("\n") ?? []).map(withoutCapitals)].filter(Boolean).map(capitalized);
+  const [title, rest] = cut(withoutCapitals(summary), titleEnd({ ...finding, summary }));
+  const lines = [rest, ...(cause?.split("\n") ?? []).map(withoutCapitals)]
+    .filter(Boolean)
+    .map((line) => capitalized(line.replace(/^Also, /, "")));
   return { ...finding, title: heading.test(summary) ? title.replace(/^./, summary.charAt(0)) : title, lines };
+}
+
+function withStatement(entry: Entry): Entry {
+  const [last, statement] = cut(entry.lines.at(-1) ?? "", /(?<=Its last query:|"quorate psql":) /);
+  return statement === "" ? entry : { ...entry, lines: entry.lines.with(-1, last), statement };
 }
 
 /** These may begin with a client's name and end with its query, so their text stays as it is. */
@@ -74,5 +90,7 @@ export function entriesOf(
     ...streamed.filter(({ check }) => leading.includes(check)),
     ...inside,
     ...streamed.filter((entry) => !leading.includes(entry.check) && !isToldInside(entry)),
-  ].sort((a, b) => severities.indexOf(a.severity) - severities.indexOf(b.severity));
+  ]
+    .map(withStatement)
+    .sort((a, b) => severities.indexOf(a.severity) - severities.indexOf(b.severity));
 }

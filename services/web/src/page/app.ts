@@ -15,7 +15,7 @@ import { button, counted, el, link, panel, prose, sentence, time } from "./parts
 import { SignalDialog, type SignalRequest } from "./signal-dialog.ts";
 import { Timeline } from "./timeline.ts";
 import { topology } from "./topology.ts";
-import { navigation, useView } from "./views.ts";
+import { navigation, severityTones, useView } from "./views.ts";
 
 const storageKey = "quorate.login";
 const marks = { good: "✓", warn: "!", bad: "✕", unsure: "?" };
@@ -85,6 +85,13 @@ const starvedVerdict = (count: number): Verdict => ({
   text: `The nodes work, but other sessions hold all connections of a pool, with ${counted(count, "client")} in its queue.`,
 });
 
+/** The headline is about writes. While those work, it must not suggest that everything else does, such as the backups. */
+function otherTrouble(entries: readonly Entry[]) {
+  const [first, ...others] = entries.filter(({ severity }) => severity !== "notice");
+  const text = others.length === 0 ? "1 finding needs" : `${others.length + 1} findings need`;
+  return first && el("p", el(`span.badge.${severityTones[first.severity]}`, `${text} attention`));
+}
+
 function elsewhere({ places }: Overview, token: string) {
   const others = places.filter(({ url }) => url !== `${location.origin}/`);
   return el(
@@ -133,8 +140,8 @@ function overviewOf(live: Live, overview: Overview, { doctor, entries, ask, ...p
       el(
         ".stack",
         growth(details),
-        workflows(details),
         backups(overview),
+        workflows(details),
         orchestrators(details),
         jobs.length > 0 &&
           panel(
@@ -191,7 +198,13 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
       el(
         `.verdict.${tone}`,
         h("span", { class: "mark", "aria-hidden": true }, marks[tone]),
-        h("div", { role: "status" }, el("h1", title), el("p", sentence(text))),
+        h(
+          "div",
+          { role: "status" },
+          el("h1", title),
+          el("p", sentence(text)),
+          tone === "good" && otherTrouble(entries),
+        ),
         lost !== undefined && staleNote(overview),
         isStuck && el("p.more", link("locks", "See who blocks whom")),
         starved > 0 && el("p.more", link("sessions", "See who holds the connections")),

@@ -8,11 +8,12 @@ import { severityTones, viewOf } from "./views.ts";
 
 /** A notice shows only its title until it is opened, so that it doesn't push anything urgent off the screen. */
 function entryView(entry: Entry) {
-  const { severity, title, lines, shard, remedy } = entry;
+  const { severity, title, lines, statement, shard, remedy } = entry;
   const view = viewOf(entry);
   const head = el("b", shard && `${shard}: `, prose(title));
   const body = [
     ...lines.map((line) => el("p", prose(line))),
+    statement && el("pre", visible(statement)),
     (remedy || view) &&
       el(
         "p.row",

@@ -101,7 +101,8 @@ export function LastHour(props: ViewProps) {
   return panel(
     "The last hour",
     answered(useAnswer(props, "history", { since: "1h" }), (past) => [
-      incomplete(gapsOf(past)),
+      // The node's card shows that it doesn't answer, and its copies fill the graphs.
+      incomplete(gapsOf({ ...past, missing: past.missing.filter(({ hasCopy }) => !hasCopy) })),
       h(Graphs, {
         past,
         figures: past.figures

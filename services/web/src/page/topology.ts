@@ -77,7 +77,7 @@ function shardRow(shard: ShardView, zones: readonly string[], props: Props) {
         const here = nodes.filter((node) => node.zone === zone);
         return el(
           here.length === 0 ? ".zone.empty" : ".zone",
-          el("h3", `Zone ${zone}`),
+          el("h3", el("span.word", "Zone "), zone),
           el(
             "ul",
             here.map((node) => nodeCard(node, shard, props)),
