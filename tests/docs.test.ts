@@ -180,6 +180,17 @@ test("the command line takes the commands of the runbooks", async (t) => {
   }
 });
 
+test("the command line takes the commands of the guide's procedures", async (t) => {
+  const text = ["production", "backup", "recover", "upgrade", "leave"]
+    .map((page) => read(`docs/${page}.md`))
+    .join("\n");
+  const calls = [...text.matchAll(/^ *(?:\$ )?quorate (.+)$/gm)].map(([, words = ""]) => words);
+  t.ok(calls.length >= 20, `${calls.length} commands`);
+  for (const words of calls) {
+    t.equal(objectionTo(words.replace(/ > .*/, "").replaceAll('"', "'")), undefined, words);
+  }
+});
+
 test("the output of a tutorial may differ in what varies between runs, and in nothing else", async (t) => {
   const lacking = (text: string, printed: string): string[] =>
     stepsOf([{ language: "console", text }]).flatMap((step) => linesNotPrinted(step, printed));
