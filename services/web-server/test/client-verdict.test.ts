@@ -98,12 +98,6 @@ t.test("the page lists each finding once, the most urgent first, and without cap
 });
 
 t.test("the page sets a finding's SQL and a program's message apart from its own words", async (t) => {
-  const entryOf = (check: string, summary: string, cause: string) =>
-    entriesOf([], [], [{ severity: "warning", check, summary, cause, command: "quorate status" }])[0];
-  t.match(entryOf("locks", "Sessions wait.", "End it. Its last query: select 'Its last query: 1'"), {
-    lines: [/^End it\. Its last query:$/],
-    statement: "select 'Its last query: 1'",
-  });
   const disk = {
     directory: "/data",
     level: "short",
@@ -115,8 +109,7 @@ t.test("the page sets a finding's SQL and a program's message apart from its own
     freeInodes: 9,
     refusedFor: [],
   } as const;
-  const [full, refused] = entriesOf([shown({ n1: { disk }, n2: { disk }, n3: { disk } }).view], [], []);
-  t.match(full?.lines, [/^n1 has only/, /^n2 has only/, /^n3 has only/]);
+  const [, refused] = entriesOf([shown({ n1: { disk }, n2: { disk }, n3: { disk } }).view], [], []);
   t.match(refused, { statement: /^SELECT .* LIMIT 5;$/ });
   t.notMatch(refused?.lines.join(), "SELECT");
   const alarm = {

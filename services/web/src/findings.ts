@@ -46,14 +46,13 @@ function titleEnd({ check, summary }: Pick<Finding, "check" | "summary">): RegEx
 
 function ofNodes({ summary, cause, ...finding }: Finding): Entry {
   const [title, rest] = cut(withoutCapitals(summary), titleEnd({ ...finding, summary }));
-  const lines = [rest, ...(cause?.split("\n") ?? []).map(withoutCapitals)]
-    .filter(Boolean)
-    .map((line) => capitalized(line.replace(/^Also, /, "")));
+  const lines = [rest, ...(cause?.split("\n") ?? []).map(withoutCapitals)].filter(Boolean).map(capitalized);
   return { ...finding, title: heading.test(summary) ? title.replace(/^./, summary.charAt(0)) : title, lines };
 }
 
+/** A query for the reader to run is recognized by its syntax, so that it can be shown as code. */
 function withStatement(entry: Entry): Entry {
-  const [last, statement] = cut(entry.lines.at(-1) ?? "", /(?<=Its last query:|"quorate psql":) /);
+  const [last, statement] = cut(entry.lines.at(-1) ?? "", /(?<=:) (?=SELECT .*;$)/);
   return statement === "" ? entry : { ...entry, lines: entry.lines.with(-1, last), statement };
 }
 
