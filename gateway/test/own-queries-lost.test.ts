@@ -36,7 +36,9 @@ async function cluster(t: Test) {
     followers: [],
   });
   const leaders = new SettableLeaderSource(leading(1));
-  const gateway = await startTestGateway({ host: "127.0.0.1", port: proxy.port }, {}, leaders);
+  // A larger pool opens a second connection during a login, whose first query could come before the client's statement.
+  const config = { pool: { size: 1 } };
+  const gateway = await startTestGateway({ host: "127.0.0.1", port: proxy.port }, config, leaders);
   t.teardown(async () => {
     await gateway.close();
     proxy.close();
