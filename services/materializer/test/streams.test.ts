@@ -14,6 +14,7 @@ import { ownServer, startLeader, Workbench } from "./lib/workbench.ts";
 const seed = Number(process.env["QUORATE_SEED"] ?? 1);
 const switches = Number(process.env["QUORATE_SWITCHES"] ?? 3);
 const keys = 600;
+const copiedBytesPerWrite = 3_000;
 const databases = { old: ["a0", "a1"], new: ["b0", "b1", "b2"] } as const;
 
 async function rowsOf(clients: readonly pg.Client[]): Promise<string[]> {
@@ -54,11 +55,11 @@ test(`streams under random writes and deaths, seed ${seed}`, async (t) => {
   };
   const over = new AbortController();
   t.teardown(() => over.abort());
-  // On a slow machine the tables would grow as fast as their tiny chunks are copied.
-  let isCopied = false;
+  // The writes keep pace with the copy. On a slow machine the tables would otherwise grow as fast as they are copied.
+  let allowedWrites = 20;
   const load = (async () => {
-    for (; !over.signal.aborted; await sleep(isCopied ? 2 : 2 + written / 10)) {
-      if (serving !== undefined) {
+    for (; !over.signal.aborted; await sleep(2)) {
+      if (serving !== undefined && written < allowedWrites) {
         writing = write(serving);
         await writing;
         written++;
@@ -108,6 +109,7 @@ test(`streams under random writes and deaths, seed ${seed}`, async (t) => {
   const until = (what: string, holds: (seen: pg.QueryResultRow) => boolean) =>
     bench.until("w", what, (seen) => {
       problems.add(seen["problem"]);
+      allowedWrites = Math.max(allowedWrites, 20 + Number(seen["copied_bytes"]) / copiedBytesPerWrite);
       return holds(seen);
     });
 
@@ -116,7 +118,7 @@ test(`streams under random writes and deaths, seed ${seed}`, async (t) => {
     compared: "equal",
     state: "following",
   });
-  isCopied = true;
+  allowedWrites = Number.POSITIVE_INFINITY;
   for (let round = 0; round < switches; round++) {
     const wanted = written + 200;
     await Promise.race([load, poll(() => written > wanted, { what: "writes", timeoutMs: 120_000 })]);
