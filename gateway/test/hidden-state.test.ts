@@ -106,6 +106,56 @@ async function untilNoneIn(from: string): Promise<void> {
   await poll(isEmpty, { what: `no rows in ${from}`, timeoutMs: 60_000 }).finally(() => client.end());
 }
 
+t.test("a plan with a setting that an immutable function has read serves no other client", async (t) => {
+  await sql(
+    `create table owned (tenant text); insert into owned values ('a'), ('b');
+    create function tenant_sql() returns text immutable return current_setting('app.tenant');
+    create function tenant_stable() returns text stable language plpgsql
+      as $$ begin return current_setting('app.tenant', true); end $$;
+    create function tenant_nested() returns text immutable language plpgsql
+      as $$ begin return tenant_stable(); end $$;
+    create function tenant_inlined() returns text stable return tenant_nested();
+    create function tenant_within() returns text language plpgsql as $$ begin return tenant_nested(); end $$;
+    create function twice(text) returns text immutable language plpgsql as $$ begin return $1 || $1; end $$`,
+    "pooled",
+  );
+  const single = await startTestGateway(server, { pool: { size: 1 } });
+  t.teardown(() => single.close());
+  const clients = { a: await single.client({ database: "pooled" }), b: await single.client({ database: "pooled" }) };
+  for (const [tenant, client] of Object.entries(clients)) {
+    await client.query(`set app.tenant = ${tenant}`);
+  }
+  const tenantsSeen = async (condition: string) => {
+    const seen: unknown[] = [];
+    for (const client of [clients.a, clients.a, clients.b, clients.a]) {
+      const { rows } = await client.query(`select tenant from owned where ${condition} and $1`, [true]);
+      seen.push(...rows.map(({ tenant }) => tenant));
+    }
+    return seen.join("");
+  };
+  await clients.a.query("set plan_cache_mode = force_generic_plan");
+  await clients.b.query("set plan_cache_mode = force_generic_plan");
+  for (const name of ["tenant_sql", "tenant_nested", "tenant_inlined", "tenant_within"]) {
+    t.equal(await tenantsSeen(`tenant = ${name}()`), "aaba", name);
+  }
+
+  await sql(
+    `create sequence plans; select nextval('plans');
+    create function counts_plans() returns bool immutable language plpgsql
+      as $$ begin return nextval('plans') > 0; end $$`,
+    "pooled",
+  );
+  const harmless = "counts_plans() and tenant <> twice('a') and tenant = tenant_stable()";
+  // Autovacuum may discard a plan, too, so one round without a new plan is enough.
+  const plans = async () => (await clients.a.query("select last_value from plans")).rows[0].last_value;
+  const keepsPlan = async () => {
+    const before = await plans();
+    return (await tenantsSeen(harmless)) === "aaba" && (await plans()) === before;
+  };
+  await t.resolves(poll(keepsPlan, { what: "a plan that stays after an estimate", timeoutMs: 30_000 }));
+  await Promise.all([clients.a.end(), clients.b.end()]);
+});
+
 /** What a second client sees that gets the connection that was let go last, if any was. */
 async function seenByAnother(
   through: TestGateway,

@@ -2,6 +2,8 @@
 import { codeOf, poll } from "@quorate/common";
 import { expectOk } from "@quorate/lab/servers/cluster.ts";
 import t from "tap";
+import type { Connection } from "../src/backend/connection.ts";
+import type { Holder } from "../src/backend/holder.ts";
 import type { SettableLeaderSource } from "../src/route/leader-source.ts";
 import { startShards } from "./lib/shards.ts";
 
@@ -25,11 +27,16 @@ const nextTerm = () => {
   leaders.set({ ...leaders.view, holding: false, leader: leader && { ...leader, term: leader.term + 1 } });
 };
 
+const connectionOf = (pid: number) =>
+  [...gateway.worker.pools.values()]
+    .flatMap((pool) => [...pool.servers])
+    .find(({ login }) => login.processId === pid) as Connection;
+
 /** Returns what the client was told, and how much the write has added. */
 async function cutShort(
   database: keyof typeof clients,
   inBlock: boolean,
-  how: "taken back" | "stopped" | "lost",
+  how: "waited for" | "taken back" | "stopped" | "lost",
 ) {
   const [writer, admin] = [clients[database], await home.connect("", database)];
   const count = async () => Number((await writer.query("select n from t where id = 1")).rows[0].n);
@@ -49,15 +56,24 @@ async function cutShort(
   const waiters = async () => (await admin.query(waiter)).rows.map(({ pid }) => pid);
   await poll(async () => (await waiters()).length === 1, { what: "the write", timeoutMs: 60_000 });
   const [pid] = await waiters();
-  if (how === "taken back") {
+  const busy = connectionOf(pid);
+  if (how === "waited for") {
+    const holder = busy.holder as Holder;
+    const tries = t.capture(holder, "takeBack", holder.takeBack);
     leaders.set({ ...leaders.view, holding: true });
-  } else if (how === "lost") {
-    const busy = [...gateway.worker.pools.values()].flatMap((pool) => [...pool.servers]);
-    gateway.worker.options.transport.turn(() => {
-      busy.find(({ ledger }) => ledger.length > 0)?.lose("the test has cut it");
-    });
-  }
-  if (how !== "taken back") {
+    await poll(() => tries().length > 0, { what: "a try to take it back", timeoutMs: 60_000 });
+    tries.restore();
+    await (busy.cancels.takesBack || admin.query("select pg_advisory_unlock(1)"));
+  } else if (how === "taken back") {
+    // PEER(0.3): Only a leader that doesn't say what it holds has its running writes cancelled.
+    const ticket = t.intercept(busy.login, "ticket", { value: undefined, configurable: true });
+    leaders.set({ ...leaders.view, holding: true });
+    await poll(async () => !(await waiters()).includes(pid), { what: "its cancellation", timeoutMs: 60_000 });
+    ticket.restore();
+  } else {
+    if (how === "lost") {
+      gateway.worker.options.transport.turn(() => busy.lose("the test has cut it"));
+    }
     await admin.query("select pg_terminate_backend($1)", [pid]);
   }
   await poll(async () => !(await waiters()).includes(pid), { what: "its end", timeoutMs: 60_000 });
@@ -86,6 +102,12 @@ t.test("with one, the client is told that it was rolled back", async (t) => {
   }
   for (const [database, inBlock, how] of cases) {
     t.same(await cutShort(database, inBlock, how), ["40001", 0], `${database}, ${inBlock}, ${how}`);
+  }
+});
+
+t.test("but a planned change of the leader lets a running write finish", async (t) => {
+  for (const [database, inBlock] of cases.filter(([, , how]) => how === "taken back")) {
+    t.same(await cutShort(database, inBlock, "waited for"), ["ok", 1], `${database}, ${inBlock}`);
   }
 });
 
@@ -118,7 +140,7 @@ t.test("a write that was only held is still repeated", async (t) => {
     expectOk(await (await home.control()).request({ cmd: "quiesce", on, timeoutMs: 120_000 }));
 
   /** Returns what the client was told, or false if a query of the gateway has taken the pool's only connection first. */
-  async function takeBackHeld(database: keyof typeof clients, inBlock: boolean) {
+  async function takeBackHeld(database: keyof typeof clients, inBlock: boolean, isEnded = false) {
     const writer = clients[database];
     const sql = "select query from pg_stat_activity where wait_event = 'QuorateQuiesce' and datname = $1";
     const held = async (): Promise<string[]> =>
@@ -131,6 +153,9 @@ t.test("a write that was only held is still repeated", async (t) => {
     await poll(async () => (await held()).length > 0, { what: "a held query", timeoutMs: 60_000 });
     const isHeld = await holdsWrite();
     if (isHeld) {
+      if (isEnded) {
+        await admin.query(sql.replace("query", "pg_terminate_backend(pid, 60000)"), [database]);
+      }
       leaders.set({ ...leaders.view, holding: true });
       await poll(async () => !(await holdsWrite()), { what: "it to be taken back", timeoutMs: 60_000 });
     }
@@ -146,5 +171,6 @@ t.test("a write that was only held is still repeated", async (t) => {
   const limits = { what: "a write that is held", timeoutMs: 120_000 };
   t.equal(await poll(() => takeBackHeld("postgres", false), limits), "ok");
   t.equal(await poll(() => takeBackHeld("app", true), limits), "ok", "with shards");
+  t.equal(await poll(() => takeBackHeld("postgres", false, true), limits), "ok", "if the leader ends it");
   await admin.end();
 });

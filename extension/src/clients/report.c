@@ -59,6 +59,7 @@
 #define LAST_READ_LSN		"quorate.last_read_lsn"
 #define SETTINGS_CHANGES	"quorate.settings_changes"
 #define SEQUENCE_VALUES		"quorate.sequence_values"
+#define HELD				"quorate_own.held"
 
 PG_FUNCTION_INFO_V1(quorate_sql_session_settings);
 
@@ -213,6 +214,20 @@ tell(const char *parameter, const char *value)
 	pq_sendstring(&message, parameter);
 	pq_sendstring(&message, value);
 	pq_endmessage(&message);
+}
+
+/*
+ * The transaction begins or ceases to wait for a planned change of the leader
+ * (quorum/quiesce.c).  Meanwhile its gateway can take it back without interrupting any
+ * work.  Only a gateway that has asked for receipts knows this parameter.
+ */
+void
+quorate_report_held(bool is_held)
+{
+	if (quorate_own_connection() == 0 || whereToSendOutput != DestRemote)
+		return;
+	tell(HELD, is_held ? "on" : "off");
+	pq_flush();
 }
 
 /* A function is about to be called, from wherever. */

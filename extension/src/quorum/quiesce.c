@@ -106,6 +106,7 @@ wait_for_admission(pg_atomic_uint32 *slot)
 	/* Not in flight as long as we wait, nor if the wait is cancelled. */
 	pg_atomic_write_u32(slot, InvalidLocalTransactionId);
 	quorate_held = MyProc->vxid.lxid;
+	quorate_report_held(true);
 
 	ConditionVariablePrepareToSleep(&quorate_shared->quiesce_cv);
 	for (;;)
@@ -124,6 +125,7 @@ wait_for_admission(pg_atomic_uint32 *slot)
 	}
 	ConditionVariableCancelSleep();
 	quorate_held = InvalidLocalTransactionId;
+	quorate_report_held(false);
 }
 
 /* Before each statement: declares its transaction, and waits while the server is quiesced. */

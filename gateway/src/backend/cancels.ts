@@ -8,6 +8,7 @@ export class Cancels {
   #purpose: "to repeat it" | "to end it" | undefined;
   #barred = false;
   #late = false;
+  #isHeld = false;
 
   /** Some are on their way. */
   get pending(): boolean {
@@ -47,6 +48,15 @@ export class Cancels {
     return this.#purpose === "to end it" || this.#reason !== undefined;
   }
 
+  /** The leader has said that it holds the request in flight, of which nothing has run. */
+  get isHeld(): boolean {
+    return this.#isHeld;
+  }
+
+  noteHeld(isHeld: boolean): void {
+    this.#isHeld = isHeld;
+  }
+
   /** The request in flight is being cancelled to be made again elsewhere. */
   get takesBack(): boolean {
     return this.#purpose === "to repeat it";
@@ -78,5 +88,6 @@ export class Cancels {
     }
     this.#reason = undefined;
     this.#purpose = undefined;
+    this.#isHeld = false;
   }
 }

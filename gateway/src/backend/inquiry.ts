@@ -7,7 +7,7 @@ import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import type { Connection } from "./connection.ts";
 import type { InternalResult } from "./holder.ts";
 import { secondLoss } from "./losses.ts";
-import { foreignTablesSql, outsideEffectsSql } from "./outside-effects.ts";
+import { hasForeignTables, mayActOutside, outsideEffectsQuery } from "./outside-effects.ts";
 import { OwnWaiter } from "./own-waiter.ts";
 import type { Pool } from "./pool.ts";
 import { retryMs } from "./pool-times.ts";
@@ -58,7 +58,7 @@ function sqlOf(questions: readonly Question[], timeoutMs: number): string {
   const requests = questions.map(({ ticket, request }) => `${ticket.connection} ${request}`);
   const text = [`${questions[0]?.ticket.cluster} ${from}`, ...requests].join();
   return `SET LOCAL statement_timeout = ${timeoutMs}; SET LOCAL lock_timeout = 0; SET LOCAL search_path TO pg_catalog;
-SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; ${outsideEffectsSql}; ${foreignTablesSql}`;
+SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; ${outsideEffectsQuery}`;
 }
 
 class Inquiry extends OwnWaiter {
@@ -147,7 +147,7 @@ class Inquiry extends OwnWaiter {
 }
 
 /** If a later statement has failed, what it asks about can't be ruled out. */
-function answer(questions: readonly Question[], { rows: [first, second, third] }: InternalResult): void {
+function answer(questions: readonly Question[], { rows: [first, ...rows] }: InternalResult): void {
   const entries = Map.groupBy(first?.[0]?.split(",") ?? [], (entry) => entry.split(" ", 1)[0]);
   for (const each of questions) {
     const receipts = (entries.get(each.ticket.connection) ?? []).map((entry) =>
@@ -156,8 +156,8 @@ function answer(questions: readonly Question[], { rows: [first, second, third] }
     finish(each, {
       kind: "final",
       receipts,
-      mayActOutside: second?.[0] !== "f",
-      hasForeignTables: third?.[0] !== "f",
+      mayActOutside: mayActOutside({ rows }),
+      hasForeignTables: hasForeignTables({ rows }),
     });
   }
 }

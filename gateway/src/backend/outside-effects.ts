@@ -14,7 +14,7 @@ const harmlessExtensions =
   "^(quorate.*|amcheck|pageinspect|pg_(buffercache|cron|freespacemap|prewarm|stat_statements|trgm|walinspect)|pgaudit|pgcrypto|pgstattuple|postgis|uuid-ossp)$";
 
 /** Needs `pg_catalog` as its search path. */
-export const outsideEffectsSql = `SELECT EXISTS (SELECT FROM pg_foreign_server) OR EXISTS (
+const outsideEffectsSql = `SELECT EXISTS (SELECT FROM pg_foreign_server) OR EXISTS (
 SELECT FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid >= 16384 AND CASE
 WHEN l.lanpltrusted THEN coalesce(pg_get_function_sqlbody(p.oid), p.prosrc) ~* $$${builtIn}$$
 ELSE p.provolatile = 'v' AND l.lanname <> 'internal' AND 'internal'::regtype <> ALL (p.proargtypes)
@@ -23,11 +23,13 @@ AND NOT EXISTS (SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobji
 WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e' AND e.extname ~ '${harmlessExtensions}')) /* gateway */`;
 
 /** A foreign server commits its part of a transaction first, so that part may remain of one that has failed here. */
-export const foreignTablesSql = "SELECT EXISTS (SELECT FROM pg_foreign_table) /* gateway */";
+const foreignTablesSql = "SELECT EXISTS (SELECT FROM pg_foreign_table) /* gateway */";
 
 export const outsideEffectsQuery = `SET LOCAL search_path TO pg_catalog; ${outsideEffectsSql}; ${foreignTablesSql}`;
 
-/** Reads the answer to `outsideEffectsQuery`. Without an answer, it can't be ruled out. */
-export const mayActOutside = ({ rows }: InternalResult): boolean => rows[0]?.[0] !== "f";
+type Answer = Pick<InternalResult, "rows">;
 
-export const hasForeignTables = ({ rows }: InternalResult): boolean => rows[1]?.[0] !== "f";
+/** Reads the answer to `outsideEffectsQuery`. Without an answer, it can't be ruled out. */
+export const mayActOutside = ({ rows }: Answer): boolean => rows[0]?.[0] !== "f";
+
+export const hasForeignTables = ({ rows }: Answer): boolean => rows[1]?.[0] !== "f";

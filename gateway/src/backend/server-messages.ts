@@ -152,6 +152,10 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
     state.noteVoucher(readVoucher(value));
     return false;
   }
+  if (name === "quorate_own.held") {
+    connection.cancels.noteHeld(value === "on");
+    return false;
+  }
   if (name === "quorate.commit_times") {
     connection.holder?.session?.trace?.committed(value);
     return false;

@@ -16,7 +16,7 @@ import { open, waiting } from "./phase.ts";
 import { describesAll, type Request } from "./request.ts";
 import { consume } from "./requests.ts";
 
-/** A request that has been under way for longer was begun before, and is being executed. */
+/** A request that has been under way for longer isn't interrupted, because too much of its work would be lost. */
 const takeBackWithinMs = 2_000;
 const lookAgainMs = 20;
 
@@ -89,7 +89,9 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
     case "ending":
       if (trouble.code === "57P01" && repeatable(branch, server, "ended")) {
         request.willBe("ended");
-        request.setInterrupted(true);
+        if (!server.cancels.isHeld) {
+          request.setInterrupted(true);
+        }
         return true;
       }
       // idle_session_timeout: the server hasn't read what was on its way.
@@ -181,9 +183,9 @@ function askElsewhere(branch: Branch): boolean {
 }
 
 /**
- * A request that was sent to the leader a moment ago may have arrived after it began to hold transactions. It would
- * wait there until the server ends, and then it would be unknown whether it was executed. If it is cancelled, it
- * certainly wasn't.
+ * A request that has reached the leader after it began to hold transactions would wait there until the server ends, so
+ * it is cancelled and made again. So is a read that has just begun, which shortens the pause. A write that is running
+ * may finish, because it can't always be repeated.
  */
 export function takeBack(branch: Branch, server: Connection): void {
   const { session } = branch;
@@ -193,7 +195,10 @@ export function takeBack(branch: Branch, server: Connection): void {
   if (session.phase.keeps || !repeatable(branch, server, "refused")) {
     return;
   }
-  if (session.host.nowMs() - session.activity.requestSinceMs > takeBackWithinMs) {
+  const isRecent = session.host.nowMs() - session.activity.requestSinceMs <= takeBackWithinMs;
+  // PEER(0.3): Such a leader gives no ticket, and doesn't say what it holds.
+  const mayInterrupt = session.request?.nature === nature.reads || server.login.ticket === undefined;
+  if (!server.cancels.isHeld && !(isRecent && mayInterrupt)) {
     return;
   }
   server.cancels.takeBack();
