@@ -121,7 +121,10 @@ t.test("a plan with a setting that an immutable function has read serves no othe
   );
   const single = await startTestGateway(server, { pool: { size: 1 } });
   t.teardown(() => single.close());
-  const clients = { a: await single.client({ database: "pooled" }), b: await single.client({ database: "pooled" }) };
+  const clients = {
+    a: await single.client({ database: "pooled" }),
+    b: await single.client({ database: "pooled" }),
+  };
   for (const [tenant, client] of Object.entries(clients)) {
     await client.query(`set app.tenant = ${tenant}`);
   }

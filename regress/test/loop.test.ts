@@ -2,7 +2,7 @@
 import { test } from "tap";
 import { runLoop } from "../lib/failover-loop.ts";
 
-const seed = Date.now() % 100_000;
+const seed = Number(process.env["QUORATE_SEED"] ?? 1);
 
 test(`failover loop, 3 nodes, seed ${seed}`, async (t) => {
   const rounds = 5;
