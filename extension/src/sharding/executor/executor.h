@@ -62,7 +62,8 @@ extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, i
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
 extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order));
 extern void shard_send_value(char kind, StringInfo value);
-extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind);
+extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats);
+extern void shard_describe_final_rows(PlannedStmt *plan, bytea *formats);
 extern Asker shard_read_asker(Datum settings, bool is_own);
 
 /* locks.c */

@@ -609,7 +609,7 @@ shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamList
 	/* After an error the abort sets the owner back. */
 	CurrentResourceOwner = locker->owner;
 	locker->query = CreateQueryDesc(copyObject(plan), pstrdup(text), GetActiveSnapshot(), InvalidSnapshot,
-									shard_piece_receiver(shape, piece, kind), copyParamList(params), staged, 0);
+									shard_piece_receiver(shape, piece, kind, NULL), copyParamList(params), staged, 0);
 	ExecutorStart(locker->query, 0);
 	if (locking->numbers_rows)
 		shard_number_locked_rows(locker->query);

@@ -120,11 +120,12 @@ typedef struct Request
 typedef struct Receiver
 {
 	DestReceiver functions;
-	Request    *request;
+	char		shape[SHAPE_LENGTH + 1];
 	int			piece;
 	char		kind;			/* of its chunks.  0: this shard keeps the rows. */
 	RowCoder   *coder;
-	FmgrInfo   *outputs;		/* SPLIT_FINAL */
+	bytea	   *formats;		/* these two are only for the kind F */
+	FmgrInfo   *outputs;
 	MemoryContext row_memory;
 	StringInfoData chunk;
 	uint32		rows;
@@ -378,9 +379,8 @@ check_rights(Node *node, void *context)
  */
 
 static bool
-is_binary(Request *request, int column)
+is_binary(bytea *formats, int column)
 {
-	bytea	   *formats = DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value);
 	int			count = VARSIZE_ANY_EXHDR(formats);
 
 	return count > 0 && VARDATA_ANY(formats)[count == 1 ? 0 : column] == 1;
@@ -394,19 +394,19 @@ end_message(StringInfo messages, int start)
 	memcpy(messages->data + start + 1, &length, sizeof(length));
 }
 
-/* Drivers look up the ids of tables at home. */
-static void
-describe_final_rows(Request *request, PlannedStmt *plan)
+/* Sends the value T.  Drivers look up the ids of tables at home. */
+void
+shard_describe_final_rows(PlannedStmt *plan, bytea *formats)
 {
-	int			formats = VARSIZE_ANY_EXHDR(DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
+	int			given = VARSIZE_ANY_EXHDR(formats);
 	int			count = ExecCleanTargetListLength(plan->planTree->targetlist);
 	int			column = 0;
 	StringInfoData message;
 
-	if (formats > 1 && formats != count)
+	if (given > 1 && given != count)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROTOCOL_VIOLATION),
-				 errmsg("bind message has %d result formats but query has %d columns", formats, count)));
+				 errmsg("bind message has %d result formats but query has %d columns", given, count)));
 	initStringInfo(&message);
 	pq_sendbyte(&message, PqMsg_RowDescription);
 	pq_sendint32(&message, 0);
@@ -424,7 +424,7 @@ describe_final_rows(Request *request, PlannedStmt *plan)
 		pq_sendint32(&message, type);
 		pq_sendint16(&message, get_typlen(type));
 		pq_sendint32(&message, modifier);
-		pq_sendint16(&message, is_binary(request, column++));
+		pq_sendint16(&message, is_binary(formats, column++));
 	}
 	end_message(&message, 0);
 	send_value('T', &message, NULL);
@@ -444,7 +444,7 @@ write_final_row(Receiver *receiver, TupleTableSlot *row)
 	{
 		if (row->tts_isnull[i])
 			pq_sendint32(chunk, -1);
-		else if (is_binary(receiver->request, i))
+		else if (is_binary(receiver->formats, i))
 		{
 			bytea	   *bytes = SendFunctionCall(&receiver->outputs[i], row->tts_values[i]);
 
@@ -472,7 +472,7 @@ send_chunk(DestReceiver *self)
 	initStringInfo(&head);
 	if (receiver->outputs == NULL)
 	{
-		pq_sendbytes(&head, receiver->request->split.shape, SHAPE_LENGTH);
+		pq_sendbytes(&head, receiver->shape, SHAPE_LENGTH);
 		pq_sendint32(&head, receiver->piece);
 	}
 	pq_sendint32(&head, receiver->rows);
@@ -492,7 +492,7 @@ begin_rows(DestReceiver *self, int operation, TupleDesc columns)
 		return;
 	receiver->row_memory = AllocSetContextCreate(CurrentMemoryContext, "quorate row", ALLOCSET_DEFAULT_SIZES);
 	initStringInfo(&receiver->chunk);
-	if (receiver->request->split.kind != SPLIT_FINAL)
+	if (receiver->kind != 'F')
 	{
 		receiver->coder = receiver->kind == 0 ? NULL : shard_row_coder(columns, true);
 		return;
@@ -503,7 +503,7 @@ begin_rows(DestReceiver *self, int operation, TupleDesc columns)
 		Oid			function;
 		bool		is_varlena;
 
-		(is_binary(receiver->request, i) ? getTypeBinaryOutputInfo : getTypeOutputInfo)
+		(is_binary(receiver->formats, i) ? getTypeBinaryOutputInfo : getTypeOutputInfo)
 			(TupleDescAttr(columns, i)->atttypid, &function, &is_varlena);
 		fmgr_info(function, &receiver->outputs[i]);
 	}
@@ -532,15 +532,17 @@ receive_row(TupleTableSlot *row, DestReceiver *self)
 	return true;
 }
 
-/* For staged rows that are made after the request for pieces has ended */
+/*
+ * Returns a receiver that sends a piece's rows as values of this kind, or stages them here if the kind is 0.
+ * It lasts as long as the current memory context.  "formats" is NULL unless the kind is F.
+ */
 DestReceiver *
-shard_piece_receiver(const char *shape, int piece, char kind)
+shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats)
 {
 	Receiver   *receiver = palloc_object(Receiver);
 
-	*receiver = (Receiver) {{receive_row, begin_rows, send_chunk, NULL, DestNone}, palloc0_object(Request), piece, kind};
-	receiver->request->split.kind = SPLIT_STAGED;
-	strlcpy(receiver->request->split.shape, shape, SHAPE_LENGTH + 1);
+	*receiver = (Receiver) {{receive_row, begin_rows, send_chunk, NULL, DestNone},.piece = piece,.kind = kind,.formats = formats};
+	strlcpy(receiver->shape, shape, SHAPE_LENGTH + 1);
 	return &receiver->functions;
 }
 
@@ -579,8 +581,8 @@ run_to_end(void *query)
 static void
 run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 {
-	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, kind};
-	QueryDesc  *query = start_piece(request, plan, &receiver.functions, 0);
+	bytea	   *formats = kind == 'F' ? DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value) : NULL;
+	QueryDesc  *query = start_piece(request, plan, shard_piece_receiver(request->split.shape, piece, kind, formats), 0);
 
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
@@ -659,7 +661,7 @@ tell_outcome(Request *request, const char *outcome)
 	initStringInfo(&text);
 	appendStringInfo(&text, "%s " INT64_FORMAT " %s %d %d %d", outcome, request->clock, request->split.shape, request->split.rounds,
 					 shard_repeats_for_part(), request->is_wide);
-	send_value('H', &text, NULL);
+	shard_send_value('H', &text);
 }
 
 /* One for each piece.  NULL: it is of another round, or nothing to this shard. */
@@ -849,7 +851,7 @@ run_request(Request *request)
 	}
 	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");
 	if (split->kind == SPLIT_FINAL && gathers)
-		describe_final_rows(request, linitial(plans));
+		shard_describe_final_rows(linitial(plans), DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
 	if (split->kind == SPLIT_STAGED && request->round == 0)
 		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
 	if (early != NIL)
