@@ -4,6 +4,7 @@
  *	  Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *
  *	pieces.c		Run a statement's pieces for a gateway.
+ *	output.c		Send the rows of a piece to the gateway.
  *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT.
  *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
@@ -61,10 +62,12 @@ extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
 extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order));
+extern Asker shard_read_asker(Datum settings, bool is_own);
+
+/* output.c */
 extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats);
 extern void shard_describe_final_rows(PlannedStmt *plan, bytea *formats);
-extern Asker shard_read_asker(Datum settings, bool is_own);
 
 /* locks.c */
 extern void shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
