@@ -14,7 +14,6 @@
  *	promises.c		Check declared code that runs here without a proof.
  *	policies.c		Find the key to which row-level security confines a statement, and check that it stays here.
  *	tries.c			Run a client's write only if its rows are on this shard.
- *	scans.c			Step in between a scan and its caller.
  *
  *-------------------------------------------------------------------------
  */
@@ -157,11 +156,5 @@ extern bool shard_parse_key(Pin *pin, Datum *value);
 extern List *shard_scan_conditions(Plan *plan);
 extern AttrNumber shard_scanned_column(ScanState *scan, Node *expression);
 extern PlanLimit shard_limit_of_scan(ScanState *scan, Bitmapset *joined);
-
-/* scans.c */
-
-/* It gets each row, and an empty one at the end of the scan.  It returns false if it needs no further ones. */
-typedef bool (*RowCheck) (void *argument, TupleTableSlot *row);
-extern void shard_check_rows(PlanState *scan, RowCheck check, void *argument);
 
 #endif							/* QUORATE_SHARDING_LOCALITY_H */

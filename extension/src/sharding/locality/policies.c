@@ -60,6 +60,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_policy_key);
 PG_FUNCTION_INFO_V1(quorate_sql_is_local_policy);
@@ -245,12 +246,15 @@ check_premises(Watch *watch)
 	ResetExprContext(watch->context);
 }
 
-static bool
-check_at_end(void *watch, TupleTableSlot *row)
+static TupleTableSlot *
+check_at_end(PlanState *scan)
 {
+	NodeWrapper *wrapper = shard_wrapper_of(scan, check_at_end);
+	TupleTableSlot *row = wrapper->inner(scan);
+
 	if (TupIsNull(row))
-		check_premises(watch);
-	return true;
+		check_premises(wrapper->argument);
+	return row;
 }
 
 /* An Append may leave out all of its scans, if it prunes partitions by the key. */
@@ -262,7 +266,7 @@ watch_scans(PlanState *node, Watch *watch)
 		IsA(node, TidScanState) || IsA(node, TidRangeScanState) || IsA(node, CustomScanState);
 
 	if (is_scan)
-		shard_check_rows(node, check_at_end, watch);
+		shard_wrap_node(node, check_at_end, watch);
 	return planstate_tree_walker(node, watch_scans, watch);
 }
 

@@ -344,10 +344,12 @@ has_other_key(Watch *watch)
  * Watching
  */
 
-static bool
-check_row(void *argument, TupleTableSlot *row)
+static TupleTableSlot *
+check_row(PlanState *scan)
 {
-	Watch	   *watch = argument;
+	NodeWrapper *wrapper = shard_wrapper_of(scan, check_row);
+	TupleTableSlot *row = wrapper->inner(scan);
+	Watch	   *watch = wrapper->argument;
 	ExprContext *context = watch->scan->ps.ps_ExprContext;
 	Oid			table = RelationGetRelid(watch->scan->ss_currentRelation);
 	MemoryContext old = MemoryContextSwitchTo(context->ecxt_per_tuple_memory);
@@ -360,7 +362,9 @@ check_row(void *argument, TupleTableSlot *row)
 		refuse_helper(table, "Declared code has called it, and it has found a row of another key than its caller's.");
 	MemoryContextSwitchTo(old);
 	watch->has_begun = true;
-	return watch->ids != NULL || !bms_is_empty(watch->scan->ps.plan->extParam);
+	if (watch->ids == NULL && bms_is_empty(scan->plan->extParam))
+		ExecSetExecProcNode(scan, wrapper->inner);
+	return row;
 }
 
 static void
@@ -383,7 +387,7 @@ watch_scan(ScanState *scan, Node *conditions, Bitmapset *joined)
 	else
 		watch.ids = NULL;
 	if (watch.keys != NULL || watch.ids != NULL)
-		shard_check_rows(&scan->ps, check_row, memcpy(palloc_object(Watch), &watch, sizeof(watch)));
+		shard_wrap_node(&scan->ps, check_row, memcpy(palloc_object(Watch), &watch, sizeof(watch)));
 }
 
 static bool

@@ -75,15 +75,10 @@ static struct
 typedef struct Routing
 {
 	ModifyTableState *write;
-	ExecProcNodeMtd next_row;
 	TupleTableSlot *last;		/* the row that it has given last */
 	int			seen;			/* how many of the opened partitions we have looked at */
 	HTAB	   *rows;			/* NULL until one of them has a link whose check is put off */
-	MemoryContextCallback ends;
-	dlist_node	link;
 } Routing;
-
-static dlist_head routings = DLIST_STATIC_INIT(routings);
 
 static Looseness
 told_so_far(void)
@@ -317,16 +312,10 @@ static TupleTableSlot *
 next_routed_row(PlanState *plan)
 {
 	List	   *opened = plan->state->es_tuple_routing_result_relations;
-	Routing    *routing = NULL;
+	NodeWrapper *wrapper = shard_wrapper_of(plan, next_routed_row);
+	Routing    *routing = wrapper->argument;
 	TupleTableSlot *row;
-	dlist_iter	each;
 
-	dlist_foreach(each, &routings)
-	{
-		routing = dlist_container(Routing, link, each.cur);
-		if (outerPlanState(routing->write) == plan)
-			break;
-	}
 	for (; routing->rows == NULL && routing->seen < list_length(opened); routing->seen++)
 	{
 		if (put_off_links(((ResultRelInfo *) list_nth(opened, routing->seen))->ri_RelationDesc) != NIL)
@@ -334,16 +323,10 @@ next_routed_row(PlanState *plan)
 	}
 	if (routing->rows != NULL && !has_told_all())
 		shard_remember_written_row(routing->rows, routing->write, routing->last, 0);
-	row = routing->last = routing->next_row(plan);
+	row = routing->last = wrapper->inner(plan);
 	if (TupIsNull(row) && routing->rows != NULL)
 		shard_look_at_written_rows(routing->rows);
 	return row;
-}
-
-static void
-forget_routing(void *routing)
-{
-	dlist_delete(&((Routing *) routing)->link);
 }
 
 static void
@@ -357,10 +340,8 @@ watch_routed_rows(PlanState *plan)
 		shard_rows_of(RelationGetRelid(table)).kind != ROWS_SHARDED || has_told_all())
 		return;
 	routing = MemoryContextAlloc(plan->state->es_query_cxt, sizeof(Routing));
-	*routing = (Routing) {write, outerPlanState(write)->ExecProcNodeReal,.ends = {forget_routing, routing}};
-	dlist_push_head(&routings, &routing->link);
-	MemoryContextRegisterResetCallback(plan->state->es_query_cxt, &routing->ends);
-	ExecSetExecProcNode(outerPlanState(write), next_routed_row);
+	*routing = (Routing) {write};
+	shard_wrap_node(outerPlanState(write), next_routed_row, routing);
 }
 
 /*

@@ -33,7 +33,6 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
-#include "lib/ilist.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
@@ -53,6 +52,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/session/session.h"
+#include "sharding/state/state.h"
 
 struct EarlyRows
 {
@@ -64,17 +64,11 @@ struct EarlyRows
 };
 
 /* In the memory of its query */
-typedef struct WatchedScan
+typedef struct Watch
 {
-	dlist_node	link;
-	PlanState  *scan;
-	ExecProcNodeMtd next_row;
 	ScanCheck	check;
 	void	   *argument;
-	MemoryContextCallback at_end;
-} WatchedScan;
-
-static dlist_head watched_scans = DLIST_STATIC_INIT(watched_scans);
+} Watch;
 
 /*
  * What a query can see, and what it can change
@@ -502,62 +496,43 @@ static TupleTableSlot *first_row(PlanState *scan);
 
 /* ExecReScan() shuts the scan's expression context down, which is how we learn that it begins again. */
 static void
-await_beginning(Datum watched)
+await_beginning(Datum scan)
 {
-	ExecSetExecProcNode(((WatchedScan *) DatumGetPointer(watched))->scan, first_row);
+	ExecSetExecProcNode((PlanState *) DatumGetPointer(scan), first_row);
 }
 
 static TupleTableSlot *
 first_row(PlanState *scan)
 {
-	dlist_iter	each;
+	NodeWrapper *wrapper = shard_wrapper_of(scan, first_row);
+	Watch	   *watch = wrapper->argument;
+	TupleTableSlot *row;
 
-	dlist_foreach(each, &watched_scans)
-	{
-		WatchedScan *watched = dlist_container(WatchedScan, link, each.cur);
-		TupleTableSlot *row;
-
-		if (watched->scan != scan)
-			continue;
-		watched->check(watched->argument);
-		ExecSetExecProcNode(scan, watched->next_row);
-		row = watched->next_row(scan);
-		RegisterExprContextCallback(scan->ps_ExprContext, await_beginning, PointerGetDatum(watched));
-		return row;
-	}
-	elog(ERROR, "a scan has lost its watch");
-}
-
-static void
-end_watch(void *watched)
-{
-	dlist_delete(&((WatchedScan *) watched)->link);
+	watch->check(watch->argument);
+	ExecSetExecProcNode(scan, wrapper->inner);
+	row = wrapper->inner(scan);
+	RegisterExprContextCallback(scan->ps_ExprContext, await_beginning, PointerGetDatum(scan));
+	return row;
 }
 
 static bool
-watch_scans(PlanState *node, WatchedScan *model)
+watch_scans(PlanState *node, Watch *watch)
 {
 	bool		is_scan = IsA(node, NamedTuplestoreScanState) || IsA(node, SeqScanState) || IsA(node, SampleScanState) ||
 		IsA(node, IndexScanState) || IsA(node, IndexOnlyScanState) || IsA(node, BitmapHeapScanState) ||
 		IsA(node, TidScanState) || IsA(node, TidRangeScanState);
 
-	/* Several nodes may have the same subplan. */
-	if (is_scan && node->ExecProcNodeReal != first_row)
-	{
-		WatchedScan *watched = MemoryContextAlloc(node->state->es_query_cxt, sizeof(WatchedScan));
-
-		*watched = (WatchedScan) {.scan = node, .next_row = node->ExecProcNodeReal, .check = model->check,
-		.argument = model->argument, .at_end = {end_watch, watched}};
-		dlist_push_head(&watched_scans, &watched->link);
-		MemoryContextRegisterResetCallback(node->state->es_query_cxt, &watched->at_end);
-		ExecSetExecProcNode(node, first_row);
-	}
-	return planstate_tree_walker(node, watch_scans, model);
+	if (is_scan)
+		shard_wrap_node(node, first_row, watch);
+	return planstate_tree_walker(node, watch_scans, watch);
 }
 
 /* Has "check" called whenever a scan of this started query begins, or begins again. */
 void
 shard_watch_scans(QueryDesc *query, ScanCheck check, void *argument)
 {
-	(void) watch_scans(query->planstate, &(WatchedScan) {.check = check, .argument = argument});
+	Watch	   *watch = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(Watch));
+
+	*watch = (Watch) {check, argument};
+	(void) watch_scans(query->planstate, watch);
 }

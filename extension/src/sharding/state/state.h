@@ -13,6 +13,7 @@
  *
  *	lifetimes.c	Variables that end with the transaction, or belong to the running statement.
  *	overrides.c	Give a variable another value while one of PostgreSQL's hooks runs.
+ *	wrappers.c	Step in between a node of a running plan and its caller.
  *	statement.c	What the running statement is.
  *	setting_values.c	The values of the settings that several features read.
  *
@@ -24,6 +25,7 @@
 #include "quorate.h"
 
 #include "executor/execdesc.h"
+#include "lib/ilist.h"
 #include "nodes/pg_list.h"
 #include "utils/portal.h"
 
@@ -123,6 +125,20 @@ extern void shard_save_variable(void *variable, size_t size);
 extern void shard_restore_variable(void *variable);
 extern int	shard_count_overrides(void);
 extern void shard_undo_overrides(int remaining);
+
+/* wrappers.c */
+typedef struct NodeWrapper
+{
+	PlanState  *node;
+	ExecProcNodeMtd outer;
+	ExecProcNodeMtd inner;		/* gives the node's next row */
+	void	   *argument;
+	dlist_node	link;
+	MemoryContextCallback at_end;
+} NodeWrapper;
+
+extern void shard_wrap_node(PlanState *node, ExecProcNodeMtd outer, void *argument);
+extern NodeWrapper *shard_wrapper_of(PlanState *node, ExecProcNodeMtd outer);
 
 /* statement.c */
 #define MAX_WRITTEN_TABLES	8

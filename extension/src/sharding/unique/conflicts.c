@@ -40,6 +40,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/placement/placement.h"
 #include "sharding/relays/relays.h"
+#include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
 /* A table or partition that the plan inserts into */
@@ -57,13 +58,8 @@ typedef struct Target
 typedef struct Source
 {
 	ModifyTableState *insert;
-	ExecProcNodeMtd next_row;
 	List	   *seen;			/* of ResultRelInfo */
-	MemoryContextCallback ends;
-	dlist_node	link;
 } Source;
-
-static dlist_head sources = DLIST_STATIC_INIT(sources);
 
 static bool
 skips(ModifyTableState *insert)
@@ -241,39 +237,25 @@ add_trigger(ModifyTableState *insert, ResultRelInfo *table)
 static TupleTableSlot *
 next_row(PlanState *plan)
 {
-	dlist_iter	each;
+	NodeWrapper *wrapper = shard_wrapper_of(plan, next_row);
+	Source	   *source = wrapper->argument;
+	ModifyTableState *insert = source->insert;
+	TupleTableSlot *row = wrapper->inner(plan);
+	ResultRelInfo *partition;
 
-	dlist_foreach(each, &sources)
-	{
-		Source	   *source = dlist_container(Source, link, each.cur);
-		ModifyTableState *insert = source->insert;
-		TupleTableSlot *row;
-		ResultRelInfo *partition;
-
-		if (outerPlanState(insert) != plan)
-			continue;
-		row = source->next_row(plan);
-		if (TupIsNull(row))
-			return row;
-		partition = ExecFindPartition(insert, insert->rootResultRelInfo, insert->mt_partition_tuple_routing, row, plan->state);
-		if (!list_member_ptr(source->seen, partition))
-		{
-			MemoryContext old = MemoryContextSwitchTo(plan->state->es_query_cxt);
-
-			source->seen = lappend(source->seen, partition);
-			MemoryContextSwitchTo(old);
-			shard_watch_parents(plan->state, list_make1(partition));
-			add_trigger(insert, partition);
-		}
+	if (TupIsNull(row))
 		return row;
-	}
-	elog(ERROR, "the rows of an INSERT have no source");
-}
+	partition = ExecFindPartition(insert, insert->rootResultRelInfo, insert->mt_partition_tuple_routing, row, plan->state);
+	if (!list_member_ptr(source->seen, partition))
+	{
+		MemoryContext old = MemoryContextSwitchTo(plan->state->es_query_cxt);
 
-static void
-forget_source(void *source)
-{
-	dlist_delete(&((Source *) source)->link);
+		source->seen = lappend(source->seen, partition);
+		MemoryContextSwitchTo(old);
+		shard_watch_parents(plan->state, list_make1(partition));
+		add_trigger(insert, partition);
+	}
+	return row;
 }
 
 static void
@@ -292,11 +274,7 @@ watch_insert(PlanState *plan)
 	}
 	source = MemoryContextAllocZero(plan->state->es_query_cxt, sizeof(Source));
 	source->insert = insert;
-	source->next_row = outerPlanState(insert)->ExecProcNodeReal;
-	source->ends = (MemoryContextCallback) {forget_source, source};
-	dlist_push_head(&sources, &source->link);
-	MemoryContextRegisterResetCallback(plan->state->es_query_cxt, &source->ends);
-	ExecSetExecProcNode(outerPlanState(insert), next_row);
+	shard_wrap_node(outerPlanState(insert), next_row, source);
 }
 
 /* When the executor has started */
