@@ -138,17 +138,12 @@ plan_on_shard(Query *query, const char *text, int options, ParamListInfo params)
 
 	plan = next_planner(query, text, options, params);
 
-	/* The texts are looked for at the end of the range table. */
-	if (premises != NULL)
-		plan->rtable = lappend(plan->rtable, premises);
-	if (for_gathering != NULL)
-		plan->rtable = lappend(plan->rtable, for_gathering);
+	shard_attach_note(plan, premises);
+	shard_attach_note(plan, for_gathering);
+	shard_attach_note(plan, for_forwarding);
+	shard_attach_note(plan, for_choice);
 	if (will_gather)
 		shard_expect_gathering(plan);
-	if (for_forwarding != NULL)
-		plan->rtable = lappend(plan->rtable, for_forwarding);
-	if (for_choice != NULL)
-		shard_attach_notes(plan, for_choice);
 	return plan;
 }
 

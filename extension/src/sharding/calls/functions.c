@@ -76,7 +76,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 #define TRIES_WITH_PLANS	2
 #define SHARING_QUERY	"SELECT"
 
-/* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
+/* The plan's note that has the text.  If the query has money, its column is "lc_monetary". */
 #define TEXT_ENTRY		"quorate: its text"
 
 /* A query for the other shards */
@@ -159,8 +159,8 @@ shard_text_for_gathering(Query *query, const char *text, ParamListInfo params)
 		{
 			int			level = shard_write_exactly();
 
-			entry = shard_unused_entry();
-			entry->eref = makeAlias(TEXT_ENTRY, shard_sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL);
+			entry = shard_new_note(TEXT_ENTRY);
+			entry->eref->colnames = shard_sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL;
 			entry->enrname = pg_get_querydef(copy, false);
 			AtEOXact_GUC(true, level);
 		}
@@ -178,10 +178,9 @@ shard_note_planning(void)
 static const char *
 text_in(PlannedStmt *plan)
 {
-	RangeTblEntry *entry = plan->rtable != NIL ? llast(plan->rtable) : NULL;
+	RangeTblEntry *note = shard_note_in(plan, TEXT_ENTRY);
 
-	return entry != NULL && entry->rtekind == RTE_RESULT && strcmp(entry->eref->aliasname, TEXT_ENTRY) == 0 ?
-		entry->enrname : NULL;
+	return note != NULL ? note->enrname : NULL;
 }
 
 /*
@@ -684,7 +683,7 @@ shard_start_if_gathered(QueryDesc *query, int eflags, StartPlan start)
 {
 	if (shard_is_proven_local(query) || !shard_would_gather(query, eflags))
 		return false;
-	require_same_money(llast_node(RangeTblEntry, query->plannedstmt->rtable)->eref->colnames);
+	require_same_money(shard_note_in(query->plannedstmt, TEXT_ENTRY)->eref->colnames);
 	(void) gather(query, eflags, start, text_in(query->plannedstmt), false);
 	return true;
 }

@@ -122,9 +122,8 @@ writes(Query *query)
 static RangeTblEntry *
 make_notes(Query *source)
 {
-	RangeTblEntry *notes = shard_unused_entry();
+	RangeTblEntry *notes = shard_new_note(NOTES_ENTRY);
 
-	notes->eref = makeAlias(NOTES_ENTRY, NIL);
 	notes->subquery = source;
 	return notes;
 }
@@ -233,27 +232,13 @@ shard_notes_for_choice(Query *query, const char *text)
 	return notes;
 }
 
-/* Stores those notes in the finished plan.  Other files look for their entries at the very end. */
-void
-shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes)
-{
-	int			position = list_length(plan->rtable);
-
-	while (position > 0 && rt_fetch(position, plan->rtable)->rtekind == RTE_RESULT && rt_fetch(position, plan->rtable)->enrname != NULL)
-		position--;
-	plan->rtable = list_insert_nth(plan->rtable, position, notes);
-}
-
 /* If calls were switched off between parse analysis and planning, the plan has an entry without pins. */
 static RangeTblEntry *
 notes_of(PlannedStmt *plan)
 {
-	for (int number = list_length(plan->rtable); number > 0 && rt_fetch(number, plan->rtable)->rtekind == RTE_RESULT; number--)
-	{
-		if (is_notes(rt_fetch(number, plan->rtable)) && rt_fetch(number, plan->rtable)->coltypmods != NIL)
-			return rt_fetch(number, plan->rtable);
-	}
-	return NULL;
+	RangeTblEntry *notes = shard_note_in(plan, NOTES_ENTRY);
+
+	return notes != NULL && notes->coltypmods != NIL ? notes : NULL;
 }
 
 /* Reads what the planner has noted.  The plan may have got further tables, from a function that was inlined. */

@@ -30,7 +30,6 @@ typedef struct Choice
 
 extern void shard_keep_unrewritten(Query *query, const char *text);
 extern RangeTblEntry *shard_notes_for_choice(Query *query, const char *text);
-extern void shard_attach_notes(PlannedStmt *plan, RangeTblEntry *notes);
 extern Choice shard_choose_place(QueryDesc *query, int eflags, StartPlan start, uint64 wanted);
 extern void shard_watch_choice(QueryDesc *query, Choice choice);
 extern void shard_forget_postponed_call(void);

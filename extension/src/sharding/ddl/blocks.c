@@ -50,7 +50,7 @@
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
-/* The entry that has a write's text, at the end of its plan's range table */
+/* The plan's note that has a write's text */
 #define TEXT_ENTRY		"quorate: to forward"
 
 static bool is_ordered = false;
@@ -361,8 +361,7 @@ shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params
 
 	if (text == NULL)
 		return NULL;
-	entry = shard_unused_entry();
-	entry->eref = makeAlias(TEXT_ENTRY, NIL);
+	entry = shard_new_note(TEXT_ENTRY);
 	entry->enrname = text;
 	return entry;
 }
@@ -370,10 +369,9 @@ shard_text_for_forwarding(Query *query, const char *source, ParamListInfo params
 static const char *
 text_in(PlannedStmt *plan)
 {
-	RangeTblEntry *entry = plan->rtable != NIL ? llast(plan->rtable) : NULL;
+	RangeTblEntry *note = shard_note_in(plan, TEXT_ENTRY);
 
-	return entry != NULL && entry->rtekind == RTE_RESULT && strcmp(entry->eref->aliasname, TEXT_ENTRY) == 0 ?
-		entry->enrname : NULL;
+	return note != NULL ? note->enrname : NULL;
 }
 
 /* Each shard cascades by itself, in queries that fire no triggers. */

@@ -274,21 +274,19 @@ watch_scans(PlanState *node, Watch *watch)
 void
 shard_watch_policies(QueryDesc *query)
 {
-	has_read_table |= query->plannedstmt->permInfos != NIL;
-	foreach_node(RangeTblEntry, entry, query->plannedstmt->rtable)
-	{
-		MemoryContext old;
-		Watch	   *watch;
+	RangeTblEntry *note = shard_note_in(query->plannedstmt, PREMISES_ENTRY);
+	MemoryContext old;
+	Watch	   *watch;
 
-		if (entry->rtekind != RTE_RESULT || entry->values_lists == NIL || strcmp(entry->eref->aliasname, PREMISES_ENTRY) != 0)
-			continue;
-		old = MemoryContextSwitchTo(query->estate->es_query_cxt);
-		watch = palloc_object(Watch);
-		*watch = (Watch) {entry->values_lists, prepare_premises(entry->values_lists, query->estate), CreateExprContext(query->estate)};
-		(void) watch_scans(query->planstate, watch);
-		MemoryContextSwitchTo(old);
-		check_premises(watch);
-	}
+	has_read_table |= query->plannedstmt->permInfos != NIL;
+	if (note == NULL || note->values_lists == NIL)
+		return;
+	old = MemoryContextSwitchTo(query->estate->es_query_cxt);
+	watch = palloc_object(Watch);
+	*watch = (Watch) {note->values_lists, prepare_premises(note->values_lists, query->estate), CreateExprContext(query->estate)};
+	(void) watch_scans(query->planstate, watch);
+	MemoryContextSwitchTo(old);
+	check_premises(watch);
 }
 
 /*
@@ -349,8 +347,7 @@ shard_premises_of_route(Query *query, const char *text)
 		refuse_route();
 	if (premises == NIL)
 		return NULL;
-	entry = shard_unused_entry();
-	entry->eref = makeAlias(PREMISES_ENTRY, NIL);
+	entry = shard_new_note(PREMISES_ENTRY);
 	entry->values_lists = premises;
 	return entry;
 }

@@ -13,6 +13,7 @@
  *	operators.c			Keep a query's operators when it is turned into text.
  *	substitutes.c		Redirect the calls of functions that would answer for one shard alone.
  *	versions.c			Refuse the uses of xmin and of snapshots that mix the counters of shards.
+ *	notes.c				Keep what the planner hook has found out with the plan.
  *	ids.c				Refuse oid values that identify objects, because those differ between shards.
  *
  * docs/internals/decisions/0019-every-shard-splits.md has the whole way of a statement.
@@ -25,6 +26,7 @@
 #include "quorate.h"
 
 #include "nodes/parsenodes.h"
+#include "nodes/plannodes.h"
 
 #include "sharding/catalog/catalog.h"
 
@@ -159,6 +161,11 @@ extern Var *shard_staged_column(Piece *piece, int relation, TargetEntry *target)
 extern FromExpr *shard_from_one(int relation);
 extern RangeTblEntry *shard_unused_entry(void);
 pg_noreturn extern void shard_cannot_split(const char *what, const char *hint);
+
+/* notes.c */
+extern RangeTblEntry *shard_new_note(const char *name);
+extern void shard_attach_note(PlannedStmt *plan, RangeTblEntry *note);
+extern RangeTblEntry *shard_note_in(PlannedStmt *plan, const char *name);
 
 /* rounds.c */
 extern void shard_inline_ctes(Query *query);
