@@ -126,7 +126,7 @@ plan_on_shard(Query *query, const char *text, int options, ParamListInfo params)
 	{
 		shard_check_ids(query);
 		for_gathering = shard_text_for_gathering(query, text, params);
-		will_gather = !shard_in_own_code && shard_calls_gathering_function((Node *) query, NULL);
+		will_gather = !shard_in_own_code && shard_calls_gathering_function(query);
 		shard_note_planning();
 	}
 

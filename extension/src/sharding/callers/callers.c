@@ -150,18 +150,6 @@ typedef struct PolicySearch
 	Oid			found;			/* a single table */
 } PolicySearch;
 
-/* A policy for another role or command is not in the plan, and its tables aren't locked. */
-static bool
-is_in_plan(PlannedStmt *plan, Oid relation)
-{
-	foreach_node(RTEPermissionInfo, table, plan->permInfos)
-	{
-		if (table->relid == relation)
-			return true;
-	}
-	return false;
-}
-
 static bool
 finds_single_table(Node *node, PolicySearch *search)
 {
@@ -175,7 +163,8 @@ finds_single_table(Node *node, PolicySearch *search)
 		return query_tree_walker((Query *) node, finds_single_table, search, QTW_EXAMINE_RTES_BEFORE);
 	if (!IsA(node, RangeTblEntry))
 		return expression_tree_walker(node, finds_single_table, search);
-	if (entry->rtekind != RTE_RELATION || !is_in_plan(search->plan, entry->relid))
+	/* A policy for another role or command is not in the plan, and its tables aren't locked. */
+	if (entry->rtekind != RTE_RELATION || !shard_plan_uses(search->plan, entry->relid))
 		return false;
 	if (entry->relkind != RELKIND_VIEW)
 	{

@@ -33,6 +33,7 @@
 #include "catalog/pg_constraint.h"
 #include "common/relpath.h"
 #include "executor/execdesc.h"
+#include "nodes/nodeFuncs.h"
 #include "nodes/parsenodes.h"
 #include "nodes/pg_list.h"
 
@@ -111,6 +112,7 @@ extern bool shard_refresh(void);
 extern void shard_require_shard(void);
 extern uint64 shard_map_invalidations(void);
 extern Rows shard_rows_of(Oid relation);
+extern bool shard_may_have_rows_away(Oid table);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_held(Oid relation);
@@ -240,6 +242,7 @@ extern List *shard_referrers_of(Relation parent);
 
 /* queries.c */
 extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
+extern bool shard_plan_uses(PlannedStmt *plan, Oid relation);
 extern bool shard_is_written(RTEPermissionInfo *table);
 extern bool shard_locks_copies(PlannedStmt *plan);
 extern RTEPermissionInfo *shard_excluded_of(PlannedStmt *plan);
@@ -247,6 +250,7 @@ extern bool shard_takes_advisory_lock(Oid function);
 extern bool shard_function_varies(Oid function);
 extern Node *shard_without_casts(Node *node);
 extern bool shard_is_object_id(Oid type);
+extern bool shard_calls_function(Query *query, check_function_callback is_wanted, void *context);
 
 /* refusals.c */
 extern int	shard_note_refusal(void);

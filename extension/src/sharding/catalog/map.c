@@ -748,3 +748,12 @@ quorate_sql_kept_since(PG_FUNCTION_ARGS)
 {
 	PG_RETURN_INT64(shard_kept_since());
 }
+
+/* Can another shard than home have rows of the table that home lacks? */
+bool
+shard_may_have_rows_away(Oid table)
+{
+	Rows		rows = shard_rows_of(table);
+
+	return rows.kind == ROWS_SHARDED || (rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+}

@@ -47,6 +47,17 @@ shard_locks_copies(PlannedStmt *plan)
 	return false;
 }
 
+bool
+shard_plan_uses(PlannedStmt *plan, Oid relation)
+{
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if (table->relid == relation)
+			return true;
+	}
+	return false;
+}
+
 /* FOR UPDATE doesn't count as a write, because it sets no column. */
 bool
 shard_is_written(RTEPermissionInfo *table)
@@ -161,4 +172,27 @@ shard_is_object_id(Oid type)
 	return type == OIDOID || type == REGCLASSOID || type == REGPROCOID || type == REGPROCEDUREOID ||
 		type == REGOPEROID || type == REGOPERATOROID || type == REGNAMESPACEOID || type == REGROLEOID ||
 		type == REGCOLLATIONOID;
+}
+
+typedef struct FunctionSearch
+{
+	check_function_callback is_wanted;
+	void	   *context;
+} FunctionSearch;
+
+static bool
+find_function(Node *node, FunctionSearch *search)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, find_function, search, 0);
+	return check_functions_in_node(node, search->is_wanted, search->context) || expression_tree_walker(node, find_function, search);
+}
+
+/* Does the query or one of its subqueries call such a function?  Those of operators, casts and policies count, too. */
+bool
+shard_calls_function(Query *query, check_function_callback is_wanted, void *context)
+{
+	return find_function((Node *) query, &(FunctionSearch) {is_wanted, context});
 }

@@ -228,7 +228,7 @@ shard_notes_for_choice(Query *query, const char *text)
 	notes->coltypes = found.tables;
 	notes->coltypmods = list_concat(list_make4_int(found.pins.reads, found.pins.inserts_unpinned, found.pins.computes_keys, found.pins.has_hidden_values),
 									list_make3_int(found.joins_written_rows, found.needs_rows_to_stay,
-												   found.values != NIL && shard_may_change_context((Node *) query, NULL)));
+												   found.values != NIL && shard_may_change_context(query)));
 	return notes;
 }
 

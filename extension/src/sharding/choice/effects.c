@@ -24,6 +24,7 @@
 #include "utils/rel.h"
 
 #include "sharding/calls/calls.h"
+#include "sharding/catalog/catalog.h"
 #include "sharding/choice/choice.h"
 
 /* PostgreSQL's own volatile functions, such as random(), leave nothing that matters here, except for locks and notifications. */
@@ -33,16 +34,6 @@ may_have_effect(Oid function, void *context)
 	return func_volatile(function) == PROVOLATILE_VOLATILE &&
 		(get_func_namespace(function) != PG_CATALOG_NAMESPACE || strstr(get_func_name(function), "advisory") != NULL ||
 		 strcmp(get_func_name(function), "pg_notify") == 0);
-}
-
-static bool
-calls_function_with_effect(Node *node, void *context)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, calls_function_with_effect, context, 0);
-	return check_functions_in_node(node, may_have_effect, context) || expression_tree_walker(node, calls_function_with_effect, context);
 }
 
 static bool
@@ -100,7 +91,7 @@ only_adds(Query *query)
 Effect
 shard_effect_of(Query *query)
 {
-	if (query->hasModifyingCTE || calls_function_with_effect((Node *) query, NULL))
+	if (query->hasModifyingCTE || shard_calls_function(query, may_have_effect, NULL))
 		return EFFECT_WRITES;
 	return query->commandType == CMD_SELECT ? EFFECT_READS : only_adds(query) ? EFFECT_ADDS : EFFECT_WRITES;
 }

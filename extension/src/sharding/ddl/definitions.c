@@ -196,14 +196,6 @@ is_concurrent(Node *node)
 		(IsA(node, DropStmt) && ((DropStmt *) node)->concurrent);
 }
 
-static bool
-may_have_rows_away(Oid table)
-{
-	Rows		rows = shard_rows_of(table);
-
-	return rows.kind == ROWS_SHARDED || (rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
-}
-
 /* While home forwards the statements of a block, it can't answer. */
 static bool
 can_reserve_values(void)
@@ -239,7 +231,7 @@ is_identity(ColumnDef *column)
 static void
 count_new_sequences(AlterTableStmt *alter, Definition *own)
 {
-	if (this_shard.is_home || !may_have_rows_away(own->altered) || !can_reserve_values())
+	if (this_shard.is_home || !shard_may_have_rows_away(own->altered) || !can_reserve_values())
 		return;
 	foreach_node(AlterTableCmd, command, alter->cmds)
 	{
@@ -274,7 +266,7 @@ check_new_values(Oid table, bool from_own_sequence)
 {
 	bool		is_copy = shard_rows_of(table).kind == ROWS_REFERENCE;
 
-	if (!(is_copy || (from_own_sequence && may_have_rows_away(table))) || shard_is_empty(table))
+	if (!(is_copy || (from_own_sequence && shard_may_have_rows_away(table))) || shard_is_empty(table))
 		return;
 	if (is_copy && shard_may_relocate())
 		shard_claim_copies(table);

@@ -495,6 +495,7 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 	PopActiveSnapshot();
 }
 
+/* A gateway doesn't see the functions of operators, casts and policies, so the shard looks for these two kinds. */
 static bool
 is_volatile_code(Oid function, void *context)
 {
@@ -511,17 +512,6 @@ is_stable_code(Oid function, void *context)
 		return false;
 	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
 	return language != ClanguageId && language != INTERNALlanguageId;
-}
-
-/* A gateway doesn't see the functions of operators, casts and policies. */
-static bool
-calls(Node *node, check_function_callback *is_wanted)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, calls, is_wanted, 0);
-	return check_functions_in_node(node, *is_wanted, NULL) || expression_tree_walker(node, calls, is_wanted);
 }
 
 /* Returns copies, because the planner changes them.  One server doesn't put off a write either. */
@@ -579,12 +569,12 @@ run_request(Request *request)
 	bool		explains = gathers && request->explains != NULL;
 	bool		in_function = !request->arguments[ARGUMENT_SETTINGS].isnull;
 	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull && !in_function;
-	bool		may_write = is_alone && calls((Node *) query, &(check_function_callback) {is_volatile_code});
+	bool		may_write = is_alone && shard_calls_function(query, is_volatile_code, NULL);
 	bool		has_formats = !request->arguments[ARGUMENT_FORMATS].isnull;
 	bool		may_stay_whole = !has_formats && !in_function && pg_str_endswith(request->text, WHOLE_MARK);
 	bool		may_ask = !in_function && shard_keeps_snapshots() && shard_gathers_in_functions &&
-		calls((Node *) query, &(check_function_callback) {is_stable_code});
-	bool		may_change_context = shard_may_change_context((Node *) query, NULL);
+		shard_calls_function(query, is_stable_code, NULL);
+	bool		may_change_context = shard_may_change_context(query);
 	List	   *early = NIL;
 	List	   *plans;
 	bool		takes_turns;
@@ -593,8 +583,8 @@ run_request(Request *request)
 	if (may_ask && (!RecoveryInProgress() || can_borrow_snapshot()))
 	{
 		request->keeping = KEEP_FIRST;
-		request->is_wide = shard_calls_gathering_function((Node *) query, NULL) &&
-			!calls((Node *) query, &(check_function_callback) {is_volatile_code});
+		request->is_wide = shard_calls_gathering_function(query) &&
+			!shard_calls_function(query, is_volatile_code, NULL);
 	}
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);

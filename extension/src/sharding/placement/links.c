@@ -597,8 +597,9 @@ shard_check_linked_rows(Oid constraint, const char *child_path, const char *pare
 	return crosses;
 }
 
-static void
-append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction function)
+/* Adds a last trigger to a table that has triggers, for this execution only.  Returns the function that it will call. */
+FmgrInfo *
+shard_append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction function)
 {
 	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
 	TriggerDesc *triggers = table->ri_TrigDesc;
@@ -614,6 +615,7 @@ append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction 
 	if (table->ri_TrigInstrument != NULL)
 		table->ri_TrigInstrument = InstrAlloc(count + 1, state->es_instrument, false);
 	MemoryContextSwitchTo(old);
+	return &table->ri_TrigFunctions[count];
 }
 
 /*
@@ -627,7 +629,7 @@ shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFu
 
 	copy.tgoid = firing->ri_TrigDesc->numtriggers + 1;
 	copy.tgdeferrable = copy.tginitdeferred = false;
-	append_trigger(state, table, copy, function);
+	(void) shard_append_trigger(state, table, copy, function);
 	if (firing != table)
-		append_trigger(state, firing, copy, function);
+		(void) shard_append_trigger(state, firing, copy, function);
 }

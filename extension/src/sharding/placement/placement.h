@@ -58,6 +58,7 @@ extern bool shard_is_parted(Relation table, Oid constraint, TupleTableSlot *row)
 extern void shard_check_loaded_link(struct Trigger *trigger);
 extern bool shard_check_link(struct TriggerData *trigger, TupleTableSlot *row, bool (*accepts) (struct TriggerData *), struct Reference *missed);
 extern bool shard_check_linked_rows(Oid constraint, const char *child_path, const char *parent_path, bool may_cross);
+extern FmgrInfo *shard_append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction function);
 extern void shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function);
 
 /* crossing.c */

@@ -63,14 +63,6 @@ typedef struct Search
 static bool has_version(Node *node, Search *search);
 
 static bool
-is_away_from_home(Oid relation)
-{
-	Rows		rows = shard_rows_of(relation);
-
-	return rows.kind == ROWS_SHARDED || (rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
-}
-
-static bool
 gives_version(Query *query, AttrNumber column, List *outer, Reach reach)
 {
 	TargetEntry *target = get_tle_by_resno(query->commandType == CMD_SELECT ? query->targetList : query->returningList, column);
@@ -94,7 +86,7 @@ column_is_version(Var *var, List *queries, Reach reach)
 	queries = list_copy_tail(queries, var->varlevelsup);
 	entry = rt_fetch(var->varno, linitial_node(Query, queries)->rtable);
 	if (entry->rtekind == RTE_RELATION)
-		return var->varattno == MinTransactionIdAttributeNumber && is_away_from_home(entry->relid);
+		return var->varattno == MinTransactionIdAttributeNumber && shard_may_have_rows_away(entry->relid);
 	if (var->varattno <= 0)
 		return false;
 	if (entry->rtekind == RTE_SUBQUERY)
@@ -563,7 +555,7 @@ with_given_versions(Node *node, Giving *giving)
 	if (node == NULL || IsA(node, Query) || ((IsA(node, OpExpr) || IsA(node, BoolExpr)) && exprType(node) == BOOLOID))
 		return node;
 	if (IsA(node, Var) && var->varattno == MinTransactionIdAttributeNumber && var->varlevelsup == 0 && !giving->is_grouped &&
-		is_away_from_home(rt_fetch(var->varno, giving->query->rtable)->relid))
+		shard_may_have_rows_away(rt_fetch(var->varno, giving->query->rtable)->relid))
 		return (Node *) makeFuncExpr(giving->function, XIDOID, list_make1(var), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
 	return expression_tree_mutator(node, with_given_versions, IsA(node, Aggref) ? &in_aggregate : giving);
 }

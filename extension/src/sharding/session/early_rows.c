@@ -82,13 +82,9 @@ may_set(Oid function, void *context)
 
 /* May this query change the context while it runs? */
 bool
-shard_may_change_context(Node *node, void *context)
+shard_may_change_context(Query *query)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, shard_may_change_context, context, 0);
-	return check_functions_in_node(node, may_set, context) || expression_tree_walker(node, shard_may_change_context, context);
+	return shard_calls_function(query, may_set, NULL);
 }
 
 static bool

@@ -101,17 +101,6 @@ searches_temporary_before(Oid table)
 	return true;
 }
 
-static bool
-uses_table(PlannedStmt *plan, Oid relation)
-{
-	foreach_node(RTEPermissionInfo, table, plan->permInfos)
-	{
-		if (table->relid == relation)
-			return true;
-	}
-	return false;
-}
-
 bool
 shard_may_miss_objects(void)
 {
@@ -322,7 +311,7 @@ shard_check_hidden_tables(const char *text, PlannedStmt *plan)
 	{
 		Oid			table = RelnameGetRelid(name);
 
-		if (OidIsValid(table) && get_rel_persistence(table) != RELPERSISTENCE_TEMP && (plan == NULL || uses_table(plan, table)) &&
+		if (OidIsValid(table) && get_rel_persistence(table) != RELPERSISTENCE_TEMP && (plan == NULL || shard_plan_uses(plan, table)) &&
 			searches_temporary_before(table) && has_bare_name(text, name))
 			ereport(ERROR, describe_refusal(name, "If the code means the permanent table, write its schema, or give the temporary table another name."));
 	}

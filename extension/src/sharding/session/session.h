@@ -133,7 +133,7 @@ extern void shard_watch_decoders(void);
 /* early_rows.c */
 typedef struct EarlyRows EarlyRows;
 typedef void (*ScanCheck) (void *argument);
-extern bool shard_may_change_context(Node *node, void *context);
+extern bool shard_may_change_context(Query *query);
 extern EarlyRows *shard_note_early_rows(List *queries);
 extern bool shard_are_rows_outdated(EarlyRows *early, ParamListInfo params);
 extern void shard_run_as_early(EarlyRows *early, void (*run) (void *), void *argument);

@@ -229,14 +229,9 @@ is_guessed_to_gather(Oid function, void *context)
 }
 
 bool
-shard_calls_gathering_function(Node *node, void *context)
+shard_calls_gathering_function(Query *query)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, shard_calls_gathering_function, NULL, 0);
-	return check_functions_in_node(node, is_guessed_to_gather, &(Caller) {CALLER_STATEMENT}) ||
-		expression_tree_walker(node, shard_calls_gathering_function, NULL);
+	return shard_calls_function(query, is_guessed_to_gather, &(Caller) {CALLER_STATEMENT});
 }
 
 static bool

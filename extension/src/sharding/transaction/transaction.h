@@ -109,7 +109,7 @@ pg_noreturn extern void shard_refuse_overtaken(void);
 extern void shard_release_kept_snapshots(void);
 
 /* callees.c */
-extern bool shard_calls_gathering_function(Node *node, void *context);
+extern bool shard_calls_gathering_function(Query *query);
 extern bool shard_has_gathering_policy(Node *node, void *context);
 
 /* copies.c */

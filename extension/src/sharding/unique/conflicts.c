@@ -211,25 +211,17 @@ add_trigger(ModifyTableState *insert, ResultRelInfo *table)
 	}
 	if (target->readers != NIL)
 	{
-		int			count = triggers->numtriggers++;
+		Trigger		trigger = {
+			.tgname = "ON CONFLICT on all shards",.tgfoid = F_UNIQUE_KEY_RECHECK,.tgenabled = TRIGGER_FIRES_ALWAYS,.tgisinternal = true,
+			.tgtype = TRIGGER_TYPE_ROW | TRIGGER_TYPE_BEFORE | TRIGGER_TYPE_INSERT,
+		};
 
 		target->insert = insert;
 		target->table = table;
 		target->row = ExecInitExtraTupleSlot(state, RelationGetDescr(table->ri_RelationDesc), &TTSOpsVirtual);
 		target->other = table_slot_create(table->ri_RelationDesc, &state->es_tupleTable);
 		triggers->trig_insert_before_row = true;
-		triggers->triggers = repalloc_array(triggers->triggers, Trigger, count + 1);
-		triggers->triggers[count] = (Trigger) {
-			.tgname = "ON CONFLICT on all shards",.tgfoid = F_UNIQUE_KEY_RECHECK,.tgenabled = TRIGGER_FIRES_ALWAYS,.tgisinternal = true,
-			.tgtype = TRIGGER_TYPE_ROW | TRIGGER_TYPE_BEFORE | TRIGGER_TYPE_INSERT,
-		};
-		table->ri_TrigFunctions = repalloc_array(table->ri_TrigFunctions, FmgrInfo, count + 1);
-		table->ri_TrigFunctions[count] = (FmgrInfo) {
-			.fn_addr = before_insert,.fn_oid = F_UNIQUE_KEY_RECHECK,.fn_stats = TRACK_FUNC_ALL,.fn_extra = target,.fn_mcxt = state->es_query_cxt,
-		};
-		table->ri_TrigWhenExprs = repalloc0_array(table->ri_TrigWhenExprs, ExprState *, count, count + 1);
-		if (table->ri_TrigInstrument != NULL)
-			table->ri_TrigInstrument = InstrAlloc(count + 1, state->es_instrument, false);
+		shard_append_trigger(state, table, trigger, before_insert)->fn_extra = target;
 	}
 	MemoryContextSwitchTo(old);
 }
