@@ -74,7 +74,7 @@ const places: Record<Group, { heading: string; shard: RegExp; gateway: readonly 
   },
   clock: {
     heading: "The clock",
-    shard: /\b(?:tell_stamps|tell_with_answer)\(/,
+    shard: /\b(?:tell_stamps|shard_tell_with_answer)\(/,
     gateway: ["backend/extension-protocol.ts"],
   },
   session: {

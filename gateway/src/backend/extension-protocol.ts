@@ -21,7 +21,7 @@ export const channels = {
   indexProgress: "tell_checked_rows",
 } as const;
 
-/** A notice as tell_with_answer() sends it, for a commit whose answer comes from the log. */
+/** A notice as shard_tell_with_answer() sends it, for a commit whose answer comes from the log. */
 export const commitNotice = (text: string): Buffer =>
   message(be.notice, `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0M${text}\0\0`);
 

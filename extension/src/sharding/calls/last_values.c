@@ -162,11 +162,8 @@ shard_last_value(Oid sequence)
 	hex = strchr(answer, ' ');
 	if (wants_latest && hex != NULL)
 	{
-		char	   *name = palloc0(strlen(hex));
-		RangeVar   *named;
+		RangeVar   *named = makeRangeVarFromNameList(stringToQualifiedNameList(shard_from_hex(hex + 1)->data, NULL));
 
-		(void) hex_decode(hex + 1, strlen(hex + 1), name);
-		named = makeRangeVarFromNameList(stringToQualifiedNameList(name, NULL));
 		/* The role needs no right on the schema, because it hasn't named the sequence. */
 		sequence = strcmp(named->schemaname, "pg_temp") == 0 ? RangeVarGetRelid(named, NoLock, true) :
 			get_relname_relid(named->relname, get_namespace_oid(named->schemaname, true));

@@ -39,6 +39,18 @@ shard_append_hex(StringInfo text, const char *bytes, int length)
 	text->data[text->len] = '\0';
 }
 
+/* Spaces between the bytes are skipped.  A zero follows the result, so it can also be read as a string. */
+StringInfo
+shard_from_hex(const char *hex)
+{
+	size_t		length = strlen(hex);
+	StringInfo	result = palloc_object(StringInfoData);
+	char	   *bytes = palloc0(length / 2 + 1);
+
+	initReadOnlyStringInfo(result, bytes, hex_decode(hex, length, bytes));
+	return result;
+}
+
 /* Appends what the gateway needs to deliver the answer: the segment's handle and its secret. */
 void
 shard_append_ticket(StringInfo text, Delivery *delivery)

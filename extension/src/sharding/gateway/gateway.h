@@ -48,6 +48,7 @@ extern bool shard_gateway_has_numbers(void);
 
 /* delivery.c */
 extern void shard_append_hex(StringInfo text, const char *bytes, int length);
+extern StringInfo shard_from_hex(const char *hex);
 extern void shard_open_delivery(Delivery *delivery);
 extern void shard_append_ticket(StringInfo text, Delivery *delivery);
 extern void shard_wait_for_gateway(uint32 event);
@@ -59,6 +60,7 @@ extern bool shard_deliver_text(char *text);
 extern void shard_report(const char *text);
 extern void shard_tell_gateway(const char *what);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
+extern void shard_tell_with_answer(const char *text);
 
 /* line.c */
 extern void shard_require_gateways_call(void);

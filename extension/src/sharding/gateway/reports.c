@@ -42,6 +42,17 @@ send_field(StringInfo message, char field, const char *text)
 	pq_sendbytes(message, text, strlen(text) + 1);
 }
 
+/* The gateway's shortcut for frequent notices relies on this order of the fields. */
+static void
+begin_notice(StringInfo message, const char *channel)
+{
+	pq_beginmessage(message, PqMsg_NoticeResponse);
+	send_field(message, PG_DIAG_SEVERITY, "INFO");
+	send_field(message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
+	send_field(message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
+	send_field(message, PG_DIAG_SOURCE_FUNCTION, channel);
+}
+
 /*
  * Sends the gateway a word, and then the bytes in hex.  It doesn't use ereport(), because
  * it also runs while an error is being raised, and the log must not get the values.
@@ -53,13 +64,23 @@ shard_tell_caller(const char *word, const char *bytes, int length)
 
 	if (whereToSendOutput != DestRemote)
 		return;
-	pq_beginmessage(&message, PqMsg_NoticeResponse);
-	send_field(&message, PG_DIAG_SEVERITY, "INFO");
-	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
-	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
-	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CALL);
+	begin_notice(&message, CHANNEL_CALL);
 	appendStringInfo(&message, "%c%s ", PG_DIAG_MESSAGE_PRIMARY, word);
 	shard_append_hex(&message, bytes, length);
 	pq_sendint16(&message, 0);
+	pq_endmessage(&message);
+}
+
+/* A notice about clocks, which goes out with the request's answer.  ereport() would wake the gateway before the flush of WAL. */
+void
+shard_tell_with_answer(const char *text)
+{
+	StringInfoData message;
+
+	if (whereToSendOutput != DestRemote)
+		return;
+	begin_notice(&message, CHANNEL_CLOCK);
+	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, text);
+	pq_sendbyte(&message, '\0');
 	pq_endmessage(&message);
 }

@@ -185,15 +185,6 @@ has_value(Id place, Datum value, Oid type, Snapshot snapshot)
 	return found;
 }
 
-static char *
-from_hex(const char *word)
-{
-	char	   *text = palloc(strlen(word) / 2 + 1);
-
-	text[hex_decode(word, strlen(word), text)] = '\0';
-	return text;
-}
-
 /* Returns InvalidOid unless the plan has exactly one sharded table of this name. */
 static Oid
 table_named(PlannedStmt *plan, const char *name)
@@ -217,16 +208,16 @@ find_rows(QueryDesc *query, char *words, bool by_parent, Snapshot snapshot)
 	ParamExternData value = {.ptype = TEXTOID};
 
 	if (number == 0)
-		value.value = CStringGetTextDatum(from_hex(given + 1));
+		value.value = CStringGetTextDatum(shard_from_hex(given + 1)->data);
 	else if (query->params != NULL && number <= query->params->numParams && !query->params->params[number - 1].isnull)
 		value = query->params->params[number - 1];
 	else
 		return ANSWER_APART;
 	while (words != NULL)
 	{
-		Id			place = {table_named(query->plannedstmt, from_hex(strsep(&words, " ")))};
+		Id			place = {table_named(query->plannedstmt, shard_from_hex(strsep(&words, " "))->data)};
 
-		place.column = words != NULL ? get_attnum(place.table, from_hex(strsep(&words, " "))) : InvalidAttrNumber;
+		place.column = words != NULL ? get_attnum(place.table, shard_from_hex(strsep(&words, " "))->data) : InvalidAttrNumber;
 		if (place.column <= 0)
 			return ANSWER_NEVER;
 		foreach_ptr(IdColumn, each, by_parent ? shard_id_columns(place.table) : NIL)

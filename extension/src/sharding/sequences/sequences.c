@@ -473,12 +473,8 @@ quorate_sql_draws(PG_FUNCTION_ARGS)
 	XactReadOnly = false;
 	for (int i = 0; i < count; i++)
 	{
-		char	   *hex = TextDatumGetCString(texts[i]);
-		char	   *question = palloc0(strlen(hex) / 2 + 1);
-
-		(void) hex_decode(hex, strlen(hex), question);
 		appendStringInfoString(&answers, i > 0 ? "\n" : "");
-		answer_draw(question, &answers);
+		answer_draw(shard_from_hex(TextDatumGetCString(texts[i]))->data, &answers);
 	}
 	XactReadOnly = was_read_only;
 	/* Another shard commits rows with these values, so no later leader may give them out again. */

@@ -281,13 +281,6 @@ quorate_sql_sizes(PG_FUNCTION_ARGS)
 	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
 	initStringInfo(&answers);
 	for (int i = 0; i < count; i++)
-	{
-		char	   *hex = TextDatumGetCString(texts[i]);
-		char	   *bytes = palloc0(strlen(hex) / 2 + 1);
-		StringInfoData question;
-
-		initReadOnlyStringInfo(&question, bytes, hex_decode(hex, strlen(hex), bytes));
-		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(&question));
-	}
+		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(shard_from_hex(TextDatumGetCString(texts[i]))));
 	PG_RETURN_TEXT_P(cstring_to_text(answers.data));
 }

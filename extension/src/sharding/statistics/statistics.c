@@ -938,12 +938,9 @@ quorate_sql_statistics(PG_FUNCTION_ARGS)
 	{
 		char	   *hex = TextDatumGetCString(texts[i]);
 		int			shard = strtol(hex, &hex, 10);
-		char	   *bytes = palloc0(strlen(hex) / 2 + 1);
 		StringInfo	answer = makeStringInfo();
-		StringInfoData question;
 
-		initReadOnlyStringInfo(&question, bytes, hex_decode(hex, strlen(hex), bytes));
-		answer_to(shard, &question, answer);
+		answer_to(shard, shard_from_hex(hex), answer);
 		appendStringInfoString(&lines, i > 0 ? "\n" : "");
 		shard_append_hex(&lines, answer->data, answer->len);
 	}

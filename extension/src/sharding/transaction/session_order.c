@@ -241,7 +241,7 @@ shard_end_session_order(bool has_committed)
 {
 	set_extensible(false);
 	if (unlikely(committing != 0) && has_committed)
-		tell_with_answer(notice_of_commit(committing));
+		shard_tell_with_answer(notice_of_commit(committing));
 	committing = 0;
 }
 
@@ -264,7 +264,7 @@ shard_tell_lacking_commits(Snapshot newer, Snapshot older)
 	if (lowest != PG_UINT64_MAX && !is_extensible)
 		lowest = 0;
 	if (lowest != PG_UINT64_MAX && is_ordering())
-		tell_with_answer(psprintf("lacks " UINT64_FORMAT " " UINT64_FORMAT " %ld", own_server(), lowest,
+		shard_tell_with_answer(psprintf("lacks " UINT64_FORMAT " " UINT64_FORMAT " %ld", own_server(), lowest,
 								  TimestampDifferenceMilliseconds(GetCurrentTransactionStartTimestamp(), GetCurrentTimestamp())));
 }
 

@@ -54,8 +54,6 @@
 #include "access/xlog.h"
 #include "catalog/pg_class.h"
 #include "executor/executor.h"
-#include "libpq/pqformat.h"
-#include "libpq/protocol.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "storage/proc.h"
@@ -69,6 +67,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/borrowed.h"
@@ -213,34 +212,6 @@ tell_snapshot(bool is_late, int64 clock, int repeats)
 		tell_stamps(is_late ? "late" : "clock", clock);
 	else
 		tell_stamps(psprintf("clock " INT64_FORMAT, clock), repeats);
-}
-
-static void
-send_field(StringInfo message, char field, const char *text)
-{
-	pq_sendbyte(message, field);
-	pq_send_ascii_string(message, text);
-}
-
-/*
- * A notice on the same channel, which goes out with the request's answer.  ereport() would wake the gateway
- * before the flush of WAL.  The gateway's shortcut for frequent notices relies on this order of the fields.
- */
-void
-tell_with_answer(const char *text)
-{
-	StringInfoData message;
-
-	if (whereToSendOutput != DestRemote)
-		return;
-	pq_beginmessage(&message, PqMsg_NoticeResponse);
-	send_field(&message, PG_DIAG_SEVERITY, "INFO");
-	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
-	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
-	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CLOCK);
-	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, text);
-	pq_sendbyte(&message, '\0');
-	pq_endmessage(&message);
 }
 
 /*
@@ -486,7 +457,7 @@ register_in_flight(FlightKind kind, bool is_serializable)
 	own.in_flight_xid = xid;
 	LWLockRelease(stamps->lock);
 	if (kind != FLIGHT_PROBED)
-		tell_with_answer(psprintf("clock " INT64_FORMAT, stamp.low));
+		shard_tell_with_answer(psprintf("clock " INT64_FORMAT, stamp.low));
 }
 
 static void

@@ -169,7 +169,6 @@ extern Stamps *stamps;
 extern void lock_and_raise(int64 least, int step);
 extern Flight *flight_of(TransactionId xid);
 extern List *prepared_parts(void);
-extern void tell_with_answer(const char *text);
 extern void follow_clock(int64 clock);
 
 /* session_order.c */

@@ -457,14 +457,7 @@ quorate_sql_probe(PG_FUNCTION_ARGS)
 	initStringInfo(&answers);
 	AcceptInvalidationMessages();
 	for (int i = 0; i < count; i++)
-	{
-		char	   *hex = TextDatumGetCString(texts[i]);
-		char	   *bytes = palloc0(strlen(hex) / 2 + 1);
-		StringInfoData question;
-
-		initReadOnlyStringInfo(&question, bytes, hex_decode(hex, strlen(hex), bytes));
-		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(&question));
-	}
+		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(shard_from_hex(TextDatumGetCString(texts[i]))));
 	quorate_prove_leadership();
 	PG_RETURN_TEXT_P(cstring_to_text(answers.data));
 }
