@@ -79,7 +79,7 @@ BEGIN ATOMIC
 			ON m.function = e.tgfoid
 		WHERE NOT e.is_followed AND (NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target))
 		UNION
-		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
+		-- See extension/src/sharding/links/followers.c.  One pair on a parent serves all that follow one column.
 		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
 			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
 		FROM ends e, events m WHERE e.is_followed AND (m.event <> 'DELETE' OR e.is_child AND m.of_partition)

@@ -518,6 +518,56 @@ BEGIN ATOMIC
 	WHERE t.relation = ANY (scope);
 END;
 
+CREATE OR REPLACE FUNCTION quorate.wanted_link_triggers(target oid)
+RETURNS TABLE (arguments text[], event text, condition text, foreign_key oid, is_deferrable boolean, is_deferred boolean, is_valid boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	-- Thousands of tables may refer to its key.  Their foreign keys aren't read.
+	WITH own AS MATERIALIZED (
+		SELECT g.tgconstraint, g.tgfoid, g.tgdeferrable, g.tginitdeferred, e.is_child
+		FROM pg_trigger g, LATERAL (SELECT g.tgfoid IN ('"RI_FKey_check_ins"'::regproc, '"RI_FKey_check_upd"'::regproc)) e (is_child)
+		WHERE g.tgrelid = target AND g.tgfoid < 10000 AND (e.is_child OR g.tgconstrindid = ANY (ARRAY(
+			SELECT i.indexrelid FROM pg_index i, quorate.keys_of(target) k WHERE i.indrelid = target AND k.key <> ALL (i.indkey[:i.indnkeyatts - 1]))))),
+	ends AS (
+		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.path AS child_key, t.path AS parent_key, g.is_child,
+			quorate.is_first_step(c, f.path) AS is_followed, CASE WHEN g.is_child THEN f.key ELSE t.key END AS own_key,
+			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
+		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
+		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE
+			AND NOT quorate.is_far(c) AND NOT EXISTS (
+				SELECT FROM quorate.moves m WHERE 'new' IN (f.side, t.side) AND quorate.is_named_in(c.oid, m.plan #> '{tables,0,far}'))),
+	-- See extension/src/sharding/guards/moved_rows.c.
+	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
+	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
+	wanted (role, event, columns, child_key, parent_key, foreign_key, is_deferrable, is_deferred, is_valid) AS (
+		SELECT CASE WHEN e.is_child THEN 'child' ELSE 'parent' END, m.event, e.columns, e.child_key, e.parent_key,
+			e.oid, e.tgdeferrable, e.tginitdeferred, e.convalidated
+		FROM ends e JOIN (VALUES
+			('"RI_FKey_check_ins"'::regproc, 'INSERT', false), ('"RI_FKey_check_upd"', 'UPDATE', false),
+			('"RI_FKey_noaction_del"', 'DELETE', false), ('"RI_FKey_noaction_upd"', 'UPDATE', false), ('"RI_FKey_noaction_upd"', 'DELETE', true),
+			('"RI_FKey_setdefault_del"', 'DELETE', false), ('"RI_FKey_setdefault_upd"', 'UPDATE', false)) m (function, event, of_partition)
+			ON m.function = e.tgfoid
+		WHERE NOT e.is_followed AND (NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target))
+		UNION
+		-- See extension/src/sharding/links/followers.c.  One pair on a parent serves all that follow one column.
+		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
+			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
+		FROM ends e, events m WHERE e.is_followed AND (m.event <> 'DELETE' OR e.is_child AND m.of_partition)
+		UNION
+		SELECT 'key', m.event, ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM events m, (
+			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
+			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key)
+		WHERE m.event = 'UPDATE' OR m.of_partition)
+	SELECT ARRAY[w.role, w.child_key, w.parent_key,
+			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
+		w.event,
+		CASE WHEN w.event = 'UPDATE' THEN quorate.update_condition(target, w.columns, w.role = 'child', w.role = 'child' AND w.is_deferrable) END,
+		w.foreign_key, w.is_deferrable, w.is_deferred, w.is_valid
+	FROM wanted w, LATERAL (
+		SELECT array_agg(p.atttypid ORDER BY p.attnum) FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (w.columns)) a (types)
+	WHERE (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = target);
+END;
+
 CREATE OR REPLACE FUNCTION quorate.without_key(scope oid[]) RETURNS SETOF quorate.tables
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
