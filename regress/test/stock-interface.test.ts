@@ -1,4 +1,8 @@
-/** Our patches against the stock source: they keep its binary interface, and the fixes among them apply alone. */
+/**
+ * Our code against the stock source: the patches keep its binary interface, the fixes among them apply alone, and it has
+ * what the sharding code relies on.
+ */
+import { existsSync, readFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -13,6 +17,7 @@ import { t as all, test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { readFixes } from "../../scripts/lib/postgres/fixes.ts";
 import { headerDifferences, interfaceDifferences } from "../../scripts/lib/postgres/interface.ts";
+import { brokenReliances, reliances } from "../../scripts/lib/postgres/reliances.ts";
 import { repoRoot } from "../../scripts/lib/repo.ts";
 
 const build = await ensurePostgres({ flavour: "patched" });
@@ -99,3 +104,40 @@ if (build.major === defaultRelease.major) {
     }
   });
 }
+
+test("PostgreSQL works as the sharding code assumes", async (t) => {
+  const read = (file: string): string | undefined => {
+    const place = path.join(source, "src/backend", file);
+    return existsSync(place) ? readFileSync(place, "utf8") : undefined;
+  };
+  t.same(brokenReliances(read), [], "otherwise see docs/internals/porting.md");
+  t.same(
+    reliances.filter(({ user }) => !existsSync(path.join(repoRoot, "extension/src/sharding", user))),
+    [],
+    "each reliance names a file of ours",
+  );
+
+  const after = (old: string, changed: string): string[] =>
+    brokenReliances((file) => read(file)?.replaceAll(old, changed));
+  t.same(
+    after("ri_CheckTrigger(fcinfo,", "index_beginscan(); ri_CheckTrigger(fcinfo,"),
+    ["far/watch.c: foreign keys read their tables only by queries"],
+    "control: a check that bypasses the executor",
+  );
+  t.same(
+    after("fk LEFT OUTER JOIN", "fk LEFT JOIN"),
+    ["far/watch.c: the text of a validation"],
+    "control: another text",
+  );
+  t.same(
+    after("rd_indam = cached", "rd_indam = tmp"),
+    ["transaction/scans.c: each cached index has its own copy of its access method"],
+    "control: a shared access method",
+  );
+  t.same(
+    after("newsnap->copied = true;", "newsnap->speculativeToken = 0;"),
+    ["transaction/stamps.h: the management of snapshots leaves speculativeToken alone"],
+    "control: a token that is cleared",
+  );
+  t.equal(brokenReliances(() => undefined).length, reliances.length, "control: files that are gone");
+});

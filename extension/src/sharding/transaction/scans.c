@@ -148,6 +148,8 @@ watch_index(Relation index)
 {
 	IndexAmRoutine *routine = index->rd_indam;
 
+	/* Writing to a constant routine would crash, and a compiler only warns of that.  See docs/internals/porting.md. */
+	AssertVariableIsOfType(index->rd_indam, IndexAmRoutine *);
 	if (routine->amgettuple == get_watched_tuple)
 		return;
 	if (method_of(index) == NULL)
