@@ -49,4 +49,19 @@ test("a gateway of the last release serves calls", {
   await app.query("select give_all()");
   const { rows } = await old.query("select balance from accounts order by tenant");
   t.same(rows, [{ balance: 13 }, { balance: 13 }, { balance: 1 }]);
+
+  // This setting allows no calls, so home forwards the statements of a block.
+  for (const [column, sender] of [
+    ["by_old", old],
+    ["by_new", app],
+  ] as const) {
+    const block = (value: string): string =>
+      `do $$ begin alter table accounts add ${column} int; update accounts set ${column} = ${value};
+      create unique index on accounts (${column}); end $$`;
+    await sender.query("set standard_conforming_strings = off");
+    await t.rejects(sender.query(block("tenant % 2")), { code: "23505" }, `${column}: a duplicate is found`);
+    await sender.query(block("tenant * 2"));
+    const filled = await sender.query(`select ${column} as n from accounts order by tenant`);
+    t.same(filled.rows, [{ n: 2 }, { n: 4 }, { n: 6 }], `${column}: the block has written all shards`);
+  }
 });
