@@ -224,19 +224,9 @@ shard_hash_of_own_key(void)
 Datum
 shard_call_for_key(FunctionCallInfo fcinfo, int64 hash)
 {
-	int64		outer = own_hash;
 	volatile Datum result = (Datum) 0;
 
-	own_hash = hash;
-	PG_TRY();
-	{
-		result = FunctionCallInvoke(fcinfo);
-	}
-	PG_FINALLY();
-	{
-		own_hash = outer;
-	}
-	PG_END_TRY();
+	with_override(own_hash, hash, result = FunctionCallInvoke(fcinfo));
 	return result;
 }
 

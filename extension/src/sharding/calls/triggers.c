@@ -322,14 +322,5 @@ shard_fires_before_commit(void)
 void
 shard_fire_before_commit(void (*fire) (void))
 {
-	fires_before_commit = true;
-	PG_TRY();
-	{
-		fire();
-	}
-	PG_FINALLY();
-	{
-		fires_before_commit = false;
-	}
-	PG_END_TRY();
+	with_override(fires_before_commit, true, fire());
 }

@@ -151,17 +151,8 @@ shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
 {
 	List	   *built;
 
-	shard_block->is_busy = true;
 	shard_block->built = NIL;
-	PG_TRY();
-	{
-		run(argument);
-	}
-	PG_FINALLY();
-	{
-		shard_block->is_busy = false;
-	}
-	PG_END_TRY();
+	with_override(shard_block->is_busy, true, run(argument));
 	built = shard_block->built;
 	(void) forward("define", text);
 	foreach_oid(relation, built)
@@ -401,16 +392,7 @@ write_everywhere(PlanState *node)
 	const char *text = text_in(node->state->es_plannedstmt);
 
 	check_write(text);
-	shard_block->is_busy = true;
-	PG_TRY();
-	{
-		(void) modify_table(node);
-	}
-	PG_FINALLY();
-	{
-		shard_block->is_busy = false;
-	}
-	PG_END_TRY();
+	with_override(shard_block->is_busy, true, (void) modify_table(node));
 	node->state->es_processed += forward("write", text);
 	return NULL;
 }

@@ -561,17 +561,43 @@ text_to_execute(Node *node)
 	return NULL;
 }
 
+/* Runs it, and tells the code inside what kind of statement that is. */
+static void
+run_as_other(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	bool		is_top_level = u->context == PROCESS_UTILITY_TOPLEVEL;
+
+	if (is_top_level)
+	{
+		override_variable(shard_executed_text, text_to_execute(node));
+		override_variable(shard_in_top_level_set, IsA(node, VariableSetStmt));
+	}
+	else
+		shard_note_nested_utility(node, shard_changes_definitions(node));
+	/* Temporary types keep their ids.  A DO block may define more. */
+	override_variable(in_temporary, shard_changes_definitions(node));
+	if (in_temporary)
+		override_variable(shard_definition, NULL);
+	override_variable(in_explain, in_explain || IsA(node, ExplainStmt));
+	override_variable(shard_restarts_identity, IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs);
+	override_variable(shard_truncates_nested, IsA(node, TruncateStmt) && !is_top_level);
+
+	if (OidIsValid(u->filled))
+		u->copy.watch(u->filled, &u->pstmt, u->text, run_copy_from, u);
+	else if (IsA(node, DoStmt) && is_top_level)
+		shard_run_block(run_given, u);
+	else if (IsA(node, NotifyStmt) && !is_top_level)
+		shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload, shard_notify_by_call);
+	else
+		run(u);
+}
+
 /* A statement that leaves the definitions as they are */
 static void
 run_other(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
-	const char *outer_text = shard_executed_text;
-	Definition *outer = shard_definition;
-	bool		was_in_explain = in_explain;
-	bool		was_in_temporary = in_temporary;
-	bool		restarted = shard_restarts_identity;
-	bool		truncated_nested = shard_truncates_nested;
 	volatile bool has_snapshot = false;
 	List	   *volatile reindexed = IsA(node, ReindexStmt) ? shard_reindexed_tables((ReindexStmt *) node) : NIL;
 	List	   *volatile index_files = shard_index_files(reindexed);
@@ -606,42 +632,7 @@ run_other(Utility *u)
 			refuse("EXPLAIN of a definition", "Explain its query.");
 	}
 
-	if (u->context == PROCESS_UTILITY_TOPLEVEL)
-	{
-		shard_executed_text = text_to_execute(node);
-		shard_in_top_level_set = IsA(node, VariableSetStmt);
-	}
-	else
-		shard_note_nested_utility(node, shard_changes_definitions(node));
-	/* Temporary types keep their ids.  A DO block may define more. */
-	in_temporary = shard_changes_definitions(node);
-	if (in_temporary)
-		shard_definition = NULL;
-	in_explain |= IsA(node, ExplainStmt);
-	shard_restarts_identity = IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs;
-	shard_truncates_nested = IsA(node, TruncateStmt) && u->context != PROCESS_UTILITY_TOPLEVEL;
-	PG_TRY();
-	{
-		if (OidIsValid(u->filled))
-			u->copy.watch(u->filled, &u->pstmt, u->text, run_copy_from, u);
-		else if (IsA(node, DoStmt) && u->context == PROCESS_UTILITY_TOPLEVEL)
-			shard_run_block(run_given, u);
-		else if (IsA(node, NotifyStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)
-			shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload, shard_notify_by_call);
-		else
-			run(u);
-	}
-	PG_FINALLY();
-	{
-		shard_definition = outer;
-		in_explain = was_in_explain;
-		in_temporary = was_in_temporary;
-		shard_restarts_identity = restarted;
-		shard_truncates_nested = truncated_nested;
-		shard_executed_text = outer_text;
-		shard_in_top_level_set = false;
-	}
-	PG_END_TRY();
+	undoing_overrides(run_as_other(u));
 	if (has_snapshot)
 		PopActiveSnapshot();
 	if (shard_changes_definitions(node))

@@ -353,34 +353,28 @@ do_step(PlanState *top)
 	return locker_of_plan(top)->step(top);
 }
 
+static void
+enter_step(Locker *locker)
+{
+	override_variable(CurrentResourceOwner, locker->owner);
+	override_variable(shard_executed_text, locker->query->sourceText);
+	if (locker->step != NULL)
+		ExecutorRun(locker->query, ForwardScanDirection, 0);
+	else
+	{
+		ExecutorFinish(locker->query);
+		ExecutorEnd(locker->query);
+		FreeQueryDesc(locker->query);
+	}
+}
+
 /* Goes through ExecutorRun(), so that the guards see the client's statement as in any piece.  NULL closes the plan. */
 static void
 run_step(Locker *locker, ExecProcNodeMtd step)
 {
-	ResourceOwner owner = CurrentResourceOwner;
-	const char *executed = shard_executed_text;
-
 	locker->step = step;
 	PushActiveSnapshot(locker->query->snapshot);
-	CurrentResourceOwner = locker->owner;
-	shard_executed_text = locker->query->sourceText;
-	PG_TRY();
-	{
-		if (step != NULL)
-			ExecutorRun(locker->query, ForwardScanDirection, 0);
-		else
-		{
-			ExecutorFinish(locker->query);
-			ExecutorEnd(locker->query);
-			FreeQueryDesc(locker->query);
-		}
-	}
-	PG_FINALLY();
-	{
-		CurrentResourceOwner = owner;
-		shard_executed_text = executed;
-	}
-	PG_END_TRY();
+	undoing_overrides(enter_step(locker));
 	PopActiveSnapshot();
 }
 

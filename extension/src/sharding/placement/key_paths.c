@@ -35,6 +35,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/placement/placement.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 /* A gateway may ask outside of its transaction, where nobody would find a deadlock. */
@@ -238,18 +239,7 @@ shard_text_of(Datum value, Oid type)
 static Relation
 open_briefly(Oid relation)
 {
-	int			timeout = LockTimeout;
-
-	LockTimeout = timeout == 0 ? LOOKUP_LOCK_TIMEOUT_MS : timeout;
-	PG_TRY();
-	{
-		LockRelationOid(relation, AccessShareLock);
-	}
-	PG_FINALLY();
-	{
-		LockTimeout = timeout;
-	}
-	PG_END_TRY();
+	with_override(LockTimeout, LockTimeout == 0 ? LOOKUP_LOCK_TIMEOUT_MS : LockTimeout, LockRelationOid(relation, AccessShareLock));
 	return table_open(relation, NoLock);
 }
 

@@ -268,16 +268,8 @@ assign_nested(int newval, void *extra)
 void
 shard_set_branch(const char *name)
 {
-	sets_own_branch = true;
-	PG_TRY();
-	{
-		(void) set_config_option("quorate.branch", name, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
-	}
-	PG_FINALLY();
-	{
-		sets_own_branch = false;
-	}
-	PG_END_TRY();
+	with_override(sets_own_branch, true,
+				  (void) set_config_option("quorate.branch", name, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false));
 }
 
 static void

@@ -95,7 +95,7 @@ extern void shard_pop_frame(Frame *frame);
 /* overrides.c */
 #define OVERRIDE_MAX_BYTES	32
 
-/* For the stages that hooks.c calls.  The old value comes back at the latest when the hook ends, also by an error. */
+/* The old value comes back when the innermost undoing_overrides() ends, also by an error.  hooks.c has one around its stages. */
 #define override_variable(variable, value) \
 	do { \
 		StaticAssertStmt(sizeof(variable) <= OVERRIDE_MAX_BYTES, "the variable is too large"); \
@@ -120,6 +120,9 @@ extern void shard_pop_frame(Frame *frame);
 		} \
 		PG_END_TRY(); \
 	} while (0)
+
+/* Runs the statement while the variable has this value. */
+#define with_override(variable, value, statement)	undoing_overrides(override_variable(variable, value); statement)
 
 extern void shard_save_variable(void *variable, size_t size);
 extern void shard_restore_variable(void *variable);
