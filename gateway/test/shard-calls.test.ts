@@ -71,6 +71,22 @@ await t.test("a function writes any rows, with counts, RETURNING and FOUND", (t)
   ),
 );
 
+await t.test("a function fills a new table from all shards, and joins them with a temporary one", (t) =>
+  same(t, [
+    "begin",
+    "create temp table chosen as select 2 as tenant union select 5",
+    fn("keep() returns void", "begin create table kept as select * from accounts; end"),
+    fn(
+      "chosen_sum() returns bigint",
+      "begin return sum(balance) from accounts join chosen using (tenant); end",
+    ),
+    "select keep()",
+    "select * from kept order by 1",
+    "select chosen_sum()",
+    "rollback",
+  ]),
+);
+
 await t.test("a trigger keeps a counter on another shard", (t) =>
   same(t, [
     fn(
