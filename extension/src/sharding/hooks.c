@@ -125,6 +125,7 @@ plan_on_shard(Query *query, const char *text, int options, ParamListInfo params)
 	if (shard_known)
 	{
 		shard_check_ids(query);
+		shard_check_inlined_functions(query, text);
 		for_gathering = shard_text_for_gathering(query, text, params);
 		will_gather = !shard_in_own_code && shard_calls_gathering_function(query);
 		shard_note_planning();

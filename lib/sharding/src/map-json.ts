@@ -1,6 +1,7 @@
 /** Reads what `quorate.map()` returns. */
 
 import type { RawStmt, SelectStmt } from "libpg-query";
+import { functionCodeOf } from "./function-code.ts";
 import { keyHashFormat, keyTypes } from "./key-hash.ts";
 import type {
   Group,
@@ -251,7 +252,11 @@ export function mapFromJson(json: unknown, parse: Parser, before?: LoadedMap): L
   const defers = fields["defers"] === true;
   const keyShards = [...new Set(groups.flatMap(({ ranges }) => ranges.map(({ shard }) => shard)))];
   const far = fields["hasFarKeys"] === true && ({ hasFarKeys: true } as const);
-  const map = { version, home: oneOf(fields, "home", names), shards, keyShards, schemas, defers, ...far };
+  const code = !isAbsent(fields["code"]) && {
+    code: functionCodeOf(objectOf(fields["code"], "code"), schemas, parse),
+  };
+  const home = oneOf(fields, "home", names);
+  const map = { version, home, shards, keyShards, schemas, defers, ...far, ...code };
   reads.set(map, read);
   return map;
 }

@@ -1,6 +1,7 @@
 /** The map of a database as a value: its shards, where the rows of each table are, and what the planner must know of its schema. */
 import type { RuleStmt, SelectStmt } from "libpg-query";
 import { ownLockKeys } from "./advisory-locks.ts";
+import type { FunctionCode } from "./function-code.ts";
 import type { KeyHash, KeyType } from "./key-hash.ts";
 
 export type ShardName = string;
@@ -110,6 +111,8 @@ export type Schema = {
 export type ShardMap = {
   readonly home: ShardName;
   readonly schemas: ReadonlyMap<string, Schema>;
+  /** Without it, undeclared functions start at home. */
+  readonly code?: FunctionCode;
 };
 
 /** Writers of reference tables share this lock. Whoever adds a shard takes it alone. */

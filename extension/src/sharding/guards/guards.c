@@ -38,6 +38,7 @@
 #include "commands/extension.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "nodes/nodeFuncs.h"
 #include "parser/parse_expr.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -54,6 +55,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/orphans/orphans.h"
+#include "sharding/planner/planner.h"
 #include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
@@ -454,6 +456,35 @@ check_same_for_copies(Oid function)
 				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
 				 errhint("Use now(), which is the same on all shards, or compute the value first."),
 				 shard_note_refusal()));
+}
+
+static bool
+is_users_sql_function(Oid function, void *context)
+{
+	return function >= FirstNormalObjectId && get_func_namespace(function) != this_shard.schema &&
+		GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function)) == SQLlanguageId;
+}
+
+static bool
+may_inline(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, may_inline, context, 0);
+	return check_functions_in_node(node, is_users_sql_function, context) || expression_tree_walker(node, may_inline, context);
+}
+
+/*
+ * Before planning.  A gateway may have sent the statement here because of what a function's former text did.
+ * If the planner inlines the new text, check_call() doesn't see the function, and no table may be left to check.
+ */
+void
+shard_check_inlined_functions(Query *query, const char *text)
+{
+	if (!this_shard.is_home && !shard_in_own_code && shard_has_gateway() && shard_is_clients_text(text) && !shard_is_defining() &&
+		query->commandType == CMD_SELECT && may_inline((Node *) query, NULL) && !shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
+		shard_compare_map_for(InvalidOid);
 }
 
 static void

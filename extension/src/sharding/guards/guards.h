@@ -21,6 +21,7 @@
 #include "nodes/parsenodes.h"
 
 /* guards.c */
+extern void shard_check_inlined_functions(Query *query, const char *text);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_own_table(Oid relation);

@@ -13,7 +13,7 @@ import { Failure } from "../connections/messages.ts";
 import type { Outages } from "../connections/outages.ts";
 import { Unfinished } from "../connections/unfinished.ts";
 import { NeededShards } from "../transactions/late-snapshots.ts";
-import { askMap } from "./map-reading.ts";
+import { askMapWithCode } from "./map-reading.ts";
 import { RowShards } from "./row-shards.ts";
 import type { Scope } from "./statements.ts";
 
@@ -179,7 +179,7 @@ export class Catalog {
     const version = oid && (await askHome("SELECT quorate.map_version()"));
     const same = oid === this.#oid && version === this.#map?.version;
     const before = oid === this.#oid ? this.#map : undefined;
-    const map = same || version === undefined ? undefined : await askMap(askHome, before);
+    const map = same || version === undefined ? undefined : await askMapWithCode(askHome, before);
     if (number < this.#taken) {
       return;
     }
@@ -216,7 +216,7 @@ export class Catalog {
     // That shard may not have finished the last change of definitions yet.
     const isNewer = (other: string): boolean =>
       this.#map === undefined || countOf(other) > countOf(this.#map.version);
-    const map = isNewer(version) ? await askMap((sql) => this.#ask(pool, sql), undefined) : undefined;
+    const map = isNewer(version) ? await askMapWithCode((sql) => this.#ask(pool, sql), undefined) : undefined;
     if (map?.shards.some(({ name }) => name === shard) === true && isNewer(map.version)) {
       this.#take(map, undefined); // without an oid, the next reading at home replaces it
     }

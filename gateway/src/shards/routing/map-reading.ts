@@ -1,6 +1,7 @@
 /** Reads a database's map from home. Only the relations that have changed since an earlier map are sent and read. */
 
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
+import { functionCodeSql } from "@quorate/sharding/internal/function-code.ts";
 import { statementsOf } from "../../facts/parser.ts";
 import { knowsChangesSql } from "../connections/extension-versions.ts";
 
@@ -24,9 +25,9 @@ type Answer = { hash?: number; changes?: readonly Change[]; routines?: unknown; 
 const sources = new WeakMap<LoadedMap, Source>();
 
 /** All roles share the map, and the one that reads it may have any client_encoding. */
-async function askJson(ask: Ask, call: string): Promise<Answer> {
+async function askJson(ask: Ask, value: string): Promise<Answer> {
   const answer = await ask(
-    `SELECT pg_catalog.encode(pg_catalog.convert_to(quorate.${call}::pg_catalog.text, 'UTF8'), 'base64')`,
+    `SELECT pg_catalog.encode(pg_catalog.convert_to(${value}::pg_catalog.text, 'UTF8'), 'base64')`,
   );
   return JSON.parse(Buffer.from(answer ?? "", "base64").toString());
 }
@@ -38,18 +39,42 @@ function load(source: Source, before?: LoadedMap): LoadedMap {
 }
 
 /** `before`: any map of this database. */
-export async function askMap(ask: Ask, before: LoadedMap | undefined): Promise<LoadedMap> {
+export const askMap = async (ask: Ask, before: LoadedMap | undefined): Promise<LoadedMap> =>
+  load(await askSource(ask, before), before);
+
+/**
+ * The same with the texts of the functions, so that their calls can start on other shards. The texts are read after the map.
+ * So if they don't belong to it, it is outdated, and the shards refuse its plans. `ask` must work outside of a transaction.
+ */
+export async function askMapWithCode(ask: Ask, before: LoadedMap | undefined): Promise<LoadedMap> {
+  const source = await askSource(ask, before);
+  const { shards, routines } = source.json as { shards?: unknown[]; routines?: { schema: string }[] | null };
+  const isUseful =
+    (shards?.length ?? 0) > 1 &&
+    routines?.some(({ schema }) => !/^(pg_catalog|quorate)$/.test(schema)) === true;
+  // The answer may be null, or the role may lack the right to read it. Home can run every function.
+  const code = isUseful ? await askJson(ask, `(${functionCodeSql})`).catch(() => undefined) : undefined;
+  return load({ ...source, json: { ...source.json, code } }, before);
+}
+
+async function askSource(ask: Ask, before: LoadedMap | undefined): Promise<Source> {
   const { relations: had, known } = (before && sources.get(before)) ?? {};
   if (had === undefined && (await ask(`SELECT ${knowsChangesSql}`)) !== "t") {
-    return load({ json: await askJson(ask, "map()") });
+    return { json: await askJson(ask, "quorate.map()") };
   }
   const [version = 0, schemaVersion = 0] = (had && before?.version.split(".").map(Number)) ?? [];
   const since = version + schemaVersion;
   const call = known ? `map_changes(${since}, '${known.routinesHash}')` : `map_since(${since})`;
-  const { changes, hash, routinesHash, routines = known?.routines, ...rest } = await askJson(ask, call);
+  const {
+    changes,
+    hash,
+    routinesHash,
+    routines = known?.routines,
+    ...rest
+  } = await askJson(ask, `quorate.${call}`);
   const json = { ...rest, routines };
   if (changes === undefined) {
-    return load({ json });
+    return { json };
   }
   const relations = new Map(had);
   for (const change of changes) {
@@ -62,14 +87,11 @@ export async function askMap(ask: Ask, before: LoadedMap | undefined): Promise<L
   const all = [...relations.values()];
   // Home forgets dropped relations after a while, and a restored one uses version numbers again.
   if (all.reduce((sum, each) => sum ^ each.hash, 0) !== hash) {
-    return had === undefined ? load({ json: await askJson(ask, "map()") }) : askMap(ask, undefined);
+    return had === undefined ? { json: await askJson(ask, "quorate.map()") } : askSource(ask, undefined);
   }
   // A first reading may be from another shard, whose extension may be newer than home's.
   const kept = had !== undefined && routinesHash !== undefined && { known: { routinesHash, routines } };
-  return load(
-    { json: { ...json, relations: all.map(({ relation }) => relation) }, relations, ...kept },
-    before,
-  );
+  return { json: { ...json, relations: all.map(({ relation }) => relation) }, relations, ...kept };
 }
 
 /** For another thread, which reads it with `mapOfText`. */

@@ -38,6 +38,7 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
   const name = names.join(".");
   const own = names.at(-1) ?? "";
+  needs.calls.push({ call, scope });
   needs.aggregates += Number(own !== "" && !plainFunctions.test(own));
   const routing = routingOf(own);
   if (routing.includes("home")) {

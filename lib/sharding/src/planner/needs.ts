@@ -1,8 +1,9 @@
 /** What a statement needs of the shard that runs it, collected while it is read. */
-import type { RangeVar } from "libpg-query";
+import type { FuncCall, RangeVar } from "libpg-query";
 import type { Group, Relation, Routine, ShardMap, ShardName } from "../map.ts";
 import type { Refusal, RefusalId } from "../refusals.ts";
 import { type Column, type Flow, Flows, policyKey, type Source } from "./flows.ts";
+import type { Scope } from "./names.ts";
 
 /** What names mean in a session. */
 export type Setting = {
@@ -90,6 +91,8 @@ export class Needs {
   }[] = [];
   /** The names of the tables that it reads, also through views. */
   readonly read = new Set<string>();
+  /** The functions that it calls, also through views. */
+  readonly calls: { readonly call: FuncCall; readonly scope: Scope }[] = [];
   readonly traits = new Set<Trait>();
   /** The references to ctid that are only compared with other ones. */
   readonly comparedCtids = new Set<unknown>();

@@ -32,7 +32,7 @@ export function inputOf(constant: Constant, group: Group): KeyInput {
 }
 
 /** Each key once. Undefined: one of them is unknown. */
-function inputsOf(keys: readonly KeyNeed[], limits: Limits): KeyInput[] | undefined {
+export function inputsOf(keys: readonly KeyNeed[], limits: Limits): KeyInput[] | undefined {
   const inputs = new Map<string, KeyInput>();
   for (const { group, column, nullIsKey } of keys) {
     const constants = limits.get(column);

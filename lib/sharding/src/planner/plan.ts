@@ -12,6 +12,7 @@ import { partsOf } from "./parts.ts";
 import { planOf } from "./places.ts";
 import { readQuery } from "./queries.ts";
 import { planSameCall } from "./same-calls.ts";
+import { withStart } from "./starts.ts";
 import { as, tagOf, walk } from "./tree.ts";
 import { readWrite } from "./writes.ts";
 
@@ -87,7 +88,7 @@ function planMain(statement: Node, setting: Setting): ShardPlan {
   const needs = new Needs(setting);
   needs.main = as(statement, "SelectStmt") ?? as(statement, "UpdateStmt") ?? as(statement, "DeleteStmt");
   const plan = withTried(withById(planWith(needs, statement), needs), needs, statement);
-  return orFromOne(plan, statement, setting);
+  return withStart(orFromOne(plan, statement, setting), needs, statement);
 }
 
 function planInsert(insert: InsertStmt, setting: Setting, plan: (node: Node) => ShardPlan): ShardPlan {
