@@ -1,6 +1,8 @@
 /** Statements that need rows of several shards are answered, message by message, as one PostgreSQL answers them. */
 import { codeOf, poll } from "@quorate/common";
 import { test } from "tap";
+import { Prepared } from "../src/backend/prepared.ts";
+import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
 
@@ -417,6 +419,57 @@ test("statements over several shards", async (t) => {
       (await app.query("explain (format json) select max(id) from orders")).rows[0]["QUERY PLAN"][0].Pieces,
       [{ Name: "piece1" }],
     );
+  });
+
+  await t.test("what a small read costs", async (t) => {
+    const requests = t.capture(ShardSession.prototype, "request", ShardSession.prototype.request);
+    const parses = (["add", "setUnnamed"] as const).map((name) =>
+      t.capture(Prepared.prototype, name, Prepared.prototype[name]),
+    );
+    /** The fewest requests to each shard in any run, because a late snapshot repeats some, and how often the rest was parsed. */
+    const costOf = async (sql: string, runs = 12): Promise<[string, number]> => {
+      const trips: string[] = [];
+      parses.forEach((each) => void each());
+      for (let count = 0; count < runs; count++) {
+        requests();
+        t.same(await answer(sharded, sql), await answer(plain, sql));
+        trips.push(
+          requests()
+            .map(({ receiver }) => (receiver as ShardSession).shard)
+            .sort()
+            .join(" "),
+        );
+      }
+      const texts = parses.flatMap((each) => each().map(({ args }) => String(args[0]?.body)));
+      const rests = texts.filter((text) => text.includes("quorate: the rest")).length;
+      return [trips.sort((one, other) => one.length - other.length)[0] ?? "", rests];
+    };
+    const [one, top] = [
+      "select * from orders where total = 3",
+      "select * from orders order by total desc limit 20",
+    ];
+    t.same(await costOf(one), ["s1 s2 s3", 0]);
+    const [alone, parsedAlone] = await costOf(top);
+    t.equal(alone, "s1 s1 s2 s3");
+    t.ok(
+      parsedAlone <= 6,
+      `the rest is prepared once for each connection, and was parsed ${parsedAlone} times`,
+    );
+    await answer(sharded, "begin");
+    t.same(await costOf(one), ["s1 s1 s2 s2 s3 s3", 0]);
+    const [inBlock, parsedInBlock] = await costOf(top);
+    t.equal(inBlock, "s1 s1 s1 s2 s2 s3 s3");
+    t.ok(parsedInBlock <= 2, `in a transaction block it was parsed ${parsedInBlock} times`);
+    await answer(sharded, "commit");
+    for (const [from, to] of [
+      ["part", "piece"],
+      ["piece", "part"],
+    ]) {
+      for (const each of [sharded, plain]) {
+        await answer(each, `alter table orders rename ${from} to ${to}`);
+      }
+      await costOf(top, 3);
+    }
   });
 
   await t.test("what is staged has a bound, and what is passed on has none", async (t) => {

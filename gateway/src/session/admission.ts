@@ -53,7 +53,9 @@ export function note(branch: Branch, facts: StatementFacts): void {
   if (facts.customNames !== undefined) {
     pool.known.noteCustomNames(facts.customNames);
   }
-  session.ensureTransaction().note(facts);
+  session
+    .ensureTransaction()
+    .note(session.link.keepsParsing === true ? { ...facts, changesParsing: false } : facts);
   if (facts.ddl) {
     pool.definitionsChanged();
   }

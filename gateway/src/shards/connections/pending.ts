@@ -21,6 +21,8 @@ export type Options = {
   readonly firm?: boolean;
   /** See `Link.settlesLosses`. */
   readonly settlesLosses?: boolean;
+  /** See `Link.keepsParsing`. */
+  readonly keepsParsing?: boolean;
   /** Who hears has no room for more, until `readOn`. */
   readonly isFull?: () => boolean;
 };

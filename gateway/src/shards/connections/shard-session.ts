@@ -144,6 +144,10 @@ export class ShardSession implements Link {
     return this.#pending?.settlesLosses === true;
   }
 
+  get keepsParsing(): boolean {
+    return this.#pending?.keepsParsing === true;
+  }
+
   get hasWrittenQuery(): boolean {
     return this.#pending?.isWrittenQuery === true;
   }

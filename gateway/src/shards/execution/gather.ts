@@ -82,9 +82,9 @@ const gathererFirst = (gatherer: ShardName, { shards }: Gathering, { scope }: Ro
   ...new Set([gatherer, ...inOrder(scope.map, shards)]),
 ];
 
-/** A pool keeps a plan for each text. So the text says which pieces it has, and about how large they are. */
-const restOf = (text: string, { shape }: Outcome, bytes: number): string =>
-  `${text}\n/* quorate: the rest ${shape} ${(32 - Math.clz32(bytes)) >> 1} */`;
+/** A pool keeps a plan for each text. So the text says which pieces it has, about how large they are, and for which definitions. */
+const restOf = (text: string, { shape }: Outcome, bytes: number, { scope }: Routed): string =>
+  `${text}\n/* quorate: the rest ${shape} ${(32 - Math.clz32(bytes)) >> 1} ${scope.map.version} */`;
 
 /** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
 function nowUs(): bigint {
@@ -145,8 +145,8 @@ async function passOn(reply: Reply, round: Round): Promise<End> {
   return commandComplete(`SELECT ${count}`);
 }
 
-/** The last rows, the rest and the COMMIT go in one request. */
-async function finishAlone(
+/** Of a plain read. The last rows and the rest go in one request, and so does the COMMIT if the read is its own transaction. */
+async function finishRead(
   reply: Reply,
   shardSession: ShardSession,
   left: readonly Buffer[],
@@ -160,15 +160,16 @@ async function finishAlone(
     bind("", binding?.values ?? valuesOf([], [])),
     describe("P", ""),
     execute("", 0),
-    commit,
+    ...(reply.context.transactions.current === undefined ? [commit] : []),
     syncBytes,
   ]);
-  await reply.run(shardSession, request, (message) => {
+  const hear = (message: Buffer): void => {
     if (count >= 0) {
       reply.hear(message);
     }
     count += Number(message[0] === be.dataRow);
-  });
+  };
+  await reply.run(shardSession, request, hear, true);
   return commandComplete(`SELECT ${count}`);
 }
 
@@ -221,7 +222,7 @@ async function readAlone(
       shardSessions,
       (shardSession) => (opens && shardSession === gatherer ? Buffer.concat([begin, ask]) : ask),
       false,
-      route,
+      { route, keepsParsing: true },
     );
     try {
       const outcome = await round.outcome().catch(unlessDeadlock);
@@ -246,7 +247,7 @@ async function readAlone(
       }
       if (opens) {
         const { left, bytes } = await stageMost(reply, [gatherer], round.rows());
-        return await finishAlone(reply, gatherer, left, restOf(work.text, outcome, bytes));
+        return await finishRead(reply, gatherer, left, restOf(work.text, outcome, bytes, routed));
       }
     } finally {
       context.transactions.readsAloneAs(undefined);
@@ -289,6 +290,8 @@ type Asked = {
   readonly formats?: number[];
   /** Each shard may run the statement itself, if no rest needs the rows of all. */
   readonly mayStayWhole?: boolean;
+  /** It calls no code of the user, and runs to its end. So its rest can go with its last rows, and keep its plan. */
+  readonly isPlainRead?: boolean;
 };
 
 /** WHOLE_MARK in extension/src/sharding/executor/pieces.c. */
@@ -299,8 +302,13 @@ const turnsMark = "\n/* quorate: in turn */";
 export type Gathered =
   /** Without an end: it is an INSERT that each shard can't do by itself. */
   | { readonly kind: "answered"; readonly end: End }
-  /** The rows are staged. The shards that run the rest await this text. */
-  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string }
+  /** The rows are staged, except those that a plain read has `left`. The shards that run the rest await this text. */
+  | {
+      readonly kind: "staged";
+      readonly shard: ShardName;
+      readonly text: string;
+      readonly left?: readonly Buffer[];
+    }
   /** Each of them awaits this text, and has its own rows of the answer. */
   | { readonly kind: "whole"; readonly shardSessions: readonly ShardSession[]; readonly text: string };
 
@@ -322,7 +330,7 @@ function insertGuards({ effect, onEach }: Gathering, text: string): Guards {
 async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
   const { context } = reply;
   const [{ effect, temporary: usesTemporary }, { guards, values }] = [way, routed];
-  const { shards, writers, formats, mayStayWhole = false } = asked;
+  const { shards, writers, formats, mayStayWhole = false, isPlainRead = false } = asked;
   const transaction = await context.transactions.ensure();
   await context.transactions.awaitLeaders(shards);
   const hold = effect === "locks" ? holdForWrite : holdSnapshot;
@@ -345,7 +353,9 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   for (let number = 0; ; number++) {
     const text: string = `${marked}${takesTurns ? turnsMark : ""}${mayStayWhole ? wholeMark : ""}`;
     const ask = piecesCall({ ...question, text }, number);
-    const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns);
+    const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns, {
+      keepsParsing: isPlainRead,
+    });
     try {
       const outcome = await round.outcome();
       if (mayStayWhole && !round.agrees) {
@@ -376,16 +386,19 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
       }
       const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
       const rows = withLockedRows(reply, shardSessions, round.rows());
-      bytes += await stageAll(reply, [gatherer], gathererRows(rows, shared));
+      const most = await stageMost(reply, [gatherer], gathererRows(rows, shared));
+      const left = isLast && isPlainRead ? most.left.splice(0) : [];
+      await stageAll(reply, [gatherer], [most.left]);
+      bytes += most.bytes;
       bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
       if (outcome.kind === "apart") {
         return { kind: "answered", end: undefined };
       }
       if (outcome.kind === "whole") {
-        return { kind: "whole", shardSessions, text: restOf(text, outcome, 0) };
+        return { kind: "whole", shardSessions, text: restOf(text, outcome, 0, routed) };
       }
       if (isLast) {
-        return { kind: "staged", shard: gatherer.shard, text: restOf(text, outcome, bytes) };
+        return { kind: "staged", shard: gatherer.shard, text: restOf(text, outcome, bytes, routed), left };
       }
     } finally {
       await round.end();
@@ -452,7 +465,21 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
   }
   const shards = onlyExplains(statement.node) ? [shard] : gathererFirst(shard, way, routed);
   if (isWhole) {
-    return runRounds(reply, way, routed, { text, shards, formats: routed.values?.results ?? [] });
+    const { transactions } = context;
+    // All definitions of a transaction have one version, so the text of a rest wouldn't tell them apart.
+    const isPlainRead =
+      way.effect === "reads" && !transactions.isInCall && transactions.current?.marks.has("defines") !== true;
+    const found = await runRounds(reply, way, routed, {
+      text,
+      shards,
+      formats: routed.values?.results ?? [],
+      isPlainRead,
+    });
+    if (found.kind !== "staged" || !isPlainRead) {
+      return found;
+    }
+    const gatherer = await transactions.enter(found.shard, routed.guards);
+    return { kind: "answered", end: await finishRead(reply, gatherer, found.left ?? [], found.text) };
   }
   const when = whenToSpread(reply, way);
   return when === "if too large"

@@ -7,9 +7,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
-import type { Route } from "../../transport/transport.ts";
 import { heardClock } from "../connections/clock.ts";
 import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
+import type { Options } from "../connections/pending.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
 import type { GatherOutcome } from "../routing/statements.ts";
 import type { Reply } from "./reply.ts";
@@ -128,7 +128,7 @@ type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "setRowsFr
 export class Round {
   readonly #reply: Listener;
   readonly #streams: readonly Stream[];
-  readonly #route: Route | undefined;
+  readonly #options: Pick<Options, "route" | "keepsParsing">;
   #isOver = false;
   #error: Failure | undefined;
   #wake: (() => void) | undefined;
@@ -139,9 +139,9 @@ export class Round {
     shardSessions: readonly ShardSession[],
     requestFor: (shardSession: ShardSession) => Buffer,
     inTurn: boolean,
-    route?: Route,
+    options: Pick<Options, "route" | "keepsParsing"> = {},
   ) {
-    this.#route = route;
+    this.#options = options;
     reply.context.checkCancel();
     this.#reply = reply;
     reply.setRowsFrom?.(shardSessions[0]?.shard);
@@ -162,7 +162,7 @@ export class Round {
     const hear = (message: Buffer): void => this.#hear(stream, message);
     const isFull = (): boolean => stream.bytes > maxHeldBytes;
     void stream.shardSession
-      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull, route: this.#route })
+      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull, ...this.#options })
       .then((answer) => {
         stream.answer = answer;
         this.#error ??= answer.error;

@@ -137,10 +137,11 @@ export class Reply {
     shardSession: ShardSession,
     bytes: Buffer | readonly Buffer[],
     hear: Hear = (message) => this.hear(message),
+    keepsParsing = false,
   ): Promise<End> {
     this.context.checkCancel();
     const { end, error } = await (Buffer.isBuffer(bytes)
-      ? shardSession.request(bytes, { hear })
+      ? shardSession.request(bytes, { hear, keepsParsing })
       : requestInParts(shardSession, bytes, hear));
     // Only a server names its routine. A shard session that got none still reports the settings of its last use.
     if (
