@@ -266,7 +266,7 @@ await t.test("a function is replaced through another gateway", async (t) => {
   for (const [language, body] of [
     ["plpgsql", `begin return ${started}; end`],
     ["sql", `select ${started}`],
-  ]) {
+  ] as const) {
     await client.query(fn("replaced(who int) returns text", `begin ${touch} return 'old'; end`));
     for (const _ of tenants) {
       await client.query(`select replaced(${away})`);

@@ -163,7 +163,7 @@ export function ofCode({ catalog: { facts }, placement }: Setting): Code {
     if (written.length > 0) {
       const text = `the function ${own.name} writes ${someOf(written.map(({ name }) => name))}`;
       const mend = written.some(({ place }) => isSharded(place))
-        ? `Each write for a tenant away from home takes a few round trips. If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`
+        ? `If the function starts at home, each write for a tenant of another shard takes a few round trips. If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`
         : "Each such write takes a few round trips, and its transaction commits on all shards.";
       obstacles.push(costs("function", null, text, mend));
     } else if (read.length > 0) {
