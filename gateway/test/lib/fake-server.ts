@@ -145,7 +145,7 @@ export class FakeServer {
       [/dathasloginevt/, ["t", "false", "10 20", null]],
       [/^SELECT d\.oid/, ...(this.#database === "sharded" ? [["20"]] : [])],
       [/map_version/, [`1.${this.#shard.map.schemaVersion}`]],
-      [/extversion/, ["f"]],
+      [/extversion|pg_foreign_/, ["f"]],
       [/quorate\.map\(/, [Buffer.from(JSON.stringify(this.#shard.map)).toString("base64")]],
       [/current_schemas/, ["public"]],
       [/'transaction_isolation'/, ["read committed", "0", "1700000000.000001", "off", "shared", "0"]],

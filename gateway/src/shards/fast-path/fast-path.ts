@@ -253,7 +253,7 @@ export class FastPath implements RoundTripOwner {
     }
     transactions.noteStatement(fastPlan, client.mark);
     this.context.lastValues.statementBegins();
-    transactions.current?.reports.parentValues.clear();
+    void (transaction?.mayHaveReports && transaction.reports.parentValues.clear());
     this.#keep(bytes, start, end);
     client.lend();
     const begin = mode?.kind === "mode" ? beginOf(mode) : undefined;
