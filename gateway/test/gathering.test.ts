@@ -422,6 +422,7 @@ test("statements over several shards", async (t) => {
   });
 
   await t.test("what a small read costs", async (t) => {
+    const onBoth = (sql: string) => Promise.all([answer(sharded, sql), answer(plain, sql)]);
     const requests = t.capture(ShardSession.prototype, "request", ShardSession.prototype.request);
     const parses = (["add", "setUnnamed"] as const).map((name) =>
       t.capture(Prepared.prototype, name, Prepared.prototype[name]),
@@ -455,19 +456,17 @@ test("statements over several shards", async (t) => {
       parsedAlone <= 6,
       `the rest is prepared once for each connection, and was parsed ${parsedAlone} times`,
     );
-    await answer(sharded, "begin");
+    await onBoth("begin");
     t.same(await costOf(one), ["s1 s1 s2 s2 s3 s3", 0]);
     const [inBlock, parsedInBlock] = await costOf(top);
     t.equal(inBlock, "s1 s1 s1 s2 s2 s3 s3");
     t.ok(parsedInBlock <= 2, `in a transaction block it was parsed ${parsedInBlock} times`);
-    await answer(sharded, "commit");
+    await onBoth("commit");
     for (const [from, to] of [
       ["part", "piece"],
       ["piece", "part"],
     ]) {
-      for (const each of [sharded, plain]) {
-        await answer(each, `alter table orders rename ${from} to ${to}`);
-      }
+      await onBoth(`alter table orders rename ${from} to ${to}`);
       await costOf(top, 3);
     }
   });
