@@ -86,6 +86,10 @@ extern bool shard_acts_for_home(void);
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
+extern bool shard_is_announced(struct Trigger *trigger);
+extern void shard_resume_announced(struct Trigger *trigger, Relation table);
+extern CommandId shard_finishing_command(void);
+extern void shard_resume_finishing_command(CommandId command);
 extern Oid	shard_enter_trigger(struct TriggerData *event);
 extern void shard_leave_trigger(Oid outer);
 extern void shard_report_firing(struct TriggerData *event);

@@ -134,15 +134,13 @@ is_announced_by(Announced *own, CommandId command)
 	return false;
 }
 
-/* "cause": the statement whose foreign key's action writes the table, or InvalidCommandId. */
-static void
-announce(Trigger *trigger, Relation table, CommandId cause)
+/* Returns the entry of this trigger for the present request, which may be new. */
+static Announced *
+entry_for(Trigger *trigger, Relation table)
 {
 	Announced  *own = find_announced(trigger->tgoid);
 	MemoryContext old;
 
-	if (own != NULL && cause != InvalidCommandId && is_announced_by(own, cause))
-		return;
 	if (memory == NULL)
 		memory = AllocSetContextCreate(TopMemoryContext, "quorate statement triggers", ALLOCSET_SMALL_SIZES);
 	if (announced_at != quorate_request_time())
@@ -160,6 +158,20 @@ announce(Trigger *trigger, Relation table, CommandId cause)
 		own->name = psprintf("\"%s\" of \"%s\"", trigger->tgname, RelationGetRelationName(table));
 		announced = lappend(announced, own);
 	}
+	MemoryContextSwitchTo(old);
+	return own;
+}
+
+/* "cause": the statement whose foreign key's action writes the table, or InvalidCommandId. */
+static void
+announce(Trigger *trigger, Relation table, CommandId cause)
+{
+	Announced  *own = entry_for(trigger, table);
+	MemoryContext old;
+
+	if (cause != InvalidCommandId && is_announced_by(own, cause))
+		return;
+	old = MemoryContextSwitchTo(memory);
 	own->commands = lappend_int(own->commands, cause != InvalidCommandId ? cause : GetCurrentCommandId(false));
 	MemoryContextSwitchTo(old);
 	own->is_reported = false;
@@ -215,6 +227,19 @@ shard_announce_cascade(PlannedStmt *plan)
 		announce_all(linitial_node(RTEPermissionInfo, plan->permInfos)->relid,
 					 plan->commandType == CMD_DELETE ? TRIGGER_TYPE_DELETE : TRIGGER_TYPE_UPDATE,
 					 &(List *) {NIL}, finishing_command);
+}
+
+bool
+shard_is_announced(Trigger *trigger)
+{
+	return find_announced(trigger->tgoid) != NULL;
+}
+
+/* An earlier request has announced this trigger, which has waited until now (triggers/waiting.c). */
+void
+shard_resume_announced(Trigger *trigger, Relation table)
+{
+	(void) entry_for(trigger, table);
 }
 
 static Announced *
@@ -641,4 +666,17 @@ shard_note_finishing_command(QueryDesc *query, bool is_forwarded)
 	bool		is_clients = shard_is_clients_text(query->sourceText) || is_forwarded;
 
 	override_variable(finishing_command, is_clients ? query->estate->es_output_cid : InvalidCommandId);
+}
+
+CommandId
+shard_finishing_command(void)
+{
+	return finishing_command;
+}
+
+/* The same for triggers that have waited.  "command": what shard_finishing_command() gave when they were kept. */
+void
+shard_resume_finishing_command(CommandId command)
+{
+	override_variable(finishing_command, command);
 }

@@ -94,20 +94,13 @@ ENDS_WITH_TRANSACTION(stagings);
 static Staging *waiting = NULL;
 ENDS_WITH_TRANSACTION(waiting);
 
-/*
- * Releases the resources as an abort would.  We avoid tuplestore_end(), because it
- * would repeat a write that has failed.
- */
 static void
 end_staging(Staging *staging)
 {
 	/* A running query still reads the tuplestores. */
 	Assert(staging->rest == NULL && list_member_ptr(stagings, staging));
 	stagings = list_delete_ptr(stagings, staging);
-	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_BEFORE_LOCKS, false, false);
-	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_LOCKS, false, false);
-	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_AFTER_LOCKS, false, false);
-	ResourceOwnerDelete(staging->owner);
+	shard_drop_owner(staging->owner);
 	MemoryContextDelete(staging->memory);
 }
 

@@ -17,6 +17,8 @@
  */
 #include "quorate.h"
 
+#include "utils/resowner.h"
+
 #include "sharding/state/state.h"
 
 /* Their order is arbitrary, so nothing may depend on it. */
@@ -61,6 +63,16 @@ shard_shorten_queues(SubTransactionId ending)
 			*queue = list_delete_last(*queue);
 		}
 	}
+}
+
+/* Releases what this owner has, as an abort would, and deletes it.  tuplestore_end() would repeat a write that has failed. */
+void
+shard_drop_owner(ResourceOwner owner)
+{
+	ResourceOwnerRelease(owner, RESOURCE_RELEASE_BEFORE_LOCKS, false, false);
+	ResourceOwnerRelease(owner, RESOURCE_RELEASE_LOCKS, false, false);
+	ResourceOwnerRelease(owner, RESOURCE_RELEASE_AFTER_LOCKS, false, false);
+	ResourceOwnerDelete(owner);
 }
 
 /* Begins a statement inside another.  The frame is in the current memory context, and must be popped also after an error. */

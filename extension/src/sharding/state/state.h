@@ -89,6 +89,7 @@ typedef struct Frame Frame;
 extern void shard_declare_variable(Lifetime lifetime, Variable *variable);
 extern void shard_clear_transaction_state(void);
 extern void shard_shorten_queues(SubTransactionId ending);
+extern void shard_drop_owner(struct ResourceOwnerData *owner);
 extern Frame *shard_push_frame(void);
 extern void shard_pop_frame(Frame *frame);
 

@@ -46,7 +46,15 @@ typedef struct Known
 	TriggerReach reach;
 } Known;
 
-static void visit(Oid table, int events, bool by_action, TriggerReach *reach, List **keys);
+/* How the write gets to a table */
+typedef enum Path
+{
+	PATH_DIRECT,
+	PATH_NEAR,					/* by actions that each shard does for its own rows */
+	PATH_FAR,					/* by at least one that needs other shards */
+} Path;
+
+static void visit(Oid table, int events, Path path, TriggerReach *reach, List **keys);
 
 static int
 events_of_action(Oid function)
@@ -58,7 +66,7 @@ events_of_action(Oid function)
 }
 
 static void
-follow(Form_pg_trigger trigger, TriggerReach *reach, List **keys)
+follow(Form_pg_trigger trigger, Path path, TriggerReach *reach, List **keys)
 {
 	ReachedKey	own = {trigger->tgconstraint, trigger->tgconstrrelid, events_of_action(trigger->tgfoid)};
 	ForeignKey *key;
@@ -74,26 +82,29 @@ follow(Form_pg_trigger trigger, TriggerReach *reach, List **keys)
 	}
 	*keys = lappend(*keys, memcpy(palloc_object(ReachedKey), &own, sizeof(own)));
 	if (own.events != 0)
-		visit(own.child, own.events, true, reach, keys);
+		visit(own.child, own.events, shard_is_far(own.constraint) ? PATH_FAR : Max(path, PATH_NEAR), reach, keys);
 }
 
 static void
-note_user_trigger(HeapTuple row, TupleDesc columns, bool by_action, TriggerReach *reach)
+note_user_trigger(HeapTuple row, TupleDesc columns, Path path, TriggerReach *reach)
 {
 	Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT(row);
 	HeapTuple	function = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(trigger->tgfoid));
+	bool		needs_whole = !TRIGGER_FOR_ROW(trigger->tgtype) ||
+		!heap_attisnull(row, Anum_pg_trigger_tgoldtable, columns) || !heap_attisnull(row, Anum_pg_trigger_tgnewtable, columns);
 
 	reach->has_user_code = true;
-	reach->fires_before |= !by_action && TRIGGER_FOR_BEFORE(trigger->tgtype);
-	reach->fires_after |= !by_action && TRIGGER_FOR_AFTER(trigger->tgtype);
-	reach->cannot_wait |= (!TRIGGER_FOR_ROW(trigger->tgtype) && (by_action || TRIGGER_FOR_AFTER(trigger->tgtype))) ||
+	reach->fires_before |= path == PATH_DIRECT && TRIGGER_FOR_BEFORE(trigger->tgtype);
+	reach->fires_after |= path == PATH_DIRECT && TRIGGER_FOR_AFTER(trigger->tgtype) && TRIGGER_FOR_ROW(trigger->tgtype);
+	reach->has_whole_action |= needs_whole && path != PATH_DIRECT;
+	/* A far action may come for each parent.  An action on the written table would fire the trigger a second time. */
+	reach->cannot_wait |= (needs_whole && (path == PATH_FAR || (path == PATH_NEAR && trigger->tgrelid == linitial_oid(reach->tables)))) ||
 		(TRIGGER_FOR_AFTER(trigger->tgtype) && function != NULL && ((Form_pg_proc) GETSTRUCT(function))->provolatile == PROVOLATILE_STABLE) ||
-		!heap_attisnull(row, Anum_pg_trigger_tgoldtable, columns) || !heap_attisnull(row, Anum_pg_trigger_tgnewtable, columns) ||
 		get_rel_relkind(trigger->tgrelid) == RELKIND_FOREIGN_TABLE;
 }
 
 static void
-visit(Oid table, int events, bool by_action, TriggerReach *reach, List **keys)
+visit(Oid table, int events, Path path, TriggerReach *reach, List **keys)
 {
 	Relation	catalog = table_open(TriggerRelationId, AccessShareLock);
 
@@ -116,9 +127,9 @@ visit(Oid table, int events, bool by_action, TriggerReach *reach, List **keys)
 			if ((trigger->tgtype & own_events) == 0 || trigger->tgenabled == TRIGGER_DISABLED)
 				continue;
 			if (!trigger->tgisinternal)
-				note_user_trigger(row, RelationGetDescr(catalog), by_action, reach);
+				note_user_trigger(row, RelationGetDescr(catalog), path, reach);
 			else if (RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK)
-				follow(trigger, reach, keys);
+				follow(trigger, path, reach, keys);
 		}
 		systable_endscan(scan);
 	}
@@ -149,7 +160,7 @@ reach_of_table(Oid table, int events)
 		if (each->table == table && each->events == events)
 			return &each->reach;
 	}
-	visit(table, events, false, &reach, &(List *) {NIL});
+	visit(table, events, PATH_DIRECT, &reach, &(List *) {NIL});
 	old = MemoryContextSwitchTo(memory);
 	reach.tables = list_copy(reach.tables);
 	found = palloc_object(Known);
@@ -184,8 +195,11 @@ shard_reach_of(PlannedStmt *plan)
 		all.fires_before |= own->fires_before;
 		all.fires_after |= own->fires_after;
 		all.has_second_path |= own->has_second_path;
+		all.has_whole_action |= own->has_whole_action;
 		all.cannot_wait |= own->cannot_wait;
 		all.tables = list_concat(all.tables, own->tables);
 	}
+	/* The actions would come in several steps: in the turns of numbered rows, or on several levels. */
+	all.cannot_wait |= all.has_whole_action && (plan->commandType == CMD_INSERT || plan->commandType == CMD_MERGE || all.has_second_path);
 	return all;
 }

@@ -29,9 +29,10 @@ typedef struct TriggerReach
 {
 	bool		has_user_code;
 	bool		fires_before;	/* the written table itself has a user's BEFORE trigger */
-	bool		fires_after;	/* it has a user's AFTER trigger */
+	bool		fires_after;	/* it has a user's AFTER trigger for each row */
 	bool		has_second_path;	/* an action and another foreign key lead to one table */
-	bool		cannot_wait;	/* a trigger needs its query, for its transition tables or its snapshot */
+	bool		has_whole_action;	/* a trigger needs all rows of an action at once */
+	bool		cannot_wait;	/* they wouldn't come at once, or a trigger needs the snapshot of its query */
 	List	   *tables;			/* those that it may write */
 } TriggerReach;
 
@@ -57,6 +58,7 @@ typedef struct TriggerLevel
 	bool		is_waiting;		/* the triggers that PostgreSQL has queued must wait */
 	bool		fires_own;		/* except those of the query's own rows */
 	bool		is_of_action;
+	bool		is_past_rows;	/* a statement trigger has come */
 	WritePart	part;
 	int			partitions;		/* those of a COPY that have stand-ins */
 	struct WaitingBatch *batch;

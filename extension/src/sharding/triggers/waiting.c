@@ -6,7 +6,8 @@
  * PostgreSQL's queue must be emptied when its query ends.  So we let it fire the triggers,
  * but put a stand-in in the place of their functions, for that execution only.  It notes
  * the trigger and the places of its rows in a batch.  PostgreSQL has evaluated the WHEN
- * conditions by then, and has set the deferred triggers aside.
+ * conditions by then, and has set the deferred triggers aside.  It frees the transition
+ * tables with its queue, so the batch gets copies of them.
  *
  * The gateway hears of a batch as of one of far/queue.c, and has the batches fired in the
  * order in which they were made.  The cascades of a batch queue the next level of triggers,
@@ -16,6 +17,7 @@
  * The triggers of the statement's own rows must fire in the order of those rows, which may
  * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
+ * The statement triggers must follow the rows of all shards, so they begin another batch.
  *
  * Runs in client backends of a shard.  Locks: those that the writes have taken.
  *
@@ -34,7 +36,9 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/resowner.h"
 #include "utils/snapmgr.h"
+#include "utils/tuplestore.h"
 
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
@@ -61,6 +65,8 @@ typedef struct Kind
 	TriggerEvent event;
 	Bitmapset  *updated;
 	HeapTuple	rows[2];		/* only for a partitioned table, whose foreign keys act if a row changes its partition */
+	Tuplestorestate *transitions[2];	/* the old and the new table, or NULL */
+	bool		is_announced;	/* see callers/statement_triggers.c */
 	FmgrInfo   *function;
 	int64		function_turn;	/* the function lasts only for this turn of the batch */
 } Kind;
@@ -84,6 +90,8 @@ typedef struct WaitingBatch
 	StringInfoData events;		/* its cursor is at the first one that hasn't fired */
 	uint64		write;			/* whose further runs may join it, or 0 */
 	int64		turns;
+	CommandId	command;		/* see shard_finishing_command() */
+	ResourceOwner owner;		/* of the files of its transition tables, or NULL */
 } WaitingBatch;
 
 typedef struct StandIn
@@ -96,6 +104,8 @@ typedef struct StandIn
 static void
 release_batch(void *batch)
 {
+	if (((WaitingBatch *) batch)->owner != NULL)
+		shard_drop_owner(((WaitingBatch *) batch)->owner);
 	MemoryContextDelete(((WaitingBatch *) batch)->memory);
 }
 
@@ -140,10 +150,17 @@ call_trigger(TriggerData *event, FmgrInfo *function)
  * Keeping
  */
 
+/* Are the triggers that wait now those of the statement's own rows? */
+static bool
+is_first_level(void)
+{
+	return !level->is_of_action && !level->fires_own && !level->is_past_rows;
+}
+
 static int64
 row_of(TriggerData *event)
 {
-	if (level->is_of_action || level->fires_own)
+	if (!is_first_level())
 		return 0;
 	if (level->part.run > 0)
 		return level->part.run;
@@ -165,13 +182,13 @@ open_batch(int64 row)
 		level->batch = last;
 	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
 		return level->batch;
-	number = level->is_of_action || level->fires_own ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, "") :
+	number = !is_first_level() ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, "") :
 		shard_announce_far_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT, level->part.run > 0 ? "run" : "row", row));
 	memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
 	level->batch = palloc_object(WaitingBatch);
 	*level->batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth,
-	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows(),.write = level->part.write};
+	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows(),.write = level->part.write,.command = shard_finishing_command()};
 	/* In a call, each run has a batch of its own. */
 	level->batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
 	MemoryContextSwitchTo(TopTransactionContext);
@@ -187,19 +204,48 @@ is_of_kind(TriggerData *event, Kind *kind)
 		kind->event == event->tg_event && kind->user == GetUserId() && bms_equal(kind->updated, event->tg_updatedcols);
 }
 
+/* In the batch's memory, which must be the current one */
+static Tuplestorestate *
+copy_transition_table(Tuplestorestate *rows, Relation table, WaitingBatch *batch)
+{
+	ResourceOwner owner = CurrentResourceOwner;
+	Tuplestorestate *copy;
+	TupleTableSlot *row;
+
+	if (rows == NULL)
+		return NULL;
+	if (batch->owner == NULL)
+		batch->owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate transition tables");
+	CurrentResourceOwner = batch->owner;
+	copy = tuplestore_begin_heap(false, false, work_mem);
+	CurrentResourceOwner = owner;
+	row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsMinimalTuple);
+	tuplestore_select_read_pointer(rows, tuplestore_alloc_read_pointer(rows, EXEC_FLAG_REWIND));
+	tuplestore_rescan(rows);
+	while (tuplestore_gettupleslot(rows, true, false, row))
+	{
+		CHECK_FOR_INTERRUPTS();
+		tuplestore_puttupleslot(copy, row);
+	}
+	ExecDropSingleTupleTableSlot(row);
+	return copy;
+}
+
 /* Returns its index in the batch. */
 static int
 kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 {
 	Relation	table = event->tg_relation;
-	bool		has_storage = table->rd_rel->relkind != RELKIND_PARTITIONED_TABLE;
+	bool		copies_rows = table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE && TRIGGER_FIRED_FOR_ROW(event->tg_event);
+	bool		has_transitions = event->tg_oldtable != NULL || event->tg_newtable != NULL;
 	int			count = list_length(batch->kinds);
 	MemoryContext old;
 	Kind	   *kind;
 
-	if (own->batch == batch->number && is_of_kind(event, list_nth(batch->kinds, own->kind)))
+	if (own->batch == batch->number && TRIGGER_FIRED_FOR_ROW(event->tg_event) && is_of_kind(event, list_nth(batch->kinds, own->kind)))
 		return own->kind;
-	for (int i = count - 1; i >= Max(0, count - RECENT_KINDS); i--)
+	/* Those of an earlier run have other rows. */
+	for (int i = count - 1; !has_transitions && i >= Max(0, count - RECENT_KINDS); i--)
 	{
 		if (is_of_kind(event, list_nth(batch->kinds, i)))
 			return i;
@@ -208,8 +254,11 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	kind = palloc_object(Kind);
 	*kind = (Kind) {RelationGetRelid(table), table->rd_locator.relNumber, event->tg_trigger->tgoid, GetUserId(), event->tg_event,
 	bms_copy(event->tg_updatedcols)};
-	kind->rows[0] = has_storage ? NULL : heap_copytuple(event->tg_trigtuple);
-	kind->rows[1] = has_storage ? NULL : heap_copytuple(event->tg_newtuple);
+	kind->rows[0] = copies_rows ? heap_copytuple(event->tg_trigtuple) : NULL;
+	kind->rows[1] = copies_rows ? heap_copytuple(event->tg_newtuple) : NULL;
+	kind->transitions[0] = copy_transition_table(event->tg_oldtable, table, batch);
+	kind->transitions[1] = copy_transition_table(event->tg_newtable, table, batch);
+	kind->is_announced = shard_is_announced(event->tg_trigger);
 	batch->kinds = lappend(batch->kinds, kind);
 	MemoryContextSwitchTo(old);
 	return count;
@@ -218,12 +267,23 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 static void
 keep(TriggerData *event, StandIn *own)
 {
-	Event		kept = {0, {event->tg_trigslot->tts_tid}, row_of(event)};
-	WaitingBatch *batch = open_batch(kept.row);
+	bool		is_for_row = TRIGGER_FIRED_FOR_ROW(event->tg_event);
+	Event		kept = {0};
+	WaitingBatch *batch;
 
+	if (!is_for_row && is_first_level())
+	{
+		level->is_past_rows = true;
+		level->batch = NULL;
+		level->part.write = 0;
+	}
+	kept.row = row_of(event);
+	batch = open_batch(kept.row);
 	kept.kind = own->kind = kind_of(event, batch, own);
 	own->batch = batch->number;
-	if (TRIGGER_FIRED_BY_UPDATE(event->tg_event))
+	if (is_for_row)
+		kept.places[0] = event->tg_trigslot->tts_tid;
+	if (is_for_row && TRIGGER_FIRED_BY_UPDATE(event->tg_event))
 		kept.places[1] = event->tg_newslot->tts_tid;
 	appendBinaryStringInfo(&batch->events, &kept, sizeof(kept));
 }
@@ -238,13 +298,25 @@ is_of_own_row(TriggerData *event)
 		(TRIGGER_FIRED_BY_DELETE(event->tg_event) ? HeapTupleHeaderGetCmax(row) : HeapTupleHeaderGetCmin(row)) == level->state->es_output_cid;
 }
 
+/* The same for a statement trigger */
+static bool
+is_of_own_table(TriggerData *event)
+{
+	foreach_node(RTEPermissionInfo, table, level->state->es_plannedstmt->permInfos)
+	{
+		if (table->relid == RelationGetRelid(event->tg_relation) && shard_is_written(table))
+			return true;
+	}
+	return false;
+}
+
 static Datum
 stand_in(PG_FUNCTION_ARGS)
 {
 	TriggerData *event = (TriggerData *) fcinfo->context;
 	StandIn    *own = fcinfo->flinfo->fn_extra;
 
-	if (level->fires_own && is_of_own_row(event))
+	if (level->fires_own && (TRIGGER_FIRED_FOR_ROW(event->tg_event) ? is_of_own_row(event) : is_of_own_table(event)))
 		return call_trigger(event, &own->original);
 	keep(event, own);
 	return PointerGetDatum(NULL);
@@ -254,10 +326,13 @@ stand_in(PG_FUNCTION_ARGS)
 static bool
 can_wait(const Trigger *trigger)
 {
-	if (!TRIGGER_FOR_ROW(trigger->tgtype) || !TRIGGER_FOR_AFTER(trigger->tgtype) || trigger->tgoid < FirstNormalObjectId ||
-		trigger->tgoldtable != NULL || trigger->tgnewtable != NULL)
+	if (!TRIGGER_FOR_AFTER(trigger->tgtype) || trigger->tgoid < FirstNormalObjectId)
 		return false;
-	return !trigger->tgisinternal || trigger->tgdeferrable || RI_FKey_trigger_type(trigger->tgfoid) != RI_TRIGGER_NONE ||
+	if (!trigger->tgisinternal)
+		return true;
+	if (!TRIGGER_FOR_ROW(trigger->tgtype) || trigger->tgoldtable != NULL || trigger->tgnewtable != NULL)
+		return false;
+	return trigger->tgdeferrable || RI_FKey_trigger_type(trigger->tgfoid) != RI_TRIGGER_NONE ||
 		shard_is_link_trigger(trigger, "child") || shard_is_link_trigger(trigger, "parent") ||
 		shard_is_link_trigger(trigger, "followed") || shard_is_link_trigger(trigger, "far child");
 }
@@ -400,7 +475,8 @@ fire_event(WaitingBatch *batch, Event *kept)
 	Kind	   *kind = list_nth(batch->kinds, kept->kind);
 	EState	   *state = level->state;
 	ResultRelInfo *table = get_rel_relkind(kind->table) != '\0' ? ExecGetTriggerResultRel(state, kind->table, NULL) : NULL;
-	TriggerData event = {T_TriggerData, kind->event,.tg_updatedcols = kind->updated};
+	TriggerData event = {T_TriggerData, kind->event,.tg_updatedcols = kind->updated,
+	.tg_oldtable = kind->transitions[0],.tg_newtable = kind->transitions[1]};
 
 	/* One server would have refused the command that has done that. */
 	if (table == NULL || table->ri_RelationDesc->rd_locator.relNumber != kind->file)
@@ -415,9 +491,14 @@ fire_event(WaitingBatch *batch, Event *kept)
 	if (event.tg_trigger == NULL)
 		return;
 	event.tg_relation = table->ri_RelationDesc;
-	event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
-	event.tg_trigtuple = fetch_row(event.tg_relation, kind->rows[0], &kept->places[0], event.tg_trigslot);
-	if (TRIGGER_FIRED_BY_UPDATE(kind->event))
+	if (kind->is_announced)
+		shard_resume_announced(event.tg_trigger, event.tg_relation);
+	if (TRIGGER_FIRED_FOR_ROW(kind->event))
+	{
+		event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
+		event.tg_trigtuple = fetch_row(event.tg_relation, kind->rows[0], &kept->places[0], event.tg_trigslot);
+	}
+	if (TRIGGER_FIRED_FOR_ROW(kind->event) && TRIGGER_FIRED_BY_UPDATE(kind->event))
 	{
 		event.tg_newslot = ExecGetTriggerNewSlot(state, table);
 		event.tg_newtuple = fetch_row(event.tg_relation, kind->rows[1], &kept->places[1], event.tg_newslot);
@@ -430,7 +511,8 @@ fire_event(WaitingBatch *batch, Event *kept)
 	(void) call_trigger(&event, kind->function);
 	if (kind->user != level->user)
 		SetUserIdAndSecContext(level->user, level->security);
-	ExecClearTuple(event.tg_trigslot);
+	if (event.tg_trigslot != NULL)
+		ExecClearTuple(event.tg_trigslot);
 	if (event.tg_newslot != NULL)
 		ExecClearTuple(event.tg_newslot);
 }
@@ -482,8 +564,11 @@ fire_batch(void *argument)
 	WaitingBatch *batch = firing->batch;
 	EState	   *state = CreateExecutorState();
 	uint64		first_batch = shard_begin_far_keys_of_batch(batch->may_join_new_rows);
+	int			overrides;
 
 	shard_begin_collecting(NULL);
+	overrides = shard_count_overrides();
+	shard_resume_finishing_command(batch->command);
 	override_variable(level, new_level(state, batch->depth, first_batch));
 	level->is_waiting = level->is_of_action = true;
 	level->duties = psprintf("%c%c%s", DUTY_ON_DELETE, DUTY_ON_UPDATE, firing->checks);
@@ -494,7 +579,7 @@ fire_batch(void *argument)
 	shard_send_outbox();
 	(void) shard_end_level();
 
-	restore_variable(level);
+	shard_undo_overrides(overrides);
 	shard_probe_collected(false);
 	ExecCloseResultRelations(state);
 	ExecResetTupleTable(state->es_tupleTable, false);

@@ -18,7 +18,7 @@ import { misunderstood, call as statementCall } from "../execution/pieces.ts";
 import { countOf } from "../execution/reply.ts";
 import { runCalled } from "../run.ts";
 import { mayEndTransaction } from "../transactions/decisions.ts";
-import { probePostponed, runErrands } from "../transactions/errands.ts";
+import { checkTriggers, probePostponed, runErrands } from "../transactions/errands.ts";
 import { canSettleDue, type Due, settleDue, settleFarKeys } from "../transactions/far-keys.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { FarWork } from "../transactions/reports.ts";
@@ -339,6 +339,7 @@ export class Calls implements CallListener {
         }
         const end = farFrom === undefined ? await runCalled(context, await workOf(context, call)) : undefined;
         await settleFarKeys(context);
+        void (farFrom === undefined && checkTriggers(transaction));
         return end;
       };
       const end = await outer.names.inCall({ ...call, seesAll }, () => outer.lastValues.inCall(run));

@@ -286,10 +286,13 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     const level = transaction.reports.takeFarWork((work) => isAction(work) || hasTriggers(work));
     const ofOwnRows = level.filter(({ duty }) => duty === "a");
     const fire = firing(context, transaction, ofOwnRows);
+    const first = level.find(hasTriggers);
     for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
-      if (work === ofOwnRows[0]) {
+      // A shard without rows may have reported its statement triggers before another one those of its rows.
+      if (work === first && ofOwnRows.length > 0) {
         await fireInOrder(context, transaction, ofOwnRows, fire);
-      } else if (work.duty === "t") {
+      }
+      if (work.duty === "t") {
         await runErrandsFor(context, work.from);
         await fire(work, allRows);
       }
