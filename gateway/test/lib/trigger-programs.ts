@@ -1,19 +1,21 @@
 /**
- * Random programs of triggers, cascades and changes of keys. One server gives UPDATE and DELETE no order of rows, so each
- * trigger observes only what is the same in any order.
+ * Random programs of triggers, functions, policies, cascades, changes of keys and session state. One server gives UPDATE and
+ * DELETE no order of rows, so each trigger observes only what is the same in any order.
  */
 import type { Random } from "@quorate/lab/random.ts";
 import { wire } from "./raw-client.ts";
-import type { Step } from "./twins.ts";
+import { bound, type Step } from "./twins.ts";
 
 /** `far` and `loose` refer to parents with any key, and `lines` follows its parent. */
 export const tables = `create table log (id serial, what text);
+  create table audit (parent int, seen text);
+  create table hidden (k int);
   create table parents (k int not null, id int primary key, v int not null default 0);
   create table far (k int not null, id int primary key, parent int references parents on delete cascade on update cascade, v int default 0);
   create table loose (k int not null, id int primary key, parent int references parents on delete set null on update cascade, v int default 0)`;
 
 export const placing = `select quorate.shard_table('parents', 'k'), quorate.shard_table('far', 'k'), quorate.shard_table('loose', 'k'),
-  quorate.far_foreign_key('far', 'far_parent_fkey'), quorate.far_foreign_key('loose', 'loose_parent_fkey')`;
+  quorate.reference_table('hidden'), quorate.far_foreign_key('far', 'far_parent_fkey'), quorate.far_foreign_key('loose', 'loose_parent_fkey')`;
 
 export const follower =
   "create table lines (id int primary key, parent int not null references parents on delete cascade on update cascade, v int default 0)";
@@ -21,15 +23,28 @@ export const follower =
 export const firstRows = `insert into parents select (array[1, 2, 4])[n % 3 + 1], n from generate_series(1, 6) n;
   insert into far select (array[1, 2, 4, 2])[n % 4 + 1], n, n % 6 + 1 from generate_series(1, 9) n;
   insert into loose select (array[4, 1])[n % 2 + 1], n, n from generate_series(1, 4) n;
-  insert into lines select n, n % 6 + 1 from generate_series(1, 8) n`;
+  insert into lines select n, n % 6 + 1 from generate_series(1, 8) n;
+  insert into hidden values (3), (4)`;
 
-export const allRows = `select 'parents', k, id, null::int, v from parents union all select 'far', * from far
+export const functions = `create function is_shown(int) returns bool stable language plpgsql as
+    $$ begin return current_setting('app.hides') = '0' or not exists (select from hidden where k = $1); end $$;
+  create function shown_keys() returns setof int stable language sql as
+    $$ select k from generate_series(1, 5) k where k <> current_setting('app.hides')::int $$;
+  create function children_of(int) returns int stable language plpgsql as
+    $$ begin return (select count(*) from far where parent = $1); end $$;
+  create function audited() returns int stable language plpgsql as $$ begin return (select count(*) from audit); end $$;
+  create function run(text) returns int language plpgsql as
+    $$ declare n int; begin execute $1; get diagnostics n = row_count; return n; end $$`;
+
+/** It lifts the policies. */
+export const allRows = `set local app.hides = 0; show app.n; select * from audit order by 1, 2;
+  select 'parents', k, id, null::int, v from parents union all select 'far', * from far
   union all select 'loose', * from loose union all select 'lines', null, * from lines order by 1, 3`;
 
 /** `isOrdered`: its rows, and so the lines of the log, have a defined order. */
 export type Write = { readonly title: string; readonly step: Step; readonly isOrdered: boolean };
 
-export type Program = { readonly triggers: readonly string[]; readonly writes: readonly Write[] };
+export type Program = { readonly definitions: readonly string[]; readonly writes: readonly Write[] };
 
 const children = ["far", "loose", "lines"] as const;
 
@@ -38,19 +53,37 @@ const note = (what: string): string =>
 
 function bodyOf(random: Random, table: string, when: string): string {
   const child = random.pick(children);
-  const anywhere = [note("r.v"), `if r.id % 11 = 10 then raise check_violation; end if; ${note("0")}`];
+  const anywhere = [
+    note("r.v"),
+    `if r.id % 11 = 10 then raise check_violation; end if; ${note("0")}`,
+    note("current_setting('app.actor'), md5(current_query()), statement_timestamp() > now()"),
+  ];
+  const audits = "insert into audit values (r.id)";
   if (when === "before") {
-    const ofParent = [note(`(select count(*) from ${child} where parent = old.id)`)];
+    const ofParent = [
+      note(`(select count(*) from ${child} where parent = old.id)`),
+      "perform set_config('app.n', (current_setting('app.n')::int + 1)::text, true)",
+      "if tg_op = 'UPDATE' and new.id % 2 = 0 then new.k := 1 + new.k % 5; end if",
+      "if r.id % 3 = 0 then return null; end if",
+      audits,
+    ];
     return random.pick([...anywhere, "new.v := new.v + 100", ...(table === "parents" ? ofParent : [])]);
+  }
+  // Deferred triggers of several shards can't both read and write other shards.
+  if (when === "deferred") {
+    return random.pick(anywhere);
   }
   return random.pick([
     ...anywhere,
     note("(select count(*) from parents)"),
+    note("current_setting('app.n')"),
     `execute 'select count(*) from ' || tg_table_name into n; ${note("n")}`,
     ...(table === "parents"
       ? [
           note(`(select count(*) from ${child} where parent = r.id)`),
           note("(select k from parents where id = r.id)"),
+          note("children_of(r.id)"),
+          audits,
           `if tg_op <> 'DELETE' then update ${child} set v = v + 1 where parent = r.id; end if`,
         ]
       : [note("(select k from parents where id = r.parent)")]),
@@ -59,7 +92,7 @@ function bodyOf(random: Random, table: string, when: string): string {
 
 function triggerOf(random: Random, number: number): string {
   const table = random.pick(["parents", "parents", "parents", ...children]);
-  const when = random.pick(["before", "after", "after"]);
+  const when = random.pick(["before", "after", "after", "after", "deferred"]);
   const events = random.pick([
     "insert",
     "update",
@@ -67,9 +100,52 @@ function triggerOf(random: Random, number: number): string {
     "update or delete",
     "insert or update or delete",
   ]);
+  const head =
+    when === "deferred"
+      ? `constraint trigger t${number} after ${events} on ${table} initially deferred`
+      : `trigger t${number} ${when} ${events} on ${table}`;
   return `create function t${number}() returns trigger language plpgsql as $$ declare r record := coalesce(new, old); n int;
       begin ${bodyOf(random, table, when)}; return case tg_op when 'DELETE' then old else new end; end $$;
-    create trigger t${number} ${when} ${events} on ${table} for each row execute function t${number}()`;
+    create ${head} for each row execute function t${number}()`;
+}
+
+/** A trigger that needs its whole statement. */
+function wholeTriggerOf(random: Random): string {
+  const event = random.pick(["insert", "update", "delete"]);
+  const [each, body] = random.pick([
+    ["statement", "insert into log (what) select 'changed ' || id from changed"],
+    [
+      "statement",
+      "insert into log (what) select concat_ws(' ', 'changed', id, current_setting('app.n')) from changed",
+    ],
+    ["statement", "if exists (select from changed where id = 22) then raise check_violation; end if"],
+    ["statement", "insert into log (what) select 'changed ' || count(*) from changed"],
+    ["row", "insert into log (what) select 'changed ' || v from changed where id = coalesce(new.id, old.id)"],
+  ]);
+  return `create function whole() returns trigger language plpgsql as $$ begin ${body}; return null; end $$;
+    create trigger whole after ${event} on ${random.pick(["parents", "parents", "parents", "lines"])}
+    referencing ${event === "delete" ? "old" : "new"} table as changed for each ${each} execute function whole()`;
+}
+
+function auditTriggerOf(random: Random): string {
+  const seen = random.pick([
+    "(select v from parents where id = new.parent)",
+    "children_of(new.parent)",
+    "pg_trigger_depth()",
+  ]);
+  return `create function audits() returns trigger language plpgsql as $$ begin new.seen := ${seen}; return new; end $$;
+    create trigger audits before insert on audit for each row execute function audits()`;
+}
+
+function policyOf(random: Random): string {
+  const table = random.pick(["parents", "parents", "far"]);
+  const shown = random.pick([
+    "k <> current_setting('app.hides')::int",
+    "is_shown(k)",
+    "k in (select shown_keys())",
+  ]);
+  return `alter table ${table} enable row level security, force row level security;
+    create policy shown on ${table} using (${shown}) with check (true); set local app.hides = ${random.pick([2, 4])}`;
 }
 
 function writeOf(random: Random): Write {
@@ -90,11 +166,19 @@ function writeOf(random: Random): Write {
     `update parents set k = ${key()} where ${some}`,
     `update ${child} set parent = ${id} where id % 3 = 1`,
     `delete from parents where ${some}`,
+    `update parents set v = children_of(id) + audited() where k = ${key()}`,
   ];
   const merge = `merge into parents p using (values (2, 1), (4, 2), (1, 3), (${lines[0]})) s (k, id) on p.k = s.k and p.id = s.id
     when matched and s.id = ${1 + (id % 3)} then delete when matched then update set v = 9
     ${random.pick(["", "when not matched then insert values (s.k, s.id)"])}`;
-  const sql = random.pick([...inserts, ...changes, ...changes, merge, "copy"]);
+  const sql = random.pick([...inserts, ...changes, ...changes, merge, "copy", "two", "two"]);
+  if (sql === "two") {
+    const first = random.pick([`update ${child} set v = 3`, `delete from ${child}`]);
+    const second = random.pick(["update parents set v = 4", "delete from parents"]);
+    // The subquery makes the first write come first.
+    const step = `with w as (${first} where id % 2 = 0 returning 1) ${second} where ${some} and (select count(*) from w) >= 0`;
+    return { title: step, step, isOrdered: false };
+  }
   if (sql === "copy") {
     const step = [
       wire.query("copy parents (k, id) from stdin csv"),
@@ -103,16 +187,28 @@ function writeOf(random: Random): Write {
     ];
     return { title: `copy parents: ${lines.join(" ")}`, step, isOrdered: true };
   }
-  const step = random.pick([
+  const title = random.pick([
     sql,
     sql,
     `with w as (${sql} returning 1) select count(*) from w`,
     `do $$ begin ${sql}; exception when check_violation then insert into log (what) values ('caught'); end $$`,
+    `select run($$${sql}$$)`,
   ]);
-  return { title: step, step, isOrdered: inserts.includes(sql) };
+  const isBound = random.below(4) === 0;
+  return {
+    title: isBound ? `bound: ${title}` : title,
+    step: isBound ? bound(title) : title,
+    isOrdered: inserts.includes(sql),
+  };
 }
 
 export const programOf = (random: Random, writes: number): Program => ({
-  triggers: Array.from({ length: 2 + random.below(3) }, (_, number) => triggerOf(random, number)),
+  definitions: [
+    "set local app.n = 0; set local app.hides = 0; set local app.actor = 'ann'",
+    ...Array.from({ length: 2 + random.below(3) }, (_, number) => triggerOf(random, number)),
+    ...[wholeTriggerOf, auditTriggerOf, policyOf].flatMap((make) =>
+      random.below(3) === 0 ? make(random) : [],
+    ),
+  ],
   writes: Array.from({ length: writes }, () => writeOf(random)),
 });
