@@ -259,6 +259,75 @@ test("the order of triggers", async (t) => {
     ),
   );
 
+  await t.test("statement triggers and transition tables wait, too", async (t) => {
+    const copies = (table: string, event: string): string =>
+      trigger(
+        `after ${event} on ${table} referencing ${event === "delete" ? "old" : "new"} table as changed for each statement`,
+        "insert into log (what) select concat_ws(' ', 'changed', tg_table_name, id, current_setting('app.n')) from changed",
+      );
+    const counts = "perform set_config('app.n', (current_setting('app.n')::int + 1)::text, true)";
+    const sorted = "select what from log order by what";
+    await stories(
+      t,
+      [
+        "set local app.n = 0; set local work_mem = '64kB'",
+        trigger("after insert or update or delete on p for each row", counts),
+        ...["insert", "update", "delete"].map((event) => copies("p", event)),
+        trigger(
+          "after update on p referencing old table as was for each row",
+          note("(select v from was where id = new.id)"),
+        ),
+      ],
+      [
+        ["update p set v = 1", sorted],
+        ["update p set v = 1 where id > 1", sorted],
+        ["do 'begin update p set v = 1; end'", sorted],
+        ["insert into p values (4, 11), (1, 12), (2, 13), (4, 14)", sorted],
+        ["with d as (delete from p returning 1) select count(*) from d", sorted],
+        // These transition tables are kept in files.
+        [
+          "insert into p select 1 + n / 2000, n from generate_series(101, 3000) n",
+          "select md5(string_agg(what, '' order by what)) from log",
+        ],
+      ],
+    );
+    await stories(
+      t,
+      [
+        "set local app.n = 0",
+        "create table kept (id int, p int not null references p on delete cascade)",
+        "insert into kept values (1, 1), (2, 2), (3, 3)",
+        trigger(
+          "after delete on p for each row",
+          `${counts}; ${note("(select count(*) from c where p = old.id)")}`,
+        ),
+        copies("kept", "delete"),
+      ],
+      [
+        ["delete from p", sorted],
+        ["delete from p where k = 2", logged],
+      ],
+    );
+  });
+
+  await t.test("a statement trigger that has waited may still not act on each shard", async (t) => {
+    await same(t, [
+      "begin",
+      "create table kept (id int, p int not null references p on delete cascade); insert into kept values (1, 1), (2, 2)",
+      trigger("after update on p for each statement", note("0")),
+      trigger("after delete on kept for each statement", note("0")),
+      "savepoint s",
+    ]);
+    for (const write of ["update p set v = 1", "delete from p"].flatMap((sql) => [
+      sql,
+      `do 'begin ${sql}; end'`,
+    ])) {
+      t.match(await errorsOf(write), /0A000.*would fire more than once/, write);
+      await same(t, ["rollback to s"]);
+    }
+    await same(t, ["rollback"]);
+  });
+
   /** Rows of `p` with ids from 101, whose shards alternate. */
   const many = (count: number): string =>
     `select (array[4, 1, 2, 2])[n % 4 + 1] k, 100 + n id from generate_series(1, ${count}) n`;
@@ -394,6 +463,36 @@ test("the order of triggers", async (t) => {
       writes,
     );
   });
+
+  await t.test("the triggers of an audit table fire when its row is inserted", (t) =>
+    stories(
+      t,
+      [
+        trigger(
+          "before update on p for each row",
+          `${note("new.id")}; new.v := (select sum(v) from c where k = 2)`,
+        ),
+        trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
+        trigger("after insert on log for each row", "update c set v = v + 1 where k = 2"),
+      ],
+      [["update p set v = 99 where k = 2", rows, logged]],
+    ),
+  );
+
+  await t.test("a STABLE function doesn't see the audit rows of its own statement", (t) =>
+    stories(
+      t,
+      [
+        "create function logged() returns int stable language plpgsql as 'begin return (select count(*) from log); end'",
+        trigger("before update on c for each row", note("new.id")),
+        trigger("before insert on log for each row", "new.what := upper(new.what)"),
+      ],
+      [
+        ["update c set v = logged() where k = 2 returning v, logged()"],
+        ["do 'begin update c set v = logged() where k = 2; end'", rows],
+      ],
+    ),
+  );
 
   await t.test("the parts of a function's statement share their settings", (t) =>
     stories(

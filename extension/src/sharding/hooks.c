@@ -550,7 +550,10 @@ access_object(ObjectAccessType access, Oid catalog, Oid object, int part, void *
 	if (unlikely(shard_known) || (access == OAT_FUNCTION_EXECUTE && is_shard()))
 		shard_note_access(access, catalog, object, part, argument);
 	if (unlikely(shard_known) && access == OAT_FUNCTION_EXECUTE)
+	{
 		shard_check_number_call(object, is_original);
+		shard_note_prepared_function(object);
+	}
 	shard_note_twins_object(access, catalog, object, part);
 }
 

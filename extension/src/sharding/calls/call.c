@@ -402,6 +402,9 @@ shard_call(Call *call)
 	shard_nested = nested;
 	shard_everywhere = false;
 
+	if (call->replaces_relay)
+		shard_note_call_for_relay(waiting->has_run_statement);
+
 	kind = pq_getmsgbyte(message);
 	if (kind == DELIVERED_DECLINE)
 	{
@@ -417,8 +420,14 @@ shard_call(Call *call)
 	call->rows = *message;
 	if (!call->only_reads)
 	{
-		written_in = MyProc->vxid.lxid;
-		written_by = GetCurrentCommandId(true);
+		CommandId	command = GetCurrentCommandId(true);
+
+		/* A relay doesn't keep STABLE functions from reading other shards, so neither does the call in its place. */
+		if (!call->replaces_relay)
+		{
+			written_in = MyProc->vxid.lxid;
+			written_by = command;
+		}
 		CommandCounterIncrement();
 	}
 	return true;

@@ -36,7 +36,7 @@ extern void shard_forget_postponed_call(void);
 extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
 
 /* queries.c */
-extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
+extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy, bool replaces_relay);
 extern void shard_expect_fetch(QueryDesc *query, uint64 count);
 extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
 

@@ -65,6 +65,7 @@ typedef struct Facts
 	bool		has_far_keys;
 	bool		needs_other_shard;	/* for a single or a reference table */
 	bool		relays_in_block;	/* the error of a relayed insert would come too late for an EXCEPTION block */
+	bool		relays_to_triggers; /* the triggers of its table would fire too late */
 
 	/* The ways to other shards */
 	bool		has_text;		/* the query can be written down for them */
@@ -104,6 +105,7 @@ typedef enum Reason
 
 	/* To gather or call */
 	REASON_DOUBT,				/* the gateway may decline */
+	REASON_TRIGGERS,			/* the same, and then the insert is relayed */
 	REASON_NEED,
 
 	/* To refuse */

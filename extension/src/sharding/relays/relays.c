@@ -403,8 +403,8 @@ is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
 }
 
 /* Those that only a partition has aren't counted. */
-static bool
-has_user_triggers(Relation table)
+bool
+shard_has_insert_triggers(Relation table)
 {
 	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 	{
@@ -545,7 +545,7 @@ relay_rows(PlanState *node)
 	shard_begin_parcel(&parcel, PARCEL_INSERT);
 	if (may_skip_rows(table) && shard_may_use_count(node->state->es_sourceText))
 		shard_require_all_rows(&parcel);
-	if (has_user_triggers(table))
+	if (shard_has_insert_triggers(table))
 		shard_add_trigger_depth(&parcel);
 	shard_add_field(&parcel, get_namespace_name(RelationGetNamespace(table)));
 	shard_add_field(&parcel, RelationGetRelationName(table));
