@@ -343,7 +343,13 @@ test("a write of one key may make calls, although it doesn't name that key", asy
       ...state,
     ]);
     const ofTwoKeys = bound(fromJson("projects", "org"), '[{"id": 40, "k": 2}, {"id": 41, "k": 4}]');
+    // An AFTER trigger waits for both shards and may then make calls, so the control needs one that can't wait.
+    const early = "create trigger early before insert on projects for each row execute function note()";
+    await same(t, ["begin", "savepoint s"]);
+    t.equal(await errorsOf(ofTwoKeys), "");
+    await same(t, ["rollback to s", early]);
     t.match(await errorsOf(ofTwoKeys), /QR011/, "control: rows of two keys");
+    await same(t, ["rollback"]);
   });
 
   await t.test("rows whose parent is gone are found, and a failed try leaves no order behind", async (t) => {
