@@ -228,7 +228,6 @@ _PG_init(void)
 	quorate_install_peers();
 	shard_install_hooks();
 	shard_install_callbacks();
-	quorate_install_folded_settings();
 	quorate_install_act_as();
 	quorate_install_ddl_notes();
 	quorate_install_receipt_hooks();

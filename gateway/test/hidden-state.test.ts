@@ -141,6 +141,13 @@ t.test("a plan with a setting that an immutable function has read serves no othe
   for (const name of ["tenant_sql", "tenant_nested", "tenant_inlined", "tenant_within"]) {
     t.equal(await tenantsSeen(`tenant = ${name}()`), "aaba", name);
   }
+  const afterCall = "select tenant from owned where $1 and tenant = tenant_nested()";
+  for (const [tenant, client] of Object.entries(clients)) {
+    await client.query("begin");
+    await client.query("select from owned where tenant = tenant_stable()");
+    t.same((await client.query(afterCall, [true])).rows, [{ tenant }], "after a call in this transaction");
+    await client.query("commit");
+  }
 
   await sql(
     `create sequence plans; select nextval('plans');
@@ -155,7 +162,7 @@ t.test("a plan with a setting that an immutable function has read serves no othe
     const before = await plans();
     return (await tenantsSeen(harmless)) === "aaba" && (await plans()) === before;
   };
-  await t.resolves(poll(keepsPlan, { what: "a plan that stays after an estimate", timeoutMs: 30_000 }));
+  await t.resolves(poll(keepsPlan, { what: "a plan that stays", timeoutMs: 30_000 }));
   await Promise.all([clients.a.end(), clients.b.end()]);
 });
 

@@ -86,6 +86,17 @@ test("policies and views", async (t) => {
     );
   });
 
+  await t.test("so may those whose tenant comes from a function that claims to be immutable", async (t) => {
+    await same(t, [
+      `create function claimed() returns int immutable language plpgsql as $$ begin return ${setting}; end $$;
+        alter policy own on docs using (org = claimed())`,
+      "set role clerk",
+      ...[1, 2, 4, 2].flatMap((tenant) => [`set app.tenant = ${tenant}`, bound(all), bound(first)]),
+      "reset app.tenant; reset role",
+      `alter policy own on docs using (org = ${setting})`,
+    ]);
+  });
+
   await t.test("the key follows the setting", async (t) => {
     await same(t, [
       `create function become(tenant int) returns text language plpgsql as $$ begin return set_config('app.tenant', tenant::text, true); end $$;

@@ -4,7 +4,6 @@
  *	  What a client is told about its session, and when it counts as lost.
  *
  *	report.c		Tell a client what its last transaction did to its session.
- *	folded_settings.c	Keep a plan that contains a client's setting from the next client.
  *	outcome.c		Say what is left of a request whose session is ended from outside.
  *	receipts.c		Put a request's answer into the log, in front of its commit record.
  *	lost_requests.c	Tell a gateway what its lost connections have committed.
@@ -41,10 +40,6 @@ extern void quorate_note_utility(Node *statement);
 extern void quorate_note_listen(void);
 extern void quorate_report_held(bool is_held);
 extern void quorate_note_write(PlannedStmt *plan);
-
-/* folded_settings.c */
-extern void quorate_install_folded_settings(void);
-extern void quorate_note_folding(Oid function);
 
 /* client_log.c */
 extern void quorate_define_client_log(void);

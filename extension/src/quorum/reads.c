@@ -224,7 +224,6 @@ note_function_call(ObjectAccessType access, Oid classId, Oid objectId, int subId
 	if (access == OAT_FUNCTION_EXECUTE)
 	{
 		quorate_note_function(objectId);
-		quorate_note_folding(objectId);
 		if (ActivePortal == NULL)
 			quorate_check_read();
 	}
