@@ -15,14 +15,15 @@
 
 #include "sharding/state/state.h"
 
-char	   *shard_gateway_map = NULL;
+/* The guards read this and the key's hash also if the library wasn't preloaded, and so has defined no settings. */
+char	   *shard_gateway_map = "";
 int			shard_nested = NESTED_ALLOW;
 bool		shard_everywhere = false;
 int			shard_snapshot = SHARD_SNAPSHOT_SHARED;
 char	   *shard_stamp_order = NULL;
 int			shard_next_oid = 0;
 int			shard_block_timeout_ms = 5000;
-char	   *shard_gateway_key_hash = NULL;
+char	   *shard_gateway_key_hash = "";
 bool		shard_in_top_level_set = false;
 bool		shard_has_shown_key = false;
 bool		shard_push_down = true;
