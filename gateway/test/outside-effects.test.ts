@@ -172,5 +172,21 @@ t.test("a write that was only held is still repeated", async (t) => {
   t.equal(await poll(() => takeBackHeld("postgres", false), limits), "ok");
   t.equal(await poll(() => takeBackHeld("app", true), limits), "ok", "with shards");
   t.equal(await poll(() => takeBackHeld("postgres", false, true), limits), "ok", "if the leader ends it");
+
+  // The procedure's first transaction is under way when the leader begins to hold, and its second one is held.
+  await clients.postgres.query(`create procedure twice() language plpgsql as $$ begin
+    perform pg_advisory_xact_lock(1); rollback; update t set n = n + 1; end $$`);
+  const until = (what: string, sql: string) =>
+    poll(async () => (await admin.query(sql)).rows[0]?.pid, { what, timeoutMs: 60_000 });
+  await admin.query("select pg_advisory_lock(1)");
+  const told = clients.postgres.query("call twice()").then(() => "ok", codeOf);
+  const pid = await until("the procedure", waiter);
+  await quiesce(true);
+  await admin.query("select pg_advisory_unlock(1)");
+  await until("its hold", `select pid from pg_stat_activity where wait_event = 'QuorateQuiesce' and pid = ${pid}`);
+  await admin.query("select pg_terminate_backend($1, 60000)", [pid]);
+  await quiesce(false);
+  nextTerm();
+  t.equal(await told, "08007", "but not a procedure that has run before it was held");
   await admin.end();
 });

@@ -41,6 +41,7 @@
 #include "libpq/protocol.h"
 #include "miscadmin.h"
 #include "nodes/parsenodes.h"
+#include "optimizer/optimizer.h"
 #include "storage/ipc.h"
 #include "tcop/tcopprot.h"
 #include "utils/builtins.h"
@@ -99,6 +100,13 @@ bool
 quorate_is_pooled(void)
 {
 	return report_settings;
+}
+
+/* A gateway's clients share plans, so no plan may contain a client's setting. */
+static void
+assign_report_settings(bool newval, void *extra)
+{
+	fold_current_setting = !newval;
 }
 
 static void
@@ -217,7 +225,7 @@ tell(const char *parameter, const char *value)
 }
 
 /*
- * The transaction begins or ceases to wait for a planned change of the leader
+ * The request begins or ceases to wait for a planned change of the leader
  * (quorum/quiesce.c).  Meanwhile its gateway can take it back without interrupting any
  * work.  Only a gateway that has asked for receipts knows this parameter.
  */
@@ -517,7 +525,7 @@ quorate_install_report(void)
 							 "As parameter \"quorate.settings_changes\", before the server is ready for the next query.",
 							 &report_settings, false,
 							 PGC_BACKEND, 0,
-							 NULL, NULL, NULL);
+							 NULL, assign_report_settings, NULL);
 	DefineCustomIntVariable(SETTINGS_CHANGES,
 							"How many transactions of this session may have left settings behind.",
 							"Kept while \"quorate.report_settings\" is on.",

@@ -41,6 +41,7 @@
 #include "replication/walsender.h"
 #include "storage/proc.h"
 #include "storage/procnumber.h"
+#include "tcop/dest.h"
 #include "utils/wait_event.h"
 
 #include "clients/clients.h"
@@ -51,6 +52,9 @@
 
 /* the transaction that this backend declared last */
 static LocalTransactionId declared = InvalidLocalTransactionId;
+
+/* What IdleReportCount was then.  Until that goes up, the same request is under way. */
+static uint64 declared_in_request = PG_UINT64_MAX;
 
 static uint32 wait_event = 0;
 
@@ -106,7 +110,10 @@ wait_for_admission(pg_atomic_uint32 *slot)
 	/* Not in flight as long as we wait, nor if the wait is cancelled. */
 	pg_atomic_write_u32(slot, InvalidLocalTransactionId);
 	quorate_held = MyProc->vxid.lxid;
-	quorate_report_held(true);
+
+	/* A procedure may have acted outside of the database in a transaction that it has rolled back. */
+	if (declared_in_request != IdleReportCount)
+		quorate_report_held(true);
 
 	ConditionVariablePrepareToSleep(&quorate_shared->quiesce_cv);
 	for (;;)
@@ -148,6 +155,7 @@ quorate_admit(void)
 	if (unlikely(is_held()) && !quorate_control)
 		wait_for_admission(slot);
 	declared = lxid;
+	declared_in_request = IdleReportCount;
 }
 
 /* Returns false for the utility statements that must not be held. */

@@ -308,6 +308,7 @@ export class Connection implements LinkOwner {
       answers.forward(bytes, run, start);
       ledger.pop();
       this.state.is(status);
+      this.cancels.noteHeld(false);
       if (ledger.length > 0) {
         this.sendMade();
       }
