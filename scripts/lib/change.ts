@@ -64,7 +64,7 @@ export function changedTests(checks: readonly Check[], files: readonly string[],
     }
     const guessed = costs[check.name] === undefined ? ", by a guess" : "";
     return seconds(check) > leftSeconds
-      ? `it would add ${Math.round(seconds(check))} s${guessed}, which is more than is left of ${changedTestsSeconds} s`
+      ? `it would add ${Math.round(seconds(check))} s${guessed}, and only ${Math.floor(leftSeconds)} of ${changedTestsSeconds} s are left`
       : undefined;
   };
   for (const check of changed) {

@@ -8,7 +8,7 @@ const words: Readonly<Record<string, RegExp>> = {
   backups: /backup|backrest|restore|archive|repository|damaged-wal|histories|clouds|wrong-clock|leave/,
   extensions: /extensions|bundles/,
   fleet: /fleet|orchestrator|suspend|sleep/,
-  gateway: /gateway|pooler|wire|drivers/,
+  gateway: /gateway|pooler|wire|drivers|extension\/src\/clients|quiesce/,
   kubernetes: /kubernetes|^operator\//,
   logins: /login|access|roles|secret|authority|cert|trust|tls|superuser/,
   manual: /\.md$|tutorials|^tests\/(machines|start)\./,

@@ -19,7 +19,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   I7: raw("failover"),
   I8: [...raw("conflict-wake-ups", "elections"), "tests/leader-killed.test.ts", "tests/long/torture.ts"],
   I9: raw("dropped-tail"),
-  S3: ["tests/shards/kills.ts", "gateway/test/shard-commits.ts"],
+  S3: ["tests/shards/kills.ts", "tests/shards/resolver-leaders.ts", "gateway/test/shard-commits.ts"],
   S4: [...gateway("snapshots", "isolation", "shard-causes"), ...raw("shard-stamps")],
   S5: [
     "tests/shards/differential.ts",
@@ -37,6 +37,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
 
   "all nodes lose their power": raw("power-cut"),
   "a majority comes back without its disks": ["tests/missing-volumes.test.ts"],
+  "a recovery without a quorum goes on with the wrong node": ["tests/way-back.test.ts"],
   "a damaged page is served or copied": ["tests/bad-pages.test.ts"],
   "a planned change of the leader loses a commit": ["tests/switchover.test.ts"],
   "a sequence gives out a value twice": raw("sequences"),
@@ -61,9 +62,9 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     ...raw("observers"),
     ...workflow("feed"),
   ],
-  "a reshard loses rows": ["tests/shards/reshard.ts"],
+  "a reshard loses rows": ["tests/shards/reshard.ts", ...workflow("streams")],
   "a move of tables loses rows": ["services/materializer/test/moving.ts"],
-  "an import switches to other rows than the source has": workflow("import-workflow"),
+  "an import switches to other rows than the source has": workflow("import-workflow", "import-drift"),
   "a change of a column's type alters its values": workflow("alter"),
   "a materialized table differs from its query": workflow("materialize-wrong"),
   "an old leader or a follower answers with stale rows": [...raw("reads"), "tests/gateway-reads.test.ts"],
@@ -74,7 +75,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     "shard-receipts",
     "unknown-outcome",
   ),
-  "a client sees another client's session": gateway("hidden-state", "session-fuzz"),
+  "a client sees another client's session": gateway("hidden-state", "rest", "session-fuzz"),
   "a statement over shards takes effect twice, in part or in another order": gateway("shard-once"),
   "a client that bypasses the gateway takes one shard for the whole": gateway("shard-bypass"),
 };

@@ -156,6 +156,9 @@ export async function runStages(plan: RunPlan, around: Surroundings): Promise<Su
   for (const planned of plan.stages) {
     const isOut = ({ name }: Check) => all.some((each) => each.name === name && each.result !== "passed");
     const stage = { ...planned, checks: planned.checks.filter((check) => !isOut(check)) };
+    if (stage.checks.length === 0) {
+      continue;
+    }
     const startMs = around.elapsedMs();
     const results: JobResult[] = [];
     if (!isInterrupted) {

@@ -1,4 +1,5 @@
 /** From the arguments of `npm test` to what runs, in which order, and for how long. */
+import { existsSync } from "node:fs";
 import path from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
 import { basePath, type Change, changedTests } from "./change.ts";
@@ -132,13 +133,13 @@ function parse(argv: readonly string[]): { options: Options; names: readonly str
     )
     .option(
       "--feature <names>",
-      `the checks of these features up to the tier rotation, comma-separated: ${features.join(", ")}`,
+      `the checks of these features up to the tier rotation, or with --everything or --verdict up to release, comma-separated: ${features.join(", ")}`,
       listAmong("features", features),
     )
     .addOption(
       new Option(
         "--ten-runs",
-        "run each check ten times in a row, and admit it to the gate; by default those that owe these runs",
+        "run each check ten times in a row, and admit the cluster tests to the gate; by default those that owe these runs",
       ).conflicts(["all", "long", "everything", "verdict", "record"]),
     )
     .option(
@@ -190,9 +191,12 @@ function suitesOf(options: Options): string[] {
 /** A file stands for its smallest size. */
 function checkNamed(given: string, checks: readonly Check[]): Check {
   const name = path.relative(repoRoot, path.resolve(repoRoot, given));
-  return (
-    checks.find((each) => each.name === name) ?? checks.find(({ file }) => file === name) ?? checkOfFile(name)
-  );
+  const known = checks.find((each) => each.name === name) ?? checks.find(({ file }) => file === name);
+  const isScript = /\.[jt]s$/.test(name) && existsSync(path.resolve(repoRoot, name));
+  if (known === undefined && !isScript) {
+    throw new Error(`there is no check or test file "${given}". npm test -- --everything --list names all checks`);
+  }
+  return known ?? checkOfFile(name);
 }
 
 /** The tiers that run unless suites or files are named. */

@@ -11,7 +11,7 @@ export const isInGate = ({ tier }: { readonly tier: Tier }): boolean => tier ===
 export const changedTestsSeconds = 180;
 
 /** For the tiers quick and gate on two cores. The rest of CI's 45 minutes is for changed tests, builds and slower hosts. */
-export const gateBudgetMinutes = 26;
+export const gateBudgetMinutes = 29;
 
 /** Plain `npm test`. Together they should take about seven minutes on two cores. */
 export const quickFiles: readonly string[] = [
@@ -44,26 +44,26 @@ export const rotationFiles: readonly string[] = [
   "tests/{reads,settings,sidecar-killed,supervisor,suspend,tls,tracing,tutorials}.test.ts",
   "tests/{added-extensions,backup-lagging,backup-rights,disk-room,restore-latest,support}.test.ts",
   "tests/{advice,diagnose,history,history-session,queries,tuned-path,useless-leader}.test.ts",
-  "tests/{fleet,gateway,way-back,web}.test.ts",
+  "tests/{fleet,gateway,web}.test.ts",
   "tests/long/{away,backup-hosts,backup-takeover,backup-trouble,sick-repository}.ts",
   "tests/long/{busy-host,import,interrupted,operations,package,rest-cluster}.ts",
   "lib/backup/test/archive-replay.test.ts",
   "lib/control/test/interrupted-jobs.test.ts",
   "operator/test/api-server.test.ts",
-  "sidecar/test/{repairs,sidecar}.test.ts",
+  "sidecar/test/repairs.test.ts",
   // Shards
-  "tests/shards/{far-keys,histories,lasting-rules,move,ordered-ids,resolver-leaders}.ts",
+  "tests/shards/{far-keys,histories,lasting-rules,move,ordered-ids}.ts",
   "gateway/test/shard-follower-snapshots.test.ts",
   "tests/shards/{add,bank,commands,import,materialize,members,resolver,snapshots,workflows}.ts",
   "gateway/test/shard-{fast-path,loads,locality,map-copy,operations,sessions,settings,sizes,tenants}.ts",
-  "gateway/test/{filled,key-types,large-statements,only-shard,rest,rest-shards}.test.ts",
+  "gateway/test/{filled,key-types,large-statements,only-shard,rest-shards}.test.ts",
   "gateway/test/shard-{context,costs,effects,far-corners,far-keys,ids,migrations,one-server,programs,regression-finds,waits,writers}.test.ts",
   "gateway/test/{function-attacks,gathering-functions,same-calls}.test.ts",
   "lib/control/test/weigh.test.ts",
   // Workflows
   "services/materializer/test/{alter-plain,dry-run,faults,followers,large,large-values,links,long-copies,own-settings}.test.ts",
-  "services/materializer/test/import-{check,definitions,drift,force,hold,hosted,keys,mover,rights,settings}.test.ts",
-  "services/materializer/test/{carry,giving-way,materialize-shards,shard-mover,shard-mover-corners,streams}.test.ts",
+  "services/materializer/test/import-{check,definitions,force,hold,hosted,keys,mover,rights,settings}.test.ts",
+  "services/materializer/test/{carry,giving-way,materialize-shards,shard-mover,shard-mover-corners}.test.ts",
   // The extension
   "regress/test/{backpressure,bulk-work,conflicts,crashed-locks,deadlocks,fuzz,long-stop,member-slots}.test.ts",
   "regress/test/{postgres-faults,postmaster-killed,read-ahead,recruit-time,replay-lag,resource-manager}.test.ts",

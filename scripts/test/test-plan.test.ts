@@ -43,6 +43,9 @@ test("flags choose tiers, and suites choose their files at their size", async (t
   });
   t.match(programOf(["--suite", "sim", "--seeds", "3"]), [/sim\.ts$/, "--seeds", "3"]);
   t.throws(() => chosen("--suite", "lnit"), /no suite "lnit"/);
+  for (const name of ["tests/nope.test.ts", "README.md", "lib/common/test", "tests/backup.test.ts@nope"]) {
+    t.throws(() => chosen(name), /no check or test file/, name);
+  }
   t.throws(() => chosen("--any-tree"), /goes with --everything/);
   t.throws(() => chosen("--suite", "lint", "--tier", "gate"), /no check matches/);
 });

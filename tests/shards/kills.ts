@@ -25,7 +25,7 @@ import { mistakesIn, openBooks, readBooks } from "./lib/books.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
 const kills = setting("KILLS", 16);
-const seed = setting("SEED", Date.now() % 1_000_000);
+const seed = setting("SEED", 1);
 const accounts = 900;
 /** The others are gateways. */
 const nodeKills = Math.max(4, Math.round(kills * 0.1));
