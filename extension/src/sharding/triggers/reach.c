@@ -47,14 +47,14 @@ typedef struct Known
 } Known;
 
 /* How the write gets to a table */
-typedef enum Path
+typedef enum WritePath
 {
 	PATH_DIRECT,
 	PATH_NEAR,					/* by actions that each shard does for its own rows */
 	PATH_FAR,					/* by at least one that needs other shards */
-} Path;
+} WritePath;
 
-static void visit(Oid table, int events, Path path, TriggerReach *reach, List **keys);
+static void visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys);
 
 static int
 events_of_action(Oid function)
@@ -66,7 +66,7 @@ events_of_action(Oid function)
 }
 
 static void
-follow(Form_pg_trigger trigger, Path path, TriggerReach *reach, List **keys)
+follow(Form_pg_trigger trigger, WritePath path, TriggerReach *reach, List **keys)
 {
 	ReachedKey	own = {trigger->tgconstraint, trigger->tgconstrrelid, events_of_action(trigger->tgfoid)};
 	ForeignKey *key;
@@ -86,7 +86,7 @@ follow(Form_pg_trigger trigger, Path path, TriggerReach *reach, List **keys)
 }
 
 static void
-note_user_trigger(HeapTuple row, TupleDesc columns, Path path, TriggerReach *reach)
+note_user_trigger(HeapTuple row, TupleDesc columns, WritePath path, TriggerReach *reach)
 {
 	Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT(row);
 	HeapTuple	function = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(trigger->tgfoid));
@@ -104,7 +104,7 @@ note_user_trigger(HeapTuple row, TupleDesc columns, Path path, TriggerReach *rea
 }
 
 static void
-visit(Oid table, int events, Path path, TriggerReach *reach, List **keys)
+visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys)
 {
 	Relation	catalog = table_open(TriggerRelationId, AccessShareLock);
 
