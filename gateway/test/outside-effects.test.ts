@@ -63,7 +63,10 @@ async function cutShort(
     leaders.set({ ...leaders.view, holding: true });
     await poll(() => tries().length > 0, { what: "a try to take it back", timeoutMs: 60_000 });
     tries.restore();
-    await (busy.cancels.takesBack || admin.query("select pg_advisory_unlock(1)"));
+    if (!busy.cancels.takesBack) {
+      await admin.query("select pg_advisory_unlock(1)");
+      await told; // The leader changes only after the whole transaction.
+    }
   } else if (how === "taken back") {
     // PEER(0.3): Only a leader that doesn't say what it holds has its running writes cancelled.
     const ticket = t.intercept(busy.login, "ticket", { value: undefined, configurable: true });
@@ -178,12 +181,17 @@ t.test("a write that was only held is still repeated", async (t) => {
     perform pg_advisory_xact_lock(1); rollback; update t set n = n + 1; end $$`);
   const until = (what: string, sql: string) =>
     poll(async () => (await admin.query(sql)).rows[0]?.pid, { what, timeoutMs: 60_000 });
-  await admin.query("select pg_advisory_lock(1)");
+  await admin.query("create extension if not exists quorate; select pg_advisory_lock(1)");
   const told = clients.postgres.query("call twice()").then(() => "ok", codeOf);
   const pid = await until("the procedure", waiter);
-  await quiesce(true);
+  const drained = quiesce(true);
+  await until("the closed gate", "select 1 as pid from quorate.status() where quiesced");
   await admin.query("select pg_advisory_unlock(1)");
-  await until("its hold", `select pid from pg_stat_activity where wait_event = 'QuorateQuiesce' and pid = ${pid}`);
+  await drained;
+  await until(
+    "its hold",
+    `select pid from pg_stat_activity where wait_event = 'QuorateQuiesce' and pid = ${pid}`,
+  );
   await admin.query("select pg_terminate_backend($1, 60000)", [pid]);
   await quiesce(false);
   nextTerm();
