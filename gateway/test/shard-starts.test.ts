@@ -1,7 +1,9 @@
 /** Where undeclared functions start, what that saves, and that the answers stay those of one server. */
+import { poll } from "@quorate/common";
 import { ask, startRest } from "@quorate/lab/servers/rest.ts";
 import t, { type Test } from "tap";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
+import { askMapWithCode } from "../src/shards/routing/map-reading.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { shopApi, shopRoles } from "./lib/rest.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
@@ -107,11 +109,13 @@ await t.test("REST", async (t) => {
   await client.query("grant select on accounts to anon");
   const { url } = await startRest(t, twins.addresses, shopApi);
   t.has(await ask(url, "POST /rpc/tells", { who: away }), { status: 200, body: away });
-  const logs = await Promise.all(twins.servers.map((server) => server.log()));
-  t.same(
-    logs.flatMap((log, at) => (log.includes(`tells ${away}`) ? [`s${at + 1}`] : [])),
-    [there],
-  );
+  const writers = async (): Promise<string | undefined> => {
+    const logs = await Promise.all(twins.servers.map((server) => server.log()));
+    return (
+      logs.flatMap((log, at) => (log.includes(`tells ${away}`) ? [`s${at + 1}`] : [])).join() || undefined
+    );
+  };
+  t.equal(await poll(writers, { what: "the function's line in a log", timeoutMs: 60_000 }), there);
 });
 
 await t.test("what a function may do away from home", async (t) => {
@@ -245,6 +249,59 @@ await t.test("a function that starts on the wrong shard gives the same answers",
   t.equal(await shardOf(`select misread(${away})`), there);
   const calls = tenants.map((who) => `select misread(${who})`);
   await same(t, [...calls, "begin", ...calls, "commit", "begin", ...calls, "rollback", ...state]);
+});
+
+await t.test("policies that call functions", async (t) => {
+  await client.query("create role clerk");
+  await same(t, [
+    "grant all on accounts, notes, plans to clerk",
+    fn("session_id() returns text", "begin return pg_backend_pid(); end", "stable"),
+    fn(
+      "mine() returns setof int",
+      "begin return query select tenant from notes where body = 'mine'; end",
+      "stable",
+    ),
+    fn("plans_seen(who int) returns bigint", `begin ${touch} return (select count(*) from plans); end`),
+    "insert into notes values (1, -1, 'mine'), (2, -1, 'mine'), (3, -1, 'mine'), (4, -1, 'mine')",
+    `alter table accounts enable row level security; alter table plans enable row level security;
+      create policy own on accounts using (tenant in (select mine())); create policy own on plans using (true)`,
+  ]);
+  const asClerk = [
+    "begin; set local role clerk; select from set_config('app.id', session_id(), true)",
+    ...tenants.map((who) => `select plans_seen(${who})`),
+    "commit",
+    ...state,
+  ];
+  t.equal(await shardOf(`select plans_seen(${away})`), there);
+  await same(t, asClerk);
+  await same(t, ["alter policy own on plans using (session_id() = current_setting('app.id'))", ...asClerk]);
+  await same(t, ["alter table accounts disable row level security; drop policy own on plans"]);
+  t.equal(await shardOf(`select plans_seen(${away})`), there);
+});
+
+await t.test("a statement has only so much text read", async (t) => {
+  const long = (at: number) =>
+    fn(
+      `long${at}(who int) returns void`,
+      `begin ${touch} perform long${at + 1}(who); /*${"x".repeat(12_000)}*/ end`,
+    );
+  await client.query(Array.from({ length: 14 }, (_, at) => long(at)).join(";"));
+  await client.query(fn("long14(who int) returns void", "begin end"));
+  t.equal(await shardOf(`select long0(${away})`), "s1");
+  t.equal(await shardOf(`select long11(${away})`), there);
+});
+
+await t.test("a map isn't taken without the texts because a connection was lost", async (t) => {
+  const home = await twins.servers[0].connect("", "app");
+  t.teardown(() => home.end());
+  const failing = (code: string) => async (text: string) => {
+    if (text.includes("prosrc")) {
+      throw Object.assign(new Error("no texts"), { code });
+    }
+    return String((await home.query({ text, rowMode: "array" })).rows[0][0]).replace(/^true$/, "t");
+  };
+  await t.rejects(askMapWithCode(failing("57P01"), undefined), { code: "57P01" });
+  t.equal((await askMapWithCode(failing("42501"), undefined)).code, undefined);
 });
 
 await t.test("a temporary table hides a sharded one", async (t) => {

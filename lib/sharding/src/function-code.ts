@@ -24,6 +24,8 @@ export type FunctionCode = {
   readonly definitions: ReadonlyMap<Routine, readonly Definition[]>;
   /** The functions of the triggers and defaults that a write may run. Undefined stands for one that the map lacks. */
   readonly fired: ReadonlyMap<Relation, readonly (Routine | undefined)[]>;
+  /** The names of the reference tables whose policies run code that no function's text shows. */
+  readonly guarded: ReadonlySet<string>;
   /** It may throw. */
   readonly parse: (text: string) => readonly RawStmt[] | undefined;
 };
@@ -31,6 +33,7 @@ export type FunctionCode = {
 type Json = {
   readonly functions?: readonly (Definition & { readonly schema: string })[] | null;
   readonly fired?: readonly (readonly [schema: string, table: string, ofCode: string, name: string])[] | null;
+  readonly guarded?: readonly (readonly [schema: string, table: string])[] | null;
 };
 
 function add<Key, Value>(lists: Map<Key, Value[]>, key: Key | undefined, value: Value): void {
@@ -42,13 +45,18 @@ function add<Key, Value>(lists: Map<Key, Value[]>, key: Key | undefined, value: 
 }
 
 export function functionCodeOf(
-  { functions, fired }: Json,
+  { functions, fired, guarded }: Json,
   schemas: ReadonlyMap<string, Schema>,
   parse: FunctionCode["parse"],
 ): FunctionCode {
   const code = {
     definitions: new Map<Routine, Definition[]>(),
     fired: new Map<Relation, (Routine | undefined)[]>(),
+    guarded: new Set(
+      guarded
+        ?.filter(([schema, table]) => schemas.get(schema)?.relations.get(table)?.kind === "reference")
+        .map(([, table]) => table),
+    ),
     parse,
   };
   for (const each of functions ?? []) {

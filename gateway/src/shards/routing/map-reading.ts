@@ -1,5 +1,6 @@
 /** Reads a database's map from home. Only the relations that have changed since an earlier map are sent and read. */
 
+import { codeOf } from "@quorate/common";
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
 import { functionCodeSql } from "@quorate/sharding/internal/function-code.ts";
 import { statementsOf } from "../../facts/parser.ts";
@@ -52,9 +53,21 @@ export async function askMapWithCode(ask: Ask, before: LoadedMap | undefined): P
   const isUseful =
     (shards?.length ?? 0) > 1 &&
     routines?.some(({ schema }) => !/^(pg_catalog|quorate)$/.test(schema)) === true;
-  // The answer may be null, or the role may lack the right to read it. Home can run every function.
-  const code = isUseful ? await askJson(ask, `(${functionCodeSql})`).catch(() => undefined) : undefined;
+  const code = isUseful ? await askCode(ask) : undefined;
   return load({ ...source, json: { ...source.json, code } }, before);
+}
+
+/** The answer may be null, or the role may lack the right to read it. The map works without it, since home can run every function. */
+async function askCode(ask: Ask): Promise<Answer | undefined> {
+  try {
+    return await askJson(ask, `(${functionCodeSql})`);
+  } catch (error) {
+    // The map would stay without the texts until it changes, so after a lost connection all of it is read again.
+    if (/^(08|57P)/.test(codeOf(error) ?? "")) {
+      throw error;
+    }
+    return undefined;
+  }
 }
 
 async function askSource(ask: Ask, before: LoadedMap | undefined): Promise<Source> {

@@ -36,6 +36,9 @@ const harmlessTraits: ReadonlySet<Trait> = new Set<Trait>([
   "reads reference",
 ]);
 
+/** The gateway serves nobody while it reads texts, so one statement may have only so much of them read. */
+const maxCharactersForStatement = 128 * 1024;
+
 /** The other random functions follow the session's seed. */
 const unseeded = /^(gen_random_uuid|uuidv\d|clock_timestamp|timeofday)$/;
 
@@ -82,6 +85,7 @@ class Starts {
   /** A function may run with any role and search path, so a name may mean an object of any schema. */
   readonly #everySchema: readonly string[];
   readonly #known = new Map<Routine, Reach>();
+  #charactersLeft = 0;
 
   constructor(map: ShardMap, code: FunctionCode) {
     this.#map = map;
@@ -89,12 +93,18 @@ class Starts {
     this.#everySchema = [...map.schemas.keys()].filter((name) => name !== "pg_catalog");
   }
 
-  /** Adds the keys of the functions that the statement calls to its needs. "no rows": it needs nothing besides those. */
-  addCalls(needs: Needs): Exclude<Reach, Key> {
+  /** Adds the keys of the functions that a client's statement calls to its needs. True: it needs nothing besides those. */
+  addKeys(needs: Needs): boolean {
+    this.#charactersLeft = maxCharactersForStatement;
+    return this.#addCalls(needs) === "no rows";
+  }
+
+  #addCalls(needs: Needs): Exclude<Reach, Key> {
     const isOrdinary =
       needs.places.size === 0 &&
       !(needs.traits.has("locks") && needs.traits.has("reads reference")) &&
       [...needs.traits].every((trait) => harmlessTraits.has(trait)) &&
+      [...needs.read].every((table) => !this.#code.guarded.has(table)) &&
       needs.written.every(
         ({ relation }) =>
           relation?.kind === "sharded" &&
@@ -142,7 +152,12 @@ class Starts {
 
   #read(definition: Definition): Reach {
     const { source, language, head = "", settings, defaults } = definition;
-    if (source === undefined || settings?.some((each) => /^quorate/i.test(each)) === true) {
+    this.#charactersLeft -= source?.length ?? 0;
+    if (
+      source === undefined ||
+      this.#charactersLeft < 0 ||
+      settings?.some((each) => /^quorate/i.test(each)) === true
+    ) {
       return "home";
     }
     const body =
@@ -184,7 +199,7 @@ class Starts {
     } else {
       return "home";
     }
-    const rest = this.#hasClearNames(node) ? this.addCalls(needs) : "home";
+    const rest = this.#hasClearNames(node) ? this.#addCalls(needs) : "home";
     const reaches = inputsOf(needs.keys, needs.flows.limits())?.map((input): Reach => {
       const isPlain = input.kind === "parameter" && !input.list;
       const found = given.find(({ position }) => isPlain && position === input.number - 1);
@@ -241,7 +256,7 @@ export function withStart(plan: ShardPlan, needs: Needs, statement: Node): Shard
   }
   const starts = startsOfMaps.get(map) ?? new Starts(map, map.code);
   startsOfMaps.set(map, starts);
-  const keys = starts.addCalls(needs) === "no rows" ? inputsOf(needs.keys, needs.flows.limits()) : undefined;
+  const keys = starts.addKeys(needs) ? inputsOf(needs.keys, needs.flows.limits()) : undefined;
   return keys === undefined || keys.length === 0
     ? plan
     : { kind: "one", keys, at: undefined, otherwise: plan };

@@ -11,6 +11,7 @@ const isCatalog = (column: string, ...names: string[]): string =>
 /**
  * It gives one JSON object, and locks no table of the user. A stored body isn't read, because printing it would lock its
  * tables. `fired` has the functions that a write of each table may run, also through partitions and foreign keys.
+ * `guarded` has the tables with a policy that calls such a function or reads another table.
  * The answer is null if an operator, a cast or a domain has a function that may depend on its shard, because no text shows
  * where those are called. It is also null before version 1.3 of the extension's SQL: a shard of release 0.3 doesn't always
  * notice that a function has been replaced.
@@ -45,7 +46,12 @@ export const functionCodeSql = `WITH RECURSIVE code AS (
       FROM (SELECT *, pg_catalog.sum(size) OVER (ORDER BY oid) AS total FROM code) c),
     'fired', (SELECT pg_catalog.json_agg(ARRAY[n.nspname, r.relname, c.nspname, c.proname])
       FROM fired f JOIN code c ON c.oid ${eq} f.code JOIN pg_catalog.pg_class r ON r.oid ${eq} f.relation
-      JOIN pg_catalog.pg_namespace n ON n.oid ${eq} r.relnamespace))
+      JOIN pg_catalog.pg_namespace n ON n.oid ${eq} r.relnamespace),
+    'guarded', (SELECT pg_catalog.json_agg(DISTINCT ARRAY[n.nspname, r.relname])
+      FROM pg_catalog.pg_policy p JOIN pg_catalog.pg_class r ON r.oid ${eq} p.polrelid
+      JOIN pg_catalog.pg_namespace n ON n.oid ${eq} r.relnamespace
+      JOIN pg_catalog.pg_depend d ON ${isCatalog("d.classid", "pg_policy")} AND d.objid ${eq} p.oid
+      WHERE ${isCatalog("d.refclassid", "pg_proc", "pg_class")} AND d.refobjid ${ne} r.oid))
   WHERE EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname ${eq} 'quorate_sharding' AND extversion ${ne} ALL ('{1.0,1.1,1.2}'))
   AND NOT EXISTS (SELECT FROM used u WHERE u.provolatile ${ne} 'i' AND (${isCatalog("u.classid", "pg_operator", "pg_cast")}
     OR ${isCatalog("u.classid", "pg_constraint")} AND u.objid ${eq} ANY (SELECT oid FROM pg_catalog.pg_constraint WHERE contypid ${ne} 0)))`;
