@@ -238,6 +238,62 @@ test("keys change", async (t) => {
     ]);
   });
 
+  await t.test("a declared BEFORE trigger finds the rows of the new key", async (t) => {
+    const trigger = (name: string, body: string): string =>
+      `${fn(`${name}() returns trigger`, `begin ${body}; return new; end`)};
+       create trigger ${name} before insert or update on seats for each row execute function ${name}()`;
+    await same(t, [
+      "create table rooms (k int primary key, name text unique); create table seats (k int not null, room text, found int)",
+    ]);
+    await place("shard_table('rooms', 'k')", "shard_table('seats', 'k')");
+    await same(t, [
+      "insert into rooms select n, 'r' || n from generate_series(1, 6) n",
+      trigger("a_picks_key", "if new.room = 'r2' then new.k := 2; end if"),
+      trigger("b_finds_room", "new.found := (select k from rooms where name = new.room)"),
+    ]);
+    await place("shard_function('b_finds_room()', null)");
+    await same(t, [
+      "insert into seats values (1, 'r1')",
+      "update seats set k = 4, room = 'r4' where k = 1 returning *",
+      "update seats set room = 'r2' where k = 4 returning *",
+      "insert into seats values (4, 'r2') returning *",
+    ]);
+  });
+
+  await t.test("a row that moves may go on violating a NOT VALID foreign key", async (t) => {
+    await same(t, ["create table guests (k int not null, id int primary key, team int)"]);
+    await place("shard_table('guests', 'k')");
+    await same(t, [
+      "create table badges (guest int not null references guests, team int)",
+      "insert into guests values (2, 1, 77), (2, 2, 20), (2, 3, null); insert into badges values (1, 77)",
+      "alter table guests add foreign key (team) references teams initially deferred not valid",
+      "alter table badges add foreign key (team) references teams not valid",
+      ...["update guests set k = 4 where k = 2", "update guests set k = 1 where id = 1"],
+      ...all("guests", "badges"),
+    ]);
+    await same(
+      t,
+      [
+        "update guests set k = 2, team = 78 where id = 1",
+        ...[
+          "begin",
+          "insert into guests values (2, 4, 77)",
+          "update guests set k = 4 where id = 4",
+          "commit",
+        ],
+      ],
+      2,
+    );
+    await one.query("begin; update guests set k = 2 where id = 2; set constraints all immediate");
+    const direct = await servers[1]?.connect("", "app");
+    await t.rejects(
+      Promise.resolve(direct?.query("select from teams where id = 20 for update nowait")),
+      { code: "55P03" },
+      "an existing parent is locked on the new shard",
+    );
+    await Promise.all([one.query("rollback"), direct?.end()]);
+  });
+
   await t.test("a key that a trigger has chosen isn't joined on the wrong shard", async (t) => {
     const update = `update visits set id = ${apart + 59} where customer = 1 and id = 60`;
     await same(t, ["insert into visits values (60, 1)"]);

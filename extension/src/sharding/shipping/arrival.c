@@ -8,6 +8,7 @@
  * Only the internal triggers fire, after the whole shipment is there: those of foreign
  * keys, and those that probe unique values.  A link whose columns haven't changed is
  * left to parted.c, because its other row may get the new key by a later statement.
+ * A row may go on violating a NOT VALID foreign key, as it may in any other update.
  *
  * Indexes may call functions that their table's owner has chosen.  The statement's role
  * has no business with a following table, so its rows are inserted as its owner.
@@ -62,7 +63,7 @@ typedef struct Policy
 	const char *name;			/* NULL for the permissive ones together */
 } Policy;
 
-/* A link of the table, with the triggers that check it at once */
+/* A link or another foreign key of the table, with the triggers that check it at once */
 typedef struct OwnLink
 {
 	Oid			constraint;
@@ -78,6 +79,7 @@ typedef struct Section
 	Oid			policies_of;
 	List	   *policies;
 	List	   *links;
+	List	   *unvalidated;	/* the NOT VALID foreign keys to reference tables */
 	AttrNumber *numbers;		/* of the packed columns */
 	TupleDesc	columns;
 } Section;
@@ -207,18 +209,71 @@ choose_triggers(Section *section)
 	}
 	foreach_oid(constraint, constraints)
 		section->links = lappend(section->links, describe_link(section->table.ri_RelationDesc, triggers, constraint));
+	foreach_ptr(ForeignKey, key, triggers != NULL ? shard_foreign_keys_of(RelationGetRelid(section->table.ri_RelationDesc)) : NIL)
+	{
+		if (!key->form->convalidated && shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
+			section->unvalidated = lappend(section->unvalidated, describe_link(section->table.ri_RelationDesc, triggers, key->form->oid));
+	}
+}
+
+/* Looks past rights and policies, as the foreign key does.  After an error, the abort restores the role. */
+static bool
+has_parent(Oid constraint, TupleTableSlot *row)
+{
+	MemoryContext old = CurrentMemoryContext;
+	ForeignKey *key = shard_read_foreign_key(constraint);
+	Relation	parent = table_open(key->form->confrelid, AccessShareLock);
+	Oid			types[INDEX_MAX_KEYS];
+	Datum		values[INDEX_MAX_KEYS];
+	char		nulls[INDEX_MAX_KEYS];
+	StringInfoData sql;
+	SPIPlanPtr	plan;
+	Oid			user;
+	int			security;
+
+	initStringInfo(&sql);
+	appendStringInfo(&sql, "SELECT FROM %s%s WHERE true", parent->rd_rel->relkind == RELKIND_RELATION ? "ONLY " : "",
+					 quote_qualified_identifier(get_namespace_name(RelationGetNamespace(parent)), RelationGetRelationName(parent)));
+	for (int i = 0; i < key->count; i++)
+	{
+		Form_pg_attribute referenced = shard_attribute_of(parent, key->referenced[i]);
+		bool		is_null;
+
+		types[i] = TupleDescAttr(row->tts_tupleDescriptor, key->columns[i] - 1)->atttypid;
+		values[i] = slot_getattr(row, key->columns[i], &is_null);
+		nulls[i] = is_null ? 'n' : ' ';
+		appendStringInfoString(&sql, " AND ");
+		generate_operator_clause(&sql, quote_identifier(NameStr(referenced->attname)), referenced->atttypid,
+								 key->parent_with_child[i], psprintf("$%d", i + 1), types[i]);
+	}
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(parent->rd_rel->relowner, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
+	plan = SPI_prepare(sql.data, key->count, types);
+	if (plan == NULL || SPI_execute_snapshot(plan, values, nulls, GetLatestSnapshot(), InvalidSnapshot, true, false, 1) != SPI_OK_SELECT)
+		elog(ERROR, "could not run \"%s\"", sql.data);
+	SetUserIdAndSecContext(user, security);
+	SPI_freetuptable(SPI_tuptable);
+	SPI_freeplan(plan);
+	table_close(parent, NoLock);
+	MemoryContextSwitchTo(old);
+	return SPI_processed > 0;
 }
 
 static void
-switch_links(Section *section, uint8 flags, Bitmapset *changed)
+switch_checks(OwnLink *link, bool is_due)
+{
+	foreach_ptr(Trigger, trigger, link->triggers)
+		trigger->tgenabled = is_due ? list_nth_int(link->modes, foreach_current_index(trigger)) : TRIGGER_DISABLED;
+}
+
+static void
+switch_links(Section *section, TupleTableSlot *row, uint8 flags, Bitmapset *changed)
 {
 	foreach_ptr(OwnLink, link, section->links)
-	{
-		bool		is_due = (flags & ROW_IS_NEW) != 0 || bms_overlap(changed, link->columns);
-
-		foreach_ptr(Trigger, trigger, link->triggers)
-			trigger->tgenabled = is_due ? list_nth_int(link->modes, foreach_current_index(trigger)) : TRIGGER_DISABLED;
-	}
+		switch_checks(link, (flags & ROW_IS_NEW) != 0 || bms_overlap(changed, link->columns));
+	/* If the parent exists, the check must lock it.  Otherwise its deletion could miss the row on both shards. */
+	foreach_ptr(OwnLink, key, section->unvalidated)
+		switch_checks(key, (flags & ROW_IS_OLD) == 0 || bms_overlap(changed, key->columns) || has_parent(key->constraint, row));
 }
 
 /*
@@ -315,7 +370,7 @@ insert_rows(Section *section, StringInfo from, EState *state, List **linked, Mem
 		table_tuple_insert(table, row, GetCurrentCommandId(true), 0, NULL);
 		if (section->table.ri_NumIndices > 0)
 			rechecked = ExecInsertIndexTuples(&section->table, row, state, false, false, NULL, NIL, false);
-		switch_links(section, flags, changed);
+		switch_links(section, row, flags, changed);
 		ExecARInsertTriggers(state, &section->table, row, rechecked, NULL);
 		MemoryContextSwitchTo(outer);
 		foreach_ptr(OwnLink, link, section->links)

@@ -175,6 +175,12 @@ fetch_version(Relation table, ItemPointer place, TupleTableSlot *row)
 		elog(ERROR, "could not fetch a row of \"%s\" that changes its key", RelationGetRelationName(table));
 }
 
+static bool
+is_of_earlier_transaction(TupleTableSlot *version)
+{
+	return !TupIsNull(version) && !slot_is_current_xact_tuple(version);
+}
+
 /* "changed" is NULL for rows that only follow their parents. */
 static void
 write_section(StringInfo into, Relation table, List *rows, const ChangedRows *changed)
@@ -210,7 +216,7 @@ write_section(StringInfo into, Relation table, List *rows, const ChangedRows *ch
 		for (int i = 0; i < columns->natts; i++)
 			packed->tts_values[i] = slot_getattr(stored, numbers[i], &packed->tts_isnull[i]);
 		ExecStoreVirtualTuple(packed);
-		pq_sendbyte(into, row->flags);
+		pq_sendbyte(into, row->flags | (is_of_earlier_transaction(changed != NULL ? old : stored) ? ROW_IS_OLD : 0));
 		write_changed_columns(into, referring, numbers, packed, old);
 		shard_write_row(coder, packed, into);
 		shard_check_shipment_size(into);

@@ -49,6 +49,9 @@ extern bool shard_ship_early(List *tables, Snapshot snapshot);
 /* Makes this started write fail if it gives a row the key of another shard. */
 extern void shard_require_rows_to_stay(EState *state);
 
+/* Has the transaction moved rows, or is a BEFORE trigger running for a row that is about to leave? */
+extern bool shard_are_rows_moving(void);
+
 /* May they have left the rows that they are linked to on another shard? */
 extern bool shard_may_have_parted_rows(void);
 
@@ -69,6 +72,7 @@ extern void shard_receive_rows(const char *source, int offset, int length, const
 #define ROW_IS_NEW				1	/* the statement has inserted it, so all of its foreign keys are due */
 #define ROW_OWES_INSERT_POLICY	2
 #define ROW_OWES_UPDATE_POLICY	4
+#define ROW_IS_OLD				8	/* the changed columns are those since an earlier transaction */
 #define ROW_OWES_POLICY			(ROW_OWES_INSERT_POLICY | ROW_OWES_UPDATE_POLICY)
 
 /* A row that may have got another key */

@@ -36,9 +36,11 @@
 #include "utils/rel.h"
 #include "utils/rls.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/placement/placement.h"
 #include "sharding/shipping/shipping.h"
+#include "sharding/state/state.h"
 
 /* A table that a query writes.  It is in the list "watches" from its first changed row on. */
 typedef struct Watch
@@ -318,28 +320,51 @@ is_joined(Relation table)
 	return false;
 }
 
+static bool
+may_choose_key(TriggerData *event)
+{
+	return TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BEFORE(event->tg_event) && !TRIGGER_FIRED_BY_DELETE(event->tg_event);
+}
+
+/* Do two versions of a row differ in the column that places it? */
+static bool
+is_placed_differently(Relation table, HeapTuple one, HeapTuple other)
+{
+	Rows		rows = shard_rows_of(RelationGetRelid(table));
+	Form_pg_attribute column = TupleDescAttr(RelationGetDescr(table), (rows.follows != InvalidAttrNumber ? rows.follows : rows.key) - 1);
+	bool		was_null;
+	bool		is_null;
+	Datum		before = heap_getattr(one, column->attnum, RelationGetDescr(table), &was_null);
+	Datum		after = heap_getattr(other, column->attnum, RelationGetDescr(table), &is_null);
+
+	return is_null || was_null ? is_null != was_null : !datum_image_eq(before, after, column->attbyval, column->attlen);
+}
+
+/* The statement or an earlier trigger may have set the key.  The parent of a new row isn't looked up, because every INSERT would pay for that. */
+bool
+shard_are_rows_moving(void)
+{
+	TriggerData *event = shard_fired.event;
+
+	if (shard_has_shipped_rows())
+		return true;
+	if (event == NULL || shard_fired.on != ROWS_SHARDED || !may_choose_key(event))
+		return false;
+	if (TRIGGER_FIRED_BY_UPDATE(event->tg_event))
+		return is_placed_differently(event->tg_relation, event->tg_trigtuple, event->tg_newtuple) && will_leave(event->tg_relation, event->tg_newslot);
+	return shard_rows_of(RelationGetRelid(event->tg_relation)).follows == InvalidAttrNumber && will_leave(event->tg_relation, event->tg_trigslot);
+}
+
 /* A trigger of a sharded table has returned this row. */
 void
 shard_check_chosen_key(TriggerData *event, HeapTuple result)
 {
 	Relation	table = event->tg_relation;
 	HeapTuple	given = TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple;
-	Rows		rows;
-	Form_pg_attribute column;
 	TupleTableSlot *row;
-	Datum		before;
-	Datum		after;
-	bool		was_null;
-	bool		is_null;
 
-	if (likely(dlist_is_empty(&joiners)) || !TRIGGER_FIRED_FOR_ROW(event->tg_event) || !TRIGGER_FIRED_BEFORE(event->tg_event) ||
-		TRIGGER_FIRED_BY_DELETE(event->tg_event) || result == given)
-		return;
-	rows = shard_rows_of(RelationGetRelid(table));
-	column = TupleDescAttr(RelationGetDescr(table), (rows.follows != InvalidAttrNumber ? rows.follows : rows.key) - 1);
-	before = heap_getattr(given, column->attnum, RelationGetDescr(table), &was_null);
-	after = heap_getattr(result, column->attnum, RelationGetDescr(table), &is_null);
-	if ((is_null ? was_null : !was_null && datum_image_eq(before, after, column->attbyval, column->attlen)) || !is_joined(table))
+	if (likely(dlist_is_empty(&joiners)) || !may_choose_key(event) || result == given ||
+		!is_placed_differently(table, given, result) || !is_joined(table))
 		return;
 	row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsHeapTuple);
 	if (will_leave(table, ExecStoreHeapTuple(result, row, false)))
