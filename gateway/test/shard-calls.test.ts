@@ -564,6 +564,53 @@ await t.test("deferred triggers use other shards", async (t) => {
   await same(t, state);
 });
 
+await t.test("SET CONSTRAINTS fires the deferred triggers of all shards at once", async (t) => {
+  await sharded(t, "dues", "amount int");
+  const add = (tenant: number, amount: number): string => `insert into dues values (${tenant}, ${amount})`;
+  const immediate = "set constraints all immediate";
+  const round = `set constraints all deferred; ${add(4, 1)}; ${add(2, 2)}; ${add(1, 3)}; ${immediate}`;
+  await same(t, [
+    "create table fired (id serial, what text)",
+    fn(
+      "notes_due() returns trigger",
+      `begin if new.amount < 0 then raise check_violation; end if; raise notice 'due of %', new.tenant;
+        if new.amount = 9 then update totals set total = total * 2; end if;
+        insert into fired (what) values (new.amount); return null; end`,
+    ),
+    "create constraint trigger notes_due after insert on dues initially deferred for each row execute function notes_due()",
+    fn(
+      "tries(sql text) returns text",
+      `begin execute sql; ${immediate}; return (select string_agg(what, ',' order by id) from fired);
+        exception when check_violation then return 'caught'; end`,
+    ),
+    ...[1, 2, 4].flatMap((tenant) => [-1, 1].map((amount) => `select tries('${add(tenant, amount)}')`)),
+    ...["begin", add(2, 7), "select tries('select')", "commit"],
+    `select tries('${round}; ${round}')`,
+    ...["begin", round, round, "commit"],
+    "select what from fired order by id",
+    "select * from dues order by 1, 2",
+  ]);
+  const mixed = `begin; ${add(2, 9)}; ${add(1, 9)}; ${add(2, 9)}`;
+  for (const sql of [immediate, "select tries('select')"]) {
+    t.match(await errorsOf(`${mixed}; ${sql}`), /C0A000.*order of their rows/, sql);
+    await errorsOf("rollback");
+  }
+});
+
+await t.test("a function's query gives the notices of all shards", async (t) => {
+  await same(t, [
+    fn("loud(n int) returns int", "begin raise notice 'seen'; return n; end", "immutable"),
+    fn("loud_sum() returns int", "begin return (select sum(loud(balance)) from accounts); end"),
+  ]);
+  for (const step of ["select loud_sum()", bound("select loud_sum()"), "begin; select loud_sum(); commit"]) {
+    // Their context doesn't name the calling function.
+    const [found, wanted] = (await twins.answersTo(step)).map((all) =>
+      all.map((line) => line.split("|W")[0]),
+    );
+    t.same(found, wanted);
+  }
+});
+
 await t.test("a trigger of a reference table has its effects once", async (t) => {
   await same(t, ["create table people (id int primary key, name text, touched timestamptz)"]);
   t.equal(await errorsOf("select quorate.reference_table('people')"), "");

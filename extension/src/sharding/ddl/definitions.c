@@ -730,6 +730,9 @@ concerns_other_shards(Node *node, const char *text)
 {
 	if (IsA(node, LockStmt))
 		return !shard_runs_for_key(true) && names_table_of_others(((LockStmt *) node)->relations);
+	/* It fires the deferred triggers of all shards in the transaction.  An errand would do that too late. */
+	if (IsA(node, ConstraintsSetStmt))
+		return !((ConstraintsSetStmt *) node)->deferred && GetConfigOption("quorate.branch", false, false)[0] != '\0';
 	if (shard_is_nestable_maintenance(node))
 		return shard_wants_maintenance_call(node) || (IsA(node, ReindexStmt) && reindexes_sharded_table((ReindexStmt *) node));
 	if (IsA(node, TruncateStmt))
@@ -751,6 +754,8 @@ is_called(Utility *u)
 	/* Only the query of a new table can use the function's variables, and its text would lack their values. */
 	if (IsA(node, CreateTableAsStmt) && uses_variables(((CreateTableAsStmt *) node)->query, NULL))
 		return false;
+	if (IsA(node, ConstraintsSetStmt))
+		call = (Call) {.effect = EFFECT_WRITES, .is_optional = true, .needs_idle_shards = true};
 	call.text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
 	if (call.text == NULL)
 		return false;

@@ -1,6 +1,7 @@
 /** Statements about a sharded session itself: its transaction, its settings, its cursors. */
 import type { ShardName } from "@quorate/sharding";
-import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
+import { commandComplete, dataRow, query, rowDescription } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
 import { failure, unsupported } from "../connections/messages.ts";
@@ -8,6 +9,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import { isGuard } from "../connections/shard-sessions.ts";
 import { as, callsIn, kindOf } from "../routing/statements.ts";
 import { commit } from "../transactions/commit.ts";
+import { runErrands } from "../transactions/errands.ts";
 import type { Entry, Transaction } from "../transactions/transaction.ts";
 import { guardsFor, repeatCall } from "../transactions/transactions.ts";
 import { type Context, type End, portalOf } from "./context.ts";
@@ -56,9 +58,7 @@ export async function runCommand(reply: Reply): Promise<End> {
       reply.hear(dataRow([context.names.aim ?? ""]));
       return commandComplete("SHOW");
     case "ConstraintsSetStmt":
-      return context.transactions.withRows(context.transactions.current?.deferredArrival ?? "in order", () =>
-        runOnMembers(reply, "set"),
-      );
+      return runSetConstraints(reply);
     case "DiscardStmt":
       if (/^DISCARD_(ALL|SEQUENCES)$/.test(as(node, "DiscardStmt")?.target ?? "")) {
         reply.context.lastValues.forget();
@@ -312,7 +312,6 @@ async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promis
     await context.transactions.shareSettings(transaction);
   } else if (transaction !== undefined) {
     const entry: Entry = kind === "call" ? { kind, bytes } : { kind, sql: work.statement.text };
-    // A deferred trigger's call may add members meanwhile.
     for (const shardSession of transaction.members.keys()) {
       if (shardSession === first) {
         continue;
@@ -320,6 +319,47 @@ async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promis
       await (entry.kind === "call" ? repeatCall(shardSession, entry) : shardSession.ask(work.statement.text));
     }
     transaction.add(entry);
+  }
+  return end;
+}
+
+/** It may fire deferred triggers, so the shards come in the order in which they have queued those. */
+async function runSetConstraints(reply: Reply): Promise<End> {
+  const { context, work } = reply;
+  const { transactions } = context;
+  const transaction = transactions.current;
+  if (transaction === undefined) {
+    return runOnMembers(reply, "set");
+  }
+  const { constraints, deferred } = as(work.statement.node, "ConstraintsSetStmt") ?? {};
+  const { shards, arrival } = transaction.unfired;
+  const done = new Set<ShardName>();
+  // A trigger's call may add members meanwhile.
+  const next = (): ShardName | undefined =>
+    [...shards, ...[...transaction.members.keys()].map(({ shard }) => shard)].find(
+      (shard) => !done.has(shard) && transaction.memberAt(shard) !== undefined,
+    );
+  const hear = (message: Buffer): void => void (message[0] === be.notice && reply.hear(message));
+  let end: End;
+  await transactions.withRows(arrival, async () => {
+    for (let shard = next() ?? (transactions.atHand as ShardName | undefined); shard; shard = next()) {
+      await transactions.shareSettings(transaction, shard);
+      const member = await transactions.join(transaction, shard);
+      if (done.size === 0) {
+        end = await reply.run(member, reply.request(false));
+      } else {
+        const { error } = await member.request(query(work.statement.text), { hear });
+        if (error !== undefined) {
+          throw error;
+        }
+      }
+      done.add(shard);
+      await runErrands(context);
+    }
+  });
+  transaction.add({ kind: "set", sql: work.statement.text });
+  if (constraints === undefined && deferred !== true) {
+    transaction.hasFiredAll();
   }
   return end;
 }

@@ -169,7 +169,8 @@ async function gatherRows(
 ): Promise<Buffer> {
   const transaction = context.transactions.current;
   const { kept } = context.shardSessions;
-  const round = new Round({ context, hear() {} }, shardSessions, requestFor, false);
+  const hear = (notice: Buffer): void => context.client.send(notice);
+  const round = new Round({ context, hear }, shardSessions, requestFor, false);
   void failed.then(() => round.giveUp(cancelled));
   const rows: Buffer[] = [];
   let bytes = 0;

@@ -103,6 +103,21 @@ const timeouts = ["lock_timeout", idleTimeout];
 
 const maxEntries = 10_000;
 
+type Deferring = { readonly shards: readonly ShardName[]; readonly arrival: Arrival };
+
+const noneDeferred: Deferring = { shards: [], arrival: "in order" };
+
+/** Firing them shard by shard keeps their order unless the transaction has gone back and forth. */
+function alsoOn(earlier: Deferring, shard: ShardName, arrival: Arrival): Deferring {
+  const { shards } = earlier;
+  if (shards.at(-1) === shard) {
+    return earlier;
+  }
+  const isKnown = shards.includes(shard);
+  const isMixed = shards.length > 0 && (isKnown || arrival !== "in order");
+  return { shards: isKnown ? shards : [...shards, shard], arrival: isMixed ? "by shard" : earlier.arrival };
+}
+
 export class Transaction {
   readonly members = new Map<ShardSession, Member>();
   readonly marks = new Set<Mark>();
@@ -123,7 +138,9 @@ export class Transaction {
   /** The member that has run code of the user, until the others have what that has set. */
   #setter: ShardSession | undefined;
   /** The shards that have queued deferred triggers which may make calls, in the order in which they began to. */
-  #deferring: { readonly shards: ShardName[]; arrival: Arrival } | undefined;
+  #deferring: Deferring | undefined;
+  /** The same since SET CONSTRAINTS has last fired them all. */
+  #unfired = noneDeferred;
 
   /** Without `modes` it is implicit: it ends with its request. */
   constructor(modes?: readonly Entry[]) {
@@ -263,12 +280,8 @@ export class Transaction {
 
   /** `arrival`: of the statement's rows. */
   defersOn(shard: ShardName, arrival: Arrival): void {
-    this.#deferring ??= { shards: [], arrival: "in order" };
-    const { shards } = this.#deferring;
-    if (shards.length > 0 && shards.at(-1) !== shard && (shards.includes(shard) || arrival !== "in order")) {
-      this.#deferring.arrival = "by shard";
-    }
-    void (shards.includes(shard) || shards.push(shard));
+    this.#deferring = alsoOn(this.#deferring ?? noneDeferred, shard, arrival);
+    this.#unfired = alsoOn(this.#unfired, shard, arrival);
   }
 
   get defers(): boolean {
@@ -279,15 +292,18 @@ export class Transaction {
   takeDeferring(): { readonly shards: readonly ShardName[]; readonly arrival: Arrival } {
     const deferring = this.#deferring;
     this.#deferring = undefined;
-    const { shards, arrival } = deferring ?? { shards: [], arrival: "in order" };
+    const { shards, arrival } = deferring ?? noneDeferred;
     const all = new Set([...shards, ...this.reports.farLater]);
     this.reports.farLater.clear();
     return { shards: [...all], arrival };
   }
 
-  /** For SET CONSTRAINTS, which reaches the members in any order. */
-  get deferredArrival(): Arrival {
-    return (this.#deferring?.shards.length ?? 0) > 1 ? "by shard" : "in order";
+  get unfired(): Deferring {
+    return this.#unfired;
+  }
+
+  hasFiredAll(): void {
+    this.#unfired = noneDeferred;
   }
 
   declaresHeld(shardSession: ShardSession, name: string): void {
@@ -468,6 +484,9 @@ export class Transaction {
 
   /** The statement goes on after an EXCEPTION block, so its reports stay. */
   undoBlock(at: number): void {
+    if (this.#log.slice(at + 1).some(({ kind }) => kind === "set")) {
+      this.#unfired = this.#deferring ?? noneDeferred; // the triggers that SET CONSTRAINTS has fired are due again
+    }
     this.#log.length = at + 1;
     for (const member of this.members.values()) {
       if (member.worked) {
