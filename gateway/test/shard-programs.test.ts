@@ -9,6 +9,7 @@ import {
   firstRows,
   follower,
   functions,
+  logInOrder,
   placing,
   programOf,
   tables,
@@ -36,7 +37,7 @@ test("programs with triggers, policies, cascades and changes of keys", async (t)
       const answers = await answersTo(step);
       const deferred = defers ? await answersTo("set constraints all immediate") : [];
       // Deferred triggers fire shard by shard.
-      const log = `select what from log order by ${isOrdered && !defers ? "id" : "what"}`;
+      const log = isOrdered && !defers ? logInOrder : "select what from log order by what";
       const states = await answersTo(`${allRows}; ${log}`);
       const [found = [], wanted = []] = answers.map((answer, at) =>
         [answer, deferred[at] ?? [], states[at] ?? []].flat(),

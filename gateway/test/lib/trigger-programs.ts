@@ -41,6 +41,10 @@ export const allRows = `set local app.hides = 0; show app.n; select * from audit
   select 'parents', k, id, null::int, v from parents union all select 'far', * from far
   union all select 'loose', * from loose union all select 'lines', null, * from lines order by 1, 3`;
 
+/** A query of a transition table has no order of rows, so neighbouring lines that come from one are sorted. */
+export const logInOrder = `select what from log
+  order by count(*) filter (where what not like 'changed %') over (order by id), what like 'changed %', what`;
+
 /** `isOrdered`: its rows, and so the lines of the log, have a defined order. */
 export type Write = { readonly title: string; readonly step: Step; readonly isOrdered: boolean };
 
@@ -120,7 +124,7 @@ function wholeTriggerOf(random: Random): string {
     ],
     ["statement", "if exists (select from changed where id = 22) then raise check_violation; end if"],
     ["statement", "insert into log (what) select 'changed ' || count(*) from changed"],
-    ["row", "insert into log (what) select 'changed ' || v from changed where id = coalesce(new.id, old.id)"],
+    ["row", "insert into log (what) select 'row ' || v from changed where id = coalesce(new.id, old.id)"],
   ]);
   return `create function whole() returns trigger language plpgsql as $$ begin ${body}; return null; end $$;
     create trigger whole after ${event} on ${random.pick(["parents", "parents", "parents", "lines"])}
