@@ -52,8 +52,6 @@ static const Case cases[] = {
 	{"the same, declined", {PINNED}, {WRITES,.needs_other_shard = true,.call_has_failed = true}, WAY_HERE, REASON_NO_OTHER_WAY},
 	{"a relay in an EXCEPTION block", {PINNED}, {WRITES,.relays_in_block = true}, WAY_CALL, REASON_DOUBT},
 	{"the same, declined", {PINNED}, {WRITES,.relays_in_block = true,.call_has_failed = true}, WAY_HERE, REASON_PROOF},
-	{"a relay to a table with triggers", {PINNED}, {WRITES,.relays_to_triggers = true}, WAY_CALL, REASON_TRIGGERS},
-	{"the same, declined", {PINNED}, {WRITES,.relays_to_triggers = true,.call_has_failed = true}, WAY_HERE, REASON_PROOF},
 
 	{"an insert of unknown keys", {PINNED,.inserts_unpinned = true}, {WRITES}, WAY_CALL, REASON_NEED},
 	{"the same in a trigger", {PINNED,.inserts_unpinned = true}, {WRITES,.may_insert_own_rows = true}, WAY_CALL, REASON_DOUBT},

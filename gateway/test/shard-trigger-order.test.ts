@@ -25,7 +25,7 @@ test("a reused value is noticed although only one shard tells its trigger depth"
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("the order of triggers", async (t) => {
-  const { same, errorsOf } = await startTwins(t);
+  const { same, errorsOf } = await startTwins(t, { settings: ["track_functions = all"] });
   const place = async (t: Test, ...calls: string[]) =>
     t.equal(await errorsOf(`select ${calls.map((call) => `quorate.${call}`)}`), "");
 
@@ -470,10 +470,9 @@ test("the order of triggers", async (t) => {
       [
         trigger(
           "before update on p for each row",
-          `${note("new.id")}; new.v := (select sum(v) from c where k = 2)`,
+          `${note("new.id")}; new.v := (select max(what::int) + 1 from log)`,
         ),
         trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
-        trigger("after insert on log for each row", "update c set v = v + 1 where k = 2"),
       ],
       [["update p set v = 99 where k = 2", rows, logged]],
     ),
@@ -493,6 +492,122 @@ test("the order of triggers", async (t) => {
       ],
     ),
   );
+
+  const shouts = (): string => trigger("before insert on log for each row", "new.what := upper(new.what)");
+
+  await t.test("a STABLE trigger doesn't see the audit rows of its own statement", async (t) => {
+    const counts = (when: string): string =>
+      `create function counts() returns trigger stable language plpgsql as
+         $$ begin raise notice 'sees %', (select count(*) from seen); return coalesce(new, old); end $$;
+       create trigger z_counts ${when} for each row execute function counts()`;
+    const definitions = (when: string): string[] => [
+      "create view seen as table log",
+      trigger("before insert or update or delete on p for each row", note("0")),
+      shouts(),
+      counts(when),
+    ];
+    await stories(t, definitions("before insert or update on p"), [
+      ["update p set v = 1 where k = 2"],
+      ["do 'begin update p set v = 1 where k = 2; end'"],
+    ]);
+  });
+
+  await t.test("the values of an audit row are computed where its trigger runs", async (t) => {
+    await same(t, [
+      `create function total(who int) returns int stable language plpgsql as
+         'begin return (select count(*) from c where k = who); end'`,
+    ]);
+    await place(t, "shard_function('total(int)', 'who')");
+    for (const values of [
+      "(total(coalesce(new.k, old.k)))",
+      "(total(old.k)), (total(new.k))",
+      "(set_config('app.n', '1', true))",
+    ]) {
+      await stories(
+        t,
+        [trigger("after update on p for each row", `insert into log (what) values ${values}`), shouts()],
+        [["update p set v = 1 where k = 2", logged]],
+      );
+    }
+  });
+
+  await t.test("an audit row needs no snapshot on its shard", (t) =>
+    same(t, [
+      trigger("after update on p for each row", note("new.id")),
+      shouts(),
+      "begin isolation level repeatable read",
+      ...["select * from p where k = 2", "select * from p where k = 4", "update p set v = 1 where k = 2"],
+      "rollback",
+      `drop function t${triggers + 99}, t${triggers + 100} cascade`,
+    ]),
+  );
+
+  await t.test("the trigger of an audit table may read what a REPEATABLE READ transaction has written", (t) =>
+    same(t, [
+      trigger("after update on p for each row", note("new.id")),
+      trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
+      ...["begin isolation level repeatable read", "update p set v = 1 where k = 2", logged, "rollback"],
+      `drop function t${triggers + 99}, t${triggers + 100} cascade`,
+    ]),
+  );
+
+  await t.test(
+    "an upsert in WITH fires the statement trigger of its cascade once on each shard",
+    async (t) => {
+      await same(t, [
+        `create table codes (k int not null, id int, code int, primary key (k, id), unique (k, code));
+       create table uses (k int not null, code int, foreign key (k, code) references codes (k, code) on update cascade)`,
+      ]);
+      await place(t, "shard_table('codes', 'k')", "shard_table('uses', 'k')");
+      const rows = "(values (2, 1), (4, 2), (2, 3), (4, 4)) given (k, id)";
+      await stories(
+        t,
+        [
+          `insert into codes select k, id, id from ${rows}; insert into uses select * from ${rows}`,
+          trigger("after update on codes for each row", note("new.id")),
+          trigger(
+            "after update on uses referencing new table as changed for each statement",
+            "insert into log (what) select k || ' has ' || count(*) from changed group by k",
+          ),
+        ],
+        [
+          [
+            `with i as (insert into codes select k, id, id + 10 from ${rows}
+             on conflict (k, id) do update set code = excluded.code returning 1) select count(*) from i`,
+            "select what from log order by what",
+          ],
+        ],
+      );
+    },
+  );
+
+  await t.test("the notices of an audit table don't count as those of a statement trigger", async (t) => {
+    await same(t, [
+      "begin",
+      trigger("after update on p for each row", note("new.id")),
+      trigger("before insert on log for each row", "raise notice 'logged'"),
+      trigger(
+        "after update on p referencing new table as changed for each statement",
+        "if exists (select from changed where v < 0) then raise check_violation; end if",
+      ),
+    ]);
+    t.equal(await errorsOf("update p set v = 1 where id > 1"), "");
+    await same(t, ["rollback"]);
+  });
+
+  await t.test("the runs of an INSERT share one batch of statement triggers on each shard", async (t) => {
+    await same(t, [
+      "begin",
+      trigger("after insert on p for each row", note("new.id")),
+      trigger("after insert on p for each statement", "null"),
+      `insert into p values ${Array.from({ length: 40 }, (_, at) => `(${2 + 2 * (at % 2)}, ${100 + at})`)}`,
+      logged,
+    ]);
+    const steps = `do $$ begin raise '%', pg_stat_get_xact_function_calls('quorate.far_step'::regproc); end $$`;
+    const count = Number(/\|M(\d+)/.exec(await errorsOf(`set local quorate.shard = 's2'; ${steps}`))?.[1]);
+    t.ok(count < 25, `${count} steps for 20 runs`);
+    await same(t, ["rollback"]);
+  });
 
   await t.test("the parts of a function's statement share their settings", (t) =>
     stories(

@@ -268,7 +268,10 @@ static bool
 check_permissions(List *range_table, List *permissions, bool may_raise)
 {
 	if (unlikely(shard_known))
+	{
 		shard_note_ordered_write(permissions);
+		shard_note_prepared_writes(permissions);
+	}
 	return next_check_permissions == NULL || next_check_permissions(range_table, permissions, may_raise);
 }
 
@@ -430,12 +433,18 @@ finish_query(QueryDesc *query)
 static void
 end_query(QueryDesc *query)
 {
+	Oid			relayed_to = InvalidOid;
+
 	if (unlikely(shard_possible))
 	{
 		shard_judge_triggers_test(query);
 		shard_note_late_id();
+		relayed_to = shard_table_of_relayed_rows(query);
 	}
 	next_end(query);
+	/* Only now, because the query's own STABLE functions can't run any more. */
+	if (unlikely(OidIsValid(relayed_to)))
+		shard_avoid_delay(relayed_to);
 }
 
 static void

@@ -401,9 +401,7 @@ shard_call(Call *call)
 	shard_stop_waiting(waiting);
 	shard_nested = nested;
 	shard_everywhere = false;
-
-	if (call->replaces_relay)
-		shard_note_call_for_relay(waiting->has_run_statement);
+	call->has_come_back = waiting->has_run_statement;
 
 	kind = pq_getmsgbyte(message);
 	if (kind == DELIVERED_DECLINE)
@@ -420,14 +418,8 @@ shard_call(Call *call)
 	call->rows = *message;
 	if (!call->only_reads)
 	{
-		CommandId	command = GetCurrentCommandId(true);
-
-		/* A relay doesn't keep STABLE functions from reading other shards, so neither does the call in its place. */
-		if (!call->replaces_relay)
-		{
-			written_in = MyProc->vxid.lxid;
-			written_by = command;
-		}
+		written_in = MyProc->vxid.lxid;
+		written_by = GetCurrentCommandId(true);
 		CommandCounterIncrement();
 	}
 	return true;

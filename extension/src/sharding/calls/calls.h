@@ -52,11 +52,11 @@ typedef struct Call
 	Effect		effect;
 	bool		is_optional;	/* it may also work without a call, so an obstacle makes the gateway decline it instead of failing it */
 	bool		needs_idle_shards;	/* it is declined while a write has run on only some of its shards */
-	bool		replaces_relay; /* only the table's triggers could tell the difference, see relays/delay.c */
 	bool		must_last;		/* no ROLLBACK may undo it, so it is declined in a client's transaction block */
 
 	uint64		count;			/* the answer: the number in the statement's command tag */
 	StringInfoData rows;		/* and its DataRow messages */
+	bool		has_come_back;	/* it has run a statement in this backend */
 } Call;
 
 /* The savepoints that a gateway has made in a backend while that waits for one call */

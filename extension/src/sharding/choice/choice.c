@@ -266,17 +266,6 @@ pins_in(RangeTblEntry *notes, PlannedStmt *plan)
  * The facts
  */
 
-/*
- * For an insert that could be relayed.  The gateway would decline a call while the parts of a write run.
- * Under a cascade from a reference table, the other shards are ahead anyway.
- */
-static bool
-prefers_call(Oid table)
-{
-	return shard_must_avoid_delay(table) && !shard_part_in(debug_query_string).is_marked &&
-		shard_turn.cascaded == NULL && shard_cascades_of_callers() == NIL;
-}
-
 static void
 note_tables(Facts *facts, QueryDesc *query, List *sharded)
 {
@@ -295,7 +284,6 @@ note_tables(Facts *facts, QueryDesc *query, List *sharded)
 
 		facts->needs_other_shard |= (is_elsewhere(&rows) && !is_relayed) || (rows.kind == ROWS_REFERENCE && shard_is_written(table));
 		facts->relays_in_block |= is_elsewhere(&rows) && is_relayed && shard_is_in_exception_block();
-		facts->relays_to_triggers |= is_elsewhere(&rows) && table == relayed && prefers_call(table->relid);
 	}
 	facts->needs_other_shard |= shard_locks_copies(plan) && (!this_shard.is_home || shard_runs_for_key(true));
 }
@@ -339,13 +327,14 @@ note_ways(Facts *facts, QueryDesc *query, int eflags)
 static Facts
 facts_about(QueryDesc *query, int eflags, QueryPins *found, Query *source)
 {
+	bool		may_read_own_rows = shard_may_read_own_rows();
 	Facts		facts = {
 		.has_all_keys = shard_has_all_keys(),
 		.has_calls = shard_gateway_has_calls(),
-		.may_read_own_rows = shard_may_read_own_rows(),
+		.may_read_own_rows = may_read_own_rows,
 		.may_insert_own_rows = !found->pins.inserts_unpinned || shard_may_insert_own_rows(),
 		.is_watched = shard_reads_by_promise(query, eflags),
-		.has_shipped_rows = shard_has_shipped_rows(),
+		.has_shipped_rows = may_read_own_rows ? shard_are_rows_moving() : shard_has_shipped_rows(),
 		.has_crossing_rows = shard_has_crossing(),
 		.may_have_parted_rows = shard_may_have_parted_rows(),
 		.may_await_cascaded_rows = shard_may_await_cascaded_rows(),
@@ -437,15 +426,14 @@ with_limit(Query *source, uint64 wanted)
 }
 
 static bool
-start_called(QueryDesc *query, int eflags, Query *source, Reason reason, uint64 wanted)
+start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, uint64 wanted)
 {
 	PlannedStmt *own = query->plannedstmt;
-	bool		is_optional = reason != REASON_NEED;
 
 	if (wanted == 0 || !is_run_once(query) || !can_take_limit(source, own))
-		return shard_start_called(query, eflags, source, is_optional, is_locking_cursor(query, source), reason == REASON_TRIGGERS);
+		return shard_start_called(query, eflags, source, is_optional, is_locking_cursor(query, source));
 	if (wanted != WANTED_UNKNOWN)
-		return shard_start_called(query, eflags, with_limit(source, wanted), is_optional, false, false);
+		return shard_start_called(query, eflags, with_limit(source, wanted), is_optional, false);
 	if (!shard_start_placeholder(query, eflags, source))
 		return false;
 	postponed.query = query;
@@ -468,7 +456,7 @@ start_with_others(QueryDesc *query, int eflags, StartPlan start, Query *source, 
 	}
 	if (facts->is_plain_read && !facts->has_own_snapshot)
 		shard_check_not_behind_call(query->snapshot);
-	facts->call_has_failed = !start_called(query, eflags, source, decision.reason, wanted);
+	facts->call_has_failed = !start_called(query, eflags, source, is_optional, wanted);
 	if (!facts->call_has_failed)
 		shard_note_called_query(own);
 	return !facts->call_has_failed;

@@ -6,6 +6,7 @@
  *	choice.c		Choose where a function's query runs.
  *	queries.c		Turn a query into a call, and the call's answer into the query's result.
  *	effects.c		Find out what a called statement does besides returning rows.
+ *	delay.c			Have a relayed insert delivered at once if the triggers of its table could notice the delay.
  *
  *-------------------------------------------------------------------------
  */
@@ -35,8 +36,13 @@ extern void shard_watch_choice(QueryDesc *query, Choice choice);
 extern void shard_forget_postponed_call(void);
 extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
 
+/* delay.c */
+extern void shard_note_prepared_function(Oid function);
+extern void shard_note_prepared_writes(List *permissions);
+extern void shard_avoid_delay(Oid relation);
+
 /* queries.c */
-extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy, bool replaces_relay);
+extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);
 extern void shard_expect_fetch(QueryDesc *query, uint64 count);
 extern bool shard_start_placeholder(QueryDesc *query, int eflags, Query *source);
 

@@ -499,11 +499,10 @@ declare_cursor(Call *call)
  * "is_lazy": the rows are fetched only when they are needed.
  */
 bool
-shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy, bool replaces_relay)
+shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy)
 {
 	PlannedStmt *own = query->plannedstmt;
-	Call		call = {.only_reads = own->commandType == CMD_SELECT && !own->hasModifyingCTE, .is_optional = is_optional,
-	.needs_idle_shards = replaces_relay, .replaces_relay = replaces_relay};
+	Call		call = {.only_reads = own->commandType == CMD_SELECT && !own->hasModifyingCTE, .is_optional = is_optional};
 	PlannedStmt *plan = plan_answer(own, source, &call);
 	MemoryContext memory;
 	MemoryContext old;

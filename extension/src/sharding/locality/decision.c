@@ -126,12 +126,6 @@ shard_decide(const Pins *pins, const Facts *facts)
 	decision.need = facts->needs_other_shard ? NEEDS_OTHERS : decision.need_of_rows;
 	if (decision.need < NEEDS_OTHERS_PERHAPS && (facts->relays_in_block || (pins->values.id_is_gone && !facts->has_all_keys)))
 		decision.need = NEEDS_OTHERS_PERHAPS;
-	if (decision.need < NEEDS_OTHERS_PERHAPS && facts->relays_to_triggers && way_to_others(facts, true) == WAY_CALL)
-	{
-		decision.way = WAY_CALL;
-		decision.reason = REASON_TRIGGERS;
-		return decision;
-	}
 	if (decision.need >= NEEDS_OTHERS_PERHAPS)
 		decision.way = way_to_others(facts, decision.need == NEEDS_OTHERS_PERHAPS);
 	if (decision.way == WAY_HERE)

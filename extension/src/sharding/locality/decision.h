@@ -55,7 +55,7 @@ typedef struct Facts
 	bool		is_of_first_version;	/* release 0.1 has made the helper, and let it look up any id */
 
 	/* The transaction */
-	bool		has_shipped_rows;
+	bool		has_shipped_rows;	/* or the row of the declared trigger is about to leave */
 	bool		has_crossing_rows;	/* of a foreign key that is about to become far */
 	bool		may_have_parted_rows;
 	bool		may_await_cascaded_rows;
@@ -65,7 +65,6 @@ typedef struct Facts
 	bool		has_far_keys;
 	bool		needs_other_shard;	/* for a single or a reference table */
 	bool		relays_in_block;	/* the error of a relayed insert would come too late for an EXCEPTION block */
-	bool		relays_to_triggers; /* the triggers of its table would fire too late */
 
 	/* The ways to other shards */
 	bool		has_text;		/* the query can be written down for them */
@@ -105,7 +104,6 @@ typedef enum Reason
 
 	/* To gather or call */
 	REASON_DOUBT,				/* the gateway may decline */
-	REASON_TRIGGERS,			/* the same, and then the insert is relayed */
 	REASON_NEED,
 
 	/* To refuse */

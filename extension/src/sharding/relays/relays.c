@@ -616,6 +616,15 @@ shard_relay_insert(QueryDesc *query, int way)
 		ExecSetExecProcNode(query->planstate, way == WAY_RELAYED ? relay_rows : count_rows);
 }
 
+/* The table to which this query has relayed rows, or InvalidOid */
+Oid
+shard_table_of_relayed_rows(QueryDesc *query)
+{
+	bool		has_relayed = query->estate->es_query_cxt->ident == relay_mark && query->estate->es_processed > 0 && way_of_insert(query) == WAY_RELAYED;
+
+	return has_relayed ? target_of(query->plannedstmt)->relid : InvalidOid;
+}
+
 /* Once, when the library is loaded. */
 void
 shard_define_relays(void)

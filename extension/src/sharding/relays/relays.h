@@ -4,7 +4,6 @@
  *	  Pass notifications and inserts to other shards, in the order of their rows.
  *
  *	relays.c		Let code on any shard notify, and insert into a single table.
- *	delay.c			Decide whether the triggers of a single table may fire late.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
  *	parcels.c		Serialize work (a "parcel") on one shard, and run it on another.
  *	held_parcels.c	Keep the parcels that a shard makes for itself until their turn comes.
@@ -65,6 +64,7 @@ typedef struct WrittenBlock
 /* relays.c */
 extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
+extern Oid	shard_table_of_relayed_rows(QueryDesc *query);
 extern bool shard_has_insert_triggers(Relation table);
 extern bool shard_is_starting_relay(void);
 extern void shard_check_original(FmgrInfo *call, Oid original);
@@ -80,11 +80,6 @@ extern void shard_undo_relays(SubTransactionId ending);
 extern int	shard_prepare_relay(QueryDesc *query);
 extern void shard_relay_insert(QueryDesc *query, int way);
 extern void shard_define_relays(void);
-
-/* delay.c */
-extern void shard_note_prepared_function(Oid function);
-extern bool shard_must_avoid_delay(Oid relation);
-extern void shard_note_call_for_relay(bool has_used_this_shard);
 
 /* relayed_conflicts.c */
 extern bool shard_can_relay_conflicts(QueryDesc *query);

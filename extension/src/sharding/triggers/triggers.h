@@ -32,6 +32,7 @@ typedef struct TriggerReach
 	bool		fires_after;	/* it has a user's AFTER trigger for each row */
 	bool		has_second_path;	/* an action and another foreign key lead to one table */
 	bool		has_whole_action;	/* a trigger needs all rows of an action at once */
+	bool		has_stable_trigger; /* it reads with the snapshot of the write */
 	bool		cannot_wait;	/* they wouldn't come at once, or a trigger needs the snapshot of its query */
 	List	   *tables;			/* those that it may write */
 } TriggerReach;
@@ -71,6 +72,7 @@ typedef struct TriggerLevel
 /* reach.c */
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
+extern bool shard_may_fire_stable_trigger(Oid table);
 
 /* parts.c */
 extern bool shard_can_keep_triggers(void);

@@ -89,6 +89,7 @@ typedef struct WaitingBatch
 	List	   *kinds;
 	StringInfoData events;		/* its cursor is at the first one that hasn't fired */
 	uint64		write;			/* whose further runs may join it, or 0 */
+	bool		is_first_level;
 	int64		turns;
 	CommandId	command;		/* see shard_finishing_command() */
 	ResourceOwner owner;		/* of the files of its transition tables, or NULL */
@@ -168,18 +169,32 @@ row_of(TriggerData *event)
 	return shard_position().row;
 }
 
+/* The runs of a write share one batch for the triggers of their rows, and one for those that come afterwards. */
+static WaitingBatch *
+batch_of_earlier_run(void)
+{
+	for (int i = list_length(batches) - 1; level->part.write != 0 && i >= 0; i--)
+	{
+		WaitingBatch *batch = list_nth(batches, i);
+
+		if (batch->write != level->part.write || batch->made_in != GetCurrentSubTransactionId())
+			break;
+		if (batch->is_first_level == is_first_level())
+			return batch;
+	}
+	return NULL;
+}
+
 /* "row": that of the next event */
 static WaitingBatch *
 open_batch(int64 row)
 {
-	WaitingBatch *last = batches != NIL ? llast(batches) : NULL;
 	MemoryContext memory;
 	MemoryContext old;
 	uint64		number;
 
-	if (level->batch == NULL && level->part.write != 0 && last != NULL && last->write == level->part.write &&
-		last->made_in == GetCurrentSubTransactionId())
-		level->batch = last;
+	if (level->batch == NULL)
+		level->batch = batch_of_earlier_run();
 	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
 		return level->batch;
 	number = !is_first_level() ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, "") :
@@ -188,7 +203,8 @@ open_batch(int64 row)
 	old = MemoryContextSwitchTo(memory);
 	level->batch = palloc_object(WaitingBatch);
 	*level->batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth,
-	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows(),.write = level->part.write,.command = shard_finishing_command()};
+	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows(),.write = level->part.write,
+	.is_first_level = is_first_level(),.command = shard_finishing_command()};
 	/* In a call, each run has a batch of its own. */
 	level->batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
 	MemoryContextSwitchTo(TopTransactionContext);
@@ -275,7 +291,6 @@ keep(TriggerData *event, StandIn *own)
 	{
 		level->is_past_rows = true;
 		level->batch = NULL;
-		level->part.write = 0;
 	}
 	kept.row = row_of(event);
 	batch = open_batch(kept.row);

@@ -170,6 +170,7 @@ function firing(context: Context, transaction: Transaction, ofOwnRows: readonly 
     }
     context.checkCancel?.();
     const turn = { duty, subject: `${number} ${upTo}`, rows: duty === "t" ? "" : isAlone ? "rn" : "r" };
+    transaction.reports.firesWaiting(from, member.notices);
     const left = await ask(context, from, "fire", turn, false, () => {
       hasNoticed = true;
     });

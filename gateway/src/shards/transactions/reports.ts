@@ -53,7 +53,7 @@ type Fired = {
   /** The shards on which it may fire, once for each time. */
   readonly announced: ShardName[];
   readonly firings: Firing[];
-  /** How many notices each shard had raised when it announced the trigger. */
+  /** How many notices each shard had raised when it announced the trigger, or last began to fire those that wait. */
   readonly notices: Map<ShardName, number>;
   /** It has done something that may be right only once. */
   isDoubtful: boolean;
@@ -228,6 +228,13 @@ export class Reports {
       const [name, firing] = readFiring(from, rest);
       const fired = this.#firedAs(name);
       fired.firings.push({ ...firing, hasNoticed: notices > (fired.notices.get(from) ?? 0) });
+    }
+  }
+
+  /** The notices that this shard has raised while its triggers waited are not theirs. */
+  firesWaiting(shard: ShardName, notices: number): void {
+    for (const fired of this.#fired.values()) {
+      fired.notices.set(shard, notices);
     }
   }
 
