@@ -58,7 +58,6 @@
 #include "sharding/planner/planner.h"
 #include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
-#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "workflows/workflows.h"
@@ -124,11 +123,11 @@ require_here(Oid relation, Rows *rows)
 static void
 check_nested_read(Oid relation)
 {
-	if ((shard_may_read_own_rows() ? shard_are_rows_moving() : shard_has_shipped_rows()) && shard_nested != NESTED_ALLOW)
+	if (shard_has_shipped_rows() && shard_nested != NESTED_ALLOW)
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a trigger or function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errdetail("The transaction moves rows between shards, and this code can't ask other shards, for example because it is deferred."),
+				 errdetail("The transaction has moved rows between shards, and this code can't ask other shards, for example because it is deferred."),
 				 errhint("Let its query name the key, or run SET CONSTRAINTS ALL IMMEDIATE before the keys change."),
 				 shard_note_refusal()));
 	if (shard_is_in_hidden_function())

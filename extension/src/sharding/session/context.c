@@ -377,7 +377,9 @@ shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 	{
 		/* An abort would restore the user first, and the old value of "role" would then overwrite that. */
 		SetUserIdAndSecContext(GetOuterUserId(), security & ~SECURITY_LOCAL_USERID_CHANGE);
+		shard_restores_settings = true;
 		AtEOXact_GUC(has_succeeded, level);
+		shard_restores_settings = false;
 		SetUserIdAndSecContext(is_outer_user ? GetOuterUserId() : user, security);
 		if (has_changed_read_only || !has_succeeded)
 			XactReadOnly = was_read_only;

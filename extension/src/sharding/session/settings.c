@@ -231,8 +231,8 @@ check_setter(const char *name)
 {
 	char		call[NAMEDATALEN];
 
-	if (!shard_known || shard_in_top_level_set || !IsTransactionState() || !IsNormalProcessingMode() ||
-		InitializingParallelWorker)
+	if (!shard_known || shard_in_top_level_set || shard_restores_settings || !IsTransactionState() ||
+		!IsNormalProcessingMode() || InitializingParallelWorker)
 		return;
 	snprintf(call, sizeof(call), "pg_catalog.set_config('%s',", name);
 	if (shard_running_query == NULL || shard_running_query->plannedstmt->permInfos != NIL ||

@@ -25,6 +25,7 @@ int			shard_next_oid = 0;
 int			shard_block_timeout_ms = 5000;
 char	   *shard_gateway_key_hash = "";
 bool		shard_in_top_level_set = false;
+bool		shard_restores_settings = false;
 bool		shard_has_shown_key = false;
 bool		shard_push_down = true;
 bool		shard_gathers_in_functions = true;

@@ -203,6 +203,7 @@ extern char *shard_stamp_order;
 extern int	shard_next_oid;
 extern int	shard_block_timeout_ms;
 extern bool shard_in_top_level_set;
+extern bool shard_restores_settings;	/* a context ends, in which a call may have served a gateway's SET */
 extern char *shard_gateway_key_hash;
 extern bool shard_has_shown_key;
 extern bool shard_is_trusted(void);
