@@ -60,6 +60,7 @@ static const Case cases[] = {
 	{"linked rows may be apart", {PINNED}, {WRITES,.may_have_parted_rows = true}, WAY_CALL, REASON_NEED},
 	{"a foreign key becomes far", {PINNED}, {WRITES, DECLARED,.has_crossing_rows = true}, WAY_CALL, REASON_NEED},
 	{"a cascade's rows may be on their way", {PINNED}, {WRITES,.may_await_cascaded_rows = true}, WAY_CALL, REASON_DOUBT},
+	{"a declared trigger's row is leaving", {UNPINNED}, {WRITES, DECLARED,.row_is_leaving = true}, WAY_CALL, REASON_DOUBT},
 	{"a deleted id may be in use again", {PINNED,.values.id_is_gone = true}, {WRITES}, WAY_CALL, REASON_DOUBT},
 	{"the same, declined", {PINNED,.values.id_is_gone = true}, {WRITES,.call_has_failed = true}, WAY_HERE, REASON_PROOF},
 

@@ -597,6 +597,31 @@ await t.test("SET CONSTRAINTS fires the deferred triggers of all shards at once"
   }
 });
 
+await t.test("a function's SET CONSTRAINTS works as its other statements do", async (t) => {
+  await sharded(t, "chores", "id int, mode text");
+  await same(t, [
+    fn(
+      "does_chore() returns trigger",
+      `begin update chores set mode = current_setting('app.mode', true), tenant = case id when 7 then 4 else tenant end
+        where tenant = new.tenant and id = new.id; return null; end`,
+    ),
+    "create constraint trigger does_chore after insert on chores initially deferred for each row execute function does_chore()",
+    fn(
+      "checks() returns int",
+      "begin SET CONSTRAINTS does_chore IMMEDIATE; return 0; end",
+      "set app.mode = 'checking'",
+    ),
+    fn("top_balance() returns int", "begin return (select max(balance) from accounts); end", "stable"),
+    ...[
+      "begin",
+      "insert into chores values (4, 1)",
+      "insert into chores values (2, 2)",
+      "insert into chores values (1, 7)",
+    ],
+    ...["select checks()", "select checks(), top_balance()", "commit", "select * from chores order by id"],
+  ]);
+});
+
 await t.test("a function's query gives the notices of all shards", async (t) => {
   await same(t, [
     fn("loud(n int) returns int", "begin raise notice 'seen'; return n; end", "immutable"),

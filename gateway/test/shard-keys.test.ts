@@ -258,6 +258,15 @@ test("keys change", async (t) => {
       "update seats set room = 'r2' where k = 4 returning *",
       "insert into seats values (4, 'r2') returning *",
     ]);
+    // Where no call is possible, the declaration holds for the rows of the old key.
+    await same(t, [
+      `create or replace function b_finds_room() returns trigger language plpgsql as
+         $$ begin update rooms set name = name where name = old.room; new.found := (select count(*) from seats where room = old.room);
+           return new; end $$`,
+      "delete from seats; insert into seats values (4, 'r4'), (1, 'r1')",
+      "update seats set k = 2 where room = 'r4' returning *",
+      "update seats set k = 2 where k = 1 returning *",
+    ]);
   });
 
   await t.test("a row that moves may go on violating a NOT VALID foreign key", async (t) => {
@@ -283,6 +292,19 @@ test("keys change", async (t) => {
         ],
       ],
       2,
+    );
+    await same(t, [
+      "create table pairs (a int, b int, primary key (a, b)); create table paired (k int not null, a int, b int)",
+      "insert into pairs values (1, 1); insert into paired values (2, 1, 1)",
+    ]);
+    await place("reference_table('pairs')", "shard_table('paired', 'k')");
+    await same(
+      t,
+      [
+        "alter table paired add foreign key (a, b) references pairs match full not valid",
+        "update paired set k = 4, b = null where k = 2",
+      ],
+      1,
     );
     await one.query("begin; update guests set k = 2 where id = 2; set constraints all immediate");
     const direct = await servers[1]?.connect("", "app");

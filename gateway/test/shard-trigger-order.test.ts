@@ -512,6 +512,24 @@ test("the order of triggers", async (t) => {
     ]);
   });
 
+  await t.test("nor does a STABLE function in a condition that is prepared late", async (t) => {
+    for (const condition of [
+      "alter table p add check (v = 0 or logged() = 0)",
+      trigger("after update on p for each row when (logged() = 0)", note("1")),
+    ]) {
+      await stories(
+        t,
+        [
+          "create function logged() returns int stable language plpgsql as 'begin return (select count(*) from log); end'",
+          trigger("before update on p for each row", note("0")),
+          shouts(),
+          condition,
+        ],
+        [["update p set v = 1 where k = 2", logged]],
+      );
+    }
+  });
+
   await t.test("the values of an audit row are computed where its trigger runs", async (t) => {
     await same(t, [
       `create function total(who int) returns int stable language plpgsql as
@@ -607,6 +625,19 @@ test("the order of triggers", async (t) => {
     const count = Number(/\|M(\d+)/.exec(await errorsOf(`set local quorate.shard = 's2'; ${steps}`))?.[1]);
     t.ok(count < 25, `${count} steps for 20 runs`);
     await same(t, ["rollback"]);
+  });
+
+  await t.test("an EXCEPTION block catches the error of a trigger that follows a call", async (t) => {
+    for (const id of [31, 32, 33]) {
+      await stories(
+        t,
+        [
+          trigger("after update on p for each row", "update c set v = v + 1 where p = new.id"),
+          trigger("after update on p for each row", `if new.id = ${id} then raise check_violation; end if`),
+        ],
+        [["do 'begin update p set id = id + 30; exception when check_violation then null; end'", rows]],
+      );
+    }
   });
 
   await t.test("the parts of a function's statement share their settings", (t) =>

@@ -323,24 +323,38 @@ note_ways(Facts *facts, QueryDesc *query, int eflags)
 	facts->must_keep_snapshot = !IsolationUsesXactSnapshot() && query->snapshot != NULL && has_token(query->snapshot, TOKEN_SHARED | TOKEN_READ);
 }
 
+/* A call can't use a table that the client's statement has yet to write on other shards. */
+static bool
+has_unfinished_table(List *tables)
+{
+	WrittenTables *written = &shard_written_tables;
+
+	for (int i = 0; i < Min(written->count, MAX_WRITTEN_TABLES); i++)
+	{
+		if (list_member_oid(tables, written->tables[i]))
+			return shard_part_in(debug_query_string).is_marked;
+	}
+	return false;
+}
+
 /* Also finds out where the pins lead. */
 static Facts
 facts_about(QueryDesc *query, int eflags, QueryPins *found, Query *source)
 {
-	bool		may_read_own_rows = shard_may_read_own_rows();
 	Facts		facts = {
 		.has_all_keys = shard_has_all_keys(),
 		.has_calls = shard_gateway_has_calls(),
-		.may_read_own_rows = may_read_own_rows,
+		.may_read_own_rows = shard_may_read_own_rows(),
 		.may_insert_own_rows = !found->pins.inserts_unpinned || shard_may_insert_own_rows(),
 		.is_watched = shard_reads_by_promise(query, eflags),
-		.has_shipped_rows = may_read_own_rows ? shard_are_rows_moving() : shard_has_shipped_rows(),
+		.has_shipped_rows = shard_has_shipped_rows(),
 		.has_crossing_rows = shard_has_crossing(),
 		.may_have_parted_rows = shard_may_have_parted_rows(),
 		.may_await_cascaded_rows = shard_may_await_cascaded_rows(),
 		.has_text = source != NULL,
 	};
 
+	facts.row_is_leaving = facts.may_read_own_rows && shard_is_row_leaving() && !has_unfinished_table(found->tables);
 	facts.is_helper = facts.is_watched && shard_is_in_helper();
 	facts.is_of_first_version = facts.is_helper && shard_is_of_first_version(shard_watched_function());
 	note_tables(&facts, query, found->tables);

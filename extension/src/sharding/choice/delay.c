@@ -20,6 +20,7 @@
 #include "access/xact.h"
 #include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
+#include "nodes/nodeFuncs.h"
 #include "storage/proc.h"
 #include "tcop/tcopprot.h"
 #include "utils/lsyscache.h"
@@ -73,16 +74,22 @@ add_reader(Oid table)
 	MemoryContextRegisterResetCallback(CurrentMemoryContext, &reader->at_end);
 }
 
-/* The executor is preparing a call of this function, in the present memory context. */
-void
-shard_note_prepared_function(Oid function)
+static bool
+reads_with_snapshot(Oid function, void *unused)
 {
 	Oid			language;
 
 	if (function < FirstNormalObjectId || func_volatile(function) == PROVOLATILE_VOLATILE || get_func_namespace(function) == this_shard.schema)
-		return;
+		return false;
 	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
-	if (language != ClanguageId && language != INTERNALlanguageId)
+	return language != ClanguageId && language != INTERNALlanguageId;
+}
+
+/* The executor is preparing a call of this function, in the present memory context. */
+void
+shard_note_prepared_function(Oid function)
+{
+	if (reads_with_snapshot(function, NULL))
 		add_reader(InvalidOid);
 }
 
@@ -98,6 +105,32 @@ shard_note_prepared_writes(List *permissions)
 }
 
 static bool
+calls_reader(Node *node, void *unused)
+{
+	return node != NULL && (check_functions_in_node(node, reads_with_snapshot, NULL) || expression_tree_walker(node, calls_reader, NULL));
+}
+
+/* The executor prepares CHECK constraints and the conditions of triggers only when the first row gets to them. */
+static bool
+has_reader_in_condition(Oid relation)
+{
+	Relation	table = RelationIdGetRelation(relation);
+	TupleConstr *constraints;
+	bool		found = false;
+
+	/* A function may have copied into the table, and then have dropped it. */
+	if (!RelationIsValid(table))
+		return false;
+	constraints = RelationGetDescr(table)->constr;
+	for (int i = 0; constraints != NULL && i < constraints->num_check; i++)
+		found |= calls_reader(stringToNode(constraints->check[i].ccbin), NULL);
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+		found |= table->trigdesc->triggers[i].tgqual != NULL && calls_reader(stringToNode(table->trigdesc->triggers[i].tgqual), NULL);
+	RelationClose(table);
+	return found;
+}
+
+static bool
 has_snapshot_readers(void)
 {
 	dlist_iter	each;
@@ -108,7 +141,7 @@ has_snapshot_readers(void)
 
 		if (reader->made_in != MyProc->vxid.lxid)
 			break;
-		if (!OidIsValid(reader->table) || shard_may_fire_stable_trigger(reader->table))
+		if (!OidIsValid(reader->table) || shard_may_fire_stable_trigger(reader->table) || has_reader_in_condition(reader->table))
 			return true;
 	}
 	return false;

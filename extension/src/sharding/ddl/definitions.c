@@ -741,6 +741,23 @@ concerns_other_shards(Node *node, const char *text)
 	return shard_changes_definitions(node) && !shard_is_about_temporary(node, text);
 }
 
+/*
+ * A gateway takes a text that begins with SET in capitals for its own, and would send it without the caller's role
+ * and settings.  Most often nothing fires, so the call doesn't keep STABLE functions from reading other shards.
+ */
+static Call
+call_to_fire(ConstraintsSetStmt *statement)
+{
+	StringInfoData text;
+
+	initStringInfo(&text);
+	appendStringInfoString(&text, statement->constraints == NIL ? "set constraints all" : "set constraints");
+	foreach_node(RangeVar, name, statement->constraints)
+		appendStringInfo(&text, "%s %s", foreach_current_index(name) > 0 ? "," : "", quote_qualified_identifier(name->schemaname, name->relname));
+	appendStringInfoString(&text, " immediate");
+	return (Call) {text.data,.only_reads = true,.effect = EFFECT_WRITES,.is_optional = true,.needs_idle_shards = true};
+}
+
 /* Hands a function's statement to the gateway, which runs it on all shards, this one included. */
 static bool
 is_called(Utility *u)
@@ -755,14 +772,17 @@ is_called(Utility *u)
 	if (IsA(node, CreateTableAsStmt) && uses_variables(((CreateTableAsStmt *) node)->query, NULL))
 		return false;
 	if (IsA(node, ConstraintsSetStmt))
-		call = (Call) {.effect = EFFECT_WRITES, .is_optional = true, .needs_idle_shards = true};
-	call.text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
+		call = call_to_fire((ConstraintsSetStmt *) node);
+	else
+		call.text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
 	if (call.text == NULL)
 		return false;
 	shard_check_hidden_tables(call.text, NULL);
 	shard_note_effect();
 	if (!shard_call(&call))
 		return false;
+	if (call.only_reads)
+		CommandCounterIncrement();
 	if (u->qc != NULL && IsA(node, CreateTableAsStmt))
 		SetQueryCompletion(u->qc, CMDTAG_SELECT, call.count);
 	return true;

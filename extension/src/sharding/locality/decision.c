@@ -77,7 +77,10 @@ need_of_rows(const Pins *pins, const Facts *facts)
 	/* Nobody has promised that the new rows belong here. */
 	if (pins->inserts_unpinned && !declaration_holds(facts))
 		return NEEDS_OTHERS_PERHAPS;
-	return !is_pinned || pins->values.id_is_unchecked ? NEEDS_TRUST : NEEDS_NOTHING;
+	if (is_pinned && !pins->values.id_is_unchecked)
+		return NEEDS_NOTHING;
+	/* The code may mean the rows of the old key or of the new one. */
+	return facts->row_is_leaving ? NEEDS_OTHERS_PERHAPS : NEEDS_TRUST;
 }
 
 /* Returns WAY_HERE if no other shard can be asked now. */

@@ -55,7 +55,8 @@ typedef struct Facts
 	bool		is_of_first_version;	/* release 0.1 has made the helper, and let it look up any id */
 
 	/* The transaction */
-	bool		has_shipped_rows;	/* or the row of the declared trigger is about to leave */
+	bool		has_shipped_rows;
+	bool		row_is_leaving; /* the declared trigger's row is about to go to another shard */
 	bool		has_crossing_rows;	/* of a foreign key that is about to become far */
 	bool		may_have_parted_rows;
 	bool		may_await_cascaded_rows;

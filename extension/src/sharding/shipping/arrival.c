@@ -216,21 +216,26 @@ choose_triggers(Section *section)
 	}
 }
 
-/* Looks past rights and policies, as the foreign key does.  After an error, the abort restores the role. */
+/* Does it name a parent that doesn't exist?  This looks past rights and policies.  After an error, the abort restores the role. */
 static bool
-has_parent(Oid constraint, TupleTableSlot *row)
+is_orphan(Oid constraint, TupleTableSlot *row)
 {
 	MemoryContext old = CurrentMemoryContext;
 	ForeignKey *key = shard_read_foreign_key(constraint);
-	Relation	parent = table_open(key->form->confrelid, AccessShareLock);
+	Relation	parent;
 	Oid			types[INDEX_MAX_KEYS];
 	Datum		values[INDEX_MAX_KEYS];
-	char		nulls[INDEX_MAX_KEYS];
 	StringInfoData sql;
 	SPIPlanPtr	plan;
 	Oid			user;
 	int			security;
 
+	for (int i = 0; i < key->count; i++)
+	{
+		if (slot_attisnull(row, key->columns[i]))
+			return false;
+	}
+	parent = table_open(key->form->confrelid, AccessShareLock);
 	initStringInfo(&sql);
 	appendStringInfo(&sql, "SELECT FROM %s%s WHERE true", parent->rd_rel->relkind == RELKIND_RELATION ? "ONLY " : "",
 					 quote_qualified_identifier(get_namespace_name(RelationGetNamespace(parent)), RelationGetRelationName(parent)));
@@ -241,7 +246,6 @@ has_parent(Oid constraint, TupleTableSlot *row)
 
 		types[i] = TupleDescAttr(row->tts_tupleDescriptor, key->columns[i] - 1)->atttypid;
 		values[i] = slot_getattr(row, key->columns[i], &is_null);
-		nulls[i] = is_null ? 'n' : ' ';
 		appendStringInfoString(&sql, " AND ");
 		generate_operator_clause(&sql, quote_identifier(NameStr(referenced->attname)), referenced->atttypid,
 								 key->parent_with_child[i], psprintf("$%d", i + 1), types[i]);
@@ -249,14 +253,14 @@ has_parent(Oid constraint, TupleTableSlot *row)
 	GetUserIdAndSecContext(&user, &security);
 	SetUserIdAndSecContext(parent->rd_rel->relowner, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
 	plan = SPI_prepare(sql.data, key->count, types);
-	if (plan == NULL || SPI_execute_snapshot(plan, values, nulls, GetLatestSnapshot(), InvalidSnapshot, true, false, 1) != SPI_OK_SELECT)
+	if (plan == NULL || SPI_execute_snapshot(plan, values, NULL, GetLatestSnapshot(), InvalidSnapshot, true, false, 1) != SPI_OK_SELECT)
 		elog(ERROR, "could not run \"%s\"", sql.data);
 	SetUserIdAndSecContext(user, security);
 	SPI_freetuptable(SPI_tuptable);
 	SPI_freeplan(plan);
 	table_close(parent, NoLock);
 	MemoryContextSwitchTo(old);
-	return SPI_processed > 0;
+	return SPI_processed == 0;
 }
 
 static void
@@ -273,7 +277,7 @@ switch_links(Section *section, TupleTableSlot *row, uint8 flags, Bitmapset *chan
 		switch_checks(link, (flags & ROW_IS_NEW) != 0 || bms_overlap(changed, link->columns));
 	/* If the parent exists, the check must lock it.  Otherwise its deletion could miss the row on both shards. */
 	foreach_ptr(OwnLink, key, section->unvalidated)
-		switch_checks(key, (flags & ROW_IS_OLD) == 0 || bms_overlap(changed, key->columns) || has_parent(key->constraint, row));
+		switch_checks(key, (flags & ROW_IS_OLD) == 0 || bms_overlap(changed, key->columns) || !is_orphan(key->constraint, row));
 }
 
 /*

@@ -80,14 +80,14 @@ typedef struct Start
 static Outbox *innermost = NULL;
 ENDS_WITH_TRANSACTION(innermost);
 
-/* A deferred trigger runs during a COMMIT or a gateway's order, after which the gateway delivers nothing. */
+/* A deferred trigger runs during a COMMIT or a gateway's order, after which the gateway delivers nothing, except in a call. */
 bool
 shard_can_ship(void)
 {
 	CommandTag	running = ActivePortal != NULL ? ActivePortal->commandTag : CMDTAG_COMMIT;
 
 	return shard_gateway_has_calls() && shard_nested != NESTED_ALLOW &&
-		running != CMDTAG_COMMIT && running != CMDTAG_SET && running != CMDTAG_SET_CONSTRAINTS;
+		running != CMDTAG_COMMIT && running != CMDTAG_SET && (running != CMDTAG_SET_CONSTRAINTS || shard_is_serving());
 }
 
 /*

@@ -49,8 +49,8 @@ extern bool shard_ship_early(List *tables, Snapshot snapshot);
 /* Makes this started write fail if it gives a row the key of another shard. */
 extern void shard_require_rows_to_stay(EState *state);
 
-/* Has the transaction moved rows, or is a BEFORE trigger running for a row that is about to leave? */
-extern bool shard_are_rows_moving(void);
+/* Is a BEFORE trigger running for a row that is about to leave? */
+extern bool shard_is_row_leaving(void);
 
 /* May they have left the rows that they are linked to on another shard? */
 extern bool shard_may_have_parted_rows(void);

@@ -342,12 +342,10 @@ is_placed_differently(Relation table, HeapTuple one, HeapTuple other)
 
 /* The statement or an earlier trigger may have set the key.  The parent of a new row isn't looked up, because every INSERT would pay for that. */
 bool
-shard_are_rows_moving(void)
+shard_is_row_leaving(void)
 {
 	TriggerData *event = shard_fired.event;
 
-	if (shard_has_shipped_rows())
-		return true;
 	if (event == NULL || shard_fired.on != ROWS_SHARDED || !may_choose_key(event))
 		return false;
 	if (TRIGGER_FIRED_BY_UPDATE(event->tg_event))

@@ -90,18 +90,18 @@ note_user_trigger(HeapTuple row, TupleDesc columns, WritePath path, TriggerReach
 {
 	Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT(row);
 	HeapTuple	function = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(trigger->tgfoid));
-	bool		is_stable = function != NULL && ((Form_pg_proc) GETSTRUCT(function))->provolatile == PROVOLATILE_STABLE;
+	char		volatility = function != NULL ? ((Form_pg_proc) GETSTRUCT(function))->provolatile : PROVOLATILE_VOLATILE;
 	bool		needs_whole = !TRIGGER_FOR_ROW(trigger->tgtype) ||
 		!heap_attisnull(row, Anum_pg_trigger_tgoldtable, columns) || !heap_attisnull(row, Anum_pg_trigger_tgnewtable, columns);
 
 	reach->has_user_code = true;
 	reach->fires_before |= path == PATH_DIRECT && TRIGGER_FOR_BEFORE(trigger->tgtype);
 	reach->fires_after |= path == PATH_DIRECT && TRIGGER_FOR_AFTER(trigger->tgtype) && TRIGGER_FOR_ROW(trigger->tgtype);
-	reach->has_stable_trigger |= is_stable;
+	reach->has_stable_trigger |= volatility != PROVOLATILE_VOLATILE;
 	reach->has_whole_action |= needs_whole && path != PATH_DIRECT;
 	/* A far action may come for each parent.  An action on the written table would fire the trigger a second time. */
 	reach->cannot_wait |= (needs_whole && (path == PATH_FAR || (path == PATH_NEAR && trigger->tgrelid == linitial_oid(reach->tables)))) ||
-		(TRIGGER_FOR_AFTER(trigger->tgtype) && is_stable) || get_rel_relkind(trigger->tgrelid) == RELKIND_FOREIGN_TABLE;
+		(TRIGGER_FOR_AFTER(trigger->tgtype) && volatility == PROVOLATILE_STABLE) || get_rel_relkind(trigger->tgrelid) == RELKIND_FOREIGN_TABLE;
 }
 
 static void
