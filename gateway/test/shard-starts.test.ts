@@ -292,13 +292,13 @@ await t.test("a statement has only so much text read", async (t) => {
 });
 
 await t.test("a map isn't taken without the texts because a connection was lost", async (t) => {
-  const home = await twins.servers[0].connect("", "app");
-  t.teardown(() => home.end());
+  const home = await twins.servers[0]?.connect("", "app");
+  t.teardown(() => home?.end());
   const failing = (code: string) => async (text: string) => {
     if (text.includes("prosrc")) {
       throw Object.assign(new Error("no texts"), { code });
     }
-    return String((await home.query({ text, rowMode: "array" })).rows[0][0]).replace(/^true$/, "t");
+    return String((await home?.query({ text, rowMode: "array" }))?.rows[0]?.[0]).replace(/^true$/, "t");
   };
   await t.rejects(askMapWithCode(failing("57P01"), undefined), { code: "57P01" });
   t.equal((await askMapWithCode(failing("42501"), undefined)).code, undefined);

@@ -194,7 +194,9 @@ function checkNamed(given: string, checks: readonly Check[]): Check {
   const known = checks.find((each) => each.name === name) ?? checks.find(({ file }) => file === name);
   const isScript = /\.[jt]s$/.test(name) && existsSync(path.resolve(repoRoot, name));
   if (known === undefined && !isScript) {
-    throw new Error(`there is no check or test file "${given}". npm test -- --everything --list names all checks`);
+    throw new Error(
+      `there is no check or test file "${given}". npm test -- --everything --list names all checks`,
+    );
   }
   return known ?? checkOfFile(name);
 }
