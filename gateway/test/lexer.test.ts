@@ -16,6 +16,8 @@ t.test("plain statements are told without a parser", async (t) => {
     "select /* a /* nested */ comment */ now()",
     'select pg_catalog.count(*) from "T"."u"',
     "values (1, 2)",
+    "select a from t /* of the application */",
+    "select a from t -- one\n; /* two */ ; -- three",
   ]) {
     t.equal(look(sql), "plain-read", sql);
   }
@@ -24,6 +26,8 @@ t.test("plain statements are told without a parser", async (t) => {
     "insert into s.t values (now())",
     "update t set a = 1 where b = $1",
     "delete from t",
+    "delete from t returning id\n/* quorate: a part */",
+    "delete from t returning id\n;\n/* quorate: run 2 of write 1 */",
     "select * from t for update",
   ]) {
     t.equal(look(sql), "plain-write", sql);
@@ -53,6 +57,11 @@ t.test("whatever may touch the session goes to the parser", async (t) => {
     "select \"set_config\"('a', 'b', false)",
     "select pg_advisory_lock(1)",
     "select my_function/* x */(1)",
+    "select 1; /* x */ set x = 2",
+    "select 1; -- x\rset x = 2",
+    "select a /* x */; set x = 2",
+    "select 1; /* /* open */",
+    "select a /* open",
     "select my_function(1), lastval()",
     "select my_function(1); set x = 2",
     "select my_function -- x\n (1)",

@@ -161,8 +161,8 @@ export function quickLook(bytes: Uint8Array, start: number, end: number, safeFun
         continue;
       }
       if (following === slash || following === minus) {
-        if (bytes[at + 1] === star || bytes[at + 1] === minus) {
-          return "parse"; // a comment before a parenthesis
+        if ((bytes[at + 1] === star || bytes[at + 1] === minus) && !endsAt(bytes, at, end)) {
+          return "parse"; // the comment may stand before a parenthesis
         }
       }
       if (following === open) {
@@ -211,13 +211,10 @@ export function quickLook(bytes: Uint8Array, start: number, end: number, safeFun
         return "parse";
       }
     } else if (byte === semicolon) {
-      at++;
-      while (at < end && (classes[bytes[at] as number] === classSpace || bytes[at] === semicolon)) {
-        at++;
-      }
-      if (at < end) {
+      if (!endsAt(bytes, at, end)) {
         return "parse";
       }
+      break;
     } else {
       at++;
       afterDot = false;
@@ -230,6 +227,25 @@ export function quickLook(bytes: Uint8Array, start: number, end: number, safeFun
     return "unknown-call";
   }
   return reads && !writes ? "plain-read" : "plain-write";
+}
+
+/** Whether only spaces, semicolons and whole comments follow, such as the mark on a part of a write. */
+function endsAt(bytes: Uint8Array, start: number, end: number): boolean {
+  let at = start;
+  while (at >= 0 && at < end) {
+    const byte = bytes[at] as number;
+    const next = at + 1 < end ? bytes[at + 1] : 0;
+    if (classes[byte] === classSpace || byte === semicolon) {
+      at++;
+    } else if (byte === minus && next === minus) {
+      at = skipLine(bytes, at, end);
+    } else if (byte === slash && next === star) {
+      at = skipComment(bytes, at, end);
+    } else {
+      return false;
+    }
+  }
+  return at >= 0;
 }
 
 function isCatalog(bytes: Uint8Array, at: number): boolean {
@@ -262,5 +278,3 @@ export function skipString(bytes: Uint8Array, start: number, end: number): numbe
   }
   return -1;
 }
-
-/** What follows "--": a carriage return ends it, too. */
