@@ -30,16 +30,22 @@ const routes = async (id: string, ...paths: string[]): Promise<number[]> =>
     paths.map(async (path) => (await fetch(`http://127.0.0.1:${cluster.node(id).ports.http}${path}`)).status),
   );
 
-/** Until all checks are made, and exactly these fail. */
-async function untilFailing(wanted: Readonly<Record<string, string>>): Promise<void> {
+type ByNode = Readonly<Record<string, string>>;
+
+/** Until exactly these checks fail, and all are made except those that are `unknown`. */
+async function untilFailing(wanted: ByNode, unknown: ByNode = {}): Promise<void> {
   let seen = "";
   const isSo = async (): Promise<boolean> => {
     const { nodes } = await cluster.picture();
     seen = JSON.stringify(nodes.map(({ id, checks }) => [id, checks?.filter(({ state }) => state !== "ok")]));
-    return nodes.every(
-      (node) =>
-        isChecked(node) && String(failedChecks(node).map(({ name }) => name)) === (wanted[node.id] ?? ""),
-    );
+    return nodes.every((node) => {
+      const notMade = (node.checks ?? []).filter(({ state }) => state !== "ok" && state !== "failed");
+      const isMade =
+        unknown[node.id] === undefined
+          ? isChecked(node)
+          : String(notMade.map(({ name, state }) => `${name} ${state}`)) === `${unknown[node.id]} unknown`;
+      return isMade && String(failedChecks(node).map(({ name }) => name)) === (wanted[node.id] ?? "");
+    });
   };
   await poll(isSo, { what: `the failures ${JSON.stringify(wanted)}`, ...limits, seen: () => seen });
 }
@@ -121,7 +127,11 @@ t.test("what a machine lacks, and logins that would fail", async (t) => {
   writeFileSync(hba, `host replication all all reject\nhost all quorate_gateway all reject\n${rules}`);
   await sql(one, "select pg_reload_conf()");
   const lacks = "tablespaces,locales,collations,extensions";
-  await untilFailing({ [one]: `replication_login,gateway_login,${lacks}`, [other]: lacks });
+  // The check new_sessions logs in with the gateways' role, so it can't tell whether other roles get in.
+  await untilFailing(
+    { [one]: `replication_login,gateway_login,${lacks}`, [other]: lacks },
+    { [one]: "new_sessions" },
+  );
 
   const status = await said("status");
   t.match(status, /replication_login .*pg_hba.conf rejects replication connection.*\n.*quorate node restart/);
