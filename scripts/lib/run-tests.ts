@@ -53,6 +53,7 @@ export async function runChecks(argv: readonly string[], site: Site): Promise<nu
         sources === (ofCandidate ? hashes().inVerdict(check) : hashes().whole),
     }),
     change: () => changeIn(site.root),
+    hasFile: (file) => existsSync(at(file)),
   });
   if (plan.kind === "costs") {
     writeTable(at(costsPath), costsAfter(checks, costs, readTable(at(resultsPath))));

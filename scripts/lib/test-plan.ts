@@ -1,5 +1,4 @@
 /** From the arguments of `npm test` to what runs, in which order, and for how long. */
-import { existsSync } from "node:fs";
 import path from "node:path";
 import { Command, InvalidArgumentError, Option } from "commander";
 import { basePath, type Change, changedTests } from "./change.ts";
@@ -22,6 +21,7 @@ export type Project = {
   /** The candidate's verdict or this clone's results, and whether an entry there is of the present sources. */
   readonly results: (ofCandidate: boolean) => { readonly ledger: Ledger; readonly isCurrent: IsCurrent };
   readonly change: () => Change | undefined;
+  readonly hasFile: (file: string) => boolean;
 };
 
 export const runsInARow = 10;
@@ -189,10 +189,10 @@ function suitesOf(options: Options): string[] {
 }
 
 /** A file stands for its smallest size. */
-function checkNamed(given: string, checks: readonly Check[]): Check {
+function checkNamed(given: string, { checks, hasFile }: Project): Check {
   const name = path.relative(repoRoot, path.resolve(repoRoot, given));
   const known = checks.find((each) => each.name === name) ?? checks.find(({ file }) => file === name);
-  const isScript = /\.[jt]s$/.test(name) && existsSync(path.resolve(repoRoot, name));
+  const isScript = /\.[jt]s$/.test(name) && hasFile(name);
   if (known === undefined && !isScript) {
     throw new Error(
       `there is no check or test file "${given}". npm test -- --everything --list names all checks`,
@@ -258,7 +258,7 @@ export function planTests(argv: readonly string[], project: Project): TestPlan {
     return { kind: "costs" };
   }
   const suites = suitesOf(options);
-  const named = names.map((name) => checkNamed(name, checks));
+  const named = names.map((name) => checkNamed(name, project));
   const isUsual = suites.length === 0 && named.length === 0;
   const isWanted = (check: Check): boolean => isUsual || (suites.includes("tap") && check.file !== undefined);
   const isInSuite = (check: Check, among = suites): boolean =>

@@ -14,6 +14,7 @@ const project: Project = {
   hasCandidate: false,
   results: () => ({ ledger: {}, isCurrent: () => false }),
   change: () => ({ base: "base", files: ["tests/cli.test.ts"] }),
+  hasFile: (file) => ["README.md", "lib/common/test", "tests/unlisted.ts"].includes(file),
 };
 
 function chosen(...argv: string[]): Check[] {
@@ -46,6 +47,7 @@ test("flags choose tiers, and suites choose their files at their size", async (t
   for (const name of ["tests/nope.test.ts", "README.md", "lib/common/test", "tests/backup.test.ts@nope"]) {
     t.throws(() => chosen(name), /no check or test file/, name);
   }
+  t.match(chosen("tests/unlisted.ts"), [{ file: "tests/unlisted.ts" }], "control: a script that exists runs");
   t.throws(() => chosen("--any-tree"), /goes with --everything/);
   t.throws(() => chosen("--suite", "lint", "--tier", "gate"), /no check matches/);
 });
