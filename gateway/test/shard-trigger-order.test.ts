@@ -402,6 +402,47 @@ test("the order of triggers", async (t) => {
     );
   });
 
+  await t.test("all writes of a statement come before the AFTER triggers of any", async (t) => {
+    const first = "with w as (update c set v = 3 returning id)";
+    // The subquery makes one server finish the first write before the second.
+    const afterwards = "(select count(*) from w) > 0";
+    await stories(
+      t,
+      [
+        trigger("after update on c for each row", note("(select sum(v) from p)")),
+        trigger("after update on p for each row", note("(select sum(v) from c)")),
+        trigger("after delete on p for each row", note("(select count(*) from c)")),
+      ],
+      [
+        `${first} update p set v = 4 where ${afterwards}`,
+        `${first} delete from p where ${afterwards}`,
+        `${first}, x as (update p set v = 4 where ${afterwards} returning 1) select count(*) from x`,
+        `${first} insert into log (what) select count(*) from w`,
+        `do $$ begin ${first} update p set v = 4 where ${afterwards}; end $$`,
+      ].map((write) => [write, logged]),
+    );
+  });
+
+  await t.test("foreign keys are checked after all writes of a statement", async (t) => {
+    await same(t, [
+      `create table carts (k int not null, id int, primary key (k, id));
+       create table goods (k int not null, id int, cart int, foreign key (k, cart) references carts)`,
+    ]);
+    await place(t, "shard_table('carts', 'k')", "shard_table('goods', 'k')");
+    const rows = "select * from carts full join goods using (k) order by k";
+    await same(
+      t,
+      [
+        "with i as (insert into goods values (1, 1, 1), (2, 2, 2) returning k, cart) insert into carts select * from i",
+        rows,
+        "with o as (delete from carts returning k) delete from goods where k = 1 and exists (select from o)",
+        "with o as (delete from carts returning k) delete from goods where k in (select k from o)",
+        rows,
+      ],
+      1,
+    );
+  });
+
   await t.test("the triggers of a load keep the order of its lines, also in partitions", async (t) => {
     await same(t, [
       `create table tree (k int not null, id int primary key, up int references tree);

@@ -177,10 +177,11 @@ function writeOf(random: Random): Write {
     ${random.pick(["", "when not matched then insert values (s.k, s.id)"])}`;
   const sql = random.pick([...inserts, ...changes, ...changes, merge, "copy", "two", "two"]);
   if (sql === "two") {
-    const first = random.pick([`update ${child} set v = 3`, `delete from ${child}`]);
-    const second = random.pick(["update parents set v = 4", "delete from parents"]);
+    const ofChildren = `${random.pick([`update ${child} set v = 3`, `delete from ${child}`])} where id % 2 = 0`;
+    const ofParents = `${random.pick(["update parents set v = 4", "delete from parents"])} where ${some}`;
+    const [first, second] = random.below(2) === 0 ? [ofChildren, ofParents] : [ofParents, ofChildren];
     // The subquery makes the first write come first.
-    const step = `with w as (${first} where id % 2 = 0 returning 1) ${second} where ${some} and (select count(*) from w) >= 0`;
+    const step = `with w as (${first} returning 1) ${second} and (select count(*) from w) >= 0`;
     return { title: step, step, isOrdered: false };
   }
   if (sql === "copy") {

@@ -101,6 +101,8 @@ extern void shard_undo_staging(SubTransactionId own);
 extern int	shard_rewrite_rest(Query *query, const char *text, int options);
 extern struct Staging *shard_prepare_rest(QueryDesc *query);
 extern void shard_watch_rest(QueryDesc *query, int eflags, struct Staging *staging);
+extern void shard_note_finishing_piece(QueryDesc *piece, int number);
+extern const Writes *shard_writes_around(QueryDesc *query, int *place);
 extern bool shard_enter_rest(QueryDesc *query);
 extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 

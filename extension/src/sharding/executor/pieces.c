@@ -372,6 +372,7 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 {
 	bytea	   *formats = kind == 'F' ? DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value) : NULL;
 	QueryDesc  *query = start_piece(request, plan, shard_piece_receiver(request->split.shape, piece, kind, formats), 0);
+	bool		is_staged = request->split.kind == SPLIT_STAGED;
 
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
@@ -383,7 +384,11 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	}
 	else
 		run_to_end(query);
+	if (is_staged)
+		shard_note_finishing_piece(query, piece);
 	ExecutorFinish(query);
+	if (is_staged)
+		shard_note_finishing_piece(NULL, 0);
 	ExecutorEnd(query);
 	FreeQueryDesc(query);
 }

@@ -76,6 +76,9 @@ typedef struct Staging
 	bool		one_round;
 	bool		is_cursor;
 	bool		has_writes;		/* among its pieces */
+	Writes		writes;
+	QueryDesc  *piece;			/* the one whose AFTER triggers are due, or NULL */
+	int			piece_number;
 	bool		is_suspended;	/* it will be waiting again */
 	Snapshot	snapshot;
 	List	   *stores;
@@ -201,6 +204,8 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	MemoryContextSwitchTo(TopTransactionContext);
 	stagings = lappend(stagings, waiting);
 	MemoryContextSwitchTo(memory);
+	waiting->writes = split.writes;
+	waiting->writes.tables = copyObject(split.writes.tables);
 	foreach_ptr(Piece, piece, split.pieces)
 	{
 		waiting->stores = lappend(waiting->stores, make_store(piece));
@@ -545,6 +550,32 @@ staging_of(QueryDesc *query)
 	{
 		if (staging->rest == query)
 			return staging;
+	}
+	return NULL;
+}
+
+/* This piece of the waiting Staging has written its rows.  NULL: it has ended. */
+void
+shard_note_finishing_piece(QueryDesc *piece, int number)
+{
+	waiting->piece = piece;
+	waiting->piece_number = number;
+}
+
+/*
+ * If the query is one of several writes of a statement, returns them all, and sets "place" to its own place in their
+ * order: a number from 1, or LAST_POSITION for the rest.  Otherwise returns NULL.
+ */
+const Writes *
+shard_writes_around(QueryDesc *query, int *place)
+{
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->writes.count > 1 && (staging->rest == query || (staging == waiting && staging->piece == query)))
+		{
+			*place = staging->rest == query ? LAST_POSITION : staging->piece_number + 1;
+			return &staging->writes;
+		}
 	}
 	return NULL;
 }

@@ -95,10 +95,19 @@ typedef enum SplitKind
 
 #define SHAPE_LENGTH	32
 
+/* The writes of one statement, which may be pieces or its rest */
+typedef struct Writes
+{
+	int			count;
+	List	   *tables;			/* RTEPermissionInfo of those that they write */
+	bool		has_source_order;	/* one is an INSERT or a MERGE, whose rows come in the order of a source */
+} Writes;
+
 typedef struct Split
 {
 	SplitKind	kind;
 	List	   *pieces;
+	Writes		writes;
 	bool		on_each;		/* each shard runs the rest, for its own rows */
 	bool		one_round;		/* it may have no more */
 	bool		is_cursor;		/* other statements may run between its fetches */

@@ -858,6 +858,16 @@ find_round(Node *node, Splitter *splitter)
 	return query_tree_walker((Query *) node, find_round, splitter, 0);
 }
 
+static void
+note_write(Writes *writes, Query *query)
+{
+	if (query->commandType == CMD_SELECT)
+		return;
+	writes->count++;
+	writes->has_source_order |= query->commandType == CMD_INSERT || query->commandType == CMD_MERGE;
+	writes->tables = lappend(writes->tables, getRTEPermissionInfo(query->rteperminfos, rt_fetch(query->resultRelation, query->rtable)));
+}
+
 /*
  * The query becomes the rest.  Its WITH queries must have been inlined.
  * "may_be_final": a piece's rows can go to the client as they are.
@@ -893,7 +903,10 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		(void) find_round((Node *) piece->query, &splitter);
 		piece->round = splitter.round;
 		split.rounds = Max(split.rounds, piece->round + 1);
+		note_write(&split.writes, piece->query);
 	}
+	if (split.kind == SPLIT_STAGED)
+		note_write(&split.writes, query);
 	split.one_round = one_round;
 	split.is_cursor = is_cursor;
 	split.pieces = splitter.pieces;

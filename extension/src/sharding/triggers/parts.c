@@ -21,7 +21,9 @@
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
+#include "sharding/relays/relays.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
@@ -99,9 +101,21 @@ shard_continue_command(QueryDesc *query)
 bool
 shard_part_must_wait(QueryDesc *query)
 {
+	const Writes *all;
+	int			place;
 	TriggerReach reach;
 
 	if (likely(!shard_part_in(query->sourceText).is_marked) || shard_everywhere)
+		return false;
+
+	/*
+	 * A foreign key can tell, too, whether another write of the statement has been done.  The triggers of a write
+	 * that didn't wait would overtake those of an earlier one, so all of them wait, or at most the last.
+	 */
+	all = shard_writes_around(query, &place);
+	if (all != NULL && !shard_reach_of_tables(all->tables, all->has_source_order).cannot_wait)
+		return true;
+	if (all != NULL && place != LAST_POSITION)
 		return false;
 	reach = shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&

@@ -184,12 +184,13 @@ shard_may_fire_stable_trigger(Oid table)
 	return reach_of_table(table, ROW_EVENTS)->has_stable_trigger;
 }
 
+/* "tables": RTEPermissionInfo, of which only the written ones count.  "has_source_order": as in Writes. */
 TriggerReach
-shard_reach_of(PlannedStmt *plan)
+shard_reach_of_tables(List *tables, bool has_source_order)
 {
 	TriggerReach all = {0};
 
-	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	foreach_node(RTEPermissionInfo, table, tables)
 	{
 		TriggerReach *own;
 
@@ -208,6 +209,12 @@ shard_reach_of(PlannedStmt *plan)
 		all.tables = list_concat(all.tables, own->tables);
 	}
 	/* The actions would come in several steps: in the turns of numbered rows, or on several levels. */
-	all.cannot_wait |= all.has_whole_action && (plan->commandType == CMD_INSERT || plan->commandType == CMD_MERGE || all.has_second_path);
+	all.cannot_wait |= all.has_whole_action && (has_source_order || all.has_second_path);
 	return all;
+}
+
+TriggerReach
+shard_reach_of(PlannedStmt *plan)
+{
+	return shard_reach_of_tables(plan->permInfos, plan->commandType == CMD_INSERT || plan->commandType == CMD_MERGE);
 }

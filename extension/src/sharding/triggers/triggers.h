@@ -61,6 +61,7 @@ typedef struct TriggerLevel
 	bool		is_of_action;
 	bool		is_past_rows;	/* a statement trigger has come */
 	WritePart	part;
+	int			place;			/* among the writes of its statement, see shard_writes_around().  0: it is the only one. */
 	int			partitions;		/* those of a COPY that have stand-ins */
 	struct WaitingBatch *batch;
 
@@ -70,6 +71,7 @@ typedef struct TriggerLevel
 } TriggerLevel;
 
 /* reach.c */
+extern TriggerReach shard_reach_of_tables(List *tables, bool has_source_order);
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
 extern bool shard_may_fire_stable_trigger(Oid table);

@@ -18,6 +18,7 @@
  * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
  * The statement triggers must follow the rows of all shards, so they begin another batch.
+ * If the statement has several writes, the gateway takes the batches of one after the other.
  *
  * Runs in client backends of a shard.  Locks: those that the writes have taken.
  *
@@ -42,6 +43,7 @@
 
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
 #include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
@@ -191,14 +193,16 @@ open_batch(int64 row)
 {
 	MemoryContext memory;
 	MemoryContext old;
+	const char *place;
 	uint64		number;
 
 	if (level->batch == NULL)
 		level->batch = batch_of_earlier_run();
 	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
 		return level->batch;
-	number = !is_first_level() ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, "") :
-		shard_announce_far_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT, level->part.run > 0 ? "run" : "row", row));
+	place = level->place != 0 ? psprintf(" write %d", level->place) : "";
+	number = !is_first_level() ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, place) :
+		shard_announce_far_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT "%s", level->part.run > 0 ? "run" : "row", row, place));
 	memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
 	level->batch = palloc_object(WaitingBatch);
@@ -430,6 +434,7 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	if (waits)
 	{
 		level->part = shard_part_in(query->sourceText);
+		(void) shard_writes_around(query, &level->place);
 		let_rows_wait(query->estate);
 	}
 }

@@ -24,7 +24,7 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { as, hasOneWriteInWith, kindOf, type Planned } from "../routing/statements.ts";
+import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
 import { marksParts, partComment } from "../transactions/waiting-triggers.ts";
@@ -336,11 +336,12 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const hold = effect === "locks" ? holdForWrite : holdSnapshot;
   const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, asked.text) });
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
-  // The triggers of a second write would overtake those that wait.
-  const waits = hasOneWriteInWith(reply.work.statement.node) && (await marksParts(reply.work, shardSessions));
+  const { node } = reply.work.statement;
+  const waits = writesInWith(node) && (await marksParts(reply.work, shardSessions));
   const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${waits ? `\n${partComment}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
+  const restWaits = waits ? kindOf(node) !== "SelectStmt" : await marksParts(reply.work, runners);
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
   const question: Omit<Question, "text"> = {
     parameters: values?.parameters ?? [],
@@ -368,7 +369,7 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
       if (
         ((outcome.isWide && onlyReads) || (outcome.kind === "turns" && writers === undefined)) &&
         all.length > shards.length &&
-        !onlyExplains(reply.work.statement.node)
+        !onlyExplains(node)
       ) {
         await round.end(() => true);
         return await runRounds(reply, way, routed, { ...asked, shards: all });
@@ -398,7 +399,9 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
         return { kind: "whole", shardSessions, text: restOf(text, outcome, 0, routed) };
       }
       if (isLast) {
-        return { kind: "staged", shard: gatherer.shard, text: restOf(text, outcome, bytes, routed), left };
+        // A shard recognizes a rest by its last line, so the mark joins that.
+        const rest = `${restOf(text, outcome, bytes, routed)}${restWaits ? ` ${partComment}` : ""}`;
+        return { kind: "staged", shard: gatherer.shard, text: rest, left };
       }
     } finally {
       await round.end();
@@ -497,13 +500,10 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
   if (found.kind !== "staged") {
     return undefined;
   }
-  const members = writers.flatMap((shard) => context.transactions.current?.memberAt(shard) ?? []);
-  // A shard recognizes a rest by its last line, so the mark joins that.
-  const text = (await marksParts(work, members)) ? `${found.text} ${partComment}` : found.text;
   const ends: End[] = [];
   for (const shard of writers) {
     const shardSession = await context.transactions.enter(shard, routed.guards);
-    ends.push(await reply.run(shardSession, reply.request(false, { text })));
+    ends.push(await reply.run(shardSession, reply.request(false, { text: found.text })));
   }
   return explains ? ends[0] : totalOf(ends);
 }

@@ -269,12 +269,6 @@ export type Prepared = {
   known?: KnownText | undefined;
 };
 
-/** It is a SELECT, and exactly one of its WITH queries writes. */
-export const hasOneWriteInWith = (node: Node): boolean =>
-  as(node, "SelectStmt")?.withClause?.ctes?.filter(
-    (each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt"),
-  ).length === 1;
-
 export function writesInWith(node: Node): boolean {
   const { withClause } = Object.values(node)[0] as { withClause?: WithClause };
   return withClause?.ctes?.some((each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt")) === true;

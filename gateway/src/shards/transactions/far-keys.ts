@@ -50,6 +50,8 @@ type Step = "take" | "parents" | "children" | "act" | "write" | "fire" | "conver
 /** The triggers of an action may cause further actions without end. */
 const maxRounds = 100_000;
 
+const lastWrite = Number.MAX_SAFE_INTEGER;
+
 const endless = failure({
   code: "54001",
   message: "the actions of far foreign keys keep causing each other",
@@ -285,13 +287,17 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     }
     await runErrands(context);
     const level = transaction.reports.takeFarWork((work) => isAction(work) || hasTriggers(work));
+    // The shards report in turn, each for all writes of a round.
+    level.sort((one, other) => (one.write ?? lastWrite) - (other.write ?? lastWrite));
     const ofOwnRows = level.filter(({ duty }) => duty === "a");
     const fire = firing(context, transaction, ofOwnRows);
-    const first = level.find(hasTriggers);
+    const unfired = Map.groupBy(ofOwnRows, ({ write }) => write);
     for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
       // A shard without rows may have reported its statement triggers before another one those of its rows.
-      if (work === first && ofOwnRows.length > 0) {
-        await fireInOrder(context, transaction, ofOwnRows, fire);
+      const ofItsWrite = hasTriggers(work) ? unfired.get(work.write) : undefined;
+      if (ofItsWrite !== undefined) {
+        unfired.delete(work.write);
+        await fireInOrder(context, transaction, ofItsWrite, fire);
       }
       if (work.duty === "t") {
         await runErrandsFor(context, work.from);

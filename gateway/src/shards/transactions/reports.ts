@@ -21,6 +21,8 @@ export type FarWork = {
   readonly duty: string;
   /** Of the triggers of a statement's own rows, see waiting-triggers.ts. */
   readonly order?: Order;
+  /** Of the triggers that one of a statement's several writes has queued: the place of that write in their order. */
+  readonly write?: number;
   /** It stems from work that was due, so it belongs to the statement that has queued this batch. */
   readonly cause?: Pick<FarWork, "from" | "number">;
 };
@@ -197,17 +199,10 @@ export class Reports {
       this.steps.push([from, insertsFrom], [source, deletedAt]);
     } else if (kind === "link") {
       this.loadedLinks.push({ from, json: rest });
+    } else if (kind === "far" && rest === "later") {
+      this.farLater.add(from);
     } else if (kind === "far") {
-      const [number, duty = "", unit, first] = rest.split(" ");
-      const inRuns = unit === "run";
-      const order = unit && {
-        inRuns,
-        first: Number(first),
-        dealt: inRuns ? undefined : this.#dealt.get(from),
-      };
-      void (rest === "later"
-        ? this.farLater.add(from)
-        : this.#farWork.push({ from, number: Number(number), duty, ...(order && { order }) }));
+      this.#farWork.push(this.#readFarWork(from, rest));
     } else if (kind === "moves") {
       this.relocating.push(from);
     } else if (kind === "parentless") {
@@ -229,6 +224,20 @@ export class Reports {
       const fired = this.#firedAs(name);
       fired.firings.push({ ...firing, hasNoticed: notices > (fired.notices.get(from) ?? 0) });
     }
+  }
+
+  #readFarWork(from: ShardName, text: string): FarWork {
+    const [batch = "", write] = text.split(" write ");
+    const [number, duty = "", unit, first] = batch.split(" ");
+    const inRuns = unit === "run";
+    const order = unit && { inRuns, first: Number(first), dealt: inRuns ? undefined : this.#dealt.get(from) };
+    return {
+      from,
+      number: Number(number),
+      duty,
+      ...(order && { order }),
+      ...(write !== undefined && { write: Number(write) }),
+    };
   }
 
   /** The notices that this shard has raised while its triggers waited are not theirs. */
