@@ -505,6 +505,26 @@ test("the order of triggers", async (t) => {
     );
   });
 
+  await t.test("the shards of a write in WITH pass on what their triggers have set", (t) =>
+    stories(
+      t,
+      [
+        "set local app.n = 0",
+        ...["p", "c"].map((table) =>
+          trigger(
+            `before update on ${table} for each row`,
+            "perform set_config('app.n', (current_setting('app.n')::int + 1)::text, true)",
+          ),
+        ),
+      ],
+      [
+        "with w as (update p set v = 1 returning 1) select count(*) from w",
+        "with w as (update p set v = 1 returning 1) update c set v = (select count(*) from w)",
+        "with w as (update p set v = 1 returning 1), x as (update c set v = (select count(*) from w)) select",
+      ].map((write) => [write, "show app.n"]),
+    ),
+  );
+
   await t.test("the triggers of an audit table fire when its row is inserted", (t) =>
     stories(
       t,

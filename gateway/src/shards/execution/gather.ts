@@ -354,6 +354,8 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   for (let number = 0; ; number++) {
     const text: string = `${marked}${takesTurns ? turnsMark : ""}${mayStayWhole ? wholeMark : ""}`;
     const ask = piecesCall({ ...question, text }, number);
+    // The triggers of an earlier round may have changed settings.
+    await context.transactions.shareSettings(transaction);
     const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns, {
       keepsParsing: isPlainRead,
     });

@@ -243,8 +243,9 @@ export class Round {
    */
   async *rows(): AsyncGenerator<readonly Buffer[]> {
     const first = this.#streams[0]?.outcome;
-    for (const stream of this.#streams) {
+    for (const [at, stream] of this.#streams.entries()) {
       if (!stream.started) {
+        await this.#passSettingsOn(this.#streams[at - 1] as Stream);
         this.#reply.context.checkCancel();
         this.#start(stream);
       }
@@ -257,6 +258,15 @@ export class Round {
       } while (stream.rows.length > 0 || stream.answer === undefined);
     }
     await this.#until(() => true);
+  }
+
+  /** What the triggers and functions of one shard have set holds for the rows of the next. */
+  async #passSettingsOn({ shardSession }: Stream): Promise<void> {
+    const { transactions } = this.#reply.context;
+    if (transactions.current !== undefined) {
+      transactions.current.ranOn(shardSession);
+      await transactions.shareSettings(transactions.current);
+    }
   }
 
   #take(stream: Stream): Buffer[] {
