@@ -423,6 +423,39 @@ test("the order of triggers", async (t) => {
     );
   });
 
+  await t.test("the AFTER triggers of a cascade from a reference table wait for all copies", async (t) => {
+    await same(t, [
+      `create table people (id int primary key); create table teams (id int primary key, seats int default 9);
+       create table seats (team int not null, id int primary key, person int references people on delete cascade on update cascade)`,
+    ]);
+    await place(t, "reference_table('people')", "reference_table('teams')", "shard_table('seats', 'team')");
+    await stories(
+      t,
+      [
+        "create table badges (seat int not null references seats on delete cascade)",
+        "insert into people values (1), (2), (3); insert into teams values (1), (2), (4)",
+        "insert into seats select (array[1, 2, 4])[n % 3 + 1], n, n % 2 + 1 from generate_series(1, 7) n",
+        "insert into badges select id from seats",
+        trigger(
+          "after delete on people for each row",
+          note("(select count(*) from seats), (select count(*) from badges)"),
+        ),
+        trigger(
+          "after update or delete on seats for each row",
+          `update teams set seats = seats - 1 where id = old.team; ${note("(select sum(person) from seats)")}`,
+        ),
+        trigger("after delete on badges for each row", note("(select count(*) from badges)")),
+      ],
+      [
+        "delete from people where id = 1",
+        "update people set id = id + 10",
+        "delete from people where id = 2 and random() < 2",
+        "delete from people where id = (select person from seats where id = 1)",
+        "do $$ begin delete from people where id = 1; end $$",
+      ].map((write) => [write, logged, "table teams order by id"]),
+    );
+  });
+
   await t.test("foreign keys are checked after all writes of a statement", async (t) => {
     await same(t, [
       `create table carts (k int not null, id int, primary key (k, id));

@@ -105,7 +105,7 @@ shard_part_must_wait(QueryDesc *query)
 	int			place;
 	TriggerReach reach;
 
-	if (likely(!shard_part_in(query->sourceText).is_marked) || shard_everywhere)
+	if (likely(!shard_part_in(query->sourceText).is_marked))
 		return false;
 
 	/*

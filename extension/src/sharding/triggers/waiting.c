@@ -356,13 +356,18 @@ can_wait(const Trigger *trigger)
 		shard_is_link_trigger(trigger, "followed") || shard_is_link_trigger(trigger, "far child");
 }
 
-/* PostgreSQL finds the functions of a table's triggers in the same way. */
+/*
+ * PostgreSQL finds the functions of a table's triggers in the same way.  Those of a reference table never wait, because
+ * the gateway compares what the statement has done to the copies.
+ */
 static void
 place_stand_ins(Oid relation)
 {
 	ResultRelInfo *table = ExecGetTriggerResultRel(level->state, relation, NULL);
 	MemoryContext memory = level->state->es_query_cxt;
 
+	if (shard_rows_of(relation).kind == ROWS_REFERENCE)
+		return;
 	for (int i = 0; table->ri_TrigDesc != NULL && i < table->ri_TrigDesc->numtriggers; i++)
 	{
 		Trigger    *trigger = &table->ri_TrigDesc->triggers[i];
@@ -429,7 +434,7 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	}
 	override_variable(level, new_level(query->estate, action_depth > 0 ? action_depth : shard_trigger_depth() + 1, first_batch));
 	level->is_waiting = waits;
-	level->fires_own = !waits;
+	level->fires_own = !waits || shard_everywhere;
 	level->is_of_action = shard_is_far_action(query);
 	if (waits)
 	{

@@ -14,9 +14,11 @@ import { knowsPoliciesSql, librarySql } from "../connections/extension-versions.
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
+import { kindOf } from "../routing/statements.ts";
 import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
+import { marksParts, partComment, partMark } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { stageFor } from "./gather.ts";
 import { hearCopies } from "./reference-notices.ts";
@@ -123,8 +125,11 @@ function mayBeRace(error: unknown, { scope }: Routed): boolean {
 }
 
 type Attempt = {
-  readonly request: Buffer;
+  /** In the place of the client's own. */
+  readonly request: Buffer | undefined;
   readonly lead: Lead | undefined;
+  /** The AFTER triggers of the rows that it cascades to may wait until all copies are written. */
+  readonly waits: boolean;
   /** The shard that comes after all others, because the statement cascades to rows there whose triggers make calls. */
   readonly last: ShardName | undefined;
   readonly isShared: boolean;
@@ -138,13 +143,13 @@ type Outcome =
 
 const again: Outcome = { kind: "again" };
 
-/** Returns the request that runs the statement over those rows. A shard whose SQL is older than 1.2 would misplan that. */
-async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering: Gathering): Promise<Buffer> {
+/** Returns the text that runs the statement over those rows. A shard whose SQL is older than 1.2 would misplan that. */
+async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering: Gathering): Promise<string> {
   const leader = await reply.context.transactions.enter(lead.from, routed.guards);
   if ((await leader.ask(`SELECT ${knowsPoliciesSql}`))[0]?.[0] !== "t") {
     throw lead.refusal;
   }
-  return reply.request(false, { text: await stageFor(reply, gathering, lead.from, reply.work.text, routed) });
+  return stageFor(reply, gathering, lead.from, reply.work.text, routed);
 }
 
 /** See TurnKind in extension/src/sharding/calls/calls.h. */
@@ -159,7 +164,7 @@ const mayNeedCalls = (error: unknown): boolean =>
 async function runOnAll(
   reply: Reply,
   routed: Routed,
-  { request, lead, last, isShared, hear }: Attempt,
+  { request: given, lead, waits, last, isShared, hear }: Attempt,
 ): Promise<Outcome> {
   const { transactions } = reply.context;
   const { map } = routed.scope;
@@ -167,7 +172,12 @@ async function runOnAll(
   const guards = { ...routed.guards, ...everywhere };
   const order = inOrder(map).toSorted((one, other) => Number(one === last) - Number(other === last));
   const from = lead?.from ?? (order[0] as ShardName);
-  const staged = lead?.gathering && (await stageForLead(reply, routed, lead, lead.gathering));
+  const mark = waits ? partMark : "";
+  const request = given ?? reply.request(false, waits ? { text: reply.work.text + mark } : undefined);
+  const rest = lead?.gathering && (await stageForLead(reply, routed, lead, lead.gathering));
+  // A shard recognizes a rest by its last line, so the mark joins that.
+  const staged =
+    rest === undefined ? undefined : reply.request(false, { text: waits ? `${rest} ${partComment}` : rest });
   let running = from;
   const runOn = async (shard: ShardName, bytes: Buffer, listener: Hear): Promise<End> => {
     running = shard;
@@ -188,7 +198,7 @@ async function runOnAll(
     if (lead !== undefined && worded === undefined) {
       throw lead.refusal;
     }
-    const others = worded === undefined ? request : query(worded);
+    const others = worded === undefined ? request : query(worded + mark);
     for (const shard of order.filter((each) => each !== from)) {
       const own = await runOn(shard, others, shard === order.at(-1) ? heard.last : unheard);
       if (
@@ -221,7 +231,7 @@ async function runBesideOthers(
   reply: Reply,
   routed: Routed,
   { shardSessions }: Locked,
-  attempt: Pick<Attempt, "request" | "lead" | "last">,
+  attempt: Omit<Attempt, "isShared" | "hear">,
 ): Promise<Outcome> {
   const held: Buffer[] = [];
   let bytes = 0;
@@ -257,10 +267,7 @@ async function runBesideOthers(
 export async function writeReferences(
   reply: Reply,
   routed: Routed,
-  {
-    request = reply.request(false),
-    lead,
-  }: { readonly request?: Buffer | undefined; readonly lead?: Lead } = {},
+  { request, lead }: { readonly request?: Buffer | undefined; readonly lead?: Lead } = {},
 ): Promise<End> {
   const { marks } = await reply.context.transactions.ensure();
   // If another shard came first, two writers of a row could each hold one copy of it.
@@ -272,15 +279,12 @@ export async function writeReferences(
     if (lead !== undefined && !locked.tellChanges) {
       throw lead.refusal;
     }
+    const mayCascade = request === undefined && kindOf(reply.work.statement.node) !== "InsertStmt";
+    const waits = mayCascade && (await marksParts(reply.work, locked.shardSessions));
+    const attempt = { request, lead, waits, last };
     const outcome = await (locked.mode === "shared"
-      ? runBesideOthers(reply, routed, locked, { request, lead, last })
-      : runOnAll(reply, routed, {
-          request,
-          lead,
-          last,
-          isShared: false,
-          hear: (message) => reply.hear(message),
-        }));
+      ? runBesideOthers(reply, routed, locked, attempt)
+      : runOnAll(reply, routed, { ...attempt, isShared: false, hear: (message) => reply.hear(message) }));
     if (outcome.kind === "done") {
       return outcome.end;
     }
