@@ -12,6 +12,7 @@ import {
   logInOrder,
   placing,
   programOf,
+  roles,
   tables,
 } from "./lib/trigger-programs.ts";
 import { startTwins } from "./lib/twins.ts";
@@ -19,12 +20,22 @@ import { startTwins } from "./lib/twins.ts";
 const firstSeed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
 const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 6);
 
-/** Of an error only the code counts, because it may be that of another row. */
-const outcomeOf = (answer: readonly string[]): readonly string[] =>
-  /\bC([0-9A-Z]{5})\b/.exec(answer.find((line) => line.startsWith("E")) ?? "")?.slice(1) ?? answer;
+/** A statement may have several faulty rows, and one server gives most writes no order of rows. */
+const faultsOfRows = /^(23503|23505|23514|42501)$/;
+
+/** Of an error only the code counts, because it may be that of another row. A notice may have another context, and follow the rows. */
+function outcomeOf(answer: readonly string[]): readonly string[] {
+  const code = /\bC([0-9A-Z]{5})\b/.exec(answer.find((line) => line.startsWith("E")) ?? "")?.[1];
+  if (code !== undefined) {
+    return [code.replace(faultsOfRows, "a faulty row")];
+  }
+  const notices = answer.filter((line) => line.startsWith("N ")).map((line) => line.replace(/\|W.*/s, ""));
+  return [...notices, ...answer.filter((line) => !line.startsWith("N "))];
+}
 
 test("programs with triggers, policies, cascades and changes of keys", async (t) => {
-  const { same, errorsOf, answersTo } = await startTwins(t);
+  const { same, errorsOf, answersTo, servers } = await startTwins(t);
+  await Promise.all(servers.map((server) => server.sql(roles)));
   await same(t, [tables]);
   t.equal(await errorsOf(placing), "");
   await same(t, [follower, firstRows, functions]);
@@ -33,24 +44,34 @@ test("programs with triggers, policies, cascades and changes of keys", async (t)
     const { definitions, writes } = programOf(Random.stream(seed, "triggers"), 12);
     await same(t, [["begin", ...definitions, "savepoint s"].join(";")]);
     const defers = definitions.some((each) => each.includes("initially deferred"));
-    for (const { title, step, isOrdered } of writes) {
-      const answers = await answersTo(step);
-      const deferred = defers ? await answersTo("set constraints all immediate") : [];
+    const earlier: string[] = [];
+    for (const { title, step, isOrdered, stays } of writes) {
       // Deferred triggers fire shard by shard.
-      const log = isOrdered && !defers ? logInOrder : "select what from log order by what";
+      const hasOrder = isOrdered && !defers;
+      const answers = (await answersTo(step)).map((answer) => (hasOrder ? answer : answer.toSorted()));
+      const deferred = defers ? await answersTo("set constraints all immediate") : [];
+      const log = hasOrder && earlier.length === 0 ? logInOrder : "select what from log order by what";
       const states = await answersTo(`${allRows}; ${log}`);
       const [found = [], wanted = []] = answers.map((answer, at) =>
-        [answer, deferred[at] ?? [], states[at] ?? []].flat(),
+        [answer, deferred[at]?.toSorted() ?? [], states[at] ?? []].flat(),
       );
-      const refusal = found.find((line) => /^E .*\bC(0A000|QR01[12])\b/.test(line) && !wanted.includes(line));
+      // An upsert can't update a row with another key.
+      const refusals = title.includes("do update")
+        ? /^E .*\bC(0A000|QR01[12]|23505)\b/
+        : /^E .*\bC(0A000|QR01[12])\b/;
+      const refusal = found.find((line) => refusals.test(line) && !wanted.includes(line));
       if (refusal === undefined) {
         compared++;
-        t.same(outcomeOf(found), outcomeOf(wanted), `seed ${seed}: ${title}`, { definitions });
+        t.same(outcomeOf(found), outcomeOf(wanted), `seed ${seed}: ${title}`, { definitions, earlier });
       } else {
         refused++;
         t.comment(`seed ${seed}: ${title} is refused: ${/\|M([^|]*)/.exec(refusal)?.[1]}`);
       }
-      await answersTo("rollback to s");
+      earlier.push(title);
+      if (!stays || defers || [...found, ...wanted].some((line) => line.startsWith("E "))) {
+        await answersTo("rollback to s");
+        earlier.length = 0;
+      }
     }
     await same(t, ["rollback"]);
   }

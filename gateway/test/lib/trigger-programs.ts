@@ -10,12 +10,13 @@ import { bound, type Step } from "./twins.ts";
 export const tables = `create table log (id serial, what text);
   create table audit (parent int, seen text);
   create table hidden (k int);
+  create table tenants (k int primary key, id int, v int not null default 0);
   create table parents (k int not null, id int primary key, v int not null default 0);
   create table far (k int not null, id int primary key, parent int references parents on delete cascade on update cascade, v int default 0);
   create table loose (k int not null, id int primary key, parent int references parents on delete set null on update cascade, v int default 0)`;
 
 export const placing = `select quorate.shard_table('parents', 'k'), quorate.shard_table('far', 'k'), quorate.shard_table('loose', 'k'),
-  quorate.reference_table('hidden'), quorate.far_foreign_key('far', 'far_parent_fkey'), quorate.far_foreign_key('loose', 'loose_parent_fkey')`;
+  quorate.reference_table('hidden'), quorate.reference_table('tenants'), quorate.far_foreign_key('far', 'far_parent_fkey'), quorate.far_foreign_key('loose', 'loose_parent_fkey')`;
 
 export const follower =
   "create table lines (id int primary key, parent int not null references parents on delete cascade on update cascade, v int default 0)";
@@ -24,7 +25,12 @@ export const firstRows = `insert into parents select (array[1, 2, 4])[n % 3 + 1]
   insert into far select (array[1, 2, 4, 2])[n % 4 + 1], n, n % 6 + 1 from generate_series(1, 9) n;
   insert into loose select (array[4, 1])[n % 2 + 1], n, n from generate_series(1, 4) n;
   insert into lines select n, n % 6 + 1 from generate_series(1, 8) n;
-  insert into hidden values (3), (4)`;
+  insert into hidden values (3), (4);
+  insert into tenants select n, n from generate_series(1, 5) n;
+  grant all on all tables in schema public to clerk; grant all on all sequences in schema public to clerk`;
+
+/** Each server needs it before the rows come. */
+export const roles = "create role clerk; grant clerk to app; grant set on parameter app.actor to public";
 
 export const functions = `create function is_shown(int) returns bool stable language plpgsql as
     $$ begin return current_setting('app.hides') = '0' or not exists (select from hidden where k = $1); end $$;
@@ -39,14 +45,21 @@ export const functions = `create function is_shown(int) returns bool stable lang
 /** It lifts the policies. */
 export const allRows = `set local app.hides = 0; show app.n; select * from audit order by 1, 2;
   select 'parents', k, id, null::int, v from parents union all select 'far', * from far
-  union all select 'loose', * from loose union all select 'lines', null, * from lines order by 1, 3`;
+  union all select 'loose', * from loose union all select 'lines', null, * from lines
+  union all select 'tenants', k, id, null, v from tenants order by 1, 3`;
 
 /** A query of a transition table has no order of rows, so neighbouring lines that come from one are sorted. */
 export const logInOrder = `select what from log
   order by count(*) filter (where what not like 'changed %') over (order by id), what like 'changed %', what`;
 
-/** `isOrdered`: its rows, and so the lines of the log, have a defined order. */
-export type Write = { readonly title: string; readonly step: Step; readonly isOrdered: boolean };
+export type Write = {
+  readonly title: string;
+  readonly step: Step;
+  /** Its rows, and so the lines of the log, have a defined order. */
+  readonly isOrdered: boolean;
+  /** The next write finds what this one has done. */
+  readonly stays: boolean;
+};
 
 export type Program = { readonly definitions: readonly string[]; readonly writes: readonly Write[] };
 
@@ -61,6 +74,8 @@ function bodyOf(random: Random, table: string, when: string): string {
     note("r.v"),
     `if r.id % 11 = 10 then raise check_violation; end if; ${note("0")}`,
     note("current_setting('app.actor'), md5(current_query()), statement_timestamp() > now()"),
+    note("current_user, to_regclass('pg_temp.acting') is null"),
+    "raise notice 'row %', r.id",
   ];
   const audits = "insert into audit values (r.id)";
   if (when === "before") {
@@ -79,6 +94,10 @@ function bodyOf(random: Random, table: string, when: string): string {
   }
   return random.pick([
     ...anywhere,
+    `if pg_trigger_depth() = 1 then update tenants set v = v + 1 where k = 1 + r.id % 5; end if`,
+    `if pg_trigger_depth() = 1 then insert into loose values (1 + r.id % 5, 100 + r.id) on conflict do nothing; end if`,
+    `begin ${note("'tried'")}; if pg_trigger_depth() = 1 then update far set v = v + 1 where id = 9; end if;
+      n := 1 / (r.id % 2); exception when division_by_zero then ${note("'failed'")}; end`,
     note("(select count(*) from parents)"),
     note("current_setting('app.n')"),
     `execute 'select count(*) from ' || tg_table_name into n; ${note("n")}`,
@@ -90,13 +109,17 @@ function bodyOf(random: Random, table: string, when: string): string {
           audits,
           `if tg_op <> 'DELETE' then update ${child} set v = v + 1 where parent = r.id; end if`,
         ]
-      : [note("(select k from parents where id = r.parent)")]),
+      : table === "tenants"
+        ? [note("(select count(*) from parents where k = r.k)")]
+        : [note("(select k from parents where id = r.parent)")]),
   ]);
 }
 
 function triggerOf(random: Random, number: number): string {
-  const table = random.pick(["parents", "parents", "parents", ...children]);
-  const when = random.pick(["before", "after", "after", "after", "deferred"]);
+  const table = random.pick(["parents", "parents", "parents", "parents", "tenants", ...children]);
+  const anyTime = ["before", "after", "after", "after", "deferred"];
+  const when = table === "tenants" ? "after" : random.pick(anyTime);
+  const traits = random.pick(["", "", "security definer", "set app.actor = 'bob'"]);
   const events = random.pick([
     "insert",
     "update",
@@ -108,7 +131,7 @@ function triggerOf(random: Random, number: number): string {
     when === "deferred"
       ? `constraint trigger t${number} after ${events} on ${table} initially deferred`
       : `trigger t${number} ${when} ${events} on ${table}`;
-  return `create function t${number}() returns trigger language plpgsql as $$ declare r record := coalesce(new, old); n int;
+  return `create function t${number}() returns trigger language plpgsql ${traits} as $$ declare r record := coalesce(new, old); n int;
       begin ${bodyOf(random, table, when)}; return case tg_op when 'DELETE' then old else new end; end $$;
     create ${head} for each row execute function t${number}()`;
 }
@@ -152,7 +175,7 @@ function policyOf(random: Random): string {
     create policy shown on ${table} using (${shown}) with check (true); set local app.hides = ${random.pick([2, 4])}`;
 }
 
-function writeOf(random: Random): Write {
+function writeOf(random: Random): Omit<Write, "stays"> {
   const key = (): number => random.pick([1, 2, 3, 4, 5]);
   const lines = Array.from({ length: 2 + random.below(5) }, (_, at) => `${key()},${20 + at}`);
   const values = `values (${lines.join("), (")})`;
@@ -162,6 +185,8 @@ function writeOf(random: Random): Write {
     `insert into parents ${values}`,
     `insert into parents select * from (${values}) s (k, id) order by id desc`,
     `insert into parents ${values} on conflict (id) do update set v = 5`,
+    `insert into parents ${values}, (${key()}, ${id}) on conflict do nothing`,
+    `insert into ${child} (${child === "lines" ? "v" : "k"}, id, parent) select *, 1 + id % 6 from (${values}) s (k, id) order by id`,
   ];
   const changes = [
     `update parents set v = v + 1 where ${some}`,
@@ -171,6 +196,10 @@ function writeOf(random: Random): Write {
     `update ${child} set parent = ${id} where id % 3 = 1`,
     `delete from parents where ${some}`,
     `update parents set v = children_of(id) + audited() where k = ${key()}`,
+    `update parents set v = 7 from loose where loose.id = parents.id and loose.k <> ${key()}`,
+    `delete from ${child} where id % 2 = ${id % 2}`,
+    `update tenants set v = v + 1 where ${some}`,
+    `delete from tenants where ${random.pick([`k = ${key()}`, some])}`,
   ];
   const merge = `merge into parents p using (values (2, 1), (4, 2), (1, 3), (${lines[0]})) s (k, id) on p.k = s.k and p.id = s.id
     when matched and s.id = ${1 + (id % 3)} then delete when matched then update set v = 9
@@ -179,7 +208,16 @@ function writeOf(random: Random): Write {
   if (sql === "two") {
     const ofChildren = `${random.pick([`update ${child} set v = 3`, `delete from ${child}`])} where id % 2 = 0`;
     const ofParents = `${random.pick(["update parents set v = 4", "delete from parents"])} where ${some}`;
-    const [first, second] = random.below(2) === 0 ? [ofChildren, ofParents] : [ofParents, ofChildren];
+    const ofTenants = `update tenants set v = 6 where k = ${key()}`;
+    const [first, second] = random.pick([
+      [ofChildren, ofParents],
+      [ofParents, ofChildren],
+      [
+        `insert into parents ${values}`,
+        `insert into lines select id, id from (${values}) s (k, id) where true`,
+      ],
+      [ofTenants, ofParents],
+    ]);
     // The subquery makes the first write come first.
     const step = `with w as (${first} returning 1) ${second} and (select count(*) from w) >= 0`;
     return { title: step, step, isOrdered: false };
@@ -198,6 +236,7 @@ function writeOf(random: Random): Write {
     `with w as (${sql} returning 1) select count(*) from w`,
     `do $$ begin ${sql}; exception when check_violation then insert into log (what) values ('caught'); end $$`,
     `select run($$${sql}$$)`,
+    sql.startsWith("merge") || sql.includes(" from loose where") ? sql : `${sql} returning id, v`,
   ]);
   const isBound = random.below(4) === 0;
   return {
@@ -207,6 +246,12 @@ function writeOf(random: Random): Write {
   };
 }
 
+const circumstances = [
+  "alter table parents add foreign key (k) references tenants on delete cascade",
+  "create temp table acting (name text)",
+  "set local role clerk",
+];
+
 export const programOf = (random: Random, writes: number): Program => ({
   definitions: [
     "set local app.n = 0; set local app.hides = 0; set local app.actor = 'ann'",
@@ -214,6 +259,7 @@ export const programOf = (random: Random, writes: number): Program => ({
     ...[wholeTriggerOf, auditTriggerOf, policyOf].flatMap((make) =>
       random.below(3) === 0 ? make(random) : [],
     ),
+    ...circumstances.filter(() => random.below(3) === 0),
   ],
-  writes: Array.from({ length: writes }, () => writeOf(random)),
+  writes: Array.from({ length: writes }, () => ({ ...writeOf(random), stays: random.below(4) === 0 })),
 });
