@@ -6,9 +6,15 @@ import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { ranked } from "../src/insight/doctor.ts";
 import type { Finding } from "../src/insight/live-types.ts";
-import { statusFindings } from "../src/insight/status-findings.ts";
+import { shardFindings, statusFindings } from "../src/insight/status-findings.ts";
 import { pictureOf, withVerdicts } from "../src/status/cluster-status.ts";
 import { warningsOf } from "../src/status/versions.ts";
+
+const majority = "2(n1,n2,n3)";
+const ruleset = {
+  version: 1,
+  text: JSON.stringify({ leaders: { n1: majority, n2: majority, n3: majority } }),
+};
 
 function findingsOf(...statuses: NodeStatus[]) {
   const picture = pictureOf(
@@ -37,8 +43,6 @@ t.test("a node that is being copied says how far it is", async (t) => {
 });
 
 t.test("a missing leader is one finding, which says what to do", async (t) => {
-  const rule = "2(n1,n2,n3)";
-  const ruleset = { version: 1, text: JSON.stringify({ leaders: { n1: rule, n2: rule, n3: rule } }) };
   const stopped = { ruleset, postgres: "stopped", state: null, operatorStopped: true } as const;
   const findings = findingsOf(statusOf("n1", { ruleset }), statusOf("n2", stopped), statusOf("n3", stopped));
   const critical = findings.filter(({ severity }) => severity === "critical");
@@ -81,4 +85,90 @@ t.test("a small cluster isn't told to add a machine while enough are joining", a
     warning(["n1", "n2"], { id: "n3", observer: true }, { id: "n4", leaving: true }),
     /quorate node add/,
   );
+});
+
+const down = { ruleset, postgres: "failed", state: null } as const;
+const nearlyFull = {
+  directory: "/data",
+  level: "short",
+  lacksInodes: false,
+  totalBytes: 9_000,
+  freeBytes: 10,
+  minFreeBytes: 20,
+  totalInodes: 9,
+  freeInodes: 9,
+  refusedFor: [],
+} as const;
+const filling = [{ kind: "disk_filling", reason: "the disk is full within an hour", advice: "Enlarge it." }];
+
+/** Returns the text of each finding while n1 leads and n3 follows. */
+const textsWith = (n2: NodeStatus, n1: Partial<NodeStatus> = {}): string[] =>
+  findingsOf(leaderStatus("n1", { ruleset, ...n1 }), n2, followerStatus("n3", "n1", { ruleset })).map(
+    ({ summary, cause }) => `${summary} ${cause}`,
+  );
+
+t.test("a disk without room is one finding, which has its effects", async (t) => {
+  const follower = (more: Partial<NodeStatus> = {}) => followerStatus("n2", "n1", { ruleset, ...more });
+  const cases: [string[], RegExp][] = [
+    [textsWith(follower(), { disk: nearlyFull }), /^DISK FULL: n1 .* WRITES ARE REFUSED .* LIMIT 5;$/],
+    [
+      textsWith(follower({ disk: nearlyFull }), { disk: nearlyFull, warnings: filling }),
+      /^DISK FULL: n1 .* Also, n2 has only .* WRITES ARE REFUSED/,
+    ],
+    [
+      textsWith(follower({ disk: nearlyFull }), { disk: { ...nearlyFull, level: "ok", refusedFor: ["n2"] } }),
+      /^DISK FULL: n2 .* WRITES ARE REFUSED until there is room on n2/,
+    ],
+    [
+      textsWith(follower({ disk: { ...nearlyFull, level: "low" }, warnings: filling })),
+      /^DISK LOW: n2 .* On n2, the disk is full within an hour\.$/,
+    ],
+    [textsWith(follower({ warnings: filling })), /^On n2, the disk is full within an hour\. Enlarge it\.$/],
+  ];
+  for (const [texts, expected] of cases) {
+    t.equal(texts.length, 1, String(expected));
+    t.match(texts[0], expected);
+  }
+});
+
+t.test("a node that is away has one finding, which gives the cause", async (t) => {
+  const lastExit = 'exit code 1: unrecognized configuration parameter "wrok_mem"';
+  const cases: [Partial<NodeStatus>, RegExp][] = [
+    [{ diskFull: "/data" }, /^DISK FULL: n2/],
+    [{ lastExit }, /^WRONG SETTING: n2/],
+    [{ disk: nearlyFull, diskFull: "/data", warnings: filling }, /^DISK FULL: n2/],
+    [{}, /^n2 doesn't follow the leader/],
+  ];
+  for (const [more, expected] of cases) {
+    const texts = textsWith(statusOf("n2", { ...down, ...more }));
+    t.equal(texts.length, 1, String(expected));
+    t.match(texts[0], expected);
+  }
+  t.match(
+    textsWith(statusOf("n2", { ...down, operatorStopped: true, diskFull: "/data" })),
+    [/^DISK FULL: n2/, /stopped by an operator/],
+    "making room doesn't start a stopped node",
+  );
+});
+
+t.test("a lost quorum is one finding, and only a node that it doesn't name has its own", async (t) => {
+  const stopped = (id: string) => statusOf(id, { ...down, postgres: "stopped", operatorStopped: true });
+  const findings = findingsOf(leaderStatus("n1", { ruleset }), stopped("n2"), stopped("n3"), stopped("n4"));
+  t.equal(findings.length, 2);
+  t.match(findings, [
+    { summary: /^NO WRITE IS POSSIBLE/, cause: /node start n2.*node start n3/ },
+    { check: "node", remedy: "quorate node start n4" },
+  ]);
+});
+
+t.test("a sidecar that hangs is explained in the finding about its node", async (t) => {
+  const place = { zone: "a", host: "127.0.0.1", port: 5501 };
+  const picture = pictureOf("main", [
+    { ...place, id: "n1", status: leaderStatus("n1", { ruleset }) },
+    { ...place, id: "n2", status: undefined, problem: "its sidecar doesn't answer", sidecarHangs: true },
+    { ...place, id: "n3", status: followerStatus("n3", "n1", { ruleset }) },
+  ]);
+  const findings = shardFindings({ ...withVerdicts(picture), warnings: [] }, {});
+  t.equal(findings.length, 1);
+  t.match(findings, [{ check: "node", severity: "warning", cause: /^SIDECAR HANGS on n2.* Run "ps / }]);
 });

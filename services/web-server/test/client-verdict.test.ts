@@ -109,8 +109,9 @@ t.test("the page sets a finding's SQL and a program's message apart from its own
     freeInodes: 9,
     refusedFor: [],
   } as const;
-  const [, refused] = entriesOf([shown({ n1: { disk }, n2: { disk }, n3: { disk } }).view], [], []);
-  t.match(refused, { statement: /^SELECT .* LIMIT 5;$/ });
+  const [refused, ...others] = entriesOf([shown({ n1: { disk }, n2: { disk }, n3: { disk } }).view], [], []);
+  t.same(others, []);
+  t.match(refused, { title: "Disk full", statement: /^SELECT .* LIMIT 5;$/ });
   t.notMatch(refused?.lines.join(), "SELECT");
   const alarm = {
     code: "backup_failed",

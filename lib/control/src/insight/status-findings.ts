@@ -1,9 +1,10 @@
 /** The problems that `status` knows, as findings of `doctor`. Pure. */
 import type { statusOfShards } from "../shards/status.ts";
 import { oldPointSeconds } from "../shards/view.ts";
-import { adviceOn, isLeaderUnknown, outageLines } from "../status/advice.ts";
+import { adviceOn, isLeaderUnknown, outageLines, reasonsForAbsence } from "../status/advice.ts";
 import { type ClusterPicture, type NodePicture, noteOf } from "../status/cluster-status.ts";
-import { lowDisks } from "../status/disk-advice.ts";
+import { fullDisks, isFull, lowDisks } from "../status/disk-advice.ts";
+import { hangingSidecarLines } from "../status/disk-speed-advice.ts";
 import { contenders } from "../status/no-leader.ts";
 import type { status } from "../status/status.ts";
 import {
@@ -34,21 +35,28 @@ type Form = {
   readonly separator?: string;
 };
 
+type Sampled = { readonly text: string; readonly advice: string };
+
+const diskFilling = "disk_filling";
 export const doubtMs = 30_000;
 /** The checks `locks`, `connections`, `pool` and `incomplete` tell these, and also name the client. */
 const toldOtherwise = ["lock_waits", "clients_wait", "many_connections", "gateway_silent"];
 
-/** In the lines of `status`, a problem begins with a new heading in capitals, or after an empty line. */
+/**
+ * In the lines of `status`, a problem begins with a new heading in capitals, or after an empty line. The `effects`
+ * have headings too, but belong to the problem before them.
+ */
 function paragraphsOf(
   lines: readonly string[],
   separator: string,
+  effects: readonly string[],
 ): { summary: string; cause: string | null }[] {
   const groups: string[][] = [[]];
   const headingOf = (line = ""): string | undefined => /^[A-Z]{2,}\b[^:]*/.exec(line)?.[0];
   for (const line of lines) {
     const heading = headingOf(line);
     const isRepeated = heading !== undefined && heading === headingOf(groups.at(-1)?.[0]);
-    if (line === "" || (heading !== undefined && !isRepeated)) {
+    if (line === "" || (heading !== undefined && !isRepeated && !effects.includes(line))) {
       groups.push([]);
     }
     const text = isRepeated ? line.replace(`${heading}:`, "Also,") : line;
@@ -67,11 +75,38 @@ function whyAway(node: NodePicture): string | null {
   return node.problem ?? ([...new Set([noteOf(node), node.lastExit])].filter(Boolean).join("; ") || null);
 }
 
+/** The nodes that don't follow the leader, except those whose reason an alarm gives already. */
+function unexplainedAbsences(picture: Picture): NodePicture[] {
+  const { leader, nodes, alarms } = picture;
+  return nodes
+    .filter(({ id, streaming }) => leader !== null && id !== leader && !streaming)
+    .filter((node) => !reasonsForAbsence(picture, node).some((line) => alarms.includes(line)));
+}
+
+/** A disk that is filling is no further problem if it is already low or full. */
+function sampledWarnings(picture: Picture): { sampled: Sampled[]; ofLowDisks: Sampled[] } {
+  const all = picture.nodes.flatMap((node) =>
+    (node.warnings ?? [])
+      .filter(({ kind }) => !isAlarm(kind) && !toldOtherwise.includes(kind))
+      .filter(({ kind }) => !(kind === diskFilling && isFull(node)))
+      .map(({ kind, reason, advice }) => ({
+        text: `On ${node.id}, ${reason}.`,
+        advice,
+        isOfLowDisk: kind === diskFilling && lowDisks({ ...picture, nodes: [node] }).length > 0,
+      })),
+  );
+  return {
+    sampled: all.filter(({ isOfLowDisk }) => !isOfLowDisk),
+    ofLowDisks: all.filter(({ isOfLowDisk }) => isOfLowDisk),
+  };
+}
+
 export function shardFindings(
   picture: Picture,
   { isShard = false, minor = [], separator = " " }: Form,
 ): Finding[] {
-  const paragraphs = (lines: readonly string[]) => paragraphsOf(lines, separator);
+  const effects = fullDisks(picture).slice(1);
+  const paragraphs = (lines: readonly string[]) => paragraphsOf(lines, separator, effects);
   const { cluster, leader, suspended, nodes, alarms, warnings, backup } = picture;
   const shard = isShard ? ` --shard ${cluster}` : "";
   const finding = (
@@ -87,7 +122,7 @@ export function shardFindings(
     cause,
     command: command + shard,
   });
-  const away = leader === null ? [] : nodes.filter(({ id, streaming }) => id !== leader && !streaming);
+  const away = unexplainedAbsences(picture);
   const failing = failingClientLines(picture);
   const lacksLeader = leader === null && !suspended;
   const outage = lacksLeader ? outageLines(picture).filter((line) => alarms.includes(line)) : [];
@@ -102,12 +137,20 @@ export function shardFindings(
   const disks = lowDisks(picture);
   const stuck = stuckWriterLines(picture);
   const starved = stuckClientLines(picture);
-  const toldApart = [...waiting, ...disks, ...warningLines(picture)];
-  const sampled = nodes.flatMap(({ id, warnings = [] }) =>
-    warnings
-      .filter(({ kind }) => !isAlarm(kind) && !toldOtherwise.includes(kind))
-      .map((each) => ({ id, ...each })),
-  );
+  const hangingAmong = (those: readonly NodePicture[]): string[] =>
+    hangingSidecarLines({ ...picture, nodes: those }).flatMap((line) => line.trim() || []);
+  const toldApart = [
+    ...waiting,
+    ...disks,
+    ...warningLines(picture),
+    ...hangingSidecarLines(picture).filter((line) => line !== ""),
+  ];
+  const notices = [
+    ...hangingAmong(nodes.filter((node) => !away.includes(node))),
+    "",
+    ...adviceOn(picture).filter((line) => !toldApart.includes(line)),
+  ];
+  const { sampled, ofLowDisks } = sampledWarnings(picture);
   const doubts = (picture.inDoubt ?? []).filter(({ ageMs }) => ageMs >= doubtMs);
   return [
     ...paragraphs(failing).map(({ summary, cause }) => finding("critical", "clients", summary, cause)),
@@ -137,7 +180,7 @@ export function shardFindings(
         problem !== null && acknowledges === true
           ? `The sidecar of ${id} doesn't answer, but its Postgres streams from the leader.`
           : `${id} doesn't follow the leader. Its role is ${role}.`,
-        whyAway(node),
+        hangingAmong([node]).join(separator) || whyAway(node),
         problem === null ? `quorate ${operatorStopped ? "node start" : "logs"} ${id}` : "quorate status",
       );
       return problem === null && operatorStopped ? { ...found, remedy: found.command } : found;
@@ -150,12 +193,12 @@ export function shardFindings(
         todo,
       ),
     ),
-    ...paragraphs(disks).map(({ summary, cause }) => finding("warning", "status", summary, cause)),
-    ...sampled.map(({ id, reason, advice }) => finding("warning", "status", `On ${id}, ${reason}.`, advice)),
-    ...warnings.map((line) => finding(minor.includes(line) ? "notice" : "warning", "status", line, null)),
-    ...paragraphs(adviceOn(picture).filter((line) => !toldApart.includes(line))).map(({ summary, cause }) =>
-      finding("notice", "status", summary, cause),
+    ...paragraphs([...disks, ...ofLowDisks.map(({ text }) => text)]).map(({ summary, cause }) =>
+      finding("warning", "status", summary, cause),
     ),
+    ...sampled.map(({ text, advice }) => finding("warning", "status", text, advice)),
+    ...warnings.map((line) => finding(minor.includes(line) ? "notice" : "warning", "status", line, null)),
+    ...paragraphs(notices).map(({ summary, cause }) => finding("notice", "status", summary, cause)),
   ];
 }
 

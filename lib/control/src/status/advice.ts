@@ -246,6 +246,19 @@ function frozenNodes({ nodes }: ClusterPicture): string[] {
     );
 }
 
+/** Returns the alarms that would explain why this node doesn't follow the leader. */
+export function reasonsForAbsence(picture: ClusterPicture, node: NodePicture): string[] {
+  const alone = { ...picture, nodes: [node] };
+  const faults = [
+    ...(node.diskFull === null ? [] : fullDisks(alone)),
+    ...hangingDiskLines(alone),
+    ...frozenNodes(alone),
+    ...wrongSettings(alone),
+  ];
+  // Removing a fault doesn't start a node that an operator has stopped.
+  return [howToBringBack(node, picture.remote === true), ...(node.operatorStopped ? [] : faults)];
+}
+
 export function isSuspended({ leader, nodes }: ClusterPicture): boolean {
   return leader === null && nodes.some(({ role }) => role === "suspended");
 }

@@ -7,7 +7,8 @@ const largestTables =
   "SELECT oid::regclass, pg_size_pretty(pg_total_relation_size(oid)) FROM pg_class " +
   "WHERE relkind IN ('r', 'm') ORDER BY pg_total_relation_size(oid) DESC LIMIT 5;";
 
-const isFull = ({ diskFull, disk }: NodePicture): boolean => diskFull !== null || disk?.level === "short";
+export const isFull = ({ diskFull, disk }: NodePicture): boolean =>
+  diskFull !== null || disk?.level === "short";
 const hasRoom = (node: NodePicture): boolean => !isFull(node) && node.disk?.level !== "scarce";
 
 const whatIsLeft = ({ lacksInodes, freeInodes, freeBytes, totalBytes, directory }: DiskReport): string =>
