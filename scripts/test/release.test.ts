@@ -368,7 +368,12 @@ test("scanners find each included extension by its repository and tag, and see i
       t.match(entry, {
         version,
         purl: /^pkg:github\//,
-        licenses: [{ expression: /^(PostgreSQL|BSD-3-Clause)$/ }],
+        licenses: [
+          {
+            expression:
+              name === "pg_cron" ? /^PostgreSQL AND LicenseRef-Vixie-cron$/ : /^(PostgreSQL|BSD-3-Clause)$/,
+          },
+        ],
       });
       if (upstream !== undefined) {
         t.equal(entry?.purl, `pkg:github/${repository?.toLowerCase()}@${tag}`, `${name} ${version}`);

@@ -20,7 +20,8 @@ const withV = (version: string): string => `v${version}`;
 /** Bundles are compiled from upstream's sources without Debian's patches, so scanners must not take them for its packages. */
 const origins: Readonly<Partial<Record<string, Origin>>> = {
   hypopg: { repository: "hypopg/hypopg", tagOf: plain, license: "PostgreSQL" },
-  pg_cron: { repository: "citusdata/pg_cron", tagOf: withV, license: "PostgreSQL" },
+  // Its src/entry.c and src/misc.c come from Paul Vixie's cron, whose terms have no SPDX identifier.
+  pg_cron: { repository: "citusdata/pg_cron", tagOf: withV, license: "PostgreSQL AND LicenseRef-Vixie-cron" },
   pg_partman: { repository: "pgpartman/pg_partman", tagOf: withV, license: "PostgreSQL" },
   pg_repack: { repository: "reorg/pg_repack", tagOf: (version) => `ver_${version}`, license: "BSD-3-Clause" },
   pgaudit: { repository: "pgaudit/pgaudit", tagOf: plain, license: "PostgreSQL" },
