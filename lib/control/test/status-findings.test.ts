@@ -1,7 +1,7 @@
 /** How `doctor` reports the problems that `status` knows. */
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
-import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
+import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { ranked } from "../src/insight/doctor.ts";
@@ -171,4 +171,17 @@ t.test("a sidecar that hangs is explained in the finding about its node", async 
   const findings = shardFindings({ ...withVerdicts(picture), warnings: [] }, {});
   t.equal(findings.length, 1);
   t.match(findings, [{ check: "node", severity: "warning", cause: /^SIDECAR HANGS on n2.* Run "ps / }]);
+});
+
+t.test("a silent sidecar whose PostgreSQL the quorum needs is one finding", async (t) => {
+  const place = { zone: "a", host: "127.0.0.1", port: 5501 };
+  const silent = { ...place, status: undefined, problem: "its sidecar doesn't answer" };
+  const picture = pictureOf("main", [
+    { ...place, id: "n1", status: leaderStatus("n1", { ruleset, followers: [member("n2")] }) },
+    { ...silent, id: "n2" },
+    { ...silent, id: "n3" },
+  ]);
+  const findings = shardFindings({ ...withVerdicts(picture), warnings: [] }, {});
+  t.equal(findings.length, 2);
+  t.match(findings, [{ summary: /^NO ANSWER from n2\./ }, { summary: /^n3 doesn't follow/ }]);
 });

@@ -254,6 +254,7 @@ export function reasonsForAbsence(picture: ClusterPicture, node: NodePicture): s
     ...hangingDiskLines(alone),
     ...frozenNodes(alone),
     ...wrongSettings(alone),
+    ...(heardOnlyByLeader(alone).length > 0 ? unconfirmedQuorum(picture) : []),
   ];
   // Removing a fault doesn't start a node that an operator has stopped.
   return [howToBringBack(node, picture.remote === true), ...(node.operatorStopped ? [] : faults)];
