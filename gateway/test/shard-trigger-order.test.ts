@@ -572,6 +572,41 @@ test("the order of triggers", async (t) => {
     ),
   );
 
+  await t.test(
+    "the BEFORE triggers of a write without an order see the rows that it has written so far",
+    async (t) => {
+      const writes = ["update p set v = 99", "delete from p", "update p set k = 2, v = 99 where id > 0"];
+      await stories(
+        t,
+        [
+          trigger("before update or delete on p for each row", note("(select count(*) from p where v = 0)")),
+          trigger("after update or delete on p for each row", note("(select count(*) from p where v = 0)")),
+        ],
+        writes.map((write) => [write, logged]),
+      );
+      const audited = trigger("before insert on log for each row", "new.what := (select sum(v + 1) from p)");
+      await stories(
+        t,
+        [trigger("before update or delete on p for each row", note("0")), audited],
+        writes.map((write) => [write, logged]),
+      );
+    },
+  );
+
+  await t.test("a reference table's trigger reaches the triggers of an audit table at once", async (t) => {
+    await same(t, ["create table rates (id int primary key)"]);
+    await place(t, "reference_table('rates')");
+    await stories(
+      t,
+      [
+        "insert into rates values (1)",
+        trigger("after delete on rates for each row", `${note("0")}; update p set v = 5 where k = 4`),
+        trigger("before insert on log for each row", "new.what := (select v from p where k = 4)"),
+      ],
+      [["delete from rates", logged]],
+    );
+  });
+
   await t.test("a STABLE function doesn't see the audit rows of its own statement", (t) =>
     stories(
       t,

@@ -148,14 +148,15 @@ has_snapshot_readers(void)
 }
 
 /*
- * The gateway would decline a call while the parts of a write run, and must sort the relays of numbered rows.
- * Under a cascade from a reference table, the other shards are ahead anyway.
+ * The triggers must not find a write that has reached only some shards, and the gateway must sort the relays of
+ * numbered rows.  Under a cascade from a reference table, the other shards are ahead anyway.
  */
 static bool
 may_deliver_now(void)
 {
 	return shard_may_call() && !shard_is_in_call && shard_position().phase == PHASE_NONE &&
-		!shard_part_in(debug_query_string).is_marked && shard_turn.cascaded == NULL && shard_cascades_of_callers() == NIL;
+		(shard_written_tables.count == 0 || !shard_part_in(debug_query_string).is_marked) &&
+		shard_turn.cascaded == NULL && shard_cascades_of_callers() == NIL;
 }
 
 /* A query that has relayed rows to this table has ended. */
@@ -165,7 +166,8 @@ shard_avoid_delay(Oid relation)
 	Relation	table = RelationIdGetRelation(relation);
 	bool		has_triggers = shard_has_insert_triggers(table);
 	Rows		rows = shard_rows_of(relation);
-	Call		call = {"SELECT", NameStr(rows.place),.only_reads = true,.effect = EFFECT_WRITES,.is_optional = true,.needs_idle_shards = true};
+	Call		call = {"SELECT", NameStr(rows.place),.only_reads = true,.effect = EFFECT_WRITES,.is_optional = true,
+	.needs_idle_shards = shard_written_tables.count > 0 || !shard_written_tables.has_any_order};
 
 	RelationClose(table);
 	if (!has_triggers || (calls.count >= MAX_NEEDLESS_CALLS && !calls.are_needed) || !may_deliver_now() || has_snapshot_readers())

@@ -60,6 +60,7 @@
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/triggers/triggers.h"
 #include "workflows/workflows.h"
 
 /* What a statement does with a table */
@@ -283,7 +284,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 	use.nested = !(shard_is_clients_text(query->sourceText) || shard_forwards_write(query, eflags)) || has_temporary_query(plan);
 	use.is_local = shard_is_proven_local(query);
 	if (!use.nested && (plan->commandType != CMD_SELECT || plan->hasModifyingCTE))
-		shard_written_tables.count = 0;
+		shard_written_tables = (WrittenTables) {.has_any_order = shard_part_has_any_order(query)};
 	relayed = shard_relayed_target(query);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
@@ -299,7 +300,8 @@ shard_check_plan(QueryDesc *query, int eflags)
 		shard_check_policies(plan, table);
 		if (use.writes)
 			shard_note_written(table->relid);
-		if (use.writes && !use.nested && shard_written_tables.count++ < MAX_WRITTEN_TABLES)
+		if (use.writes && !use.nested && shard_rows_of(table->relid).kind != ROWS_REFERENCE &&
+			shard_written_tables.count++ < MAX_WRITTEN_TABLES)
 			shard_written_tables.tables[shard_written_tables.count - 1] = table->relid;
 		if (use.writes && !use.nested)
 			shard_announce_triggers(table->relid,

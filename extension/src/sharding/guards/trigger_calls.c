@@ -15,6 +15,7 @@
 
 #include "access/htup_details.h"
 #include "access/relation.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
 #include "nodes/nodeFuncs.h"
@@ -107,6 +108,14 @@ kind_for_trigger(Relation table)
 	return has_key && view_reads_sharded((Node *) copyObject(get_view_query(table)), NULL) ? ROWS_SHARDED : kind;
 }
 
+/* On one server, too, such a trigger sees the rows that its statement has written so far, and no others. */
+static bool
+sees_earlier_rows(TriggerData *event)
+{
+	return TRIGGER_FIRED_BEFORE(event->tg_event) && TRIGGER_FIRED_FOR_ROW(event->tg_event) &&
+		func_volatile(event->tg_trigger->tgfoid) == PROVOLATILE_VOLATILE;
+}
+
 static Datum
 run_trigger(PG_FUNCTION_ARGS)
 {
@@ -117,6 +126,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	bool		fires_once = kind == ROWS_REFERENCE && shard_fires_once(event->tg_trigger);
 	bool		is_after_others = fires_once || (turn.kind == TURN_LAST && (kind == ROWS_SHARDED || kind == ROWS_SINGLE));
 	bool		was_everywhere = shard_everywhere;
+	int			unfinished = shard_written_tables.count;
 	volatile Oid outer_firing = InvalidOid;
 	Datum		result = (Datum) 0;
 
@@ -132,6 +142,8 @@ run_trigger(PG_FUNCTION_ARGS)
 		shard_turn.kind = TURN_USUAL;
 		shard_turn.cascaded = fires_once ? turn.cascaded : event;
 	}
+	if (event != NULL && outer.event == NULL && shard_written_tables.has_any_order && sees_earlier_rows(event))
+		shard_written_tables.count = 0;
 	if (event != NULL)
 	{
 		shard_fired.event = event;
@@ -156,6 +168,7 @@ run_trigger(PG_FUNCTION_ARGS)
 		if (event != NULL)
 			shard_leave_trigger(outer_firing);
 		shard_fired = outer;
+		shard_written_tables.count = unfinished;
 		if (is_after_others)
 		{
 			shard_everywhere = was_everywhere;

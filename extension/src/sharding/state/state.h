@@ -147,11 +147,12 @@ extern NodeWrapper *shard_wrapper_of(PlanState *node, ExecProcNodeMtd outer);
 /* statement.c */
 #define MAX_WRITTEN_TABLES	8
 
-/* The tables that the client's statement writes.  A count above the maximum means that they aren't known. */
+/* The tables that the client's statement may have yet to write on other shards.  A count above the maximum means that they aren't known. */
 typedef struct WrittenTables
 {
 	int			count;
 	Oid			tables[MAX_WRITTEN_TABLES];
+	bool		has_any_order;	/* see shard_part_has_any_order() */
 } WrittenTables;
 
 extern WrittenTables shard_written_tables;

@@ -123,7 +123,17 @@ shard_part_must_wait(QueryDesc *query)
 		 (reach.has_second_path && shard_has_far_keys()));
 }
 
-/* The same for a COPY FROM.  Waiting slows it down, so the checks of foreign keys alone are no reason. */
+/*
+ * UPDATE and DELETE have no order of rows.  If their AFTER triggers wait, one shard after the other is
+ * therefore an order that one server could have taken.
+ */
+bool
+shard_part_has_any_order(QueryDesc *query)
+{
+	return (query->operation == CMD_UPDATE || query->operation == CMD_DELETE) && shard_part_must_wait(query);
+}
+
+/* The same as shard_part_must_wait() for a COPY FROM.  Waiting slows it down, so the checks of foreign keys alone are no reason. */
 bool
 shard_copy_must_wait(Oid table, const char *text)
 {
