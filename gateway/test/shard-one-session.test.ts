@@ -383,6 +383,27 @@ await t.test("random() continues the series of setseed() on every shard", async 
   await client.end();
 });
 
+await t.test(
+  "a trigger that only a far action reaches finds the session's temporary table and seed",
+  async (t) => {
+    await same(t, [
+      `create table owners (k int not null, id int primary key);
+     create table pets (k int not null, owner int references owners on update cascade, note text)`,
+    ]);
+    await onShards(t, "select quorate.shard_table('owners', 'k'), quorate.shard_table('pets', 'k')");
+    await onShards(t, "select quorate.far_foreign_key('pets', 'pets_owner_fkey')");
+    await briefly(t, [
+      "insert into owners values (1, 1); insert into pets values (4, 1)",
+      stamps("new.note := concat(to_regclass('pg_temp.visitors') is null, random(1, 1000000))"),
+      "create trigger stamp before update on pets for each row execute function stamp()",
+      "create temp table visitors (name text)",
+      "select setseed(0.25)",
+      "update owners set id = 2 where k = 1",
+      "table pets",
+    ]);
+  },
+);
+
 await t.test("Sequelize's findOrCreate() commits", async (t) => {
   const create = (table: string, k: number, email: string): string =>
     `CREATE OR REPLACE FUNCTION pg_temp.testfunc(OUT response "${table}", OUT sequelize_caught_exception text) RETURNS RECORD AS $f$

@@ -62,7 +62,11 @@ test("programs with triggers, policies, cascades and changes of keys", async (t)
       const refusal = found.find((line) => refusals.test(line) && !wanted.includes(line));
       if (refusal === undefined) {
         compared++;
-        t.same(outcomeOf(found), outcomeOf(wanted), `seed ${seed}: ${title}`, { definitions, earlier });
+        t.same(outcomeOf(found), outcomeOf(wanted), `seed ${seed}: ${title}`, {
+          definitions,
+          earlier,
+          errors: [...found, ...wanted].filter((line) => line.startsWith("E ")),
+        });
       } else {
         refused++;
         t.comment(`seed ${seed}: ${title} is refused: ${/\|M([^|]*)/.exec(refusal)?.[1]}`);

@@ -113,6 +113,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       () => names.map,
       ({ idleMs }) => this.#watchIdle(idleMs),
       catalog.neededShards,
+      (shard) => ({ ...(shard !== shardSessions.home && names.hiddenTables()), ...names.seed() }),
     );
     const names: Names = new Names({
       catalog,

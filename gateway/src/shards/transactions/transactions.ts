@@ -65,6 +65,7 @@ export class Transactions {
   readonly #shardSessions: ShardSessions;
   readonly #map: () => LoadedMap;
   readonly #spreads: (spread: Spread) => void;
+  readonly #sessionGuards: (shard: ShardName) => Guards;
   #current: Transaction | undefined;
   #isHalfDone = false;
   #isInCall = false;
@@ -78,13 +79,18 @@ export class Transactions {
   /** The shards that a function's statement is about to enter one after the other. */
   #wantedByCall: readonly ShardName[] = [];
 
-  /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
+  /**
+   * `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. `sessionGuards`: what
+   * code on a shard must know of the session. Each worker gets them, because any step may fire a trigger.
+   */
   constructor(
     shardSessions: ShardSessions,
     map: () => LoadedMap,
     spreads: (spread: Spread) => void,
     needed: NeededShards,
+    sessionGuards: (shard: ShardName) => Guards = () => ({}),
   ) {
+    this.#sessionGuards = sessionGuards;
     this.earlySnapshots = new EarlySnapshots(needed);
     this.#shardSessions = shardSessions;
     this.#spreads = spreads;
@@ -405,6 +411,7 @@ export class Transactions {
       ...(transaction.marks.has("apart") && withoutIds),
       ...(transaction.marks.has("counts rows") && countsNoRows),
       ...transaction.spreadGuards,
+      ...this.#sessionGuards(shard),
       ...guards,
     });
     const member = transaction.members.get(shardSession) as Member;
