@@ -1,5 +1,7 @@
 /** Triggers and the actions of foreign keys, when their rows are on several shards. One plain server is the oracle. */
 import { type Test, test } from "tap";
+import { failure } from "../src/shards/connections/messages.ts";
+import { earliest } from "../src/shards/copy/copy-dealer.ts";
 import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
 import { wire } from "./lib/raw-client.ts";
 import { type Step, startTwins } from "./lib/twins.ts";
@@ -21,6 +23,16 @@ test("a reused value is noticed although only one shard tells its trigger depth"
   checkNotReused(seen, { from: "s1", subject: "u1x61x62x63", rows: "x32=x31" });
   t.throws(() => checkNotReused(seen, { from: "s2", subject: "u1x61x62x63x32", rows: "x33=x32" }));
   t.doesNotThrow(() => checkNotReused(seen, { from: "s2", subject: "u1x61x62x64x32", rows: "x33=x32" }));
+});
+
+test("a failed COPY names the trigger's error, and not that of a shard which asked the failed one", async (t) => {
+  const [probe, ofTrigger] = [
+    failure({ code: "40001", message: "stale" }),
+    failure({ code: "23514", message: "no" }),
+  ];
+  t.equal(earliest([probe, ofTrigger]), ofTrigger);
+  t.equal(earliest([ofTrigger, probe]), ofTrigger);
+  t.equal(earliest([probe, failure({ code: "57014", message: "it has failed on another shard" })]), probe);
 });
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.

@@ -56,10 +56,14 @@ function lineOf(error: Failure): number | undefined {
   return line === undefined ? undefined : Number(line);
 }
 
-/** One server would have stopped at the first faulty line. `errors`: the first one has ended the COPY. */
+/**
+ * One server would have stopped at the first faulty line. `errors`: the first one has ended the COPY, unless it is 40001,
+ * which a shard also gets if it asks for a unique value where the transaction has just failed.
+ */
 export function earliest(errors: readonly Failure[]): Failure | undefined {
   const isBefore = (one: Failure, other: Failure): boolean =>
-    one.code !== "57014" && (lineOf(one) ?? Number.POSITIVE_INFINITY) < (lineOf(other) ?? 0);
+    !["57014", "40001"].includes(one.code) &&
+    (other.code === "40001" || (lineOf(one) ?? Number.POSITIVE_INFINITY) < (lineOf(other) ?? 0));
   return errors.reduce<Failure | undefined>(
     (first, each) => (first === undefined || isBefore(each, first) ? each : first),
     undefined,
