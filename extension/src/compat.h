@@ -30,6 +30,7 @@
 
 #define VISIBILITY_COLUMNS			Anum_pg_class_relallvisible, Anum_pg_class_relallfrozen
 #define allow_overlaps(index)		((index)->iswithoutoverlaps = false)
+#define has_period(constraint)		((constraint)->conperiod)
 #define report_search_path()		((void) 0)
 #define append_cancel_key(into)		pq_sendbytes(into, MyCancelKey, MyCancelKeyLength)
 #define acquire_slot(name)			ReplicationSlotAcquire(name, true, false)
@@ -59,6 +60,7 @@
 
 #define VISIBILITY_COLUMNS			Anum_pg_class_relallvisible
 #define allow_overlaps(index)		((void) 0)
+#define has_period(constraint)		((void) (constraint), false)
 #define append_cancel_key(into)		pq_sendint32(into, MyCancelKey)
 #define acquire_slot(name)			ReplicationSlotAcquire(name, true)
 #define is_valid_not_null(columns, i)	(TupleDescAttr(columns, i)->attnotnull)

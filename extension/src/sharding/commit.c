@@ -125,7 +125,7 @@ roll_back_to_savepoint(SubTransactionId ending)
 	 *	ddl/nested.c			the digest of a function's definitions
 	 *	ddl/relocation.c		tables whose rows must move
 	 *	executor/locks.c		open plans that lock rows
-	 *	far/children.c			lookups that a far key expects
+	 *	far/children.c			lookups that may cross shards
 	 *	far/queue.c				the work of far keys
 	 *	locality/tries.c		the order for the next write
 	 *	session/errands.c		messages to the gateway

@@ -259,8 +259,6 @@ start_query(QueryDesc *query, int eflags)
 			shard_watch_traces(NULL);
 		undoing_overrides(start_chosen(query, eflags, WANTED_UNKNOWN));
 	}
-	/* Last, because the stages may have run queries of their own. */
-	shard_note_key_query(query, eflags);
 }
 
 /* This hook sees COPY as well as plans. */
@@ -348,12 +346,8 @@ has_missed(QueryDesc *query)
 static void
 run_query(RUN_PARAMETERS)
 {
-	KeyQuery   *for_key;
-
 	if (has_missed(query))
 		return;
-	/* In any database, because the copy of a shard must not validate its foreign keys. */
-	for_key = shard_begin_key_query(query, &direction, &count);
 	if (likely(!shard_possible))
 	{
 		next_run(RUN_ARGUMENTS);
@@ -361,8 +355,6 @@ run_query(RUN_PARAMETERS)
 	}
 	else
 		undoing_overrides(run_on_shard(RUN_ARGUMENTS));
-	if (unlikely(for_key != NULL))
-		shard_end_key_query(query, for_key);
 }
 
 /* The end of a statement: its AFTER triggers, then shipping, relays, probes and far keys. */
@@ -628,5 +620,7 @@ shard_install_hooks(void)
 	needs_fmgr_hook = needs_watching;
 	next_fmgr = fmgr_hook;
 	fmgr_hook = watch_function;
+	/* In any database, because the copy of a shard must not validate its foreign keys. */
+	ri_hooks = &shard_foreign_key_hooks;
 	shard_watch_decoders();
 }

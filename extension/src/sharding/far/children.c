@@ -1,16 +1,12 @@
 /*-------------------------------------------------------------------------
  *
  * children.c
- *	  Find out for which row and foreign key PostgreSQL looks for a parent.
+ *	  Decide whether a child's parent may be on another shard.
  *
- * That query names only the parent's table.  So a trigger of ours fires before
- * PostgreSQL's, and notes that the lookup is expected.  If it then finds nothing, it
- * is excused, and the other shards are asked later.  Each note serves one lookup.  If
- * an equal lookup for another foreign key takes it, the expected one fails instead,
- * so a mix-up can't let a row pass.
- *
- * The trigger of a near key also leaves a note if it has seen no parent.  The lookup may
- * find one that has come since, and its key has yet to be compared.
+ * For a far key it always may.  For a near key, the trigger of its link decides that
+ * if it sees no parent here, and leaves a note for PostgreSQL's lookup.  Its probe must
+ * come before that lookup, or both could miss a parent that is moving to this shard.
+ * If the lookup finds a parent that has come since, its key has yet to be compared.
  *
  * Runs in all backends of a shard.  No locks.
  *
@@ -18,11 +14,8 @@
  */
 #include "quorate.h"
 
-#include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
-#include "miscadmin.h"
-#include "utils/datum.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -35,52 +28,23 @@
 #include "sharding/placement/placement.h"
 #include "sharding/state/state.h"
 
-PG_FUNCTION_INFO_V1(quorate_sql_check_far);
-
+/* If a trigger in between changes the row, PostgreSQL skips its lookup, and the note stays unused. */
 typedef struct Expected
 {
-	MemoryContext memory;
 	SubTransactionId made_in;
-	ForeignKey *key;
+	Oid			constraint;
 	ItemPointerData place;
-	Oid			user;
-	ParamListInfo values;
 	bool		may_miss;		/* another shard may have the parent */
 } Expected;
 
-static void
-release_lookup(void *lookup)
-{
-	MemoryContextDelete(((Expected *) lookup)->memory);
-}
-
 /* In TopTransactionContext */
 static List *expected = NIL;
-SHORTENED_BY_ROLLBACK(expected, Expected, release_lookup);
+SHORTENED_BY_ROLLBACK(expected, Expected, pfree);
 
 static TupleTableSlot *
 new_row_of(TriggerData *event)
 {
 	return TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newslot : event->tg_trigslot;
-}
-
-/* Returns copies, or NULL if the row refers to nothing. */
-static ParamListInfo
-values_of(const ForeignKey *key, TupleTableSlot *row)
-{
-	ParamListInfo values = makeParamList(key->count);
-
-	for (int i = 0; i < key->count; i++)
-	{
-		Form_pg_attribute column = TupleDescAttr(row->tts_tupleDescriptor, key->columns[i] - 1);
-		bool		is_null;
-		Datum		value = slot_getattr(row, key->columns[i], &is_null);
-
-		if (is_null)
-			return NULL;
-		values->params[i] = (ParamExternData) {datumCopy(value, column->attbyval, column->attlen),.ptype = column->atttypid};
-	}
-	return values;
 }
 
 /* Finds PostgreSQL's trigger for the same foreign key and event.  Returns whether it has yet to check the row. */
@@ -106,34 +70,12 @@ is_check_due(TriggerData *event, Trigger *check)
 static void
 expect_lookup(TriggerData *event, bool may_miss)
 {
-	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate expected lookup", ALLOCSET_SMALL_SIZES);
-	MemoryContext old = MemoryContextSwitchTo(memory);
-	ForeignKey *key = shard_read_foreign_key(event->tg_trigger->tgconstraint);
+	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
 	Expected   *lookup = palloc_object(Expected);
 
-	*lookup = (Expected) {memory, GetCurrentSubTransactionId(), key, new_row_of(event)->tts_tid, GetUserId(), values_of(key, new_row_of(event)), may_miss};
-	MemoryContextSwitchTo(TopTransactionContext);
-	if (lookup->values != NULL)
-		expected = lappend(expected, lookup);
-	else
-		MemoryContextDelete(memory);
+	*lookup = (Expected) {GetCurrentSubTransactionId(), event->tg_trigger->tgconstraint, new_row_of(event)->tts_tid, may_miss};
+	expected = lappend(expected, lookup);
 	MemoryContextSwitchTo(old);
-}
-
-/*
- * The trigger of a far key.  On a parent it does nothing.  It is there so that an earlier release,
- * which lacks this function, fails instead of leaving orphans on the other shards.
- */
-Datum
-quorate_sql_check_far(PG_FUNCTION_ARGS)
-{
-	TriggerData *event = shard_link_trigger(fcinfo);
-	Trigger		check;
-
-	if (strcmp(event->tg_trigger->tgargs[LINK_ROLE], "far child") == 0 && is_shard() && is_check_due(event, &check) &&
-		!shard_has_all_rows(check.tgconstrrelid))
-		expect_lookup(event, true);
-	return PointerGetDatum(NULL);
 }
 
 /* For the trigger of a near key: may this row make the key far, if its parent has another key? */
@@ -173,7 +115,7 @@ shard_expect_crossing(TriggerData *event)
 	expect_lookup(event, may_miss);
 }
 
-/* For links/followers.c, which fires PostgreSQL's checks early.  This one would fail without our trigger before it. */
+/* For links/followers.c, which fires PostgreSQL's checks early.  This one may need other shards, which are asked only once. */
 bool
 shard_must_await_turn(TriggerData *event, Trigger *check)
 {
@@ -182,92 +124,77 @@ shard_must_await_turn(TriggerData *event, Trigger *check)
 		 (shard_may_become_far() && shard_may_have_parent_elsewhere(event->tg_relation, check, new_row_of(event))));
 }
 
-bool
-shard_expects_lookup(void)
-{
-	return expected != NIL;
-}
-
+/* Removes the note for this lookup.  Returns false if there is none. */
 static bool
-is_lookup_for(Expected *lookup, ParamListInfo values, Oid parent, const char *conditions)
-{
-	bool		is_same = lookup->key->form->confrelid == parent && values->numParams == lookup->key->count;
-
-	for (int i = 0; is_same && i < values->numParams; i++)
-	{
-		ParamExternData *own = &lookup->values->params[i];
-
-		is_same = values->params[i].ptype == own->ptype &&
-			datum_image_eq(values->params[i].value, own->value, get_typbyval(own->ptype), get_typlen(own->ptype));
-	}
-	return is_same && shard_names_columns(conditions, parent, lookup->key->referenced, lookup->key->count);
-}
-
-/* If a trigger in between has changed the row, PostgreSQL has skipped its check. */
-static bool
-is_still_due(Expected *lookup)
-{
-	Relation	table = table_open(lookup->key->form->conrelid, NoLock);
-	TupleTableSlot *row = table_slot_create(table, NULL);
-	bool		exists = table_tuple_fetch_row_version(table, &lookup->place, SnapshotSelf, row);
-
-	ExecDropSingleTupleTableSlot(row);
-	table_close(table, NoLock);
-	return exists;
-}
-
-/* PostgreSQL has found a parent that the trigger of a near key has not seen. */
-static void
-check_late_parent(Expected *lookup)
-{
-	Form_pg_constraint form = lookup->key->form;
-	Relation	table = table_open(form->conrelid, NoLock);
-	TupleTableSlot *row = table_slot_create(table, NULL);
-
-	if (table_tuple_fetch_row_version(table, &lookup->place, SnapshotSelf, row) && shard_is_parted(table, form->oid, row))
-	{
-		if (!shard_may_become_far())
-			ereport(ERROR,
-					(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
-					 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", RelationGetRelationName(table), NameStr(form->conname)),
-					 errhint("In a sharded database, a row and the row that it refers to must have equal keys."),
-					 errtableconstraint(table, NameStr(form->conname))));
-		shard_queue_crossing(form->oid);
-	}
-	ExecDropSingleTupleTableSlot(row);
-	table_close(table, NoLock);
-}
-
-/* PostgreSQL has looked for a parent.  Returns true if it has found none, and the other shards will be asked. */
-bool
-shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions)
+take_note(Oid constraint, TupleTableSlot *row, bool *may_miss)
 {
 	for (int i = list_length(expected) - 1; i >= 0; i--)
 	{
 		Expected   *lookup = list_nth(expected, i);
-		bool		is_excused;
 
-		if (!is_lookup_for(lookup, query->params, parent, conditions))
+		if (lookup->constraint != constraint || !ItemPointerEquals(&lookup->place, &row->tts_tid))
 			continue;
+		*may_miss = lookup->may_miss;
 		expected = list_delete_nth_cell(expected, i);
-		is_excused = query->estate->es_processed == 0 && lookup->may_miss && is_still_due(lookup);
-		if (is_excused)
-			shard_queue_far(lookup->key, DUTY_NEW_CHILD, lookup->user, lookup->values);
-		else if (query->estate->es_processed > 0 && !shard_is_far(lookup->key->form->oid))
-			check_late_parent(lookup);
-		MemoryContextDelete(lookup->memory);
-		return is_excused;
+		pfree(lookup);
+		return true;
 	}
 	return false;
 }
 
-/* For a row that no trigger checks */
+/* PostgreSQL has found a parent that the trigger of a near key has not seen. */
+static void
+check_late_parent(Oid constraint, Relation table, TupleTableSlot *row)
+{
+	if (!shard_is_parted(table, constraint, row))
+		return;
+	if (!shard_may_become_far())
+		ereport(ERROR,
+				(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
+				 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", RelationGetRelationName(table), get_constraint_name(constraint)),
+				 errhint("In a sharded database, a row and the row that it refers to must have equal keys."),
+				 errtableconstraint(table, get_constraint_name(constraint))));
+	shard_queue_crossing(constraint);
+}
+
+/* PostgreSQL's trigger has looked for a parent.  Returns true if it has found none, and the other shards will be asked. */
+bool
+shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found)
+{
+	bool		may_miss = false;
+	Form_pg_constraint form;
+
+	if (take_note(constraint, row, &may_miss) && found && !shard_is_far(constraint))
+		check_late_parent(constraint, table, row);
+	if (found || !(may_miss || shard_is_far(constraint)))
+		return false;
+	form = shard_read_foreign_key(constraint)->form;
+	if (shard_has_all_rows(form->confrelid) || has_period(form))
+		return false;
+	shard_queue_child(constraint, row);
+	return true;
+}
+
+/* Queues the values of a child, unless it refers to nothing. */
+void
+shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row)
+{
+	ForeignKey *key = shard_read_foreign_key(constraint);
+	Datum		values[INDEX_MAX_KEYS];
+	bool		is_null;
+
+	for (int i = 0; i < key->count; i++)
+	{
+		values[i] = slot_getattr(row, key->columns[i], &is_null);
+		if (is_null)
+			return;
+	}
+	(void) shard_queue_far(key, duty, values, NULL);
+}
+
+/* The other shards will be asked for the parent of this new or changed row. */
 void
 shard_queue_child(Oid constraint, TupleTableSlot *row)
 {
-	ForeignKey *key = shard_read_foreign_key(constraint);
-	ParamListInfo values = values_of(key, row);
-
-	if (values != NULL)
-		shard_queue_far(key, DUTY_NEW_CHILD, GetUserId(), values);
+	shard_queue_row(constraint, DUTY_NEW_CHILD, row);
 }

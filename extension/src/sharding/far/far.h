@@ -8,8 +8,8 @@
  * latest when the statement ends (gateway/src/shards/transactions/far-keys.ts).
  *
  *	far_keys.c	The statements of a far foreign key, and its declaration.
- *	watch.c		Recognize PostgreSQL's queries for foreign keys, and queue what they leave open.
- *	children.c	Find out for which row and foreign key PostgreSQL looks for a parent.
+ *	watch.c		Queue what PostgreSQL's queries for foreign keys leave open.
+ *	children.c	Decide whether a child's parent may be on another shard.
  *	queue.c		Keep that work until the gateway takes it.
  *	moment.c	Have it done at PostgreSQL's moment, if something can tell.
  *	steps.c		Do this shard's part of the work.
@@ -46,21 +46,24 @@ is_of_children(Duty duty)
 	return duty == DUTY_NEW_CHILD || duty == DUTY_VALIDATE;
 }
 
+static inline bool
+is_action(Duty duty)
+{
+	return duty == DUTY_ON_DELETE || duty == DUTY_ON_UPDATE;
+}
+
 /* far_keys.c */
 extern bool shard_has_all_rows(Oid table);
 extern char *shard_quoted_column(Oid table, AttrNumber column);
 extern char *shard_quoted_table(Oid table);
-extern bool shard_names_columns(const char *text, Oid table, const AttrNumber *columns, int count);
-extern bool shard_takes_new_values(const ForeignKey *key, Duty duty);
-extern char *shard_action_sql(const ForeignKey *key, Duty duty, const char *alias, const char *value_prefix);
+extern int	shard_count_values(const ForeignKey *key, Duty duty);
+extern Oid	shard_type_of_value(const ForeignKey *key, Duty duty, int position);
+extern char *shard_action_sql(const ForeignKey *key, Duty duty);
 
 /* watch.c */
-typedef struct KeyQuery KeyQuery;
+extern const RI_Hooks shard_foreign_key_hooks;
 
 extern bool shard_may_join_new_rows(void);
-extern void shard_note_key_query(QueryDesc *query, int eflags);
-extern KeyQuery *shard_begin_key_query(QueryDesc *query, ScanDirection *direction, uint64 *count);
-extern void shard_end_key_query(QueryDesc *query, KeyQuery *own);
 extern uint64 shard_begin_far_keys(QueryDesc *query);
 extern uint64 shard_begin_far_keys_of_batch(bool may_join_new_rows);
 extern void shard_settle_far_keys(QueryDesc *query, uint64 first, bool has_later_levels);
@@ -69,13 +72,13 @@ extern void shard_settle_far_keys(QueryDesc *query, uint64 first, bool has_later
 extern bool shard_may_cross(TriggerData *event);
 extern void shard_expect_crossing(TriggerData *event);
 extern bool shard_must_await_turn(TriggerData *event, Trigger *check);
-extern bool shard_expects_lookup(void);
-extern bool shard_excuse_lookup(QueryDesc *query, Oid parent, const char *conditions);
+extern bool shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found);
+extern void shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row);
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
 
 /* queue.c */
 extern uint64 shard_announce_far_batch(Duty duty, const char *details);
-extern uint64 shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values);
+extern uint64 shard_queue_far(const ForeignKey *key, Duty duty, const Datum *values, const char *nulls);
 extern void shard_queue_crossing(Oid constraint);
 extern bool shard_has_crossing(void);
 extern uint64 shard_begin_far_scope(void);
@@ -87,10 +90,10 @@ extern void shard_require_far_work_done(void);
 /* moment.c */
 struct TriggerLevel;
 
-extern void shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch);
+extern void shard_note_due(const ForeignKey *key, Duty duty, uint64 batch);
 extern void shard_settle_due(struct TriggerLevel *level);
 extern void shard_settle_before_code(struct TriggerLevel *level);
-extern void shard_settle_before_action(QueryDesc *query, Oid child);
+extern void shard_settle_before_action(const ForeignKey *key, Duty duty);
 extern void shard_settle_if_urgent(void);
 
 /* steps.c */

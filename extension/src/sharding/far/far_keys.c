@@ -3,8 +3,6 @@
  * far_keys.c
  *	  The statements of a far foreign key, and its declaration.
  *
- * The names and statements of this file are written exactly as utils/adt/ri_triggers.c
- * writes them, because watch.c recognizes PostgreSQL's queries by them.
  * catalog/foreign_keys.c knows which foreign keys are far.
  *
  * Runs in all backends of a shard.  No locks.
@@ -19,8 +17,10 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/far/far.h"
+#include "sharding/placement/placement.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_far_foreign_key);
+PG_FUNCTION_INFO_V1(quorate_sql_check_far);
 
 bool
 shard_has_all_rows(Oid table)
@@ -60,24 +60,23 @@ shard_quoted_table(Oid table)
 					quoted(get_namespace_name(get_rel_namespace(table))), quoted(get_rel_name(table)));
 }
 
-/* Does the text have these columns in this order? */
-bool
-shard_names_columns(const char *text, Oid table, const AttrNumber *columns, int count)
+/* How many values a row of a batch has.  For ON UPDATE CASCADE, the new ones come before the old ones. */
+int
+shard_count_values(const ForeignKey *key, Duty duty)
 {
-	for (int i = 0; text != NULL && i < count; i++)
-		text = strstr(text, shard_quoted_column(table, columns[i]));
-	return text != NULL;
+	return duty == DUTY_ON_UPDATE && key->form->confupdtype == FKCONSTR_ACTION_CASCADE ? 2 * key->count : key->count;
 }
 
-bool
-shard_takes_new_values(const ForeignKey *key, Duty duty)
+Oid
+shard_type_of_value(const ForeignKey *key, Duty duty, int position)
 {
-	return duty == DUTY_ON_UPDATE && key->form->confupdtype == FKCONSTR_ACTION_CASCADE;
+	return is_of_children(duty) ? get_atttype(key->form->conrelid, key->columns[position]) :
+		get_atttype(key->form->confrelid, key->referenced[position % key->count]);
 }
 
-/* The beginning of the statement for ON DELETE or ON UPDATE, or NULL if that changes no rows.  A new value is the prefix and its number. */
+/* The beginning of the statement for ON DELETE or ON UPDATE, or NULL if that changes no rows.  The children are x, and the new values k.v1 and so on. */
 char *
-shard_action_sql(const ForeignKey *key, Duty duty, const char *alias, const char *value_prefix)
+shard_action_sql(const ForeignKey *key, Duty duty)
 {
 	char		action = duty == DUTY_ON_DELETE ? key->form->confdeltype : key->form->confupdtype;
 	bool		has_list = duty == DUTY_ON_DELETE && key->nreset > 0;
@@ -87,12 +86,12 @@ shard_action_sql(const ForeignKey *key, Duty duty, const char *alias, const char
 	if (action == FKCONSTR_ACTION_NOACTION || action == FKCONSTR_ACTION_RESTRICT)
 		return NULL;
 	if (action == FKCONSTR_ACTION_CASCADE && duty == DUTY_ON_DELETE)
-		return psprintf("DELETE FROM %s%s", shard_quoted_table(child), alias);
-	sql = psprintf("UPDATE %s%s SET", shard_quoted_table(child), alias);
+		return psprintf("DELETE FROM %s x", shard_quoted_table(child));
+	sql = psprintf("UPDATE %s x SET", shard_quoted_table(child));
 	for (int i = 0; i < (has_list ? key->nreset : key->count); i++)
 		sql = psprintf("%s%s %s = %s", sql, i > 0 ? "," : "", shard_quoted_column(child, (has_list ? key->reset : key->columns)[i]),
 					   action == FKCONSTR_ACTION_SETNULL ? "NULL" :
-					   action == FKCONSTR_ACTION_SETDEFAULT ? "DEFAULT" : psprintf("%s%d", value_prefix, i + 1));
+					   action == FKCONSTR_ACTION_SETDEFAULT ? "DEFAULT" : psprintf("k.v%d", i + 1));
 	return sql;
 }
 
@@ -101,4 +100,15 @@ Datum
 quorate_sql_far_foreign_key(PG_FUNCTION_ARGS)
 {
 	return shard_declare_far(PG_GETARG_OID(0), PG_GETARG_DATUM(1), false);
+}
+
+/*
+ * The trigger of a far key has nothing to do.  It is there so that a release which lacks this function fails
+ * instead of leaving orphans on the other shards.  PEER(0.3): That release needs it to excuse a child's lookup.
+ */
+Datum
+quorate_sql_check_far(PG_FUNCTION_ARGS)
+{
+	(void) shard_link_trigger(fcinfo);
+	return PointerGetDatum(NULL);
 }

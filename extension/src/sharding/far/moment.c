@@ -20,6 +20,7 @@
  */
 #include "quorate.h"
 
+#include "access/sysattr.h"
 #include "miscadmin.h"
 #include "utils/json.h"
 #include "utils/memutils.h"
@@ -77,12 +78,23 @@ note_place(Due *due, Oid table)
 	}
 }
 
+/* Does the action of this foreign key fire a user's BEFORE trigger? */
+static bool
+fires_before(const ForeignKey *key, Duty duty)
+{
+	bool		deletes = duty == DUTY_ON_DELETE && key->form->confdeltype == FKCONSTR_ACTION_CASCADE;
+	RTEPermissionInfo write = {T_RTEPermissionInfo,.relid = key->form->conrelid,.requiredPerms = deletes ? ACL_DELETE : ACL_UPDATE};
+
+	if (!deletes)
+		write.updatedCols = bms_make_singleton(key->columns[0] - FirstLowInvalidHeapAttributeNumber);
+	return shard_reach_of(&(PlannedStmt) {.permInfos = list_make1(&write)}).fires_before;
+}
+
 /* PostgreSQL's query has queued this duty in that batch.  Nothing is due for a reference table, because its triggers can't wait. */
 void
-shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch)
+shard_note_due(const ForeignKey *key, Duty duty, uint64 batch)
 {
 	TriggerLevel *level = shard_own_level();
-	bool		is_action = duty == DUTY_ON_DELETE || duty == DUTY_ON_UPDATE;
 	bool		is_urgent;
 	MemoryContext old;
 	Due		   *due;
@@ -91,7 +103,7 @@ shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch)
 		level->duties = duties_of(level);
 	if (level == NULL || strchr(level->duties, duty) == NULL || shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE)
 		return;
-	is_urgent = !level->is_waiting || (is_action && shard_reach_of(query->plannedstmt).fires_before);
+	is_urgent = !level->is_waiting || (is_action(duty) && fires_before(key, duty));
 	if (level->due == NULL)
 	{
 		MemoryContext memory = AllocSetContextCreate(level->state->es_query_cxt, "quorate due work", ALLOCSET_SMALL_SIZES);
@@ -102,11 +114,11 @@ shard_note_due(QueryDesc *query, const ForeignKey *key, Duty duty, uint64 batch)
 	due = level->due;
 	old = MemoryContextSwitchTo(due->memory);
 	due->batches = list_append_unique_int(due->batches, batch - level->first_batch);
-	due->checked = is_action ? due->checked : list_append_unique_oid(due->checked, key->form->conrelid);
+	due->checked = is_action(duty) ? due->checked : list_append_unique_oid(due->checked, key->form->conrelid);
 	note_place(due, key->form->conrelid);
 	if (duty == DUTY_NO_ACTION)
 		note_place(due, key->form->confrelid);
-	due->has_action |= is_action;
+	due->has_action |= is_action(duty);
 	due->has_restrict |= duty == DUTY_RESTRICT;
 	due->is_urgent |= is_urgent;
 	MemoryContextSwitchTo(old);
@@ -176,19 +188,19 @@ shard_settle_before_code(TriggerLevel *level)
 
 /* PostgreSQL is about to run an action here.  That may remove the children that a check must find, or fire BEFORE triggers. */
 void
-shard_settle_before_action(QueryDesc *query, Oid child)
+shard_settle_before_action(const ForeignKey *key, Duty duty)
 {
 	TriggerLevel *level = shard_own_level();
 
 	if (level == NULL || level->due == NULL)
 		return;
-	if (list_member_oid(level->due->checked, child))
+	if (list_member_oid(level->due->checked, key->form->conrelid))
 		shard_settle_due(level);
-	else if (shard_reach_of(query->plannedstmt).fires_before)
+	else if (fires_before(key, duty))
 		shard_settle_before_code(level);
 }
 
-/* PostgreSQL's query for a foreign key has run here. */
+/* PostgreSQL's query for the children of a row has run here, or was skipped.  In any database. */
 void
 shard_settle_if_urgent(void)
 {

@@ -90,18 +90,13 @@ refuse_without_block(const char *name)
 
 /* As in ri_ReportViolation() */
 static bool
-may_see_values(const ForeignKey *key, Duty duty, Oid user)
+may_see_values(const ForeignKey *key, Duty duty)
 {
 	Oid			table = is_of_children(duty) ? key->form->conrelid : key->form->confrelid;
+	Oid			user = GetUserId();
 	bool		has_columns = true;
-	bool		has_policies;
-	Oid			present;
-	int			security;
+	bool		has_policies = check_enable_rls(table, InvalidOid, true) == RLS_ENABLED;
 
-	GetUserIdAndSecContext(&present, &security);
-	SetUserIdAndSecContext(present, security & ~SECURITY_NOFORCE_RLS);
-	has_policies = check_enable_rls(table, user, true) == RLS_ENABLED;
-	SetUserIdAndSecContext(present, security);
 	for (int i = 0; i < key->count; i++)
 		has_columns &= pg_attribute_aclcheck(table, (is_of_children(duty) ? key->columns : key->referenced)[i], user, ACL_SELECT) == ACLCHECK_OK;
 	return !has_policies && (has_columns || pg_class_aclcheck(table, user, ACL_SELECT) == ACLCHECK_OK);
@@ -116,10 +111,10 @@ shard_announce_far_batch(Duty duty, const char *details)
 }
 
 static FarBatch *
-batch_for(const ForeignKey *key, Duty duty, Oid user)
+batch_for(const ForeignKey *key, Duty duty)
 {
 	FarBatch	wanted = {next_number, GetCurrentSubTransactionId(), key->form->oid, key->form->conrelid, key->form->conname, duty,
-	may_see_values(key, duty, user), shard_trigger_depth()};
+	may_see_values(key, duty), shard_trigger_depth()};
 	MemoryContext old;
 
 	for (int i = list_length(batches) - 1; i >= Max(0, list_length(batches) - OPEN_BATCHES); i--)
@@ -145,9 +140,12 @@ batch_for(const ForeignKey *key, Duty duty, Oid user)
 	return llast(batches);
 }
 
-/* "user" is the one who would get the error.  Returns the number of the batch, or 0 if none is needed. */
+/*
+ * The present role is the one that would get the error.  "values" and "nulls" are as SPI takes
+ * them.  Returns the number of the batch, or 0 if none is needed.
+ */
 uint64
-shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values)
+shard_queue_far(const ForeignKey *key, Duty duty, const Datum *values, const char *nulls)
 {
 	FarBatch   *batch;
 	StringInfo	rows;
@@ -155,15 +153,15 @@ shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values
 	/* Every copy gets the same rows, so one check is enough. */
 	if (is_of_children(duty) && !this_shard.is_home && shard_rows_of(key->form->conrelid).kind == ROWS_REFERENCE)
 		return 0;
-	batch = batch_for(key, duty, user);
+	batch = batch_for(key, duty);
 	rows = &batch->rows;
 	appendStringInfoString(rows, rows->len > 0 ? "," : "");
-	for (int i = 0; i < values->numParams; i++)
+	for (int i = 0; i < shard_count_values(key, duty); i++)
 	{
-		ParamExternData *value = &values->params[i];
-		char	   *text = value->isnull ? "" : shard_exact_text(value->value, value->ptype);
+		bool		is_null = nulls != NULL && nulls[i] == 'n';
+		char	   *text = is_null ? "" : shard_exact_text(values[i], shard_type_of_value(key, duty, i));
 
-		appendStringInfo(rows, "%s%c", i == key->count ? "=" : "", value->isnull ? 'n' : 'x');
+		appendStringInfo(rows, "%s%c", i == key->count ? "=" : "", is_null ? 'n' : 'x');
 		shard_append_hex(rows, text, strlen(text));
 	}
 	return batch->number;
@@ -173,7 +171,7 @@ shard_queue_far(const ForeignKey *key, Duty duty, Oid user, ParamListInfo values
 void
 shard_queue_crossing(Oid constraint)
 {
-	(void) batch_for(shard_read_foreign_key(constraint), DUTY_NEW_CHILD, GetUserId());
+	(void) batch_for(shard_read_foreign_key(constraint), DUTY_NEW_CHILD);
 }
 
 /* Until that foreign key is far, queries must not rely on any link. */
@@ -217,7 +215,7 @@ shard_settle_far_since(uint64 first, bool has_later_levels)
 	foreach_ptr(FarBatch, batch, batches)
 	{
 		crosses |= batch->number >= first && batch->crosses;
-		if (batch->number >= first && (batch->duty == DUTY_ON_DELETE || batch->duty == DUTY_ON_UPDATE))
+		if (batch->number >= first && is_action(batch->duty))
 			call.is_optional = call.only_reads = false;
 	}
 	call.effect = crosses ? EFFECT_DEFINES : EFFECT_WRITES;

@@ -122,7 +122,7 @@ read_step(const char *subject, char *rows)
 static Oid
 type_of_value(const Step *step, int position)
 {
-	return getBaseType(get_atttype(step->source, step->columns[position % step->key->count]));
+	return getBaseType(shard_type_of_value(step->key, step->duty, position));
 }
 
 /* The rows as the relation k (n, v1, v2 ...), and the conditions that join it with the parents or the children, which are x. */
@@ -130,7 +130,7 @@ static char *
 join_sql(const Step *step, List *rows, bool with_parents)
 {
 	const ForeignKey *key = step->key;
-	int			width = key->count * (shard_takes_new_values(key, step->duty) ? 2 : 1);
+	int			width = shard_count_values(key, step->duty);
 	Oid			table = with_parents ? key->form->confrelid : key->form->conrelid;
 	bool		of_children = is_of_children(step->duty);
 	const Oid  *equals = with_parents == of_children ? key->parent_with_child : with_parents ? key->parent_with_parent : key->child_with_child;
@@ -188,7 +188,7 @@ owner_of(Oid table)
 static void
 run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 {
-	bool		is_action = action != NULL;
+	bool		acts = action != NULL;
 	bool		has_two_snapshots = sees_latest && IsolationUsesXactSnapshot();
 	const char *outer_text = shard_executed_text;
 	Action		outer = acting;
@@ -196,16 +196,16 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 	shard_await_prepared_parts();
 	GetUserIdAndSecContext(&acting.user, &acting.security);
 	SetUserIdAndSecContext(owner_of(table), acting.security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
-	acting.sql = shard_executed_text = is_action ? sql : NULL;
-	acting.depth = is_action ? action->depth : 0;
-	acting.lets_triggers_wait = is_action && action->lets_triggers_wait;
+	acting.sql = shard_executed_text = acts ? sql : NULL;
+	acting.depth = acts ? action->depth : 0;
+	acting.lets_triggers_wait = acts && action->lets_triggers_wait;
 	PG_TRY();
 	{
 		SPIPlanPtr	plan = SPI_prepare(sql, 0, NULL);
 
 		CommandCounterIncrement();
 		if (plan == NULL || SPI_execute_snapshot(plan, NULL, NULL, has_two_snapshots ? GetLatestSnapshot() : InvalidSnapshot,
-												 has_two_snapshots ? GetTransactionSnapshot() : InvalidSnapshot, false, is_action, 0) < 0)
+												 has_two_snapshots ? GetTransactionSnapshot() : InvalidSnapshot, false, acts, 0) < 0)
 			elog(ERROR, "could not run \"%s\"", sql);
 		SPI_freeplan(plan);
 		SetUserIdAndSecContext(acting.user, acting.security);
@@ -335,7 +335,7 @@ refuse_children(const Step *step)
 static void
 act_for(const Step *step, List *rows)
 {
-	char	   *head = shard_action_sql(step->key, step->duty, " x", "k.v");
+	char	   *head = shard_action_sql(step->key, step->duty);
 
 	if (head == NULL)
 		elog(ERROR, "foreign key \"%s\" has no such action", NameStr(step->key->form->conname));
@@ -348,7 +348,7 @@ act(void *argument)
 {
 	const Step *step = argument;
 
-	if (!shard_takes_new_values(step->key, step->duty))
+	if (shard_count_values(step->key, step->duty) == step->key->count)
 	{
 		act_for(step, step->rows);
 		return;
