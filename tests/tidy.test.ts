@@ -295,8 +295,13 @@ test("only hooks.c installs the hooks of the sharding code, and only commit.c it
   t.same(own, [...new Set(own)], "each hook is installed once");
   t.same(
     hooks.filter((use) => !own.includes(use)),
-    ["locality/conditions.c: needs_fmgr_hook", "locality/conditions.c: needs_fmgr_hook"],
-    "one other file switches a hook off and on again, to inline a function",
+    [
+      "locality/conditions.c: needs_fmgr_hook",
+      "locality/conditions.c: needs_fmgr_hook",
+      "transaction/scans.c: amgettuple_hook",
+      "transaction/scans.c: amgetbitmap_hook",
+    ],
+    "one file switches a hook off to inline a function, and one switches hooks on only while it awaits a part",
   );
   t.same(uses(/\b(Register(?:Sub)?XactCallback)\(/g), [
     "commit.c: RegisterXactCallback",

@@ -3,7 +3,8 @@
  * hooks.c
  *	  What happens to a statement on a shard, in order.
  *
- * This is the only file of the sharding code that installs PostgreSQL's hooks.
+ * This is the only file of the sharding code that installs PostgreSQL's hooks, apart
+ * from those of index scans, which transaction/scans.c sets only while it needs them.
  * It follows a query from the parser to the end of the executor, and then a
  * utility statement.  commit.c does the same for the end of a transaction, and
  * orders.c for a gateway's orders.

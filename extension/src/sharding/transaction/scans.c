@@ -4,11 +4,10 @@
  *	  Find out whether a statement meets rows of the parts that it awaits.
  *
  * awaited.c says why.  Nothing here runs unless a part is prepared on this shard
- * when the snapshot is taken.  PostgreSQL has no hook where it decides whether a
- * row is visible, so we look at the rows' headers before it does:
+ * when the snapshot is taken.  PostgreSQL decides whether a row is visible under its
+ * buffer's lock, where nobody can wait.  So we look at the rows' headers before it does:
  *
- *	index scans		This backend's copy of the index's access method gets a
- *					wrapper, which looks at each row that the scan finds.
+ *	index scans		The hooks of patch 0099 look at each row that the scan finds.
  *	other scans		Before the plan runs, we look through the table for rows of
  *					those parts that pass the scan's simple conditions.
  *
@@ -35,10 +34,10 @@
 #include "storage/bufmgr.h"
 #include "storage/lock.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
@@ -52,15 +51,16 @@
 /* A long scan checks so often whether it can stop looking. */
 #define ROWS_PER_CHECK	256
 
-/* What a wrapper has replaced */
-typedef struct Method
-{
-	Oid			oid;
-	amgettuple_function get_tuple;
-	amgetbitmap_function get_bitmap;
-} Method;
+/* Only a transaction that awaits a part pays for the hooks. */
+ENDS_WITH_TRANSACTION(amgettuple_hook);
+ENDS_WITH_TRANSACTION(amgetbitmap_hook);
 
-static List *methods = NIL;
+/* Definitions have their own guards, and no other shard has a part in temporary tables or in ours. */
+static bool
+has_users_rows(Relation table)
+{
+	return table->rd_tableam == GetHeapamTableAmRoutine() && shard_rows_of(RelationGetRelid(table)).kind != ROWS_LOCAL;
+}
 
 /* The awaited part that has inserted or deleted this version of a row.  Its buffer is locked. */
 static Part *
@@ -77,17 +77,6 @@ writer_of(HeapTupleHeader header, Awaited *awaited, Snapshot snapshot)
  * Index scans
  * ------------------------------------------------------------------------
  */
-
-static Method *
-method_of(Relation index)
-{
-	foreach_ptr(Method, method, methods)
-	{
-		if (method->oid == index->rd_rel->relam)
-			return method;
-	}
-	return NULL;
-}
 
 /* Of the versions that one entry of an index leads to */
 static Part *
@@ -114,8 +103,10 @@ get_watched_tuple(IndexScanDesc scan, ScanDirection direction)
 	Awaited    *awaited;
 	Part	   *part;
 
-	if (!method_of(scan->indexRelation)->get_tuple(scan, direction))
+	if (!scan->indexRelation->rd_indam->amgettuple(scan, direction))
 		return false;
+	if (awaited_by(snapshot) == NULL || !has_users_rows(scan->heapRelation))
+		return true;
 	awaited = ++count % ROWS_PER_CHECK == 0 ? add_committed_parts(snapshot) : awaited_by(snapshot);
 	if (awaited != NULL && (part = writer_at(scan->heapRelation, scan->xs_heaptid, awaited, snapshot)) != NULL)
 		await_part(snapshot, part, RelationGetRelid(scan->heapRelation));
@@ -129,8 +120,8 @@ get_watched_bitmap(IndexScanDesc scan, TIDBitmap *bitmap)
 	Relation	given = scan->heapRelation;
 	int64		count = 0;
 
-	if (awaited_by(scan->xs_snapshot) == NULL)
-		return method_of(scan->indexRelation)->get_bitmap(scan, bitmap);
+	if (awaited_by(scan->xs_snapshot) == NULL || scan->indexRelation->rd_rel->relam != BTREE_AM_OID)
+		return scan->indexRelation->rd_indam->amgetbitmap(scan, bitmap);
 	scan->heapRelation = table_open(scan->indexRelation->rd_index->indrelid, NoLock);
 	for (; get_watched_tuple(scan, ForwardScanDirection); count++)
 	{
@@ -142,54 +133,20 @@ get_watched_bitmap(IndexScanDesc scan, TIDBitmap *bitmap)
 	return count;
 }
 
-/* The wrappers stay for as long as the index is in the relation cache, so at least while it is open. */
 static void
-watch_index(Relation index)
+watch_indexes(void)
 {
-	IndexAmRoutine *routine = index->rd_indam;
-
-	/* Writing to a constant routine would crash, and a compiler only warns of that.  See docs/internals/porting.md. */
-	AssertVariableIsOfType(index->rd_indam, IndexAmRoutine *);
-	if (routine->amgettuple == get_watched_tuple)
-		return;
-	if (method_of(index) == NULL)
-	{
-		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
-		Method	   *method = palloc_object(Method);
-
-		*method = (Method) {index->rd_rel->relam, routine->amgettuple, routine->amgetbitmap};
-		methods = lappend(methods, method);
-		MemoryContextSwitchTo(old);
-	}
-	routine->amgettuple = get_watched_tuple;
-	if (index->rd_rel->relam == BTREE_AM_OID)
-		routine->amgetbitmap = get_watched_bitmap;
+	amgettuple_hook = get_watched_tuple;
+	amgetbitmap_hook = get_watched_bitmap;
 }
 
-/* False: the bitmap of this plan comes from an index that isn't a B-tree. */
+/* Does a part of this plan's bitmap come from an index that isn't a B-tree? */
 static bool
-watch_bitmap(PlanState *plan)
+has_other_bitmap(PlanState *plan, void *unused)
 {
-	PlanState **plans;
-	int			count;
-
 	if (IsA(plan, BitmapIndexScanState))
-	{
-		Relation	index = ((BitmapIndexScanState *) plan)->biss_RelationDesc;
-
-		if (index->rd_rel->relam != BTREE_AM_OID)
-			return false;
-		watch_index(index);
-		return true;
-	}
-	plans = IsA(plan, BitmapAndState) ? ((BitmapAndState *) plan)->bitmapplans : castNode(BitmapOrState, plan)->bitmapplans;
-	count = IsA(plan, BitmapAndState) ? ((BitmapAndState *) plan)->nplans : ((BitmapOrState *) plan)->nplans;
-	for (int i = 0; i < count; i++)
-	{
-		if (!watch_bitmap(plans[i]))
-			return false;
-	}
-	return true;
+		return ((BitmapIndexScanState *) plan)->biss_RelationDesc->rd_rel->relam != BTREE_AM_OID;
+	return planstate_tree_walker(plan, has_other_bitmap, NULL);
 }
 
 /* ------------------------------------------------------------------------
@@ -369,11 +326,11 @@ look_through(Relation table, Snapshot snapshot, PlanState *plan)
  * ------------------------------------------------------------------------
  */
 
-/* Definitions have their own guards, and no other shard has a part in temporary tables or in ours. */
 static bool
-has_users_rows(Relation table)
+is_seen_by_hooks(PlanState *scan)
 {
-	return table->rd_tableam == GetHeapamTableAmRoutine() && shard_rows_of(RelationGetRelid(table)).kind != ROWS_LOCAL;
+	return IsA(scan, IndexScanState) || IsA(scan, IndexOnlyScanState) ||
+		(IsA(scan, BitmapHeapScanState) && !has_other_bitmap(outerPlanState(scan), NULL));
 }
 
 /* Parallel workers get a copy of the snapshot, so it must be complete before they start. */
@@ -389,13 +346,7 @@ watch_scans(PlanState *plan, Snapshot snapshot)
 	{
 		Relation	table = ((ScanState *) plan)->ss_currentRelation;
 
-		if (!has_users_rows(table))
-			;
-		else if (!is_parallel && IsA(plan, IndexScanState))
-			watch_index(((IndexScanState *) plan)->iss_RelationDesc);
-		else if (!is_parallel && IsA(plan, IndexOnlyScanState))
-			watch_index(((IndexOnlyScanState *) plan)->ioss_RelationDesc);
-		else if (is_parallel || !IsA(plan, BitmapHeapScanState) || !watch_bitmap(outerPlanState(plan)))
+		if (has_users_rows(table) && (is_parallel || !is_seen_by_hooks(plan)))
 			look_through(table, snapshot, plan);
 	}
 	return planstate_tree_walker(plan, watch_scans, snapshot);
@@ -436,6 +387,7 @@ shard_await_parts_in_scans(QueryDesc *query, int eflags)
 			allow_skipping(rt_fetch(mark->rti, plan->rtable)->relid);
 	}
 	old = MemoryContextSwitchTo(query->estate->es_query_cxt);
+	watch_indexes();
 	(void) watch_scans(query->planstate, snapshot);
 	/* We wouldn't learn what a function reads in a worker. */
 	for (int i = 0; plan->parallelModeNeeded && plan->invalItems != NIL && i < awaited->count; i++)
@@ -457,10 +409,11 @@ shard_await_rows_of(Snapshot snapshot, Oid relation)
 	table_close(table, NoLock);
 }
 
-/* For code that scans an index without a plan, on behalf of a write.  It must keep the index open. */
+/* For code that scans an index without a plan, on behalf of a write */
 void
 shard_await_rows_by(Snapshot snapshot, Relation index)
 {
+	Assert(index->rd_indam->amgettuple != NULL);
 	if (begin_reading(snapshot, PATIENCE_WRITER) != NULL)
-		watch_index(index);
+		watch_indexes();
 }
