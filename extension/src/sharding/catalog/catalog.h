@@ -206,6 +206,15 @@ typedef struct ForeignKey
 	AttrNumber	reset[INDEX_MAX_KEYS];
 } ForeignKey;
 
+/* What a query compares by a foreign key: the columns of the parent or of the child, or values of their types */
+typedef struct KeySide
+{
+	bool		is_parent;
+	const char *alias;			/* of the columns' table, or NULL for values */
+	const char *prefix;			/* of the values, which are numbered from 1 */
+	int			skipped;		/* so many values come before the key's */
+} KeySide;
+
 /* A table or partition whose rows refer to a parent by a foreign key that lacks the keys */
 typedef struct Referrer
 {
@@ -234,6 +243,8 @@ extern bool shard_is_far(Oid constraint);
 extern bool shard_is_in_far_key(Oid table);
 extern ForeignKey *shard_read_foreign_key(Oid constraint);
 extern List *shard_foreign_keys_of(Oid table);
+extern char *shard_table_sql(Oid table);
+extern char *shard_match_sql(const ForeignKey *key, KeySide searched, KeySide given);
 extern Oid	shard_far_keys_table(void);
 extern bool shard_has_disabled_check(Oid constraint);
 extern struct FormData_pg_constraint *shard_declared_key(Oid constraint);

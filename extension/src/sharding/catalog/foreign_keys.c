@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * foreign_keys.c
- *	  What foreign keys consist of, and which of them are links or far.
+ *	  What foreign keys consist of, how a query compares by them, and which are links or far.
  *
  * Each backend keeps a copy of quorate.far_keys until the map changes.  A link is
  * recognized by its triggers (sql/quorate_sharding/37-links.sql).
@@ -21,10 +21,12 @@
 #include "catalog/pg_trigger.h"
 #include "commands/trigger.h"
 #include "utils/array.h"
+#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/ruleutils.h"
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
@@ -153,6 +155,68 @@ shard_foreign_keys_of(Oid relation)
 	}
 	table_close(table, NoLock);
 	return keys;
+}
+
+/* The table in a query for a foreign key, which covers partitions but no other heirs */
+char *
+shard_table_sql(Oid table)
+{
+	return psprintf("%s%s", get_rel_relkind(table) == RELKIND_PARTITIONED_TABLE ? "" : "ONLY ",
+					quote_qualified_identifier(get_namespace_name(get_rel_namespace(table)), get_rel_name(table)));
+}
+
+typedef struct Operand
+{
+	char	   *sql;
+	Oid			type;
+	Oid			collation;
+} Operand;
+
+static Operand
+operand_of(const ForeignKey *key, KeySide side, int position)
+{
+	Oid			table = side.is_parent ? key->form->confrelid : key->form->conrelid;
+	AttrNumber	column = (side.is_parent ? key->referenced : key->columns)[position];
+	Operand		operand;
+
+	operand.sql = side.alias != NULL ? quote_qualified_identifier(side.alias, get_attname(table, column, false)) :
+		psprintf("%s%d", side.prefix, side.skipped + position + 1);
+	get_atttypetypmodcoll(table, column, &operand.type, &(int32) {0}, &operand.collation);
+	return operand;
+}
+
+/*
+ * The conditions under which a row of the searched table has the given side's values in a foreign key.
+ *
+ * The parent's collation defines equality.  But all deterministic ones agree on that, and a searched child's
+ * own lets its index be used.  PostgreSQL 17 also allows a nondeterministic one on the child alone.  Its
+ * actions then go by that one, and so does our search for values.
+ */
+char *
+shard_match_sql(const ForeignKey *key, KeySide searched, KeySide given)
+{
+	const Oid  *equals = searched.is_parent != given.is_parent ? key->parent_with_child :
+		searched.is_parent ? key->parent_with_parent : key->child_with_child;
+	StringInfoData sql;
+
+	initStringInfo(&sql);
+	for (int i = 0; i < key->count; i++)
+	{
+		Operand		own = operand_of(key, searched, i);
+		Operand		other = operand_of(key, given, i);
+		Operand		left = searched.is_parent ? own : other;
+		Operand		right = searched.is_parent ? other : own;
+		Oid			collation = operand_of(key, (KeySide) {true, "p"}, i).collation;
+
+		appendStringInfoString(&sql, i > 0 ? " AND " : "");
+		generate_operator_clause(&sql, left.sql, left.type, equals[i], right.sql, right.type);
+		if (OidIsValid(collation) && OidIsValid(own.collation) && get_collation_isdeterministic(collation) &&
+			(given.alias == NULL || get_collation_isdeterministic(own.collation)))
+			collation = own.collation;
+		if (OidIsValid(collation) && (collation != own.collation || collation != other.collation))
+			appendStringInfo(&sql, " COLLATE %s", generate_collation_name(collation));
+	}
+	return sql.data;
 }
 
 /* Whether a trigger of this foreign key is disabled, on either table or on a partition */

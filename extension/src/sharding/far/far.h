@@ -54,8 +54,6 @@ is_action(Duty duty)
 
 /* far_keys.c */
 extern bool shard_has_all_rows(Oid table);
-extern char *shard_quoted_column(Oid table, AttrNumber column);
-extern char *shard_quoted_table(Oid table);
 extern int	shard_count_values(const ForeignKey *key, Duty duty);
 extern Oid	shard_type_of_value(const ForeignKey *key, Duty duty, int position);
 extern char *shard_action_sql(const ForeignKey *key, Duty duty);

@@ -32,34 +32,6 @@ shard_has_all_rows(Oid table)
 	return rows.kind != ROWS_SINGLE || namestrcmp(&rows.place, NameStr(this_shard.name)) == 0;
 }
 
-static char *
-quoted(const char *name)
-{
-	char	   *text = palloc(2 * strlen(name) + 3);
-	char	   *at = text;
-
-	for (*at++ = '"'; *name != '\0'; *at++ = *name++)
-	{
-		if (*name == '"')
-			*at++ = '"';
-	}
-	strcpy(at, "\"");
-	return text;
-}
-
-char *
-shard_quoted_column(Oid table, AttrNumber column)
-{
-	return quoted(get_attname(table, column, false));
-}
-
-char *
-shard_quoted_table(Oid table)
-{
-	return psprintf("%s%s.%s", get_rel_relkind(table) == RELKIND_PARTITIONED_TABLE ? "" : "ONLY ",
-					quoted(get_namespace_name(get_rel_namespace(table))), quoted(get_rel_name(table)));
-}
-
 /* How many values a row of a batch has.  For ON UPDATE CASCADE, the new ones come before the old ones. */
 int
 shard_count_values(const ForeignKey *key, Duty duty)
@@ -86,10 +58,10 @@ shard_action_sql(const ForeignKey *key, Duty duty)
 	if (action == FKCONSTR_ACTION_NOACTION || action == FKCONSTR_ACTION_RESTRICT)
 		return NULL;
 	if (action == FKCONSTR_ACTION_CASCADE && duty == DUTY_ON_DELETE)
-		return psprintf("DELETE FROM %s x", shard_quoted_table(child));
-	sql = psprintf("UPDATE %s x SET", shard_quoted_table(child));
+		return psprintf("DELETE FROM %s x", shard_table_sql(child));
+	sql = psprintf("UPDATE %s x SET", shard_table_sql(child));
 	for (int i = 0; i < (has_list ? key->nreset : key->count); i++)
-		sql = psprintf("%s%s %s = %s", sql, i > 0 ? "," : "", shard_quoted_column(child, (has_list ? key->reset : key->columns)[i]),
+		sql = psprintf("%s%s %s = %s", sql, i > 0 ? "," : "", quote_identifier(get_attname(child, (has_list ? key->reset : key->columns)[i], false)),
 					   action == FKCONSTR_ACTION_SETNULL ? "NULL" :
 					   action == FKCONSTR_ACTION_SETDEFAULT ? "DEFAULT" : psprintf("k.v%d", i + 1));
 	return sql;

@@ -37,7 +37,6 @@
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
-#include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
@@ -131,9 +130,6 @@ join_sql(const Step *step, List *rows, bool with_parents)
 {
 	const ForeignKey *key = step->key;
 	int			width = shard_count_values(key, step->duty);
-	Oid			table = with_parents ? key->form->confrelid : key->form->conrelid;
-	bool		of_children = is_of_children(step->duty);
-	const Oid  *equals = with_parents == of_children ? key->parent_with_child : with_parents ? key->parent_with_parent : key->child_with_child;
 	StringInfoData sql;
 
 	initStringInfo(&sql);
@@ -155,23 +151,8 @@ join_sql(const Step *step, List *rows, bool with_parents)
 	appendStringInfoString(&sql, ") k (n");
 	for (int i = 0; i < width; i++)
 		appendStringInfo(&sql, ", v%d", i + 1);
-	for (int i = 0; i < key->count; i++)
-	{
-		AttrNumber	number = (with_parents ? key->referenced : key->columns)[i];
-		char	   *column = psprintf("x.%s", shard_quoted_column(table, number));
-		char	   *value = psprintf("k.v%d", width - key->count + i + 1);
-		Oid			collation;
-
-		appendStringInfoString(&sql, i == 0 ? ") WHERE " : " AND ");
-		if (with_parents)
-			generate_operator_clause(&sql, column, get_atttype(table, number), equals[i], value, type_of_value(step, i));
-		else
-			generate_operator_clause(&sql, value, type_of_value(step, i), equals[i], column, get_atttype(table, number));
-		/* PostgreSQL 17 lets the child have another collation. */
-		get_atttypetypmodcoll(key->form->confrelid, key->referenced[i], &(Oid) {0}, &(int32) {0}, &collation);
-		if (OidIsValid(collation) && !get_collation_isdeterministic(collation))
-			appendStringInfo(&sql, " COLLATE %s", generate_collation_name(collation));
-	}
+	appendStringInfo(&sql, ") WHERE %s", shard_match_sql(key, (KeySide) {with_parents, "x"},
+														 (KeySide) {!is_of_children(step->duty),.prefix = "k.v",.skipped = width - key->count}));
 	return sql.data;
 }
 
@@ -278,7 +259,7 @@ lock_parents(const Step *step, StringInfo missing)
 	Oid			table = step->key->form->confrelid;
 	Bitmapset  *found = NULL;
 
-	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s FOR KEY SHARE OF x", shard_quoted_table(table), join_sql(step, step->rows, true)),
+	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s FOR KEY SHARE OF x", shard_table_sql(table), join_sql(step, step->rows, true)),
 				 step->duty != DUTY_NEW_CHILD, NULL);
 	for (uint64 i = 0; i < SPI_processed; i++)
 		found = bms_add_member(found, found_position(i));
@@ -326,7 +307,7 @@ refuse_children(const Step *step)
 {
 	Oid			table = step->key->form->conrelid;
 
-	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s ORDER BY 1 LIMIT 1 FOR KEY SHARE OF x", shard_quoted_table(table),
+	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s ORDER BY 1 LIMIT 1 FOR KEY SHARE OF x", shard_table_sql(table),
 								 join_sql(step, step->rows, false)), true, NULL);
 	if (SPI_processed > 0)
 		report_violation(step, list_nth(step->rows, found_position(0)));

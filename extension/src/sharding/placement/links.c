@@ -48,11 +48,11 @@ typedef struct End
 	const char *alias;			/* in our queries */
 	KeyPath		path;
 	AttrNumber	columns[INDEX_MAX_KEYS];
-	Oid			equals[INDEX_MAX_KEYS]; /* the parent's column is on their left */
 } End;
 
 typedef struct Link
 {
+	Oid			constraint;
 	NameData	name;
 	int			count;			/* of its columns */
 	End			child;
@@ -84,13 +84,13 @@ open_link(Link *link, Oid constraint, const char *child_path, const char *parent
 
 	if (form == NULL || form->contype != CONSTRAINT_FOREIGN)
 		elog(ERROR, "there is no foreign key %u", constraint);
+	link->constraint = constraint;
 	link->name = form->conname;
 	link->child = (End) {table_open(form->conrelid, AccessShareLock), "c"};
 	link->parent = (End) {table_open(form->confrelid, RowShareLock), "p"};
 	shard_read_key_path(&link->child.path, child_path);
 	shard_read_key_path(&link->parent.path, parent_path);
-	DeconstructFkConstraintRow(row, &link->count, link->child.columns, link->parent.columns,
-							   link->child.equals, link->parent.equals, NULL, NULL, NULL);
+	DeconstructFkConstraintRow(row, &link->count, link->child.columns, link->parent.columns, NULL, NULL, NULL, NULL, NULL);
 	heap_freetuple(row);
 }
 
@@ -122,9 +122,7 @@ column_sql(End *end, AttrNumber number)
 static char *
 table_sql(End *end)
 {
-	return psprintf("%s%s %s", end->table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE ? "" : "ONLY ",
-					quote_qualified_identifier(get_namespace_name(RelationGetNamespace(end->table)),
-											   RelationGetRelationName(end->table)), end->alias);
+	return psprintf("%s %s", shard_table_sql(RelationGetRelid(end->table)), end->alias);
 }
 
 /*
@@ -179,22 +177,11 @@ is_owner_of_path(Oid user, End *end)
 }
 
 /* Conditions for the parent of the fired row; without one, for that of the child's alias. */
-static void
-append_match(StringInfo sql, Link *link, Fired *fired)
+static char *
+match_sql(Link *link, Fired *fired)
 {
-	End		   *end = fired != NULL ? fired->end : &link->child;
-
-	for (int i = 0; i < link->count; i++)
-	{
-		Form_pg_attribute wanted = column_of(&link->parent, link->parent.columns[i]);
-		Form_pg_attribute given = column_of(end, end->columns[i]);
-
-		appendStringInfoString(sql, " AND ");
-		generate_operator_clause(sql, column_sql(&link->parent, wanted->attnum), wanted->atttypid, end->equals[i],
-								 fired != NULL ? psprintf("$%d", i + 1) : column_sql(end, given->attnum), given->atttypid);
-		if (OidIsValid(wanted->attcollation) && wanted->attcollation != given->attcollation)
-			appendStringInfo(sql, " COLLATE %s", generate_collation_name(wanted->attcollation));
-	}
+	return shard_match_sql(shard_read_foreign_key(link->constraint), (KeySide) {true, link->parent.alias},
+						   fired != NULL ? (KeySide) {fired->end == &link->parent,.prefix = "$"} : (KeySide) {false, link->child.alias});
 }
 
 static SPIPlanPtr
@@ -259,9 +246,7 @@ find_parent(Link *link, Fired *fired, Oid trigger, bool locks)
 			appendStringInfo(&sql, "SELECT COALESCE(%s OPERATOR(pg_catalog.<>) $%d, NOT %s OR $%d IS NOT NULL)",
 							 key_sql(&link->parent, &link->parent.path, 0, false), link->count + 1,
 							 key_sql(&link->parent, &link->parent.path, 0, true), link->count + 1);
-		appendStringInfo(&sql, " FROM %s WHERE true", table_sql(&link->parent));
-		append_match(&sql, link, fired);
-		appendStringInfoString(&sql, locks ? " FOR KEY SHARE OF p" : "");
+		appendStringInfo(&sql, " FROM %s WHERE %s%s", table_sql(&link->parent), match_sql(link, fired), locks ? " FOR KEY SHARE OF p" : "");
 		plan = prepare(&sql, link, fired);
 		SPI_keepplan(plan);
 		known->plans[locks] = plan;
@@ -309,11 +294,10 @@ find_crossing(Link *link, Fired *fired)
 	initStringInfo(&sql);
 	for (int i = 0; i < link->count; i++)
 		appendStringInfo(&sql, "%s%s", i == 0 ? "SELECT " : ", ", column_sql(&link->child, link->child.columns[i]));
-	appendStringInfo(&sql, " FROM %s, %s WHERE COALESCE(%s, %s)", table_sql(&link->child),
-					 table_sql(&link->parent), keys_differ_sql(link, false), keys_differ_sql(link, true));
-	append_match(&sql, link, NULL);
+	appendStringInfo(&sql, " FROM %s, %s WHERE COALESCE(%s, %s) AND %s", table_sql(&link->child),
+					 table_sql(&link->parent), keys_differ_sql(link, false), keys_differ_sql(link, true), match_sql(link, NULL));
 	if (fired != NULL)
-		append_match(&sql, link, fired);
+		appendStringInfo(&sql, " AND %s", match_sql(link, fired));
 
 	become(has_one_owner ? owner : BOOTSTRAP_SUPERUSERID, &user, &security);
 	shard_in_own_code = !has_one_owner;
@@ -469,7 +453,7 @@ shard_check_loaded_link(Trigger *trigger)
 	Link		link;
 	StringInfoData names;
 	StringInfoData columns;
-	StringInfoData match;
+	char	   *match;
 	StringInfoData report;
 
 	open_link(&link, trigger->tgconstraint, trigger->tgargs[LINK_CHILD_KEY], trigger->tgargs[LINK_PARENT_KEY]);
@@ -479,7 +463,6 @@ shard_check_loaded_link(Trigger *trigger)
 
 	initStringInfo(&names);
 	initStringInfo(&columns);
-	initStringInfo(&match);
 	for (int i = 0; i < link.count; i++)
 	{
 		Form_pg_attribute column = column_of(&link.child, link.child.columns[i]);
@@ -488,7 +471,7 @@ shard_check_loaded_link(Trigger *trigger)
 		appendStringInfo(&columns, "%s%s %s", i > 0 ? ", " : "", quote_identifier(NameStr(column->attname)),
 						 format_type_extended(column->atttypid, column->atttypmod, FORMAT_TYPE_TYPEMOD_GIVEN | FORMAT_TYPE_FORCE_QUALIFY));
 	}
-	append_match(&match, &link, NULL);
+	match = match_sql(&link, NULL);
 
 	initStringInfo(&report);
 	appendStringInfoString(&report, "link {\"name\": ");
@@ -498,10 +481,10 @@ shard_check_loaded_link(Trigger *trigger)
 	appendStringInfoString(&report, ", \"parent\": ");
 	escape_json(&report, RelationGetRelationName(link.parent.table));
 	appendStringInfoString(&report, ", \"orphansSql\": ");
-	escape_json(&report, psprintf("SELECT DISTINCT %s FROM %s WHERE pg_catalog.num_nulls(%s) OPERATOR(pg_catalog.=) 0 AND NOT EXISTS (SELECT FROM %s WHERE true%s)",
-								  names.data, table_sql(&link.child), names.data, table_sql(&link.parent), match.data));
+	escape_json(&report, psprintf("SELECT DISTINCT %s FROM %s WHERE pg_catalog.num_nulls(%s) OPERATOR(pg_catalog.=) 0 AND NOT EXISTS (SELECT FROM %s WHERE %s)",
+								  names.data, table_sql(&link.child), names.data, table_sql(&link.parent), match));
 	appendStringInfoString(&report, ", \"joinSql\": ");
-	escape_json(&report, psprintf("AS c (%s), %s WHERE true%s", columns.data, table_sql(&link.parent), match.data));
+	escape_json(&report, psprintf("AS c (%s), %s WHERE %s", columns.data, table_sql(&link.parent), match));
 	appendStringInfoChar(&report, '}');
 
 	/* The gateway's queries run as the client, who may only have called a superuser's function. */

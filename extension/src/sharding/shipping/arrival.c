@@ -225,36 +225,28 @@ is_orphan(Oid constraint, TupleTableSlot *row)
 	Relation	parent;
 	Oid			types[INDEX_MAX_KEYS];
 	Datum		values[INDEX_MAX_KEYS];
-	StringInfoData sql;
+	char	   *sql;
 	SPIPlanPtr	plan;
 	Oid			user;
 	int			security;
 
 	for (int i = 0; i < key->count; i++)
 	{
-		if (slot_attisnull(row, key->columns[i]))
-			return false;
-	}
-	parent = table_open(key->form->confrelid, AccessShareLock);
-	initStringInfo(&sql);
-	appendStringInfo(&sql, "SELECT FROM %s%s WHERE true", parent->rd_rel->relkind == RELKIND_RELATION ? "ONLY " : "",
-					 quote_qualified_identifier(get_namespace_name(RelationGetNamespace(parent)), RelationGetRelationName(parent)));
-	for (int i = 0; i < key->count; i++)
-	{
-		Form_pg_attribute referenced = shard_attribute_of(parent, key->referenced[i]);
 		bool		is_null;
 
 		types[i] = TupleDescAttr(row->tts_tupleDescriptor, key->columns[i] - 1)->atttypid;
 		values[i] = slot_getattr(row, key->columns[i], &is_null);
-		appendStringInfoString(&sql, " AND ");
-		generate_operator_clause(&sql, quote_identifier(NameStr(referenced->attname)), referenced->atttypid,
-								 key->parent_with_child[i], psprintf("$%d", i + 1), types[i]);
+		if (is_null)
+			return false;
 	}
+	parent = table_open(key->form->confrelid, AccessShareLock);
+	sql = psprintf("SELECT FROM %s p WHERE %s", shard_table_sql(key->form->confrelid),
+				   shard_match_sql(key, (KeySide) {true, "p"}, (KeySide) {false,.prefix = "$"}));
 	GetUserIdAndSecContext(&user, &security);
 	SetUserIdAndSecContext(parent->rd_rel->relowner, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
-	plan = SPI_prepare(sql.data, key->count, types);
+	plan = SPI_prepare(sql, key->count, types);
 	if (plan == NULL || SPI_execute_snapshot(plan, values, NULL, GetLatestSnapshot(), InvalidSnapshot, true, false, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not run \"%s\"", sql.data);
+		elog(ERROR, "could not run \"%s\"", sql);
 	SetUserIdAndSecContext(user, security);
 	SPI_freetuptable(SPI_tuptable);
 	SPI_freeplan(plan);

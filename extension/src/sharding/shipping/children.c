@@ -18,18 +18,13 @@
  */
 #include "quorate.h"
 
-#include "access/htup_details.h"
 #include "access/tableam.h"
 #include "access/xact.h"
-#include "catalog/pg_constraint.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
-#include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
-#include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
-#include "utils/syscache.h"
 #include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
@@ -39,7 +34,7 @@
 typedef struct Search
 {
 	Oid			owner;
-	StringInfoData sql;
+	char	   *sql;
 	EphemeralNamedRelationData parents;
 } Search;
 
@@ -67,37 +62,18 @@ store_parents(Search *search, Relation parent, List *parents, AttrNumber *refere
 static void
 begin_search(Search *search, Relation parent, List *parents, Relation child, Oid constraint)
 {
-	HeapTuple	key = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
-	AttrNumber	columns[INDEX_MAX_KEYS];
+	ForeignKey *key = shard_read_foreign_key(constraint);
 	AttrNumber	referenced[INDEX_MAX_KEYS];
-	Oid			equals[INDEX_MAX_KEYS];
-	int			count;
 
-	DeconstructFkConstraintRow(key, &count, columns, referenced, equals, NULL, NULL, NULL, NULL);
-	*search = (Search) {child->rd_rel->relowner,.parents.md = {"parents",.tupdesc = CreateTemplateTupleDesc(count),.enrtype = ENR_NAMED_TUPLESTORE}};
-	initStringInfo(&search->sql);
-	appendStringInfo(&search->sql, "SELECT c.ctid FROM ONLY %s c WHERE EXISTS (SELECT FROM parents p WHERE true",
-					 quote_qualified_identifier(get_namespace_name(RelationGetNamespace(child)), RelationGetRelationName(child)));
-	for (int i = 0; i < count; i++)
+	*search = (Search) {child->rd_rel->relowner,.parents.md = {"parents",.tupdesc = CreateTemplateTupleDesc(key->count),.enrtype = ENR_NAMED_TUPLESTORE}};
+	search->sql = psprintf("SELECT c.ctid FROM %s c WHERE EXISTS (SELECT FROM parents p WHERE %s)", shard_table_sql(RelationGetRelid(child)),
+						   shard_match_sql(key, (KeySide) {false, "c"}, (KeySide) {true, "p"}));
+	for (int i = 0; i < key->count; i++)
 	{
-		Form_pg_attribute given = TupleDescAttr(RelationGetDescr(child), columns[i] - 1);
-		Form_pg_attribute wanted;
-
 		/* The foreign key names the partitioned table, whose columns may have other numbers. */
-		referenced[i] = get_attnum(RelationGetRelid(parent), get_attname(((Form_pg_constraint) GETSTRUCT(key))->confrelid, referenced[i], false));
-		wanted = TupleDescAttr(RelationGetDescr(parent), referenced[i] - 1);
+		referenced[i] = get_attnum(RelationGetRelid(parent), get_attname(key->form->confrelid, key->referenced[i], false));
 		TupleDescCopyEntry(search->parents.md.tupdesc, i + 1, RelationGetDescr(parent), referenced[i]);
-		appendStringInfoString(&search->sql, " AND ");
-		generate_operator_clause(&search->sql, quote_qualified_identifier("p", NameStr(wanted->attname)), wanted->atttypid, equals[i],
-								 quote_qualified_identifier("c", NameStr(given->attname)), given->atttypid);
-		/* The child's collation lets its index be used, and all deterministic ones agree on equality. */
-		if (OidIsValid(wanted->attcollation) && wanted->attcollation != given->attcollation)
-			appendStringInfo(&search->sql, " COLLATE %s",
-							 generate_collation_name(get_collation_isdeterministic(wanted->attcollation) &&
-													 get_collation_isdeterministic(given->attcollation) ?
-													 given->attcollation : wanted->attcollation));
 	}
-	appendStringInfoChar(&search->sql, ')');
 	store_parents(search, parent, parents, referenced);
 }
 
@@ -116,9 +92,9 @@ find_children(Search *search, Snapshot snapshot)
 	snapshot = RegisterSnapshot(snapshot);
 	SPI_connect();
 	SPI_register_relation(&search->parents);
-	plan = SPI_prepare(search->sql.data, 0, NULL);
+	plan = SPI_prepare(search->sql, 0, NULL);
 	if (plan == NULL || SPI_execute_snapshot(plan, NULL, NULL, snapshot, InvalidSnapshot, true, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not run \"%s\"", search->sql.data);
+		elog(ERROR, "could not run \"%s\"", search->sql);
 	MemoryContextSwitchTo(outer);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
