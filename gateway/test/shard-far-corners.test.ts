@@ -61,6 +61,76 @@ test("corners of far foreign keys", async (t) => {
     );
   });
 
+  await t.test("keys with the same columns are told apart", async (t) => {
+    await same(t, ["create table boards (id int primary key, org int not null)"]);
+    t.equal(await errorsOf("select quorate.shard_table('boards', 'org')"), "");
+    await same(
+      t,
+      [
+        "insert into boards select n, n + 1 from generate_series(101, 106) n",
+        `create table pins (org int not null, target int,
+           constraint of_project foreign key (target) references projects on delete restrict,
+           constraint of_board foreign key (target) references boards on delete restrict)`,
+        "insert into pins select 1, n from generate_series(101, 106) n",
+        ...[101, 102, 103, 104, 105, 106].flatMap((id) => [
+          `delete from projects where id = ${id}`,
+          `delete from boards where id = ${id}`,
+        ]),
+        "drop table pins, boards",
+      ],
+      12,
+    );
+  });
+
+  await t.test("a validation finds a mix of nulls after rows whose parents are elsewhere", async (t) => {
+    await same(t, [
+      "create table pairs (a int, b text, org int not null, primary key (a, b)); create table uses (org int not null, a int, b text)",
+    ]);
+    t.equal(
+      await errorsOf("select quorate.shard_table('pairs', 'org'), quorate.shard_table('uses', 'org')"),
+      "",
+    );
+    await same(
+      t,
+      [
+        "insert into pairs select n, 'b', n from generate_series(1, 6) n",
+        "insert into uses select 1, n, 'b' from generate_series(1, 6) n union all values (1, null::int, null), (1, 2, null)",
+        "alter table uses add foreign key (a, b) references pairs match full",
+        "delete from uses where a = 2 and b is null",
+        "alter table uses add foreign key (a, b) references pairs match full",
+        "drop table uses, pairs",
+      ],
+      1,
+    );
+  });
+
+  await t.test("a key compares by its collations", async (t) => {
+    await same(t, [
+      `create collation blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+       create table tags (name text collate blind primary key, code text collate "C" unique, org int not null);
+       create table marks (org int not null, name text collate blind, code text collate "POSIX")`,
+    ]);
+    t.equal(
+      await errorsOf("select quorate.shard_table('tags', 'org'), quorate.shard_table('marks', 'org')"),
+      "",
+    );
+    await same(
+      t,
+      [
+        `alter table marks add foreign key (name) references tags on delete cascade,
+           add foreign key (code) references tags (code) on update cascade`,
+        "insert into tags select 'tag' || n, 'c' || n, n from generate_series(1, 6) n",
+        "insert into marks select o, 'TAG' || n, 'c' || n from generate_series(1, 6) o, generate_series(1, 6) n",
+        "insert into marks values (1, null, 'C2')",
+        "update tags set code = upper(code) where org < 4",
+        "delete from tags where org > 2",
+        "select * from marks order by 1, 3",
+        "drop table marks, tags",
+      ],
+      1,
+    );
+  });
+
   await t.test("an action fires the AFTER trigger of a reference table once", (t) =>
     same(t, [
       `alter table users add project int references projects on delete set null;

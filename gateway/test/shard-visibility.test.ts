@@ -141,6 +141,13 @@ test("what readers see of commits on other shards", async (t) => {
     );
   });
 
+  await t.test("an index scan of a catalog doesn't wait for a prepared definition", (t) =>
+    halfCommitted("create table fresh (id int)", async () => {
+      const read = "set local quorate.shard = s2; select count(*) from pg_class where relname = 'fresh'";
+      t.equal(await outcome(reader, `${only("indexscan")} ${read}`), "0");
+    }),
+  );
+
   await t.test("a snapshot gets the parts that were prepared before it, and nothing later", async (t) => {
     const count = `select count(*) from t where k = ${away}`;
     const before = Number(await outcome(reader, count));

@@ -120,19 +120,9 @@ test("PostgreSQL works as the sharding code assumes", async (t) => {
   const after = (old: string, changed: string): string[] =>
     brokenReliances((file) => read(file)?.replaceAll(old, changed));
   t.same(
-    after("ri_CheckTrigger(fcinfo,", "index_beginscan(); ri_CheckTrigger(fcinfo,"),
-    ["far/watch.c: foreign keys read their tables only by queries"],
-    "control: a check that bypasses the executor",
-  );
-  t.same(
-    after("fk LEFT OUTER JOIN", "fk LEFT JOIN"),
-    ["far/watch.c: the text of a validation"],
-    "control: another text",
-  );
-  t.same(
-    after("rd_indam = cached", "rd_indam = tmp"),
-    ["transaction/scans.c: each cached index has its own copy of its access method"],
-    "control: a shared access method",
+    after("node->ExecProcNode = node->ExecProcNodeReal", "node->ExecProcNode = first"),
+    ["state/wrappers.c: a node runs the function that has been set last"],
+    "control: code that is gone",
   );
   t.same(
     after("newsnap->copied = true;", "newsnap->speculativeToken = 0;"),

@@ -19,83 +19,13 @@ export type Reliance = {
 /** Returns undefined if the file doesn't exist. */
 export type ReadSource = (file: string) => string | undefined;
 
-const foreignKeys = { user: "far/watch.c", file: "utils/adt/ri_triggers.c" };
-const lookup = ['"SELECT 1 FROM %s%s x"', '"" : "ONLY "', 'querysep = "WHERE"', "ri_PerformCheck("];
-const update = ['"UPDATE %s%s SET"', 'qualsep = "WHERE"', "ri_PerformCheck("];
-const validation = ['"SELECT "', '"%sfk.%s"', 'sep = ", "', "SPI_execute_snapshot("];
-
 export const reliances: readonly Reliance[] = [
   {
-    ...foreignKeys,
-    claim: "foreign keys read their tables only by queries",
-    lacks: /\b(index|table)_beginscan/,
-  },
-  {
-    ...foreignKeys,
-    claim: "those queries fire no triggers, by which we tell them from others",
+    user: "catalog/queries.c",
+    claim: "the queries of foreign keys fire no triggers, by which the guards tell them from others",
+    file: "utils/adt/ri_triggers.c",
     within: "ri_PerformCheck",
     has: ["SPI_execute_snapshot(", "false, false, limit)"],
-  },
-  {
-    ...foreignKeys,
-    claim: "their conditions begin with the left operand",
-    within: "ri_GenerateQual",
-    has: ['" %s ", sep', "generate_operator_clause(buf, leftop,"],
-  },
-  { ...foreignKeys, claim: "the text of a child's lookup", within: "RI_FKey_check", has: lookup },
-  { ...foreignKeys, claim: "the text that seeks a new parent", within: "ri_Check_Pk_Match", has: lookup },
-  { ...foreignKeys, claim: "the text of RESTRICT and NO ACTION", within: "ri_restrict", has: lookup },
-  {
-    ...foreignKeys,
-    claim: "the text of ON DELETE CASCADE",
-    within: "RI_FKey_cascade_del",
-    has: ['"DELETE FROM %s%s"', 'querysep = "WHERE"', "ri_PerformCheck("],
-  },
-  {
-    ...foreignKeys,
-    claim: "the text of ON UPDATE CASCADE",
-    within: "RI_FKey_cascade_upd",
-    has: [...update, '"%s %s = $%d"'],
-  },
-  {
-    ...foreignKeys,
-    claim: "the text of SET NULL and SET DEFAULT",
-    within: "ri_set",
-    has: [...update, '"%s %s = %s"', '"NULL" : "DEFAULT"'],
-  },
-  {
-    ...foreignKeys,
-    claim: "the text of a validation",
-    within: "RI_Initial_Check",
-    has: [...validation, '" FROM %s%s fk LEFT OUTER JOIN %s%s pk ON"'],
-  },
-  {
-    ...foreignKeys,
-    claim: "the text of the check in DETACH PARTITION",
-    within: "RI_PartitionRemove_Check",
-    has: [...validation, '" FROM %s%s fk JOIN %s pk ON"'],
-  },
-  {
-    user: "transaction/scans.c",
-    claim: "each cached index has its own copy of its access method",
-    file: "utils/cache/relcache.c",
-    within: "InitIndexAmRoutine",
-    has: ["MemoryContextAlloc(relation->rd_indexcxt", "rd_indam = cached"],
-  },
-  {
-    user: "transaction/scans.c",
-    claim: "an index scan gets each row from that copy",
-    file: "access/index/indexam.c",
-    within: "index_getnext_tid",
-    has: ["rd_indam->amgettuple("],
-    lacks: /rd_indam->amget(?!tuple)/,
-  },
-  {
-    user: "transaction/scans.c",
-    claim: "a bitmap scan gets its bitmap from that copy",
-    file: "access/index/indexam.c",
-    within: "index_getbitmap",
-    has: ["rd_indam->amgetbitmap("],
   },
   {
     user: "planner/notes.c",
