@@ -82,6 +82,33 @@ test("corners of far foreign keys", async (t) => {
     );
   });
 
+  await t.test("an error shows values below a cascade, and names the parent's partition", async (t) => {
+    await same(t, [
+      `create table events (id int primary key, org int not null, project int) partition by range (id);
+       create table all_events partition of events default; create table tickets (org int not null, event int)`,
+    ]);
+    t.equal(
+      await errorsOf("select quorate.shard_table('events', 'org'), quorate.shard_table('tickets', 'org')"),
+      "",
+    );
+    await same(
+      t,
+      [
+        `alter table events add foreign key (project) references projects on delete cascade;
+         alter table tickets add constraint k foreign key (event) references events`,
+        "insert into events select n, n + 1, n from generate_series(101, 106) n",
+        "insert into tickets select n + 2, n from generate_series(101, 106) n",
+        "set role guest",
+        ...[101, 102, 103, 104, 105, 106].map((org) => `delete from projects where org = ${org}`),
+        "reset role",
+        "alter table tickets drop constraint k, add foreign key (event) references events on delete restrict",
+        ...[101, 102, 103, 104, 105, 106].map((id) => `delete from events where id = ${id}`),
+        "drop table tickets, events",
+      ],
+      12,
+    );
+  });
+
   await t.test("a validation finds a mix of nulls after rows whose parents are elsewhere", async (t) => {
     await same(t, [
       "create table pairs (a int, b text, org int not null, primary key (a, b)); create table uses (org int not null, a int, b text)",

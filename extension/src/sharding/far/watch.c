@@ -102,10 +102,10 @@ before_children(Oid constraint, RI_Purpose purpose, const Datum *values, const c
 		return true;
 
 	/*
-	 * Each partition of the parent has a constraint of its own.  Their values share a batch, which keeps
-	 * them in order.  Only NO ACTION needs the partition, because it looks for a new parent there.
+	 * Each partition of the parent has a constraint of its own, which the error of a check names.  But
+	 * their actions share a batch, because one parent may get the old value of another.
 	 */
-	key = shard_read_foreign_key(duty == DUTY_NO_ACTION ? constraint : shard_declared_key(constraint)->oid);
+	key = shard_read_foreign_key(is_action(duty) ? shard_declared_key(constraint)->oid : constraint);
 	child = key->form->conrelid;
 	if (is_action(duty))
 		shard_settle_before_action(key, duty);
