@@ -3,7 +3,8 @@
  * hooks.c
  *	  What happens to a statement on a shard, in order.
  *
- * This is the only file of the sharding code that installs PostgreSQL's hooks.
+ * This is the only file of the sharding code that installs PostgreSQL's hooks, apart
+ * from those of index scans, which transaction/scans.c sets only while it needs them.
  * It follows a query from the parser to the end of the executor, and then a
  * utility statement.  commit.c does the same for the end of a transaction, and
  * orders.c for a gateway's orders.
@@ -259,8 +260,6 @@ start_query(QueryDesc *query, int eflags)
 			shard_watch_traces(NULL);
 		undoing_overrides(start_chosen(query, eflags, WANTED_UNKNOWN));
 	}
-	/* Last, because the stages may have run queries of their own. */
-	shard_note_key_query(query, eflags);
 }
 
 /* This hook sees COPY as well as plans. */
@@ -348,12 +347,8 @@ has_missed(QueryDesc *query)
 static void
 run_query(RUN_PARAMETERS)
 {
-	KeyQuery   *for_key;
-
 	if (has_missed(query))
 		return;
-	/* In any database, because the copy of a shard must not validate its foreign keys. */
-	for_key = shard_begin_key_query(query, &direction, &count);
 	if (likely(!shard_possible))
 	{
 		next_run(RUN_ARGUMENTS);
@@ -361,8 +356,6 @@ run_query(RUN_PARAMETERS)
 	}
 	else
 		undoing_overrides(run_on_shard(RUN_ARGUMENTS));
-	if (unlikely(for_key != NULL))
-		shard_end_key_query(query, for_key);
 }
 
 /* The end of a statement: its AFTER triggers, then shipping, relays, probes and far keys. */
@@ -628,5 +621,7 @@ shard_install_hooks(void)
 	needs_fmgr_hook = needs_watching;
 	next_fmgr = fmgr_hook;
 	fmgr_hook = watch_function;
+	/* In any database, because the copy of a shard must not validate its foreign keys. */
+	ri_hooks = &shard_foreign_key_hooks;
 	shard_watch_decoders();
 }

@@ -37,7 +37,6 @@
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
-#include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
@@ -122,7 +121,7 @@ read_step(const char *subject, char *rows)
 static Oid
 type_of_value(const Step *step, int position)
 {
-	return getBaseType(get_atttype(step->source, step->columns[position % step->key->count]));
+	return getBaseType(shard_type_of_value(step->key, step->duty, position));
 }
 
 /* The rows as the relation k (n, v1, v2 ...), and the conditions that join it with the parents or the children, which are x. */
@@ -130,10 +129,7 @@ static char *
 join_sql(const Step *step, List *rows, bool with_parents)
 {
 	const ForeignKey *key = step->key;
-	int			width = key->count * (shard_takes_new_values(key, step->duty) ? 2 : 1);
-	Oid			table = with_parents ? key->form->confrelid : key->form->conrelid;
-	bool		of_children = is_of_children(step->duty);
-	const Oid  *equals = with_parents == of_children ? key->parent_with_child : with_parents ? key->parent_with_parent : key->child_with_child;
+	int			width = shard_count_values(key, step->duty);
 	StringInfoData sql;
 
 	initStringInfo(&sql);
@@ -155,23 +151,8 @@ join_sql(const Step *step, List *rows, bool with_parents)
 	appendStringInfoString(&sql, ") k (n");
 	for (int i = 0; i < width; i++)
 		appendStringInfo(&sql, ", v%d", i + 1);
-	for (int i = 0; i < key->count; i++)
-	{
-		AttrNumber	number = (with_parents ? key->referenced : key->columns)[i];
-		char	   *column = psprintf("x.%s", shard_quoted_column(table, number));
-		char	   *value = psprintf("k.v%d", width - key->count + i + 1);
-		Oid			collation;
-
-		appendStringInfoString(&sql, i == 0 ? ") WHERE " : " AND ");
-		if (with_parents)
-			generate_operator_clause(&sql, column, get_atttype(table, number), equals[i], value, type_of_value(step, i));
-		else
-			generate_operator_clause(&sql, value, type_of_value(step, i), equals[i], column, get_atttype(table, number));
-		/* PostgreSQL 17 lets the child have another collation. */
-		get_atttypetypmodcoll(key->form->confrelid, key->referenced[i], &(Oid) {0}, &(int32) {0}, &collation);
-		if (OidIsValid(collation) && !get_collation_isdeterministic(collation))
-			appendStringInfo(&sql, " COLLATE %s", generate_collation_name(collation));
-	}
+	appendStringInfo(&sql, ") WHERE %s", shard_match_sql(key, (KeySide) {with_parents, "x"},
+														 (KeySide) {!is_of_children(step->duty),.prefix = "k.v",.skipped = width - key->count}));
 	return sql.data;
 }
 
@@ -188,7 +169,7 @@ owner_of(Oid table)
 static void
 run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 {
-	bool		is_action = action != NULL;
+	bool		acts = action != NULL;
 	bool		has_two_snapshots = sees_latest && IsolationUsesXactSnapshot();
 	const char *outer_text = shard_executed_text;
 	Action		outer = acting;
@@ -196,16 +177,16 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 	shard_await_prepared_parts();
 	GetUserIdAndSecContext(&acting.user, &acting.security);
 	SetUserIdAndSecContext(owner_of(table), acting.security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
-	acting.sql = shard_executed_text = is_action ? sql : NULL;
-	acting.depth = is_action ? action->depth : 0;
-	acting.lets_triggers_wait = is_action && action->lets_triggers_wait;
+	acting.sql = shard_executed_text = acts ? sql : NULL;
+	acting.depth = acts ? action->depth : 0;
+	acting.lets_triggers_wait = acts && action->lets_triggers_wait;
 	PG_TRY();
 	{
 		SPIPlanPtr	plan = SPI_prepare(sql, 0, NULL);
 
 		CommandCounterIncrement();
 		if (plan == NULL || SPI_execute_snapshot(plan, NULL, NULL, has_two_snapshots ? GetLatestSnapshot() : InvalidSnapshot,
-												 has_two_snapshots ? GetTransactionSnapshot() : InvalidSnapshot, false, is_action, 0) < 0)
+												 has_two_snapshots ? GetTransactionSnapshot() : InvalidSnapshot, false, acts, 0) < 0)
 			elog(ERROR, "could not run \"%s\"", sql);
 		SPI_freeplan(plan);
 		SetUserIdAndSecContext(acting.user, acting.security);
@@ -278,7 +259,7 @@ lock_parents(const Step *step, StringInfo missing)
 	Oid			table = step->key->form->confrelid;
 	Bitmapset  *found = NULL;
 
-	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s FOR KEY SHARE OF x", shard_quoted_table(table), join_sql(step, step->rows, true)),
+	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s FOR KEY SHARE OF x", shard_table_sql(table), join_sql(step, step->rows, true)),
 				 step->duty != DUTY_NEW_CHILD, NULL);
 	for (uint64 i = 0; i < SPI_processed; i++)
 		found = bms_add_member(found, found_position(i));
@@ -326,7 +307,7 @@ refuse_children(const Step *step)
 {
 	Oid			table = step->key->form->conrelid;
 
-	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s ORDER BY 1 LIMIT 1 FOR KEY SHARE OF x", shard_quoted_table(table),
+	run_as_owner(table, psprintf("SELECT k.n FROM %s x, %s ORDER BY 1 LIMIT 1 FOR KEY SHARE OF x", shard_table_sql(table),
 								 join_sql(step, step->rows, false)), true, NULL);
 	if (SPI_processed > 0)
 		report_violation(step, list_nth(step->rows, found_position(0)));
@@ -335,7 +316,7 @@ refuse_children(const Step *step)
 static void
 act_for(const Step *step, List *rows)
 {
-	char	   *head = shard_action_sql(step->key, step->duty, " x", "k.v");
+	char	   *head = shard_action_sql(step->key, step->duty);
 
 	if (head == NULL)
 		elog(ERROR, "foreign key \"%s\" has no such action", NameStr(step->key->form->conname));
@@ -348,7 +329,7 @@ act(void *argument)
 {
 	const Step *step = argument;
 
-	if (!shard_takes_new_values(step->key, step->duty))
+	if (shard_count_values(step->key, step->duty) == step->key->count)
 	{
 		act_for(step, step->rows);
 		return;
