@@ -466,6 +466,14 @@ test("the order of triggers", async (t) => {
         "do $$ begin delete from people where id = 1; end $$",
       ].map((write) => [write, logged, "table teams order by id"]),
     );
+    await stories(
+      t,
+      [
+        "insert into people values (1); insert into seats values (2, 7, 1)",
+        trigger("before delete on seats for each row", "raise notice 'seat %', old.id"),
+      ],
+      [["delete from people"]],
+    );
   });
 
   await t.test("foreign keys are checked after all writes of a statement", async (t) => {

@@ -1,6 +1,7 @@
 /**
  * The notices of a write that runs on every copy of a reference table. All shards raise those of BEFORE triggers, but
- * AFTER triggers fire only on the last one. So the client gets the first shard's notices, and what the last one adds.
+ * AFTER triggers fire only on the last one, and each shard has its own cascades. So the client gets the first shard's
+ * notices, and what a later one adds.
  */
 import { crc32 } from "node:zlib";
 import { be } from "@quorate/wire/codec.ts";

@@ -59,8 +59,6 @@ type Lead = {
   readonly refusal: Failure;
 };
 
-const unheard = (): void => {};
-
 const tellAll = (shardSessions: readonly ShardSession[], sql: string) =>
   allOf(shardSessions.map((shardSession) => shardSession.ask(sql, true)));
 
@@ -200,7 +198,7 @@ async function runOnAll(
     }
     const others = worded === undefined ? request : query(worded + mark);
     for (const shard of order.filter((each) => each !== from)) {
-      const own = await runOn(shard, others, shard === order.at(-1) ? heard.last : unheard);
+      const own = await runOn(shard, others, heard.another());
       if (
         isShared &&
         (tagOf(own) !== tagOf(end) || reports.changes.get(shard) !== reports.changes.get(from))
