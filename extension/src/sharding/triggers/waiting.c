@@ -341,7 +341,7 @@ stand_in(PG_FUNCTION_ARGS)
 	return PointerGetDatum(NULL);
 }
 
-/* The triggers of links and far keys work together with PostgreSQL's, so they keep their place among those. */
+/* The triggers of links work together with PostgreSQL's, so they keep their place among those. */
 static bool
 can_wait(const Trigger *trigger)
 {
@@ -353,7 +353,7 @@ can_wait(const Trigger *trigger)
 		return false;
 	return trigger->tgdeferrable || RI_FKey_trigger_type(trigger->tgfoid) != RI_TRIGGER_NONE ||
 		shard_is_link_trigger(trigger, "child") || shard_is_link_trigger(trigger, "parent") ||
-		shard_is_link_trigger(trigger, "followed") || shard_is_link_trigger(trigger, "far child");
+		shard_is_link_trigger(trigger, "followed");
 }
 
 /*
