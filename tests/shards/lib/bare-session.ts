@@ -1,27 +1,12 @@
 /** A session that sends requests as bare messages, and writes down the answers so that two servers' can be compared. */
 import type { Duplex } from "node:stream";
+import { type Answer, AnswerWriter, type Message, newAnswer } from "@quorate/sharding/internal/replay.ts";
 import { describeStatement, flushBytes, int32Bytes, message, query, syncBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import pg from "pg";
 import { type Command, hasNames, type Request } from "./random-requests.ts";
 
-type Message = { readonly type: string; readonly body: Buffer };
-
-export type Answer = {
-  /** For each statement that has succeeded, its messages. */
-  readonly results: string[][];
-  /** The messages behind the last of those, unless an error has come. */
-  rest: string[];
-  /** What a statement has sent before its error is left out. */
-  error?: { readonly code: string; readonly message: string };
-  readonly notices: string[];
-  /** Of ReadyForQuery. */
-  status: string;
-  /** The settings that the server has changed since the login, as it has reported them. */
-  reported: string;
-};
-
-const newAnswer = (): Answer => ({ results: [], rest: [], notices: [], status: "", reported: "" });
+export type { Answer };
 
 const answerTimeoutMs = 120_000;
 const int16 = (value: number): Buffer => int32Bytes(value).subarray(2);
@@ -48,67 +33,17 @@ function bindAndExecute({ values }: Command, { style, binary }: Request, how: Ex
   ];
 }
 
-/** The ids of the database's own types differ between the two. */
-const typeAt = (body: Buffer, at: number): number => Math.min(body.readUInt32BE(at), 16_384);
-
-/** All but the table and its column. */
-function columnsOf(body: Buffer): string {
-  const columns: string[] = [];
-  for (let at = 2, end = 0; at < body.length; at = end + 19) {
-    end = body.indexOf(0, at);
-    columns.push(
-      `${body.toString("utf8", at, end)}:${typeAt(body, end + 7)}:${body.toString("hex", end + 11, end + 19)}`,
-    );
-  }
-  return columns.join();
-}
-
-const parametersOf = (body: Buffer): string =>
-  Array.from({ length: body.readUInt16BE() }, (_, at) => typeAt(body, 2 + at * 4)).join();
-
-const textOf = ({ type, body }: Message): string =>
-  `${type} ${type === "T" ? columnsOf(body) : type === "t" ? parametersOf(body) : body.toString("latin1")}`;
-
-const fieldOf = (body: Buffer, name: string): string =>
-  body
-    .toString()
-    .split("\0")
-    .find((field) => field.startsWith(name))
-    ?.slice(1) ?? "";
-
-function resultOf(messages: readonly Message[], command: Command | undefined): string[] {
-  const hasHeader = /BINARY|HEADER/.test(command?.sql ?? "");
-  const rows = messages.filter(({ type }) => type === "D" || type === "d").map(textOf);
-  // The binary header shares a message with some row, or has its own.
-  const header = hasHeader ? (/^d (PGCOPY.{13}|.*\n)/s.exec(rows[0] ?? "")?.[0] ?? "") : "";
-  const rest = rows
-    .map((row, at) => (at === 0 && hasHeader ? `d ${row.slice(header.length)}` : row))
-    .filter((row) => row !== "d ");
-  return [
-    messages
-      .map(({ type }) => type)
-      .join("")
-      .replace(/d+/, "d"),
-    ...messages.filter(({ type }) => "tTCGH".includes(type)).map(textOf),
-    header,
-    ...(command?.ordered === true ? rest : rest.sort()),
-  ];
-}
-
 export class BareSession {
   readonly #socket: Duplex;
   readonly #names = new Map<string, string>();
-  readonly #atLogin: ReadonlyMap<string, string>;
-  readonly #reported = new Map<string, string>();
+  readonly #writer: AnswerWriter;
   readonly #timer = setTimeout(() => this.close(), answerTimeoutMs).unref();
-  /** Of the statement that is being answered. */
-  #messages: Message[] = [];
   #buffer: Buffer = Buffer.alloc(0);
   #wake: (() => void) | undefined;
 
   private constructor(socket: Duplex, atLogin: ReadonlyMap<string, string>) {
     this.#socket = socket;
-    this.#atLogin = atLogin;
+    this.#writer = new AnswerWriter(atLogin);
     socket.removeAllListeners("data").on("close", () => this.#wake?.());
     socket.on("data", (chunk: Buffer) => {
       this.#buffer = this.#buffer.length === 0 ? chunk : Buffer.concat([this.#buffer, chunk]);
@@ -145,31 +80,13 @@ export class BareSession {
   }
 
   #note({ type, body }: Message, answer: Answer, { style, commands }: Request): void {
-    this.#messages.push(...("NSZ".includes(type) ? [] : [{ type, body }]));
+    this.#writer.note({ type, body }, answer, commands[answer.results.length]);
     if (type === "G") {
       const data = (commands.at(-1)?.data ?? []).map((bytes) => message(fe.copyData, bytes));
       const last = style === "simple" ? [] : [waits(style) ? flushBytes : syncBytes];
       this.#send(...data, message(fe.copyDone), ...last);
     } else if (type === "s") {
       this.#send(execute(style === "portal" ? "p" : "", 2), flushBytes);
-    } else if (type === "C" || type === "I") {
-      answer.results.push(resultOf(this.#messages.splice(0), commands[answer.results.length]));
-    } else if (type === "E") {
-      answer.error = {
-        code: `${answer.error?.code ?? ""}${fieldOf(body, "C")}`,
-        message: fieldOf(body, "M"),
-      };
-      this.#messages = [];
-    } else if (type === "N") {
-      answer.notices.push(`${fieldOf(body, "C")} ${fieldOf(body, "M")}`);
-    } else if (type === "S") {
-      const [name = "", value = ""] = body.toString().split("\0");
-      this.#reported.set(name, value);
-    } else if (type === "Z") {
-      const changed = [...this.#reported].filter(([name, value]) => this.#atLogin.get(name) !== value);
-      answer.rest = this.#messages.splice(0).map(textOf);
-      answer.status = body.toString();
-      answer.reported = changed.sort().join("\n");
     }
   }
 

@@ -1,9 +1,9 @@
 /**
- * Whether two answers are the same. All that may differ is here and in bare-session.ts, which leaves out the order of
- * rows and the ids of objects. docs/internals/evidence/shards.md lists both.
+ * Whether two answers are the same. The comparison is in lib/sharding/src/replay/answers.ts, and this file adds what
+ * is known of the random requests. docs/internals/evidence/shards.md lists all that may differ.
  */
 import { major } from "@quorate/lab/version.ts";
-import type { Answer } from "./bare-session.ts";
+import { type Answer, areSame, isRefusalCode, tolerateFailure } from "@quorate/sharding/internal/replay.ts";
 import type { Command, Request } from "./random-requests.ts";
 
 /** What is known of a statement that has failed. */
@@ -40,7 +40,7 @@ export function isRefusal({ error }: Answer, failed: Failed): boolean {
     return /a function needs a shard on which this transaction has no snapshot$/.test(error.message ?? "");
   }
   return (
-    /^(0A000|QR011|QR012)$/.test(error?.code ?? "") &&
+    isRefusalCode(error?.code) &&
     (failed.command?.kind === "doubtful" ||
       limits.some(([message, applies]) => message.test(error?.message ?? "") && applies(failed)))
   );
@@ -58,45 +58,19 @@ const asOn17 = (answer: Answer, { style }: Request): Answer => ({
     .join("\n"),
 });
 
-export const areEqual = (one: Answer, other: Answer, request: Request): boolean => {
-  const textOf = ({ results, rest, error, notices, status, reported }: Answer): string =>
-    JSON.stringify([results, rest, error, notices, status, reported]);
-  return major >= 18
-    ? textOf(one) === textOf(other)
-    : textOf(asOn17(one, request)) === textOf(asOn17(other, request));
-};
+export const areEqual = (one: Answer, other: Answer, request: Request): boolean =>
+  major >= 18 ? areSame(one, other) : areSame(asOn17(one, request), asOn17(other, request));
 
 const writesSeveralRows =
   /^(COPY .* FROM STDIN|INSERT .*(\), \(|SELECT)|EXECUTE seat|UPDATE (?!.* WHERE k = [^A])|MERGE)/s;
 
 /** Gives the plain answer as the sharded one may be, and the reason. Undefined: nothing allows them to differ. */
-export function tolerate(
+export const tolerate = (
   sharded: Answer,
   plain: Answer,
   { style, commands }: Request,
-): [Answer, string] | undefined {
-  if (sharded.error === undefined || plain.error === undefined) {
-    return undefined;
-  }
-  // PostgreSQL answers Execute, and then commits at Sync. The gateway holds back that answer until the commit is done.
-  if (
-    style !== "simple" &&
-    plain.results.length === commands.length &&
-    sharded.results.length === commands.length - 1
-  ) {
-    return [
-      { ...plain, results: plain.results.slice(0, -1) },
-      "no success is reported before a commit that fails",
-    ];
-  }
-  // PostgreSQL reports the first faulty row that it meets. Shards meet the rows in another order.
-  const codes = [sharded.error.code, plain.error.code];
-  const sql = commands[sharded.results.length]?.sql ?? "";
-  if (codes.every((code) => /^2[123]\w{3}$/.test(code)) && writesSeveralRows.test(sql)) {
-    return [
-      { ...plain, error: sharded.error },
-      `another faulty row of the statement, ${codes.join(" for ")}`,
-    ];
-  }
-  return undefined;
-}
+): [Answer, string] | undefined =>
+  tolerateFailure(sharded, plain, {
+    executions: style === "simple" ? undefined : commands.length,
+    writesSeveralRows: writesSeveralRows.test(commands[sharded.results.length]?.sql ?? ""),
+  });
