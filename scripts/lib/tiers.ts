@@ -52,7 +52,7 @@ export const rotationFiles: readonly string[] = [
   "operator/test/api-server.test.ts",
   "sidecar/test/repairs.test.ts",
   // Shards
-  "tests/shards/{far-keys,histories,lasting-rules,move,ordered-ids}.ts",
+  "tests/shards/{far-keys,histories,lasting-rules,move,ordered-ids,replay}.ts",
   "gateway/test/shard-follower-snapshots.test.ts",
   "tests/shards/{add,bank,commands,import,materialize,members,resolver,snapshots,workflows}.ts",
   "gateway/test/shard-{fast-path,loads,locality,map-copy,operations,sessions,settings,sizes,tenants}.ts",

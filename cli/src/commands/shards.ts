@@ -92,11 +92,38 @@ function addResharding(program: Command): void {
     .action(actionFor("reshard balance"));
 }
 
+function addReplay(shard: Command, exit: (code: number) => void): void {
+  allShardsCommand(
+    shard,
+    "replay",
+    "replay a workload on temporary copies with and without shards, and exit with code 1 if they answer differently",
+    "quorate shard replay postgres.log --plan plan.json",
+  )
+    .argument("<workload>", "a log that PostgreSQL has written with log_statement = all, or a file of SQL")
+    .requiredOption(
+      "--plan <file>",
+      'shard the copy by this plan, which "quorate shard plan --json" has written',
+    )
+    .option("--database <name>", "the database (default: that of the plan, or the cluster's first database)")
+    .option(
+      "--role <name>",
+      "run all statements as this role (default: the role that the log names, or the application's role)",
+    )
+    .option(
+      "--to-time <time>",
+      "restore the copies from the backups to this time, at which the recording began (default: the present)",
+    )
+    .addOption(jsonOption())
+    .action(async (workload: string, options) =>
+      exit((await run("shard replay", { ...options, workload })).passed ? 0 : 1),
+    );
+}
+
 function addMembers(program: Command, exit: (code: number) => void): void {
   const shard = commandGroup(
     program,
     "shard",
-    "plan, list, compare, add or remove shards",
+    "plan, try out, list, compare, add or remove shards",
     "quorate shard list",
   );
   allShardsCommand(
@@ -126,6 +153,7 @@ function addMembers(program: Command, exit: (code: number) => void): void {
       process.title = "quorate shard plan"; // as in bin/quorate.js, which may be another process
     })
     .action(actionFor("shard plan", "url"));
+  addReplay(shard, exit);
   allShardsCommand(
     shard,
     "list",

@@ -6,7 +6,7 @@ import { messageOf } from "./errors.ts";
 type Encoding = "utf-8" | "utf-16le" | "utf-16be";
 
 /** Without a mark, UTF-16 shows in the zero byte of a first character that is ASCII. */
-function encodingOf([first, second]: Uint8Array): Encoding {
+export function encodingOf([first, second]: Uint8Array): Encoding {
   if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) {
     return "utf-16le";
   }

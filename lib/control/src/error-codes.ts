@@ -62,6 +62,11 @@ export const cliErrors = defineErrors({
       "A workflow has had a problem for a minute. The command has stopped watching; the workflow keeps trying.",
     todo: 'Fix the problem that the message describes, or run "quorate workflow cancel".',
   },
+  replay_interrupted: {
+    means:
+      'A signal has ended "quorate shard replay". Its copies were removed, and the cluster is unchanged.',
+    todo: "Run the command again.",
+  },
   no_backups: {
     means: "The cluster makes no backups, or has none yet.",
     todo: 'Give it a repository with "quorate backup set", or run "quorate backup now".',

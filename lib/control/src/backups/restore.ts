@@ -42,6 +42,8 @@ export type RestoreRequest = {
   readonly dryRun?: boolean;
   /** The original lives on, and the copy is started at once. */
   readonly isBranch?: boolean;
+  /** The copy makes no backups of its own. */
+  readonly isTemporary?: boolean;
 };
 
 const archiveWaitMs = 30_000;

@@ -9,6 +9,7 @@ import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import { restoreAllShards, restoreShard } from "../providers/restore.ts";
+import type { ReplayResult } from "../replay/result.ts";
 import { reporter } from "../report.ts";
 import { bySpec, standalone } from "./capabilities.ts";
 import { optional, performRow, planOrDone, row } from "./row.ts";
@@ -140,13 +141,25 @@ export const rows = {
   "branch --into": row({
     isOnThisMachine: true,
     scope: "all",
-    input: { into: z.string(), moment: text, nodes: count, basePort: count },
+    input: { into: z.string(), moment: text, nodes: count, basePort: count, isTemporary: flag },
     requires: [
       standalone("name the database, and leave out --into", "`branch`"),
       { capability: "unmanaged", instead: "a Restore" },
     ],
     run: (cluster, input) =>
       endingWithDoubts(async () => (await import("../providers/local/branch.ts")).branch(cluster, input)),
+  }),
+  "shard replay": row({
+    isOnThisMachine: true,
+    scope: "all",
+    input: { workload: z.string(), plan: z.string(), database: text, role: text, toTime: text },
+    requires: [standalone(), { capability: "unmanaged" }],
+    // The type is written out, because the body performs other rows of this table.
+    async run(cluster, input, target): Promise<ReplayResult> {
+      const { TemporaryClusters } = await import("../providers/local/temporary.ts");
+      const { replay } = await import("../replay/replay.ts");
+      return replay(cluster, input, (signal) => new TemporaryClusters(target, signal));
+    },
   }),
   "restore --from-backup": row({
     isOnThisMachine: true,

@@ -25,6 +25,7 @@ export type BranchRequest = {
   readonly moment?: string;
   readonly nodes?: number;
   readonly basePort?: number;
+  readonly isTemporary?: boolean;
 };
 
 type Copy = (request: RestoreRequest) => Promise<unknown>;
@@ -38,7 +39,8 @@ function fromLeader(original: LocalShard): Copy {
     const dir = await checkInto(request, [plan]);
     const leader = (await leadingIn(original)) ?? (await leaderNode(original));
     const from = loadNodeConfig(paths.sidecarConfig(original.dir, leader.id));
-    const like = { settings: from.postgres.settings, pgbackrest: from.backup?.pgbackrest };
+    const pgbackrest = request.isTemporary === true ? undefined : from.backup?.pgbackrest;
+    const like = { settings: from.postgres.settings, pgbackrest };
     return makeLocalCopy(dir, plan, like, { kind: "leader", from });
   };
 }
@@ -83,7 +85,8 @@ async function copyOf(home: Shard, moment: string | undefined): Promise<Copy> {
   return (request) => (hasShards ? restoreShards : restore)(original, word, { ...request, toTime });
 }
 
-export async function branch(home: Shard, { into, moment, nodes = 1, basePort }: BranchRequest) {
+export async function branch(home: Shard, request: BranchRequest) {
+  const { into, moment, nodes = 1, basePort, isTemporary = false } = request;
   await checkInto({ into }, []);
   const copy = await copyOf(home, moment);
   const name = home.file.shards === undefined && { name: `${home.file.cluster.slice(0, 40)}-branch` };
@@ -96,6 +99,7 @@ export async function branch(home: Shard, { into, moment, nodes = 1, basePort }:
         nodes,
         ...name,
         isBranch: true,
+        isTemporary,
         basePort: basePort ?? firstPort + (tries - 1) * portStep,
       });
       break;

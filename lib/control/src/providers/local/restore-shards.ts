@@ -74,7 +74,8 @@ async function restoreAll(original: Original, point: Goal, request: RestoreReque
   const nowMs = Date.now();
   const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
   await fillDirectory(dir, async () => {
-    const copies = shardsOf(writeShards({ ...size, dir, settings }, binDir, localBackup(pgbackrest)));
+    const backup = request.isTemporary === true ? undefined : localBackup(pgbackrest);
+    const copies = shardsOf(writeShards({ ...size, dir, settings }, binDir, backup));
     for (const [at, copy] of copies.entries()) {
       betweenSteps();
       const {

@@ -195,7 +195,7 @@ export async function restoreInto(
   const identity = await makeLocalCopy(
     dir,
     plan,
-    { settings: postgres.settings, pgbackrest: backup.pgbackrest },
+    { settings: postgres.settings, pgbackrest: request.isTemporary === true ? undefined : backup.pgbackrest },
     { kind: "backup", source, found, check, isBranch, say: note },
     // Who restores one shard has asked for its rows.
     shard === undefined ? {} : { "quorate_sharding.one_shard": "on" },
