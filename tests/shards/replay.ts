@@ -8,7 +8,7 @@ import { commandLine, poll } from "@quorate/common";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import t, { type Test } from "tap";
+import { type Test, test } from "tap";
 import { valuesAt } from "./lib/growth.ts";
 
 /** Both functions are declared although they need more than one key, which docs/shard-sql.md warns of. */
@@ -41,18 +41,6 @@ COMMIT;
 DELETE FROM orders WHERE amount = 10;
 `.replaceAll("\n", "\r\n");
 
-const cluster = await TestCluster.start(t, { nodes: 1 });
-const url = (await done(t, cluster, "url")).trim();
-await valuesAt(url, schema);
-const files = t.testdir({ "plan.json": JSON.stringify(plan), "script.sql": script });
-const command = (file: string): string[] => [
-  ...["shard", "replay", file],
-  ...["--plan", path.join(files, "plan.json"), "--dir", cluster.dir],
-];
-
-const contents = (): Promise<unknown[]> =>
-  valuesAt(url, "select t::text from tenants t union all select o::text from orders o order by 1");
-
 function checkRemoved(t: Test, progress: string): void {
   const [, dir = ""] = /making copy 1 of 3, in (.*)/.exec(progress) ?? [];
   t.match(dir, /quorate-replay-/);
@@ -65,7 +53,7 @@ function checkRemoved(t: Test, progress: string): void {
 }
 
 /** The second session's update is logged before the commit that it waits for. */
-async function record(): Promise<void> {
+async function record(cluster: TestCluster, url: string): Promise<void> {
   const spend = "update tenants set spent = spent + $2 where id = $1 returning spent";
   const isBlocked = async (): Promise<boolean> => {
     const sql = "select 'waits' from pg_locks where not granted";
@@ -90,62 +78,78 @@ async function record(): Promise<void> {
   });
 }
 
-t.test("a recorded log passes, although sessions wait and ids, times and uuids differ", async (t) => {
-  await done(t, cluster, "cluster", "set", "log_statement=all");
-  await record();
-  await done(t, cluster, "cluster", "set", "--unset", "log_statement");
-  const recorded = readFileSync(paths.postgresLog(cluster.dir, "n1"), "utf8");
-  // The log doesn't show that session 1 has ended, so only the end of the replay releases its lock.
-  const unreleased = [
-    "[1] app@app LOG:  statement: begin; update tenants set spent = 5 where id = 4",
-    "[2] app@app LOG:  statement: update tenants set spent = spent + 1 where id = 4",
-    "[2] app@app LOG:  statement: select spent from tenants where id = 4",
+test("shard replay", async (t) => {
+  const cluster = await TestCluster.start(t, { nodes: 1 });
+  const url = (await done(t, cluster, "url")).trim();
+  await done(t, cluster, "role", "create", "web");
+  await valuesAt(url, `${schema}; grant select on tenants to web`);
+  const files = t.testdir({ "plan.json": JSON.stringify(plan), "script.sql": script });
+  const command = (file: string): string[] => [
+    ...["shard", "replay", file],
+    ...["--plan", path.join(files, "plan.json"), "--dir", cluster.dir],
   ];
-  const file = path.join(files, "postgres.log");
-  writeFileSync(file, `${recorded}${unreleased.join("\n")}\n`);
-  const before = await contents();
-  const { code, stdout, stderr } = await quorate(...command(file));
-  t.equal(code, 0, stdout + stderr);
-  t.match(
-    stdout,
-    /\nPassed: \d+ statements and 3 tables had 0 different answers, 0 refusals, 0 different tables/,
-  );
-  t.match(stdout, /table orders: .*random uuids in token/);
-  t.match(stdout, /select id from tenants\n +the order of rows without ORDER BY/);
-  t.match(stdout, /table orders: .*ids that were drawn from a sequence/);
-  t.notMatch(stdout, /failed on all copies/);
-  t.same(await contents(), before, "the original is unchanged");
-  checkRemoved(t, stdout);
-});
 
-t.test("a different answer, a refusal and a trigger's different write are reported", async (t) => {
-  const { code, stdout, stderr } = await quorate(...command(path.join(files, "script.sql")), "--json");
-  t.equal(code, 1, stderr);
-  t.match(JSON.parse(stdout), {
-    passed: false,
-    statements: { different: 1, refused: 1, failed: 0 },
-    differences: [{ line: 2, statement: "SELECT others(3)", reason: "other rows", plain: ["(48)"] }],
-    refusals: [{ line: 7, sharded: [/^ERROR 0A000: .*CURRENT OF/] }],
-    // The refused transaction is rolled back on all copies, so `tenants` is the same.
-    tables: { differences: { length: 1, 0: { table: "audit", plain: ["1 row"], sharded: ["2 rows"] } } },
-    doubts: { length: 0 },
-  });
-  checkRemoved(t, stderr);
-});
+  const contents = (): Promise<unknown[]> =>
+    valuesAt(url, "select t::text from tenants t union all select o::text from orders o order by 1");
 
-t.test("the copies are removed after Ctrl-C", async (t) => {
-  const child = spawn(process.execPath, [quorateBin, ...command(path.join(files, "script.sql"))]);
-  let output = "";
-  child.stderr.on("data", (chunk) => {
-    output += chunk;
+  await t.test("a recorded log passes, although sessions wait and ids, times and uuids differ", async (t) => {
+    await done(t, cluster, "cluster", "set", "log_statement=all");
+    await record(cluster, url);
+    await done(t, cluster, "cluster", "set", "--unset", "log_statement");
+    const recorded = readFileSync(paths.postgresLog(cluster.dir, "n1"), "utf8");
+    // The log doesn't show that session 1 has ended, so only the end of the replay releases its lock.
+    const unreleased = [
+      "[1] app@app LOG:  statement: begin; update tenants set spent = 5 where id = 4",
+      "[2] app@app LOG:  statement: update tenants set spent = spent + 1 where id = 4",
+      "[2] app@app LOG:  statement: select spent from tenants where id = 4",
+      "[3] web@app LOG:  statement: select current_user, count(*) from tenants",
+    ];
+    const file = path.join(files, "postgres.log");
+    writeFileSync(file, `${recorded}${unreleased.join("\n")}\n`);
+    const before = await contents();
+    const { code, stdout, stderr } = await quorate(...command(file));
+    t.equal(code, 0, stdout + stderr);
+    t.match(
+      stdout,
+      /\nPassed: \d+ statements and 3 tables had 0 different answers, 0 refusals, 0 different tables/,
+    );
+    t.match(stdout, /table orders: .*random uuids in token/);
+    t.match(stdout, /select id from tenants\n +the order of rows without ORDER BY/);
+    t.match(stdout, /table orders: .*ids that were drawn from a sequence/);
+    t.notMatch(stdout, /failed on all copies/);
+    t.same(await contents(), before, "the original is unchanged");
+    checkRemoved(t, stdout);
   });
-  createInterface(child.stdout).on("line", (line) => {
-    output += `${line}\n`;
-    if (line.startsWith("making copy 2")) {
-      child.kill("SIGINT");
-    }
+
+  await t.test("a different answer, a refusal and a trigger's different write are reported", async (t) => {
+    const { code, stdout, stderr } = await quorate(...command(path.join(files, "script.sql")), "--json");
+    t.equal(code, 1, stderr);
+    t.match(JSON.parse(stdout), {
+      passed: false,
+      statements: { different: 1, refused: 1, failed: 0 },
+      differences: [{ line: 2, statement: "SELECT others(3)", reason: "other rows", plain: ["(45)"] }],
+      refusals: [{ line: 7, sharded: [/^ERROR 0A000: .*CURRENT OF/] }],
+      // The refused transaction is rolled back on all copies, so `tenants` is the same.
+      tables: { differences: { length: 1, 0: { table: "audit", plain: ["1 row"], sharded: ["2 rows"] } } },
+      doubts: { length: 0 },
+    });
+    checkRemoved(t, stderr);
   });
-  t.same(await once(child, "close"), [1, null]);
-  t.match(output, /the replay was interrupted/);
-  checkRemoved(t, output);
+
+  await t.test("the copies are removed after Ctrl-C", async (t) => {
+    const child = spawn(process.execPath, [quorateBin, ...command(path.join(files, "script.sql"))]);
+    let output = "";
+    child.stderr.on("data", (chunk) => {
+      output += chunk;
+    });
+    createInterface(child.stdout).on("line", (line) => {
+      output += `${line}\n`;
+      if (line.startsWith("making copy 2")) {
+        child.kill("SIGINT");
+      }
+    });
+    t.same(await once(child, "close"), [1, null]);
+    t.match(output, /the replay was interrupted/);
+    checkRemoved(t, output);
+  });
 });

@@ -126,13 +126,15 @@ export async function openCopy(
 ): Promise<Copy> {
   const { hostname: host, port, username: app, password: ofApp } = new URL(url);
   const password = randomBytes(24).toString("base64url");
+  // A gateway logs in at every shard with the proof that the client gave for home, so all need the same salt.
+  const verifier = pg.escapeLiteral(scramVerifier(password));
   const clients = new Map<string, pg.Client>();
   for (const { name, server } of shards) {
     await using own = new Sessions();
     const postgres = await own.open(server, "postgres");
     const sql = "select quote_ident(rolname) from pg_roles where rolname = any ($1) and rolname <> $2";
     for (const role of await column(postgres, sql, [roles, app])) {
-      await postgres.query(`alter role ${role} password ${pg.escapeLiteral(scramVerifier(password))}`);
+      await postgres.query(`alter role ${role} password ${verifier}`);
     }
     clients.set(name, await sessions.open(server, database, ownOptions));
   }
