@@ -113,9 +113,9 @@ test("shard replay", async (t) => {
       stdout,
       /\nPassed: \d+ statements and 3 tables had 0 different answers, 0 refusals, 0 different tables/,
     );
-    t.match(stdout, /table orders: .*random uuids in token/);
+    t.match(stdout, /table public\.orders: .*random uuids in token/);
     t.match(stdout, /select id from tenants\n +the order of rows without ORDER BY/);
-    t.match(stdout, /table orders: .*ids that were drawn from a sequence/);
+    t.match(stdout, /table public\.orders: .*ids that were drawn from a sequence/);
     t.notMatch(stdout, /failed on all copies/);
     t.same(await contents(), before, "the original is unchanged");
     checkRemoved(t, stdout);
@@ -130,7 +130,9 @@ test("shard replay", async (t) => {
       differences: [{ line: 2, statement: "SELECT others(3)", reason: "other rows", plain: ["(45)"] }],
       refusals: [{ line: 7, sharded: [/^ERROR 0A000: .*CURRENT OF/] }],
       // The refused transaction is rolled back on all copies, so `tenants` is the same.
-      tables: { differences: { length: 1, 0: { table: "audit", plain: ["1 row"], sharded: ["2 rows"] } } },
+      tables: {
+        differences: { length: 1, 0: { table: "public.audit", plain: ["1 row"], sharded: ["2 rows"] } },
+      },
       doubts: { length: 0 },
     });
     checkRemoved(t, stderr);
