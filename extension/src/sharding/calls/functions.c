@@ -303,17 +303,14 @@ ask_gateway(const char *shape, void *context)
 	appendStringInfoString(&text, ticket.data);
 	for (int i = 0; i < params->numParams; i++)
 	{
-		Oid			output;
-		bool		is_varlena;
 		char	   *value;
 
 		appendStringInfo(&text, " %u", params->params[i].ptype);
-		getTypeOutputInfo(params->params[i].ptype, &output, &is_varlena);
 		if (params->params[i].isnull)
 			appendStringInfoString(&text, " null");
 		else
 		{
-			value = OidOutputFunctionCall(output, params->params[i].value);
+			value = shard_output_text(params->params[i].value, params->params[i].ptype);
 			appendStringInfoChar(&text, ' ');
 			shard_append_hex(&text, value, strlen(value));
 		}

@@ -36,15 +36,9 @@
 static bool
 is_also_elsewhere(Oid relation)
 {
-	Rows		rows;
-
 	if (get_rel_relkind(relation) == RELKIND_INDEX || get_rel_relkind(relation) == RELKIND_PARTITIONED_INDEX)
 		relation = IndexGetRelation(relation, true);
-	if (get_rel_relkind(relation) == '\0' || shard_has_all_keys())
-		return false;
-	rows = shard_rows_of(relation);
-	return rows.kind == ROWS_SHARDED || rows.kind == ROWS_REFERENCE ||
-		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.name)) != 0);
+	return get_rel_relkind(relation) != '\0' && !shard_has_all_keys() && shard_others_have_rows(relation);
 }
 
 /* NULL stands for the tables of a schema or of the database. */
@@ -61,9 +55,8 @@ warn_of_one_shard(const char *what)
 	static TimestampTz warned_in = 0;
 
 	if (!shard_is_gateways_session() || shard_in_own_code || shard_wants_a_part() || (shard_everywhere && !shard_leads_block()) ||
-		warned_in == quorate_request_time())
+		!shard_is_first_in_request(&warned_in))
 		return;
-	warned_in = quorate_request_time();
 	ereport(WARNING,
 			(errmsg("%s runs only on shard \"%s\"", what, NameStr(this_shard.name)),
 			 errhint("To reach all shards, send it as a statement of its own, or call the procedure after BEGIN.")));

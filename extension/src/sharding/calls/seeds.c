@@ -104,9 +104,8 @@ shard_check_own_draw(Oid function)
 {
 	static TimestampTz warned_at = 0;
 
-	if (!is_seeded_elsewhere() || warned_at == quorate_request_time())
+	if (!is_seeded_elsewhere() || !shard_is_first_in_request(&warned_at))
 		return;
-	warned_at = quorate_request_time();
 	ereport(WARNING,
 			(errmsg("%s() on shard \"%s\" does not follow the session's setseed()", get_func_name(function), NameStr(this_shard.name)),
 			 errdetail("The seeded generator is on shard \"%s\", which cannot be asked here.", seeded_on),

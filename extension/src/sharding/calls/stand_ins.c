@@ -110,8 +110,7 @@ typedef struct Redirection
 static Oid
 stand_in_function(void)
 {
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("stand_in"),
-						   PointerGetDatum(buildoidvector((Oid[]) {INTERNALOID, ANYOID}, 2)), ObjectIdGetDatum(this_shard.schema));
+	return shard_own_function("stand_in", (Oid[]) {INTERNALOID, ANYOID}, 2);
 }
 
 bool
@@ -244,12 +243,6 @@ find_originals(Node *node, Redirection *how)
 	return expression_tree_walker(node, find_originals, how);
 }
 
-static Const *
-make_id(Oid type, Oid id)
-{
-	return makeConst(type, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(id), false, true);
-}
-
 /* The stand-in for to_regclass() and its relatives has a last argument, which says that its result is only tested for null. */
 static void
 note_test_for_null(Node *tested, Redirection *how)
@@ -269,7 +262,7 @@ static Node *
 make_stand_in(Oid original, List *arguments, Node *node, Redirection *how)
 {
 	FuncExpr   *call = makeFuncExpr(how->stand_in, INT8OID,
-									list_concat(list_make2(makeNullConst(INTERNALOID, -1, InvalidOid), make_id(OIDOID, original)), arguments),
+									list_concat(list_make2(makeNullConst(INTERNALOID, -1, InvalidOid), shard_make_id(OIDOID, original)), arguments),
 									InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
 
 	/* In FROM, PostgreSQL would take the type of a bare call from the catalog.  Relabelling leaves the Datum as it is. */
@@ -280,17 +273,8 @@ make_stand_in(Oid original, List *arguments, Node *node, Redirection *how)
 static Node *
 computed_once(Node *value, Redirection *how)
 {
-	Query	   *query = makeNode(Query);
-	SubLink    *link = makeNode(SubLink);
-
-	query->commandType = CMD_SELECT;
-	query->jointree = makeFromExpr(NIL, NULL);
-	query->targetList = list_make1(makeTargetEntry((Expr *) value, 1, pstrdup("value"), false));
-	link->subLinkType = EXPR_SUBLINK;
-	link->subselect = (Node *) query;
-	link->location = -1;
 	how->has_sublink = true;
-	return (Node *) link;
+	return shard_make_select((Expr *) value);
 }
 
 static Node *replace_originals(Node *node, Redirection *how);
@@ -334,7 +318,7 @@ replace_originals(Node *node, Redirection *how)
 		return node;
 	/* An identity column keeps its expression, which needs no right on the sequence. */
 	if (!IsA(node, FuncExpr))
-		return make_stand_in(F_NEXTVAL, list_make2(make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node), node, how);
+		return make_stand_in(F_NEXTVAL, list_make2(shard_make_id(REGCLASSOID, ((NextValueExpr *) node)->seqid), node), node, how);
 	call = (FuncExpr *) node;
 	/* Its arguments may have names or defaults. */
 	if (shard_draws_from_seed(call->funcid))
@@ -513,13 +497,6 @@ ask_for_common_time(void)
 	return common_time;
 }
 
-static void
-check_right(Oid original)
-{
-	if (object_aclcheck(ProcedureRelationId, original, GetUserId(), ACL_EXECUTE) != ACLCHECK_OK)
-		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, get_func_name(original));
-}
-
 /* As for the original itself, the right is checked and the guards are asked once for each expression. */
 static void
 check_once(FmgrInfo *call, Oid original)
@@ -528,7 +505,7 @@ check_once(FmgrInfo *call, Oid original)
 
 	if (call->fn_extra != NULL)
 		return;
-	check_right(original);
+	shard_check_right_to_call(original);
 	shard_check_original(call, original);
 	shard_has_unseen_draws = had_unseen_draws;
 	call->fn_extra = call;
@@ -644,7 +621,7 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 	if (!(original == F_LASTVAL || original == F_CLOCK_TIMESTAMP || is_about_advisory_locks(original) || shard_maintains_index(original)) ||
 		count != get_func_nargs(original))
 		elog(ERROR, "function %u has no stand-in", original);
-	check_right(original);
+	shard_check_right_to_call(original);
 
 	if (original == F_LASTVAL && shard_can_ask_for_last_values())
 		PG_RETURN_INT64(shard_last_value(InvalidOid));
@@ -663,9 +640,7 @@ quorate_sql_stand_in(PG_FUNCTION_ARGS)
 		shard_unlock_all();
 		PG_RETURN_VOID();
 	}
-	value = count == 0 ? OidFunctionCall0(original) :
-		count == 1 ? OidFunctionCall1(original, PG_GETARG_DATUM(FIRST_ARGUMENT)) :
-		OidFunctionCall2(original, PG_GETARG_DATUM(FIRST_ARGUMENT), PG_GETARG_DATUM(FIRST_ARGUMENT + 1));
+	value = call_original(original, fcinfo);
 	shard_note_session_lock(original, &fcinfo->args[FIRST_ARGUMENT], value);
 	return value;
 }

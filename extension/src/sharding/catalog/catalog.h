@@ -9,7 +9,7 @@
  *	objects.c	Questions about PostgreSQL's own catalogs, and whether a table is empty.
  *	first_version.c	Recognize what was made while the extension's SQL had version 1.0.
  *	earlier_rules.c	What a database has kept from the time before version 1.2.
- *	own_code.c	Run the extension's own SQL, which keeps the map.
+ *	own_code.c	Find and run the extension's own SQL, which keeps the map.
  *	foreign_keys.c	What foreign keys consist of, and which of them are links or far.
  *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us.
  *	refusals.c	Raise a guard's error again if an EXCEPTION block has caught it.
@@ -36,6 +36,7 @@
 #include "nodes/nodeFuncs.h"
 #include "nodes/parsenodes.h"
 #include "nodes/pg_list.h"
+#include "utils/usercontext.h"
 
 #define MAP_VERSION_LEN		48
 
@@ -113,6 +114,8 @@ extern void shard_require_shard(void);
 extern uint64 shard_map_invalidations(void);
 extern Rows shard_rows_of(Oid relation);
 extern bool shard_may_have_rows_away(Oid table);
+extern bool shard_is_elsewhere(Rows *rows);
+extern bool shard_others_have_rows(Oid table);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_held(Oid relation);
@@ -175,8 +178,10 @@ extern bool shard_is_on(const char *setting, bool value);
 
 /* own_code.c */
 extern bool shard_in_own_code;
+extern UserContext shard_act_as(Oid role, int flag);
 extern void shard_run_own(const char *sql, int nargs, Oid *types, Datum *values,
 						  const char *nulls);
+extern Oid	shard_own_function(const char *name, const Oid *types, int count);
 
 /* All that a database without shards pays. */
 static inline bool
@@ -251,6 +256,10 @@ extern bool shard_function_varies(Oid function);
 extern Node *shard_without_casts(Node *node);
 extern bool shard_is_object_id(Oid type);
 extern bool shard_calls_function(Query *query, check_function_callback is_wanted, void *context);
+extern Const *shard_make_bigint(int64 value);
+extern Const *shard_make_id(Oid type, Oid id);
+extern Node *shard_make_select(Expr *value);
+extern void shard_check_right_to_call(Oid function);
 
 /* refusals.c */
 extern int	shard_note_refusal(void);

@@ -84,6 +84,5 @@ shard_began_at_first_version(void)
 bool
 shard_has_probes(void)
 {
-	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("probe_postponed"),
-								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
+	return OidIsValid(shard_own_function("probe_postponed", NULL, 0));
 }

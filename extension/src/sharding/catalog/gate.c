@@ -141,11 +141,7 @@ wait_for_decision(TimestampTz begun)
 	uint32		event = WaitEventExtensionNew("QuorateMap");
 
 	while (admission_of(begun) == MUST_WAIT)
-	{
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1, event);
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
-	}
+		shard_pause(1, event);
 }
 
 /* A gateway's transaction is about to use the map. */

@@ -586,11 +586,7 @@ wait_for_change(TransactionId change)
 
 	while (TransactionIdIsInProgress(change) &&
 		   !TimestampDifferenceExceeds(since, GetCurrentTimestamp(), MAP_WAIT_MS))
-	{
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1, event);
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
-	}
+		shard_pause(1, event);
 }
 
 /* Is the gateway's map exactly ours? */
@@ -756,4 +752,20 @@ shard_may_have_rows_away(Oid table)
 	Rows		rows = shard_rows_of(table);
 
 	return rows.kind == ROWS_SHARDED || (rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+}
+
+/* Is this a single table of another shard? */
+bool
+shard_is_elsewhere(Rows *rows)
+{
+	return rows->kind == ROWS_SINGLE && namestrcmp(&rows->place, NameStr(this_shard.name)) != 0;
+}
+
+/* May another shard have rows of this table, or a copy? */
+bool
+shard_others_have_rows(Oid table)
+{
+	Rows		rows = shard_rows_of(table);
+
+	return rows.kind == ROWS_SHARDED || rows.kind == ROWS_REFERENCE || shard_is_elsewhere(&rows);
 }

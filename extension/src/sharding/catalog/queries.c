@@ -16,7 +16,10 @@
 #include "catalog/pg_type.h"
 #include "common/string.h"
 #include "executor/executor.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "parser/parsetree.h"
+#include "utils/acl.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 
@@ -195,4 +198,41 @@ bool
 shard_calls_function(Query *query, check_function_callback is_wanted, void *context)
 {
 	return find_function((Node *) query, &(FunctionSearch) {is_wanted, context});
+}
+
+Const *
+shard_make_bigint(int64 value)
+{
+	return makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(value), false, FLOAT8PASSBYVAL);
+}
+
+/* "type" is oid, or regclass or one of its kin. */
+Const *
+shard_make_id(Oid type, Oid id)
+{
+	return makeConst(type, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(id), false, true);
+}
+
+/* Makes "(SELECT value)". */
+Node *
+shard_make_select(Expr *value)
+{
+	Query	   *query = makeNode(Query);
+	SubLink    *link = makeNode(SubLink);
+
+	query->commandType = CMD_SELECT;
+	query->jointree = makeFromExpr(NIL, NULL);
+	query->targetList = list_make1(makeTargetEntry(value, 1, pstrdup("value"), false));
+	link->subLinkType = EXPR_SUBLINK;
+	link->subselect = (Node *) query;
+	link->location = -1;
+	return (Node *) link;
+}
+
+/* Raises the executor's error unless the current user may call this function. */
+void
+shard_check_right_to_call(Oid function)
+{
+	if (object_aclcheck(ProcedureRelationId, function, GetUserId(), ACL_EXECUTE) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, get_func_name(function));
 }

@@ -84,12 +84,6 @@ is_of_function(const char *text)
 	return !shard_in_own_code && !shard_is_clients_text(text) && !shard_is_rest(text != NULL ? text : "");
 }
 
-static bool
-is_elsewhere(Rows *rows)
-{
-	return rows->kind == ROWS_SINGLE && namestrcmp(&rows->place, NameStr(this_shard.name)) != 0;
-}
-
 /* A view may hide any table.  Reference tables count only if "with_copies" points to true. */
 static bool
 may_need_others(Node *node, bool *with_copies)
@@ -101,7 +95,7 @@ may_need_others(Node *node, bool *with_copies)
 		RangeTblEntry *entry = (RangeTblEntry *) node;
 		Rows		rows = shard_rows_of(entry->rtekind == RTE_RELATION ? entry->relid : InvalidOid);
 
-		return rows.kind == ROWS_SHARDED || rows.kind == ROWS_NONE || is_elsewhere(&rows) || (rows.kind == ROWS_REFERENCE && *with_copies);
+		return rows.kind == ROWS_SHARDED || rows.kind == ROWS_NONE || shard_is_elsewhere(&rows) || (rows.kind == ROWS_REFERENCE && *with_copies);
 	}
 	if (IsA(node, Query))
 	{
@@ -282,8 +276,8 @@ note_tables(Facts *facts, QueryDesc *query, List *sharded)
 		Rows		rows = shard_rows_of(table->relid);
 		bool		is_relayed = table == relayed || (relayed != NULL && table == shard_excluded_of(plan));
 
-		facts->needs_other_shard |= (is_elsewhere(&rows) && !is_relayed) || (rows.kind == ROWS_REFERENCE && shard_is_written(table));
-		facts->relays_in_block |= is_elsewhere(&rows) && is_relayed && shard_is_in_exception_block();
+		facts->needs_other_shard |= (shard_is_elsewhere(&rows) && !is_relayed) || (rows.kind == ROWS_REFERENCE && shard_is_written(table));
+		facts->relays_in_block |= shard_is_elsewhere(&rows) && is_relayed && shard_is_in_exception_block();
 	}
 	facts->needs_other_shard |= shard_locks_copies(plan) && (!this_shard.is_home || shard_runs_for_key(true));
 }
@@ -429,7 +423,7 @@ can_take_limit(Query *source, PlannedStmt *plan)
 static Query *
 with_limit(Query *source, uint64 wanted)
 {
-	Node	   *limit = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(wanted), false, FLOAT8PASSBYVAL);
+	Node	   *limit = (Node *) shard_make_bigint(wanted);
 	MinMaxExpr *least = makeNode(MinMaxExpr);
 
 	source = copyObject(source);

@@ -339,16 +339,9 @@ static Node *
 with_collation(Param *param, Oid collation)
 {
 	CollateExpr *collated = makeNode(CollateExpr);
-	Query	   *query = makeNode(Query);
-	SubLink    *link = makeNode(SubLink);
 
 	*collated = (CollateExpr) {.xpr.type = T_CollateExpr, .arg = (Expr *) param, .collOid = collation, .location = -1};
-	query->commandType = CMD_SELECT;
-	query->jointree = makeFromExpr(NIL, NULL);
-	query->targetList = list_make1(makeTargetEntry((Expr *) collated, 1, "value", false));
-	link->subLinkType = EXPR_SUBLINK;
-	link->subselect = (Node *) query;
-	return (Node *) link;
+	return shard_make_select((Expr *) collated);
 }
 
 /* Replaces each variable by a parameter, and lists the variables in the order of those. */

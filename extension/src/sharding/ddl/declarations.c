@@ -36,6 +36,7 @@
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
@@ -149,11 +150,8 @@ text_of(HeapTuple row, TupleDesc columns, AttrNumber column)
 {
 	bool		is_null;
 	Datum		value = heap_getattr(row, column, columns, &is_null);
-	Oid			output;
-	bool		is_varlena;
 
-	getTypeOutputInfo(TupleDescAttr(columns, column - 1)->atttypid, &output, &is_varlena);
-	return is_null ? "" : OidOutputFunctionCall(output, value);
+	return is_null ? "" : shard_output_text(value, TupleDescAttr(columns, column - 1)->atttypid);
 }
 
 /* (table, column).  A query won't do, because planning it would run functions of the table's owner as a superuser. */

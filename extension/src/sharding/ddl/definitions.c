@@ -706,10 +706,7 @@ names_table_of_others(List *names)
 {
 	foreach_node(RangeVar, name, names)
 	{
-		Rows		rows = shard_rows_of(RangeVarGetRelid(name, NoLock, true));
-
-		if (rows.kind == ROWS_SHARDED || rows.kind == ROWS_REFERENCE ||
-			(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.name)) != 0))
+		if (shard_others_have_rows(RangeVarGetRelid(name, NoLock, true)))
 			return true;
 	}
 	return false;

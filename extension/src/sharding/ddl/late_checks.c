@@ -217,16 +217,11 @@ validate(Form_pg_constraint key)
 	Relation	parent = table_open(key->confrelid, AccessShareLock);
 	Trigger		trigger = {.tgname = NameStr(key->conname), .tgenabled = TRIGGER_FIRES_ON_ORIGIN, .tgisinternal = true,
 	.tgconstrrelid = key->confrelid, .tgconstrindid = key->conindid, .tgconstraint = key->oid};
-	int			level = NewGUCNestLevel();
-	Oid			user;
-	int			security;
+	UserContext outer = shard_act_as(child->rd_rel->relowner, SECURITY_RESTRICTED_OPERATION);
 
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(child->rd_rel->relowner, security | SECURITY_RESTRICTED_OPERATION);
 	if (!RI_Initial_Check(&trigger, child, parent))
 		check_each_row(&trigger, child);
-	AtEOXact_GUC(false, level);
-	SetUserIdAndSecContext(user, security);
+	RestoreUserContext(&outer);
 	table_close(parent, NoLock);
 	table_close(child, NoLock);
 }

@@ -320,8 +320,7 @@ shard_report_relocation(void)
 void
 shard_report_parentless(void)
 {
-	if (SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("place_parentless_at_commit"), PointerGetDatum(buildoidvector(NULL, 0)),
-							  ObjectIdGetDatum(this_shard.schema)))
+	if (OidIsValid(shard_own_function("place_parentless_at_commit", NULL, 0)))
 		shard_report("parentless");
 }
 
@@ -699,19 +698,15 @@ static void
 work_on_table(char verb, StringInfo order, StringInfo answer)
 {
 	Relation	table = table_open(verb == 'B' ? table_named_in(order) : moving.table, AccessExclusiveLock);
-	int			level = shard_use_plain_settings();
-	Oid			user;
-	int			security;
+	UserContext outer = shard_act_as(table->rd_rel->relowner, SECURITY_RESTRICTED_OPERATION);
 
+	(void) shard_use_plain_settings();
 	shard_read_stored_values();
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(table->rd_rel->relowner, security | SECURITY_RESTRICTED_OPERATION);
 	if (verb == 'B')
 		begin_table(table);
 	else
 		put_rows(table, order, answer);
-	AtEOXact_GUC(false, level);
-	SetUserIdAndSecContext(user, security);
+	RestoreUserContext(&outer);
 	table_close(table, NoLock);
 }
 

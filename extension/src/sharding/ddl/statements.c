@@ -272,18 +272,16 @@ shard_mark_copy(CreatedbStmt *statement)
 	foreach_node(DefElem, option, statement->options)
 	{
 		VariableSetStmt mark = {.type = T_VariableSetStmt,.kind = VAR_SET_VALUE,.name = "quorate.sharded"};
-		Oid			user;
-		int			security;
+		UserContext outer;
 
 		if (strcmp(option->defname, "template") != 0 || option->arg == NULL ||
 			!shard_is_marked(get_database_oid(defGetString(option), false)))
 			continue;
 		mark.args = list_make1(makeStringConst("on", -1));
 		CommandCounterIncrement();
-		GetUserIdAndSecContext(&user, &security);
-		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+		outer = shard_act_as(BOOTSTRAP_SUPERUSERID, SECURITY_LOCAL_USERID_CHANGE);
 		AlterSetting(get_database_oid(statement->dbname, false), InvalidOid, &mark);
-		SetUserIdAndSecContext(user, security);
+		RestoreUserContext(&outer);
 	}
 }
 

@@ -43,9 +43,7 @@
 static struct
 {
 	Oid			owner;
-	Oid			user;
-	int			security;
-	int			level;
+	UserContext outer;
 }			acting;
 
 /* An extension's script fills its tables on all shards. */
@@ -172,17 +170,13 @@ shard_begin_as_owner(void)
 {
 	if (!OidIsValid(acting.owner))
 		return;
-	GetUserIdAndSecContext(&acting.user, &acting.security);
-	SetUserIdAndSecContext(acting.owner, acting.security | SECURITY_RESTRICTED_OPERATION);
-	acting.level = NewGUCNestLevel();
+	acting.outer = shard_act_as(acting.owner, SECURITY_RESTRICTED_OPERATION);
 	RestrictSearchPath();
 }
 
 void
 shard_end_as_owner(void)
 {
-	if (!OidIsValid(acting.owner))
-		return;
-	AtEOXact_GUC(false, acting.level);
-	SetUserIdAndSecContext(acting.user, acting.security);
+	if (OidIsValid(acting.owner))
+		RestoreUserContext(&acting.outer);
 }

@@ -74,8 +74,6 @@ Datum
 quorate_sql_takes_follower(PG_FUNCTION_ARGS)
 {
 	Oid			type = get_fn_expr_argtype(fcinfo->flinfo, 0);
-	Oid			output;
-	bool		is_varlena;
 	char	   *value;
 	Seen	   *seen;
 	bool		takes_others;
@@ -100,8 +98,7 @@ quorate_sql_takes_follower(PG_FUNCTION_ARGS)
 				remember(fcinfo->flinfo, rest + 1, &is_known)->is_here |= low == this_shard.low;
 		}
 	}
-	getTypeOutputInfo(type, &output, &is_varlena);
-	value = OidOutputFunctionCall(output, PG_GETARG_DATUM(0));
+	value = shard_output_text(PG_GETARG_DATUM(0), type);
 	seen = hash_search(texts_of(fcinfo->flinfo), &value, HASH_FIND, NULL);
 	PG_RETURN_BOOL(seen == NULL ? takes_others : this_shard.low < this_shard.high && seen->is_here);
 }

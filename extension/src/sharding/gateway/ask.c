@@ -225,44 +225,39 @@ shard_ask_for_number(const char *purpose, const char *text)
 	return answer;
 }
 
-/* (answers): each is a seat, a colon, the question's number, TAKES_CLOCK, a space, and the verdict.  Gives "t" or "f" for each. */
+/* The text is a seat, a colon, the question's number, TAKES_CLOCK, a space, and the verdict. */
+static void
+hand_over(char *rest, StringInfo taken)
+{
+	uint64		seat = strtou64(rest, &rest, 10);
+	uint64		question = *rest == ':' ? strtou64(rest + 1, &rest, 10) : 0;
+	bool		waits = false;
+
+	/* Calls use this way, too, because it works while the pool is full.  Their answers don't fit into a seat. */
+	if (strncmp(rest, "call ", 5) == 0)
+	{
+		appendStringInfoChar(taken, shard_deliver_text(rest + 5) ? 't' : 'f');
+		return;
+	}
+	rest += strcspn(rest, " ");
+	if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
+	{
+		SpinLockAcquire(&seats[seat].mutex);
+		waits = seats[seat].is_taken && seats[seat].question == question;
+		if (waits)
+			strlcpy(seats[seat].answer, rest + 1, ANSWER_BYTES);
+		SpinLockRelease(&seats[seat].mutex);
+	}
+	if (waits)
+		SetLatch(&GetPGProcByNumber(seat)->procLatch);
+	appendStringInfoChar(taken, waits ? 't' : 'f');
+}
+
+/* (answers): gives "t" for each that a backend has waited for, and otherwise "f". */
 Datum
 quorate_sql_answer_probes(PG_FUNCTION_ARGS)
 {
-	Datum	   *texts;
-	int			count;
-	StringInfoData taken;
-
-	shard_require_gateways_call();
-	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
-	initStringInfo(&taken);
-	for (int i = 0; i < count; i++)
-	{
-		char	   *rest = TextDatumGetCString(texts[i]);
-		uint64		seat = strtou64(rest, &rest, 10);
-		uint64		question = *rest == ':' ? strtou64(rest + 1, &rest, 10) : 0;
-		bool		waits = false;
-
-		/* Calls use this way, too, because it works while the pool is full.  Their answers don't fit into a seat. */
-		if (strncmp(rest, "call ", 5) == 0)
-		{
-			appendStringInfo(&taken, "%s%c", i > 0 ? "\n" : "", shard_deliver_text(rest + 5) ? 't' : 'f');
-			continue;
-		}
-		rest += strcspn(rest, " ");
-		if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
-		{
-			SpinLockAcquire(&seats[seat].mutex);
-			waits = seats[seat].is_taken && seats[seat].question == question;
-			if (waits)
-				strlcpy(seats[seat].answer, rest + 1, ANSWER_BYTES);
-			SpinLockRelease(&seats[seat].mutex);
-		}
-		if (waits)
-			SetLatch(&GetPGProcByNumber(seat)->procLatch);
-		appendStringInfo(&taken, "%s%c", i > 0 ? "\n" : "", waits ? 't' : 'f');
-	}
-	PG_RETURN_TEXT_P(cstring_to_text(taken.data));
+	return shard_answer_each(fcinfo, hand_over);
 }
 
 Size

@@ -70,9 +70,8 @@ shard_tell_client_text(void)
 	static TimestampTz told_at = 0;
 	const char *text;
 
-	if (!gateway_has_texts || told_at == quorate_request_time())
+	if (!gateway_has_texts || !shard_is_first_in_request(&told_at))
 		return;
-	told_at = quorate_request_time();
 	text = own_text();
 	if (text == NULL || strnlen(text, LONGEST_UNREAD + 1) > LONGEST_UNREAD)
 		return;

@@ -59,12 +59,14 @@ extern bool shard_deliver_text(char *text);
 /* reports.c */
 extern void shard_report(const char *text);
 extern void shard_tell_gateway(const char *what);
+extern void shard_send_field(StringInfo message, char field, const char *text);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
 extern void shard_tell_with_answer(const char *text);
 
 /* line.c */
 extern void shard_require_gateways_call(void);
 extern Datum shard_call_on_line(const char *given_key, PGFunction routine, char *texts);
+extern Datum shard_answer_each(FunctionCallInfo fcinfo, void (*answer) (char *question, StringInfo line));
 
 /* rows.c */
 typedef struct RowCoder RowCoder;
@@ -77,6 +79,7 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 extern int	shard_write_exactly(void);
 extern void shard_read_stored_values(void);
 extern int	shard_use_plain_settings(void);
+extern char *shard_output_text(Datum value, Oid type);
 extern char *shard_exact_text(Datum value, Oid type);
 extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 

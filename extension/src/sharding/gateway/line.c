@@ -73,8 +73,7 @@ quorate_sql_open_line(PG_FUNCTION_ARGS)
 			elog(ERROR, "could not generate a random number");
 		hex_encode(bytes, KEY_BYTES, key);
 	}
-	function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("call_on_line"),
-							   PointerGetDatum(buildoidvector(types, lengthof(types))), ObjectIdGetDatum(this_shard.schema));
+	function = shard_own_function("call_on_line", types, lengthof(types));
 	PG_RETURN_TEXT_P(cstring_to_text(psprintf("%u %s", function, key)));
 }
 
@@ -112,4 +111,23 @@ shard_call_on_line(const char *given_key, PGFunction routine, char *texts)
 	/* Each routine begins with shard_require_gateways_call(). */
 	has_key = true;
 	return DirectFunctionCall1(routine, array);
+}
+
+/* The body of a routine whose argument is an array of a gateway's questions.  "answer" appends one line for each. */
+Datum
+shard_answer_each(FunctionCallInfo fcinfo, void (*answer) (char *question, StringInfo line))
+{
+	Datum	   *texts;
+	int			count;
+	StringInfoData lines;
+
+	shard_require_gateways_call();
+	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
+	initStringInfo(&lines);
+	for (int i = 0; i < count; i++)
+	{
+		appendStringInfoString(&lines, i > 0 ? "\n" : "");
+		answer(TextDatumGetCString(texts[i]), &lines);
+	}
+	PG_RETURN_TEXT_P(cstring_to_text(lines.data));
 }

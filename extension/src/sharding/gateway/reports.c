@@ -35,9 +35,12 @@ shard_tell_gateway(const char *what)
 		ereport_on_channel(INFO, CHANNEL_SESSION, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
 }
 
-static void
-send_field(StringInfo message, char field, const char *text)
+/* Appends a field of a notice or of an error, unless its text is NULL. */
+void
+shard_send_field(StringInfo message, char field, const char *text)
 {
+	if (text == NULL)
+		return;
 	pq_sendbyte(message, field);
 	pq_sendbytes(message, text, strlen(text) + 1);
 }
@@ -47,10 +50,10 @@ static void
 begin_notice(StringInfo message, const char *channel)
 {
 	pq_beginmessage(message, PqMsg_NoticeResponse);
-	send_field(message, PG_DIAG_SEVERITY, "INFO");
-	send_field(message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
-	send_field(message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
-	send_field(message, PG_DIAG_SOURCE_FUNCTION, channel);
+	shard_send_field(message, PG_DIAG_SEVERITY, "INFO");
+	shard_send_field(message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
+	shard_send_field(message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
+	shard_send_field(message, PG_DIAG_SOURCE_FUNCTION, channel);
 }
 
 /*
@@ -80,7 +83,7 @@ shard_tell_with_answer(const char *text)
 	if (whereToSendOutput != DestRemote)
 		return;
 	begin_notice(&message, CHANNEL_CLOCK);
-	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, text);
+	shard_send_field(&message, PG_DIAG_MESSAGE_PRIMARY, text);
 	pq_sendbyte(&message, '\0');
 	pq_endmessage(&message);
 }

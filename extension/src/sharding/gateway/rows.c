@@ -241,20 +241,28 @@ shard_use_plain_settings(void)
 	return level;
 }
 
+/* The text of a value, in the session's styles */
+char *
+shard_output_text(Datum value, Oid type)
+{
+	Oid			output;
+	bool		is_varlena;
+
+	getTypeOutputInfo(type, &output, &is_varlena);
+	return OidOutputFunctionCall(output, value);
+}
+
 /* A text that is read back as this value, whatever the session's styles */
 char *
 shard_exact_text(Datum value, Oid type)
 {
 	int			level = NewGUCNestLevel();
-	Oid			output;
-	bool		is_varlena;
 	char	   *text;
 
 	(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 	if (DateStyle != USE_ISO_DATES)
 		(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	getTypeOutputInfo(type, &output, &is_varlena);
-	text = OidOutputFunctionCall(output, value);
+	text = shard_output_text(value, type);
 	AtEOXact_GUC(true, level);
 	return text;
 }

@@ -88,8 +88,7 @@ quorate_sql_watch_copied_row(PG_FUNCTION_ARGS)
 static bool
 can_watch_copies(void)
 {
-	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("watch_copied_row"),
-								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
+	return OidIsValid(shard_own_function("watch_copied_row", NULL, 0));
 }
 
 static PlannedStmt *

@@ -62,11 +62,8 @@ report_skipped_row(TriggerData *event)
 	static TimestampTz reported_at = 0;
 
 	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BEFORE(event->tg_event) &&
-		reported_at != quorate_request_time())
-	{
-		reported_at = quorate_request_time();
-		shard_report("skipped");
-	}
+		shard_is_first_in_request(&reported_at))
+			shard_report("skipped");
 }
 
 static bool

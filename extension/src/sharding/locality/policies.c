@@ -58,6 +58,7 @@
 
 #include "gateway_protocol.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
@@ -408,13 +409,7 @@ describe_pins(const char *text, ArrayType *types)
 		if (hash != NO_KEY)
 			found = found == NO_KEY || found == hash ? hash : ALL_KEYS;
 		if (hash != NO_KEY && hash != ALL_KEYS)
-		{
-			Oid			output;
-			bool		is_varlena;
-
-			getTypeOutputInfo(type, &output, &is_varlena);
-			shown = OidOutputFunctionCall(output, key);
-		}
+			shown = shard_output_text(key, type);
 		appendStringInfoString(&json, at == 0 ? "" : ",");
 		escape_json(&json, psprintf("%d %s", pin.form, deparse_expression(pin.value, NIL, false, false)));
 	}

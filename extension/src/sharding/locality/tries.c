@@ -164,12 +164,10 @@ has_value(Id place, Datum value, Oid type, Snapshot snapshot)
 		ErrorSaveContext errors = {T_ErrorSaveContext};
 		Oid			function;
 		Oid			parameter;
-		bool		is_varlena;
 		FmgrInfo	input;
 		char	   *text;
 
-		getTypeOutputInfo(type, &function, &is_varlena);
-		text = OidOutputFunctionCall(function, value);
+		text = shard_output_text(value, type);
 		getTypeInputInfo(own_type, &function, &parameter);
 		fmgr_info(function, &input);
 		if (!InputFunctionCallSafe(&input, text, parameter, -1, (Node *) &errors, &value))

@@ -58,21 +58,15 @@ question_for(Relation table, HeapTuple row)
 					 TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetXmin(row->t_data)) ? "new" : "old",
 					 quote_qualified_identifier(get_namespace_name(RelationGetNamespace(table)), RelationGetRelationName(table)));
 	/* Home reads the values with other settings. */
-	level = NewGUCNestLevel();
-	(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	(void) set_config_option("intervalstyle", "postgres", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	level = shard_write_exactly();
 	for (int bit = -1; (bit = bms_next_member(key, bit)) >= 0;)
 	{
 		Form_pg_attribute column = TupleDescAttr(RelationGetDescr(table), bit + FirstLowInvalidHeapAttributeNumber - 1);
 		bool		is_null;
 		Datum		value = heap_getattr(row, column->attnum, RelationGetDescr(table), &is_null);
-		Oid			output;
-		bool		is_varlena;
 
-		getTypeOutputInfo(column->atttypid, &output, &is_varlena);
 		appendStringInfo(&question, " AND %s %s", quote_identifier(NameStr(column->attname)),
-						 is_null ? "IS NULL" : psprintf("= %s", quote_literal_cstr(OidOutputFunctionCall(output, value))));
+						 is_null ? "IS NULL" : psprintf("= %s", quote_literal_cstr(shard_output_text(value, column->atttypid))));
 	}
 	AtEOXact_GUC(true, level);
 	return question.data;

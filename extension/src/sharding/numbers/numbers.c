@@ -274,14 +274,11 @@ begin_call(FmgrInfo *function)
 {
 	Call	   *call = MemoryContextAllocZero(function->fn_mcxt, sizeof(Call));
 	Oid			original;
-	AclResult	right;
 
 	shard_require_shard();
 	call->substitute = shard_substituted_by(function->fn_oid);
 	original = call->substitute->function;
-	right = object_aclcheck(ProcedureRelationId, original, GetUserId(), ACL_EXECUTE);
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, call->substitute->name);
+	shard_check_right_to_call(original);
 	is_checking_original = true;
 	shard_check_original(function, original);
 	fmgr_info_cxt(original, &call->original, function->fn_mcxt);
@@ -352,12 +349,10 @@ quorate_sql_fetched_xid(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_export_held_snapshot(PG_FUNCTION_ARGS)
 {
-	AclResult	right = object_aclcheck(ProcedureRelationId, F_PG_EXPORT_SNAPSHOT, GetUserId(), ACL_EXECUTE);
 	Snapshot	held;
 	char	   *name;
 
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, "pg_export_snapshot");
+	shard_check_right_to_call(F_PG_EXPORT_SNAPSHOT);
 	held = shard_take_held_snapshot();
 	name = ExportSnapshot(held != NULL ? held : GetActiveSnapshot());
 	if (held != NULL)

@@ -31,6 +31,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/numbers/numbers.h"
+#include "sharding/state/state.h"
 
 /* One transaction skips at most so many. */
 #define IDS_AT_ONCE		20000
@@ -118,8 +119,7 @@ shard_let_home_reach(uint64 number)
 					 errhint("Upgrade all gateways, and wait until \"quorate status\" shows no pending update. Then see whether \"quorate vacuum\" shows old transaction ids on shard \"%s\".",
 							 NameStr(this_shard.home)),
 					 shard_note_refusal()));
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, PAUSE_MS, PG_WAIT_EXTENSION);
-		ResetLatch(MyLatch);
+		shard_pause(PAUSE_MS, PG_WAIT_EXTENSION);
 	}
 }
 

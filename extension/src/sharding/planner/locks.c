@@ -499,7 +499,7 @@ move_into_subquery(Query *query, TargetEntry *number)
 	inner->rtable = query->rtable;
 	inner->jointree = query->jointree;
 	inner->sortClause = copyObject(query->sortClause);
-	inner->limitOffset = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(0), false, FLOAT8PASSBYVAL);
+	inner->limitOffset = (Node *) shard_make_bigint(0);
 	inner->targetList = lappend(copyObject(query->targetList),
 								makeTargetEntry((Expr *) makeVarFromTargetEntry(1, number), list_length(query->targetList) + 1, NULL, false));
 	entry->rtekind = RTE_SUBQUERY;
@@ -558,8 +558,7 @@ skip_changed_rows(Node *node, Skipping *skipping)
 void
 shard_skip_changed_rows(Query *rest, List *pieces)
 {
-	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_unchanged"),
-										   PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, BOOLOID}, 2)), ObjectIdGetDatum(this_shard.schema));
+	Oid			function = shard_own_function("is_unchanged", (Oid[]) {TEXTOID, BOOLOID}, 2);
 
 	/* An earlier version of the extension's SQL lacks the function, and only a gateway can answer its question. */
 	if (OidIsValid(function) && shard_gateway_has_numbers())

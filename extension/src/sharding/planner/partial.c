@@ -258,7 +258,7 @@ end_of(Partial *partial, Aggref *aggregate)
 		return total;
 	or_zero = makeNode(CoalesceExpr);
 	or_zero->coalescetype = INT8OID;
-	or_zero->args = list_make2(total, makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(0), false, FLOAT8PASSBYVAL));
+	or_zero->args = list_make2(total, shard_make_bigint(0));
 	or_zero->location = -1;
 	return (Expr *) or_zero;
 }

@@ -259,7 +259,7 @@ share_in_condition(Node *node, Splitter *splitter)
 		Query	   *query = (Query *) link->subselect;
 
 		if (query->limitCount == NULL && link->subLinkType != ARRAY_SUBLINK)
-			query->limitCount = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(2), false, FLOAT8PASSBYVAL);
+			query->limitCount = (Node *) shard_make_bigint(2);
 		(void) share(splitter, query);
 	}
 	return expression_tree_walker(node, share_in_condition, splitter);
@@ -403,8 +403,7 @@ shard_written_rows(Query *query)
 static Node *
 own_call(const char *name, const Oid *types, int count, Oid result, List *arguments)
 {
-	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-										   PointerGetDatum(buildoidvector(types, count)), ObjectIdGetDatum(this_shard.schema));
+	Oid			function = shard_own_function(name, types, count);
 
 	return (Node *) makeFuncExpr(function, result, copyObject(arguments), get_typcollation(result), InvalidOid, COERCE_EXPLICIT_CALL);
 }
@@ -450,7 +449,7 @@ has_parent_here(Splitter *splitter, Query *insert, RangeTblEntry *source, AttrNu
 	Oid			table = rt_fetch(insert->resultRelation, insert->rtable)->relid;
 	Node	   *value = given != NULL ? (Node *) given->expr : (Node *) makeNullConst(get_atttype(table, follows), -1, InvalidOid);
 	Node	   *own = copyObject(value);
-	Node	   *name = (Node *) makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(table), false, true);
+	Node	   *name = (Node *) shard_make_id(REGCLASSOID, table);
 	SubLink    *parents = makeNode(SubLink);
 	List	   *targets;
 	Piece	   *piece;

@@ -206,12 +206,6 @@ shard_piece_column(Piece *piece, int relation, Expr *expression)
 	return shard_staged_column(piece, relation, target);
 }
 
-static Node *
-bigint(int64 value)
-{
-	return (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(value), false, FLOAT8PASSBYVAL);
-}
-
 /* LEAST and GREATEST leave nulls out. */
 static Node *
 bounded(MinMaxOp op, Node *value, int64 bound)
@@ -220,7 +214,7 @@ bounded(MinMaxOp op, Node *value, int64 bound)
 
 	result->minmaxtype = INT8OID;
 	result->op = op;
-	result->args = list_make2(copyObject(value), bigint(bound));
+	result->args = list_make2(copyObject(value), shard_make_bigint(bound));
 	result->location = -1;
 	return (Node *) result;
 }
@@ -300,7 +294,7 @@ push_query(Splitter *splitter, Query *query, bool needs_one_row)
 	piece = shard_add_piece(splitter, copyObject(query));
 	limit_piece(piece->query, query);
 	if (needs_one_row && query->limitCount == NULL && query->limitOffset == NULL)
-		piece->query->limitCount = bigint(1);
+		piece->query->limitCount = (Node *) shard_make_bigint(1);
 	if (query->limitCount == NULL && query->distinctClause == NIL && query->rowMarks == NIL)
 		piece->query->sortClause = NIL;
 	foreach_node(TargetEntry, target, piece->query->targetList)
@@ -747,7 +741,7 @@ shard_split_query(Splitter *splitter, Query *query, bool needs_one_row)
 	/* EXISTS reads only one row, so it locks no more. */
 	if (needs_one_row)
 	{
-		query->limitCount = query->limitCount == NULL ? bigint(1) : bounded(IS_LEAST, query->limitCount, 1);
+		query->limitCount = query->limitCount == NULL ? (Node *) shard_make_bigint(1) : bounded(IS_LEAST, query->limitCount, 1);
 		query->limitOption = LIMIT_OPTION_COUNT;
 	}
 	shard_split_locks(splitter, query);

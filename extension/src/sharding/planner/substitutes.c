@@ -82,13 +82,6 @@ applies_here(const Substitute *substitute)
 		substitute->function == F_TXID_CURRENT_IF_ASSIGNED || (substitute->purpose == FOR_SLOT) == this_shard.is_home;
 }
 
-static Oid
-own_function(const char *name, oidvector *types)
-{
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name), PointerGetDatum(types),
-						   ObjectIdGetDatum(this_shard.schema));
-}
-
 /* InvalidOid: the extension's SQL is older than version 1.2. */
 static Oid
 function_of(const Substitute *substitute)
@@ -98,7 +91,7 @@ function_of(const Substitute *substitute)
 
 	if (substitute->purpose != FOR_ID)
 		(void) get_func_signature(substitute->function, &types, &count);
-	return own_function(psprintf("shared_%s", substitute->name), buildoidvector(types, count));
+	return shard_own_function(psprintf("shared_%s", substitute->name), types, count);
 }
 
 bool
@@ -199,7 +192,7 @@ without_savepoints(Node *node, Query *query)
 	if (IsA(node, Var) && var->varattno == MinTransactionIdAttributeNumber && var->varlevelsup == 0 &&
 		shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).kind == ROWS_REFERENCE)
 	{
-		Oid			function = own_function("top_xid", buildoidvector((Oid[]) {XIDOID}, 1));
+		Oid			function = shard_own_function("top_xid", (Oid[]) {XIDOID}, 1);
 
 		if (OidIsValid(function))
 			return (Node *) makeFuncExpr(function, XIDOID, list_make1(var), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
@@ -241,7 +234,7 @@ as_fetched(Node *node, Query *query)
 	if (node != NULL && IsA(node, Var) && var->varattno == MinTransactionIdAttributeNumber && var->varlevelsup == 0 &&
 		shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).kind != ROWS_REFERENCE)
 	{
-		Oid			function = own_function("fetched_xid", buildoidvector((Oid[]) {XIDOID}, 1));
+		Oid			function = shard_own_function("fetched_xid", (Oid[]) {XIDOID}, 1);
 
 		if (OidIsValid(function))
 			return (Node *) makeFuncExpr(function, XIDOID, list_make1(copyObject(var)), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
@@ -274,7 +267,7 @@ with_homes_versions(Node *node, List *queries)
 	Var		   *var = (Var *) node;
 
 	if (node == NULL ||
-		(IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == own_function("top_xid", buildoidvector((Oid[]) {XIDOID}, 1))))
+		(IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == shard_own_function("top_xid", (Oid[]) {XIDOID}, 1)))
 		return node;
 	if (IsA(node, Query))
 		return (Node *) query_tree_mutator((Query *) node, with_homes_versions, lcons(node, list_copy(queries)), QTW_DONT_COPY_QUERY);
@@ -282,7 +275,7 @@ with_homes_versions(Node *node, List *queries)
 	{
 		Query	   *query = list_nth_node(Query, queries, var->varlevelsup);
 		RangeTblEntry *entry = rt_fetch(var->varno, query->rtable);
-		Oid			function = own_function("version_at_home", buildoidvector((Oid[]) {XIDOID, OIDOID, TIDOID}, 3));
+		Oid			function = shard_own_function("version_at_home", (Oid[]) {XIDOID, OIDOID, TIDOID}, 3);
 		Var		   *table = copyObject(var);
 		Var		   *place = copyObject(var);
 

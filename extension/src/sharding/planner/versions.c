@@ -397,14 +397,6 @@ compares_with_limit(Node *node, Query *query)
  * Calls for numbers/bounds.c
  */
 
-/* InvalidOid: the extension's SQL is older than version 1.2. */
-static Oid
-own_function(const char *name, const Oid *types, int count)
-{
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name), PointerGetDatum(buildoidvector(types, count)),
-						   ObjectIdGetDatum(this_shard.schema));
-}
-
 /* Beside xmin, such a call gives this shard's own number.  One for an id has its substitute by now. */
 static bool
 has_own_number(Node *node, void *context)
@@ -480,7 +472,7 @@ static void
 watch_bound(ListCell *cell, Node *version, bool is_lower, List *queries)
 {
 	Node	   *bound = lfirst(cell);
-	Oid			function = own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID, BOOLOID, OIDOID, ANYOID}, 5);
+	Oid			function = shard_own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID, BOOLOID, OIDOID, ANYOID}, 5);
 	Query	   *whole = llast_node(Query, queries);
 	bool		needs_evidence;
 	Var		   *key = NULL;
@@ -495,7 +487,7 @@ watch_bound(ListCell *cell, Node *version, bool is_lower, List *queries)
 	/* No call that a client writes has this form, so numbers/bounds.c can trust the arguments. */
 	lfirst(cell) = makeFuncExpr(function, exprType(bound),
 								list_make5(bound, makeBoolConst(is_lower, false), makeBoolConst(needs_evidence, false),
-										   makeConst(OIDOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(relation), false, true),
+										   shard_make_id(OIDOID, relation),
 										   key != NULL ? (Node *) key : makeBoolConst(false, false)),
 								exprCollation(bound), exprCollation(bound), COERCE_SQL_SYNTAX);
 }
@@ -580,7 +572,7 @@ watch_given_versions(Node *node, Oid *function)
 void
 shard_watch_given_versions(Query *query)
 {
-	Oid			function = own_function("given_xid", (Oid[]) {XIDOID}, 1);
+	Oid			function = shard_own_function("given_xid", (Oid[]) {XIDOID}, 1);
 
 	if (OidIsValid(function))
 		(void) watch_given_versions((Node *) query, &function);
@@ -684,8 +676,7 @@ shard_check_whole_snapshot(Query *query, bool gives_position)
 		return;
 	if (!gives_position && SearchNamedReplicationSlot("electric_slot_default", true) == NULL)
 		return;
-	has_feeds = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("has_feeds"),
-								PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
+	has_feeds = shard_own_function("has_feeds", NULL, 0);
 	if (OidIsValid(has_feeds) && DatumGetBool(OidFunctionCall0(has_feeds)))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),

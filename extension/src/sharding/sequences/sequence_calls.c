@@ -81,7 +81,7 @@ must_be_redirected(Node *node, void *context)
 	return expression_tree_walker(node, must_be_redirected, context);
 }
 
-/* Not by LookupFuncName(): the user may have no right on the schema. */
+/* One of the functions of sequences.c and unique/marks.c that take the place of a draw */
 static Oid
 own_function(const char *name, int nargs)
 {
@@ -91,16 +91,13 @@ own_function(const char *name, int nargs)
 		types[0] = UUIDOID;
 	if (strcmp(name, "next_identity") == 0 || strcmp(name, "drawn_uuid") == 0)
 		types[1] = INTERNALOID;
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-						   PointerGetDatum(buildoidvector(types, nargs)),
-						   ObjectIdGetDatum(this_shard.schema));
+	return shard_own_function(name, types, nargs);
 }
 
 static Node *
 redirect_identity(NextValueExpr *next)
 {
-	Const	   *sequence = makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid),
-									 ObjectIdGetDatum(next->seqid), false, true);
+	Const	   *sequence = shard_make_id(REGCLASSOID, next->seqid);
 	FuncExpr   *call = makeFuncExpr(own_function("next_identity", 2), INT8OID,
 									list_make2(sequence, makeNullConst(INTERNALOID, -1, InvalidOid)),
 									InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
@@ -173,9 +170,7 @@ redirect_notify(Node *node, Oid *ours)
 	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_NOTIFY)
 	{
 		if (!OidIsValid(*ours))
-			*ours = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("notify_listeners"),
-									PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, TEXTOID}, 2)),
-									ObjectIdGetDatum(this_shard.schema));
+			*ours = shard_own_function("notify_listeners", (Oid[]) {TEXTOID, TEXTOID}, 2);
 		/* Version 1.0 of the extension's SQL lacks it. */
 		if (OidIsValid(*ours))
 			((FuncExpr *) node)->funcid = *ours;

@@ -310,10 +310,7 @@ draw_from_block(Relation sequence)
 					 shard_note_refusal()));
 		if (wait_event == 0)
 			wait_event = WaitEventExtensionNew("QuorateBlock");
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH,
-						 BLOCK_POLL_MS, wait_event);
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
+		shard_pause(BLOCK_POLL_MS, wait_event);
 	}
 	return value;
 }
@@ -720,14 +717,11 @@ belongs_to_other_shards(Oid sequence)
 {
 	Oid			table;
 	int32		column;
-	Rows		rows;
 
 	if (!sequenceIsOwned(sequence, DEPENDENCY_AUTO, &table, &column) &&
 		!sequenceIsOwned(sequence, DEPENDENCY_INTERNAL, &table, &column))
 		return false;
-	rows = shard_rows_of(table);
-	return rows.kind == ROWS_SHARDED ||
-		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+	return shard_may_have_rows_away(table);
 }
 
 /* Only the gateway knows what this session has drawn on other shards. */

@@ -49,12 +49,6 @@ static void (*next_decode[RM_N_BUILTIN_IDS]) (LogicalDecodingContext *, XLogReco
 /* Of a worker: are its subscription's tables as they were? */
 static bool knows_tables = false;
 
-static bool
-is_elsewhere(Rows *rows)
-{
-	return rows->kind == ROWS_SINGLE && namestrcmp(&rows->place, NameStr(this_shard.name)) != 0;
-}
-
 static List *
 tables_of_publication(const char *name)
 {
@@ -98,7 +92,7 @@ check_decoded_tables(LogicalDecodingContext *context)
 	{
 		Rows		rows = shard_rows_of(table);
 
-		if (is_elsewhere(&rows) || (rows.kind == ROWS_SHARDED && !shard_has_all_keys()))
+		if (shard_is_elsewhere(&rows) || (rows.kind == ROWS_SHARDED && !shard_has_all_keys()))
 			ereport(ERROR,
 					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 					 errmsg("replication slot \"%s\" would give only one shard's changes of \"%s\"",
@@ -154,7 +148,7 @@ forbidden_tables(Oid subscription)
 	{
 		Rows		rows = shard_rows_of(state->relid);
 
-		if (rows.kind != ROWS_SINGLE || is_elsewhere(&rows))
+		if (rows.kind != ROWS_SINGLE || shard_is_elsewhere(&rows))
 			tables = lappend_oid(tables, state->relid);
 	}
 	return tables;

@@ -60,11 +60,8 @@ static TimestampTz told_at = 0;
 static void
 note_settings(void)
 {
-	if (IsTransactionBlock() && told_at != quorate_request_time())
-	{
-		told_at = quorate_request_time();
+	if (IsTransactionBlock() && shard_is_first_in_request(&told_at))
 		shard_tell_gateway("settings");
-	}
 }
 
 /* A gateway sees a call in the text of a SELECT without tables, and repeats it on the other shards. */
@@ -178,8 +175,6 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 	Datum		result;
 	int16		length;
 	bool		flag;
-	Oid			output;
-	int			level;
 
 	if (PG_ARGISNULL(0) || PG_ARGISNULL(1) || !OidIsValid(given))
 		PG_RETURN_NULL();
@@ -198,15 +193,7 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 	state = CreateExecutorState();
 	result = ExecEvalExpr(ExecPrepareExpr((Expr *) value, state), GetPerTupleExprContext(state), &fcinfo->isnull);
 	if (!fcinfo->isnull)
-	{
-		/* The text must mean the same value again. */
-		level = NewGUCNestLevel();
-		(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-		(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-		getTypeOutputInfo(exprType(value), &output, &flag);
-		result = CStringGetTextDatum(OidOutputFunctionCall(output, result));
-		AtEOXact_GUC(true, level);
-	}
+		result = CStringGetTextDatum(shard_exact_text(result, exprType(value)));
 	FreeExecutorState(state);
 	return result;
 }

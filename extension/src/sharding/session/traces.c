@@ -287,8 +287,7 @@ shard_is_current_value_outdated(Oid sequence)
 static void
 restore_sequence(ChangedSequence *changed)
 {
-	Oid			user;
-	int			security;
+	UserContext outer;
 
 	if (get_rel_relkind(changed->sequence) != RELKIND_SEQUENCE)
 		return;
@@ -304,11 +303,10 @@ restore_sequence(ChangedSequence *changed)
 			return;
 	}
 	/* The role may have only the right to draw. */
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	outer = shard_act_as(BOOTSTRAP_SUPERUSERID, SECURITY_LOCAL_USERID_CHANGE);
 	DirectFunctionCall3(setval3_oid, ObjectIdGetDatum(changed->sequence), Int64GetDatum(changed->before.value),
 						BoolGetDatum(changed->before.is_called));
-	SetUserIdAndSecContext(user, security);
+	RestoreUserContext(&outer);
 	(void) shard_count_setvals(true);
 	shard_note_current_value(changed->sequence);
 }

@@ -160,6 +160,8 @@ extern bool shard_is_clients_text(const char *text);
 extern QueryDesc *shard_running_query;
 extern void shard_note_running_query(QueryDesc *query);
 extern TimestampTz shard_request_time;
+extern bool shard_is_first_in_request(TimestampTz *last);
+extern void shard_pause(long milliseconds, uint32 event);
 extern bool shard_is_in_call;
 extern bool shard_is_rest(const char *text);
 extern bool shard_is_serving(void);

@@ -17,6 +17,8 @@
 
 #include "access/xact.h"
 #include "executor/spi.h"
+#include "miscadmin.h"
+#include "storage/latch.h"
 #include "storage/proc.h"
 #include "tcop/tcopprot.h"
 
@@ -157,4 +159,23 @@ void
 shard_note_shipped_rows(void)
 {
 	shipped_in = MyProc->vxid.lxid;
+}
+
+/* True the first time in a request that it gets this variable, which starts as 0. */
+bool
+shard_is_first_in_request(TimestampTz *last)
+{
+	bool		is_first = *last != quorate_request_time();
+
+	*last = quorate_request_time();
+	return is_first;
+}
+
+/* Sleeps so long, or until the latch is set.  A cancel request ends the statement here. */
+void
+shard_pause(long milliseconds, uint32 event)
+{
+	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, milliseconds, event);
+	ResetLatch(MyLatch);
+	CHECK_FOR_INTERRUPTS();
 }

@@ -39,6 +39,7 @@
 #include "utils/wait_event.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/state/state.h"
 #include "sharding/statistics/statistics.h"
 
@@ -93,16 +94,13 @@ shard_attach_samples(void)
 void
 shard_note_key(Datum key, Oid type)
 {
-	Oid			output;
-	bool		is_varlena;
 	char	   *text;
 
 	shard_sample->is_sharded = true;
 	if (shard_sample->hash >= 0)
 		return;
 	shard_sample->hash = shard_hash_of_key(key, type);
-	getTypeOutputInfo(type, &output, &is_varlena);
-	text = OidOutputFunctionCall(output, key);
+	text = shard_output_text(key, type);
 	strlcpy(shard_sample->key, text, pg_mbcliplen(text, strlen(text), sizeof(shard_sample->key) - 1) + 1);
 }
 
@@ -229,14 +227,6 @@ shard_add_to_sample(QueryDesc *query, bool is_outermost)
 }
 
 static void
-sleep_a_little(void)
-{
-	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, LOOK_MS, PG_WAIT_EXTENSION);
-	ResetLatch(MyLatch);
-	CHECK_FOR_INTERRUPTS();
-}
-
-static void
 stop_watching(int code, Datum arg)
 {
 	pg_atomic_write_u32(&reservoir->is_watched, 0);
@@ -253,7 +243,7 @@ watch(int milliseconds, Sample *copy)
 	reservoir->offered = 0;
 	SpinLockRelease(&reservoir->mutex);
 	while (!TimestampDifferenceExceeds(since, GetCurrentTimestamp(), milliseconds))
-		sleep_a_little();
+		shard_pause(LOOK_MS, PG_WAIT_EXTENSION);
 	SpinLockAcquire(&reservoir->mutex);
 	offered = reservoir->offered;
 	SpinLockRelease(&reservoir->mutex);
@@ -278,7 +268,7 @@ quorate_sql_sample_keys(PG_FUNCTION_ARGS)
 	shard_require_shard();
 	InitMaterializedSRF(fcinfo, 0);
 	while (pg_atomic_exchange_u32(&reservoir->is_watched, 1) != 0)
-		sleep_a_little();
+		shard_pause(LOOK_MS, PG_WAIT_EXTENSION);
 	PG_ENSURE_ERROR_CLEANUP(stop_watching, (Datum) 0);
 	{
 		offered = watch(PG_GETARG_INT32(0), copy);

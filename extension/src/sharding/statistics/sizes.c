@@ -88,14 +88,12 @@ redirect_sizes(Node *node, void *context)
 	if (IsA(node, FuncExpr) && OidIsValid(subject_type_of(((FuncExpr *) node)->funcid)))
 	{
 		FuncExpr   *call = (FuncExpr *) node;
-		Oid			ours = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("size_over_shards"),
-										   PointerGetDatum(buildoidvector((Oid[]) {OIDOID, ANYOID, TEXTOID}, 3)),
-										   ObjectIdGetDatum(this_shard.schema));
+		Oid			ours = shard_own_function("size_over_shards", (Oid[]) {OIDOID, ANYOID, TEXTOID}, 3);
 
 		/* Version 1.0 of the extension's SQL lacks it. */
 		if (OidIsValid(ours))
 		{
-			Const	   *function = makeConst(OIDOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(call->funcid), false, true);
+			Const	   *function = shard_make_id(OIDOID, call->funcid);
 			Node	   *fork = list_length(call->args) > 1 ? lsecond(call->args) :
 				(Node *) makeConst(TEXTOID, -1, InvalidOid, -1, CStringGetTextDatum("main"), false, false);
 
@@ -118,11 +116,9 @@ own_size(Oid function, Oid subject, const char *fork)
 {
 	LOCAL_FCINFO(call, 2);
 	FmgrInfo	routine;
-	AclResult	right = object_aclcheck(ProcedureRelationId, function, GetUserId(), ACL_EXECUTE);
 	Datum		size;
 
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, get_func_name(function));
+	shard_check_right_to_call(function);
 	fmgr_info(function == F_PG_RELATION_SIZE_REGCLASS ? F_PG_RELATION_SIZE_REGCLASS_TEXT :
 			  function == F_PG_DATABASE_SIZE_NAME ? F_PG_DATABASE_SIZE_OID : function, &routine);
 	InitFunctionCallInfoData(*call, &routine, routine.fn_nargs, InvalidOid, NULL, NULL);
@@ -195,11 +191,10 @@ warn_on_follower(void)
 {
 	static TimestampTz warned_in = 0;
 
-	if (warned_in != quorate_request_time())
+	if (shard_is_first_in_request(&warned_in))
 		ereport(WARNING,
 				(errmsg("these sizes are those of shard \"%s\" alone", NameStr(this_shard.name)),
 				 errhint("A follower cannot ask the other shards. Use the port for writes.")));
-	warned_in = quorate_request_time();
 }
 
 /* (function, subject, fork) */
@@ -234,7 +229,7 @@ quorate_sql_size_over_shards(PG_FUNCTION_ARGS)
 
 /* What this shard lacks has the size 0. */
 static const char *
-answer_to(StringInfo question)
+size_for(StringInfo question)
 {
 	Oid			function = pq_getmsgint(question, 4);
 	bool		is_toast = pq_getmsgbyte(question);
@@ -269,18 +264,15 @@ answer_to(StringInfo question)
 	return psprintf(INT64_FORMAT, Max(size, 0));
 }
 
+static void
+answer_to(char *hex, StringInfo line)
+{
+	appendStringInfoString(line, size_for(shard_from_hex(hex)));
+}
+
 /* (questions): gives a line for each. */
 Datum
 quorate_sql_sizes(PG_FUNCTION_ARGS)
 {
-	Datum	   *texts;
-	int			count;
-	StringInfoData answers;
-
-	shard_require_gateways_call();
-	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
-	initStringInfo(&answers);
-	for (int i = 0; i < count; i++)
-		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(shard_from_hex(TextDatumGetCString(texts[i]))));
-	PG_RETURN_TEXT_P(cstring_to_text(answers.data));
+	return shard_answer_each(fcinfo, answer_to);
 }

@@ -156,9 +156,7 @@ is_reset(Oid function)
 static bool
 replace_call(FuncExpr *call, const char *name, const Oid *types, List *arguments)
 {
-	Oid			ours = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-									   PointerGetDatum(buildoidvector(types, list_length(arguments))),
-									   ObjectIdGetDatum(this_shard.schema));
+	Oid			ours = shard_own_function(name, types, list_length(arguments));
 
 	if (OidIsValid(ours))
 	{
@@ -166,12 +164,6 @@ replace_call(FuncExpr *call, const char *name, const Oid *types, List *arguments
 		call->args = arguments;
 	}
 	return OidIsValid(ours);
-}
-
-static Const *
-function_of(FuncExpr *call)
-{
-	return makeConst(OIDOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(call->funcid), false, true);
 }
 
 /* With defaults, and without names */
@@ -186,7 +178,7 @@ static void
 redirect_reset(FuncExpr *call)
 {
 	static const Oid types[] = {OIDOID, OIDOID, OIDOID, INT8OID, BOOLOID};
-	List	   *arguments = lcons(function_of(call), list_copy(arguments_of(call)));
+	List	   *arguments = lcons(shard_make_id(OIDOID, call->funcid), list_copy(arguments_of(call)));
 
 	for (int i = list_length(arguments); i <= RESET_ARGUMENTS; i++)
 		arguments = lappend(arguments, makeConst(types[i], -1, InvalidOid, get_typlen(types[i]), (Datum) 0, false, true));
@@ -201,18 +193,17 @@ redirect_value(FuncExpr *call)
 	else if (call->funcid == F_PG_CANCEL_BACKEND || call->funcid == F_PG_TERMINATE_BACKEND)
 	{
 		List	   *given = arguments_of(call);
-		Node	   *timeout = list_length(given) > 1 ? lsecond(given) :
-			(Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(0), false, FLOAT8PASSBYVAL);
+		Node	   *timeout = list_length(given) > 1 ? lsecond(given) : (Node *) shard_make_bigint(0);
 
 		(void) replace_call(call, "signal_over_shards", (Oid[]) {OIDOID, INT4OID, INT8OID},
-							list_make3(function_of(call), linitial(given), timeout));
+							list_make3(shard_make_id(OIDOID, call->funcid), linitial(given), timeout));
 	}
 	else if ((call->funcresulttype == VOIDOID || call->funcresulttype == TIMESTAMPTZOID) && is_reset(call->funcid))
 		redirect_reset(call);
 	else if (list_length(call->args) == 1 && exprType(linitial(call->args)) == OIDOID &&
 			 kind_of_counter(call->funcid) != COUNTS_NOTHING)
 		(void) replace_call(call, "counter_over_shards", (Oid[]) {OIDOID, OIDOID, ANYELEMENTOID},
-							list_make3(function_of(call), linitial(arguments_of(call)),
+							list_make3(shard_make_id(OIDOID, call->funcid), linitial(arguments_of(call)),
 									   makeNullConst(call->funcresulttype, -1, InvalidOid)));
 }
 
@@ -227,7 +218,7 @@ redirect_rows(RangeTblFunction *entry)
 		get_func_result_type(call->funcid, NULL, &columns) != TYPEFUNC_COMPOSITE || columns->natts != entry->funccolcount)
 		return;
 	argument = call->args != NIL ? linitial(arguments_of(call)) : (Node *) makeNullConst(INT4OID, -1, InvalidOid);
-	if (!replace_call(call, "rows_over_shards", (Oid[]) {OIDOID, ANYOID}, list_make2(function_of(call), argument)))
+	if (!replace_call(call, "rows_over_shards", (Oid[]) {OIDOID, ANYOID}, list_make2(shard_make_id(OIDOID, call->funcid), argument)))
 		return;
 	for (int i = 0; i < columns->natts; i++)
 	{
@@ -376,16 +367,6 @@ shard_redirect_statistics(Query *query)
  * Asking
  */
 
-/* True the first time that it is called with this variable in a statement */
-static bool
-is_first_in_statement(TimestampTz *last)
-{
-	bool		is_first = *last != quorate_request_time();
-
-	*last = quorate_request_time();
-	return is_first;
-}
-
 /* A gateway doesn't answer questions during its own queries. */
 bool
 shard_wants_all_statistics(void)
@@ -398,9 +379,9 @@ shard_wants_all_statistics(void)
 		shard_wants_a_part() || shard_everywhere || debug_query_string == NULL)
 		return false;
 	/* A long text isn't searched again for each row. */
-	if (is_first_in_statement(&looked_in))
+	if (shard_is_first_in_request(&looked_in))
 		is_gateways_query = strstr(debug_query_string, OWN_QUESTION) != NULL;
-	if (!is_gateways_query && RecoveryInProgress() && is_first_in_statement(&warned_in))
+	if (!is_gateways_query && RecoveryInProgress() && shard_is_first_in_request(&warned_in))
 		ereport(WARNING,
 				(errmsg("these statistics are those of one follower of shard \"%s\"", NameStr(this_shard.name)),
 				 errhint("Use the port for writes to see the leaders of all shards.")));
@@ -432,7 +413,7 @@ warn_of_earlier_release(const char *shard)
 {
 	static TimestampTz warned_in = 0;
 
-	if (is_first_in_statement(&warned_in))
+	if (shard_is_first_in_request(&warned_in))
 		ereport(WARNING,
 				(errmsg("shards that have not been updated yet, such as \"%s\", are left out of these statistics", shard),
 				 errhint("Finish the upgrade. \"quorate status\" shows which updates are pending.")));
@@ -504,10 +485,7 @@ shard_own_pid_in(int shard, int number)
 static void
 look_up(Oid function, FmgrInfo *routine, MemoryContext context)
 {
-	AclResult	right = object_aclcheck(ProcedureRelationId, function, GetUserId(), ACL_EXECUTE);
-
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, get_func_name(function));
+	shard_check_right_to_call(function);
 	fmgr_info_cxt(function, routine, context);
 }
 
@@ -899,15 +877,15 @@ answer_reset(StringInfo question)
 
 /* An error's abort puts the user back. */
 static void
-answer_to(int shard, StringInfo question, StringInfo answer)
+answer_to(char *hex, StringInfo line)
 {
+	int			shard = strtol(hex, &hex, 10);
+	StringInfo	question = shard_from_hex(hex);
+	StringInfo	answer = makeStringInfo();
 	char		kind = pq_getmsgbyte(question);
 	Oid			asker = get_role_oid(pq_getmsgrawstring(question), false);
-	Oid			user;
-	int			security;
+	UserContext outer = shard_act_as(asker, SECURITY_LOCAL_USERID_CHANGE);
 
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(asker, security | SECURITY_LOCAL_USERID_CHANGE);
 	if (kind == 'c')
 		answer_counters(question, answer);
 	else if (kind == 'b')
@@ -920,31 +898,15 @@ answer_to(int shard, StringInfo question, StringInfo answer)
 		shard_answer_statistics_rows(shard, question, answer);
 	else
 		elog(ERROR, "unknown question for statistics: '%c'", kind);
-	SetUserIdAndSecContext(user, security);
+	RestoreUserContext(&outer);
+	shard_append_hex(line, answer->data, answer->len);
 }
 
 /* (questions): each is this shard's number, a space, and hex.  Gives a line of hex for each. */
 Datum
 quorate_sql_statistics(PG_FUNCTION_ARGS)
 {
-	Datum	   *texts;
-	int			count;
-	StringInfoData lines;
-
-	shard_require_gateways_call();
-	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
-	initStringInfo(&lines);
-	for (int i = 0; i < count; i++)
-	{
-		char	   *hex = TextDatumGetCString(texts[i]);
-		int			shard = strtol(hex, &hex, 10);
-		StringInfo	answer = makeStringInfo();
-
-		answer_to(shard, shard_from_hex(hex), answer);
-		appendStringInfoString(&lines, i > 0 ? "\n" : "");
-		shard_append_hex(&lines, answer->data, answer->len);
-	}
-	PG_RETURN_TEXT_P(cstring_to_text(lines.data));
+	return shard_answer_each(fcinfo, answer_to);
 }
 
 /* It is outside the prefix "quorate", because a server of an earlier release refuses an unknown name in it. */
