@@ -211,14 +211,12 @@ shard_write_error(StringInfo into, ErrorData *error)
 static void
 begin_savepoint(Waiting *waiting, const char *name)
 {
-	MemoryContext old = MemoryContextSwitchTo(waiting->memory);
-	Savepoint  *savepoint = palloc_object(Savepoint);
+	MemoryContext old = CurrentMemoryContext;
+	Savepoint	savepoint = {.outer_owner = CurrentResourceOwner};
 
-	namestrcpy(&savepoint->name, name);
-	savepoint->outer_owner = CurrentResourceOwner;
+	namestrcpy(&savepoint.name, name);
 	shard_begin_own_savepoint();
-	MemoryContextSwitchTo(waiting->memory);
-	waiting->savepoints = lappend(waiting->savepoints, savepoint);
+	append_copy(waiting->memory, waiting->savepoints, savepoint);
 	MemoryContextSwitchTo(old);
 }
 
@@ -782,12 +780,7 @@ resume_statement(Request *request, Frame *frame)
 	own.call = request->call;
 	shard_pop_frame(frame);
 	if (own.held.snapshot != NULL || own.staging != NULL)
-	{
-		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-
-		leftovers = lappend(leftovers, memcpy(palloc(sizeof(own)), &own, sizeof(own)));
-		MemoryContextSwitchTo(old);
-	}
+		append_copy(TopTransactionContext, leftovers, own);
 }
 
 /* Puts the error that is being raised into the answer.  Like a transaction block, the backend then awaits ROLLBACK TO. */

@@ -6,7 +6,7 @@
  *	map.c		What this backend knows of the map.
  *	keys.c		The hash of a key, and whether it belongs to this shard.
  *	id_columns.c	The columns of a sharded table whose value belongs to one key.
- *	objects.c	Questions about PostgreSQL's own catalogs, and whether a table is empty.
+ *	objects.c	Questions about PostgreSQL's own catalogs, and about the rows of a table.
  *	first_version.c	Recognize what was made while the extension's SQL had version 1.0.
  *	earlier_rules.c	What a database has kept from the time before version 1.2.
  *	own_code.c	Find and run the extension's own SQL, which keeps the map.
@@ -129,6 +129,7 @@ extern void shard_announce_change(void);
 extern void shard_raise_schema_version(void);
 extern int64 shard_kept_since(void);
 extern bool shard_has_row(const char *name, Oid key);
+extern HeapTuple shard_read_own_row(const char *name, Oid key, TupleDesc *columns);
 extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
 extern uint64 shard_relation_invalidations(void);
 
@@ -153,6 +154,20 @@ shard_same_id(Id one, Id other)
 }
 
 /* objects.c */
+typedef struct RowScan
+{
+	TupleTableSlot *row;
+	struct TableScanDescData *scan;
+	Snapshot	snapshot;
+	MemoryContext outer;
+	MemoryContext memory;		/* of the present row */
+} RowScan;
+
+extern RowScan shard_begin_rows(Relation table);
+extern bool shard_next_row(RowScan *scan);
+extern void shard_end_rows(RowScan *scan);
+extern List *shard_catalog_rows(Oid catalog, Oid index, AttrNumber column, Oid value);
+extern List *shard_dependents_of(Oid catalog, Oid object);
 extern Oid	shard_relation_of(Oid catalog, Oid object);
 extern Oid	shard_table_of(Oid relation);
 extern Oid	shard_schema_of(Oid relation);
@@ -255,6 +270,7 @@ extern bool shard_takes_advisory_lock(Oid function);
 extern bool shard_function_varies(Oid function);
 extern Node *shard_without_casts(Node *node);
 extern bool shard_is_object_id(Oid type);
+extern bool shard_type_contains(Oid type, bool (*test) (Oid type));
 extern bool shard_calls_function(Query *query, check_function_callback is_wanted, void *context);
 extern Const *shard_make_bigint(int64 value);
 extern Const *shard_make_id(Oid type, Oid id);

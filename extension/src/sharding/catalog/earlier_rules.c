@@ -42,19 +42,15 @@ shard_own_ids(void)
 {
 	static OwnIds known;
 	static bool is_known = false;
-	Oid			relation = is_known ? InvalidOid : get_relname_relid("own_ids", this_shard.schema);
 
-	if (OidIsValid(relation))
+	if (!is_known && OidIsValid(get_relname_relid("own_ids", this_shard.schema)))
 	{
-		Relation	table = table_open(relation, AccessShareLock);
-		SysScanDesc scan = systable_beginscan(table, InvalidOid, false, NULL, 0, NULL);
-		HeapTuple	row = systable_getnext(scan);
+		TupleDesc	columns;
+		HeapTuple	row = shard_read_own_row("own_ids", InvalidOid, &columns);
 
 		if (row != NULL)
-			known = (OwnIds) {DatumGetInt64(shard_column(row, RelationGetDescr(table), OWN_IDS_BELOW)),
-			DatumGetBool(shard_column(row, RelationGetDescr(table), OWN_IDS_IS_EXACT))};
-		systable_endscan(scan);
-		table_close(table, AccessShareLock);
+			known = (OwnIds) {DatumGetInt64(shard_column(row, columns, OWN_IDS_BELOW)),
+			DatumGetBool(shard_column(row, columns, OWN_IDS_IS_EXACT))};
 		is_known = true;
 	}
 	return known;

@@ -29,8 +29,10 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/state/state.h"
 
 /* Foreign keys may form a circle. */
 #define MAX_STEPS	8
@@ -54,16 +56,16 @@ shard_has_heirs(Oid relation)
 
 /* InvalidAttrNumber: it has several. */
 static AttrNumber
-only_column(HeapTuple row, Relation catalog, int number)
+only_column(HeapTuple row, int number)
 {
-	ArrayType  *columns = DatumGetArrayTypeP(shard_column(row, RelationGetDescr(catalog), number));
+	ArrayType  *columns = DatumGetArrayTypeP(SysCacheGetAttrNotNull(CONSTROID, row, number));
 
 	return ARR_DIMS(columns)[0] == 1 ? *(int16 *) ARR_DATA_PTR(columns) : InvalidAttrNumber;
 }
 
 /* False: the constraint says nothing of use. */
 static bool
-read_step(HeapTuple row, Relation catalog, IdColumn *step)
+read_step(HeapTuple row, IdColumn *step)
 {
 	Form_pg_constraint form = (Form_pg_constraint) GETSTRUCT(row);
 	bool		is_unique = form->contype == CONSTRAINT_PRIMARY || form->contype == CONSTRAINT_UNIQUE;
@@ -71,7 +73,7 @@ read_step(HeapTuple row, Relation catalog, IdColumn *step)
 
 	if (!is_unique && form->contype != CONSTRAINT_FOREIGN)
 		return false;
-	step->column = only_column(row, catalog, Anum_pg_constraint_conkey);
+	step->column = only_column(row, Anum_pg_constraint_conkey);
 	if (step->column == InvalidAttrNumber || step->column == shard_rows_of(form->conrelid).key)
 		return false;
 	if (is_unique)
@@ -79,7 +81,7 @@ read_step(HeapTuple row, Relation catalog, IdColumn *step)
 		step->id = (Id) {form->conrelid, step->column};
 		return !form->condeferrable && get_index_isvalid(form->conindid);
 	}
-	step->id = (Id) {form->confrelid, only_column(row, catalog, Anum_pg_constraint_confkey)};
+	step->id = (Id) {form->confrelid, only_column(row, Anum_pg_constraint_confkey)};
 	parent = shard_rows_of(form->confrelid);
 	/* PostgreSQL derives one for each partition of the parent. */
 	return form->convalidated && parent.kind == ROWS_SHARDED && step->id.column != parent.key && !shard_has_heirs(form->confrelid) &&
@@ -91,27 +93,15 @@ read_step(HeapTuple row, Relation catalog, IdColumn *step)
 static List *
 read_steps(Oid relation)
 {
-	Relation	catalog = table_open(ConstraintRelationId, AccessShareLock);
 	List	   *steps = NIL;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
 	IdColumn	step;
 
-	ScanKeyInit(&key, Anum_pg_constraint_conrelid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(relation));
-	scan = systable_beginscan(catalog, ConstraintRelidTypidNameIndexId, true, NULL, 1, &key);
-	while ((row = systable_getnext(scan)) != NULL)
+	foreach_ptr(HeapTupleData, row, shard_catalog_rows(ConstraintRelationId, ConstraintRelidTypidNameIndexId,
+													   Anum_pg_constraint_conrelid, relation))
 	{
-		if (read_step(row, catalog, &step))
-		{
-			MemoryContext old = MemoryContextSwitchTo(memory);
-
-			steps = lappend(steps, memcpy(palloc(sizeof(step)), &step, sizeof(step)));
-			MemoryContextSwitchTo(old);
-		}
+		if (read_step(row, &step))
+			append_copy(memory, steps, step);
 	}
-	systable_endscan(scan);
-	table_close(catalog, AccessShareLock);
 	return steps;
 }
 

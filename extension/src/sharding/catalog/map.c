@@ -191,8 +191,8 @@ forget_names(Datum arg, int cache, uint32 hash)
  * A copy of the newest committed row of one of our tables, or NULL: the row
  * with this key, or without a key the only one.
  */
-static HeapTuple
-read_row(const char *name, Oid key, TupleDesc *columns)
+HeapTuple
+shard_read_own_row(const char *name, Oid key, TupleDesc *columns)
 {
 	Relation	table = try_table_open(get_relname_relid(name, this_shard.schema), AccessShareLock);
 	Oid			index = InvalidOid;
@@ -220,7 +220,7 @@ shard_has_row(const char *name, Oid key)
 {
 	TupleDesc	columns;
 
-	return read_row(name, key, &columns) != NULL;
+	return shard_read_own_row(name, key, &columns) != NULL;
 }
 
 Datum
@@ -277,7 +277,7 @@ read_shard(void)
 	quorate_check_sql_version(extension);
 	this_shard.schema = get_extension_schema(extension);
 	shard_table = get_relname_relid("shard", this_shard.schema);
-	row = read_row("shard", InvalidOid, &columns);
+	row = shard_read_own_row("shard", InvalidOid, &columns);
 	if (relations == NULL)
 	{
 		CacheRegisterSyscacheCallback(PROCOID, forget_names, (Datum) 0);
@@ -365,7 +365,7 @@ read_rows_of(Oid relation)
 		return rows;
 	rows.kind = relkind == RELKIND_VIEW ? ROWS_NONE : ROWS_SINGLE;
 	rows.place = this_shard.home;
-	row = read_row("tables", relation, &columns);
+	row = shard_read_own_row("tables", relation, &columns);
 	if (row == NULL)
 		return rows;
 
@@ -428,44 +428,29 @@ shard_moved_by(Oid relation)
 static bool
 find_users(const ObjectAddress *object, ObjectAddresses *seen, List **reached)
 {
-	Relation	table = table_open(DependRelationId, AccessShareLock);
-	ScanKeyData keys[2];
-	SysScanDesc scan;
-	HeapTuple	row;
-	bool		found = false;
-
-	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(object->classId));
-	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(object->objectId));
-	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
-	while (!found && (row = systable_getnext(scan)) != NULL)
+	foreach_ptr(ObjectAddress, user, shard_dependents_of(object->classId, object->objectId))
 	{
-		Form_pg_depend depend = (Form_pg_depend) GETSTRUCT(row);
-		ObjectAddress user = {depend->classid, depend->objid, 0};
-
 		CHECK_FOR_INTERRUPTS();
-		if (user.classId == PolicyRelationId || user.classId == RewriteRelationId)
+		if (user->classId == PolicyRelationId || user->classId == RewriteRelationId)
 		{
-			Oid			relation = shard_relation_of(user.classId, user.objectId);
+			Oid			relation = shard_relation_of(user->classId, user->objectId);
 
 			/* Anybody can make those, and they never run in this session. */
 			if (isOtherTempNamespace(shard_schema_of(relation)))
 				continue;
-			found = user.classId == PolicyRelationId;
-			ObjectAddressSet(user, RelationRelationId, relation);
+			if (user->classId == PolicyRelationId)
+				return true;
+			ObjectAddressSet(*user, RelationRelationId, relation);
 		}
-		else if (user.classId != OperatorRelationId)
+		else if (user->classId != OperatorRelationId)
 			continue;
-		if (!object_address_present(&user, seen))
+		if (!object_address_present(user, seen))
 		{
-			add_exact_object_address(&user, seen);
-			*reached = lappend(*reached, memcpy(palloc(sizeof(user)), &user, sizeof(user)));
+			add_exact_object_address(user, seen);
+			*reached = lappend(*reached, user);
 		}
 	}
-	systable_endscan(scan);
-	table_close(table, AccessShareLock);
-	return found;
+	return false;
 }
 
 /* Also through operators and views.  Without recursion: a chain of views has any length. */
@@ -497,7 +482,7 @@ shard_use_of(Oid function)
 	if (known != NULL)
 		return known->use;
 
-	row = read_row("functions", function, &columns);
+	row = shard_read_own_row("functions", function, &columns);
 	/* A false declaration doesn't count.  Before version 1.2 the table lacks that column. */
 	if (row != NULL && columns->natts >= FUNCTIONS_COMPARED_ID && !heap_attisnull(row, FUNCTIONS_COMPARED_ID, columns))
 		row = NULL;
@@ -516,7 +501,7 @@ bool
 shard_has_given_blocks(Oid sequence, RelFileNumber file)
 {
 	TupleDesc	columns;
-	HeapTuple	row = read_row("blocks", sequence, &columns);
+	HeapTuple	row = shard_read_own_row("blocks", sequence, &columns);
 
 	return row != NULL && DatumGetObjectId(shard_column(row, columns, BLOCKS_FILE)) == file;
 }
@@ -527,7 +512,7 @@ shard_is_held(Oid relation)
 {
 	TupleDesc	columns;
 
-	return read_row("held", relation, &columns) != NULL;
+	return shard_read_own_row("held", relation, &columns) != NULL;
 }
 
 bool
@@ -730,7 +715,7 @@ int64
 shard_kept_since(void)
 {
 	TupleDesc	columns;
-	HeapTuple	row = is_shard() ? read_row("decisions_kept", InvalidOid, &columns) : NULL;
+	HeapTuple	row = is_shard() ? shard_read_own_row("decisions_kept", InvalidOid, &columns) : NULL;
 
 	if (row == NULL)
 		ereport(ERROR,

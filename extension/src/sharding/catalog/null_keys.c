@@ -93,19 +93,12 @@ quorate_sql_here_if_null(PG_FUNCTION_ARGS)
 static bool
 has_null_in(Relation table, AttrNumber column)
 {
-	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
-	TupleTableSlot *row = table_slot_create(table, NULL);
+	RowScan		scan = shard_begin_rows(table);
 	bool		found = false;
 
-	while (!found && table_scan_getnextslot(scan, ForwardScanDirection, row))
-	{
-		CHECK_FOR_INTERRUPTS();
-		found = slot_attisnull(row, column);
-	}
-	ExecDropSingleTupleTableSlot(row);
-	table_endscan(scan);
-	UnregisterSnapshot(snapshot);
+	while (!found && shard_next_row(&scan))
+		found = slot_attisnull(scan.row, column);
+	shard_end_rows(&scan);
 	return found;
 }
 

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * objects.c
- *	  Questions about PostgreSQL's own catalogs, and whether a table is empty.
+ *	  Questions about PostgreSQL's own catalogs, and about the rows of a table.
  *
  * The answers aren't cached, and don't depend on the transaction's snapshot.
  *
@@ -15,21 +15,69 @@
 #include "access/genam.h"
 #include "access/table.h"
 #include "access/tableam.h"
+#include "catalog/objectaddress.h"
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_db_role_setting.h"
+#include "catalog/pg_depend.h"
 #include "catalog/pg_index.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_policy.h"
 #include "catalog/pg_rewrite.h"
 #include "catalog/pg_trigger.h"
+#include "miscadmin.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
+#include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_is_new);
+
+/* Returns copies of the rows of a catalog that have this OID in the column.  "index" begins with it, or is InvalidOid. */
+List *
+shard_catalog_rows(Oid catalog, Oid index, AttrNumber column, Oid value)
+{
+	Relation	table = table_open(catalog, AccessShareLock);
+	List	   *rows = NIL;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	ScanKeyInit(&key, column, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(value));
+	scan = systable_beginscan(table, index, OidIsValid(index), NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+		rows = lappend(rows, heap_copytuple(row));
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return rows;
+}
+
+/* Returns the ObjectAddress of each object that depends on this one. */
+List *
+shard_dependents_of(Oid catalog, Oid object)
+{
+	Relation	table = table_open(DependRelationId, AccessShareLock);
+	List	   *dependents = NIL;
+	ScanKeyData keys[2];
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(catalog));
+	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(object));
+	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_depend form = (Form_pg_depend) GETSTRUCT(row);
+
+		append_copy(CurrentMemoryContext, dependents, (ObjectAddress) {form->classid, form->objid, 0});
+	}
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return dependents;
+}
 
 /* A short column of an object's row, or 0.  The row may be newer than this command. */
 static Datum
@@ -115,6 +163,42 @@ shard_is_marked(Oid database)
 	return found;
 }
 
+/* Begins to read the newest committed rows of a table, and those of this transaction.  The caller has locked the table. */
+RowScan
+shard_begin_rows(Relation table)
+{
+	RowScan		scan = {table_slot_create(table, NULL), .outer = CurrentMemoryContext};
+
+	scan.snapshot = RegisterSnapshot(GetLatestSnapshot());
+	scan.scan = table_beginscan_strat(table, scan.snapshot, 0, NULL, true, false);
+	scan.memory = AllocSetContextCreate(scan.outer, "quorate scanned row", ALLOCSET_DEFAULT_SIZES);
+	return scan;
+}
+
+/* Puts the next row into the scan's slot.  Until the next call, the current memory context is one for that row alone. */
+bool
+shard_next_row(RowScan *scan)
+{
+	bool		found;
+
+	CHECK_FOR_INTERRUPTS();
+	MemoryContextSwitchTo(scan->outer);
+	MemoryContextReset(scan->memory);
+	found = table_scan_getnextslot(scan->scan, ForwardScanDirection, scan->row);
+	MemoryContextSwitchTo(scan->memory);
+	return found;
+}
+
+void
+shard_end_rows(RowScan *scan)
+{
+	MemoryContextSwitchTo(scan->outer);
+	MemoryContextDelete(scan->memory);
+	ExecDropSingleTupleTableSlot(scan->row);
+	table_endscan(scan->scan);
+	UnregisterSnapshot(scan->snapshot);
+}
+
 /* Counts the rows of a table without its partitions, up to the limit. */
 int64
 shard_count_own_rows(Oid relation, int64 limit)
@@ -124,15 +208,11 @@ shard_count_own_rows(Oid relation, int64 limit)
 
 	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
 	{
-		Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-		TupleTableSlot *slot = table_slot_create(table, NULL);
-		TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
+		RowScan		scan = shard_begin_rows(table);
 
-		while (found < limit && table_scan_getnextslot(scan, ForwardScanDirection, slot))
+		while (found < limit && shard_next_row(&scan))
 			found++;
-		ExecDropSingleTupleTableSlot(slot);
-		table_endscan(scan);
-		UnregisterSnapshot(snapshot);
+		shard_end_rows(&scan);
 	}
 	table_close(table, NoLock);
 	return found;

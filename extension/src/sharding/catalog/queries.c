@@ -22,6 +22,7 @@
 #include "utils/acl.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 
@@ -235,4 +236,23 @@ shard_check_right_to_call(Oid function)
 {
 	if (object_aclcheck(ProcedureRelationId, function, GetUserId(), ACL_EXECUTE) != ACLCHECK_OK)
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, get_func_name(function));
+}
+
+/* Is the test true for this type, or for one inside it?  It gets neither domains, nor arrays, nor rows. */
+bool
+shard_type_contains(Oid type, bool (*test) (Oid type))
+{
+	TupleDesc	fields;
+	bool		has = false;
+
+	check_stack_depth();
+	type = getBaseType(type);
+	if (type_is_array(type))
+		return shard_type_contains(get_element_type(type), test);
+	if (get_typtype(type) != TYPTYPE_COMPOSITE)
+		return test(type);
+	fields = lookup_rowtype_tupdesc_copy(type, -1);
+	for (int i = 0; i < fields->natts; i++)
+		has |= !TupleDescAttr(fields, i)->attisdropped && shard_type_contains(TupleDescAttr(fields, i)->atttypid, test);
+	return has;
 }

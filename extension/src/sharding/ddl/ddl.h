@@ -124,6 +124,7 @@ extern void shard_undo_late_checks(SubTransactionId ending);
 /* types.c */
 extern Oid	shard_unused_type_id;
 extern void shard_renumber_types(Node *statement, List *created, Oid chooser);
+extern void shard_add_created(List **created, MemoryContext memory, Oid catalog, Oid object);
 
 /* trigger_order.c */
 extern void shard_note_new_trigger(Oid trigger);

@@ -283,21 +283,11 @@ static List *
 tables_altered_with(Oid relation)
 {
 	List	   *tables = NIL;
-	Relation	catalog;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
 
 	if (get_rel_relkind(relation) != RELKIND_COMPOSITE_TYPE)
 		return list_make1_oid(relation);
-	catalog = table_open(RelationRelationId, AccessShareLock);
-	ScanKeyInit(&key, Anum_pg_class_reloftype, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(get_rel_type_id(relation)));
-	scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
-	while ((row = systable_getnext(scan)) != NULL)
+	foreach_ptr(HeapTupleData, row, shard_catalog_rows(RelationRelationId, InvalidOid, Anum_pg_class_reloftype, get_rel_type_id(relation)))
 		tables = lappend_oid(tables, ((Form_pg_class) GETSTRUCT(row))->oid);
-	systable_endscan(scan);
-	table_close(catalog, AccessShareLock);
 	return tables;
 }
 
@@ -366,22 +356,6 @@ shard_is_defining_temporary(void)
 	return in_temporary && shard_definition == NULL;
 }
 
-static void
-add_created(Definition *to, Oid catalog, Oid object)
-{
-	MemoryContext old = MemoryContextSwitchTo(to->memory);
-	ObjectAddress *address = palloc_object(ObjectAddress);
-	bool		is_new = true;
-
-	/* CREATE OR REPLACE reports an object again. */
-	foreach_ptr(ObjectAddress, each, to->created)
-		is_new &= each->classId != catalog || each->objectId != object;
-	ObjectAddressSet(*address, catalog, object);
-	if (is_new)
-		to->created = lappend(to->created, address);
-	MemoryContextSwitchTo(old);
-}
-
 void
 shard_note_created(Oid catalog, Oid object)
 {
@@ -395,10 +369,8 @@ shard_note_created(Oid catalog, Oid object)
 		RelationClose(relation);
 	}
 
-	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
-	if (shard_definition != NULL &&
-		(catalog != TypeRelationId || !SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
-		add_created(shard_definition, catalog, object);
+	if (shard_definition != NULL)
+		shard_add_created(&shard_definition->created, shard_definition->memory, catalog, object);
 }
 
 static void
@@ -536,7 +508,7 @@ run_definition(Utility *u)
 	foreach_ptr(ObjectAddress, object, own.created)
 	{
 		if (object->classId != TypeRelationId)
-			add_created(own.outer, object->classId, object->objectId);
+			shard_add_created(&own.outer->created, own.outer->memory, object->classId, object->objectId);
 	}
 }
 

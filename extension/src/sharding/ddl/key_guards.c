@@ -110,28 +110,18 @@ shard_lift_guards(AlterTableStmt *alter)
 static bool
 has_misplaced_rows(Relation table, AttrNumber key)
 {
+	RowScan		scan = shard_begin_rows(table);
 	bool		found = false;
-	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
-	TupleTableSlot *row = table_slot_create(table, NULL);
-	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate key", ALLOCSET_SMALL_SIZES);
 
-	while (!found && table_scan_getnextslot(scan, ForwardScanDirection, row))
+	while (!found && shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		bool		is_null;
-		Datum		value = slot_getattr(row, key, &is_null);
+		Datum		value = slot_getattr(scan.row, key, &is_null);
 
 		if (is_null ? !shard_has_null_key() : !shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), key - 1)->atttypid))
 			found = true;
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
-		CHECK_FOR_INTERRUPTS();
 	}
-	MemoryContextDelete(memory);
-	ExecDropSingleTupleTableSlot(row);
-	table_endscan(scan);
-	UnregisterSnapshot(snapshot);
+	shard_end_rows(&scan);
 	return found;
 }
 

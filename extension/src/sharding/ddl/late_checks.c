@@ -98,12 +98,7 @@ shard_undo_late_checks(SubTransactionId ending)
 void
 shard_check_later(Oid table)
 {
-	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-	LateCheck  *check = palloc_object(LateCheck);
-
-	*check = (LateCheck) {table, GetCurrentSubTransactionId(), InvalidSubTransactionId};
-	checks = lappend(checks, check);
-	MemoryContextSwitchTo(old);
+	append_copy(TopTransactionContext, checks, (LateCheck) {table, GetCurrentSubTransactionId(), InvalidSubTransactionId});
 }
 
 /* Whether one of the two tables has yet to get the place that a foreign key between them needs */
@@ -186,28 +181,19 @@ shard_put_off_validation(PlannedStmt *pstmt, Oid table)
 static void
 check_each_row(Trigger *trigger, Relation child)
 {
-	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan(child, snapshot, 0, NULL);
-	TupleTableSlot *row = table_slot_create(child, NULL);
-	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate checked row", ALLOCSET_SMALL_SIZES);
+	RowScan		scan = shard_begin_rows(child);
 
-	while (table_scan_getnextslot(scan, ForwardScanDirection, row))
+	while (shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		TriggerData event = {.type = T_TriggerData, .tg_event = TRIGGER_EVENT_INSERT | TRIGGER_EVENT_ROW, .tg_relation = child,
-		.tg_trigtuple = ExecFetchSlotHeapTuple(row, false, NULL), .tg_trigslot = row, .tg_trigger = trigger};
+		.tg_trigtuple = ExecFetchSlotHeapTuple(scan.row, false, NULL), .tg_trigslot = scan.row, .tg_trigger = trigger};
+
 		LOCAL_FCINFO(call, 0);
 
-		CHECK_FOR_INTERRUPTS();
 		InitFunctionCallInfoData(*call, NULL, 0, InvalidOid, (Node *) &event, NULL);
 		(void) RI_FKey_check_ins(call);
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
 	}
-	MemoryContextDelete(memory);
-	ExecDropSingleTupleTableSlot(row);
-	table_endscan(scan);
-	UnregisterSnapshot(snapshot);
+	shard_end_rows(&scan);
 }
 
 static void

@@ -54,13 +54,9 @@ current_sum(void)
 static void
 add_text(const char *text)
 {
-	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-	Sum		   *next = palloc_object(Sum);
+	uint64		hash = hash_bytes_extended((const unsigned char *) text, strlen(text), 0);
 
-	next->made_in = GetCurrentSubTransactionId();
-	next->value = current_sum() + hash_bytes_extended((const unsigned char *) text, strlen(text), 0);
-	sums = lappend(sums, next);
-	MemoryContextSwitchTo(old);
+	append_copy(TopTransactionContext, sums, (Sum) {GetCurrentSubTransactionId(), current_sum() + hash});
 }
 
 /*

@@ -183,15 +183,9 @@ shard_undo_relocation(SubTransactionId ending)
 static Claim *
 add_claim(Oid table)
 {
-	Claim		own = {table, shard_rows_of(table), false, GetCurrentSubTransactionId()};
-	MemoryContext old;
-
-	if (claim_of(table) != NULL)
-		return claim_of(table);
-	old = MemoryContextSwitchTo(TopTransactionContext);
-	claims = lappend(claims, memcpy(palloc_object(Claim), &own, sizeof(Claim)));
-	MemoryContextSwitchTo(old);
-	return llast(claims);
+	if (claim_of(table) == NULL)
+		append_copy(TopTransactionContext, claims, (Claim) {table, shard_rows_of(table), false, GetCurrentSubTransactionId()});
+	return claim_of(table);
 }
 
 /* A move also takes a gateway of this release, and version 1.2 of the extension's SQL, whose marks tell change feeds of it. */
@@ -384,19 +378,15 @@ live_columns(Relation table)
 static void
 write_rows(Relation table, BufFile *file)
 {
-	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan_strat(table, snapshot, 0, NULL, true, false);
-	TupleTableSlot *stored = table_slot_create(table, NULL);
+	RowScan		scan = shard_begin_rows(table);
+	TupleTableSlot *stored = scan.row;
 	TupleTableSlot *row = MakeSingleTupleTableSlot(live_columns(table), &TTSOpsVirtual);
 	RowCoder   *coder = shard_row_coder(row->tts_tupleDescriptor, true);
-	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate moved row", ALLOCSET_DEFAULT_SIZES);
 
-	while (table_scan_getnextslot(scan, ForwardScanDirection, stored))
+	while (shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		StringInfoData bytes;
 
-		CHECK_FOR_INTERRUPTS();
 		slot_getallattrs(stored);
 		ExecClearTuple(row);
 		for (int from = 0, to = 0; from < table->rd_att->natts; from++)
@@ -412,14 +402,9 @@ write_rows(Relation table, BufFile *file)
 		MemoryContextSwitchTo(TopTransactionContext);
 		BufFileWrite(file, &bytes.len, sizeof(bytes.len));
 		BufFileWrite(file, bytes.data, bytes.len);
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
 	}
-	MemoryContextDelete(memory);
+	shard_end_rows(&scan);
 	ExecDropSingleTupleTableSlot(row);
-	ExecDropSingleTupleTableSlot(stored);
-	table_endscan(scan);
-	UnregisterSnapshot(snapshot);
 }
 
 static void
@@ -563,31 +548,21 @@ quorate_sql_is_with_parents(PG_FUNCTION_ARGS)
 	bool		has_all = true;
 	Relation	table;
 	ParentSearch search;
-	TableScanDesc scan;
-	TupleTableSlot *row;
-	MemoryContext memory;
+	RowScan		scan;
 
 	if (must_move(claim_of(PG_GETARG_OID(0))))
 		PG_RETURN_BOOL(true);
 	table = table_open(PG_GETARG_OID(0), ShareLock);
 	begin_search(table, rows, &search);
-	scan = table_beginscan(table, search.snapshot, 0, NULL);
-	row = table_slot_create(table, NULL);
-	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate following row", ALLOCSET_DEFAULT_SIZES);
-	while (has_all && table_scan_getnextslot(scan, ForwardScanDirection, row))
+	scan = shard_begin_rows(table);
+	while (has_all && shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		bool		is_null;
-		Datum		value = slot_getattr(row, rows.follows, &is_null);
+		Datum		value = slot_getattr(scan.row, rows.follows, &is_null);
 
-		CHECK_FOR_INTERRUPTS();
 		has_all = is_null || has_parent(&search, &rows, value);
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
 	}
-	MemoryContextDelete(memory);
-	ExecDropSingleTupleTableSlot(row);
-	table_endscan(scan);
+	shard_end_rows(&scan);
 	end_search(&search);
 	table_close(table, NoLock);
 	PG_RETURN_BOOL(has_all);

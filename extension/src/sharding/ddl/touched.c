@@ -208,16 +208,6 @@ is_switch(AlterTableType kind)
 		kind == AT_EnableTrigAll || kind == AT_DisableTrigAll;
 }
 
-/* The table that has declared this foreign key.  PostgreSQL derives other constraints from it for partitions. */
-static Oid
-declaring_table(Oid constraint)
-{
-	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
-	Form_pg_constraint form = row != NULL ? (Form_pg_constraint) GETSTRUCT(row) : NULL;
-
-	return form == NULL ? InvalidOid : OidIsValid(form->conparentid) ? declaring_table(form->conparentid) : form->conrelid;
-}
-
 /* After an ALTER TABLE.  The ids of a child depend on the triggers of its parent, so it is described again. */
 void
 shard_touch_linked_tables(AlterTableStmt *alter, Oid relation)
@@ -234,8 +224,10 @@ shard_touch_linked_tables(AlterTableStmt *alter, Oid relation)
 		table_close(table, AccessShareLock);
 		for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 		{
+			Form_pg_constraint key = shard_declared_key(triggers->triggers[i].tgconstraint);
+
 			if (RI_FKey_trigger_type(triggers->triggers[i].tgfoid) != RI_TRIGGER_NONE)
-				shard_touch_object(RelationRelationId, declaring_table(triggers->triggers[i].tgconstraint));
+				shard_touch_object(RelationRelationId, key != NULL ? key->conrelid : InvalidOid);
 		}
 	}
 }

@@ -29,6 +29,7 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 
+#include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 
 #define PREFIX_LENGTH	((int) sizeof("RI_ConstraintTrigger_a_") - 1)
@@ -51,21 +52,15 @@ shard_note_new_trigger(Oid trigger)
 
 /* Copies of the triggers of foreign keys that have this value */
 static List *
-triggers_with(Relation catalog, Oid index, AttrNumber column, Oid value)
+triggers_with(Oid index, AttrNumber column, Oid value)
 {
 	List	   *rows = NIL;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
 
-	ScanKeyInit(&key, column, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(value));
-	scan = systable_beginscan(catalog, index, true, NULL, 1, &key);
-	while ((row = systable_getnext(scan)) != NULL)
+	foreach_ptr(HeapTupleData, row, shard_catalog_rows(TriggerRelationId, index, column, value))
 	{
 		if (form_of(row)->tgisinternal && RI_FKey_trigger_type(form_of(row)->tgfoid) != RI_TRIGGER_NONE)
-			rows = lappend(rows, heap_copytuple(row));
+			rows = lappend(rows, row);
 	}
-	systable_endscan(scan);
 	return rows;
 }
 
@@ -75,7 +70,7 @@ give_next_number(Relation catalog, HeapTuple row)
 	Form_pg_trigger trigger = form_of(row);
 	int			last = 0;
 
-	foreach_ptr(HeapTupleData, other, triggers_with(catalog, TriggerRelidNameIndexId, Anum_pg_trigger_tgrelid, trigger->tgrelid))
+	foreach_ptr(HeapTupleData, other, triggers_with(TriggerRelidNameIndexId, Anum_pg_trigger_tgrelid, trigger->tgrelid))
 	{
 		const char *end = NameStr(form_of(other)->tgname) + PREFIX_LENGTH;
 
@@ -128,7 +123,7 @@ shard_number_triggers(Node *statement)
 	catalog = table_open(TriggerRelationId, RowExclusiveLock);
 	foreach_oid(id, ids)
 	{
-		foreach_ptr(HeapTupleData, row, triggers_with(catalog, TriggerOidIndexId, Anum_pg_trigger_oid, id))
+		foreach_ptr(HeapTupleData, row, triggers_with(TriggerOidIndexId, Anum_pg_trigger_oid, id))
 		{
 			if (changes_type(statement) ||
 				(OidIsValid(form_of(row)->tgparentid) && RI_FKey_trigger_type(form_of(row)->tgfoid) == RI_TRIGGER_PK))

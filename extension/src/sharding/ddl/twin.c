@@ -42,23 +42,8 @@ static Made *made = NULL;
 void
 shard_note_twins_object(ObjectAccessType access, Oid catalog, Oid object, int part)
 {
-	ObjectAddress *address;
-	MemoryContext old;
-
-	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
-	if (likely(made == NULL) || access != OAT_POST_CREATE || part != 0 ||
-		(catalog == TypeRelationId && SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
-		return;
-	foreach_ptr(ObjectAddress, each, made->objects)
-	{
-		if (each->classId == catalog && each->objectId == object)
-			return;
-	}
-	old = MemoryContextSwitchTo(made->memory);
-	address = palloc_object(ObjectAddress);
-	ObjectAddressSet(*address, catalog, object);
-	made->objects = lappend(made->objects, address);
-	MemoryContextSwitchTo(old);
+	if (unlikely(made != NULL) && access == OAT_POST_CREATE && part == 0)
+		shard_add_created(&made->objects, made->memory, catalog, object);
 }
 
 /* Returns true if the statement's new types need given ids.  Then shard_end_twins_statement() must follow it. */

@@ -228,23 +228,11 @@ will_be_changed(Oid catalog, Oid object, List *created)
 static void
 check_dependents(Oid type, List *created)
 {
-	Relation	table = table_open(DependRelationId, AccessShareLock);
-	ScanKeyData keys[2];
-	SysScanDesc scan;
-	HeapTuple	row;
-
-	equals(&keys[0], Anum_pg_depend_refclassid, TypeRelationId);
-	equals(&keys[1], Anum_pg_depend_refobjid, type);
-	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
-	while ((row = systable_getnext(scan)) != NULL)
+	foreach_ptr(ObjectAddress, dependent, shard_dependents_of(TypeRelationId, type))
 	{
-		Form_pg_depend dependent = (Form_pg_depend) GETSTRUCT(row);
-
-		if (!will_be_changed(dependent->classid, dependent->objid, created))
+		if (!will_be_changed(dependent->classId, dependent->objectId, created))
 			refuse_early_use();
 	}
-	systable_endscan(scan);
-	table_close(table, AccessShareLock);
 }
 
 /*
@@ -323,12 +311,7 @@ with_filled_shells(List *created, List *changes)
 		Oid			element = get_element_type(change->from);
 
 		if (OidIsValid(element) && !will_be_changed(TypeRelationId, element, created))
-		{
-			ObjectAddress *shell = palloc_object(ObjectAddress);
-
-			ObjectAddressSet(*shell, TypeRelationId, element);
-			all = lappend(all, shell);
-		}
+			append_copy(CurrentMemoryContext, all, (ObjectAddress) {TypeRelationId, element, 0});
 	}
 	return all;
 }
@@ -371,4 +354,20 @@ shard_renumber_types(Node *statement, List *created, Oid chooser)
 		}
 	}
 	CommandCounterIncrement();
+}
+
+/* Adds an object that a statement has just created to its list for shard_renumber_types(), which is in this memory context. */
+void
+shard_add_created(List **created, MemoryContext memory, Oid catalog, Oid object)
+{
+	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
+	if (catalog == TypeRelationId && SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object)))
+		return;
+	/* CREATE OR REPLACE reports an object again. */
+	foreach_ptr(ObjectAddress, each, *created)
+	{
+		if (each->classId == catalog && each->objectId == object)
+			return;
+	}
+	append_copy(memory, *created, (ObjectAddress) {catalog, object, 0});
 }

@@ -165,8 +165,9 @@ shard_identifying_columns(Oid relation)
 	return bms_del_member(columns, 0);
 }
 
-static bool
-refers_to(Id child, Id parent)
+/* Does a link lead from the one column to the other?  Both tables are sharded. */
+bool
+shard_refers_to(Id child, Id parent)
 {
 	foreach_node(ForeignKeyCacheInfo, key, links_of(child.table))
 	{
@@ -321,7 +322,7 @@ is_linked(Id own, Origin origin, List **values)
 	if (origin.reach == REACH_ANY || !OidIsValid(column.table))
 		return false;
 	if (!(shard_places_rows(own.table, own.column, &ids[0]) && shard_places_rows(column.table, column.column, &ids[1]) &&
-		  shard_same_id(ids[0], ids[1])) && !refers_to(own, column) && !refers_to(column, own))
+		  shard_same_id(ids[0], ids[1])) && !shard_refers_to(own, column) && !shard_refers_to(column, own))
 		return false;
 	rely_on(origin, values);
 	return true;

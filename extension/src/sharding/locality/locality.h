@@ -139,6 +139,7 @@ extern void shard_add_pin(List **values, Pin pin);
 extern Pin	shard_read_pin(List *pin);
 extern bool shard_places_rows(Oid table, AttrNumber column, Id *id);
 extern Bitmapset *shard_identifying_columns(Oid table);
+extern bool shard_refers_to(Id child, Id parent);
 extern bool shard_is_harmless_value(Node *value);
 extern bool shard_pin_new_value(Scope *scope, Node *value, Id id, List **values);
 extern bool shard_is_pinned_column(Scope *scope, Node *value, Id id, List **values);

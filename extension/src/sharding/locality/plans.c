@@ -201,20 +201,10 @@ sharded_table_of(Survey *survey, Column column)
 static bool
 refers_to(Survey *survey, Column child, Column parent)
 {
-	Oid			tables[] = {sharded_table_of(survey, child), sharded_table_of(survey, parent)};
-	Relation	table;
-	bool		refers = false;
+	Id			from = {sharded_table_of(survey, child), child.number};
+	Id			to = {sharded_table_of(survey, parent), parent.number};
 
-	if (!OidIsValid(tables[0]) || !OidIsValid(tables[1]))
-		return false;
-	table = table_open(tables[0], AccessShareLock);
-	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
-	{
-		for (int i = 0; key->confrelid == tables[1] && i < key->nkeys && !shard_is_far(key->conoid); i++)
-			refers |= key->conkey[i] == child.number && key->confkey[i] == parent.number;
-	}
-	table_close(table, AccessShareLock);
-	return refers;
+	return OidIsValid(from.table) && OidIsValid(to.table) && shard_refers_to(from, to);
 }
 
 /* Adds the entries that foreign keys lead to from these. */

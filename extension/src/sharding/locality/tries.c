@@ -96,12 +96,8 @@ SHORTENED_BY_ROLLBACK(orders, Order, NULL);
 void
 shard_try_next_write(const char *words)
 {
-	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-	Order	   *order = palloc_object(Order);
-
-	*order = (Order) {pstrdup(words), GetCurrentSubTransactionId()};
-	orders = list_make1(order);
-	MemoryContextSwitchTo(old);
+	orders = NIL;
+	append_copy(TopTransactionContext, orders, (Order) {MemoryContextStrdup(TopTransactionContext, words), GetCurrentSubTransactionId()});
 }
 
 /*

@@ -72,21 +72,9 @@ uses_whole_record(Node *node, void *context)
 }
 
 static bool
-has_money(Oid type)
+is_money(Oid type)
 {
-	TupleDesc	fields;
-	bool		has = false;
-
-	check_stack_depth();
-	type = getBaseType(type);
-	if (type_is_array(type))
-		return has_money(get_element_type(type));
-	if (get_typtype(type) != TYPTYPE_COMPOSITE)
-		return type == MONEYOID;
-	fields = lookup_rowtype_tupdesc_copy(type, -1);
-	for (int i = 0; i < fields->natts; i++)
-		has |= !TupleDescAttr(fields, i)->attisdropped && has_money(TupleDescAttr(fields, i)->atttypid);
-	return has;
+	return type == MONEYOID;
 }
 
 /* Its text depends on "lc_monetary". */
@@ -96,7 +84,7 @@ shard_sends_money(Node *node, void *context)
 	if (node == NULL)
 		return false;
 	if (IsA(node, Const) || (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN))
-		return has_money(exprType(node));
+		return shard_type_contains(exprType(node), is_money);
 	if (IsA(node, Query))
 		return query_tree_walker((Query *) node, shard_sends_money, context, 0);
 	return expression_tree_walker(node, shard_sends_money, context);

@@ -201,16 +201,9 @@ is_held(Name place)
 static void
 add_waiting(Name place, const char *parcel, SubTransactionId made_in, Position position)
 {
-	MemoryContext old;
-	Relay	   *relay;
-
 	check_size(strlen(parcel));
-	old = MemoryContextSwitchTo(memory);
-	relay = palloc_object(Relay);
-	*relay = (Relay) {made_in, *place, pstrdup(parcel), position};
-	waiting = lappend(waiting, relay);
+	append_copy(memory, waiting, (Relay) {made_in, *place, MemoryContextStrdup(memory, parcel), position});
 	waiting_bytes += strlen(parcel);
-	MemoryContextSwitchTo(old);
 }
 
 static void

@@ -298,20 +298,14 @@ static HTAB *
 new_inserted_rows(int write)
 {
 	static MemoryContextCallback ends = {end_inserted};
-	MemoryContext old;
-	Inserted   *rows;
 
 	if (inserted_memory == NULL)
 	{
 		inserted_memory = AllocSetContextCreate(TopTransactionContext, "quorate inserted rows", ALLOCSET_DEFAULT_SIZES);
 		MemoryContextRegisterResetCallback(inserted_memory, &ends);
 	}
-	old = MemoryContextSwitchTo(inserted_memory);
-	rows = palloc_object(Inserted);
-	*rows = (Inserted) {shard_insert_number(), write, shard_new_written_rows(inserted_memory)};
-	inserted = lappend(inserted, rows);
-	MemoryContextSwitchTo(old);
-	return rows->numbers;
+	append_copy(inserted_memory, inserted, (Inserted) {shard_insert_number(), write, shard_new_written_rows(inserted_memory)});
+	return ((Inserted *) llast(inserted))->numbers;
 }
 
 /*

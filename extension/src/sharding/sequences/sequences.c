@@ -328,11 +328,8 @@ drawn_from(Oid sequence)
 		found = each->sequence == sequence ? each : found;
 	if (found == NULL)
 	{
-		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-
-		found = palloc0_object(Drawn);
-		all_drawn = lappend(all_drawn, found);
-		MemoryContextSwitchTo(old);
+		append_copy(TopTransactionContext, all_drawn, (Drawn) {0});
+		found = llast(all_drawn);
 	}
 	if (found->statement != quorate_request_time() || found->command != GetCurrentCommandId(false))
 		*found = (Drawn) {sequence, quorate_request_time(), GetCurrentCommandId(false)};

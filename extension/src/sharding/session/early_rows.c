@@ -98,23 +98,11 @@ may_see_context(Oid function, void *context)
 
 /* Might a setting change how such a value is read, written or converted? */
 static bool
-has_format(Oid type)
+is_formatted(Oid type)
 {
-	TupleDesc	fields;
-	bool		has = false;
-
-	check_stack_depth();
-	type = getBaseType(type);
-	if (type_is_array(type))
-		return has_format(get_element_type(type));
-	if (get_typtype(type) != TYPTYPE_COMPOSITE)
-		return !list_member_oid(list_make5_oid(BOOLOID, INT2OID, INT4OID, INT8OID, NUMERICOID), type) &&
-			!list_member_oid(list_make5_oid(UUIDOID, JSONOID, JSONBOID, UNKNOWNOID, VOIDOID), type) &&
-			TypeCategory(type) != TYPCATEGORY_STRING && TypeCategory(type) != TYPCATEGORY_ENUM;
-	fields = lookup_rowtype_tupdesc_copy(type, -1);
-	for (int i = 0; i < fields->natts; i++)
-		has |= !TupleDescAttr(fields, i)->attisdropped && has_format(TupleDescAttr(fields, i)->atttypid);
-	return has;
+	return !list_member_oid(list_make5_oid(BOOLOID, INT2OID, INT4OID, INT8OID, NUMERICOID), type) &&
+		!list_member_oid(list_make5_oid(UUIDOID, JSONOID, JSONBOID, UNKNOWNOID, VOIDOID), type) &&
+		TypeCategory(type) != TYPCATEGORY_STRING && TypeCategory(type) != TYPCATEGORY_ENUM;
 }
 
 /* Might an operand or the result of this call have a format? */
@@ -122,15 +110,15 @@ static bool
 handles_formats(Node *call)
 {
 	if (IsA(call, CoerceViaIO))
-		return has_format(exprType(call)) || has_format(exprType((Node *) ((CoerceViaIO *) call)->arg));
+		return shard_type_contains(exprType(call), is_formatted) || shard_type_contains(exprType((Node *) ((CoerceViaIO *) call)->arg), is_formatted);
 	if (!IsA(call, FuncExpr) && !IsA(call, OpExpr))
 		return true;
 	foreach_ptr(Node, operand, IsA(call, FuncExpr) ? ((FuncExpr *) call)->args : ((OpExpr *) call)->args)
 	{
-		if (has_format(exprType(operand)))
+		if (shard_type_contains(exprType(operand), is_formatted))
 			return true;
 	}
-	return has_format(exprType(call));
+	return shard_type_contains(exprType(call), is_formatted);
 }
 
 /* Such a built-in function, as concat() is, depends on settings only through the types that it gets. */
@@ -281,7 +269,7 @@ note_relation(Oid id, EarlyRows *early)
 	if (relation == NULL)
 		return;
 	early->relations = lappend_oid(early->relations, id);
-	early->sees |= has_format(relation->rd_rel->reltype) ? CHANGE_FORMATS : CHANGE_NONE;
+	early->sees |= shard_type_contains(relation->rd_rel->reltype, is_formatted) ? CHANGE_FORMATS : CHANGE_NONE;
 	early->sees |= relation->rd_rel->relrowsecurity ? CHANGE_ROLE : CHANGE_NONE;
 	if (relation->rd_rel->relkind == RELKIND_VIEW)
 		texts = list_make1(TextDatumGetCString(DirectFunctionCall1(pg_get_viewdef, ObjectIdGetDatum(id))));
@@ -317,7 +305,7 @@ note_types(const char *word, bool uses_path, EarlyRows *early)
 			continue;
 		if (OidIsValid(type->typrelid))
 			note_relation(type->typrelid, early);
-		else if (type->typtype != TYPTYPE_PSEUDO && has_format(type->oid))
+		else if (type->typtype != TYPTYPE_PSEUDO && shard_type_contains(type->oid, is_formatted))
 			early->sees |= CHANGE_FORMATS;
 	}
 	ReleaseSysCacheList(types);
@@ -359,7 +347,7 @@ note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 		Form_pg_proc function = (Form_pg_proc) GETSTRUCT(&functions->members[i]->tuple);
 
 		(void) note_function(function->oid, early);
-		if (get_typtype(function->prorettype) != TYPTYPE_PSEUDO && has_format(function->prorettype))
+		if (get_typtype(function->prorettype) != TYPTYPE_PSEUDO && shard_type_contains(function->prorettype, is_formatted))
 			early->sees |= CHANGE_FORMATS;
 	}
 	ReleaseSysCacheList(functions);

@@ -25,6 +25,7 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_namespace.h"
@@ -271,31 +272,20 @@ shard_own_temporary_tables(void)
 {
 	Oid			schema;
 	Oid			toast_schema;
-	Relation	depend;
-	ScanKeyData keys[2];
-	SysScanDesc scan;
-	HeapTuple	row;
 	StringInfoData names;
 
 	GetTempNamespaceState(&schema, &toast_schema);
 	if (!OidIsValid(schema))
 		return NULL;
 	initStringInfo(&names);
-	depend = table_open(DependRelationId, AccessShareLock);
-	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(NamespaceRelationId));
-	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(schema));
-	scan = systable_beginscan(depend, DependReferenceIndexId, true, NULL, 2, keys);
-	while ((row = systable_getnext(scan)) != NULL)
+	foreach_ptr(ObjectAddress, object, shard_dependents_of(NamespaceRelationId, schema))
 	{
-		Form_pg_depend form = (Form_pg_depend) GETSTRUCT(row);
-		const char *name = form->classid == RelationRelationId ? get_rel_name(form->objid) :
-			form->classid == ProcedureRelationId ? psprintf("%c%s", FUNCTION_MARK, get_func_name(form->objid)) : NULL;
+		const char *name = object->classId == RelationRelationId ? get_rel_name(object->objectId) :
+			object->classId == ProcedureRelationId ? psprintf("%c%s", FUNCTION_MARK, get_func_name(object->objectId)) : NULL;
 
 		if (name != NULL)
 			appendStringInfo(&names, "%s%s", names.len > 0 ? "," : "", quote_identifier(name));
 	}
-	systable_endscan(scan);
-	table_close(depend, AccessShareLock);
 	return names.data;
 }
 

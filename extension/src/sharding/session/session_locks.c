@@ -157,10 +157,7 @@ shard_note_session_lock(Oid function, NullableDatum *keys, Datum result)
 
 	if (function != families[family].unlock)
 	{
-		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
-
-		taken = lappend(taken, memcpy(palloc_object(TakenLock), &lock, sizeof(lock)));
-		MemoryContextSwitchTo(old);
+		append_copy(TopMemoryContext, taken, lock);
 		return;
 	}
 	foreach_ptr(TakenLock, each, taken)

@@ -210,9 +210,7 @@ state_of(Oid sequence)
 static ChangedSequence *
 note_change(Oid sequence)
 {
-	ChangedSequence *changed;
 	SequenceState before;
-	MemoryContext old;
 
 	if (!is_noting() || get_rel_relkind(sequence) != RELKIND_SEQUENCE)
 		return NULL;
@@ -222,12 +220,8 @@ note_change(Oid sequence)
 			return each;
 	}
 	before = state_of(sequence);
-	old = MemoryContextSwitchTo(TopTransactionContext);
-	changed = palloc_object(ChangedSequence);
-	*changed = (ChangedSequence) {sequence, before, before};
-	traces.sequences = lappend(traces.sequences, changed);
-	MemoryContextSwitchTo(old);
-	return changed;
+	append_copy(TopTransactionContext, traces.sequences, (ChangedSequence) {sequence, before, before});
+	return llast(traces.sequences);
 }
 
 /* These are the lock and the checks of PostgreSQL's do_setval(). */

@@ -110,3 +110,14 @@ shard_pop_frame(Frame *frame)
 		}
 	}
 }
+
+/* Use append_copy(). */
+List *
+shard_append_copy(MemoryContext memory, List *list, const void *item, size_t size)
+{
+	MemoryContext old = MemoryContextSwitchTo(memory);
+
+	list = lappend(list, memcpy(palloc(size), item, size));
+	MemoryContextSwitchTo(old);
+	return list;
+}

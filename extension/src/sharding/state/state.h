@@ -86,6 +86,10 @@ typedef struct Frame Frame;
 /* The same, but the request begins with the value of the statement that it interrupts. */
 #define INHERITED_BY_FRAME(name)	DECLARE_LIFETIME(LIFETIME_INHERITED, name, 0, NULL)
 
+/* Appends a copy of a struct to a list.  Both are in this memory context, but what the struct points to isn't copied. */
+#define append_copy(memory, list, ...)	((list) = shard_append_copy(memory, list, &(__VA_ARGS__), sizeof(__VA_ARGS__)))
+
+extern List *shard_append_copy(MemoryContext memory, List *list, const void *item, size_t size);
 extern void shard_declare_variable(Lifetime lifetime, Variable *variable);
 extern void shard_clear_transaction_state(void);
 extern void shard_shorten_queues(SubTransactionId ending);
