@@ -16,6 +16,7 @@
 #include "access/table.h"
 #include "access/tableam.h"
 #include "catalog/objectaddress.h"
+#include "catalog/pg_am.h"
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_depend.h"
@@ -27,6 +28,7 @@
 #include "miscadmin.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
+#include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
@@ -251,4 +253,23 @@ quorate_sql_is_new(PG_FUNCTION_ARGS)
 
 	table_close(table, NoLock);
 	PG_RETURN_BOOL(is_new);
+}
+
+/* Returns NULL if no index finds all rows with one value of the column. */
+Relation
+shard_index_for(Relation table, AttrNumber column, Oid equality)
+{
+	foreach_oid(each, RelationGetIndexList(table))
+	{
+		Relation	index = index_open(each, AccessShareLock);
+		Form_pg_index form = index->rd_index;
+
+		if (index->rd_rel->relam == BTREE_AM_OID && form->indisvalid && form->indkey.values[0] == column &&
+			index->rd_indcollation[0] == TupleDescAttr(RelationGetDescr(table), column - 1)->attcollation &&
+			RelationGetIndexPredicate(index) == NIL && op_in_opfamily(equality, index->rd_opfamily[0]) &&
+			(!form->indcheckxmin || TransactionIdPrecedes(HeapTupleHeaderGetXmin(index->rd_indextuple->t_data), TransactionXmin)))
+			return index;
+		index_close(index, AccessShareLock);
+	}
+	return NULL;
 }

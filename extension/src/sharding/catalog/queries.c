@@ -256,3 +256,34 @@ shard_type_contains(Oid type, bool (*test) (Oid type))
 		has |= !TupleDescAttr(fields, i)->attisdropped && shard_type_contains(TupleDescAttr(fields, i)->atttypid, test);
 	return has;
 }
+
+/* NIL also for a plan that is no scan of a table */
+List *
+shard_scan_conditions(Plan *plan)
+{
+	switch (nodeTag(plan))
+	{
+		case T_SeqScan:
+		case T_SampleScan:
+			return plan->qual;
+		case T_IndexScan:
+			return list_concat_copy(((IndexScan *) plan)->indexqualorig, plan->qual);
+		case T_IndexOnlyScan:
+			return list_concat_copy(((IndexOnlyScan *) plan)->recheckqual, plan->qual);
+		case T_BitmapHeapScan:
+			return list_concat_copy(((BitmapHeapScan *) plan)->bitmapqualorig, plan->qual);
+		default:
+			return NIL;
+	}
+}
+
+/* The number of the table's column that this expression of a scan is, or 0 */
+AttrNumber
+shard_scanned_column(ScanState *scan, Node *expression)
+{
+	Var		   *var = (Var *) shard_without_casts(expression);
+
+	if (IsA(var, Var) && var->varno == INDEX_VAR)
+		var = (Var *) get_tle_by_resno(castNode(IndexOnlyScan, scan->ps.plan)->indextlist, var->varattno)->expr;
+	return IsA(var, Var) ? Max(var->varattno, 0) : 0;
+}

@@ -154,8 +154,6 @@ extern Bitmapset *shard_pin_tables(Scope *scope);
 extern bool shard_parse_key(Pin *pin, Datum *value);
 
 /* promises.c */
-extern List *shard_scan_conditions(Plan *plan);
-extern AttrNumber shard_scanned_column(ScanState *scan, Node *expression);
 extern PlanLimit shard_limit_of_scan(ScanState *scan, Bitmapset *joined);
 
 #endif							/* QUORATE_SHARDING_LOCALITY_H */

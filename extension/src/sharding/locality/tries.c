@@ -104,31 +104,12 @@ shard_try_next_write(const char *words)
  * Rows by a value
  */
 
-/* Returns NULL if no index finds all rows with one value of the column. */
-static Relation
-index_for(Relation table, AttrNumber column, Oid equality)
-{
-	foreach_oid(each, RelationGetIndexList(table))
-	{
-		Relation	index = index_open(each, AccessShareLock);
-		Form_pg_index form = index->rd_index;
-
-		if (index->rd_rel->relam == BTREE_AM_OID && form->indisvalid && form->indkey.values[0] == column &&
-			index->rd_indcollation[0] == TupleDescAttr(RelationGetDescr(table), column - 1)->attcollation &&
-			RelationGetIndexPredicate(index) == NIL && op_in_opfamily(equality, index->rd_opfamily[0]) &&
-			(!form->indcheckxmin || TransactionIdPrecedes(HeapTupleHeaderGetXmin(index->rd_indextuple->t_data), TransactionXmin)))
-			return index;
-		index_close(index, AccessShareLock);
-	}
-	return NULL;
-}
-
 static bool
 stores_value(Relation table, AttrNumber column, Datum value, Snapshot snapshot)
 {
 	Form_pg_attribute attribute = TupleDescAttr(RelationGetDescr(table), column - 1);
 	Oid			equality = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR)->eq_opr;
-	Relation	index = index_for(table, column, equality);
+	Relation	index = shard_index_for(table, column, equality);
 	ScanKeyData key;
 	SysScanDesc scan;
 	bool		found;
