@@ -55,12 +55,6 @@ shard_trigger_can_be_declared(void)
 	return shard_fired.on == ROWS_SHARDED || shard_fired.on == ROWS_REFERENCE;
 }
 
-static bool
-trigger_has_key(void)
-{
-	return shard_fired.on == ROWS_SHARDED;
-}
-
 bool
 shard_is_in_sharded_trigger(void)
 {
@@ -157,12 +151,8 @@ finds_single_table(Node *node, PolicySearch *search)
 	Relation	view;
 	Query	   *query;
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, finds_single_table, search, QTW_EXAMINE_RTES_BEFORE);
 	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, finds_single_table, search);
+		return false;
 	/* A policy for another role or command is not in the plan, and its tables aren't locked. */
 	if (entry->rtekind != RTE_RELATION || !shard_plan_uses(search->plan, entry->relid))
 		return false;
@@ -174,7 +164,7 @@ finds_single_table(Node *node, PolicySearch *search)
 	view = relation_open(entry->relid, NoLock);
 	query = copyObject(get_view_query(view));
 	relation_close(view, NoLock);
-	return finds_single_table((Node *) query, search);
+	return contains_node(query, finds_single_table, search);
 }
 
 /* A gateway doesn't see the tables of a policy, so it sends the statement to shards that lack them. */
@@ -201,7 +191,7 @@ shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
 			conditions = lappend(lappend(conditions, copyObject(policy->qual)), copyObject(policy->with_check_qual));
 	}
 	RelationClose(relation);
-	if (finds_single_table((Node *) conditions, &search))
+	if (contains_node(conditions, finds_single_table, &search))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
@@ -277,7 +267,7 @@ shard_may_read_own_rows(void)
 bool
 shard_reads_by_promise(QueryDesc *query, int eflags)
 {
-	return (shard_is_in_hidden_function() ? trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
+	return (shard_is_in_hidden_function() ? shard_fired.on == ROWS_SHARDED : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
 		shard_has_only_some_keys() && !shard_in_own_code &&
 		!shard_is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }

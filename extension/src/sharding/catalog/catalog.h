@@ -262,6 +262,12 @@ extern bool shard_is_link_trigger(const Trigger *trigger, const char *role);
 extern List *shard_referrers_of(Relation parent);
 
 /* queries.c */
+typedef bool (*NodeTest) (Node *node, void *context);
+
+/* As with PostgreSQL's walkers, the test may declare the type of its context. */
+#define contains_node(tree, test, context)	shard_contains_node((Node *) (tree), (NodeTest) (test), context)
+
+extern bool shard_contains_node(Node *tree, NodeTest test, void *context);
 extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
 extern bool shard_plan_uses(PlannedStmt *plan, Oid relation);
 extern bool shard_is_written(RTEPermissionInfo *table);

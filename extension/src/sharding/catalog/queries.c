@@ -178,6 +178,34 @@ shard_is_object_id(Oid type)
 		type == REGCOLLATIONOID;
 }
 
+typedef struct NodeSearch
+{
+	NodeTest	test;
+	void	   *context;
+} NodeSearch;
+
+static bool
+find_node(Node *node, NodeSearch *search)
+{
+	if (node == NULL)
+		return false;
+	if (search->test(node, search->context))
+		return true;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, find_node, search, QTW_EXAMINE_RTES_BEFORE);
+	return !IsA(node, RangeTblEntry) && expression_tree_walker(node, find_node, search);
+}
+
+/*
+ * Use contains_node().  Calls the test for each node of a tree until it returns true, also in subqueries and for the entries of
+ * range tables.  A node comes before those below it, so the test may change it in place.
+ */
+bool
+shard_contains_node(Node *tree, NodeTest test, void *context)
+{
+	return find_node(tree, &(NodeSearch) {test, context});
+}
+
 typedef struct FunctionSearch
 {
 	check_function_callback is_wanted;
@@ -187,18 +215,16 @@ typedef struct FunctionSearch
 static bool
 find_function(Node *node, FunctionSearch *search)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, find_function, search, 0);
-	return check_functions_in_node(node, search->is_wanted, search->context) || expression_tree_walker(node, find_function, search);
+	return check_functions_in_node(node, search->is_wanted, search->context);
 }
 
 /* Does the query or one of its subqueries call such a function?  Those of operators, casts and policies count, too. */
 bool
 shard_calls_function(Query *query, check_function_callback is_wanted, void *context)
 {
-	return find_function((Node *) query, &(FunctionSearch) {is_wanted, context});
+	FunctionSearch search = {is_wanted, context};
+
+	return contains_node(query, find_function, &search);
 }
 
 Const *

@@ -414,13 +414,7 @@ embed_transition_tables(Node *node, QueryEnvironment *environment)
 	Const	   *array;
 	Oid			type;
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, embed_transition_tables, environment, QTW_EXAMINE_RTES_BEFORE);
-	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, embed_transition_tables, environment);
-	if (entry->rtekind != RTE_NAMEDTUPLESTORE || !OidIsValid(entry->relid))
+	if (!IsA(node, RangeTblEntry) || entry->rtekind != RTE_NAMEDTUPLESTORE || !OidIsValid(entry->relid))
 		return false;
 	table = get_ENR(environment, entry->enrname);
 	type = get_rel_type_id(entry->relid);
@@ -465,7 +459,7 @@ describe_query(QueryDesc *query, Query *source, Call *call)
 	source->isReturn = false;
 	/* A statement trigger is meant to work with each shard's rows on that shard, but it must follow those that have moved. */
 	if (query->queryEnv != NULL && shard_has_shipped_rows())
-		(void) embed_transition_tables((Node *) source, query->queryEnv);
+		(void) contains_node(source, embed_transition_tables, query->queryEnv);
 	if (shard_prepare_for_call(source, &call->temporary) || shard_uses_local_ids(source) ||
 		(call->temporary != NIL && !this_shard.is_home))
 		return false;

@@ -167,15 +167,11 @@ shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
 static bool
 find_variables(Node *node, List **found)
 {
-	if (node == NULL)
-		return false;
 	if (IsA(node, FieldSelect) && IsA(((FieldSelect *) node)->arg, Param))
 		return true;
 	if (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN)
 		*found = lappend(*found, node);
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, find_variables, found, 0);
-	return expression_tree_walker(node, find_variables, found);
+	return false;
 }
 
 /* What a statement does with the ids of tables, functions and the like, which differ between shards.  Those of types don't. */
@@ -199,7 +195,7 @@ has_variables(Node *node)
 {
 	List	   *found = NIL;
 
-	return find_variables(node, &found) || found != NIL;
+	return contains_node(node, find_variables, &found) || found != NIL;
 }
 
 static bool
@@ -303,7 +299,7 @@ text_to_forward(Query *query, const char *source, ParamListInfo params)
 	int			done = 0;
 	int			last = -1;
 
-	if (own == NULL || find_variables((Node *) query, &variables) || (variables != NIL && params == NULL))
+	if (own == NULL || contains_node(query, find_variables, &variables) || (variables != NIL && params == NULL))
 		return NULL;
 	(void) find_id_uses((Node *) query, &ids);
 	if (ids.casts_value || (ids.has_number && ids.looks_up))

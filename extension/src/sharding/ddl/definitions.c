@@ -104,15 +104,11 @@ bool		shard_restarts_identity = false;
 bool		shard_truncates_nested = false;
 
 static void
-run(Utility *u)
+run(void *utility)
 {
-	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
-}
+	Utility    *u = utility;
 
-static void
-run_given(void *utility)
-{
-	run(utility);
+	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
 }
 
 static void
@@ -121,7 +117,7 @@ run_copy_from(void *utility)
 	if (this_shard.is_home)
 		run(utility);
 	else
-		shard_copy_with_blocks(((Utility *) utility)->filled, run_given, utility);
+		shard_copy_with_blocks(((Utility *) utility)->filled, run, utility);
 }
 
 static void
@@ -558,7 +554,7 @@ run_as_other(Utility *u)
 	if (OidIsValid(u->filled))
 		u->copy.watch(u->filled, &u->pstmt, u->text, run_copy_from, u);
 	else if (IsA(node, DoStmt) && is_top_level)
-		shard_run_block(run_given, u);
+		shard_run_block(run, u);
 	else if (IsA(node, NotifyStmt) && !is_top_level)
 		shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload, shard_notify_by_call);
 	else
@@ -653,13 +649,9 @@ is_forwarded(Utility *u)
 }
 
 static bool
-uses_variables(Node *node, void *context)
+is_variable(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, uses_variables, context, 0);
-	return (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN) || expression_tree_walker(node, uses_variables, context);
+	return IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN;
 }
 
 static bool
@@ -738,7 +730,7 @@ is_called(Utility *u)
 		shard_is_in_call || !shard_may_call() || !concerns_other_shards(node, u->text))
 		return false;
 	/* Only the query of a new table can use the function's variables, and its text would lack their values. */
-	if (IsA(node, CreateTableAsStmt) && uses_variables(((CreateTableAsStmt *) node)->query, NULL))
+	if (IsA(node, CreateTableAsStmt) && contains_node(((CreateTableAsStmt *) node)->query, is_variable, NULL))
 		return false;
 	if (IsA(node, ConstraintsSetStmt))
 		call = call_to_fire((ConstraintsSetStmt *) node);

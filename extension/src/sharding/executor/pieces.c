@@ -321,10 +321,8 @@ analyse(Request *request)
 static bool
 check_rights(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, check_rights, context);
+		return false;
 	foreach_node(RTEPermissionInfo, table, ((Query *) node)->rteperminfos)
 	{
 		if (!ExecCheckOneRelPerms(table))
@@ -332,7 +330,7 @@ check_rights(Node *node, void *context)
 		if (shard_rows_of(table->relid).kind != ROWS_LOCAL)
 			shard_compare_map_for(table->relid);
 	}
-	return query_tree_walker((Query *) node, check_rights, context, 0);
+	return false;
 }
 
 /*
@@ -587,7 +585,7 @@ run_request(Request *request)
 			!shard_calls_function(query, is_volatile_code, NULL);
 	}
 	shard_inline_ctes(query);
-	(void) check_rights((Node *) query, NULL);
+	(void) contains_node(query, check_rights, NULL);
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
 						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
 						 strstr(request->text, UPGRADE_MARK) == NULL);

@@ -104,8 +104,9 @@ end_staging(Staging *staging)
 	MemoryContextDelete(staging->memory);
 }
 
-static void
-end_idle_stagings(void)
+/* Discards the waiting Staging, for example because another shard runs the rest, and those that only await their end. */
+void
+shard_end_staging(void)
 {
 	waiting = NULL;
 	foreach_ptr(Staging, staging, list_copy(stagings))
@@ -141,7 +142,7 @@ shard_release_stagings(void)
 {
 	foreach_ptr(Staging, staging, stagings)
 		staging->is_suspended = false;
-	end_idle_stagings();
+	shard_end_staging();
 }
 
 /* The rows that the subtransaction has staged no longer wait for their rest. */
@@ -186,7 +187,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	MemoryContext old;
 
 	count++;
-	end_idle_stagings();
+	shard_end_staging();
 	old = MemoryContextSwitchTo(memory);
 	waiting = palloc_object(Staging);
 	*waiting = (Staging) {
@@ -244,13 +245,6 @@ shard_resume_staging(void *suspended)
 	waiting = suspended;
 	if (waiting != NULL)
 		waiting->is_suspended = false;
-}
-
-/* Discards the waiting Staging, because another shard runs the rest of the statement. */
-void
-shard_end_staging(void)
-{
-	end_idle_stagings();
 }
 
 void
@@ -338,25 +332,19 @@ shard_go_on_staging(const char *text, Split split)
 static bool
 count_staged_rows(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, count_staged_rows, context);
-	foreach_node(RangeTblEntry, entry, ((Query *) node)->rtable)
-	{
-		Store	   *store = shard_piece_number(entry) < 0 ? NULL : list_nth(waiting->stores, shard_piece_number(entry));
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+	Store	   *store = !IsA(node, RangeTblEntry) || shard_piece_number(entry) < 0 ? NULL : list_nth(waiting->stores, shard_piece_number(entry));
 
-		if (store != NULL)
-			entry->enrtuples = Max(tuplestore_tuple_count(store->relation.reldata), store->guessed_rows);
-	}
-	return query_tree_walker((Query *) node, count_staged_rows, context, 0);
+	if (store != NULL)
+		entry->enrtuples = Max(tuplestore_tuple_count(store->relation.reldata), store->guessed_rows);
+	return false;
 }
 
 /* Tells the planner how many rows are staged, and gives what the executor finds them by. */
 QueryEnvironment *
 shard_staged_for(Query *query)
 {
-	(void) count_staged_rows((Node *) query, NULL);
+	(void) contains_node(query, count_staged_rows, NULL);
 	return waiting->by_name;
 }
 

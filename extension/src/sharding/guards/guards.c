@@ -465,16 +465,6 @@ is_users_sql_function(Oid function, void *context)
 		GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function)) == SQLlanguageId;
 }
 
-static bool
-may_inline(Node *node, void *context)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, may_inline, context, 0);
-	return check_functions_in_node(node, is_users_sql_function, context) || expression_tree_walker(node, may_inline, context);
-}
-
 /*
  * Before planning.  A gateway may have sent the statement here because of what a function's former text did.
  * If the planner inlines the new text, check_call() doesn't see the function, and no table may be left to check.
@@ -483,7 +473,7 @@ void
 shard_check_inlined_functions(Query *query, const char *text)
 {
 	if (!this_shard.is_home && !shard_in_own_code && shard_has_gateway() && shard_is_clients_text(text) && !shard_is_defining() &&
-		query->commandType == CMD_SELECT && may_inline((Node *) query, NULL) && !shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
+		query->commandType == CMD_SELECT && shard_calls_function(query, is_users_sql_function, NULL) && !shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
 		shard_compare_map_for(InvalidOid);
 }
 

@@ -73,16 +73,12 @@ view_reads_sharded(Node *node, void *context)
 	Relation	view;
 	bool		found;
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, view_reads_sharded, context, QTW_EXAMINE_RTES_BEFORE);
 	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, view_reads_sharded, context);
+		return false;
 	if (entry->rtekind != RTE_RELATION || entry->relkind != RELKIND_VIEW)
 		return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED;
 	view = relation_open(entry->relid, AccessShareLock);
-	found = view_reads_sharded((Node *) copyObject(get_view_query(view)), context);
+	found = contains_node(copyObject(get_view_query(view)), view_reads_sharded, NULL);
 	relation_close(view, NoLock);
 	return found;
 }
@@ -101,7 +97,7 @@ kind_for_trigger(Relation table)
 		return kind;
 	foreach_int(written, shard_running_query != NULL ? shard_running_query->plannedstmt->resultRelations : NIL)
 		has_key |= rt_fetch(written, shard_running_query->plannedstmt->rtable)->relid == RelationGetRelid(table);
-	return has_key && view_reads_sharded((Node *) copyObject(get_view_query(table)), NULL) ? ROWS_SHARDED : kind;
+	return has_key && contains_node(copyObject(get_view_query(table)), view_reads_sharded, NULL) ? ROWS_SHARDED : kind;
 }
 
 static Datum

@@ -322,12 +322,7 @@ is_applications(Oid function, void *context)
 static bool
 may_need_one_shard(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, may_need_one_shard, context, 0);
-	return (IsA(node, Var) && ((Var *) node)->varattno < 0) || check_functions_in_node(node, is_applications, context) ||
-		expression_tree_walker(node, may_need_one_shard, context);
+	return (IsA(node, Var) && ((Var *) node)->varattno < 0) || check_functions_in_node(node, is_applications, context);
 }
 
 /* The query has been rewritten, so it has the tables of views and policies.  It isn't changed. */
@@ -340,7 +335,7 @@ shard_find_pins(Query *query)
 	for (int i = 0; i < list_length(found.joined_writes); i++)
 		pin_written_rows(&(Scope) {list_nth(found.joined_writes, i), NULL, &found,.is_assumed = true}, NULL);
 	found.pins.has_sharded_tables = found.tables != NIL;
-	found.pins.computes_keys = found.pins.computes_keys && !may_need_one_shard((Node *) query, NULL);
+	found.pins.computes_keys = found.pins.computes_keys && !contains_node(query, may_need_one_shard, NULL);
 	foreach_node(List, pin, found.values)
 	{
 		Node	   *value = linitial(pin);

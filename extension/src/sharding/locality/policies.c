@@ -312,10 +312,8 @@ check_new_policies(Node *node, void *context)
 {
 	Query	   *query = (Query *) node;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, check_new_policies, context);
+		return false;
 	foreach_node(RangeTblEntry, entry, query->rtable)
 	{
 		int			relation = foreach_current_index(entry) + 1;
@@ -330,7 +328,7 @@ check_new_policies(Node *node, void *context)
 						 shard_note_refusal()));
 		}
 	}
-	return query_tree_walker(query, check_new_policies, context, 0);
+	return false;
 }
 
 /* Before planning: refuses a route that the policies don't justify.  Returns an entry for the plan with its premises, or NULL. */
@@ -343,7 +341,7 @@ shard_premises_of_route(Query *query, const char *text)
 	RangeTblEntry *entry;
 
 	if (query->hasRowSecurity && !shard_in_own_code && shard_has_changed_definitions())
-		(void) check_new_policies((Node *) query, NULL);
+		(void) contains_node(query, check_new_policies, NULL);
 	if (named != NULL && strncmp(named, name_of_pins(pinned_tables(query, &premises, &has_policies)), PINS_NAME_LENGTH) != 0)
 		refuse_route();
 	if (premises == NIL)

@@ -344,41 +344,27 @@ ask_to_recall(const char *purpose, int64 number, Recollection *known)
 	return true;
 }
 
-/* A B-tree that finds all rows with one value of the column, or InvalidOid */
-static Oid
-index_on(Relation table, AttrNumber column, TypeCacheEntry *type, Oid collation)
-{
-	foreach_oid(each, RelationGetIndexList(table))
-	{
-		Relation	index = index_open(each, AccessShareLock);
-		bool		fits = index->rd_index->indisvalid && index->rd_index->indkey.values[0] == column &&
-			index->rd_opfamily[0] == type->btree_opf && index->rd_indcollation[0] == collation &&
-			RelationGetIndexPredicate(index) == NIL;
-
-		index_close(index, AccessShareLock);
-		if (fits)
-			return each;
-	}
-	return InvalidOid;
-}
-
 /* Searches the rows that have this key in the column, or all rows if there is no column. */
 static SysScanDesc
 begin_search(Relation table, const char *column, Datum key)
 {
 	Form_pg_attribute attribute;
-	TypeCacheEntry *type;
-	Oid			index;
+	Oid			operator;
+	Relation	index;
 	ScanKeyData equality;
+	SysScanDesc scan;
 
 	if (column == NULL)
 		return systable_beginscan(table, InvalidOid, false, GetActiveSnapshot(), 0, NULL);
 	attribute = TupleDescAttr(RelationGetDescr(table), get_attnum(RelationGetRelid(table), column) - 1);
-	type = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR | TYPECACHE_BTREE_OPFAMILY);
-	index = index_on(table, attribute->attnum, type, attribute->attcollation);
+	operator = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR)->eq_opr;
+	index = shard_index_for(table, attribute->attnum, operator);
 	ScanKeyEntryInitialize(&equality, 0, attribute->attnum, BTEqualStrategyNumber, InvalidOid, attribute->attcollation,
-						   get_opcode(type->eq_opr), key);
-	return systable_beginscan(table, index, OidIsValid(index), GetActiveSnapshot(), 1, &equality);
+						   get_opcode(operator), key);
+	scan = systable_beginscan(table, index != NULL ? RelationGetRelid(index) : InvalidOid, index != NULL, GetActiveSnapshot(), 1, &equality);
+	if (index != NULL)
+		index_close(index, AccessShareLock);
+	return scan;
 }
 
 /* Whether a row has the id, or the one before or after it, as its xmin.  In a sharded table, only the key's rows count. */

@@ -96,10 +96,8 @@ move_clauses_down(Node *node, void *context)
 {
 	Query	   *query = (Query *) node;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, move_clauses_down, context);
+		return false;
 	foreach_node(RowMarkClause, mark, query->rowMarks)
 	{
 		RangeTblEntry *entry = rt_fetch(mark->rti, query->rtable);
@@ -110,7 +108,7 @@ move_clauses_down(Node *node, void *context)
 			query->rowMarks = foreach_delete_current(query->rowMarks, mark);
 		}
 	}
-	return query_tree_walker(query, move_clauses_down, context, 0);
+	return false;
 }
 
 static bool
@@ -230,7 +228,7 @@ shard_prepare_locks(Query *statement)
 {
 	if (!shard_has_sharded_locks((Node *) statement, NULL))
 		return;
-	(void) move_clauses_down((Node *) statement, NULL);
+	(void) contains_node(statement, move_clauses_down, NULL);
 	(void) check_all_are_read((Node *) statement, NIL);
 }
 
@@ -430,7 +428,7 @@ shard_split_locks(Splitter *splitter, Query *query)
 	/* Each shard would run it, but the rows of other tables must be locked once. */
 	if (!shard_locks_sharded_rows(query))
 	{
-		shard_share_query(splitter, query);
+		(void) shard_share_query(splitter, query);
 		return;
 	}
 	check_locked_tables(query);
@@ -444,7 +442,7 @@ shard_split_locks(Splitter *splitter, Query *query)
 						   "Move the locking query into a subquery.");
 	if (splitter->on_each && (contain_mutable_functions((Node *) computed) || checkExprHasSubLink((Node *) computed)))
 	{
-		shard_share_query(splitter, query);
+		(void) shard_share_query(splitter, query);
 		return;
 	}
 

@@ -173,7 +173,7 @@ extern bool shard_reads_rows(Node *node, RowsKind *kind);
 extern Rows shard_written_rows(Query *query);
 extern bool shard_split_statement(Splitter *splitter, Query *query);
 extern bool shard_depends_on_outer(Query *query);
-extern void shard_share_query(Splitter *splitter, Query *query);
+extern Piece *shard_share_query(Splitter *splitter, Query *query);
 extern void shard_share_sources(Splitter *splitter, Query *query);
 
 /* locks.c */

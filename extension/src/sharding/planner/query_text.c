@@ -60,15 +60,9 @@ is_no_cast(CoerceViaIO *coercion)
 }
 
 static bool
-uses_whole_record(Node *node, void *context)
+is_whole_record(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Var))
-		return ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, uses_whole_record, context, 0);
-	return expression_tree_walker(node, uses_whole_record, context);
+	return IsA(node, Var) && ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
 }
 
 static bool
@@ -129,7 +123,7 @@ prepare(Node *node, Preparation *preparation)
 			entry->inh = true;
 		}
 		/* to_json() would show the new names. */
-		if (may_rename_columns(entry) && uses_whole_record((Node *) preparation->whole, NULL))
+		if (may_rename_columns(entry) && contains_node(preparation->whole, is_whole_record, NULL))
 			return true;
 		if (entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP)
 		{

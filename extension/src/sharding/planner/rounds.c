@@ -99,12 +99,7 @@ inline_cte(Node *node, Inliner *inliner)
 static bool
 has_effects(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, has_effects, context);
-	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
-		query_tree_walker((Query *) node, has_effects, context, 0);
+	return IsA(node, Query) && (((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL);
 }
 
 static bool
@@ -112,30 +107,28 @@ inline_all(Node *node, void *context)
 {
 	Query	   *query = (Query *) node;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, inline_all, context);
+		return false;
 	foreach_node(CommonTableExpr, cte, query->cteList)
 	{
 		Inliner		inliner = {cte, NULL, -1};
 		bool		is_used_once = cte->cterefcount == 1 && cte->ctematerialized != CTEMaterializeAlways &&
 			!cte->cterecursive && !contain_volatile_functions(cte->ctequery);
 
-		if (cte->cterefcount == 0 ? ((Query *) cte->ctequery)->commandType == CMD_SELECT : is_used_once && !has_effects(cte->ctequery, NULL))
+		if (cte->cterefcount == 0 ? ((Query *) cte->ctequery)->commandType == CMD_SELECT : is_used_once && !contains_node(cte->ctequery, has_effects, NULL))
 		{
 			query->cteList = foreach_delete_current(query->cteList, cte);
 			(void) inline_cte(node, &inliner);
 		}
 	}
-	return query_tree_walker(query, inline_all, context, 0);
+	return false;
 }
 
 /* WITH queries become subqueries where the planner would make them that.  Unused ones go. */
 void
 shard_inline_ctes(Query *query)
 {
-	(void) inline_all((Node *) query, NULL);
+	(void) contains_node(query, inline_all, NULL);
 }
 
 /*
@@ -184,7 +177,7 @@ shard_depends_on_outer(Query *query)
 static bool
 can_share(Query *query)
 {
-	return can_all_travel(query->targetList) && !shard_depends_on_outer(query) && !has_effects((Node *) query, NULL);
+	return can_all_travel(query->targetList) && !shard_depends_on_outer(query) && !contains_node(query, has_effects, NULL);
 }
 
 /* Gives the staged columns, as the targets of a query whose first relation they are. */
@@ -205,8 +198,8 @@ deliver(Piece *piece, List *targets)
 }
 
 /* The query then only reads the staged rows. */
-static Piece *
-share(Splitter *splitter, Query *query)
+Piece *
+shard_share_query(Splitter *splitter, Query *query)
 {
 	Query	   *own = copyObject(query);
 	bool		on_each = splitter->on_each;
@@ -223,12 +216,6 @@ share(Splitter *splitter, Query *query)
 	query->targetList = deliver(piece, own->targetList);
 	query->rtable = list_make1(piece->staged);
 	return piece;
-}
-
-void
-shard_share_query(Splitter *splitter, Query *query)
-{
-	(void) share(splitter, query);
 }
 
 bool
@@ -260,7 +247,7 @@ share_in_condition(Node *node, Splitter *splitter)
 
 		if (query->limitCount == NULL && link->subLinkType != ARRAY_SUBLINK)
 			query->limitCount = (Node *) shard_make_bigint(2);
-		(void) share(splitter, query);
+		(void) shard_share_query(splitter, query);
 	}
 	return expression_tree_walker(node, share_in_condition, splitter);
 }
@@ -327,14 +314,9 @@ share_values(Node *node, Splitter *splitter)
 static bool
 picks_rows(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if ((IsA(node, Aggref) && !shard_ignores_order((Aggref *) node)) || IsA(node, TableSampleClause) ||
-		(IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK))
-		return true;
-	if (IsA(node, Query))
-		return shard_picks_rows((Query *) node) || query_tree_walker((Query *) node, picks_rows, context, 0);
-	return expression_tree_walker(node, picks_rows, context);
+	return (IsA(node, Aggref) && !shard_ignores_order((Aggref *) node)) || IsA(node, TableSampleClause) ||
+		(IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK) ||
+		(IsA(node, Query) && shard_picks_rows((Query *) node));
 }
 
 /* All shards get the same staged rows in the same order.  But each copy of a reference table has its own. */
@@ -343,7 +325,7 @@ varies(Node *subquery)
 {
 	RowsKind	reference = ROWS_REFERENCE;
 
-	return contain_volatile_functions(subquery) || (picks_rows(subquery, NULL) && shard_reads_rows(subquery, &reference));
+	return contain_volatile_functions(subquery) || (contains_node(subquery, picks_rows, NULL) && shard_reads_rows(subquery, &reference));
 }
 
 static bool
@@ -354,7 +336,7 @@ share_what_varies(Node *node, Splitter *splitter)
 	if (node == NULL || shard_is_policy(splitter, node))
 		return false;
 	if (IsA(query, Query) && varies(node) && can_share(query))
-		(void) share(splitter, query);
+		(void) shard_share_query(splitter, query);
 	if (!IsA(node, Query))
 		return expression_tree_walker(node, share_what_varies, splitter);
 	shard_note_policies(splitter, query);
@@ -566,7 +548,7 @@ share_new_rows(Splitter *splitter, Query *insert)
 	foreach_node(TargetEntry, target, insert->targetList)
 		source->targetList = lappend(source->targetList,
 									 makeTargetEntry(target->expr, foreach_current_index(target) + 1, target->resname, false));
-	piece = share(splitter, source);
+	piece = shard_share_query(splitter, source);
 
 	insert->hasTargetSRFs = false;
 	insert->rtable = lappend(insert->rtable, piece->staged);
@@ -650,7 +632,7 @@ piece_for_cte(Splitter *splitter, Query *query, bool is_shared)
 		return NULL;
 	}
 	if (query->commandType == CMD_SELECT)
-		return share(splitter, query);
+		return shard_share_query(splitter, query);
 	split_write(splitter, query, can_insert_in_place(query));
 	query->canSetTag = true;
 	splitter->on_each = is_shared;

@@ -102,17 +102,15 @@ remove_join_vars(Node *node, void *context)
 	Query	   *query = (Query *) node;
 	bool		has_joins = false;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, remove_join_vars, context);
+		return false;
 	foreach_node(RangeTblEntry, entry, query->rtable)
 		has_joins |= entry->rtekind == RTE_JOIN;
 	if (has_joins)
 		(void) query_tree_mutator(query, without_join_vars, query, QTW_DONT_COPY_QUERY | QTW_IGNORE_JOINALIASES);
 	foreach_node(RangeTblEntry, entry, query->rtable)
 		entry->joinaliasvars = NIL;
-	return query_tree_walker(query, remove_join_vars, context, 0);
+	return false;
 }
 
 /*
@@ -132,16 +130,11 @@ shard_unused_entry(void)
 static bool
 find_table(Node *node, const char **name)
 {
-	if (node == NULL)
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+
+	if (!IsA(node, RangeTblEntry) || entry->rtekind != RTE_RELATION || shard_rows_of(entry->relid).kind == ROWS_REFERENCE)
 		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, find_table, name, QTW_EXAMINE_RTES_BEFORE);
-	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, find_table, name);
-	if (((RangeTblEntry *) node)->rtekind != RTE_RELATION ||
-		shard_rows_of(((RangeTblEntry *) node)->relid).kind == ROWS_REFERENCE)
-		return false;
-	*name = get_rel_name(((RangeTblEntry *) node)->relid);
+	*name = get_rel_name(entry->relid);
 	return true;
 }
 
@@ -153,7 +146,7 @@ shard_add_piece(Splitter *splitter, Query *query)
 	splitter->pieces = lappend(splitter->pieces, piece);
 	piece->query = query;
 	piece->is_shared = splitter->on_each;
-	(void) find_table((Node *) query, &piece->table);
+	(void) contains_node(query, find_table, &piece->table);
 	piece->staged = makeNode(RangeTblEntry);
 	piece->staged->rtekind = RTE_NAMEDTUPLESTORE;
 	piece->staged->enrname = psprintf("%s%d", piece->is_shared ? SHARED_NAME : "piece", list_length(splitter->pieces));
@@ -840,16 +833,11 @@ hash_shape(Splitter *splitter, Query *rest, char *into)
 static bool
 find_round(Node *node, Splitter *splitter)
 {
-	if (node == NULL)
-		return false;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, find_round, splitter);
-	foreach_node(RangeTblEntry, entry, ((Query *) node)->rtable)
-	{
-		if (shard_piece_number(entry) >= 0)
-			splitter->round = Max(splitter->round, ((Piece *) list_nth(splitter->pieces, shard_piece_number(entry)))->round + 1);
-	}
-	return query_tree_walker((Query *) node, find_round, splitter, 0);
+	int			number = IsA(node, RangeTblEntry) ? shard_piece_number((RangeTblEntry *) node) : -1;
+
+	if (number >= 0)
+		splitter->round = Max(splitter->round, ((Piece *) list_nth(splitter->pieces, number))->round + 1);
+	return false;
 }
 
 /*
@@ -866,7 +854,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 	bool		is_cut = false;
 
 	initStringInfo(&splitter.shape);
-	(void) remove_join_vars((Node *) query, NULL);
+	(void) contains_node(query, remove_join_vars, NULL);
 	shard_prepare_system_columns(query);
 	(void) shard_check_versions(query, true);
 	shard_prepare_locks(query);
@@ -884,7 +872,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 	foreach_ptr(Piece, piece, splitter.pieces)
 	{
 		splitter.round = 0;
-		(void) find_round((Node *) piece->query, &splitter);
+		(void) contains_node(piece->query, find_round, &splitter);
 		piece->round = splitter.round;
 		split.rounds = Max(split.rounds, piece->round + 1);
 	}

@@ -160,10 +160,6 @@ describes_server(Node *node, void *context)
 		"pg_switch_wal", "pg_get_wal_", "pg_ls_", "pg_logical_slot_", "pg_backup_", "pg_create_restore_point"
 	};
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, describes_server, context, 0);
 	if (IsA(node, FuncExpr))
 	{
 		Oid			function = ((FuncExpr *) node)->funcid;
@@ -178,7 +174,7 @@ describes_server(Node *node, void *context)
 				return true;
 		}
 	}
-	return expression_tree_walker(node, describes_server, context);
+	return false;
 }
 
 /* A gateway writes reference tables in a savepoint, so xmin is the id of a subtransaction that the client knows nothing of. */
@@ -207,7 +203,7 @@ redirect_call(FuncExpr *call, Walk *walk)
 	Oid			ours;
 
 	if (substitute == NULL || !applies_here(substitute) ||
-		(substitute->purpose == FOR_POSITION && describes_server(walk->whole, NULL)) ||
+		(substitute->purpose == FOR_POSITION && contains_node(walk->whole, describes_server, NULL)) ||
 		!OidIsValid(ours = function_of(substitute)))
 		return;
 	call->funcid = ours;

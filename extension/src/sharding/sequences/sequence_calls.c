@@ -72,13 +72,7 @@ substitute_for(Node *node)
 static bool
 must_be_redirected(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, must_be_redirected, context, 0);
-	if ((IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL)
-		return true;
-	return expression_tree_walker(node, must_be_redirected, context);
+	return (IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL;
 }
 
 /* One of the functions of sequences.c and unique/marks.c that take the place of a draw */
@@ -163,10 +157,6 @@ shard_note_draws_of(Query *query)
 static bool
 redirect_notify(Node *node, Oid *ours)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, redirect_notify, ours, 0);
 	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_NOTIFY)
 	{
 		if (!OidIsValid(*ours))
@@ -175,14 +165,14 @@ redirect_notify(Node *node, Oid *ours)
 		if (OidIsValid(*ours))
 			((FuncExpr *) node)->funcid = *ours;
 	}
-	return expression_tree_walker(node, redirect_notify, ours);
+	return false;
 }
 
 /* Returns the query with our functions in place of nextval(), currval() and setval(), where this shard needs them. */
 Query *
 shard_redirect_sequences(Query *query)
 {
-	return must_be_redirected((Node *) query, NULL) ? (Query *) redirect((Node *) query, NULL) : query;
+	return contains_node(query, must_be_redirected, NULL) ? (Query *) redirect((Node *) query, NULL) : query;
 }
 
 /* Replaces pg_notify() in the query of a function, in place. */
@@ -190,7 +180,7 @@ void
 shard_redirect_notify(Query *query, const char *text)
 {
 	if (!shard_is_clients_text(text))
-		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});
+		(void) contains_node(query, redirect_notify, &(Oid) {InvalidOid});
 }
 
 static void
@@ -230,7 +220,7 @@ shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument)
 	foreach_ptr(char, text, own.stored)
 	{
 		Node	   *value = stringToNode(text);
-		bool		changes = shard_substitute_calls(value) || must_be_redirected(value, NULL);
+		bool		changes = shard_substitute_calls(value) || contains_node(value, must_be_redirected, NULL);
 
 		own.redirected = lappend(own.redirected, changes ? nodeToString(redirect(value, NULL)) : text);
 	}

@@ -72,14 +72,6 @@ add_scans(List *scans, Plan *plan)
 	return add_scans(add_scans(scans, plan->lefttree), plan->righttree);
 }
 
-static List *
-conditions_of(Scan *scan)
-{
-	return list_concat_copy(scan->plan.qual, IsA(scan, IndexScan) ? ((IndexScan *) scan)->indexqualorig :
-							IsA(scan, IndexOnlyScan) ? ((IndexOnlyScan *) scan)->recheckqual :
-							IsA(scan, BitmapHeapScan) ? ((BitmapHeapScan *) scan)->bitmapqualorig : NIL);
-}
-
 /* Returns 0 if the node is no column. */
 static AttrNumber
 column_of(Node *node, Scan *scan)
@@ -157,7 +149,7 @@ static bool
 may_pass(Trial trial, Row row, ExprContext *context)
 {
 	trial.row = row;
-	foreach_ptr(Node, condition, conditions_of(trial.scan))
+	foreach_ptr(Node, condition, shard_scan_conditions(&trial.scan->plan))
 	{
 		Node	   *test;
 		bool		is_null;

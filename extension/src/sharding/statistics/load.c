@@ -145,14 +145,14 @@ note_if_key(ScanState *scan, AttrNumber key, Node *column, Node *value)
 }
 
 static void
-look_at_scan(ScanState *scan, List *of_index)
+look_at_scan(ScanState *scan)
 {
 	Rows		rows = shard_rows_of(RelationGetRelid(scan->ss_currentRelation));
 
 	shard_sample->is_sharded |= rows.kind == ROWS_SHARDED;
 	if (rows.kind != ROWS_SHARDED || rows.key == InvalidAttrNumber)
 		return;
-	foreach_ptr(OpExpr, condition, list_concat_copy(of_index, scan->ps.plan->qual))
+	foreach_ptr(OpExpr, condition, shard_scan_conditions(scan->ps.plan))
 	{
 		if (IsA(condition, OpExpr) && list_length(condition->args) == 2 && get_oprrest(condition->opno) == F_EQSEL)
 		{
@@ -168,14 +168,8 @@ look_at_scan(ScanState *scan, List *of_index)
 static bool
 find_key(PlanState *state, void *context)
 {
-	if (IsA(state, SeqScanState))
-		look_at_scan((ScanState *) state, NIL);
-	else if (IsA(state, IndexScanState))
-		look_at_scan((ScanState *) state, ((IndexScan *) state->plan)->indexqualorig);
-	else if (IsA(state, IndexOnlyScanState))
-		look_at_scan((ScanState *) state, ((IndexOnlyScan *) state->plan)->indexqual);
-	else if (IsA(state, BitmapHeapScanState))
-		look_at_scan((ScanState *) state, ((BitmapHeapScan *) state->plan)->bitmapqualorig);
+	if (IsA(state, SeqScanState) || IsA(state, IndexScanState) || IsA(state, IndexOnlyScanState) || IsA(state, BitmapHeapScanState))
+		look_at_scan((ScanState *) state);
 	return shard_sample->hash >= 0 || planstate_tree_walker(state, find_key, context);
 }
 

@@ -81,10 +81,6 @@ subject_type_of(Oid function)
 static bool
 redirect_sizes(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, redirect_sizes, context, 0);
 	if (IsA(node, FuncExpr) && OidIsValid(subject_type_of(((FuncExpr *) node)->funcid)))
 	{
 		FuncExpr   *call = (FuncExpr *) node;
@@ -101,13 +97,13 @@ redirect_sizes(Node *node, void *context)
 			call->funcid = ours;
 		}
 	}
-	return expression_tree_walker(node, redirect_sizes, context);
+	return false;
 }
 
 void
 shard_redirect_sizes(Query *query)
 {
-	(void) redirect_sizes((Node *) query, NULL);
+	(void) contains_node(query, redirect_sizes, NULL);
 }
 
 /* Of a relation or a database here.  -1: there is none. */
