@@ -293,10 +293,11 @@ test("only hooks.c installs the hooks of the sharding code, and only commit.c it
   const own = hooks.filter((use) => use.startsWith("hooks.c:"));
   t.ok(own.includes("hooks.c: ExecutorStart_hook"), "the pattern finds an installation");
   t.same(own, [...new Set(own)], "each hook is installed once");
+  t.same(hooks, own, "no other file installs one");
   t.same(
-    hooks.filter((use) => !own.includes(use)),
-    ["locality/conditions.c: needs_fmgr_hook", "locality/conditions.c: needs_fmgr_hook"],
-    "one other file switches a hook off and on again, to inline a function",
+    uses(/\b(?:with_override|override_variable)\((\w+_hook(?:_str)?),/g),
+    ["locality/conditions.c: needs_fmgr_hook"],
+    "one other file switches a hook off for a moment, to inline a function",
   );
   t.same(uses(/\b(Register(?:Sub)?XactCallback)\(/g), [
     "commit.c: RegisterXactCallback",

@@ -106,10 +106,11 @@ static Oid	firing = InvalidOid;
 BELONGS_TO_FRAME(firing);
 
 /*
- * The last transaction in which an announced trigger has changed a setting.  PL/pgSQL
+ * An announced trigger has changed a setting in this transaction.  PL/pgSQL
  * prepares a call of set_config() only once in a transaction, so we don't see later ones.
  */
-static LocalTransactionId has_set_in = InvalidLocalTransactionId;
+static bool has_set = false;
+ENDS_WITH_TRANSACTION(has_set);
 
 static Announced *
 find_announced(Oid trigger)
@@ -350,7 +351,7 @@ shard_report_firing(TriggerData *event)
 	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
 		own->need = Max(own->need, NEEDS_WHOLE);
 	/* The value may come from this shard's rows, or from their absence, and any shard's value may become that of all. */
-	if (own->has_tested && has_set_in == MyProc->vxid.lxid)
+	if (own->has_tested && has_set)
 		own->need = NEEDS_ONCE;
 	shard_report(psprintf("firing %d %s " UINT64_FORMAT " " UINT64_FORMAT " %s",
 						  has_rows, need_names[own->need], own->answers, own->sent, own->name));
@@ -648,7 +649,7 @@ void
 shard_note_triggers_set_config(ObjectAccessType access, Oid object)
 {
 	if (unlikely(OidIsValid(firing)) && access == OAT_FUNCTION_EXECUTE && object == F_SET_CONFIG && !shard_in_own_code)
-		has_set_in = MyProc->vxid.lxid;
+		has_set = true;
 }
 
 /* Notes that an announced trigger runs SET or RESET. */
@@ -656,7 +657,7 @@ void
 shard_note_triggers_set(ObjectAccessType access, Oid catalog)
 {
 	if (unlikely(OidIsValid(firing)) && access == OAT_POST_ALTER && catalog == ParameterAclRelationId && !shard_in_own_code)
-		has_set_in = MyProc->vxid.lxid;
+		has_set = true;
 }
 
 /* The AFTER triggers of this write fire from now on, until its overrides are undone.  A forwarded write counts as the client's. */

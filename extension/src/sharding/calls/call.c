@@ -58,8 +58,9 @@ static List *blocks = NIL;
 static int	saved_blocks = 0;
 static bool begins_own_savepoint = false;
 
-/* The last command of this transaction in which a call may have written */
-static LocalTransactionId written_in = InvalidLocalTransactionId;
+/* Whether a call may have written in this transaction, and the last command in which one has */
+static bool has_written = false;
+ENDS_WITH_TRANSACTION(has_written);
 static CommandId written_by;
 
 /*
@@ -115,7 +116,7 @@ shard_announce_caller(const char *ticket, bool needs_signature)
 void
 shard_check_not_behind_call(Snapshot snapshot)
 {
-	if (written_in == MyProc->vxid.lxid && snapshot->curcid <= written_by)
+	if (has_written && snapshot->curcid <= written_by)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a STABLE function cannot read other shards after its statement has written there"),
@@ -127,7 +128,7 @@ shard_check_not_behind_call(Snapshot snapshot)
 void
 shard_forget_written_by_call(void)
 {
-	written_in = InvalidLocalTransactionId;
+	has_written = false;
 }
 
 /*
@@ -418,7 +419,7 @@ shard_call(Call *call)
 	call->rows = *message;
 	if (!call->only_reads)
 	{
-		written_in = MyProc->vxid.lxid;
+		has_written = true;
 		written_by = GetCurrentCommandId(true);
 		CommandCounterIncrement();
 	}

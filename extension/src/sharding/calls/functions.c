@@ -518,18 +518,9 @@ start_gathered(QueryDesc *query, int eflags, StartPlan start, const char *text, 
 static bool
 gather_for(QueryDesc *query, int eflags, StartPlan start, const char *text, bool is_guess, List *fetcher)
 {
-	void	   *outer = shard_suspend_staging();
 	volatile bool is_started = false;
 
-	PG_TRY();
-	{
-		is_started = start_gathered(query, eflags, start, text, is_guess, fetcher);
-	}
-	PG_FINALLY();
-	{
-		shard_resume_staging(outer);
-	}
-	PG_END_TRY();
+	with_staging_aside(is_started = start_gathered(query, eflags, start, text, is_guess, fetcher));
 	return is_started;
 }
 
@@ -658,19 +649,7 @@ shard_share_snapshot_for(QueryDesc *query, int eflags)
 	if (shard_must_share_first(query) && !shard_in_own_code && !is_planning && quorate_is_pooled() &&
 		shard_is_gateways_session() && may_ask_for(query, eflags) && GetUserId() == GetOuterUserId() &&
 		!shard_is_rest(query->sourceText))
-	{
-		void	   *outer = shard_suspend_staging();
-
-		PG_TRY();
-		{
-			share_snapshot(query->snapshot);
-		}
-		PG_FINALLY();
-		{
-			shard_resume_staging(outer);
-		}
-		PG_END_TRY();
-	}
+		with_staging_aside(share_snapshot(query->snapshot));
 	shard_note_snapshot(query);
 }
 

@@ -68,8 +68,9 @@ Turn		shard_turn = {TURN_USUAL};
 
 static bool fires_before_commit = false;
 
-/* The last transaction that has queued a declared deferred trigger, and hasn't announced it */
-static LocalTransactionId declared_deferred_in = InvalidLocalTransactionId;
+/* The transaction has queued a declared deferred trigger, and hasn't announced it. */
+static bool has_declared_deferred = false;
+ENDS_WITH_TRANSACTION(has_declared_deferred);
 
 /*
  * Triggers of reference tables
@@ -287,7 +288,7 @@ may_call_later(Relation table)
 		if (kind == ROWS_REFERENCE ? shard_fires_once(&trigger) && shard_is_last() : kind != ROWS_SHARDED || !shard_use_of(trigger.tgfoid).declared)
 			return true;
 		if (kind == ROWS_SHARDED)
-			declared_deferred_in = MyProc->vxid.lxid;
+			has_declared_deferred = true;
 	}
 	return false;
 }
@@ -306,9 +307,9 @@ shard_announce_deferred(Relation table)
 void
 shard_announce_declared_deferred(void)
 {
-	if (declared_deferred_in != MyProc->vxid.lxid || !shard_has_shipped_rows() || !IsTransactionBlock() || !shard_gateway_has_calls())
+	if (!has_declared_deferred || !shard_has_shipped_rows() || !IsTransactionBlock() || !shard_gateway_has_calls())
 		return;
-	declared_deferred_in = InvalidLocalTransactionId;
+	has_declared_deferred = false;
 	shard_tell_caller("defers", NULL, 0);
 }
 

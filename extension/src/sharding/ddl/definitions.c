@@ -402,6 +402,22 @@ shard_run_declaration(const char *sql, Oid catalog, Oid object, NullableDatum *a
 	check_definitions(NIL, false);
 }
 
+/* Runs it, and tells the code inside that this definition is running. */
+static void
+run_inside(Utility *u, Definition *own)
+{
+	if (own->fills)
+	{
+		u->pstmt = shard_own_part_of_filling(u->pstmt);
+		/* The other shards have yet to run the block that it is in. */
+		override_variable(shard_is_after_writes, shard_is_after_writes || (shard_everywhere && !shard_is_clients_text(u->text)));
+		override_variable(shard_everywhere, false); /* for the functions of its query */
+	}
+	override_variable(shard_definition, own);
+	override_variable(definitions_running, definitions_running + 1);
+	run(u);
+}
+
 static void
 run_definition(Utility *u)
 {
@@ -413,8 +429,6 @@ run_definition(Utility *u)
 	List	   *switched_off = NIL;
 	List	   *rewritable = NIL;
 	List	   *index_files = NIL;
-	bool		was_everywhere = shard_everywhere;
-	bool		was_after_writes = shard_is_after_writes;
 	Oid			unused_before = shard_unused_type_id;
 	List	   *unfinished = own.outer == NULL && IsA(node, AlterTableStmt) ? shard_unfinished_indexes() : NIL;
 
@@ -447,29 +461,7 @@ run_definition(Utility *u)
 		unguarded = shard_lift_guards(alter);
 	}
 
-	if (own.fills)
-	{
-		u->pstmt = shard_own_part_of_filling(u->pstmt);
-		shard_everywhere = false;	/* for the functions of its query */
-		/* The other shards have yet to run the block that it is in. */
-		shard_is_after_writes |= was_everywhere && !shard_is_clients_text(u->text);
-	}
-
-	shard_definition = &own;
-	definitions_running++;
-	PG_TRY();
-	{
-		run(u);
-	}
-	PG_FINALLY();
-	{
-		shard_definition = own.outer;
-		definitions_running--;
-		shard_is_after_writes = was_after_writes;
-		if (own.fills)
-			shard_everywhere = was_everywhere;
-	}
-	PG_END_TRY();
+	undoing_overrides(run_inside(u, &own));
 
 	if (IsA(node, CreateSeqStmt) && own.outer != NULL && own.outer->new_sequences > 0)
 		prepare_new_sequence(own.outer, own.created);

@@ -31,6 +31,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/state/state.h"
 
 #define PREFIX_LENGTH	((int) sizeof("RI_ConstraintTrigger_a_") - 1)
 
@@ -38,15 +39,14 @@
 
 /* In TopTransactionContext.  A rollback to a savepoint may have removed some. */
 static List *created = NIL;
-static LocalTransactionId created_in = InvalidLocalTransactionId;
+ENDS_WITH_TRANSACTION(created);
 
 void
 shard_note_new_trigger(Oid trigger)
 {
 	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
 
-	created = lappend_oid(created_in == MyProc->vxid.lxid ? created : NIL, trigger);
-	created_in = MyProc->vxid.lxid;
+	created = lappend_oid(created, trigger);
 	MemoryContextSwitchTo(old);
 }
 
@@ -111,7 +111,7 @@ changes_type(Node *statement)
 void
 shard_number_triggers(Node *statement)
 {
-	List	   *ids = created_in == MyProc->vxid.lxid ? created : NIL;
+	List	   *ids = created;
 	List	   *ordered = NIL;
 	List	   *unordered = NIL;
 	Relation	catalog;

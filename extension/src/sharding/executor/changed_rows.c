@@ -36,6 +36,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
+#include "sharding/state/state.h"
 
 /* The answer to a probe has one character for each row, and must fit into its seat. */
 #define ROWS_PER_QUESTION	500
@@ -80,14 +81,15 @@ typedef struct Answer
 	char		states[ROWS_PER_QUESTION + 1];
 } Answer;
 
-/* In TopTransactionContext, so it is valid only in that transaction. */
+/* The rows are in TopTransactionContext. */
 static struct
 {
-	LocalTransactionId transaction;
 	LockedRow  *rows;
 	int64		count;
 	int64		room;
 }			locked;
+
+ENDS_WITH_TRANSACTION(locked);
 
 static uint64 fetches = 1;
 
@@ -95,19 +97,11 @@ static uint64 fetches = 1;
  * On the shard that locks the rows
  */
 
-static int64
-count_locked(void)
-{
-	return locked.transaction == MyProc->vxid.lxid ? locked.count : 0;
-}
-
 static void
 remember(ExecRowMark *mark)
 {
-	if (count_locked() == 0)
+	if (locked.count == 0)
 	{
-		locked.transaction = MyProc->vxid.lxid;
-		locked.count = 0;
 		locked.room = 64;
 		locked.rows = MemoryContextAlloc(TopTransactionContext, locked.room * sizeof(LockedRow));
 	}
@@ -123,7 +117,7 @@ remember(ExecRowMark *mark)
 static char *
 remember_locked_row(LockRowsState *locks)
 {
-	int64		first = count_locked();
+	int64		first = locked.count;
 
 	foreach_ptr(ExecAuxRowMark, each, locks->lr_arowMarks)
 	{
@@ -132,7 +126,7 @@ remember_locked_row(LockRowsState *locks)
 		if (mark->ermActive && mark->relation->rd_tableam == GetHeapamTableAmRoutine())
 			remember(mark);
 	}
-	if (count_locked() == first)
+	if (locked.count == first)
 		return NULL;
 	locked.rows[locked.count - 1].has_more = false;
 	return psprintf(INT64_FORMAT " %s", first, NameStr(this_shard.name));
@@ -221,7 +215,7 @@ state_of(int64 position)
 {
 	RowState	state = ROW_UNCHANGED;
 
-	if (position < 0 || position >= count_locked())
+	if (position < 0 || position >= locked.count)
 		elog(ERROR, "no cursor has locked a row with the number " INT64_FORMAT, position);
 	do
 	{
@@ -238,7 +232,7 @@ quorate_sql_changed_rows(PG_FUNCTION_ARGS)
 {
 	StringInfo	states = makeStringInfo();
 
-	for (int64 position = PG_GETARG_INT64(0); position < count_locked() && states->len < PG_GETARG_INT32(1); position++)
+	for (int64 position = PG_GETARG_INT64(0); position < locked.count && states->len < PG_GETARG_INT32(1); position++)
 	{
 		CHECK_FOR_INTERRUPTS();
 		appendStringInfoChar(states, state_of(position));

@@ -90,6 +90,22 @@ extern struct EarlyRows *shard_take_early_rows(QueryDesc *rest);
 extern void shard_end_staging(void);
 extern void *shard_suspend_staging(void);
 extern void shard_resume_staging(void *suspended);
+
+/* Runs the statement while the waiting Staging is put aside, and then undoes the overrides that it has left. */
+#define with_staging_aside(statement) \
+	do { \
+		void	   *outer_staging = shard_suspend_staging(); \
+		PG_TRY(2); \
+		{ \
+			undoing_overrides(statement); \
+		} \
+		PG_FINALLY(2); \
+		{ \
+			shard_resume_staging(outer_staging); \
+		} \
+		PG_END_TRY(2); \
+	} while (0)
+
 extern char *shard_text_of_rest(const char *text, Split split);
 extern QueryEnvironment *shard_staged_for(Query *query);
 extern void shard_describe_piece(int piece, const char *plan, double rows);

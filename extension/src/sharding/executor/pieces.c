@@ -640,11 +640,11 @@ run_request(Request *request)
 		shard_end_staging_after_locks();
 }
 
+/* The caller undoes its overrides. */
 static void
 answer(Request *request)
 {
 	ParamExternData *arguments = &request->params->params[request->params->numParams - ARGUMENT_COUNT];
-	const char *executed = shard_executed_text;
 	bool		is_in_piece = shard_pieces_may_ask;
 
 	request->arguments = arguments;
@@ -652,21 +652,12 @@ answer(Request *request)
 	request->text = TextDatumGetCString(arguments[ARGUMENT_TEXT].value);
 	request->gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
 	request->round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
-	shard_is_in_call = true;
-	shard_pieces_may_ask = false;
-	shard_executed_text = request->text;
-	PG_TRY();
-	{
-		run_request(request);
-		if (!is_in_piece)
-			shard_end_as_owner();
-	}
-	PG_FINALLY();
-	{
-		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
-		shard_executed_text = executed;
-	}
-	PG_END_TRY();
+	override_variable(shard_is_in_call, true);
+	override_variable(shard_pieces_may_ask, false);
+	override_variable(shard_executed_text, request->text);
+	run_request(request);
+	if (!is_in_piece)
+		shard_end_as_owner();
 }
 
 /*
@@ -680,7 +671,7 @@ shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void 
 	Asker		asker = shard_read_asker(params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_SETTINGS].value, true);
 
 	request.fetcher = OidIsValid(asker.fetcher.user) ? &asker.fetcher : NULL;
-	answer(&request);
+	undoing_overrides(answer(&request));
 	*clock = request.clock;
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
 }
@@ -689,19 +680,9 @@ shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void 
 static void
 answer_function(void *request)
 {
-	void	   *outer = shard_suspend_staging();
-
 	if (shard_is_serving())
 		shard_search_temporary_last();
-	PG_TRY();
-	{
-		answer(request);
-	}
-	PG_FINALLY();
-	{
-		shard_resume_staging(outer);
-	}
-	PG_END_TRY();
+	with_staging_aside(answer(request));
 	shard_note_function_read();
 }
 
@@ -726,7 +707,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 			shard_set_branch(psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
 	}
 	if (arguments[ARGUMENT_SETTINGS].isnull)
-		answer(&request);
+		undoing_overrides(answer(&request));
 	else
 	{
 		Asker		asker = shard_read_asker(arguments[ARGUMENT_SETTINGS].value, false);
@@ -738,46 +719,44 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_RETURN_NULL();
 }
 
+static void
+stage_chunks(StringInfo all, void (*relocate) (StringInfo order))
+{
+	bool		is_in_piece = shard_pieces_may_ask;
+
+	override_variable(shard_is_in_call, true);
+	override_variable(shard_pieces_may_ask, false);
+	shard_begin_as_owner();
+	while (all->cursor < all->len)
+	{
+		int			length = pq_getmsgint(all, 4);
+		StringInfoData chunk;
+
+		initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
+		switch (pq_getmsgbyte(&chunk))
+		{
+			case 'C':
+				shard_take_candidates(&chunk);
+				break;
+			case 'O':
+				shard_follow_lock_order(&chunk);
+				break;
+			case 'M':
+				if (relocate == NULL)
+					elog(ERROR, "a gateway has sent an order to move rows among the rows of a query");
+				relocate(&chunk);
+				break;
+			default:
+				shard_stage_rows(&chunk);
+		}
+	}
+	if (!is_in_piece)
+		shard_end_as_owner();
+}
+
 /* Takes values of the kinds S and A, and those of locks.c, each behind its length.  "relocate" is NULL, or gets the orders for ddl/relocation.c. */
 void
 shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order))
 {
-	bool		is_in_piece = shard_pieces_may_ask;
-
-	shard_is_in_call = true;
-	shard_pieces_may_ask = false;
-	PG_TRY();
-	{
-		shard_begin_as_owner();
-		while (all->cursor < all->len)
-		{
-			int			length = pq_getmsgint(all, 4);
-			StringInfoData chunk;
-
-			initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
-			switch (pq_getmsgbyte(&chunk))
-			{
-				case 'C':
-					shard_take_candidates(&chunk);
-					break;
-				case 'O':
-					shard_follow_lock_order(&chunk);
-					break;
-				case 'M':
-					if (relocate == NULL)
-						elog(ERROR, "a gateway has sent an order to move rows among the rows of a query");
-					relocate(&chunk);
-					break;
-				default:
-					shard_stage_rows(&chunk);
-			}
-		}
-		if (!is_in_piece)
-			shard_end_as_owner();
-	}
-	PG_FINALLY();
-	{
-		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
-	}
-	PG_END_TRY();
+	undoing_overrides(stage_chunks(all, relocate));
 }

@@ -111,7 +111,6 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	bool		checks_links = shard_needs_copied_rows(table);
 	bool		waits = shard_copy_must_wait(table, text);
 	int			overrides = shard_count_overrides();
-	Copy	   *outer = copying;
 	MemoryContext memory;
 
 	if ((!own.keeps_order && !checks_links && !waits) || !can_watch_copies())
@@ -123,7 +122,7 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
 	own.rows = own.keeps_order || checks_links ? shard_new_written_rows(memory) : NULL;
 	own.waiting = waits ? shard_begin_level_of_copy(text) : NULL;
-	copying = &own;
+	override_variable(copying, &own);
 	PG_TRY();
 	{
 		if (own.keeps_order)
@@ -134,7 +133,6 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	}
 	PG_FINALLY();
 	{
-		copying = outer;
 		shard_undo_overrides(overrides);
 		MemoryContextDelete(memory);
 	}

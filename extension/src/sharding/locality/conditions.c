@@ -40,6 +40,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 /* promises.c can check a look-up by an identifying column only if each alternative of an OR is one. */
 typedef enum LookUps
@@ -382,21 +383,11 @@ depends_on_rows(Node *node, void *context)
 static bool
 is_volatile(Node *value)
 {
-	needs_fmgr_hook_type hook = needs_fmgr_hook;
 	Node	   *volatile inlined = NULL;
 
 	if (!contain_volatile_functions(value))
 		return false;
-	needs_fmgr_hook = NULL;
-	PG_TRY();
-	{
-		inlined = eval_const_expressions(NULL, copyObject(value));
-	}
-	PG_FINALLY();
-	{
-		needs_fmgr_hook = hook;
-	}
-	PG_END_TRY();
+	with_override(needs_fmgr_hook, NULL, inlined = eval_const_expressions(NULL, copyObject(value)));
 	return contain_volatile_functions(inlined);
 }
 

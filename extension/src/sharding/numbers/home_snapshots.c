@@ -40,6 +40,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/numbers/numbers.h"
+#include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
 #define RING_NOTES		(16384 + MaxBackends + max_prepared_xacts)
@@ -65,11 +66,12 @@ typedef struct Ring
 /* All calls under one snapshot must give the same answer.  An older answer only shows less.  The text is in TopTransactionContext. */
 static struct
 {
-	LocalTransactionId transaction;
 	TimestampTz statement;
 	Snapshot	snapshot;
 	char	   *text;
 }			last;
+
+ENDS_WITH_TRANSACTION(last);
 
 static uint64
 next_id(void)
@@ -243,13 +245,12 @@ shard_homes_snapshot(void)
 	Snapshot	own = GetActiveSnapshot();
 	TimestampTz statement = IsolationUsesXactSnapshot() ? 0 : quorate_request_time();
 
-	if (last.transaction != MyProc->vxid.lxid || last.statement != statement || (statement != 0 && last.snapshot != own))
+	if (last.text == NULL || last.statement != statement || (statement != 0 && last.snapshot != own))
 	{
 		shard_let_home_reach(shard_own_ids().below);
 		last.text = MemoryContextStrdup(TopTransactionContext, own->takenDuringRecovery ?
 										shard_ask_for_number("follower", text_for_leader(own)) : text_on_leader(own));
 		shard_note_read_elsewhere();
-		last.transaction = MyProc->vxid.lxid;
 		last.statement = statement;
 		last.snapshot = own;
 	}

@@ -77,12 +77,9 @@ typedef struct Call
 
 static bool wants_feed_positions = true;
 
-/* The id that the gateway has given to this local transaction */
-static struct
-{
-	LocalTransactionId transaction;
-	uint64		id;
-}			known;
+/* The id that the gateway has given to this local transaction, or 0 */
+static uint64 known_id = 0;
+ENDS_WITH_TRANSACTION(known_id);
 
 /* A substitute is showing its original to the other guards. */
 static bool is_checking_original = false;
@@ -91,7 +88,7 @@ static bool is_checking_original = false;
 bool
 shard_is_fetched_id(uint64 id)
 {
-	return known.transaction == MyProc->vxid.lxid && known.id == id;
+	return id != 0 && known_id == id;
 }
 
 static bool
@@ -113,10 +110,11 @@ static uint64
 transaction_id(void)
 {
 	char	   *answer;
+	uint64		id;
 	bool		is_too_low;
 
-	if (known.transaction == MyProc->vxid.lxid)
-		return known.id;
+	if (known_id != 0)
+		return known_id;
 	shard_let_home_reach(shard_own_ids().below);
 	answer = shard_ask_for_number("id", IsTransactionBlock() ? "block" : can_be_repeated() ? "repeatable" : "alone");
 	if (strcmp(answer, "repeat") == 0)
@@ -135,16 +133,16 @@ transaction_id(void)
 				(errmsg("snapshots and pg_xact_status() show this transaction as committed before it has ended"),
 				 errdetail("Its id is unique, but shard \"%s\" could not join the transaction at this point.", NameStr(this_shard.home)),
 				 errhint("Call pg_current_xact_id() earlier, between BEGIN and COMMIT.")));
-	known.id = strtou64(answer + strcspn(answer, " "), NULL, 10);
+	id = strtou64(answer + strcspn(answer, " "), NULL, 10);
 	/* Home had given the id before it skipped ours.  So this transaction gets our own, as earlier ones did. */
-	is_too_low = shard_own_ids().is_exact && known.id < shard_own_ids().below;
+	is_too_low = shard_own_ids().is_exact && id < shard_own_ids().below;
 	if (is_too_low)
-		known.id = U64FromFullTransactionId(GetTopFullTransactionId());
-	shard_note_homes_id(known.id);
+		id = U64FromFullTransactionId(GetTopFullTransactionId());
+	shard_note_homes_id(id);
 	if (is_too_low)
-		shard_let_home_reach(known.id + 1);
-	known.transaction = MyProc->vxid.lxid;
-	return known.id;
+		shard_let_home_reach(id + 1);
+	known_id = id;
+	return known_id;
 }
 
 static Datum
@@ -332,8 +330,8 @@ quorate_sql_fetched_xid(PG_FUNCTION_ARGS)
 
 	if (id != GetTopTransactionIdIfAny() || !shard_speaks_for_database())
 		PG_RETURN_TRANSACTIONID(id);
-	if (known.transaction == MyProc->vxid.lxid)
-		PG_RETURN_TRANSACTIONID((TransactionId) known.id);
+	if (known_id != 0)
+		PG_RETURN_TRANSACTIONID((TransactionId) known_id);
 	if (fetched == NULL)
 	{
 		bool		is_spread = GetConfigOption("quorate.branch", false, false)[0] != '\0';

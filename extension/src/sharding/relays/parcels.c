@@ -61,9 +61,9 @@ typedef struct Parcel
 
 static bool is_in_statement = false;
 
-/* The settings that the triggers of parcels were the first to change in that transaction.  Later parcels must see them. */
+/* The settings that the triggers of parcels were the first to change in this transaction.  Later parcels must see them. */
 static List *set_by_parcels = NIL;
-static LocalTransactionId set_in = InvalidLocalTransactionId;
+ENDS_WITH_TRANSACTION(set_by_parcels);
 
 void
 shard_add_field(StringInfo parcel, const char *text)
@@ -248,19 +248,9 @@ receive_rows(const char **at, ReceiveRows receive)
 static void
 run_statement(const char *sql)
 {
-	shard_executed_text = sql;
-	is_in_statement = true;
-	PG_TRY();
-	{
-		shard_report(psprintf("count " UINT64_FORMAT, execute(sql)));
-	}
-	PG_FINALLY();
-	{
-		shard_executed_text = NULL;
-		is_in_statement = false;
-	}
-	PG_END_TRY();
-	shard_raise_caught_refusal();
+	override_variable(shard_executed_text, sql);
+	override_variable(is_in_statement, true);
+	shard_report(psprintf("count " UINT64_FORMAT, execute(sql)));
 }
 
 bool
@@ -279,7 +269,10 @@ run_parcel(void *argument)
 	else if (parcel->kind == PARCEL_ROWS)
 		receive_rows(parcel->at, parcel->receive);
 	else
-		run_statement(take_field(parcel->at));
+	{
+		undoing_overrides(run_statement(take_field(parcel->at)));
+		shard_raise_caught_refusal();
+	}
 }
 
 static void
@@ -347,9 +340,6 @@ settings_of_others(void)
 {
 	List	   *items = shard_initial_settings();
 
-	if (set_in != MyProc->vxid.lxid)
-		set_by_parcels = NIL;
-	set_in = MyProc->vxid.lxid;
 	foreach_ptr(ContextItem, item, items)
 	{
 		if (shard_item_value(set_by_parcels, item->name) != NULL)

@@ -459,18 +459,7 @@ shard_is_starting_relay(void)
 void
 shard_check_original(FmgrInfo *call, Oid original)
 {
-	bool		was_starting = is_starting;
-
-	is_starting |= call->fn_mcxt->ident == relay_mark;
-	PG_TRY();
-	{
-		InvokeFunctionExecuteHook(original);
-	}
-	PG_FINALLY();
-	{
-		is_starting = was_starting;
-	}
-	PG_END_TRY();
+	with_override(is_starting, is_starting || call->fn_mcxt->ident == relay_mark, InvokeFunctionExecuteHook(original));
 }
 
 /*

@@ -69,7 +69,10 @@ typedef struct ChangedSequence
 	SequenceState set;			/* by the last setval() */
 } ChangedSequence;
 
-/* Of one transaction.  The lists are in its memory. */
+/*
+ * Of one transaction.  The lists are in its memory.  ENDS_WITH_TRANSACTION won't do, because the ROLLBACK of a failed block
+ * comes here after the abort, and no callback follows it.
+ */
 static struct
 {
 	LocalTransactionId transaction;

@@ -56,8 +56,9 @@ struct Definition *shard_definition = NULL;
 /* The starting query, if choice/choice.c has proven that it needs only this shard's rows */
 QueryDesc  *shard_proven_local = NULL;
 
-/* The last transaction in which rows have left or arrived (shipping/) */
-static LocalTransactionId shipped_in = InvalidLocalTransactionId;
+/* Rows have left or arrived in this transaction (shipping/). */
+static bool has_shipped_rows = false;
+ENDS_WITH_TRANSACTION(has_shipped_rows);
 
 static bool
 same_text(const char *one, const char *other)
@@ -152,13 +153,13 @@ shard_is_proven_local(QueryDesc *query)
 bool
 shard_has_shipped_rows(void)
 {
-	return shipped_in == MyProc->vxid.lxid;
+	return has_shipped_rows;
 }
 
 void
 shard_note_shipped_rows(void)
 {
-	shipped_in = MyProc->vxid.lxid;
+	has_shipped_rows = true;
 }
 
 /* True the first time in a request that it gets this variable, which starts as 0. */
