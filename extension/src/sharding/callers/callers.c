@@ -109,12 +109,10 @@ void
 shard_refuse_for_key(const char *what, bool is_nested)
 {
 	if (shard_runs_for_key(is_nested))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
-				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Use a statement of its own. A table can also be sharded by the same key, or become a reference table."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
+					 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Use a statement of its own. A table can also be sharded by the same key, or become a reference table."));
 }
 
 /* May the running code insert rows whose keys aren't known?  The table's guard then refuses those of other shards. */
@@ -130,12 +128,10 @@ void
 shard_check_nested_insert(Oid relation)
 {
 	if (!shard_may_insert_own_rows())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
-				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
+					 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."));
 }
 
 typedef struct PolicySearch
@@ -192,49 +188,41 @@ shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
 	}
 	RelationClose(relation);
 	if (contains_node(conditions, finds_single_table, &search))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
-						get_rel_name(table->relid), get_rel_name(search.found)),
-				 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Make that table a reference table."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
+							get_rel_name(table->relid), get_rel_name(search.found)),
+					 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Make that table a reference table."));
 }
 
 void
 shard_require_everywhere(const char *what)
 {
 	if (!shard_everywhere)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot %s on only one shard", what),
-				 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
-				 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
-				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot %s on only one shard", what),
+					 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
+					 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
+					 errhint("Send the statement through a gateway, without \"quorate.shard\"."));
 }
 
 void
 shard_refuse_in_same_call(const char *what)
 {
 	if (shard_is_in_same_call())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function that runs on all shards cannot %s", what),
-				 errhint("It can use only reference tables. Do the rest in a statement of its own."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a function that runs on all shards cannot %s", what),
+					 errhint("It can use only reference tables. Do the rest in a statement of its own."));
 }
 
 void
 shard_require_home(const char *what)
 {
 	if (!this_shard.is_home && shard_has_gateway())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
-						NameStr(this_shard.home), NameStr(this_shard.name)),
-				 errhint("Use them in a statement of its own, not in a trigger or a function."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
+							NameStr(this_shard.home), NameStr(this_shard.name)),
+					 errhint("Use them in a statement of its own, not in a trigger or a function."));
 	/*
 	 * Large objects are created while the client's statement runs, so their use
 	 * doesn't prove that a function is at work.

@@ -117,11 +117,9 @@ void
 shard_check_not_behind_call(Snapshot snapshot)
 {
 	if (has_written && snapshot->curcid <= written_by)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a STABLE function cannot read other shards after its statement has written there"),
-				 errhint("Call the function in a statement of its own, or make it VOLATILE."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a STABLE function cannot read other shards after its statement has written there"),
+					 errhint("Call the function in a statement of its own, or make it VOLATILE."));
 }
 
 /* A later run of an INSERT begins, with the command of the first one. */

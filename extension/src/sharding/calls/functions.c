@@ -467,11 +467,9 @@ require_same_money(List *planned)
 	for (GucStack *entry = find_option("lc_monetary", false, false, ERROR)->stack; entry != NULL; entry = entry->prev)
 		differs |= strcmp(entry->prior.val.stringval, locale_monetary) != 0;
 	if (differs)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function cannot send values of type money to other shards after \"lc_monetary\" has changed"),
-				 errhint("Set it for the role or the database, or use numeric."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a function cannot send values of type money to other shards after \"lc_monetary\" has changed"),
+					 errhint("Set it for the role or the database, or use numeric."));
 }
 
 /* Returns false if the gateway has declined, which only "is_guess" allows. */

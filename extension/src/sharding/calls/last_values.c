@@ -152,11 +152,9 @@ shard_last_value(Oid sequence)
 
 	/* An insert that waits to be relayed hasn't drawn yet.  Any call delivers it. */
 	if (shard_has_relays() && !shard_call_home("SELECT", &(bool) {false}))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("currval() and lastval() are not supported here, after an insert into a table of another shard"),
-				 errhint("Use INSERT ... RETURNING."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("currval() and lastval() are not supported here, after an insert into a table of another shard"),
+					 errhint("Use INSERT ... RETURNING."));
 	shard_tell_last_values();
 	answer = shard_ask_for_number("last", wants_latest ? "" : name_of(sequence));
 	hex = strchr(answer, ' ');

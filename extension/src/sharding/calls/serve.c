@@ -259,10 +259,8 @@ run_savepoint_command(Request *request, TransactionStmt *command)
 	foreach_ptr(Savepoint, each, waiting != NULL && (releases || command->kind == TRANS_STMT_ROLLBACK_TO) ? waiting->savepoints : NIL)
 		exists |= namestrcmp(&each->name, command->savepoint_name) == 0;
 	if (!exists)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot run %s while a function waits for another shard", CreateCommandName((Node *) command)),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot run %s while a function waits for another shard", CreateCommandName((Node *) command)));
 	while (namestrcmp(&end_savepoint(waiting, releases)->name, command->savepoint_name) != 0)
 		continue;
 	if (!releases)
@@ -627,12 +625,10 @@ run_as_caller(Request *request)
 	Context		context = {get_role_oid(pq_getmsgrawstring(caller), false),.is_signed = request->is_signed};
 
 	if (!request->is_signed && context.user != GetUserId() && !member_can_set_role(GetSessionUserId(), context.user))
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("a function cannot use shard \"%s\" as role \"%s\"", NameStr(this_shard.name), GetUserNameFromId(context.user, false)),
-				 errdetail("The request lacks the signature of a gateway."),
-				 errhint("Give the gateway the password that the nodes have for gateways."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_INSUFFICIENT_PRIVILEGE,
+					 errmsg("a function cannot use shard \"%s\" as role \"%s\"", NameStr(this_shard.name), GetUserNameFromId(context.user, false)),
+					 errdetail("The request lacks the signature of a gateway."),
+					 errhint("Give the gateway the password that the nodes have for gateways."));
 	request->callers_shard = pq_getmsgrawstring(caller);
 	request->trigger_depth = pq_getmsgint(caller, 4);
 	while (caller->cursor < caller->len && caller->data[caller->cursor] == CASCADE_MARK)
@@ -668,12 +664,10 @@ shard_check_unfinished(PlannedStmt *plan)
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
 		if (list_member(current->unfinished, makeString(shard_name_of_root(table->relid))))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("a trigger or function cannot use other shards' rows of \"%s\" while its statement writes that table on several shards",
-							get_rel_name(table->relid)),
-					 errhint("Write the rows of one key at a time."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("a trigger or function cannot use other shards' rows of \"%s\" while its statement writes that table on several shards",
+								get_rel_name(table->relid)),
+						 errhint("Write the rows of one key at a time."));
 	}
 }
 

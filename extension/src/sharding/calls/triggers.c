@@ -259,12 +259,10 @@ shard_check_cascade_order(PlannedStmt *plan, bool uses_others)
 		foreach_node(RTEPermissionInfo, table, plan->permInfos)
 		{
 			if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(cascade, table->relid, cascade->is_before, &seen))
-				ereport(ERROR,
-						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-						 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
-								cascade->trigger, get_rel_name(table->relid)),
-						 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.", cascade->table),
-						 shard_note_refusal()));
+				shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+							 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
+									cascade->trigger, get_rel_name(table->relid)),
+							 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.", cascade->table));
 		}
 	}
 }

@@ -287,6 +287,10 @@ extern Node *shard_make_select(Expr *value);
 extern void shard_check_right_to_call(Oid function);
 
 /* refusals.c */
+
+/* Raises a guard's error, which no EXCEPTION block can hide.  The further arguments are those of ereport(). */
+#define shard_refuse(code, ...)	ereport(ERROR, errcode(code), __VA_ARGS__, shard_note_refusal())
+
 extern int	shard_note_refusal(void);
 extern bool shard_has_refusal(void);
 extern void shard_forget_refusal(void);

@@ -168,10 +168,8 @@ shard_enter(void)
 			break;
 		pg_atomic_write_u32(&slot->entered, InvalidLocalTransactionId);
 		if (admission == REFUSED)
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_OTHER_MAP),
-					 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_QUORATE_OTHER_MAP,
+						 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)));
 		wait_for_decision(begun);
 	}
 	entered = MyProc->vxid.lxid;

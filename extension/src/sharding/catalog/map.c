@@ -536,12 +536,10 @@ has_map_to_compare(void)
 static void
 refuse_map(const char *ours)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_OTHER_MAP),
-			 errmsg("shard \"%s\" has map %s, but the statement was planned with map %s",
-					NameStr(this_shard.name), ours, shard_gateway_map),
-			 quorate_request_has_committed() ? errcondition_committed() : 0,
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_OTHER_MAP,
+				 errmsg("shard \"%s\" has map %s, but the statement was planned with map %s",
+						NameStr(this_shard.name), ours, shard_gateway_map),
+				 quorate_request_has_committed() ? errcondition_committed() : 0);
 }
 
 static bool

@@ -163,11 +163,9 @@ fetch_rows(AnswerState *state)
 	count = Min(count, PG_INT32_MAX - 1);
 	call.text = psprintf("FETCH FORWARD %s FROM %s", count == 0 ? "ALL" : psprintf(UINT64_FORMAT, count), state->cursor);
 	if (!shard_may_call() || shard_is_in_call || !shard_call(&call))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a cursor that locks rows of other shards cannot be read here"),
-				 errhint("Fetch its rows in the function that has opened it."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a cursor that locks rows of other shards cannot be read here"),
+					 errhint("Fetch its rows in the function that has opened it."));
 	state->is_drained = count == 0 || call.count < count;
 	tuplestore_clear(state->rows);
 	store_rows(&call, state->scan.ss.ss_ScanTupleSlot->tts_tupleDescriptor, state->rows);
@@ -233,12 +231,10 @@ end_answer(CustomScanState *node)
 	if (state->cursor != NULL)
 		close_cursor(state->cursor);
 	if (state->must_be_read && state->rows_left > 0 && IsTransactionState())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function cannot leave rows of other shards unread if their query calls a volatile function"),
-				 errdetail("The other shards have already called it for all rows."),
-				 errhint("Add LIMIT to the query, or call the function in the body of the loop."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a function cannot leave rows of other shards unread if their query calls a volatile function"),
+					 errdetail("The other shards have already called it for all rows."),
+					 errhint("Add LIMIT to the query, or call the function in the body of the loop."));
 }
 
 static void

@@ -96,11 +96,9 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 	shard_require_everywhere("change the map");
 	shard_refuse_in_same_call("change the map");
 	if (!shard_is_in_definition() && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("changing the map in this statement is not supported in a sharded database"),
-				 errhint("Call the function in a SELECT of its own."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("changing the map in this statement is not supported in a sharded database"),
+					 errhint("Call the function in a SELECT of its own."));
 	shard_raise_schema_version();
 	if (!object_ownercheck(catalog, object, GetUserId()))
 		ereport(ERROR,

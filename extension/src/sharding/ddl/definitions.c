@@ -123,11 +123,9 @@ run_copy_from(void *utility)
 static void
 refuse(const char *what, const char *hint)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("%s is not supported in a sharded database", what),
-			 errhint("%s", hint),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("%s is not supported in a sharded database", what),
+				 errhint("%s", hint));
 }
 
 /* It commits on its way, so check_definitions() would come too late.  True: it may need probes. */
@@ -267,11 +265,9 @@ check_new_values(Oid table, bool from_own_sequence)
 	if (is_copy && shard_may_relocate())
 		shard_claim_copies(table);
 	else
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
-				 errhint("Add the column without a default, fill it, and then set the default."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
+					 errhint("Add the column without a default, fill it, and then set the default."));
 }
 
 /* ALTER TYPE ... CASCADE alters the tables that were made OF the type. */

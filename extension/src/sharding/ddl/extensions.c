@@ -58,20 +58,16 @@ shard_check_extension_call(Oid function)
 	if (symbol == NULL)
 		return;
 	if (strcmp(symbol, "repack_version") == 0 || strcmp(symbol, "repack_swap") == 0 || strcmp(symbol, "repack_index_swap") == 0)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("pg_repack is not supported in a sharded database"),
-				 errdetail("It would repack only the part of a table that is on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Use REINDEX CONCURRENTLY or VACUUM FULL through a gateway."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("pg_repack is not supported in a sharded database"),
+					 errdetail("It would repack only the part of a table that is on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Use REINDEX CONCURRENTLY or VACUUM FULL through a gateway."));
 	if ((strcmp(symbol, "hypopg_create_index") == 0 || strcmp(symbol, "hypopg_hide_index") == 0) &&
 		shard_gateway_map[0] != '\0' && !shard_wants_a_part() && !shard_has_all_keys())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("%s() would change the plans of only one shard", symbol),
-				 errhint("Choose a shard first, as with SET quorate.shard = '%s'. EXPLAIN then shows that shard's plans.",
-						 NameStr(this_shard.name)),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("%s() would change the plans of only one shard", symbol),
+					 errhint("Choose a shard first, as with SET quorate.shard = '%s'. EXPLAIN then shows that shard's plans.",
+							 NameStr(this_shard.name)));
 	pfree(symbol);
 }
 
@@ -88,10 +84,8 @@ void
 shard_check_scheduled_maintenance(Node *statement)
 {
 	if (is_direct_cron_job() && !shard_in_own_code && !shard_wants_a_part() && shard_maintains_rows_elsewhere(statement))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a job of pg_cron would run %s only on shard \"%s\"",
-						CreateCommandName(statement), NameStr(this_shard.name)),
-				 errhint("Send the statement through a gateway. If you want only this shard, set \"quorate_sharding.one_shard\" to on for the job's role."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("a job of pg_cron would run %s only on shard \"%s\"",
+							CreateCommandName(statement), NameStr(this_shard.name)),
+					 errhint("Send the statement through a gateway. If you want only this shard, set \"quorate_sharding.one_shard\" to on for the job's role."));
 }

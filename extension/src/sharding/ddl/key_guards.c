@@ -144,14 +144,12 @@ shard_restore_guards(List *tables)
 			if (!shard_has_guards_condition(&table->trigdesc->triggers[i]))
 				continue;
 			if (!shard_claim_new_keys(table, has_misplaced_rows(table, shard_rows_of(id).key)))
-				ereport(ERROR,
-						(errcode(ERRCODE_CHECK_VIOLATION),
-						 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",
-								RelationGetRelationName(table)),
-						 errdetail("Its new key belongs to another shard."),
-						 errhint("Use a gateway, and drop the foreign keys between this table and sharded ones for the change."),
-						 errtableconstraint(table, "quorate_here"),
-						 shard_note_refusal()));
+				shard_refuse(ERRCODE_CHECK_VIOLATION,
+							 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",
+									RelationGetRelationName(table)),
+							 errdetail("Its new key belongs to another shard."),
+							 errhint("Use a gateway, and drop the foreign keys between this table and sharded ones for the change."),
+							 errtableconstraint(table, "quorate_here"));
 			break;
 		}
 		table_close(table, NoLock);

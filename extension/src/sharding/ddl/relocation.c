@@ -154,11 +154,9 @@ shard_check_rows_arrived(Oid table)
 	foreach_ptr(Claim, claim, claims)
 	{
 		if (must_move(claim) && (!OidIsValid(table) || list_member_oid(find_all_inheritors(table, NoLock, NULL), claim->table)))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("the rows of \"%s\" reach their shards only when this statement ends", get_rel_name(claim->table)),
-					 errhint("End the DO block after the change of the table, and use its rows in the next statement."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("the rows of \"%s\" reach their shards only when this statement ends", get_rel_name(claim->table)),
+						 errhint("End the DO block after the change of the table, and use its rows in the next statement."));
 	}
 }
 
@@ -445,13 +443,11 @@ check_feeds(Relation table)
 		return;
 	RelationBuildPublicationDesc(table, &published);
 	if (published.pubactions.pubinsert || published.pubactions.pubupdate || published.pubactions.pubdelete)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot move the rows of the published table \"%s\" after this transaction has written it on shard \"%s\"",
-						RelationGetRelationName(table), NameStr(this_shard.name)),
-				 errdetail("A change feed could give the changes of a row in the wrong order."),
-				 errhint("Give the table its place before you write it, or commit in between."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot move the rows of the published table \"%s\" after this transaction has written it on shard \"%s\"",
+							RelationGetRelationName(table), NameStr(this_shard.name)),
+					 errdetail("A change feed could give the changes of a row in the wrong order."),
+					 errhint("Give the table its place before you write it, or commit in between."));
 }
 
 static void
@@ -524,11 +520,9 @@ static void
 begin_search(Relation table, Rows rows, ParentSearch *search)
 {
 	if (!find_key_to_parent(table, rows, search))
-		ereport(ERROR,
-				(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
-				 errmsg("cannot move the rows of \"%s\" with their parents while it has no foreign key to them", RelationGetRelationName(table)),
-				 errhint("Add that foreign key first, or commit in between."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_INVALID_TABLE_DEFINITION,
+					 errmsg("cannot move the rows of \"%s\" with their parents while it has no foreign key to them", RelationGetRelationName(table)),
+					 errhint("Add that foreign key first, or commit in between."));
 	search->table = table_open(rows.parent, AccessShareLock);
 	search->snapshot = RegisterSnapshot(GetLatestSnapshot());
 }
@@ -572,11 +566,9 @@ quorate_sql_is_with_parents(PG_FUNCTION_ARGS)
 static void
 refuse_orphan(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
-			 errmsg("\"%s\" would follow its parent by a foreign key that is NOT VALID, but a row has no parent", get_rel_name(moving.table)),
-			 errhint("Delete or correct such rows first. Or first shard the table by another column, such as its id."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_INVALID_TABLE_DEFINITION,
+				 errmsg("\"%s\" would follow its parent by a foreign key that is NOT VALID, but a row has no parent", get_rel_name(moving.table)),
+				 errhint("Delete or correct such rows first. Or first shard the table by another column, such as its id."));
 }
 
 /* "takes_rest": no other shard has taken it.  A row whose parent is missing stays here, so that its foreign key fails. */

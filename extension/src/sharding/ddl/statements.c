@@ -200,11 +200,9 @@ shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, v
 	if (!OidIsValid(schema) || isAnyTempNamespace(schema))
 		return;
 	shard_compare_map();
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("a statement about temporary objects cannot change a table or view of all shards"),
-			 errhint("Change that table or view in a statement of its own. A temporary table can inherit only from single tables."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("a statement about temporary objects cannot change a table or view of all shards"),
+				 errhint("Change that table or view in a statement of its own. A temporary table can inherit only from single tables."));
 }
 
 /* Afterwards.  These call no hook, and a table that didn't exist may have been committed meanwhile. */
@@ -237,12 +235,10 @@ shard_check_temporary_names(void)
 	for (int i = 0; OidIsValid(temporary_schema()) && shard_gateway_map[0] != '\0' && i < lengthof(names); i++)
 	{
 		if (SearchSysCacheExists2(TYPENAMENSP, CStringGetDatum(names[i]), ObjectIdGetDatum(temporary_schema())))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("a temporary table or type cannot be named \"%s\" in a sharded database", names[i]),
-					 errdetail("It would hide the type of keys that has this name."),
-					 errhint("Give it another name."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("a temporary table or type cannot be named \"%s\" in a sharded database", names[i]),
+						 errdetail("It would hide the type of keys that has this name."),
+						 errhint("Give it another name."));
 	}
 }
 

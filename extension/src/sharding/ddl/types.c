@@ -106,11 +106,9 @@ static const Mention mentions[] = {
 static void
 refuse_early_use(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("cannot use a type in the statement that creates it in a sharded database"),
-			 errhint("Create the type or table first, in a statement of its own."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("cannot use a type in the statement that creates it in a sharded database"),
+				 errhint("Create the type or table first, in a statement of its own."));
 }
 
 static bool

@@ -117,11 +117,9 @@ shard_check_refresh(RefreshMatViewStmt *refresh)
 	if (creating_extension)
 		return;
 	if (shard_nested == NESTED_ALLOW)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot refresh a materialized view from only one shard"),
-				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot refresh a materialized view from only one shard"),
+					 errhint("Send the statement through a gateway, without \"quorate.shard\"."));
 	shard_require_home("materialized views");
 	(void) lock_view(refresh);
 }

@@ -218,10 +218,8 @@ shard_ask_for_number(const char *purpose, const char *text)
 	appendStringInfoString(&question, text);
 	answer = shard_ask_gateway(purpose, &question, "")->data;
 	if (strncmp(answer, "error ", 6) == 0 && strlen(answer) > 12)
-		ereport(ERROR,
-				(errcode(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10])),
-				 errmsg_internal("%s", answer + 12),
-				 shard_note_refusal()));
+		shard_refuse(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10]),
+					 errmsg_internal("%s", answer + 12));
 	return answer;
 }
 

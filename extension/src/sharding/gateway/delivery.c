@@ -99,10 +99,8 @@ shard_await_delivery(Delivery *delivery)
 	while ((result = shm_mq_receive(delivery->queue, &length, &bytes, true)) == SHM_MQ_WOULD_BLOCK)
 		shard_wait_for_gateway(event);
 	if (result != SHM_MQ_SUCCESS)
-		ereport(ERROR,
-				(errcode(ERRCODE_CONNECTION_FAILURE),
-				 errmsg("the rows of other shards were lost on their way to this function"),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_CONNECTION_FAILURE,
+					 errmsg("the rows of other shards were lost on their way to this function"));
 	initReadOnlyStringInfo(&answer, bytes, length);
 	return answer;
 }

@@ -95,25 +95,21 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 
 	shard_require_everywhere(what);
 	if (nested && !creating_extension && !shard_is_in_same_call())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot %s in a function", what),
-				 shard_is_in_sharded_trigger() ?
-				 errhint("The trigger has fired for a statement that runs on all shards, such as a cascade from a reference table. First change the rows of the trigger's table, in a statement of its own.") :
-				 errhint("Do that in a statement of its own, outside of the function."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot %s in a function", what),
+					 shard_is_in_sharded_trigger() ?
+					 errhint("The trigger has fired for a statement that runs on all shards, such as a cascade from a reference table. First change the rows of the trigger's table, in a statement of its own.") :
+					 errhint("Do that in a statement of its own, outside of the function."));
 }
 
 static void
 require_here(Oid relation, Rows *rows)
 {
 	if (namestrcmp(&rows->place, NameStr(this_shard.name)) != 0)
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("\"%s\" is on shard \"%s\", not on \"%s\"", get_rel_name(relation),
-						NameStr(rows->place), NameStr(this_shard.name)),
-				 errhint("Use it in a statement of its own. A small table can become a reference table."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("\"%s\" is on shard \"%s\", not on \"%s\"", get_rel_name(relation),
+							NameStr(rows->place), NameStr(this_shard.name)),
+					 errhint("Use it in a statement of its own. A small table can become a reference table."));
 	/* On the other shards the same code would make a call. */
 	if (get_rel_relkind(relation) != RELKIND_SEQUENCE &&
 		(shard_is_in_hidden_function() || shard_is_in_declared_function() || shard_running_query != NULL) && !shard_may_call())
@@ -124,42 +120,34 @@ static void
 check_nested_read(Oid relation)
 {
 	if (shard_has_shipped_rows() && shard_nested != NESTED_ALLOW)
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a trigger or function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errdetail("The transaction has moved rows between shards, and this code can't ask other shards, for example because it is deferred."),
-				 errhint("Let its query name the key, or run SET CONSTRAINTS ALL IMMEDIATE before the keys change."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("a trigger or function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+					 errdetail("The transaction has moved rows between shards, and this code can't ask other shards, for example because it is deferred."),
+					 errhint("Let its query name the key, or run SET CONSTRAINTS ALL IMMEDIATE before the keys change."));
 	if (shard_is_in_hidden_function())
 	{
 		Oid			function = shard_hidden_function();
 
 		if (get_func_rettype(function) == TRIGGEROID && !shard_trigger_can_be_declared())
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-					 errmsg("function %s() would see only one shard's rows of \"%s\"",
-							get_func_name(function), get_rel_name(relation)),
-					 errdetail("The table of its trigger has no key."),
-					 errhint("Shard that table by the same key, and declare the function. Or let the application do this."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+						 errmsg("function %s() would see only one shard's rows of \"%s\"",
+								get_func_name(function), get_rel_name(relation)),
+						 errdetail("The table of its trigger has no key."),
+						 errhint("Shard that table by the same key, and declare the function. Or let the application do this."));
 		/* Nobody has sent a policy's call to the shard of its argument. */
 		if (!shard_use_of(function).declared || get_func_rettype(function) != TRIGGEROID)
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-					 errmsg("function %s() would see only one shard's rows of \"%s\"",
-							get_func_name(function), get_rel_name(relation)),
-					 get_func_rettype(function) == TRIGGEROID ?
-					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
-					 errhint("The function of a policy cannot ask other shards in this statement. Let the statement name one key or one id, or put the function's query into the policy."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+						 errmsg("function %s() would see only one shard's rows of \"%s\"",
+								get_func_name(function), get_rel_name(relation)),
+						 get_func_rettype(function) == TRIGGEROID ?
+						 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
+						 errhint("The function of a policy cannot ask other shards in this statement. Let the statement name one key or one id, or put the function's query into the policy."));
 	}
 	else if (!shard_functions_may_read())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errdetail("Only a plain SELECT with the session's own rights can ask other shards from a function."),
-				 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function()."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+					 errdetail("Only a plain SELECT with the session's own rights can ask other shards from a function."),
+					 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function()."));
 }
 
 /* Members of pg_write_all_data need no grant, and could forge the map or a decision. */
@@ -188,22 +176,18 @@ check_use(Oid relation, Use use)
 	shard_compare_map_for(relation);
 	shard_check_rows_arrived(relation);
 	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !shard_has_gateway())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errdetail("Its gateway does not know that the database has shards."),
-				 errhint("Connect again, through a gateway whose configuration names the shards."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+					 errdetail("Its gateway does not know that the database has shards."),
+					 errhint("Connect again, through a gateway whose configuration names the shards."));
 	if (rows.kind == ROWS_SHARDED && !shard_has_gateway())
 		shard_check_direct_use(relation);
 	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && shard_has_gateway())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot use a sharded table with this value of \"%s\"",
-						Array_nulls ? "transform_null_equals" : "array_nulls"),
-				 errdetail("It changes which keys a statement names."),
-				 errhint("Use the default of that setting."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot use a sharded table with this value of \"%s\"",
+							Array_nulls ? "transform_null_equals" : "array_nulls"),
+					 errdetail("It changes which keys a statement names."),
+					 errhint("Use the default of that setting."));
 	if (rows.kind == ROWS_SINGLE)
 	{
 		/* An extension's script fills its tables on all shards. */
@@ -227,12 +211,10 @@ check_use(Oid relation, Use use)
 	else if (rows.kind == ROWS_SHARDED && use.writes && use.nested && !shard_is_in_declared_function())
 		shard_check_nested_insert(relation);
 	else if (rows.kind == ROWS_SHARDED && use.reads && (shard_nested == NESTED_NONE || shard_nested == NESTED_SAME))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errdetail("The gateway did not find this table in the statement."),
-				 errhint("Name the table itself, with its schema."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+					 errdetail("The gateway did not find this table in the statement."),
+					 errhint("Name the table itself, with its schema."));
 }
 
 /*
@@ -333,12 +315,10 @@ check_copied_identities(CopyStmt *copy, Relation table, bool is_filled)
 		Form_pg_attribute column = TupleDescAttr(columns, i);
 
 		if (column->attidentity != '\0' && !column->attisdropped && !list_member_int(given, i + 1))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("COPY cannot draw values for identity column \"%s\" on several shards",
-							NameStr(column->attname)),
-					 errhint("Give the column's values, or use INSERT."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("COPY cannot draw values for identity column \"%s\" on several shards",
+								NameStr(column->attname)),
+						 errhint("Give the column's values, or use INSERT."));
 	}
 }
 
@@ -443,19 +423,15 @@ check_same_for_copies(Oid function)
 	if (!shard_everywhere || !shard_writes_copies() || shard_leads_write() || shard_is_starting_relay())
 		return;
 	if (depends_on_order(function))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
-				 errdetail("Its result may depend on the order of rows, and each copy has its own."),
-				 errhint("Compute the value first. Sums and averages of numeric don't depend on the order."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
+					 errdetail("Its result may depend on the order of rows, and each copy has its own."),
+					 errhint("Compute the value first. Sums and averages of numeric don't depend on the order."));
 	if (is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
 		!shard_takes_advisory_lock(function) && shard_function_varies(function))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
-				 errhint("Use now(), which is the same on all shards, or compute the value first."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
+					 errhint("Use now(), which is the same on all shards, or compute the value first."));
 }
 
 static bool
@@ -494,11 +470,9 @@ check_call(Oid function)
 	 */
 	if (this_shard.is_home &&
 		(function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("%s() is not supported here in a sharded database", get_func_name(function)),
-				 errhint("Call it in a SELECT or in PL/pgSQL, not in an argument of CALL or in a stored expression."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("%s() is not supported here in a sharded database", get_func_name(function)),
+					 errhint("Call it in a SELECT or in PL/pgSQL, not in an argument of CALL or in a stored expression."));
 	if (shard_is_defining())
 		shard_check_function_in_definition(function);
 	else if (function >= FirstNormalObjectId)
@@ -525,21 +499,17 @@ check_call(Oid function)
 			shard_require_home("advisory locks");
 	}
 	else if (function == F_LASTVAL && shard_has_gateway())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("lastval() is not supported here in a sharded database"),
-				 errhint("Use INSERT ... RETURNING."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("lastval() is not supported here in a sharded database"),
+					 errhint("Use INSERT ... RETURNING."));
 	else if (!this_shard.is_home &&
 			 (function == F_NEXTVAL || function == F_CURRVAL ||
 			  function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("sequences are on shard \"%s\", not on \"%s\"",
-						NameStr(this_shard.home), NameStr(this_shard.name)),
-				 errhint("Call %s() in a statement of its own. quorate.next_id() works on all shards.",
-						 get_func_name(function)),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("sequences are on shard \"%s\", not on \"%s\"",
+							NameStr(this_shard.home), NameStr(this_shard.name)),
+					 errhint("Call %s() in a statement of its own. quorate.next_id() works on all shards.",
+							 get_func_name(function)));
 }
 
 /*

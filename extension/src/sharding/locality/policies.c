@@ -321,11 +321,9 @@ check_new_policies(Node *node, void *context)
 		foreach_ptr(Node, condition, is_table(entry) && shard_rows_of(entry->relid).kind != ROWS_LOCAL ? policies_of(query, relation, true) : NIL)
 		{
 			if (!shard_is_local_policy(query, relation, condition))
-				ereport(ERROR,
-						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-						 errmsg("a policy of \"%s\" needs rows that may be on another shard", get_rel_name(entry->relid)),
-						 errhint("Join its subqueries to the row by the key, or by a validated foreign key."),
-						 shard_note_refusal()));
+				shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+							 errmsg("a policy of \"%s\" needs rows that may be on another shard", get_rel_name(entry->relid)),
+							 errhint("Join its subqueries to the row by the key, or by a validated foreign key."));
 		}
 	}
 	return false;

@@ -73,12 +73,10 @@ typedef struct Watch
 pg_noreturn static void
 refuse_helper(Oid table, const char *detail)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-			 errmsg("an undeclared function would see only one shard's rows of \"%s\"", get_rel_name(table)),
-			 errdetail_internal("%s", detail),
-			 errhint("Pass the key to the function, and compare the table's key with it. Or call the function in a statement of its own."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+				 errmsg("an undeclared function would see only one shard's rows of \"%s\"", get_rel_name(table)),
+				 errdetail_internal("%s", detail),
+				 errhint("Pass the key to the function, and compare the table's key with it. Or call the function in a statement of its own."));
 }
 
 /* Raises a refusal of decision.c. */
@@ -87,12 +85,10 @@ shard_refuse_promise(Reason reason, Oid table)
 {
 	if (reason == REASON_NAMES_NO_KEY)
 		refuse_helper(table, "Declared code has called it, and its statement names no key or id of that table.");
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-			 errmsg("a declared function or trigger asks \"%s\" for rows of another key than its own", get_rel_name(table)),
-			 errdetail("It sees only one shard, and those rows may be on another."),
-			 errhint("Use the other key in a statement of its own. A function that only reads can ask all shards after quorate.unshard_function()."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+				 errmsg("a declared function or trigger asks \"%s\" for rows of another key than its own", get_rel_name(table)),
+				 errdetail("It sees only one shard, and those rows may be on another."),
+				 errhint("Use the other key in a statement of its own. A function that only reads can ask all shards after quorate.unshard_function()."));
 }
 
 /*

@@ -283,14 +283,12 @@ refuse(FunctionCallInfo fcinfo, TransactionId number, const char *bound, const c
 	if (TransactionIdIsValid(number) && !was_refused(fcinfo, number))
 		pg_atomic_write_u64(&shared->refusals[pg_atomic_fetch_add_u64(&shared->nrefusals, 1) % REFUSALS],
 							(uint64) poller_of(fcinfo) << 32 | number);
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
-			 errdetail_internal("Each shard counts its own transactions. %s", detail),
-			 needs_evidence ?
-			 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that.") :
-			 errhint("Begin again with the bound 0, and take each later bound only from the result of this poll. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
+				 errdetail_internal("Each shard counts its own transactions. %s", detail),
+				 needs_evidence ?
+				 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that.") :
+				 errhint("Begin again with the bound 0, and take each later bound only from the result of this poll. Or add a column with DEFAULT pg_current_xact_id(), and compare that."));
 }
 
 /* A bound from before the counter's wraparound is higher than the counter too, but it is in its past. */
@@ -491,11 +489,9 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	{
 		/* The transaction got its id on this shard at the same moment as that of home. */
 		if (is_known_bound((TransactionId) number) && (TransactionId) number != GetTopTransactionId())
-			ereport(ERROR,
-					(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
-					 errmsg("%s is both this transaction's id and a bound for xmin on shard \"%s\"", text, NameStr(this_shard.name)),
-					 errhint("Run the transaction again, so that it gets another id."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_T_R_SERIALIZATION_FAILURE,
+						 errmsg("%s is both this transaction's id and a bound for xmin on shard \"%s\"", text, NameStr(this_shard.name)),
+						 errhint("Run the transaction again, so that it gets another id."));
 		getTypeInputInfo(call->type, &function, &parameter);
 		return OidInputFunctionCall(function, psprintf("%u", GetTopTransactionId()), parameter, -1);
 	}

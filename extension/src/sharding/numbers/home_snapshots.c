@@ -169,11 +169,9 @@ add_unseen(Snapshot own, bool is_followers, uint64 xmax, uint64 *ids)
 	}
 	unlock_ring(ShareLock);
 	if (!is_known)
-		ereport(ERROR,
-				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
-				 errmsg("shard \"%s\" no longer knows which transactions this snapshot contains", NameStr(this_shard.name)),
-				 errhint("Repeat the transaction."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_T_R_SERIALIZATION_FAILURE,
+					 errmsg("shard \"%s\" no longer knows which transactions this snapshot contains", NameStr(this_shard.name)),
+					 errhint("Repeat the transaction."));
 	return count;
 }
 

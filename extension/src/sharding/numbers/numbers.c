@@ -120,13 +120,11 @@ transaction_id(void)
 	if (strcmp(answer, "repeat") == 0)
 	{
 		shard_take_back_traces();
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("a transaction on shard \"%s\" gets its id from shard \"%s\"",
-						NameStr(this_shard.name), NameStr(this_shard.home)),
-				 errcondition_needs_block(),
-				 errhint("Run the statement between BEGIN and COMMIT."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("a transaction on shard \"%s\" gets its id from shard \"%s\"",
+							NameStr(this_shard.name), NameStr(this_shard.home)),
+					 errcondition_needs_block(),
+					 errhint("Run the statement between BEGIN and COMMIT."));
 	}
 	if (strncmp(answer, "detached ", 9) == 0)
 		ereport(WARNING,
@@ -392,12 +390,10 @@ shard_check_number_call(Oid function, bool is_original)
 	needs_home = function == F_PG_CREATE_LOGICAL_REPLICATION_SLOT;
 	if ((needs_home || shard_is_id_function(function)) && shard_speaks_for_database() && shard_has_substitute(F_TXID_CURRENT) &&
 		(needs_home || !shard_definition_takes_call()))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("%s() would answer for shard \"%s\" alone", get_func_name(function), NameStr(this_shard.name)),
-				 needs_home ? errhint("Call it in a SELECT that the client sends, not in a default, a trigger or a function.") :
-				 errhint("Call it in a statement or in the body of a function."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("%s() would answer for shard \"%s\" alone", get_func_name(function), NameStr(this_shard.name)),
+					 needs_home ? errhint("Call it in a SELECT that the client sends, not in a default, a trigger or a function.") :
+					 errhint("Call it in a statement or in the body of a function."));
 }
 
 /* Outside the prefix "quorate", because a server of an earlier release refuses a login with an unknown name in it. */

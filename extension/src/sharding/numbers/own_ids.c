@@ -112,13 +112,11 @@ shard_let_home_reach(uint64 number)
 		if (!shard_own_ids().is_exact)
 			return;
 		if (++pauses > MOST_PAUSES)
-			ereport(ERROR,
-					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-					 errmsg("shard \"%s\" cannot yet give transaction ids above those that shard \"%s\" gave before the upgrade",
-							NameStr(this_shard.home), NameStr(this_shard.name)),
-					 errhint("Upgrade all gateways, and wait until \"quorate status\" shows no pending update. Then see whether \"quorate vacuum\" shows old transaction ids on shard \"%s\".",
-							 NameStr(this_shard.home)),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+						 errmsg("shard \"%s\" cannot yet give transaction ids above those that shard \"%s\" gave before the upgrade",
+								NameStr(this_shard.home), NameStr(this_shard.name)),
+						 errhint("Upgrade all gateways, and wait until \"quorate status\" shows no pending update. Then see whether \"quorate vacuum\" shows old transaction ids on shard \"%s\".",
+								 NameStr(this_shard.home)));
 		shard_pause(PAUSE_MS, PG_WAIT_EXTENSION);
 	}
 }

@@ -96,12 +96,10 @@ static void
 check_mix(int one, int other)
 {
 	if ((one | other) == (FROM_COLUMN | FROM_OBJECT) && one != 0 && other != 0)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a column of type oid in a sharded or reference table cannot name a table, a function or the like"),
-				 errdetail("Such an object has another id on each shard."),
-				 errhint("Give the column the type regclass or one of its kin, or store the name."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a column of type oid in a sharded or reference table cannot name a table, a function or the like"),
+					 errdetail("Such an object has another id on each shard."),
+					 errhint("Give the column the type regclass or one of its kin, or store the name."));
 }
 
 static bool

@@ -234,12 +234,10 @@ ordered_by(Node *node, bool has_several_shards)
 static void
 refuse_order(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("xmin of a sharded table does not tell which of two transactions came first"),
-			 errdetail("Each shard counts its own transactions."),
-			 errhint("Compare xmin only for equality, and its age only with 0. To find new rows, read a change feed, or add a column with DEFAULT pg_current_xact_id()."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("xmin of a sharded table does not tell which of two transactions came first"),
+				 errdetail("Each shard counts its own transactions."),
+				 errhint("Compare xmin only for equality, and its age only with 0. To find new rows, read a change feed, or add a column with DEFAULT pg_current_xact_id()."));
 }
 
 static bool
@@ -678,10 +676,8 @@ shard_check_whole_snapshot(Query *query, bool gives_position)
 		return;
 	has_feeds = shard_own_function("has_feeds", NULL, 0);
 	if (OidIsValid(has_feeds) && DatumGetBool(OidFunctionCall0(has_feeds)))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a snapshot does not tell which transactions of a change feed it contains"),
-				 errdetail("The transactions of a feed have the ids of their own shards."),
-				 errhint("Take the first copy with the snapshot that CREATE_REPLICATION_SLOT exports. For other uses, fetch the snapshot and the position in two statements, or connect as a role without REPLICATION."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a snapshot does not tell which transactions of a change feed it contains"),
+					 errdetail("The transactions of a feed have the ids of their own shards."),
+					 errhint("Take the first copy with the snapshot that CREATE_REPLICATION_SLOT exports. For other uses, fetch the snapshot and the position in two statements, or connect as a role without REPLICATION."));
 }

@@ -123,12 +123,10 @@ static void
 refuse_without_block(void)
 {
 	shard_take_back_traces();
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_NOT_HERE),
-			 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
-					NameStr(this_shard.name)),
-			 quorate_request_has_committed() ? 0 : errcondition_needs_block(),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+				 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
+						NameStr(this_shard.name)),
+				 quorate_request_has_committed() ? 0 : errcondition_needs_block());
 }
 
 void
@@ -185,11 +183,9 @@ static void
 check_size(Size bytes)
 {
 	if (waiting_bytes + bytes > MAX_ERRAND_BYTES + (list_length(waiting) + 1) * (Size) UNCOUNTED_BYTES)
-		ereport(ERROR,
-				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
-				 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
-				 errhint("Write the rows in several statements."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_PROGRAM_LIMIT_EXCEEDED,
+					 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
+					 errhint("Write the rows in several statements."));
 }
 
 static bool
@@ -590,10 +586,8 @@ shard_relay_insert(QueryDesc *query, int way)
 	restore_variable(is_starting);
 	MemoryContextSetIdentifier(query->estate->es_query_cxt, relay_mark);
 	if (way_of_insert(query) != way)
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_OTHER_MAP),
-				 errmsg("shard \"%s\" has got another map", NameStr(this_shard.name)),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_OTHER_MAP,
+					 errmsg("shard \"%s\" has got another map", NameStr(this_shard.name)));
 	if (way != WAY_DIRECT)
 		ExecSetExecProcNode(query->planstate, way == WAY_RELAYED ? relay_rows : count_rows);
 }

@@ -285,12 +285,10 @@ draw_from_block(Relation sequence)
 	int64		value;
 
 	if (is_new_in_transaction(sequence))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("shard \"%s\" cannot draw from sequence \"%s\" in the transaction that created or changed it",
-						NameStr(this_shard.name), RelationGetRelationName(sequence)),
-				 errhint("Commit first."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("shard \"%s\" cannot draw from sequence \"%s\" in the transaction that created or changed it",
+							NameStr(this_shard.name), RelationGetRelationName(sequence)),
+					 errhint("Commit first."));
 	if (!read_facts(RelationGetRelid(sequence), &facts))
 		elog(ERROR, "cache lookup failed for sequence %u", RelationGetRelid(sequence));
 
@@ -299,15 +297,13 @@ draw_from_block(Relation sequence)
 		if (deadline == 0)
 			deadline = QuorumClock() + (uint64) shard_block_timeout_ms * 1000;
 		if (QuorumClock() >= deadline)
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_NO_BLOCK),
-					 errmsg("shard \"%s\" has no values of sequence \"%s\"",
-							NameStr(this_shard.name), RelationGetRelationName(sequence)),
-					 errdetail("Its sidecar got none from shard \"%s\" within \"quorate.block_timeout\".",
-							   NameStr(this_shard.home)),
-					 errhint("Check that shard \"%s\" has a leader and that the sequence is not used up. Then try again.",
-							 NameStr(this_shard.home)),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_QUORATE_NO_BLOCK,
+						 errmsg("shard \"%s\" has no values of sequence \"%s\"",
+								NameStr(this_shard.name), RelationGetRelationName(sequence)),
+						 errdetail("Its sidecar got none from shard \"%s\" within \"quorate.block_timeout\".",
+								   NameStr(this_shard.home)),
+						 errhint("Check that shard \"%s\" has a leader and that the sequence is not used up. Then try again.",
+								 NameStr(this_shard.home)));
 		if (wait_event == 0)
 			wait_event = WaitEventExtensionNew("QuorateBlock");
 		shard_pause(BLOCK_POLL_MS, wait_event);
@@ -346,20 +342,16 @@ ask_home(Relation sequence, int64 count)
 	char	   *answer;
 
 	if (!shard_gateway_has_numbers())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("this session cannot draw from the ordered sequence \"%s\" on shard \"%s\"",
-						RelationGetRelationName(sequence), NameStr(this_shard.name)),
-				 errhint("Connect through a gateway of this release."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("this session cannot draw from the ordered sequence \"%s\" on shard \"%s\"",
+							RelationGetRelationName(sequence), NameStr(this_shard.name)),
+					 errhint("Connect through a gateway of this release."));
 	while (strcmp(answer = shard_ask_for_number("draw", question), "locked") == 0)
 	{
 		if (QuorumClock() >= deadline)
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_NO_BLOCK),
-					 errmsg("sequence \"%s\" is locked on shard \"%s\"", RelationGetRelationName(sequence), NameStr(this_shard.home)),
-					 errhint("Repeat the transaction when the change of the sequence has ended."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_QUORATE_NO_BLOCK,
+						 errmsg("sequence \"%s\" is locked on shard \"%s\"", RelationGetRelationName(sequence), NameStr(this_shard.home)),
+						 errhint("Repeat the transaction when the change of the sequence has ended."));
 		(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 10 * BLOCK_POLL_MS, PG_WAIT_EXTENSION);
 		CHECK_FOR_INTERRUPTS();
 	}
@@ -496,12 +488,10 @@ draw(Oid id, bool check_permissions)
 			aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, RelationGetRelationName(sequence));
 		PreventCommandIfReadOnly("nextval()");
 		if (!RelationIsPermanent(sequence))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("cannot use the unlogged sequence \"%s\" on several shards",
-							RelationGetRelationName(sequence)),
-					 errhint("Use ALTER SEQUENCE ... SET LOGGED."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("cannot use the unlogged sequence \"%s\" on several shards",
+								RelationGetRelationName(sequence)),
+						 errhint("Use ALTER SEQUENCE ... SET LOGGED."));
 		/* While home forwards the statements of a block, it can't answer. */
 		if (shard_rows_of(id).is_listed || (is_new_in_transaction(sequence) && shard_gateway_has_numbers() && !shard_runs_parcel()))
 			value = draw_in_order(sequence);
@@ -731,11 +721,9 @@ quorate_sql_currval(PG_FUNCTION_ARGS)
 	if ((is_shared || shard_runs_for_key(false) || shard_is_current_value_outdated(PG_GETARG_OID(0))) && shard_can_ask_for_last_values())
 		PG_RETURN_INT64(shard_last_value(PG_GETARG_OID(0)));
 	if (is_shared)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("currval() is not supported for a sequence that other shards draw from"),
-				 errhint("Use INSERT ... RETURNING."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("currval() is not supported for a sequence that other shards draw from"),
+					 errhint("Use INSERT ... RETURNING."));
 	shard_refuse_for_key("currval()", false);
 	quorate_note_function(F_CURRVAL);
 	return currval_oid(fcinfo);
@@ -779,11 +767,9 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 	/* quorate.take_block() may be taking the first one. */
 	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	if (has_given_blocks(PG_GETARG_OID(0)))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("setval() is not supported here for a sequence that other shards have drawn from"),
-				 errhint("Let the owner of the sequence call it outside of a transaction block, or use ALTER SEQUENCE ... RESTART WITH."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("setval() is not supported here for a sequence that other shards have drawn from"),
+					 errhint("Let the owner of the sequence call it outside of a transaction block, or use ALTER SEQUENCE ... RESTART WITH."));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
 	shard_before_setval(PG_GETARG_OID(0), PG_GETARG_INT64(1), PG_NARGS() == 2 || PG_GETARG_BOOL(2));
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);

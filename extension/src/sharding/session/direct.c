@@ -111,15 +111,13 @@ shard_check_direct_use(Oid relation)
 	if (shard_has_old_address())
 		has_used_part = true;
 	else
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errdetail("It runs on shard \"%s\", without a gateway.", NameStr(this_shard.name)),
-				 strcmp(application_name, "vacuumlo") == 0 ?
-				 errhint("vacuumlo does not work in a sharded database. Run this through a gateway, with a NOT EXISTS for each column that refers to large objects: %s",
-						 "SELECT lo_unlink(m.oid) FROM pg_largeobject_metadata m WHERE NOT EXISTS (SELECT FROM the_table t WHERE t.the_column = m.oid)") :
-				 errhint("Connect through a gateway: \"quorate url\" prints its address. If you want only this shard's rows, set \"quorate_sharding.one_shard\" to on."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+					 errdetail("It runs on shard \"%s\", without a gateway.", NameStr(this_shard.name)),
+					 strcmp(application_name, "vacuumlo") == 0 ?
+					 errhint("vacuumlo does not work in a sharded database. Run this through a gateway, with a NOT EXISTS for each column that refers to large objects: %s",
+							 "SELECT lo_unlink(m.oid) FROM pg_largeobject_metadata m WHERE NOT EXISTS (SELECT FROM the_table t WHERE t.the_column = m.oid)") :
+					 errhint("Connect through a gateway: \"quorate url\" prints its address. If you want only this shard's rows, set \"quorate_sharding.one_shard\" to on."));
 }
 
 /* vacuumlo removes each large object for which it finds no row. */
@@ -127,12 +125,10 @@ void
 shard_check_unlink(void)
 {
 	if ((has_asked() || has_used_part) && !shard_has_all_keys())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("cannot remove a large object in a session that has asked for one shard's rows"),
-				 errdetail("Rows on other shards may refer to it."),
-				 errhint("Call lo_unlink() through a gateway, without \"quorate.shard\"."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("cannot remove a large object in a session that has asked for one shard's rows"),
+					 errdetail("Rows on other shards may refer to it."),
+					 errhint("Call lo_unlink() through a gateway, without \"quorate.shard\"."));
 }
 
 void

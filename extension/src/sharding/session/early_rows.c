@@ -464,12 +464,10 @@ shard_are_rows_outdated(EarlyRows *early, ParamListInfo params)
 void
 shard_refuse_outdated_rows(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("a query over several shards cannot depend on a setting or role that changes after its start"),
-			 errdetail("It has already chosen its shards, or read their rows, with the earlier value."),
-			 errhint("Change the setting or role in a statement of its own, before the query starts or its cursor is opened."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("a query over several shards cannot depend on a setting or role that changes after its start"),
+				 errdetail("It has already chosen its shards, or read their rows, with the earlier value."),
+				 errhint("Change the setting or role in a statement of its own, before the query starts or its cursor is opened."));
 }
 
 /*

@@ -167,11 +167,9 @@ size_on_others(StringInfo question)
 		if (strncmp(answer, "size ", 5) == 0)
 			return strtoi64(answer + 5, NULL, 10);
 		if (strncmp(answer, "error ", 6) == 0 && strlen(answer) > 12)
-			ereport(ERROR,
-					(errcode(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10])),
-					 errmsg_internal("%s", answer + 12),
-					 errcontext("while asking the other shards for a size"),
-					 shard_note_refusal()));
+			shard_refuse(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10]),
+						 errmsg_internal("%s", answer + 12),
+						 errcontext("while asking the other shards for a size"));
 		if (TimestampDifferenceExceeds(since, GetCurrentTimestamp(), LockTimeout > 0 ? Min(LockTimeout, MAX_WAIT_MS) : MAX_WAIT_MS))
 			ereport(ERROR,
 					(errcode(ERRCODE_LOCK_NOT_AVAILABLE),
