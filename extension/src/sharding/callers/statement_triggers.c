@@ -296,23 +296,21 @@ shard_note_unknown_effect(void)
 }
 
 /*
- * A trigger begins.  Gives what shard_leave_trigger() needs.  A row trigger fires
+ * A trigger runs from now on, until the overrides are undone.  A row trigger fires
  * once for its row, whichever statement has written that.
  */
-Oid
+void
 shard_enter_trigger(TriggerData *event)
 {
-	Oid			outer = firing;
 	Trigger    *trigger = event->tg_trigger;
 
 	if (TRIGGER_FIRED_FOR_ROW(event->tg_event))
-		firing = InvalidOid;
+		override_variable(firing, InvalidOid);
 	else if (!OidIsValid(firing) && find_announced(trigger->tgoid) != NULL)
-		firing = trigger->tgoid;
+		override_variable(firing, trigger->tgoid);
 	if (OidIsValid(firing) &&
 		strcmp(get_language_name(GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(trigger->tgfoid)), false), "plpgsql") != 0)
 		shard_note_unknown_effect();
-	return outer;
 }
 
 /* A statement may give rows the keys of other shards.  They are in this shard's transition table nevertheless. */
@@ -356,12 +354,6 @@ shard_report_firing(TriggerData *event)
 	shard_report(psprintf("firing %d %s " UINT64_FORMAT " " UINT64_FORMAT " %s",
 						  has_rows, need_names[own->need], own->answers, own->sent, own->name));
 	own->answers = own->sent = 0;
-}
-
-void
-shard_leave_trigger(Oid outer)
-{
-	firing = outer;
 }
 
 static Reading reading_of(Plan *plan, Walk *walk);

@@ -358,6 +358,26 @@ await_answer(uint32 number, StringInfo message, Waiting *waiting)
 	}
 }
 
+/* The gateway sets the guards for the called statement.  The calling statement gets its own back when the overrides are undone. */
+static void
+await_or_abandon(uint32 number, StringInfo message, Waiting *waiting, bool has_reports)
+{
+	override_variable(shard_nested, shard_nested);
+	override_variable(shard_everywhere, false);
+	PG_TRY();
+	{
+		await_answer(number, message, waiting);
+	}
+	PG_CATCH();
+	{
+		abandon_call(number, waiting, has_reports);
+	}
+	PG_END_TRY();
+	if (waiting->savepoints != NIL && message->data[0] == DELIVERED_RESULT)
+		elog(FATAL, "a gateway has left a savepoint open at the end of a call");
+	shard_stop_waiting(waiting);
+}
+
 /* Returns false if the gateway has declined the call.  Nothing has happened then. */
 bool
 shard_call(Call *call)
@@ -367,7 +387,6 @@ shard_call(Call *call)
 	Waiting    *waiting = palloc0_object(Waiting);
 	StringInfo	message = makeStringInfo();
 	int			were_saved = saved_blocks;
-	int			nested = shard_nested;
 	bool		has_reports = describe_call(message, call);
 	char		kind;
 
@@ -376,30 +395,7 @@ shard_call(Call *call)
 	shard_tell_client_text();
 	waiting->memory = CurrentMemoryContext;
 	saved_blocks = list_length(blocks);
-	/* The gateway sets the guards for the called statement.  The calling statement must get its own back. */
-	PG_TRY();
-	{
-		await_answer(number, message, waiting);
-	}
-	PG_CATCH();
-	{
-		PG_TRY(2);
-		{
-			abandon_call(number, waiting, has_reports);
-		}
-		PG_FINALLY(2);
-		{
-			shard_nested = nested;
-			shard_everywhere = false;
-		}
-		PG_END_TRY(2);
-	}
-	PG_END_TRY();
-	if (waiting->savepoints != NIL && message->data[0] == DELIVERED_RESULT)
-		elog(FATAL, "a gateway has left a savepoint open at the end of a call");
-	shard_stop_waiting(waiting);
-	shard_nested = nested;
-	shard_everywhere = false;
+	undoing_overrides(await_or_abandon(number, message, waiting, has_reports));
 	call->has_come_back = waiting->has_run_statement;
 
 	kind = pq_getmsgbyte(message);

@@ -138,7 +138,8 @@ extern bool shard_notify_by_call(const char *channel, const char *payload);
 extern bool shard_must_not_inline(Oid function);
 
 /* last_values.c */
-extern bool shard_has_unseen_draws;
+extern void shard_note_unseen_draw(void);
+extern void shard_check_seen_original(FmgrInfo *call, Oid original);
 extern void shard_note_last_value(Oid sequence, int64 value, bool is_drawn);
 extern bool shard_has_last_values(void);
 extern void shard_tell_last_values(void);

@@ -48,7 +48,7 @@ static MemoryContext memory = NULL;
  * The statement may draw at home where no plan shows it, as in COPY or in an argument of CALL.  The gateway
  * then forgets the session's values, because an error is better than an outdated value.
  */
-bool		shard_has_unseen_draws = false;
+static bool has_unseen_draws = false;
 
 static char *
 name_of(Oid sequence)
@@ -96,7 +96,7 @@ shard_note_last_value(Oid sequence, int64 value, bool is_drawn)
 bool
 shard_has_last_values(void)
 {
-	return untold != NIL || shard_has_unseen_draws;
+	return untold != NIL || has_unseen_draws;
 }
 
 void
@@ -116,7 +116,7 @@ shard_tell_last_values(void)
 	}
 	if (memory != NULL)
 		MemoryContextReset(memory);
-	if (shard_has_unseen_draws && has_listener())
+	if (has_unseen_draws && has_listener())
 		shard_tell_caller("drew", NULL, 0);
 }
 
@@ -125,7 +125,21 @@ void
 shard_finish_last_values(void)
 {
 	shard_tell_last_values();
-	shard_has_unseen_draws = false;
+	has_unseen_draws = false;
+}
+
+/* nextval() itself is about to run at home. */
+void
+shard_note_unseen_draw(void)
+{
+	has_unseen_draws = true;
+}
+
+/* Shows a stand-in's original to the guards.  If that is nextval(), the stand-in notes each value, so none is unseen. */
+void
+shard_check_seen_original(FmgrInfo *call, Oid original)
+{
+	with_override(has_unseen_draws, false, shard_check_original(call, original));
 }
 
 /* COPY draws for an identity column without calling a function. */
@@ -133,7 +147,7 @@ void
 shard_note_copied_identities(Relation table)
 {
 	for (int i = 0; this_shard.is_home && i < RelationGetNumberOfAttributes(table); i++)
-		shard_has_unseen_draws |= TupleDescAttr(RelationGetDescr(table), i)->attidentity != '\0';
+		has_unseen_draws |= TupleDescAttr(RelationGetDescr(table), i)->attidentity != '\0';
 }
 
 bool

@@ -501,13 +501,10 @@ ask_for_common_time(void)
 static void
 check_once(FmgrInfo *call, Oid original)
 {
-	bool		had_unseen_draws = shard_has_unseen_draws;
-
 	if (call->fn_extra != NULL)
 		return;
 	shard_check_right_to_call(original);
-	shard_check_original(call, original);
-	shard_has_unseen_draws = had_unseen_draws;
+	shard_check_seen_original(call, original);
 	call->fn_extra = call;
 }
 

@@ -459,7 +459,8 @@ check_call(Oid function)
 	check_same_for_copies(function);
 	if (function >= FirstNormalObjectId)
 		shard_check_extension_call(function);
-	shard_has_unseen_draws |= function == F_NEXTVAL && this_shard.is_home;
+	if (function == F_NEXTVAL && this_shard.is_home)
+		shard_note_unseen_draw();
 	if (shard_is_in_hidden_function() && function >= FirstNormalObjectId && is_opaque(function) && shard_function_varies(function))
 		shard_note_unknown_effect();
 	shard_expect_helper((shard_is_in_declared_function() || shard_is_in_hidden_function()) && !is_opaque(function) ?

@@ -100,62 +100,57 @@ kind_for_trigger(Relation table)
 	return has_key && contains_node(copyObject(get_view_query(table)), view_reads_sharded, NULL) ? ROWS_SHARDED : kind;
 }
 
+/* Tells the code inside which trigger is running, and calls it.  The caller undoes the overrides. */
+static Datum
+fire(FunctionCallInfo fcinfo, TriggerData *event, RowsKind kind, bool fires_once)
+{
+	FiredTrigger fired = shard_fired;
+	Datum		result;
+
+	/* No other shard runs such a trigger, and they have all ended the statement, so it may make calls (calls/triggers.c). */
+	if (fires_once || (shard_turn.kind == TURN_LAST && (kind == ROWS_SHARDED || kind == ROWS_SINGLE)))
+	{
+		Turn		turn = shard_turn;
+
+		turn.kind = TURN_USUAL;
+		turn.cascaded = fires_once ? turn.cascaded : event;
+		override_variable(shard_turn, turn);
+		override_variable(shard_everywhere, false);
+	}
+	if (event != NULL)
+	{
+		fired.event = event;
+		fired.on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
+		shard_enter_trigger(event);
+		if (!fired.is_in_sharded)
+			shard_note_position(event);
+	}
+	fired.is_in_sharded |= fired.on == ROWS_SHARDED;
+	override_variable(shard_fired, fired);
+	result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
+	if (event != NULL && fired.on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
+		report_skipped_row(event);
+	else if (event != NULL && fired.on == ROWS_SHARDED)
+		shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
+	if (event != NULL)
+		shard_report_firing(event);
+	return result;
+}
+
 static Datum
 run_trigger(PG_FUNCTION_ARGS)
 {
-	FiredTrigger outer = shard_fired;
 	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
 	RowsKind	kind = event != NULL ? shard_rows_of(RelationGetRelid(event->tg_relation)).kind : ROWS_NONE;
-	Turn		turn = shard_turn;
 	bool		fires_once = kind == ROWS_REFERENCE && shard_fires_once(event->tg_trigger);
-	bool		is_after_others = fires_once || (turn.kind == TURN_LAST && (kind == ROWS_SHARDED || kind == ROWS_SINGLE));
-	bool		was_everywhere = shard_everywhere;
-	volatile Oid outer_firing = InvalidOid;
-	Datum		result = (Datum) 0;
+	volatile Datum result = (Datum) 0;
 
 	fcinfo->flinfo->fn_addr = trigger_code;
 	if (event != NULL && shard_ship_before_trigger(event))
 		return PointerGetDatum(NULL);
-	if (fires_once && (turn.kind == TURN_USUAL ? !shard_is_last() : turn.kind == TURN_EARLY))
+	if (fires_once && (shard_turn.kind == TURN_USUAL ? !shard_is_last() : shard_turn.kind == TURN_EARLY))
 		return PointerGetDatum(NULL);
-	/* No other shard runs such a trigger, and they have all ended the statement, so it may make calls (calls/triggers.c). */
-	if (is_after_others)
-	{
-		shard_everywhere = false;
-		shard_turn.kind = TURN_USUAL;
-		shard_turn.cascaded = fires_once ? turn.cascaded : event;
-	}
-	if (event != NULL)
-	{
-		shard_fired.event = event;
-		shard_fired.on = fires_once ? ROWS_SINGLE : kind_for_trigger(event->tg_relation);
-		outer_firing = shard_enter_trigger(event);
-		if (!shard_fired.is_in_sharded)
-			shard_note_position(event);
-	}
-	shard_fired.is_in_sharded |= shard_fired.on == ROWS_SHARDED;
-	PG_TRY();
-	{
-		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
-		if (event != NULL && shard_fired.on == ROWS_SHARDED && DatumGetPointer(result) == NULL)
-			report_skipped_row(event);
-		else if (event != NULL && shard_fired.on == ROWS_SHARDED)
-			shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
-		if (event != NULL)
-			shard_report_firing(event);
-	}
-	PG_FINALLY();
-	{
-		if (event != NULL)
-			shard_leave_trigger(outer_firing);
-		shard_fired = outer;
-		if (is_after_others)
-		{
-			shard_everywhere = was_everywhere;
-			shard_turn = turn;
-		}
-	}
-	PG_END_TRY();
+	undoing_overrides(result = fire(fcinfo, event, kind, fires_once));
 	return result;
 }
 
