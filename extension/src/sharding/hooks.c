@@ -35,7 +35,6 @@
 #include "utils/snapmgr.h"
 
 #include "clients/clients.h"
-#include "quorum/quorum.h"
 #include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"

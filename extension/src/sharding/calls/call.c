@@ -29,7 +29,6 @@
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "parser/parser.h"
-#include "storage/proc.h"
 #include "tcop/pquery.h"
 #include "utils/guc.h"
 #include "utils/json.h"

@@ -14,7 +14,6 @@
  */
 #include "quorate.h"
 
-#include "access/xact.h"
 #include "catalog/namespace.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"

@@ -17,7 +17,6 @@
  */
 #include "quorate.h"
 
-#include "access/xact.h"
 #include "catalog/index.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_class.h"

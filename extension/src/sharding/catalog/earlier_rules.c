@@ -20,8 +20,6 @@
  */
 #include "quorate.h"
 
-#include "access/genam.h"
-#include "access/table.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"

@@ -28,9 +28,7 @@
 
 #include "catalog/namespace.h"
 #include "catalog/pg_constraint.h"
-#include "utils/builtins.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 

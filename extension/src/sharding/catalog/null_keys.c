@@ -16,10 +16,8 @@
 
 #include "access/table.h"
 #include "access/tableam.h"
-#include "commands/trigger.h"
 #include "miscadmin.h"
 #include "utils/rel.h"
-#include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
 

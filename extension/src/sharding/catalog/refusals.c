@@ -17,7 +17,6 @@
  */
 #include "quorate.h"
 
-#include "access/xact.h"
 #include "executor/executor.h"
 #include "tcop/pquery.h"
 #include "utils/memutils.h"

@@ -20,7 +20,6 @@
 
 #include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
-#include "miscadmin.h"
 #include "postmaster/bgworker.h"
 #include "tcop/utility.h"
 #include "utils/builtins.h"

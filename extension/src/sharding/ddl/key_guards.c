@@ -23,9 +23,7 @@
 #include "miscadmin.h"
 #include "utils/array.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/rel.h"
-#include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"

@@ -17,12 +17,8 @@
 #include "quorate.h"
 
 #include "catalog/objectaccess.h"
-#include "catalog/objectaddress.h"
-#include "catalog/pg_type.h"
 #include "tcop/utility.h"
 #include "utils/guc.h"
-#include "utils/memutils.h"
-#include "utils/syscache.h"
 
 #include "sharding/ddl/ddl.h"
 #include "sharding/state/state.h"

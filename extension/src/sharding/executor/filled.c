@@ -26,7 +26,6 @@
 #include "commands/tablecmds.h"
 #include "miscadmin.h"
 #include "parser/analyze.h"
-#include "rewrite/prs2lock.h"
 #include "rewrite/rewriteHandler.h"
 #include "utils/array.h"
 #include "utils/builtins.h"

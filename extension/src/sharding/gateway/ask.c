@@ -18,7 +18,6 @@
 
 #include "access/parallel.h"
 #include "access/xlog.h"
-#include "catalog/pg_type.h"
 #include "common/pg_prng.h"
 #include "libpq/libpq.h"
 #include "miscadmin.h"
@@ -27,7 +26,6 @@
 #include "storage/proc.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
-#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/wait_event.h"

@@ -24,9 +24,7 @@
  */
 #include "quorate.h"
 
-#include "access/parallel.h"
 #include "access/table.h"
-#include "access/xact.h"
 #include "catalog/dependency.h"
 #include "catalog/pg_aggregate.h"
 #include "catalog/pg_language.h"

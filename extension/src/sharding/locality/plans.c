@@ -15,7 +15,6 @@
  */
 #include "quorate.h"
 
-#include "access/table.h"
 #include "executor/executor.h"
 #include "nodes/nodeFuncs.h"
 #include "nodes/pathnodes.h"

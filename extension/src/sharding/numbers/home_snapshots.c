@@ -30,7 +30,6 @@
 #include "miscadmin.h"
 #include "storage/dsm_registry.h"
 #include "storage/lmgr.h"
-#include "storage/proc.h"
 #include "storage/procarray.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"

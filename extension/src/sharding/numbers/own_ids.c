@@ -23,8 +23,6 @@
 #include "access/transam.h"
 #include "access/xact.h"
 #include "miscadmin.h"
-#include "storage/latch.h"
-#include "utils/builtins.h"
 #include "utils/resowner.h"
 #include "utils/wait_event.h"
 

@@ -21,7 +21,6 @@
 #include "quorate.h"
 
 #include "access/sysattr.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
@@ -29,10 +28,8 @@
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
 #include "replication/slot.h"
-#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"

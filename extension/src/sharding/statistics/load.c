@@ -28,7 +28,6 @@
 #include "parser/parsetree.h"
 #include "portability/instr_time.h"
 #include "storage/ipc.h"
-#include "storage/latch.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
 #include "utils/builtins.h"
