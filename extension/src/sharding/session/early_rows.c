@@ -102,20 +102,26 @@ is_formatted(Oid type)
 		TypeCategory(type) != TYPCATEGORY_STRING && TypeCategory(type) != TYPCATEGORY_ENUM;
 }
 
+static bool
+has_format(Oid type)
+{
+	return shard_type_contains(type, is_formatted);
+}
+
 /* Might an operand or the result of this call have a format? */
 static bool
 handles_formats(Node *call)
 {
 	if (IsA(call, CoerceViaIO))
-		return shard_type_contains(exprType(call), is_formatted) || shard_type_contains(exprType((Node *) ((CoerceViaIO *) call)->arg), is_formatted);
+		return has_format(exprType(call)) || has_format(exprType((Node *) ((CoerceViaIO *) call)->arg));
 	if (!IsA(call, FuncExpr) && !IsA(call, OpExpr))
 		return true;
 	foreach_ptr(Node, operand, IsA(call, FuncExpr) ? ((FuncExpr *) call)->args : ((OpExpr *) call)->args)
 	{
-		if (shard_type_contains(exprType(operand), is_formatted))
+		if (has_format(exprType(operand)))
 			return true;
 	}
-	return shard_type_contains(exprType(call), is_formatted);
+	return has_format(exprType(call));
 }
 
 /* Such a built-in function, as concat() is, depends on settings only through the types that it gets. */
@@ -266,7 +272,7 @@ note_relation(Oid id, EarlyRows *early)
 	if (relation == NULL)
 		return;
 	early->relations = lappend_oid(early->relations, id);
-	early->sees |= shard_type_contains(relation->rd_rel->reltype, is_formatted) ? CHANGE_FORMATS : CHANGE_NONE;
+	early->sees |= has_format(relation->rd_rel->reltype) ? CHANGE_FORMATS : CHANGE_NONE;
 	early->sees |= relation->rd_rel->relrowsecurity ? CHANGE_ROLE : CHANGE_NONE;
 	if (relation->rd_rel->relkind == RELKIND_VIEW)
 		texts = list_make1(TextDatumGetCString(DirectFunctionCall1(pg_get_viewdef, ObjectIdGetDatum(id))));
@@ -302,7 +308,7 @@ note_types(const char *word, bool uses_path, EarlyRows *early)
 			continue;
 		if (OidIsValid(type->typrelid))
 			note_relation(type->typrelid, early);
-		else if (type->typtype != TYPTYPE_PSEUDO && shard_type_contains(type->oid, is_formatted))
+		else if (type->typtype != TYPTYPE_PSEUDO && has_format(type->oid))
 			early->sees |= CHANGE_FORMATS;
 	}
 	ReleaseSysCacheList(types);
@@ -344,7 +350,7 @@ note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 		Form_pg_proc function = (Form_pg_proc) GETSTRUCT(&functions->members[i]->tuple);
 
 		(void) note_function(function->oid, early);
-		if (get_typtype(function->prorettype) != TYPTYPE_PSEUDO && shard_type_contains(function->prorettype, is_formatted))
+		if (get_typtype(function->prorettype) != TYPTYPE_PSEUDO && has_format(function->prorettype))
 			early->sees |= CHANGE_FORMATS;
 	}
 	ReleaseSysCacheList(functions);
