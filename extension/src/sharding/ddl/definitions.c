@@ -686,8 +686,10 @@ concerns_other_shards(Node *node, const char *text)
 }
 
 /*
- * A gateway takes a text that begins with SET in capitals for its own, and would send it without the caller's role
- * and settings.  Most often nothing fires, so the call doesn't keep STABLE functions from reading other shards.
+ * Most often nothing fires, so the call doesn't keep STABLE functions from reading other shards.
+ *
+ * PEER(0.3): Its gateway takes a text that begins with SET in capitals for its own, and would send it without the caller's
+ * role and settings.  So we write the statement in lower case.  Later gateways can get the function's own text.
  */
 static Call
 call_to_fire(ConstraintsSetStmt *statement)

@@ -63,7 +63,10 @@ const needsTransaction = failure({
 
 const lostCaller = failure({ code: "40001", message: "the function that made a call waits no longer" });
 
-/** These are the gateway's own, and hold beyond the request. An order in `quorate.stamp` belongs to its statement. */
+/**
+ * These are the gateway's own, and hold beyond the request. An order in `quorate.stamp` belongs to its statement.
+ * A called statement is never one of them, whatever its text, because it is sent by the extended protocol.
+ */
 const isControl = (bytes: Buffer): boolean =>
   bytes[0] === fe.query &&
   /^(SET (?!LOCAL quorate\.stamp)|SAVEPOINT |RELEASE |ROLLBACK|BEGIN)/.test(bytes.toString("latin1", 5, 40));

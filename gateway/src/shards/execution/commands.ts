@@ -1,6 +1,6 @@
 /** Statements about a sharded session itself: its transaction, its settings, its cursors. */
 import type { ShardName } from "@quorate/sharding";
-import { commandComplete, dataRow, query, rowDescription } from "@quorate/wire/build.ts";
+import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
@@ -348,7 +348,8 @@ async function runSetConstraints(reply: Reply): Promise<End> {
       if (done.size === 0) {
         end = await reply.run(member, reply.request(false));
       } else {
-        const { error } = await member.request(query(work.statement.text), { hear });
+        // Not as a simple query, which isControl() in calls/calls.ts would take for the gateway's own if a function has called it.
+        const { error } = await member.request(reply.request(false), { hear });
         if (error !== undefined) {
           throw error;
         }
