@@ -11,7 +11,7 @@
  *	earlier_rules.c	What a database has kept from the time before version 1.2.
  *	own_code.c	Find and run the extension's own SQL, which keeps the map.
  *	foreign_keys.c	What foreign keys consist of, and which of them are links or far.
- *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us.
+ *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us, and new nodes for them.
  *	refusals.c	Raise a guard's error again if an EXCEPTION block has caught it.
  *	null_keys.c	Keep the rows whose key is null on one shard.
  *	own_locks.c	Keep users from holding locks on our tables.

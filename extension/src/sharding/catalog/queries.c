@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * queries.c
- *	  Questions about the queries, plans and functions that PostgreSQL hands us.
+ *	  Questions about the queries, plans and functions that PostgreSQL hands us, and new nodes for them.
  *
  * The answers depend only on the tree and on the catalogs.
  *
