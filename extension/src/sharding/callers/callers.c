@@ -21,7 +21,6 @@
 #include "quorate.h"
 
 #include "access/relation.h"
-#include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
 #include "nodes/nodeFuncs.h"
@@ -53,12 +52,6 @@ bool
 shard_trigger_can_be_declared(void)
 {
 	return shard_fired.on == ROWS_SHARDED || shard_fired.on == ROWS_REFERENCE;
-}
-
-static bool
-trigger_has_key(void)
-{
-	return shard_fired.on == ROWS_SHARDED;
 }
 
 bool
@@ -115,12 +108,10 @@ void
 shard_refuse_for_key(const char *what, bool is_nested)
 {
 	if (shard_runs_for_key(is_nested))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
-				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Use a statement of its own. A table can also be sharded by the same key, or become a reference table."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
+					 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Use a statement of its own. A table can also be sharded by the same key, or become a reference table."));
 }
 
 /* May the running code insert rows whose keys aren't known?  The table's guard then refuses those of other shards. */
@@ -136,12 +127,10 @@ void
 shard_check_nested_insert(Oid relation)
 {
 	if (!shard_may_insert_own_rows())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-				 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
-				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+					 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
+					 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."));
 }
 
 typedef struct PolicySearch
@@ -157,12 +146,8 @@ finds_single_table(Node *node, PolicySearch *search)
 	Relation	view;
 	Query	   *query;
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, finds_single_table, search, QTW_EXAMINE_RTES_BEFORE);
 	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, finds_single_table, search);
+		return false;
 	/* A policy for another role or command is not in the plan, and its tables aren't locked. */
 	if (entry->rtekind != RTE_RELATION || !shard_plan_uses(search->plan, entry->relid))
 		return false;
@@ -174,7 +159,7 @@ finds_single_table(Node *node, PolicySearch *search)
 	view = relation_open(entry->relid, NoLock);
 	query = copyObject(get_view_query(view));
 	relation_close(view, NoLock);
-	return finds_single_table((Node *) query, search);
+	return contains_node(query, finds_single_table, search);
 }
 
 /* A gateway doesn't see the tables of a policy, so it sends the statement to shards that lack them. */
@@ -201,50 +186,42 @@ shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
 			conditions = lappend(lappend(conditions, copyObject(policy->qual)), copyObject(policy->with_check_qual));
 	}
 	RelationClose(relation);
-	if (finds_single_table((Node *) conditions, &search))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
-						get_rel_name(table->relid), get_rel_name(search.found)),
-				 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
-				 errhint("Make that table a reference table."),
-				 shard_note_refusal()));
+	if (contains_node(conditions, finds_single_table, &search))
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
+							get_rel_name(table->relid), get_rel_name(search.found)),
+					 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
+					 errhint("Make that table a reference table."));
 }
 
 void
 shard_require_everywhere(const char *what)
 {
 	if (!shard_everywhere)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot %s on only one shard", what),
-				 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
-				 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
-				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot %s on only one shard", what),
+					 shard_has_gateway() && shard_nested != NESTED_ALLOW ?
+					 errhint("This code cannot ask the other shards here, for example because its statement runs on several. Let that statement write the rows of one key, or do this in a statement of its own.") :
+					 errhint("Send the statement through a gateway, without \"quorate.shard\"."));
 }
 
 void
 shard_refuse_in_same_call(const char *what)
 {
 	if (shard_is_in_same_call())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function that runs on all shards cannot %s", what),
-				 errhint("It can use only reference tables. Do the rest in a statement of its own."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a function that runs on all shards cannot %s", what),
+					 errhint("It can use only reference tables. Do the rest in a statement of its own."));
 }
 
 void
 shard_require_home(const char *what)
 {
 	if (!this_shard.is_home && shard_has_gateway())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
-						NameStr(this_shard.home), NameStr(this_shard.name)),
-				 errhint("Use them in a statement of its own, not in a trigger or a function."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
+							NameStr(this_shard.home), NameStr(this_shard.name)),
+					 errhint("Use them in a statement of its own, not in a trigger or a function."));
 	/*
 	 * Large objects are created while the client's statement runs, so their use
 	 * doesn't prove that a function is at work.
@@ -277,7 +254,7 @@ shard_may_read_own_rows(void)
 bool
 shard_reads_by_promise(QueryDesc *query, int eflags)
 {
-	return (shard_is_in_hidden_function() ? trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
+	return (shard_is_in_hidden_function() ? shard_fired.on == ROWS_SHARDED : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
 		shard_has_only_some_keys() && !shard_in_own_code &&
 		!shard_is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }

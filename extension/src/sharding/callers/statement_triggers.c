@@ -41,7 +41,6 @@
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parsetree.h"
-#include "storage/proc.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -106,10 +105,11 @@ static Oid	firing = InvalidOid;
 BELONGS_TO_FRAME(firing);
 
 /*
- * The last transaction in which an announced trigger has changed a setting.  PL/pgSQL
+ * An announced trigger has changed a setting in this transaction.  PL/pgSQL
  * prepares a call of set_config() only once in a transaction, so we don't see later ones.
  */
-static LocalTransactionId has_set_in = InvalidLocalTransactionId;
+static bool has_set = false;
+ENDS_WITH_TRANSACTION(has_set);
 
 static Announced *
 find_announced(Oid trigger)
@@ -295,23 +295,21 @@ shard_note_unknown_effect(void)
 }
 
 /*
- * A trigger begins.  Gives what shard_leave_trigger() needs.  A row trigger fires
+ * A trigger runs from now on, until the overrides are undone.  A row trigger fires
  * once for its row, whichever statement has written that.
  */
-Oid
+void
 shard_enter_trigger(TriggerData *event)
 {
-	Oid			outer = firing;
 	Trigger    *trigger = event->tg_trigger;
 
 	if (TRIGGER_FIRED_FOR_ROW(event->tg_event))
-		firing = InvalidOid;
+		override_variable(firing, InvalidOid);
 	else if (!OidIsValid(firing) && find_announced(trigger->tgoid) != NULL)
-		firing = trigger->tgoid;
+		override_variable(firing, trigger->tgoid);
 	if (OidIsValid(firing) &&
 		strcmp(get_language_name(GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(trigger->tgfoid)), false), "plpgsql") != 0)
 		shard_note_unknown_effect();
-	return outer;
 }
 
 /* A statement may give rows the keys of other shards.  They are in this shard's transition table nevertheless. */
@@ -350,17 +348,11 @@ shard_report_firing(TriggerData *event)
 	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
 		own->need = Max(own->need, NEEDS_WHOLE);
 	/* The value may come from this shard's rows, or from their absence, and any shard's value may become that of all. */
-	if (own->has_tested && has_set_in == MyProc->vxid.lxid)
+	if (own->has_tested && has_set)
 		own->need = NEEDS_ONCE;
 	shard_report(psprintf("firing %d %s " UINT64_FORMAT " " UINT64_FORMAT " %s",
 						  has_rows, need_names[own->need], own->answers, own->sent, own->name));
 	own->answers = own->sent = 0;
-}
-
-void
-shard_leave_trigger(Oid outer)
-{
-	firing = outer;
 }
 
 static Reading reading_of(Plan *plan, Walk *walk);
@@ -648,7 +640,7 @@ void
 shard_note_triggers_set_config(ObjectAccessType access, Oid object)
 {
 	if (unlikely(OidIsValid(firing)) && access == OAT_FUNCTION_EXECUTE && object == F_SET_CONFIG && !shard_in_own_code)
-		has_set_in = MyProc->vxid.lxid;
+		has_set = true;
 }
 
 /* Notes that an announced trigger runs SET or RESET. */
@@ -656,7 +648,7 @@ void
 shard_note_triggers_set(ObjectAccessType access, Oid catalog)
 {
 	if (unlikely(OidIsValid(firing)) && access == OAT_POST_ALTER && catalog == ParameterAclRelationId && !shard_in_own_code)
-		has_set_in = MyProc->vxid.lxid;
+		has_set = true;
 }
 
 /* The AFTER triggers of this write fire from now on, until its overrides are undone.  A forwarded write counts as the client's. */

@@ -29,7 +29,6 @@
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "parser/parser.h"
-#include "storage/proc.h"
 #include "tcop/pquery.h"
 #include "utils/guc.h"
 #include "utils/json.h"
@@ -58,8 +57,9 @@ static List *blocks = NIL;
 static int	saved_blocks = 0;
 static bool begins_own_savepoint = false;
 
-/* The last command of this transaction in which a call may have written */
-static LocalTransactionId written_in = InvalidLocalTransactionId;
+/* Whether a call may have written in this transaction, and the last command in which one has */
+static bool has_written = false;
+ENDS_WITH_TRANSACTION(has_written);
 static CommandId written_by;
 
 /*
@@ -115,19 +115,17 @@ shard_announce_caller(const char *ticket, bool needs_signature)
 void
 shard_check_not_behind_call(Snapshot snapshot)
 {
-	if (written_in == MyProc->vxid.lxid && snapshot->curcid <= written_by)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a STABLE function cannot read other shards after its statement has written there"),
-				 errhint("Call the function in a statement of its own, or make it VOLATILE."),
-				 shard_note_refusal()));
+	if (has_written && snapshot->curcid <= written_by)
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a STABLE function cannot read other shards after its statement has written there"),
+					 errhint("Call the function in a statement of its own, or make it VOLATILE."));
 }
 
 /* A later run of an INSERT begins, with the command of the first one. */
 void
 shard_forget_written_by_call(void)
 {
-	written_in = InvalidLocalTransactionId;
+	has_written = false;
 }
 
 /*
@@ -359,6 +357,26 @@ await_answer(uint32 number, StringInfo message, Waiting *waiting)
 	}
 }
 
+/* The gateway sets the guards for the called statement.  The calling statement gets its own back when the overrides are undone. */
+static void
+await_or_abandon(uint32 number, StringInfo message, Waiting *waiting, bool has_reports)
+{
+	override_variable(shard_nested, shard_nested);
+	override_variable(shard_everywhere, false);
+	PG_TRY();
+	{
+		await_answer(number, message, waiting);
+	}
+	PG_CATCH();
+	{
+		abandon_call(number, waiting, has_reports);
+	}
+	PG_END_TRY();
+	if (waiting->savepoints != NIL && message->data[0] == DELIVERED_RESULT)
+		elog(FATAL, "a gateway has left a savepoint open at the end of a call");
+	shard_stop_waiting(waiting);
+}
+
 /* Returns false if the gateway has declined the call.  Nothing has happened then. */
 bool
 shard_call(Call *call)
@@ -368,7 +386,6 @@ shard_call(Call *call)
 	Waiting    *waiting = palloc0_object(Waiting);
 	StringInfo	message = makeStringInfo();
 	int			were_saved = saved_blocks;
-	int			nested = shard_nested;
 	bool		has_reports = describe_call(message, call);
 	char		kind;
 
@@ -377,30 +394,7 @@ shard_call(Call *call)
 	shard_tell_client_text();
 	waiting->memory = CurrentMemoryContext;
 	saved_blocks = list_length(blocks);
-	/* The gateway sets the guards for the called statement.  The calling statement must get its own back. */
-	PG_TRY();
-	{
-		await_answer(number, message, waiting);
-	}
-	PG_CATCH();
-	{
-		PG_TRY(2);
-		{
-			abandon_call(number, waiting, has_reports);
-		}
-		PG_FINALLY(2);
-		{
-			shard_nested = nested;
-			shard_everywhere = false;
-		}
-		PG_END_TRY(2);
-	}
-	PG_END_TRY();
-	if (waiting->savepoints != NIL && message->data[0] == DELIVERED_RESULT)
-		elog(FATAL, "a gateway has left a savepoint open at the end of a call");
-	shard_stop_waiting(waiting);
-	shard_nested = nested;
-	shard_everywhere = false;
+	undoing_overrides(await_or_abandon(number, message, waiting, has_reports));
 	call->has_come_back = waiting->has_run_statement;
 
 	kind = pq_getmsgbyte(message);
@@ -418,7 +412,7 @@ shard_call(Call *call)
 	call->rows = *message;
 	if (!call->only_reads)
 	{
-		written_in = MyProc->vxid.lxid;
+		has_written = true;
 		written_by = GetCurrentCommandId(true);
 		CommandCounterIncrement();
 	}

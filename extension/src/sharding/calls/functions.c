@@ -36,17 +36,14 @@
 #include "libpq/libpq.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
-#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parser.h"
 #include "storage/dsm.h"
-#include "storage/proc.h"
 #include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
-#include "utils/lsyscache.h"
 #include "utils/pg_locale.h"
 #include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
@@ -303,17 +300,14 @@ ask_gateway(const char *shape, void *context)
 	appendStringInfoString(&text, ticket.data);
 	for (int i = 0; i < params->numParams; i++)
 	{
-		Oid			output;
-		bool		is_varlena;
 		char	   *value;
 
 		appendStringInfo(&text, " %u", params->params[i].ptype);
-		getTypeOutputInfo(params->params[i].ptype, &output, &is_varlena);
 		if (params->params[i].isnull)
 			appendStringInfoString(&text, " null");
 		else
 		{
-			value = OidOutputFunctionCall(output, params->params[i].value);
+			value = shard_output_text(params->params[i].value, params->params[i].ptype);
 			appendStringInfoChar(&text, ' ');
 			shard_append_hex(&text, value, strlen(value));
 		}
@@ -470,11 +464,9 @@ require_same_money(List *planned)
 	for (GucStack *entry = find_option("lc_monetary", false, false, ERROR)->stack; entry != NULL; entry = entry->prev)
 		differs |= strcmp(entry->prior.val.stringval, locale_monetary) != 0;
 	if (differs)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function cannot send values of type money to other shards after \"lc_monetary\" has changed"),
-				 errhint("Set it for the role or the database, or use numeric."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a function cannot send values of type money to other shards after \"lc_monetary\" has changed"),
+					 errhint("Set it for the role or the database, or use numeric."));
 }
 
 /* Returns false if the gateway has declined, which only "is_guess" allows. */
@@ -521,18 +513,9 @@ start_gathered(QueryDesc *query, int eflags, StartPlan start, const char *text, 
 static bool
 gather_for(QueryDesc *query, int eflags, StartPlan start, const char *text, bool is_guess, List *fetcher)
 {
-	void	   *outer = shard_suspend_staging();
 	volatile bool is_started = false;
 
-	PG_TRY();
-	{
-		is_started = start_gathered(query, eflags, start, text, is_guess, fetcher);
-	}
-	PG_FINALLY();
-	{
-		shard_resume_staging(outer);
-	}
-	PG_END_TRY();
+	with_staging_aside(is_started = start_gathered(query, eflags, start, text, is_guess, fetcher));
 	return is_started;
 }
 
@@ -661,19 +644,7 @@ shard_share_snapshot_for(QueryDesc *query, int eflags)
 	if (shard_must_share_first(query) && !shard_in_own_code && !is_planning && quorate_is_pooled() &&
 		shard_is_gateways_session() && may_ask_for(query, eflags) && GetUserId() == GetOuterUserId() &&
 		!shard_is_rest(query->sourceText))
-	{
-		void	   *outer = shard_suspend_staging();
-
-		PG_TRY();
-		{
-			share_snapshot(query->snapshot);
-		}
-		PG_FINALLY();
-		{
-			shard_resume_staging(outer);
-		}
-		PG_END_TRY();
-	}
+		with_staging_aside(share_snapshot(query->snapshot));
 	shard_note_snapshot(query);
 }
 

@@ -31,7 +31,6 @@
 #include "access/xact.h"
 #include "catalog/partition.h"
 #include "catalog/pg_authid.h"
-#include "catalog/pg_type.h"
 #include "common/hmac.h"
 #include "common/sha2.h"
 #include "executor/executor.h"
@@ -177,15 +176,6 @@ shard_take_served_answer(StringInfo into)
 	answer.len = 0;
 }
 
-static void
-write_field(StringInfo into, char field, const char *text)
-{
-	if (text == NULL)
-		return;
-	pq_sendbyte(into, field);
-	pq_sendbytes(into, text, strlen(text) + 1);
-}
-
 /* Appends an ErrorResponse.  It has no position, because that would be one in a text that the client has never seen. */
 void
 shard_write_error(StringInfo into, ErrorData *error)
@@ -195,19 +185,19 @@ shard_write_error(StringInfo into, ErrorData *error)
 
 	pq_sendbyte(into, PqMsg_ErrorResponse);
 	pq_sendint32(into, 0);
-	write_field(into, PG_DIAG_SEVERITY, "ERROR");
-	write_field(into, PG_DIAG_SEVERITY_NONLOCALIZED, "ERROR");
-	write_field(into, PG_DIAG_SQLSTATE, unpack_sql_state(error->sqlerrcode));
-	write_field(into, PG_DIAG_MESSAGE_PRIMARY, error->message);
-	write_field(into, PG_DIAG_MESSAGE_DETAIL, error->detail);
-	write_field(into, PG_DIAG_MESSAGE_HINT, error->hint);
-	write_field(into, PG_DIAG_CONTEXT, error->context);
-	write_field(into, PG_DIAG_SCHEMA_NAME, error->schema_name);
-	write_field(into, PG_DIAG_TABLE_NAME, error->table_name);
-	write_field(into, PG_DIAG_COLUMN_NAME, error->column_name);
-	write_field(into, PG_DIAG_DATATYPE_NAME, error->datatype_name);
-	write_field(into, PG_DIAG_CONSTRAINT_NAME, error->constraint_name);
-	write_field(into, PG_DIAG_SOURCE_FUNCTION, error->funcname);
+	shard_send_field(into, PG_DIAG_SEVERITY, "ERROR");
+	shard_send_field(into, PG_DIAG_SEVERITY_NONLOCALIZED, "ERROR");
+	shard_send_field(into, PG_DIAG_SQLSTATE, unpack_sql_state(error->sqlerrcode));
+	shard_send_field(into, PG_DIAG_MESSAGE_PRIMARY, error->message);
+	shard_send_field(into, PG_DIAG_MESSAGE_DETAIL, error->detail);
+	shard_send_field(into, PG_DIAG_MESSAGE_HINT, error->hint);
+	shard_send_field(into, PG_DIAG_CONTEXT, error->context);
+	shard_send_field(into, PG_DIAG_SCHEMA_NAME, error->schema_name);
+	shard_send_field(into, PG_DIAG_TABLE_NAME, error->table_name);
+	shard_send_field(into, PG_DIAG_COLUMN_NAME, error->column_name);
+	shard_send_field(into, PG_DIAG_DATATYPE_NAME, error->datatype_name);
+	shard_send_field(into, PG_DIAG_CONSTRAINT_NAME, error->constraint_name);
+	shard_send_field(into, PG_DIAG_SOURCE_FUNCTION, error->funcname);
 	pq_sendbyte(into, '\0');
 	length = pg_hton32(into->len - start - 1);
 	memcpy(into->data + start + 1, &length, sizeof(length));
@@ -220,14 +210,12 @@ shard_write_error(StringInfo into, ErrorData *error)
 static void
 begin_savepoint(Waiting *waiting, const char *name)
 {
-	MemoryContext old = MemoryContextSwitchTo(waiting->memory);
-	Savepoint  *savepoint = palloc_object(Savepoint);
+	MemoryContext old = CurrentMemoryContext;
+	Savepoint	savepoint = {.outer_owner = CurrentResourceOwner};
 
-	namestrcpy(&savepoint->name, name);
-	savepoint->outer_owner = CurrentResourceOwner;
+	namestrcpy(&savepoint.name, name);
 	shard_begin_own_savepoint();
-	MemoryContextSwitchTo(waiting->memory);
-	waiting->savepoints = lappend(waiting->savepoints, savepoint);
+	append_copy(waiting->memory, waiting->savepoints, savepoint);
 	MemoryContextSwitchTo(old);
 }
 
@@ -270,10 +258,8 @@ run_savepoint_command(Request *request, TransactionStmt *command)
 	foreach_ptr(Savepoint, each, waiting != NULL && (releases || command->kind == TRANS_STMT_ROLLBACK_TO) ? waiting->savepoints : NIL)
 		exists |= namestrcmp(&each->name, command->savepoint_name) == 0;
 	if (!exists)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot run %s while a function waits for another shard", CreateCommandName((Node *) command)),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot run %s while a function waits for another shard", CreateCommandName((Node *) command)));
 	while (namestrcmp(&end_savepoint(waiting, releases)->name, command->savepoint_name) != 0)
 		continue;
 	if (!releases)
@@ -638,12 +624,10 @@ run_as_caller(Request *request)
 	Context		context = {get_role_oid(pq_getmsgrawstring(caller), false),.is_signed = request->is_signed};
 
 	if (!request->is_signed && context.user != GetUserId() && !member_can_set_role(GetSessionUserId(), context.user))
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("a function cannot use shard \"%s\" as role \"%s\"", NameStr(this_shard.name), GetUserNameFromId(context.user, false)),
-				 errdetail("The request lacks the signature of a gateway."),
-				 errhint("Give the gateway the password that the nodes have for gateways."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_INSUFFICIENT_PRIVILEGE,
+					 errmsg("a function cannot use shard \"%s\" as role \"%s\"", NameStr(this_shard.name), GetUserNameFromId(context.user, false)),
+					 errdetail("The request lacks the signature of a gateway."),
+					 errhint("Give the gateway the password that the nodes have for gateways."));
 	request->callers_shard = pq_getmsgrawstring(caller);
 	request->trigger_depth = pq_getmsgint(caller, 4);
 	while (caller->cursor < caller->len && caller->data[caller->cursor] == CASCADE_MARK)
@@ -679,12 +663,10 @@ shard_check_unfinished(PlannedStmt *plan)
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
 		if (list_member(current->unfinished, makeString(shard_name_of_root(table->relid))))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("a trigger or function cannot use other shards' rows of \"%s\" while its statement writes that table on several shards",
-							get_rel_name(table->relid)),
-					 errhint("Write the rows of one key at a time."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("a trigger or function cannot use other shards' rows of \"%s\" while its statement writes that table on several shards",
+								get_rel_name(table->relid)),
+						 errhint("Write the rows of one key at a time."));
 	}
 }
 
@@ -791,12 +773,7 @@ resume_statement(Request *request, Frame *frame)
 	own.call = request->call;
 	shard_pop_frame(frame);
 	if (own.held.snapshot != NULL || own.staging != NULL)
-	{
-		MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-
-		leftovers = lappend(leftovers, memcpy(palloc(sizeof(own)), &own, sizeof(own)));
-		MemoryContextSwitchTo(old);
-	}
+		append_copy(TopTransactionContext, leftovers, own);
 }
 
 /* Puts the error that is being raised into the answer.  Like a transaction block, the backend then awaits ROLLBACK TO. */

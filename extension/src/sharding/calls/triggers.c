@@ -35,7 +35,6 @@
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
-#include "storage/proc.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
@@ -68,8 +67,9 @@ Turn		shard_turn = {TURN_USUAL};
 
 static bool fires_before_commit = false;
 
-/* The last transaction that has queued a declared deferred trigger, and hasn't announced it */
-static LocalTransactionId declared_deferred_in = InvalidLocalTransactionId;
+/* The transaction has queued a declared deferred trigger, and hasn't announced it. */
+static bool has_declared_deferred = false;
+ENDS_WITH_TRANSACTION(has_declared_deferred);
 
 /*
  * Triggers of reference tables
@@ -258,12 +258,10 @@ shard_check_cascade_order(PlannedStmt *plan, bool uses_others)
 		foreach_node(RTEPermissionInfo, table, plan->permInfos)
 		{
 			if (table->requiredPerms != ACL_INSERT && is_cascaded_elsewhere(cascade, table->relid, cascade->is_before, &seen))
-				ereport(ERROR,
-						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-						 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
-								cascade->trigger, get_rel_name(table->relid)),
-						 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.", cascade->table),
-						 shard_note_refusal()));
+				shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+							 errmsg("trigger \"%s\" cannot use \"%s\", because the same cascade may already have changed that table on other shards",
+									cascade->trigger, get_rel_name(table->relid)),
+							 errhint("Delete or update the rows of \"%s\" first, in a statement of its own.", cascade->table));
 		}
 	}
 }
@@ -287,7 +285,7 @@ may_call_later(Relation table)
 		if (kind == ROWS_REFERENCE ? shard_fires_once(&trigger) && shard_is_last() : kind != ROWS_SHARDED || !shard_use_of(trigger.tgfoid).declared)
 			return true;
 		if (kind == ROWS_SHARDED)
-			declared_deferred_in = MyProc->vxid.lxid;
+			has_declared_deferred = true;
 	}
 	return false;
 }
@@ -306,9 +304,9 @@ shard_announce_deferred(Relation table)
 void
 shard_announce_declared_deferred(void)
 {
-	if (declared_deferred_in != MyProc->vxid.lxid || !shard_has_shipped_rows() || !IsTransactionBlock() || !shard_gateway_has_calls())
+	if (!has_declared_deferred || !shard_has_shipped_rows() || !IsTransactionBlock() || !shard_gateway_has_calls())
 		return;
-	declared_deferred_in = InvalidLocalTransactionId;
+	has_declared_deferred = false;
 	shard_tell_caller("defers", NULL, 0);
 }
 

@@ -6,12 +6,12 @@
  *	map.c		What this backend knows of the map.
  *	keys.c		The hash of a key, and whether it belongs to this shard.
  *	id_columns.c	The columns of a sharded table whose value belongs to one key.
- *	objects.c	Questions about PostgreSQL's own catalogs, and whether a table is empty.
+ *	objects.c	Questions about PostgreSQL's own catalogs, and about the rows of a table.
  *	first_version.c	Recognize what was made while the extension's SQL had version 1.0.
  *	earlier_rules.c	What a database has kept from the time before version 1.2.
- *	own_code.c	Run the extension's own SQL, which keeps the map.
+ *	own_code.c	Find and run the extension's own SQL, which keeps the map.
  *	foreign_keys.c	What foreign keys consist of, and which of them are links or far.
- *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us.
+ *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us, and new nodes for them.
  *	refusals.c	Raise a guard's error again if an EXCEPTION block has caught it.
  *	null_keys.c	Keep the rows whose key is null on one shard.
  *	own_locks.c	Keep users from holding locks on our tables.
@@ -36,6 +36,7 @@
 #include "nodes/nodeFuncs.h"
 #include "nodes/parsenodes.h"
 #include "nodes/pg_list.h"
+#include "utils/usercontext.h"
 
 #define MAP_VERSION_LEN		48
 
@@ -113,6 +114,8 @@ extern void shard_require_shard(void);
 extern uint64 shard_map_invalidations(void);
 extern Rows shard_rows_of(Oid relation);
 extern bool shard_may_have_rows_away(Oid table);
+extern bool shard_is_elsewhere(Rows *rows);
+extern bool shard_others_have_rows(Oid table);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_held(Oid relation);
@@ -126,6 +129,7 @@ extern void shard_announce_change(void);
 extern void shard_raise_schema_version(void);
 extern int64 shard_kept_since(void);
 extern bool shard_has_row(const char *name, Oid key);
+extern HeapTuple shard_read_own_row(const char *name, Oid key, TupleDesc *columns);
 extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
 extern uint64 shard_relation_invalidations(void);
 
@@ -150,9 +154,24 @@ shard_same_id(Id one, Id other)
 }
 
 /* objects.c */
+typedef struct RowScan
+{
+	TupleTableSlot *row;
+	struct TableScanDescData *scan;
+	Snapshot	snapshot;
+	MemoryContext outer;
+	MemoryContext memory;		/* of the present row */
+} RowScan;
+
+extern RowScan shard_begin_rows(Relation table);
+extern bool shard_next_row(RowScan *scan);
+extern void shard_end_rows(RowScan *scan);
+extern List *shard_catalog_rows(Oid catalog, Oid index, AttrNumber column, Oid value);
+extern List *shard_dependents_of(Oid catalog, Oid object);
 extern Oid	shard_relation_of(Oid catalog, Oid object);
 extern Oid	shard_table_of(Oid relation);
 extern Oid	shard_schema_of(Oid relation);
+extern Relation shard_index_for(Relation table, AttrNumber column, Oid equality);
 extern bool shard_is_marked(Oid database);
 extern bool shard_is_empty(Oid relation);
 extern int64 shard_count_rows(Oid relation);
@@ -175,8 +194,10 @@ extern bool shard_is_on(const char *setting, bool value);
 
 /* own_code.c */
 extern bool shard_in_own_code;
+extern UserContext shard_act_as(Oid role, int flag);
 extern void shard_run_own(const char *sql, int nargs, Oid *types, Datum *values,
 						  const char *nulls);
+extern Oid	shard_own_function(const char *name, const Oid *types, int count);
 
 /* All that a database without shards pays. */
 static inline bool
@@ -252,6 +273,12 @@ extern bool shard_is_link_trigger(const Trigger *trigger, const char *role);
 extern List *shard_referrers_of(Relation parent);
 
 /* queries.c */
+typedef bool (*NodeTest) (Node *node, void *context);
+
+/* As with PostgreSQL's walkers, the test may declare the type of its context. */
+#define contains_node(tree, test, context)	shard_contains_node((Node *) (tree), (NodeTest) (test), context)
+
+extern bool shard_contains_node(Node *tree, NodeTest test, void *context);
 extern bool shard_is_for_foreign_key(QueryDesc *query, int eflags);
 extern bool shard_plan_uses(PlannedStmt *plan, Oid relation);
 extern bool shard_is_written(RTEPermissionInfo *table);
@@ -260,10 +287,21 @@ extern RTEPermissionInfo *shard_excluded_of(PlannedStmt *plan);
 extern bool shard_takes_advisory_lock(Oid function);
 extern bool shard_function_varies(Oid function);
 extern Node *shard_without_casts(Node *node);
+extern List *shard_scan_conditions(Plan *plan);
+extern AttrNumber shard_scanned_column(ScanState *scan, Node *expression);
 extern bool shard_is_object_id(Oid type);
+extern bool shard_type_contains(Oid type, bool (*test) (Oid type));
 extern bool shard_calls_function(Query *query, check_function_callback is_wanted, void *context);
+extern Const *shard_make_bigint(int64 value);
+extern Const *shard_make_id(Oid type, Oid id);
+extern Node *shard_make_select(Expr *value);
+extern void shard_check_right_to_call(Oid function);
 
 /* refusals.c */
+
+/* Raises a guard's error, which no EXCEPTION block can hide.  The further arguments are those of ereport(). */
+#define shard_refuse(code, ...)	ereport(ERROR, errcode(code), __VA_ARGS__, shard_note_refusal())
+
 extern int	shard_note_refusal(void);
 extern bool shard_has_refusal(void);
 extern void shard_forget_refusal(void);

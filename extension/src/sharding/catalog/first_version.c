@@ -28,9 +28,7 @@
 
 #include "catalog/namespace.h"
 #include "catalog/pg_constraint.h"
-#include "utils/builtins.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 
@@ -84,6 +82,5 @@ shard_began_at_first_version(void)
 bool
 shard_has_probes(void)
 {
-	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("probe_postponed"),
-								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
+	return OidIsValid(shard_own_function("probe_postponed", NULL, 0));
 }

@@ -38,10 +38,8 @@
 #include "funcapi.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"
-#include "storage/latch.h"
 #include "storage/proc.h"
 #include "storage/shmem.h"
-#include "tcop/tcopprot.h"
 #include "utils/fmgroids.h"
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
@@ -141,11 +139,7 @@ wait_for_decision(TimestampTz begun)
 	uint32		event = WaitEventExtensionNew("QuorateMap");
 
 	while (admission_of(begun) == MUST_WAIT)
-	{
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1, event);
-		ResetLatch(MyLatch);
-		CHECK_FOR_INTERRUPTS();
-	}
+		shard_pause(1, event);
 }
 
 /* A gateway's transaction is about to use the map. */
@@ -172,10 +166,8 @@ shard_enter(void)
 			break;
 		pg_atomic_write_u32(&slot->entered, InvalidLocalTransactionId);
 		if (admission == REFUSED)
-			ereport(ERROR,
-					(errcode(ERRCODE_QUORATE_OTHER_MAP),
-					 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_QUORATE_OTHER_MAP,
+						 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)));
 		wait_for_decision(begun);
 	}
 	entered = MyProc->vxid.lxid;

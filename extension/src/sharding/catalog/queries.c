@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * queries.c
- *	  Questions about the queries, plans and functions that PostgreSQL hands us.
+ *	  Questions about the queries, plans and functions that PostgreSQL hands us, and new nodes for them.
  *
  * The answers depend only on the tree and on the catalogs.
  *
@@ -16,9 +16,13 @@
 #include "catalog/pg_type.h"
 #include "common/string.h"
 #include "executor/executor.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "parser/parsetree.h"
+#include "utils/acl.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 
@@ -174,6 +178,34 @@ shard_is_object_id(Oid type)
 		type == REGCOLLATIONOID;
 }
 
+typedef struct NodeSearch
+{
+	NodeTest	test;
+	void	   *context;
+} NodeSearch;
+
+static bool
+find_node(Node *node, NodeSearch *search)
+{
+	if (node == NULL)
+		return false;
+	if (search->test(node, search->context))
+		return true;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, find_node, search, QTW_EXAMINE_RTES_BEFORE);
+	return !IsA(node, RangeTblEntry) && expression_tree_walker(node, find_node, search);
+}
+
+/*
+ * Use contains_node().  Calls the test for each node of a tree until it returns true, also in subqueries and for the entries of
+ * range tables.  A node comes before those below it, so the test may change it in place.
+ */
+bool
+shard_contains_node(Node *tree, NodeTest test, void *context)
+{
+	return find_node(tree, &(NodeSearch) {test, context});
+}
+
 typedef struct FunctionSearch
 {
 	check_function_callback is_wanted;
@@ -183,16 +215,101 @@ typedef struct FunctionSearch
 static bool
 find_function(Node *node, FunctionSearch *search)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, find_function, search, 0);
-	return check_functions_in_node(node, search->is_wanted, search->context) || expression_tree_walker(node, find_function, search);
+	return check_functions_in_node(node, search->is_wanted, search->context);
 }
 
 /* Does the query or one of its subqueries call such a function?  Those of operators, casts and policies count, too. */
 bool
 shard_calls_function(Query *query, check_function_callback is_wanted, void *context)
 {
-	return find_function((Node *) query, &(FunctionSearch) {is_wanted, context});
+	FunctionSearch search = {is_wanted, context};
+
+	return contains_node(query, find_function, &search);
+}
+
+Const *
+shard_make_bigint(int64 value)
+{
+	return makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(value), false, FLOAT8PASSBYVAL);
+}
+
+/* "type" is oid, or regclass or one of its kin. */
+Const *
+shard_make_id(Oid type, Oid id)
+{
+	return makeConst(type, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(id), false, true);
+}
+
+/* Makes "(SELECT value)". */
+Node *
+shard_make_select(Expr *value)
+{
+	Query	   *query = makeNode(Query);
+	SubLink    *link = makeNode(SubLink);
+
+	query->commandType = CMD_SELECT;
+	query->jointree = makeFromExpr(NIL, NULL);
+	query->targetList = list_make1(makeTargetEntry(value, 1, pstrdup("value"), false));
+	link->subLinkType = EXPR_SUBLINK;
+	link->subselect = (Node *) query;
+	link->location = -1;
+	return (Node *) link;
+}
+
+/* Raises the executor's error unless the current user may call this function. */
+void
+shard_check_right_to_call(Oid function)
+{
+	if (object_aclcheck(ProcedureRelationId, function, GetUserId(), ACL_EXECUTE) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, get_func_name(function));
+}
+
+/* Is the test true for this type, or for one inside it?  It gets neither domains, nor arrays, nor rows. */
+bool
+shard_type_contains(Oid type, bool (*test) (Oid type))
+{
+	TupleDesc	fields;
+	bool		has = false;
+
+	check_stack_depth();
+	type = getBaseType(type);
+	if (type_is_array(type))
+		return shard_type_contains(get_element_type(type), test);
+	if (get_typtype(type) != TYPTYPE_COMPOSITE)
+		return test(type);
+	fields = lookup_rowtype_tupdesc_copy(type, -1);
+	for (int i = 0; i < fields->natts; i++)
+		has |= !TupleDescAttr(fields, i)->attisdropped && shard_type_contains(TupleDescAttr(fields, i)->atttypid, test);
+	return has;
+}
+
+/* NIL also for a plan that is no scan of a table */
+List *
+shard_scan_conditions(Plan *plan)
+{
+	switch (nodeTag(plan))
+	{
+		case T_SeqScan:
+		case T_SampleScan:
+			return plan->qual;
+		case T_IndexScan:
+			return list_concat_copy(((IndexScan *) plan)->indexqualorig, plan->qual);
+		case T_IndexOnlyScan:
+			return list_concat_copy(((IndexOnlyScan *) plan)->recheckqual, plan->qual);
+		case T_BitmapHeapScan:
+			return list_concat_copy(((BitmapHeapScan *) plan)->bitmapqualorig, plan->qual);
+		default:
+			return NIL;
+	}
+}
+
+/* The number of the table's column that this expression of a scan is, or 0 */
+AttrNumber
+shard_scanned_column(ScanState *scan, Node *expression)
+{
+	Var		   *var = (Var *) shard_without_casts(expression);
+
+	if (IsA(var, Var) && var->varno == INDEX_VAR)
+		var = (Var *) get_tle_by_resno(castNode(IndexOnlyScan, scan->ps.plan)->indextlist, var->varattno)->expr;
+	return IsA(var, Var) ? Max(var->varattno, 0) : 0;
 }

@@ -31,7 +31,6 @@
 #include "nodes/nodeFuncs.h"
 #include "parser/parse_coerce.h"
 #include "parser/parsetree.h"
-#include "rewrite/prs2lock.h"
 #include "tcop/pquery.h"
 #include "tcop/utility.h"
 #include "utils/array.h"
@@ -163,11 +162,9 @@ fetch_rows(AnswerState *state)
 	count = Min(count, PG_INT32_MAX - 1);
 	call.text = psprintf("FETCH FORWARD %s FROM %s", count == 0 ? "ALL" : psprintf(UINT64_FORMAT, count), state->cursor);
 	if (!shard_may_call() || shard_is_in_call || !shard_call(&call))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a cursor that locks rows of other shards cannot be read here"),
-				 errhint("Fetch its rows in the function that has opened it."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a cursor that locks rows of other shards cannot be read here"),
+					 errhint("Fetch its rows in the function that has opened it."));
 	state->is_drained = count == 0 || call.count < count;
 	tuplestore_clear(state->rows);
 	store_rows(&call, state->scan.ss.ss_ScanTupleSlot->tts_tupleDescriptor, state->rows);
@@ -233,12 +230,10 @@ end_answer(CustomScanState *node)
 	if (state->cursor != NULL)
 		close_cursor(state->cursor);
 	if (state->must_be_read && state->rows_left > 0 && IsTransactionState())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a function cannot leave rows of other shards unread if their query calls a volatile function"),
-				 errdetail("The other shards have already called it for all rows."),
-				 errhint("Add LIMIT to the query, or call the function in the body of the loop."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a function cannot leave rows of other shards unread if their query calls a volatile function"),
+					 errdetail("The other shards have already called it for all rows."),
+					 errhint("Add LIMIT to the query, or call the function in the body of the loop."));
 }
 
 static void
@@ -339,16 +334,9 @@ static Node *
 with_collation(Param *param, Oid collation)
 {
 	CollateExpr *collated = makeNode(CollateExpr);
-	Query	   *query = makeNode(Query);
-	SubLink    *link = makeNode(SubLink);
 
 	*collated = (CollateExpr) {.xpr.type = T_CollateExpr, .arg = (Expr *) param, .collOid = collation, .location = -1};
-	query->commandType = CMD_SELECT;
-	query->jointree = makeFromExpr(NIL, NULL);
-	query->targetList = list_make1(makeTargetEntry((Expr *) collated, 1, "value", false));
-	link->subLinkType = EXPR_SUBLINK;
-	link->subselect = (Node *) query;
-	return (Node *) link;
+	return shard_make_select((Expr *) collated);
 }
 
 /* Replaces each variable by a parameter, and lists the variables in the order of those. */
@@ -421,13 +409,7 @@ embed_transition_tables(Node *node, QueryEnvironment *environment)
 	Const	   *array;
 	Oid			type;
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, embed_transition_tables, environment, QTW_EXAMINE_RTES_BEFORE);
-	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, embed_transition_tables, environment);
-	if (entry->rtekind != RTE_NAMEDTUPLESTORE || !OidIsValid(entry->relid))
+	if (!IsA(node, RangeTblEntry) || entry->rtekind != RTE_NAMEDTUPLESTORE || !OidIsValid(entry->relid))
 		return false;
 	table = get_ENR(environment, entry->enrname);
 	type = get_rel_type_id(entry->relid);
@@ -472,7 +454,7 @@ describe_query(QueryDesc *query, Query *source, Call *call)
 	source->isReturn = false;
 	/* A statement trigger is meant to work with each shard's rows on that shard, but it must follow those that have moved. */
 	if (query->queryEnv != NULL && shard_has_shipped_rows())
-		(void) embed_transition_tables((Node *) source, query->queryEnv);
+		(void) contains_node(source, embed_transition_tables, query->queryEnv);
 	if (shard_prepare_for_call(source, &call->temporary) || shard_uses_local_ids(source) ||
 		(call->temporary != NIL && !this_shard.is_home))
 		return false;

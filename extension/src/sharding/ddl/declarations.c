@@ -36,6 +36,7 @@
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
 
@@ -95,11 +96,9 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 	shard_require_everywhere("change the map");
 	shard_refuse_in_same_call("change the map");
 	if (!shard_is_in_definition() && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("changing the map in this statement is not supported in a sharded database"),
-				 errhint("Call the function in a SELECT of its own."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("changing the map in this statement is not supported in a sharded database"),
+					 errhint("Call the function in a SELECT of its own."));
 	shard_raise_schema_version();
 	if (!object_ownercheck(catalog, object, GetUserId()))
 		ereport(ERROR,
@@ -149,11 +148,8 @@ text_of(HeapTuple row, TupleDesc columns, AttrNumber column)
 {
 	bool		is_null;
 	Datum		value = heap_getattr(row, column, columns, &is_null);
-	Oid			output;
-	bool		is_varlena;
 
-	getTypeOutputInfo(TupleDescAttr(columns, column - 1)->atttypid, &output, &is_varlena);
-	return is_null ? "" : OidOutputFunctionCall(output, value);
+	return is_null ? "" : shard_output_text(value, TupleDescAttr(columns, column - 1)->atttypid);
 }
 
 /* (table, column).  A query won't do, because planning it would run functions of the table's owner as a superuser. */

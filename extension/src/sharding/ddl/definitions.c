@@ -21,9 +21,7 @@
  */
 #include "quorate.h"
 
-#include "access/genam.h"
 #include "access/htup_details.h"
-#include "access/table.h"
 #include "access/xact.h"
 #include "catalog/index.h"
 #include "catalog/namespace.h"
@@ -38,14 +36,11 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "tcop/pquery.h"
-#include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
-#include "utils/syscache.h"
 
 #include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
@@ -104,15 +99,11 @@ bool		shard_restarts_identity = false;
 bool		shard_truncates_nested = false;
 
 static void
-run(Utility *u)
+run(void *utility)
 {
-	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
-}
+	Utility    *u = utility;
 
-static void
-run_given(void *utility)
-{
-	run(utility);
+	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
 }
 
 static void
@@ -121,17 +112,15 @@ run_copy_from(void *utility)
 	if (this_shard.is_home)
 		run(utility);
 	else
-		shard_copy_with_blocks(((Utility *) utility)->filled, run_given, utility);
+		shard_copy_with_blocks(((Utility *) utility)->filled, run, utility);
 }
 
 static void
 refuse(const char *what, const char *hint)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("%s is not supported in a sharded database", what),
-			 errhint("%s", hint),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("%s is not supported in a sharded database", what),
+				 errhint("%s", hint));
 }
 
 /* It commits on its way, so check_definitions() would come too late.  True: it may need probes. */
@@ -271,11 +260,9 @@ check_new_values(Oid table, bool from_own_sequence)
 	if (is_copy && shard_may_relocate())
 		shard_claim_copies(table);
 	else
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
-				 errhint("Add the column without a default, fill it, and then set the default."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
+					 errhint("Add the column without a default, fill it, and then set the default."));
 }
 
 /* ALTER TYPE ... CASCADE alters the tables that were made OF the type. */
@@ -283,21 +270,11 @@ static List *
 tables_altered_with(Oid relation)
 {
 	List	   *tables = NIL;
-	Relation	catalog;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
 
 	if (get_rel_relkind(relation) != RELKIND_COMPOSITE_TYPE)
 		return list_make1_oid(relation);
-	catalog = table_open(RelationRelationId, AccessShareLock);
-	ScanKeyInit(&key, Anum_pg_class_reloftype, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(get_rel_type_id(relation)));
-	scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
-	while ((row = systable_getnext(scan)) != NULL)
+	foreach_ptr(HeapTupleData, row, shard_catalog_rows(RelationRelationId, InvalidOid, Anum_pg_class_reloftype, get_rel_type_id(relation)))
 		tables = lappend_oid(tables, ((Form_pg_class) GETSTRUCT(row))->oid);
-	systable_endscan(scan);
-	table_close(catalog, AccessShareLock);
 	return tables;
 }
 
@@ -366,22 +343,6 @@ shard_is_defining_temporary(void)
 	return in_temporary && shard_definition == NULL;
 }
 
-static void
-add_created(Definition *to, Oid catalog, Oid object)
-{
-	MemoryContext old = MemoryContextSwitchTo(to->memory);
-	ObjectAddress *address = palloc_object(ObjectAddress);
-	bool		is_new = true;
-
-	/* CREATE OR REPLACE reports an object again. */
-	foreach_ptr(ObjectAddress, each, to->created)
-		is_new &= each->classId != catalog || each->objectId != object;
-	ObjectAddressSet(*address, catalog, object);
-	if (is_new)
-		to->created = lappend(to->created, address);
-	MemoryContextSwitchTo(old);
-}
-
 void
 shard_note_created(Oid catalog, Oid object)
 {
@@ -395,10 +356,8 @@ shard_note_created(Oid catalog, Oid object)
 		RelationClose(relation);
 	}
 
-	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
-	if (shard_definition != NULL &&
-		(catalog != TypeRelationId || !SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
-		add_created(shard_definition, catalog, object);
+	if (shard_definition != NULL)
+		shard_add_created(&shard_definition->created, shard_definition->memory, catalog, object);
 }
 
 static void
@@ -434,6 +393,22 @@ shard_run_declaration(const char *sql, Oid catalog, Oid object, NullableDatum *a
 	check_definitions(NIL, false);
 }
 
+/* Runs it, and tells the code inside that this definition is running. */
+static void
+run_inside(Utility *u, Definition *own)
+{
+	if (own->fills)
+	{
+		u->pstmt = shard_own_part_of_filling(u->pstmt);
+		/* The other shards have yet to run the block that it is in. */
+		override_variable(shard_is_after_writes, shard_is_after_writes || (shard_everywhere && !shard_is_clients_text(u->text)));
+		override_variable(shard_everywhere, false); /* for the functions of its query */
+	}
+	override_variable(shard_definition, own);
+	override_variable(definitions_running, definitions_running + 1);
+	run(u);
+}
+
 static void
 run_definition(Utility *u)
 {
@@ -445,8 +420,6 @@ run_definition(Utility *u)
 	List	   *switched_off = NIL;
 	List	   *rewritable = NIL;
 	List	   *index_files = NIL;
-	bool		was_everywhere = shard_everywhere;
-	bool		was_after_writes = shard_is_after_writes;
 	Oid			unused_before = shard_unused_type_id;
 	List	   *unfinished = own.outer == NULL && IsA(node, AlterTableStmt) ? shard_unfinished_indexes() : NIL;
 
@@ -479,29 +452,7 @@ run_definition(Utility *u)
 		unguarded = shard_lift_guards(alter);
 	}
 
-	if (own.fills)
-	{
-		u->pstmt = shard_own_part_of_filling(u->pstmt);
-		shard_everywhere = false;	/* for the functions of its query */
-		/* The other shards have yet to run the block that it is in. */
-		shard_is_after_writes |= was_everywhere && !shard_is_clients_text(u->text);
-	}
-
-	shard_definition = &own;
-	definitions_running++;
-	PG_TRY();
-	{
-		run(u);
-	}
-	PG_FINALLY();
-	{
-		shard_definition = own.outer;
-		definitions_running--;
-		shard_is_after_writes = was_after_writes;
-		if (own.fills)
-			shard_everywhere = was_everywhere;
-	}
-	PG_END_TRY();
+	undoing_overrides(run_inside(u, &own));
 
 	if (IsA(node, CreateSeqStmt) && own.outer != NULL && own.outer->new_sequences > 0)
 		prepare_new_sequence(own.outer, own.created);
@@ -536,7 +487,7 @@ run_definition(Utility *u)
 	foreach_ptr(ObjectAddress, object, own.created)
 	{
 		if (object->classId != TypeRelationId)
-			add_created(own.outer, object->classId, object->objectId);
+			shard_add_created(&own.outer->created, own.outer->memory, object->classId, object->objectId);
 	}
 }
 
@@ -586,7 +537,7 @@ run_as_other(Utility *u)
 	if (OidIsValid(u->filled))
 		u->copy.watch(u->filled, &u->pstmt, u->text, run_copy_from, u);
 	else if (IsA(node, DoStmt) && is_top_level)
-		shard_run_block(run_given, u);
+		shard_run_block(run, u);
 	else if (IsA(node, NotifyStmt) && !is_top_level)
 		shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload, shard_notify_by_call);
 	else
@@ -681,13 +632,9 @@ is_forwarded(Utility *u)
 }
 
 static bool
-uses_variables(Node *node, void *context)
+is_variable(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, uses_variables, context, 0);
-	return (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN) || expression_tree_walker(node, uses_variables, context);
+	return IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN;
 }
 
 static bool
@@ -706,10 +653,7 @@ names_table_of_others(List *names)
 {
 	foreach_node(RangeVar, name, names)
 	{
-		Rows		rows = shard_rows_of(RangeVarGetRelid(name, NoLock, true));
-
-		if (rows.kind == ROWS_SHARDED || rows.kind == ROWS_REFERENCE ||
-			(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.name)) != 0))
+		if (shard_others_have_rows(RangeVarGetRelid(name, NoLock, true)))
 			return true;
 	}
 	return false;
@@ -742,8 +686,10 @@ concerns_other_shards(Node *node, const char *text)
 }
 
 /*
- * A gateway takes a text that begins with SET in capitals for its own, and would send it without the caller's role
- * and settings.  Most often nothing fires, so the call doesn't keep STABLE functions from reading other shards.
+ * Most often nothing fires, so the call doesn't keep STABLE functions from reading other shards.
+ *
+ * PEER(0.3): Its gateway takes a text that begins with SET in capitals for its own, and would send it without the caller's
+ * role and settings.  So we write the statement in lower case.  Later gateways can get the function's own text.
  */
 static Call
 call_to_fire(ConstraintsSetStmt *statement)
@@ -769,7 +715,7 @@ is_called(Utility *u)
 		shard_is_in_call || !shard_may_call() || !concerns_other_shards(node, u->text))
 		return false;
 	/* Only the query of a new table can use the function's variables, and its text would lack their values. */
-	if (IsA(node, CreateTableAsStmt) && uses_variables(((CreateTableAsStmt *) node)->query, NULL))
+	if (IsA(node, CreateTableAsStmt) && contains_node(((CreateTableAsStmt *) node)->query, is_variable, NULL))
 		return false;
 	if (IsA(node, ConstraintsSetStmt))
 		call = call_to_fire((ConstraintsSetStmt *) node);

@@ -23,9 +23,7 @@
 #include "miscadmin.h"
 #include "utils/array.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/rel.h"
-#include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
@@ -110,28 +108,18 @@ shard_lift_guards(AlterTableStmt *alter)
 static bool
 has_misplaced_rows(Relation table, AttrNumber key)
 {
+	RowScan		scan = shard_begin_rows(table);
 	bool		found = false;
-	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
-	TupleTableSlot *row = table_slot_create(table, NULL);
-	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate key", ALLOCSET_SMALL_SIZES);
 
-	while (!found && table_scan_getnextslot(scan, ForwardScanDirection, row))
+	while (!found && shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		bool		is_null;
-		Datum		value = slot_getattr(row, key, &is_null);
+		Datum		value = slot_getattr(scan.row, key, &is_null);
 
 		if (is_null ? !shard_has_null_key() : !shard_key_is_here(value, TupleDescAttr(RelationGetDescr(table), key - 1)->atttypid))
 			found = true;
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
-		CHECK_FOR_INTERRUPTS();
 	}
-	MemoryContextDelete(memory);
-	ExecDropSingleTupleTableSlot(row);
-	table_endscan(scan);
-	UnregisterSnapshot(snapshot);
+	shard_end_rows(&scan);
 	return found;
 }
 
@@ -154,14 +142,12 @@ shard_restore_guards(List *tables)
 			if (!shard_has_guards_condition(&table->trigdesc->triggers[i]))
 				continue;
 			if (!shard_claim_new_keys(table, has_misplaced_rows(table, shard_rows_of(id).key)))
-				ereport(ERROR,
-						(errcode(ERRCODE_CHECK_VIOLATION),
-						 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",
-								RelationGetRelationName(table)),
-						 errdetail("Its new key belongs to another shard."),
-						 errhint("Use a gateway, and drop the foreign keys between this table and sharded ones for the change."),
-						 errtableconstraint(table, "quorate_here"),
-						 shard_note_refusal()));
+				shard_refuse(ERRCODE_CHECK_VIOLATION,
+							 errmsg("check constraint \"quorate_here\" of relation \"%s\" is violated by some row",
+									RelationGetRelationName(table)),
+							 errdetail("Its new key belongs to another shard."),
+							 errhint("Use a gateway, and drop the foreign keys between this table and sharded ones for the change."),
+							 errtableconstraint(table, "quorate_here"));
 			break;
 		}
 		table_close(table, NoLock);

@@ -154,11 +154,9 @@ shard_check_rows_arrived(Oid table)
 	foreach_ptr(Claim, claim, claims)
 	{
 		if (must_move(claim) && (!OidIsValid(table) || list_member_oid(find_all_inheritors(table, NoLock, NULL), claim->table)))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("the rows of \"%s\" reach their shards only when this statement ends", get_rel_name(claim->table)),
-					 errhint("End the DO block after the change of the table, and use its rows in the next statement."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("the rows of \"%s\" reach their shards only when this statement ends", get_rel_name(claim->table)),
+						 errhint("End the DO block after the change of the table, and use its rows in the next statement."));
 	}
 }
 
@@ -183,15 +181,9 @@ shard_undo_relocation(SubTransactionId ending)
 static Claim *
 add_claim(Oid table)
 {
-	Claim		own = {table, shard_rows_of(table), false, GetCurrentSubTransactionId()};
-	MemoryContext old;
-
-	if (claim_of(table) != NULL)
-		return claim_of(table);
-	old = MemoryContextSwitchTo(TopTransactionContext);
-	claims = lappend(claims, memcpy(palloc_object(Claim), &own, sizeof(Claim)));
-	MemoryContextSwitchTo(old);
-	return llast(claims);
+	if (claim_of(table) == NULL)
+		append_copy(TopTransactionContext, claims, (Claim) {table, shard_rows_of(table), false, GetCurrentSubTransactionId()});
+	return claim_of(table);
 }
 
 /* A move also takes a gateway of this release, and version 1.2 of the extension's SQL, whose marks tell change feeds of it. */
@@ -320,8 +312,7 @@ shard_report_relocation(void)
 void
 shard_report_parentless(void)
 {
-	if (SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("place_parentless_at_commit"), PointerGetDatum(buildoidvector(NULL, 0)),
-							  ObjectIdGetDatum(this_shard.schema)))
+	if (OidIsValid(shard_own_function("place_parentless_at_commit", NULL, 0)))
 		shard_report("parentless");
 }
 
@@ -385,19 +376,15 @@ live_columns(Relation table)
 static void
 write_rows(Relation table, BufFile *file)
 {
-	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan_strat(table, snapshot, 0, NULL, true, false);
-	TupleTableSlot *stored = table_slot_create(table, NULL);
+	RowScan		scan = shard_begin_rows(table);
+	TupleTableSlot *stored = scan.row;
 	TupleTableSlot *row = MakeSingleTupleTableSlot(live_columns(table), &TTSOpsVirtual);
 	RowCoder   *coder = shard_row_coder(row->tts_tupleDescriptor, true);
-	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate moved row", ALLOCSET_DEFAULT_SIZES);
 
-	while (table_scan_getnextslot(scan, ForwardScanDirection, stored))
+	while (shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		StringInfoData bytes;
 
-		CHECK_FOR_INTERRUPTS();
 		slot_getallattrs(stored);
 		ExecClearTuple(row);
 		for (int from = 0, to = 0; from < table->rd_att->natts; from++)
@@ -413,14 +400,9 @@ write_rows(Relation table, BufFile *file)
 		MemoryContextSwitchTo(TopTransactionContext);
 		BufFileWrite(file, &bytes.len, sizeof(bytes.len));
 		BufFileWrite(file, bytes.data, bytes.len);
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
 	}
-	MemoryContextDelete(memory);
+	shard_end_rows(&scan);
 	ExecDropSingleTupleTableSlot(row);
-	ExecDropSingleTupleTableSlot(stored);
-	table_endscan(scan);
-	UnregisterSnapshot(snapshot);
 }
 
 static void
@@ -461,13 +443,11 @@ check_feeds(Relation table)
 		return;
 	RelationBuildPublicationDesc(table, &published);
 	if (published.pubactions.pubinsert || published.pubactions.pubupdate || published.pubactions.pubdelete)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot move the rows of the published table \"%s\" after this transaction has written it on shard \"%s\"",
-						RelationGetRelationName(table), NameStr(this_shard.name)),
-				 errdetail("A change feed could give the changes of a row in the wrong order."),
-				 errhint("Give the table its place before you write it, or commit in between."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot move the rows of the published table \"%s\" after this transaction has written it on shard \"%s\"",
+							RelationGetRelationName(table), NameStr(this_shard.name)),
+					 errdetail("A change feed could give the changes of a row in the wrong order."),
+					 errhint("Give the table its place before you write it, or commit in between."));
 }
 
 static void
@@ -540,11 +520,9 @@ static void
 begin_search(Relation table, Rows rows, ParentSearch *search)
 {
 	if (!find_key_to_parent(table, rows, search))
-		ereport(ERROR,
-				(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
-				 errmsg("cannot move the rows of \"%s\" with their parents while it has no foreign key to them", RelationGetRelationName(table)),
-				 errhint("Add that foreign key first, or commit in between."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_INVALID_TABLE_DEFINITION,
+					 errmsg("cannot move the rows of \"%s\" with their parents while it has no foreign key to them", RelationGetRelationName(table)),
+					 errhint("Add that foreign key first, or commit in between."));
 	search->table = table_open(rows.parent, AccessShareLock);
 	search->snapshot = RegisterSnapshot(GetLatestSnapshot());
 }
@@ -564,31 +542,21 @@ quorate_sql_is_with_parents(PG_FUNCTION_ARGS)
 	bool		has_all = true;
 	Relation	table;
 	ParentSearch search;
-	TableScanDesc scan;
-	TupleTableSlot *row;
-	MemoryContext memory;
+	RowScan		scan;
 
 	if (must_move(claim_of(PG_GETARG_OID(0))))
 		PG_RETURN_BOOL(true);
 	table = table_open(PG_GETARG_OID(0), ShareLock);
 	begin_search(table, rows, &search);
-	scan = table_beginscan(table, search.snapshot, 0, NULL);
-	row = table_slot_create(table, NULL);
-	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate following row", ALLOCSET_DEFAULT_SIZES);
-	while (has_all && table_scan_getnextslot(scan, ForwardScanDirection, row))
+	scan = shard_begin_rows(table);
+	while (has_all && shard_next_row(&scan))
 	{
-		MemoryContext old = MemoryContextSwitchTo(memory);
 		bool		is_null;
-		Datum		value = slot_getattr(row, rows.follows, &is_null);
+		Datum		value = slot_getattr(scan.row, rows.follows, &is_null);
 
-		CHECK_FOR_INTERRUPTS();
 		has_all = is_null || has_parent(&search, &rows, value);
-		MemoryContextSwitchTo(old);
-		MemoryContextReset(memory);
 	}
-	MemoryContextDelete(memory);
-	ExecDropSingleTupleTableSlot(row);
-	table_endscan(scan);
+	shard_end_rows(&scan);
 	end_search(&search);
 	table_close(table, NoLock);
 	PG_RETURN_BOOL(has_all);
@@ -598,11 +566,9 @@ quorate_sql_is_with_parents(PG_FUNCTION_ARGS)
 static void
 refuse_orphan(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
-			 errmsg("\"%s\" would follow its parent by a foreign key that is NOT VALID, but a row has no parent", get_rel_name(moving.table)),
-			 errhint("Delete or correct such rows first. Or first shard the table by another column, such as its id."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_INVALID_TABLE_DEFINITION,
+				 errmsg("\"%s\" would follow its parent by a foreign key that is NOT VALID, but a row has no parent", get_rel_name(moving.table)),
+				 errhint("Delete or correct such rows first. Or first shard the table by another column, such as its id."));
 }
 
 /* "takes_rest": no other shard has taken it.  A row whose parent is missing stays here, so that its foreign key fails. */
@@ -699,19 +665,15 @@ static void
 work_on_table(char verb, StringInfo order, StringInfo answer)
 {
 	Relation	table = table_open(verb == 'B' ? table_named_in(order) : moving.table, AccessExclusiveLock);
-	int			level = shard_use_plain_settings();
-	Oid			user;
-	int			security;
+	UserContext outer = shard_act_as(table->rd_rel->relowner, SECURITY_RESTRICTED_OPERATION);
 
+	(void) shard_use_plain_settings();
 	shard_read_stored_values();
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(table->rd_rel->relowner, security | SECURITY_RESTRICTED_OPERATION);
 	if (verb == 'B')
 		begin_table(table);
 	else
 		put_rows(table, order, answer);
-	AtEOXact_GUC(false, level);
-	SetUserIdAndSecContext(user, security);
+	RestoreUserContext(&outer);
 	table_close(table, NoLock);
 }
 

@@ -26,7 +26,6 @@
 #include "commands/tablecmds.h"
 #include "miscadmin.h"
 #include "parser/analyze.h"
-#include "rewrite/prs2lock.h"
 #include "rewrite/rewriteHandler.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -43,9 +42,7 @@
 static struct
 {
 	Oid			owner;
-	Oid			user;
-	int			security;
-	int			level;
+	UserContext outer;
 }			acting;
 
 /* An extension's script fills its tables on all shards. */
@@ -119,11 +116,9 @@ shard_check_refresh(RefreshMatViewStmt *refresh)
 	if (creating_extension)
 		return;
 	if (shard_nested == NESTED_ALLOW)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot refresh a materialized view from only one shard"),
-				 errhint("Send the statement through a gateway, without \"quorate.shard\"."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("cannot refresh a materialized view from only one shard"),
+					 errhint("Send the statement through a gateway, without \"quorate.shard\"."));
 	shard_require_home("materialized views");
 	(void) lock_view(refresh);
 }
@@ -172,17 +167,13 @@ shard_begin_as_owner(void)
 {
 	if (!OidIsValid(acting.owner))
 		return;
-	GetUserIdAndSecContext(&acting.user, &acting.security);
-	SetUserIdAndSecContext(acting.owner, acting.security | SECURITY_RESTRICTED_OPERATION);
-	acting.level = NewGUCNestLevel();
+	acting.outer = shard_act_as(acting.owner, SECURITY_RESTRICTED_OPERATION);
 	RestrictSearchPath();
 }
 
 void
 shard_end_as_owner(void)
 {
-	if (!OidIsValid(acting.owner))
-		return;
-	AtEOXact_GUC(false, acting.level);
-	SetUserIdAndSecContext(acting.user, acting.security);
+	if (OidIsValid(acting.owner))
+		RestoreUserContext(&acting.outer);
 }

@@ -16,7 +16,6 @@
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/hsearch.h"
-#include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
@@ -74,8 +73,6 @@ Datum
 quorate_sql_takes_follower(PG_FUNCTION_ARGS)
 {
 	Oid			type = get_fn_expr_argtype(fcinfo->flinfo, 0);
-	Oid			output;
-	bool		is_varlena;
 	char	   *value;
 	Seen	   *seen;
 	bool		takes_others;
@@ -100,8 +97,7 @@ quorate_sql_takes_follower(PG_FUNCTION_ARGS)
 				remember(fcinfo->flinfo, rest + 1, &is_known)->is_here |= low == this_shard.low;
 		}
 	}
-	getTypeOutputInfo(type, &output, &is_varlena);
-	value = OidOutputFunctionCall(output, PG_GETARG_DATUM(0));
+	value = shard_output_text(PG_GETARG_DATUM(0), type);
 	seen = hash_search(texts_of(fcinfo->flinfo), &value, HASH_FIND, NULL);
 	PG_RETURN_BOOL(seen == NULL ? takes_others : this_shard.low < this_shard.high && seen->is_here);
 }

@@ -46,11 +46,9 @@
 #include "commands/explain.h"
 #include "common/string.h"
 #include "executor/executor.h"
-#include "libpq/libpq.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
-#include "parser/analyze.h"
 #include "parser/parse_param.h"
 #include "parser/parser.h"
 #include "pgstat.h"
@@ -66,7 +64,6 @@
 #include "utils/regproc.h"
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
-#include "varatt.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
@@ -321,10 +318,8 @@ analyse(Request *request)
 static bool
 check_rights(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, check_rights, context);
+		return false;
 	foreach_node(RTEPermissionInfo, table, ((Query *) node)->rteperminfos)
 	{
 		if (!ExecCheckOneRelPerms(table))
@@ -332,7 +327,7 @@ check_rights(Node *node, void *context)
 		if (shard_rows_of(table->relid).kind != ROWS_LOCAL)
 			shard_compare_map_for(table->relid);
 	}
-	return query_tree_walker((Query *) node, check_rights, context, 0);
+	return false;
 }
 
 /*
@@ -592,7 +587,7 @@ run_request(Request *request)
 			!shard_calls_function(query, is_volatile_code, NULL);
 	}
 	shard_inline_ctes(query);
-	(void) check_rights((Node *) query, NULL);
+	(void) contains_node(query, check_rights, NULL);
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
 						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
 						 strstr(request->text, UPGRADE_MARK) == NULL);
@@ -647,11 +642,11 @@ run_request(Request *request)
 		shard_end_staging_after_locks();
 }
 
+/* The caller undoes its overrides. */
 static void
 answer(Request *request)
 {
 	ParamExternData *arguments = &request->params->params[request->params->numParams - ARGUMENT_COUNT];
-	const char *executed = shard_executed_text;
 	bool		is_in_piece = shard_pieces_may_ask;
 
 	request->arguments = arguments;
@@ -659,21 +654,12 @@ answer(Request *request)
 	request->text = TextDatumGetCString(arguments[ARGUMENT_TEXT].value);
 	request->gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
 	request->round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
-	shard_is_in_call = true;
-	shard_pieces_may_ask = false;
-	shard_executed_text = request->text;
-	PG_TRY();
-	{
-		run_request(request);
-		if (!is_in_piece)
-			shard_end_as_owner();
-	}
-	PG_FINALLY();
-	{
-		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
-		shard_executed_text = executed;
-	}
-	PG_END_TRY();
+	override_variable(shard_is_in_call, true);
+	override_variable(shard_pieces_may_ask, false);
+	override_variable(shard_executed_text, request->text);
+	run_request(request);
+	if (!is_in_piece)
+		shard_end_as_owner();
 }
 
 /*
@@ -687,7 +673,7 @@ shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void 
 	Asker		asker = shard_read_asker(params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_SETTINGS].value, true);
 
 	request.fetcher = OidIsValid(asker.fetcher.user) ? &asker.fetcher : NULL;
-	answer(&request);
+	undoing_overrides(answer(&request));
 	*clock = request.clock;
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
 }
@@ -696,19 +682,9 @@ shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void 
 static void
 answer_function(void *request)
 {
-	void	   *outer = shard_suspend_staging();
-
 	if (shard_is_serving())
 		shard_search_temporary_last();
-	PG_TRY();
-	{
-		answer(request);
-	}
-	PG_FINALLY();
-	{
-		shard_resume_staging(outer);
-	}
-	PG_END_TRY();
+	with_staging_aside(answer(request));
 	shard_note_function_read();
 }
 
@@ -733,7 +709,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 			shard_set_branch(psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
 	}
 	if (arguments[ARGUMENT_SETTINGS].isnull)
-		answer(&request);
+		undoing_overrides(answer(&request));
 	else
 	{
 		Asker		asker = shard_read_asker(arguments[ARGUMENT_SETTINGS].value, false);
@@ -745,46 +721,44 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_RETURN_NULL();
 }
 
+static void
+stage_chunks(StringInfo all, void (*relocate) (StringInfo order))
+{
+	bool		is_in_piece = shard_pieces_may_ask;
+
+	override_variable(shard_is_in_call, true);
+	override_variable(shard_pieces_may_ask, false);
+	shard_begin_as_owner();
+	while (all->cursor < all->len)
+	{
+		int			length = pq_getmsgint(all, 4);
+		StringInfoData chunk;
+
+		initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
+		switch (pq_getmsgbyte(&chunk))
+		{
+			case 'C':
+				shard_take_candidates(&chunk);
+				break;
+			case 'O':
+				shard_follow_lock_order(&chunk);
+				break;
+			case 'M':
+				if (relocate == NULL)
+					elog(ERROR, "a gateway has sent an order to move rows among the rows of a query");
+				relocate(&chunk);
+				break;
+			default:
+				shard_stage_rows(&chunk);
+		}
+	}
+	if (!is_in_piece)
+		shard_end_as_owner();
+}
+
 /* Takes values of the kinds S and A, and those of locks.c, each behind its length.  "relocate" is NULL, or gets the orders for ddl/relocation.c. */
 void
 shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order))
 {
-	bool		is_in_piece = shard_pieces_may_ask;
-
-	shard_is_in_call = true;
-	shard_pieces_may_ask = false;
-	PG_TRY();
-	{
-		shard_begin_as_owner();
-		while (all->cursor < all->len)
-		{
-			int			length = pq_getmsgint(all, 4);
-			StringInfoData chunk;
-
-			initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
-			switch (pq_getmsgbyte(&chunk))
-			{
-				case 'C':
-					shard_take_candidates(&chunk);
-					break;
-				case 'O':
-					shard_follow_lock_order(&chunk);
-					break;
-				case 'M':
-					if (relocate == NULL)
-						elog(ERROR, "a gateway has sent an order to move rows among the rows of a query");
-					relocate(&chunk);
-					break;
-				default:
-					shard_stage_rows(&chunk);
-			}
-		}
-		if (!is_in_piece)
-			shard_end_as_owner();
-	}
-	PG_FINALLY();
-	{
-		shard_is_in_call = shard_pieces_may_ask = is_in_piece;
-	}
-	PG_END_TRY();
+	undoing_overrides(stage_chunks(all, relocate));
 }

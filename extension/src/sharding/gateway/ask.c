@@ -18,7 +18,6 @@
 
 #include "access/parallel.h"
 #include "access/xlog.h"
-#include "catalog/pg_type.h"
 #include "common/pg_prng.h"
 #include "libpq/libpq.h"
 #include "miscadmin.h"
@@ -27,7 +26,6 @@
 #include "storage/proc.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
-#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/wait_event.h"
@@ -218,51 +216,44 @@ shard_ask_for_number(const char *purpose, const char *text)
 	appendStringInfoString(&question, text);
 	answer = shard_ask_gateway(purpose, &question, "")->data;
 	if (strncmp(answer, "error ", 6) == 0 && strlen(answer) > 12)
-		ereport(ERROR,
-				(errcode(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10])),
-				 errmsg_internal("%s", answer + 12),
-				 shard_note_refusal()));
+		shard_refuse(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10]),
+					 errmsg_internal("%s", answer + 12));
 	return answer;
 }
 
-/* (answers): each is a seat, a colon, the question's number, TAKES_CLOCK, a space, and the verdict.  Gives "t" or "f" for each. */
+/* The text is a seat, a colon, the question's number, TAKES_CLOCK, a space, and the verdict. */
+static void
+hand_over(char *rest, StringInfo taken)
+{
+	uint64		seat = strtou64(rest, &rest, 10);
+	uint64		question = *rest == ':' ? strtou64(rest + 1, &rest, 10) : 0;
+	bool		waits = false;
+
+	/* Calls use this way, too, because it works while the pool is full.  Their answers don't fit into a seat. */
+	if (strncmp(rest, "call ", 5) == 0)
+	{
+		appendStringInfoChar(taken, shard_deliver_text(rest + 5) ? 't' : 'f');
+		return;
+	}
+	rest += strcspn(rest, " ");
+	if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
+	{
+		SpinLockAcquire(&seats[seat].mutex);
+		waits = seats[seat].is_taken && seats[seat].question == question;
+		if (waits)
+			strlcpy(seats[seat].answer, rest + 1, ANSWER_BYTES);
+		SpinLockRelease(&seats[seat].mutex);
+	}
+	if (waits)
+		SetLatch(&GetPGProcByNumber(seat)->procLatch);
+	appendStringInfoChar(taken, waits ? 't' : 'f');
+}
+
+/* (answers): gives "t" for each that a backend has waited for, and otherwise "f". */
 Datum
 quorate_sql_answer_probes(PG_FUNCTION_ARGS)
 {
-	Datum	   *texts;
-	int			count;
-	StringInfoData taken;
-
-	shard_require_gateways_call();
-	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
-	initStringInfo(&taken);
-	for (int i = 0; i < count; i++)
-	{
-		char	   *rest = TextDatumGetCString(texts[i]);
-		uint64		seat = strtou64(rest, &rest, 10);
-		uint64		question = *rest == ':' ? strtou64(rest + 1, &rest, 10) : 0;
-		bool		waits = false;
-
-		/* Calls use this way, too, because it works while the pool is full.  Their answers don't fit into a seat. */
-		if (strncmp(rest, "call ", 5) == 0)
-		{
-			appendStringInfo(&taken, "%s%c", i > 0 ? "\n" : "", shard_deliver_text(rest + 5) ? 't' : 'f');
-			continue;
-		}
-		rest += strcspn(rest, " ");
-		if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
-		{
-			SpinLockAcquire(&seats[seat].mutex);
-			waits = seats[seat].is_taken && seats[seat].question == question;
-			if (waits)
-				strlcpy(seats[seat].answer, rest + 1, ANSWER_BYTES);
-			SpinLockRelease(&seats[seat].mutex);
-		}
-		if (waits)
-			SetLatch(&GetPGProcByNumber(seat)->procLatch);
-		appendStringInfo(&taken, "%s%c", i > 0 ? "\n" : "", waits ? 't' : 'f');
-	}
-	PG_RETURN_TEXT_P(cstring_to_text(taken.data));
+	return shard_answer_each(fcinfo, hand_over);
 }
 
 Size

@@ -15,15 +15,12 @@
 #include "quorate.h"
 
 #include "access/xact.h"
-#include "commands/copy.h"
 #include "commands/copyfrom_internal.h"
 #include "executor/executor.h"
 #include "nodes/makefuncs.h"
-#include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
@@ -88,8 +85,7 @@ quorate_sql_watch_copied_row(PG_FUNCTION_ARGS)
 static bool
 can_watch_copies(void)
 {
-	return SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("watch_copied_row"),
-								 PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
+	return OidIsValid(shard_own_function("watch_copied_row", NULL, 0));
 }
 
 static PlannedStmt *
@@ -112,7 +108,6 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	bool		checks_links = shard_needs_copied_rows(table);
 	bool		waits = shard_copy_must_wait(table, text);
 	int			overrides = shard_count_overrides();
-	Copy	   *outer = copying;
 	MemoryContext memory;
 
 	if ((!own.keeps_order && !checks_links && !waits) || !can_watch_copies())
@@ -124,7 +119,7 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
 	own.rows = own.keeps_order || checks_links ? shard_new_written_rows(memory) : NULL;
 	own.waiting = waits ? shard_begin_level_of_copy(text) : NULL;
-	copying = &own;
+	override_variable(copying, &own);
 	PG_TRY();
 	{
 		if (own.keeps_order)
@@ -135,7 +130,6 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	}
 	PG_FINALLY();
 	{
-		copying = outer;
 		shard_undo_overrides(overrides);
 		MemoryContextDelete(memory);
 	}

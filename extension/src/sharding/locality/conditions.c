@@ -40,6 +40,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 /* promises.c can check a look-up by an identifying column only if each alternative of an OR is one. */
 typedef enum LookUps
@@ -165,8 +166,9 @@ shard_identifying_columns(Oid relation)
 	return bms_del_member(columns, 0);
 }
 
-static bool
-refers_to(Id child, Id parent)
+/* Does a link lead from the one column to the other?  Both tables are sharded. */
+bool
+shard_refers_to(Id child, Id parent)
 {
 	foreach_node(ForeignKeyCacheInfo, key, links_of(child.table))
 	{
@@ -321,7 +323,7 @@ is_linked(Id own, Origin origin, List **values)
 	if (origin.reach == REACH_ANY || !OidIsValid(column.table))
 		return false;
 	if (!(shard_places_rows(own.table, own.column, &ids[0]) && shard_places_rows(column.table, column.column, &ids[1]) &&
-		  shard_same_id(ids[0], ids[1])) && !refers_to(own, column) && !refers_to(column, own))
+		  shard_same_id(ids[0], ids[1])) && !shard_refers_to(own, column) && !shard_refers_to(column, own))
 		return false;
 	rely_on(origin, values);
 	return true;
@@ -381,21 +383,11 @@ depends_on_rows(Node *node, void *context)
 static bool
 is_volatile(Node *value)
 {
-	needs_fmgr_hook_type hook = needs_fmgr_hook;
 	Node	   *volatile inlined = NULL;
 
 	if (!contain_volatile_functions(value))
 		return false;
-	needs_fmgr_hook = NULL;
-	PG_TRY();
-	{
-		inlined = eval_const_expressions(NULL, copyObject(value));
-	}
-	PG_FINALLY();
-	{
-		needs_fmgr_hook = hook;
-	}
-	PG_END_TRY();
+	with_override(needs_fmgr_hook, NULL, inlined = eval_const_expressions(NULL, copyObject(value)));
 	return contain_volatile_functions(inlined);
 }
 

@@ -139,6 +139,7 @@ extern void shard_add_pin(List **values, Pin pin);
 extern Pin	shard_read_pin(List *pin);
 extern bool shard_places_rows(Oid table, AttrNumber column, Id *id);
 extern Bitmapset *shard_identifying_columns(Oid table);
+extern bool shard_refers_to(Id child, Id parent);
 extern bool shard_is_harmless_value(Node *value);
 extern bool shard_pin_new_value(Scope *scope, Node *value, Id id, List **values);
 extern bool shard_is_pinned_column(Scope *scope, Node *value, Id id, List **values);
@@ -153,8 +154,6 @@ extern Bitmapset *shard_pin_tables(Scope *scope);
 extern bool shard_parse_key(Pin *pin, Datum *value);
 
 /* promises.c */
-extern List *shard_scan_conditions(Plan *plan);
-extern AttrNumber shard_scanned_column(ScanState *scan, Node *expression);
 extern PlanLimit shard_limit_of_scan(ScanState *scan, Bitmapset *joined);
 
 #endif							/* QUORATE_SHARDING_LOCALITY_H */

@@ -39,8 +39,6 @@
 #include "access/xact.h"
 #include "common/hashfn.h"
 #include "executor/executor.h"
-#include "miscadmin.h"
-#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/analyze.h"
 #include "parser/parse_relation.h"
@@ -58,6 +56,7 @@
 
 #include "gateway_protocol.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/locality/locality.h"
 #include "sharding/planner/planner.h"
 #include "sharding/state/state.h"
@@ -311,10 +310,8 @@ check_new_policies(Node *node, void *context)
 {
 	Query	   *query = (Query *) node;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, check_new_policies, context);
+		return false;
 	foreach_node(RangeTblEntry, entry, query->rtable)
 	{
 		int			relation = foreach_current_index(entry) + 1;
@@ -322,14 +319,12 @@ check_new_policies(Node *node, void *context)
 		foreach_ptr(Node, condition, is_table(entry) && shard_rows_of(entry->relid).kind != ROWS_LOCAL ? policies_of(query, relation, true) : NIL)
 		{
 			if (!shard_is_local_policy(query, relation, condition))
-				ereport(ERROR,
-						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-						 errmsg("a policy of \"%s\" needs rows that may be on another shard", get_rel_name(entry->relid)),
-						 errhint("Join its subqueries to the row by the key, or by a validated foreign key."),
-						 shard_note_refusal()));
+				shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+							 errmsg("a policy of \"%s\" needs rows that may be on another shard", get_rel_name(entry->relid)),
+							 errhint("Join its subqueries to the row by the key, or by a validated foreign key."));
 		}
 	}
-	return query_tree_walker(query, check_new_policies, context, 0);
+	return false;
 }
 
 /* Before planning: refuses a route that the policies don't justify.  Returns an entry for the plan with its premises, or NULL. */
@@ -342,7 +337,7 @@ shard_premises_of_route(Query *query, const char *text)
 	RangeTblEntry *entry;
 
 	if (query->hasRowSecurity && !shard_in_own_code && shard_has_changed_definitions())
-		(void) check_new_policies((Node *) query, NULL);
+		(void) contains_node(query, check_new_policies, NULL);
 	if (named != NULL && strncmp(named, name_of_pins(pinned_tables(query, &premises, &has_policies)), PINS_NAME_LENGTH) != 0)
 		refuse_route();
 	if (premises == NIL)
@@ -408,13 +403,7 @@ describe_pins(const char *text, ArrayType *types)
 		if (hash != NO_KEY)
 			found = found == NO_KEY || found == hash ? hash : ALL_KEYS;
 		if (hash != NO_KEY && hash != ALL_KEYS)
-		{
-			Oid			output;
-			bool		is_varlena;
-
-			getTypeOutputInfo(type, &output, &is_varlena);
-			shown = OidOutputFunctionCall(output, key);
-		}
+			shown = shard_output_text(key, type);
 		appendStringInfoString(&json, at == 0 ? "" : ",");
 		escape_json(&json, psprintf("%d %s", pin.form, deparse_expression(pin.value, NIL, false, false)));
 	}

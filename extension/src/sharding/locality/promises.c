@@ -28,7 +28,6 @@
 #include "nodes/nodeFuncs.h"
 #include "optimizer/clauses.h"
 #include "optimizer/optimizer.h"
-#include "parser/parsetree.h"
 #include "utils/array.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
@@ -73,12 +72,10 @@ typedef struct Watch
 pg_noreturn static void
 refuse_helper(Oid table, const char *detail)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-			 errmsg("an undeclared function would see only one shard's rows of \"%s\"", get_rel_name(table)),
-			 errdetail_internal("%s", detail),
-			 errhint("Pass the key to the function, and compare the table's key with it. Or call the function in a statement of its own."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+				 errmsg("an undeclared function would see only one shard's rows of \"%s\"", get_rel_name(table)),
+				 errdetail_internal("%s", detail),
+				 errhint("Pass the key to the function, and compare the table's key with it. Or call the function in a statement of its own."));
 }
 
 /* Raises a refusal of decision.c. */
@@ -87,48 +84,15 @@ shard_refuse_promise(Reason reason, Oid table)
 {
 	if (reason == REASON_NAMES_NO_KEY)
 		refuse_helper(table, "Declared code has called it, and its statement names no key or id of that table.");
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-			 errmsg("a declared function or trigger asks \"%s\" for rows of another key than its own", get_rel_name(table)),
-			 errdetail("It sees only one shard, and those rows may be on another."),
-			 errhint("Use the other key in a statement of its own. A function that only reads can ask all shards after quorate.unshard_function()."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+				 errmsg("a declared function or trigger asks \"%s\" for rows of another key than its own", get_rel_name(table)),
+				 errdetail("It sees only one shard, and those rows may be on another."),
+				 errhint("Use the other key in a statement of its own. A function that only reads can ask all shards after quorate.unshard_function()."));
 }
 
 /*
  * The conditions of a scan
  */
-
-/* NIL also for a plan that is no scan of a table */
-List *
-shard_scan_conditions(Plan *plan)
-{
-	switch (nodeTag(plan))
-	{
-		case T_SeqScan:
-		case T_SampleScan:
-			return plan->qual;
-		case T_IndexScan:
-			return list_concat_copy(((IndexScan *) plan)->indexqualorig, plan->qual);
-		case T_IndexOnlyScan:
-			return list_concat_copy(((IndexOnlyScan *) plan)->recheckqual, plan->qual);
-		case T_BitmapHeapScan:
-			return list_concat_copy(((BitmapHeapScan *) plan)->bitmapqualorig, plan->qual);
-		default:
-			return NIL;
-	}
-}
-
-/* The number of the table's column that this expression of a scan is, or 0 */
-AttrNumber
-shard_scanned_column(ScanState *scan, Node *expression)
-{
-	Var		   *var = (Var *) shard_without_casts(expression);
-
-	if (IsA(var, Var) && var->varno == INDEX_VAR)
-		var = (Var *) get_tle_by_resno(castNode(IndexOnlyScan, scan->ps.plan)->indextlist, var->varattno)->expr;
-	return IsA(var, Var) ? Max(var->varattno, 0) : 0;
-}
 
 /* "joined": the parameters of nested loops, if those don't count as values. */
 static Filter *

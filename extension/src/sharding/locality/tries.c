@@ -35,7 +35,6 @@
 
 #include "access/genam.h"
 #include "access/table.h"
-#include "catalog/pg_am.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_trigger.h"
 #include "executor/executor.h"
@@ -96,43 +95,20 @@ SHORTENED_BY_ROLLBACK(orders, Order, NULL);
 void
 shard_try_next_write(const char *words)
 {
-	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
-	Order	   *order = palloc_object(Order);
-
-	*order = (Order) {pstrdup(words), GetCurrentSubTransactionId()};
-	orders = list_make1(order);
-	MemoryContextSwitchTo(old);
+	orders = NIL;
+	append_copy(TopTransactionContext, orders, (Order) {MemoryContextStrdup(TopTransactionContext, words), GetCurrentSubTransactionId()});
 }
 
 /*
  * Rows by a value
  */
 
-/* Returns NULL if no index finds all rows with one value of the column. */
-static Relation
-index_for(Relation table, AttrNumber column, Oid equality)
-{
-	foreach_oid(each, RelationGetIndexList(table))
-	{
-		Relation	index = index_open(each, AccessShareLock);
-		Form_pg_index form = index->rd_index;
-
-		if (index->rd_rel->relam == BTREE_AM_OID && form->indisvalid && form->indkey.values[0] == column &&
-			index->rd_indcollation[0] == TupleDescAttr(RelationGetDescr(table), column - 1)->attcollation &&
-			RelationGetIndexPredicate(index) == NIL && op_in_opfamily(equality, index->rd_opfamily[0]) &&
-			(!form->indcheckxmin || TransactionIdPrecedes(HeapTupleHeaderGetXmin(index->rd_indextuple->t_data), TransactionXmin)))
-			return index;
-		index_close(index, AccessShareLock);
-	}
-	return NULL;
-}
-
 static bool
 stores_value(Relation table, AttrNumber column, Datum value, Snapshot snapshot)
 {
 	Form_pg_attribute attribute = TupleDescAttr(RelationGetDescr(table), column - 1);
 	Oid			equality = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR)->eq_opr;
-	Relation	index = index_for(table, column, equality);
+	Relation	index = shard_index_for(table, column, equality);
 	ScanKeyData key;
 	SysScanDesc scan;
 	bool		found;
@@ -164,12 +140,10 @@ has_value(Id place, Datum value, Oid type, Snapshot snapshot)
 		ErrorSaveContext errors = {T_ErrorSaveContext};
 		Oid			function;
 		Oid			parameter;
-		bool		is_varlena;
 		FmgrInfo	input;
 		char	   *text;
 
-		getTypeOutputInfo(type, &function, &is_varlena);
-		text = OidOutputFunctionCall(function, value);
+		text = shard_output_text(value, type);
 		getTypeInputInfo(own_type, &function, &parameter);
 		fmgr_info(function, &input);
 		if (!InputFunctionCallSafe(&input, text, parameter, -1, (Node *) &errors, &value))

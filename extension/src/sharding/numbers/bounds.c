@@ -47,7 +47,6 @@
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "catalog/pg_inherits.h"
-#include "catalog/pg_type.h"
 #include "common/hashfn.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
@@ -283,14 +282,12 @@ refuse(FunctionCallInfo fcinfo, TransactionId number, const char *bound, const c
 	if (TransactionIdIsValid(number) && !was_refused(fcinfo, number))
 		pg_atomic_write_u64(&shared->refusals[pg_atomic_fetch_add_u64(&shared->nrefusals, 1) % REFUSALS],
 							(uint64) poller_of(fcinfo) << 32 | number);
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
-			 errdetail_internal("Each shard counts its own transactions. %s", detail),
-			 needs_evidence ?
-			 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that.") :
-			 errhint("Begin again with the bound 0, and take each later bound only from the result of this poll. Or add a column with DEFAULT pg_current_xact_id(), and compare that."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("%s is no bound for xmin on shard \"%s\"", bound, NameStr(this_shard.name)),
+				 errdetail_internal("Each shard counts its own transactions. %s", detail),
+				 needs_evidence ?
+				 errhint("Let this statement also return the next bound, as xmin, its max() or a snapshot, and begin with the bound 0. Or add a column with DEFAULT pg_current_xact_id(), and compare that.") :
+				 errhint("Begin again with the bound 0, and take each later bound only from the result of this poll. Or add a column with DEFAULT pg_current_xact_id(), and compare that."));
 }
 
 /* A bound from before the counter's wraparound is higher than the counter too, but it is in its past. */
@@ -344,41 +341,27 @@ ask_to_recall(const char *purpose, int64 number, Recollection *known)
 	return true;
 }
 
-/* A B-tree that finds all rows with one value of the column, or InvalidOid */
-static Oid
-index_on(Relation table, AttrNumber column, TypeCacheEntry *type, Oid collation)
-{
-	foreach_oid(each, RelationGetIndexList(table))
-	{
-		Relation	index = index_open(each, AccessShareLock);
-		bool		fits = index->rd_index->indisvalid && index->rd_index->indkey.values[0] == column &&
-			index->rd_opfamily[0] == type->btree_opf && index->rd_indcollation[0] == collation &&
-			RelationGetIndexPredicate(index) == NIL;
-
-		index_close(index, AccessShareLock);
-		if (fits)
-			return each;
-	}
-	return InvalidOid;
-}
-
 /* Searches the rows that have this key in the column, or all rows if there is no column. */
 static SysScanDesc
 begin_search(Relation table, const char *column, Datum key)
 {
 	Form_pg_attribute attribute;
-	TypeCacheEntry *type;
-	Oid			index;
+	Oid			operator;
+	Relation	index;
 	ScanKeyData equality;
+	SysScanDesc scan;
 
 	if (column == NULL)
 		return systable_beginscan(table, InvalidOid, false, GetActiveSnapshot(), 0, NULL);
 	attribute = TupleDescAttr(RelationGetDescr(table), get_attnum(RelationGetRelid(table), column) - 1);
-	type = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR | TYPECACHE_BTREE_OPFAMILY);
-	index = index_on(table, attribute->attnum, type, attribute->attcollation);
+	operator = lookup_type_cache(getBaseType(attribute->atttypid), TYPECACHE_EQ_OPR)->eq_opr;
+	index = shard_index_for(table, attribute->attnum, operator);
 	ScanKeyEntryInitialize(&equality, 0, attribute->attnum, BTEqualStrategyNumber, InvalidOid, attribute->attcollation,
-						   get_opcode(type->eq_opr), key);
-	return systable_beginscan(table, index, OidIsValid(index), GetActiveSnapshot(), 1, &equality);
+						   get_opcode(operator), key);
+	scan = systable_beginscan(table, index != NULL ? RelationGetRelid(index) : InvalidOid, index != NULL, GetActiveSnapshot(), 1, &equality);
+	if (index != NULL)
+		index_close(index, AccessShareLock);
+	return scan;
 }
 
 /* Whether a row has the id, or the one before or after it, as its xmin.  In a sharded table, only the key's rows count. */
@@ -505,11 +488,9 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	{
 		/* The transaction got its id on this shard at the same moment as that of home. */
 		if (is_known_bound((TransactionId) number) && (TransactionId) number != GetTopTransactionId())
-			ereport(ERROR,
-					(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
-					 errmsg("%s is both this transaction's id and a bound for xmin on shard \"%s\"", text, NameStr(this_shard.name)),
-					 errhint("Run the transaction again, so that it gets another id."),
-					 shard_note_refusal()));
+			shard_refuse(ERRCODE_T_R_SERIALIZATION_FAILURE,
+						 errmsg("%s is both this transaction's id and a bound for xmin on shard \"%s\"", text, NameStr(this_shard.name)),
+						 errhint("Run the transaction again, so that it gets another id."));
 		getTypeInputInfo(call->type, &function, &parameter);
 		return OidInputFunctionCall(function, psprintf("%u", GetTopTransactionId()), parameter, -1);
 	}

@@ -22,15 +22,10 @@
 
 #include "access/htup_details.h"
 #include "access/xact.h"
-#include "catalog/objectaccess.h"
-#include "catalog/pg_proc.h"
 #include "executor/executor.h"
 #include "funcapi.h"
-#include "miscadmin.h"
 #include "replication/message.h"
-#include "storage/proc.h"
 #include "tcop/pquery.h"
-#include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
@@ -77,12 +72,9 @@ typedef struct Call
 
 static bool wants_feed_positions = true;
 
-/* The id that the gateway has given to this local transaction */
-static struct
-{
-	LocalTransactionId transaction;
-	uint64		id;
-}			known;
+/* The id that the gateway has given to this local transaction, or 0 */
+static uint64 known_id = 0;
+ENDS_WITH_TRANSACTION(known_id);
 
 /* A substitute is showing its original to the other guards. */
 static bool is_checking_original = false;
@@ -91,7 +83,7 @@ static bool is_checking_original = false;
 bool
 shard_is_fetched_id(uint64 id)
 {
-	return known.transaction == MyProc->vxid.lxid && known.id == id;
+	return id != 0 && known_id == id;
 }
 
 static bool
@@ -113,38 +105,37 @@ static uint64
 transaction_id(void)
 {
 	char	   *answer;
+	uint64		id;
 	bool		is_too_low;
 
-	if (known.transaction == MyProc->vxid.lxid)
-		return known.id;
+	if (known_id != 0)
+		return known_id;
 	shard_let_home_reach(shard_own_ids().below);
 	answer = shard_ask_for_number("id", IsTransactionBlock() ? "block" : can_be_repeated() ? "repeatable" : "alone");
 	if (strcmp(answer, "repeat") == 0)
 	{
 		shard_take_back_traces();
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("a transaction on shard \"%s\" gets its id from shard \"%s\"",
-						NameStr(this_shard.name), NameStr(this_shard.home)),
-				 errcondition_needs_block(),
-				 errhint("Run the statement between BEGIN and COMMIT."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("a transaction on shard \"%s\" gets its id from shard \"%s\"",
+							NameStr(this_shard.name), NameStr(this_shard.home)),
+					 errcondition_needs_block(),
+					 errhint("Run the statement between BEGIN and COMMIT."));
 	}
 	if (strncmp(answer, "detached ", 9) == 0)
 		ereport(WARNING,
 				(errmsg("snapshots and pg_xact_status() show this transaction as committed before it has ended"),
 				 errdetail("Its id is unique, but shard \"%s\" could not join the transaction at this point.", NameStr(this_shard.home)),
 				 errhint("Call pg_current_xact_id() earlier, between BEGIN and COMMIT.")));
-	known.id = strtou64(answer + strcspn(answer, " "), NULL, 10);
+	id = strtou64(answer + strcspn(answer, " "), NULL, 10);
 	/* Home had given the id before it skipped ours.  So this transaction gets our own, as earlier ones did. */
-	is_too_low = shard_own_ids().is_exact && known.id < shard_own_ids().below;
+	is_too_low = shard_own_ids().is_exact && id < shard_own_ids().below;
 	if (is_too_low)
-		known.id = U64FromFullTransactionId(GetTopFullTransactionId());
-	shard_note_homes_id(known.id);
+		id = U64FromFullTransactionId(GetTopFullTransactionId());
+	shard_note_homes_id(id);
 	if (is_too_low)
-		shard_let_home_reach(known.id + 1);
-	known.transaction = MyProc->vxid.lxid;
-	return known.id;
+		shard_let_home_reach(id + 1);
+	known_id = id;
+	return known_id;
 }
 
 static Datum
@@ -274,14 +265,11 @@ begin_call(FmgrInfo *function)
 {
 	Call	   *call = MemoryContextAllocZero(function->fn_mcxt, sizeof(Call));
 	Oid			original;
-	AclResult	right;
 
 	shard_require_shard();
 	call->substitute = shard_substituted_by(function->fn_oid);
 	original = call->substitute->function;
-	right = object_aclcheck(ProcedureRelationId, original, GetUserId(), ACL_EXECUTE);
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, call->substitute->name);
+	shard_check_right_to_call(original);
 	is_checking_original = true;
 	shard_check_original(function, original);
 	fmgr_info_cxt(original, &call->original, function->fn_mcxt);
@@ -335,8 +323,8 @@ quorate_sql_fetched_xid(PG_FUNCTION_ARGS)
 
 	if (id != GetTopTransactionIdIfAny() || !shard_speaks_for_database())
 		PG_RETURN_TRANSACTIONID(id);
-	if (known.transaction == MyProc->vxid.lxid)
-		PG_RETURN_TRANSACTIONID((TransactionId) known.id);
+	if (known_id != 0)
+		PG_RETURN_TRANSACTIONID((TransactionId) known_id);
 	if (fetched == NULL)
 	{
 		bool		is_spread = GetConfigOption("quorate.branch", false, false)[0] != '\0';
@@ -352,12 +340,10 @@ quorate_sql_fetched_xid(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_export_held_snapshot(PG_FUNCTION_ARGS)
 {
-	AclResult	right = object_aclcheck(ProcedureRelationId, F_PG_EXPORT_SNAPSHOT, GetUserId(), ACL_EXECUTE);
 	Snapshot	held;
 	char	   *name;
 
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, "pg_export_snapshot");
+	shard_check_right_to_call(F_PG_EXPORT_SNAPSHOT);
 	held = shard_take_held_snapshot();
 	name = ExportSnapshot(held != NULL ? held : GetActiveSnapshot());
 	if (held != NULL)
@@ -399,12 +385,10 @@ shard_check_number_call(Oid function, bool is_original)
 	needs_home = function == F_PG_CREATE_LOGICAL_REPLICATION_SLOT;
 	if ((needs_home || shard_is_id_function(function)) && shard_speaks_for_database() && shard_has_substitute(F_TXID_CURRENT) &&
 		(needs_home || !shard_definition_takes_call()))
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("%s() would answer for shard \"%s\" alone", get_func_name(function), NameStr(this_shard.name)),
-				 needs_home ? errhint("Call it in a SELECT that the client sends, not in a default, a trigger or a function.") :
-				 errhint("Call it in a statement or in the body of a function."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+					 errmsg("%s() would answer for shard \"%s\" alone", get_func_name(function), NameStr(this_shard.name)),
+					 needs_home ? errhint("Call it in a SELECT that the client sends, not in a default, a trigger or a function.") :
+					 errhint("Call it in a statement or in the body of a function."));
 }
 
 /* Outside the prefix "quorate", because a server of an earlier release refuses a login with an unknown name in it. */

@@ -23,14 +23,13 @@
 #include "access/transam.h"
 #include "access/xact.h"
 #include "miscadmin.h"
-#include "storage/latch.h"
-#include "utils/builtins.h"
 #include "utils/resowner.h"
 #include "utils/wait_event.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/numbers/numbers.h"
+#include "sharding/state/state.h"
 
 /* One transaction skips at most so many. */
 #define IDS_AT_ONCE		20000
@@ -111,15 +110,12 @@ shard_let_home_reach(uint64 number)
 		if (!shard_own_ids().is_exact)
 			return;
 		if (++pauses > MOST_PAUSES)
-			ereport(ERROR,
-					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-					 errmsg("shard \"%s\" cannot yet give transaction ids above those that shard \"%s\" gave before the upgrade",
-							NameStr(this_shard.home), NameStr(this_shard.name)),
-					 errhint("Upgrade all gateways, and wait until \"quorate status\" shows no pending update. Then see whether \"quorate vacuum\" shows old transaction ids on shard \"%s\".",
-							 NameStr(this_shard.home)),
-					 shard_note_refusal()));
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, PAUSE_MS, PG_WAIT_EXTENSION);
-		ResetLatch(MyLatch);
+			shard_refuse(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+						 errmsg("shard \"%s\" cannot yet give transaction ids above those that shard \"%s\" gave before the upgrade",
+								NameStr(this_shard.home), NameStr(this_shard.name)),
+						 errhint("Upgrade all gateways, and wait until \"quorate status\" shows no pending update. Then see whether \"quorate vacuum\" shows old transaction ids on shard \"%s\".",
+								 NameStr(this_shard.home)));
+		shard_pause(PAUSE_MS, PG_WAIT_EXTENSION);
 	}
 }
 

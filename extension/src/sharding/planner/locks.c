@@ -25,7 +25,6 @@
 #include "quorate.h"
 
 #include "catalog/pg_collation.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
@@ -34,9 +33,7 @@
 #include "optimizer/tlist.h"
 #include "parser/parsetree.h"
 #include "rewrite/rewriteManip.h"
-#include "utils/builtins.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
@@ -96,10 +93,8 @@ move_clauses_down(Node *node, void *context)
 {
 	Query	   *query = (Query *) node;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, move_clauses_down, context);
+		return false;
 	foreach_node(RowMarkClause, mark, query->rowMarks)
 	{
 		RangeTblEntry *entry = rt_fetch(mark->rti, query->rtable);
@@ -110,7 +105,7 @@ move_clauses_down(Node *node, void *context)
 			query->rowMarks = foreach_delete_current(query->rowMarks, mark);
 		}
 	}
-	return query_tree_walker(query, move_clauses_down, context, 0);
+	return false;
 }
 
 static bool
@@ -230,7 +225,7 @@ shard_prepare_locks(Query *statement)
 {
 	if (!shard_has_sharded_locks((Node *) statement, NULL))
 		return;
-	(void) move_clauses_down((Node *) statement, NULL);
+	(void) contains_node(statement, move_clauses_down, NULL);
 	(void) check_all_are_read((Node *) statement, NIL);
 }
 
@@ -430,7 +425,7 @@ shard_split_locks(Splitter *splitter, Query *query)
 	/* Each shard would run it, but the rows of other tables must be locked once. */
 	if (!shard_locks_sharded_rows(query))
 	{
-		shard_share_query(splitter, query);
+		(void) shard_share_query(splitter, query);
 		return;
 	}
 	check_locked_tables(query);
@@ -444,7 +439,7 @@ shard_split_locks(Splitter *splitter, Query *query)
 						   "Move the locking query into a subquery.");
 	if (splitter->on_each && (contain_mutable_functions((Node *) computed) || checkExprHasSubLink((Node *) computed)))
 	{
-		shard_share_query(splitter, query);
+		(void) shard_share_query(splitter, query);
 		return;
 	}
 
@@ -499,7 +494,7 @@ move_into_subquery(Query *query, TargetEntry *number)
 	inner->rtable = query->rtable;
 	inner->jointree = query->jointree;
 	inner->sortClause = copyObject(query->sortClause);
-	inner->limitOffset = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(0), false, FLOAT8PASSBYVAL);
+	inner->limitOffset = (Node *) shard_make_bigint(0);
 	inner->targetList = lappend(copyObject(query->targetList),
 								makeTargetEntry((Expr *) makeVarFromTargetEntry(1, number), list_length(query->targetList) + 1, NULL, false));
 	entry->rtekind = RTE_SUBQUERY;
@@ -558,8 +553,7 @@ skip_changed_rows(Node *node, Skipping *skipping)
 void
 shard_skip_changed_rows(Query *rest, List *pieces)
 {
-	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_unchanged"),
-										   PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, BOOLOID}, 2)), ObjectIdGetDatum(this_shard.schema));
+	Oid			function = shard_own_function("is_unchanged", (Oid[]) {TEXTOID, BOOLOID}, 2);
 
 	/* An earlier version of the extension's SQL lacks the function, and only a gateway can answer its question. */
 	if (OidIsValid(function) && shard_gateway_has_numbers())

@@ -15,11 +15,9 @@
 
 #include "catalog/pg_class.h"
 #include "catalog/pg_type.h"
-#include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parse_coerce.h"
 #include "utils/lsyscache.h"
-#include "utils/typcache.h"
 
 #include "sharding/gateway/gateway.h"
 #include "sharding/planner/planner.h"
@@ -60,33 +58,15 @@ is_no_cast(CoerceViaIO *coercion)
 }
 
 static bool
-uses_whole_record(Node *node, void *context)
+is_whole_record(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Var))
-		return ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, uses_whole_record, context, 0);
-	return expression_tree_walker(node, uses_whole_record, context);
+	return IsA(node, Var) && ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
 }
 
 static bool
-has_money(Oid type)
+is_money(Oid type)
 {
-	TupleDesc	fields;
-	bool		has = false;
-
-	check_stack_depth();
-	type = getBaseType(type);
-	if (type_is_array(type))
-		return has_money(get_element_type(type));
-	if (get_typtype(type) != TYPTYPE_COMPOSITE)
-		return type == MONEYOID;
-	fields = lookup_rowtype_tupdesc_copy(type, -1);
-	for (int i = 0; i < fields->natts; i++)
-		has |= !TupleDescAttr(fields, i)->attisdropped && has_money(TupleDescAttr(fields, i)->atttypid);
-	return has;
+	return type == MONEYOID;
 }
 
 /* Its text depends on "lc_monetary". */
@@ -96,7 +76,7 @@ shard_sends_money(Node *node, void *context)
 	if (node == NULL)
 		return false;
 	if (IsA(node, Const) || (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN))
-		return has_money(exprType(node));
+		return shard_type_contains(exprType(node), is_money);
 	if (IsA(node, Query))
 		return query_tree_walker((Query *) node, shard_sends_money, context, 0);
 	return expression_tree_walker(node, shard_sends_money, context);
@@ -141,7 +121,7 @@ prepare(Node *node, Preparation *preparation)
 			entry->inh = true;
 		}
 		/* to_json() would show the new names. */
-		if (may_rename_columns(entry) && uses_whole_record((Node *) preparation->whole, NULL))
+		if (may_rename_columns(entry) && contains_node(preparation->whole, is_whole_record, NULL))
 			return true;
 		if (entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP)
 		{

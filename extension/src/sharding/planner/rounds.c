@@ -26,7 +26,6 @@
 #include "access/htup_details.h"
 #include "access/relation.h"
 #include "catalog/pg_amop.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
@@ -34,7 +33,6 @@
 #include "optimizer/prep.h"
 #include "parser/parsetree.h"
 #include "rewrite/rewriteManip.h"
-#include "utils/builtins.h"
 #include "utils/catcache.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -99,12 +97,7 @@ inline_cte(Node *node, Inliner *inliner)
 static bool
 has_effects(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, has_effects, context);
-	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
-		query_tree_walker((Query *) node, has_effects, context, 0);
+	return IsA(node, Query) && (((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL);
 }
 
 static bool
@@ -112,30 +105,28 @@ inline_all(Node *node, void *context)
 {
 	Query	   *query = (Query *) node;
 
-	if (node == NULL)
-		return false;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, inline_all, context);
+		return false;
 	foreach_node(CommonTableExpr, cte, query->cteList)
 	{
 		Inliner		inliner = {cte, NULL, -1};
 		bool		is_used_once = cte->cterefcount == 1 && cte->ctematerialized != CTEMaterializeAlways &&
 			!cte->cterecursive && !contain_volatile_functions(cte->ctequery);
 
-		if (cte->cterefcount == 0 ? ((Query *) cte->ctequery)->commandType == CMD_SELECT : is_used_once && !has_effects(cte->ctequery, NULL))
+		if (cte->cterefcount == 0 ? ((Query *) cte->ctequery)->commandType == CMD_SELECT : is_used_once && !contains_node(cte->ctequery, has_effects, NULL))
 		{
 			query->cteList = foreach_delete_current(query->cteList, cte);
 			(void) inline_cte(node, &inliner);
 		}
 	}
-	return query_tree_walker(query, inline_all, context, 0);
+	return false;
 }
 
 /* WITH queries become subqueries where the planner would make them that.  Unused ones go. */
 void
 shard_inline_ctes(Query *query)
 {
-	(void) inline_all((Node *) query, NULL);
+	(void) contains_node(query, inline_all, NULL);
 }
 
 /*
@@ -184,7 +175,7 @@ shard_depends_on_outer(Query *query)
 static bool
 can_share(Query *query)
 {
-	return can_all_travel(query->targetList) && !shard_depends_on_outer(query) && !has_effects((Node *) query, NULL);
+	return can_all_travel(query->targetList) && !shard_depends_on_outer(query) && !contains_node(query, has_effects, NULL);
 }
 
 /* Gives the staged columns, as the targets of a query whose first relation they are. */
@@ -205,8 +196,8 @@ deliver(Piece *piece, List *targets)
 }
 
 /* The query then only reads the staged rows. */
-static Piece *
-share(Splitter *splitter, Query *query)
+Piece *
+shard_share_query(Splitter *splitter, Query *query)
 {
 	Query	   *own = copyObject(query);
 	bool		on_each = splitter->on_each;
@@ -223,12 +214,6 @@ share(Splitter *splitter, Query *query)
 	query->targetList = deliver(piece, own->targetList);
 	query->rtable = list_make1(piece->staged);
 	return piece;
-}
-
-void
-shard_share_query(Splitter *splitter, Query *query)
-{
-	(void) share(splitter, query);
 }
 
 bool
@@ -259,8 +244,8 @@ share_in_condition(Node *node, Splitter *splitter)
 		Query	   *query = (Query *) link->subselect;
 
 		if (query->limitCount == NULL && link->subLinkType != ARRAY_SUBLINK)
-			query->limitCount = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(2), false, FLOAT8PASSBYVAL);
-		(void) share(splitter, query);
+			query->limitCount = (Node *) shard_make_bigint(2);
+		(void) shard_share_query(splitter, query);
 	}
 	return expression_tree_walker(node, share_in_condition, splitter);
 }
@@ -327,14 +312,9 @@ share_values(Node *node, Splitter *splitter)
 static bool
 picks_rows(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if ((IsA(node, Aggref) && !shard_ignores_order((Aggref *) node)) || IsA(node, TableSampleClause) ||
-		(IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK))
-		return true;
-	if (IsA(node, Query))
-		return shard_picks_rows((Query *) node) || query_tree_walker((Query *) node, picks_rows, context, 0);
-	return expression_tree_walker(node, picks_rows, context);
+	return (IsA(node, Aggref) && !shard_ignores_order((Aggref *) node)) || IsA(node, TableSampleClause) ||
+		(IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK) ||
+		(IsA(node, Query) && shard_picks_rows((Query *) node));
 }
 
 /* All shards get the same staged rows in the same order.  But each copy of a reference table has its own. */
@@ -343,7 +323,7 @@ varies(Node *subquery)
 {
 	RowsKind	reference = ROWS_REFERENCE;
 
-	return contain_volatile_functions(subquery) || (picks_rows(subquery, NULL) && shard_reads_rows(subquery, &reference));
+	return contain_volatile_functions(subquery) || (contains_node(subquery, picks_rows, NULL) && shard_reads_rows(subquery, &reference));
 }
 
 static bool
@@ -354,7 +334,7 @@ share_what_varies(Node *node, Splitter *splitter)
 	if (node == NULL || shard_is_policy(splitter, node))
 		return false;
 	if (IsA(query, Query) && varies(node) && can_share(query))
-		(void) share(splitter, query);
+		(void) shard_share_query(splitter, query);
 	if (!IsA(node, Query))
 		return expression_tree_walker(node, share_what_varies, splitter);
 	shard_note_policies(splitter, query);
@@ -403,8 +383,7 @@ shard_written_rows(Query *query)
 static Node *
 own_call(const char *name, const Oid *types, int count, Oid result, List *arguments)
 {
-	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-										   PointerGetDatum(buildoidvector(types, count)), ObjectIdGetDatum(this_shard.schema));
+	Oid			function = shard_own_function(name, types, count);
 
 	return (Node *) makeFuncExpr(function, result, copyObject(arguments), get_typcollation(result), InvalidOid, COERCE_EXPLICIT_CALL);
 }
@@ -450,7 +429,7 @@ has_parent_here(Splitter *splitter, Query *insert, RangeTblEntry *source, AttrNu
 	Oid			table = rt_fetch(insert->resultRelation, insert->rtable)->relid;
 	Node	   *value = given != NULL ? (Node *) given->expr : (Node *) makeNullConst(get_atttype(table, follows), -1, InvalidOid);
 	Node	   *own = copyObject(value);
-	Node	   *name = (Node *) makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(table), false, true);
+	Node	   *name = (Node *) shard_make_id(REGCLASSOID, table);
 	SubLink    *parents = makeNode(SubLink);
 	List	   *targets;
 	Piece	   *piece;
@@ -567,7 +546,7 @@ share_new_rows(Splitter *splitter, Query *insert)
 	foreach_node(TargetEntry, target, insert->targetList)
 		source->targetList = lappend(source->targetList,
 									 makeTargetEntry(target->expr, foreach_current_index(target) + 1, target->resname, false));
-	piece = share(splitter, source);
+	piece = shard_share_query(splitter, source);
 
 	insert->hasTargetSRFs = false;
 	insert->rtable = lappend(insert->rtable, piece->staged);
@@ -651,7 +630,7 @@ piece_for_cte(Splitter *splitter, Query *query, bool is_shared)
 		return NULL;
 	}
 	if (query->commandType == CMD_SELECT)
-		return share(splitter, query);
+		return shard_share_query(splitter, query);
 	split_write(splitter, query, can_insert_in_place(query));
 	query->canSetTag = true;
 	splitter->on_each = is_shared;

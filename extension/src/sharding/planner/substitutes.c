@@ -19,17 +19,14 @@
 #include "quorate.h"
 
 #include "access/sysattr.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/clauses.h"
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
-#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/planner/planner.h"
@@ -82,13 +79,6 @@ applies_here(const Substitute *substitute)
 		substitute->function == F_TXID_CURRENT_IF_ASSIGNED || (substitute->purpose == FOR_SLOT) == this_shard.is_home;
 }
 
-static Oid
-own_function(const char *name, oidvector *types)
-{
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name), PointerGetDatum(types),
-						   ObjectIdGetDatum(this_shard.schema));
-}
-
 /* InvalidOid: the extension's SQL is older than version 1.2. */
 static Oid
 function_of(const Substitute *substitute)
@@ -98,7 +88,7 @@ function_of(const Substitute *substitute)
 
 	if (substitute->purpose != FOR_ID)
 		(void) get_func_signature(substitute->function, &types, &count);
-	return own_function(psprintf("shared_%s", substitute->name), buildoidvector(types, count));
+	return shard_own_function(psprintf("shared_%s", substitute->name), types, count);
 }
 
 bool
@@ -167,10 +157,6 @@ describes_server(Node *node, void *context)
 		"pg_switch_wal", "pg_get_wal_", "pg_ls_", "pg_logical_slot_", "pg_backup_", "pg_create_restore_point"
 	};
 
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, describes_server, context, 0);
 	if (IsA(node, FuncExpr))
 	{
 		Oid			function = ((FuncExpr *) node)->funcid;
@@ -185,7 +171,7 @@ describes_server(Node *node, void *context)
 				return true;
 		}
 	}
-	return expression_tree_walker(node, describes_server, context);
+	return false;
 }
 
 /* A gateway writes reference tables in a savepoint, so xmin is the id of a subtransaction that the client knows nothing of. */
@@ -199,7 +185,7 @@ without_savepoints(Node *node, Query *query)
 	if (IsA(node, Var) && var->varattno == MinTransactionIdAttributeNumber && var->varlevelsup == 0 &&
 		shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).kind == ROWS_REFERENCE)
 	{
-		Oid			function = own_function("top_xid", buildoidvector((Oid[]) {XIDOID}, 1));
+		Oid			function = shard_own_function("top_xid", (Oid[]) {XIDOID}, 1);
 
 		if (OidIsValid(function))
 			return (Node *) makeFuncExpr(function, XIDOID, list_make1(var), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
@@ -214,7 +200,7 @@ redirect_call(FuncExpr *call, Walk *walk)
 	Oid			ours;
 
 	if (substitute == NULL || !applies_here(substitute) ||
-		(substitute->purpose == FOR_POSITION && describes_server(walk->whole, NULL)) ||
+		(substitute->purpose == FOR_POSITION && contains_node(walk->whole, describes_server, NULL)) ||
 		!OidIsValid(ours = function_of(substitute)))
 		return;
 	call->funcid = ours;
@@ -241,7 +227,7 @@ as_fetched(Node *node, Query *query)
 	if (node != NULL && IsA(node, Var) && var->varattno == MinTransactionIdAttributeNumber && var->varlevelsup == 0 &&
 		shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).kind != ROWS_REFERENCE)
 	{
-		Oid			function = own_function("fetched_xid", buildoidvector((Oid[]) {XIDOID}, 1));
+		Oid			function = shard_own_function("fetched_xid", (Oid[]) {XIDOID}, 1);
 
 		if (OidIsValid(function))
 			return (Node *) makeFuncExpr(function, XIDOID, list_make1(copyObject(var)), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
@@ -274,7 +260,7 @@ with_homes_versions(Node *node, List *queries)
 	Var		   *var = (Var *) node;
 
 	if (node == NULL ||
-		(IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == own_function("top_xid", buildoidvector((Oid[]) {XIDOID}, 1))))
+		(IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == shard_own_function("top_xid", (Oid[]) {XIDOID}, 1)))
 		return node;
 	if (IsA(node, Query))
 		return (Node *) query_tree_mutator((Query *) node, with_homes_versions, lcons(node, list_copy(queries)), QTW_DONT_COPY_QUERY);
@@ -282,7 +268,7 @@ with_homes_versions(Node *node, List *queries)
 	{
 		Query	   *query = list_nth_node(Query, queries, var->varlevelsup);
 		RangeTblEntry *entry = rt_fetch(var->varno, query->rtable);
-		Oid			function = own_function("version_at_home", buildoidvector((Oid[]) {XIDOID, OIDOID, TIDOID}, 3));
+		Oid			function = shard_own_function("version_at_home", (Oid[]) {XIDOID, OIDOID, TIDOID}, 3);
 		Var		   *table = copyObject(var);
 		Var		   *place = copyObject(var);
 

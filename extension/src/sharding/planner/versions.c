@@ -21,7 +21,6 @@
 #include "quorate.h"
 
 #include "access/sysattr.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
@@ -29,10 +28,8 @@
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
 #include "replication/slot.h"
-#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
 #include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
@@ -234,12 +231,10 @@ ordered_by(Node *node, bool has_several_shards)
 static void
 refuse_order(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("xmin of a sharded table does not tell which of two transactions came first"),
-			 errdetail("Each shard counts its own transactions."),
-			 errhint("Compare xmin only for equality, and its age only with 0. To find new rows, read a change feed, or add a column with DEFAULT pg_current_xact_id()."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("xmin of a sharded table does not tell which of two transactions came first"),
+				 errdetail("Each shard counts its own transactions."),
+				 errhint("Compare xmin only for equality, and its age only with 0. To find new rows, read a change feed, or add a column with DEFAULT pg_current_xact_id()."));
 }
 
 static bool
@@ -397,14 +392,6 @@ compares_with_limit(Node *node, Query *query)
  * Calls for numbers/bounds.c
  */
 
-/* InvalidOid: the extension's SQL is older than version 1.2. */
-static Oid
-own_function(const char *name, const Oid *types, int count)
-{
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name), PointerGetDatum(buildoidvector(types, count)),
-						   ObjectIdGetDatum(this_shard.schema));
-}
-
 /* Beside xmin, such a call gives this shard's own number.  One for an id has its substitute by now. */
 static bool
 has_own_number(Node *node, void *context)
@@ -480,7 +467,7 @@ static void
 watch_bound(ListCell *cell, Node *version, bool is_lower, List *queries)
 {
 	Node	   *bound = lfirst(cell);
-	Oid			function = own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID, BOOLOID, OIDOID, ANYOID}, 5);
+	Oid			function = shard_own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID, BOOLOID, OIDOID, ANYOID}, 5);
 	Query	   *whole = llast_node(Query, queries);
 	bool		needs_evidence;
 	Var		   *key = NULL;
@@ -495,7 +482,7 @@ watch_bound(ListCell *cell, Node *version, bool is_lower, List *queries)
 	/* No call that a client writes has this form, so numbers/bounds.c can trust the arguments. */
 	lfirst(cell) = makeFuncExpr(function, exprType(bound),
 								list_make5(bound, makeBoolConst(is_lower, false), makeBoolConst(needs_evidence, false),
-										   makeConst(OIDOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(relation), false, true),
+										   shard_make_id(OIDOID, relation),
 										   key != NULL ? (Node *) key : makeBoolConst(false, false)),
 								exprCollation(bound), exprCollation(bound), COERCE_SQL_SYNTAX);
 }
@@ -580,7 +567,7 @@ watch_given_versions(Node *node, Oid *function)
 void
 shard_watch_given_versions(Query *query)
 {
-	Oid			function = own_function("given_xid", (Oid[]) {XIDOID}, 1);
+	Oid			function = shard_own_function("given_xid", (Oid[]) {XIDOID}, 1);
 
 	if (OidIsValid(function))
 		(void) watch_given_versions((Node *) query, &function);
@@ -684,13 +671,10 @@ shard_check_whole_snapshot(Query *query, bool gives_position)
 		return;
 	if (!gives_position && SearchNamedReplicationSlot("electric_slot_default", true) == NULL)
 		return;
-	has_feeds = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("has_feeds"),
-								PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(this_shard.schema));
+	has_feeds = shard_own_function("has_feeds", NULL, 0);
 	if (OidIsValid(has_feeds) && DatumGetBool(OidFunctionCall0(has_feeds)))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a snapshot does not tell which transactions of a change feed it contains"),
-				 errdetail("The transactions of a feed have the ids of their own shards."),
-				 errhint("Take the first copy with the snapshot that CREATE_REPLICATION_SLOT exports. For other uses, fetch the snapshot and the position in two statements, or connect as a role without REPLICATION."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("a snapshot does not tell which transactions of a change feed it contains"),
+					 errdetail("The transactions of a feed have the ids of their own shards."),
+					 errhint("Take the first copy with the snapshot that CREATE_REPLICATION_SLOT exports. For other uses, fetch the snapshot and the position in two statements, or connect as a role without REPLICATION."));
 }

@@ -123,12 +123,10 @@ static void
 refuse_without_block(void)
 {
 	shard_take_back_traces();
-	ereport(ERROR,
-			(errcode(ERRCODE_QUORATE_NOT_HERE),
-			 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
-					NameStr(this_shard.name)),
-			 quorate_request_has_committed() ? 0 : errcondition_needs_block(),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_QUORATE_NOT_HERE,
+				 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
+						NameStr(this_shard.name)),
+				 quorate_request_has_committed() ? 0 : errcondition_needs_block());
 }
 
 void
@@ -185,11 +183,9 @@ static void
 check_size(Size bytes)
 {
 	if (waiting_bytes + bytes > MAX_ERRAND_BYTES + (list_length(waiting) + 1) * (Size) UNCOUNTED_BYTES)
-		ereport(ERROR,
-				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
-				 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
-				 errhint("Write the rows in several statements."),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_PROGRAM_LIMIT_EXCEEDED,
+					 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
+					 errhint("Write the rows in several statements."));
 }
 
 static bool
@@ -201,16 +197,9 @@ is_held(Name place)
 static void
 add_waiting(Name place, const char *parcel, SubTransactionId made_in, Position position)
 {
-	MemoryContext old;
-	Relay	   *relay;
-
 	check_size(strlen(parcel));
-	old = MemoryContextSwitchTo(memory);
-	relay = palloc_object(Relay);
-	*relay = (Relay) {made_in, *place, pstrdup(parcel), position};
-	waiting = lappend(waiting, relay);
+	append_copy(memory, waiting, (Relay) {made_in, *place, MemoryContextStrdup(memory, parcel), position});
 	waiting_bytes += strlen(parcel);
-	MemoryContextSwitchTo(old);
 }
 
 static void
@@ -466,18 +455,7 @@ shard_is_starting_relay(void)
 void
 shard_check_original(FmgrInfo *call, Oid original)
 {
-	bool		was_starting = is_starting;
-
-	is_starting |= call->fn_mcxt->ident == relay_mark;
-	PG_TRY();
-	{
-		InvokeFunctionExecuteHook(original);
-	}
-	PG_FINALLY();
-	{
-		is_starting = was_starting;
-	}
-	PG_END_TRY();
+	with_override(is_starting, is_starting || call->fn_mcxt->ident == relay_mark, InvokeFunctionExecuteHook(original));
 }
 
 /*
@@ -608,10 +586,8 @@ shard_relay_insert(QueryDesc *query, int way)
 	restore_variable(is_starting);
 	MemoryContextSetIdentifier(query->estate->es_query_cxt, relay_mark);
 	if (way_of_insert(query) != way)
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_OTHER_MAP),
-				 errmsg("shard \"%s\" has got another map", NameStr(this_shard.name)),
-				 shard_note_refusal()));
+		shard_refuse(ERRCODE_QUORATE_OTHER_MAP,
+					 errmsg("shard \"%s\" has got another map", NameStr(this_shard.name)));
 	if (way != WAY_DIRECT)
 		ExecSetExecProcNode(query->planstate, way == WAY_RELAYED ? relay_rows : count_rows);
 }

@@ -19,17 +19,14 @@
 #include "quorate.h"
 
 #include "access/table.h"
-#include "catalog/pg_proc.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parse_coerce.h"
 #include "parser/parsetree.h"
-#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/inval.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
-#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
@@ -72,16 +69,10 @@ substitute_for(Node *node)
 static bool
 must_be_redirected(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, must_be_redirected, context, 0);
-	if ((IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL)
-		return true;
-	return expression_tree_walker(node, must_be_redirected, context);
+	return (IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL;
 }
 
-/* Not by LookupFuncName(): the user may have no right on the schema. */
+/* One of the functions of sequences.c and unique/marks.c that take the place of a draw */
 static Oid
 own_function(const char *name, int nargs)
 {
@@ -91,16 +82,13 @@ own_function(const char *name, int nargs)
 		types[0] = UUIDOID;
 	if (strcmp(name, "next_identity") == 0 || strcmp(name, "drawn_uuid") == 0)
 		types[1] = INTERNALOID;
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-						   PointerGetDatum(buildoidvector(types, nargs)),
-						   ObjectIdGetDatum(this_shard.schema));
+	return shard_own_function(name, types, nargs);
 }
 
 static Node *
 redirect_identity(NextValueExpr *next)
 {
-	Const	   *sequence = makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid),
-									 ObjectIdGetDatum(next->seqid), false, true);
+	Const	   *sequence = shard_make_id(REGCLASSOID, next->seqid);
 	FuncExpr   *call = makeFuncExpr(own_function("next_identity", 2), INT8OID,
 									list_make2(sequence, makeNullConst(INTERNALOID, -1, InvalidOid)),
 									InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
@@ -166,28 +154,22 @@ shard_note_draws_of(Query *query)
 static bool
 redirect_notify(Node *node, Oid *ours)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, redirect_notify, ours, 0);
 	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_NOTIFY)
 	{
 		if (!OidIsValid(*ours))
-			*ours = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("notify_listeners"),
-									PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, TEXTOID}, 2)),
-									ObjectIdGetDatum(this_shard.schema));
+			*ours = shard_own_function("notify_listeners", (Oid[]) {TEXTOID, TEXTOID}, 2);
 		/* Version 1.0 of the extension's SQL lacks it. */
 		if (OidIsValid(*ours))
 			((FuncExpr *) node)->funcid = *ours;
 	}
-	return expression_tree_walker(node, redirect_notify, ours);
+	return false;
 }
 
 /* Returns the query with our functions in place of nextval(), currval() and setval(), where this shard needs them. */
 Query *
 shard_redirect_sequences(Query *query)
 {
-	return must_be_redirected((Node *) query, NULL) ? (Query *) redirect((Node *) query, NULL) : query;
+	return contains_node(query, must_be_redirected, NULL) ? (Query *) redirect((Node *) query, NULL) : query;
 }
 
 /* Replaces pg_notify() in the query of a function, in place. */
@@ -195,7 +177,7 @@ void
 shard_redirect_notify(Query *query, const char *text)
 {
 	if (!shard_is_clients_text(text))
-		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});
+		(void) contains_node(query, redirect_notify, &(Oid) {InvalidOid});
 }
 
 static void
@@ -235,7 +217,7 @@ shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument)
 	foreach_ptr(char, text, own.stored)
 	{
 		Node	   *value = stringToNode(text);
-		bool		changes = shard_substitute_calls(value) || must_be_redirected(value, NULL);
+		bool		changes = shard_substitute_calls(value) || contains_node(value, must_be_redirected, NULL);
 
 		own.redirected = lappend(own.redirected, changes ? nodeToString(redirect(value, NULL)) : text);
 	}

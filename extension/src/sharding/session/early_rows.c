@@ -36,19 +36,16 @@
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/optimizer.h"
 #include "parser/parse_coerce.h"
 #include "parser/scansup.h"
 #include "rewrite/rowsecurity.h"
 #include "utils/builtins.h"
 #include "utils/catcache.h"
-#include "utils/datum.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 #include "utils/ruleutils.h"
 #include "utils/syscache.h"
-#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/session/session.h"
@@ -98,23 +95,17 @@ may_see_context(Oid function, void *context)
 
 /* Might a setting change how such a value is read, written or converted? */
 static bool
+is_formatted(Oid type)
+{
+	return !list_member_oid(list_make5_oid(BOOLOID, INT2OID, INT4OID, INT8OID, NUMERICOID), type) &&
+		!list_member_oid(list_make5_oid(UUIDOID, JSONOID, JSONBOID, UNKNOWNOID, VOIDOID), type) &&
+		TypeCategory(type) != TYPCATEGORY_STRING && TypeCategory(type) != TYPCATEGORY_ENUM;
+}
+
+static bool
 has_format(Oid type)
 {
-	TupleDesc	fields;
-	bool		has = false;
-
-	check_stack_depth();
-	type = getBaseType(type);
-	if (type_is_array(type))
-		return has_format(get_element_type(type));
-	if (get_typtype(type) != TYPTYPE_COMPOSITE)
-		return !list_member_oid(list_make5_oid(BOOLOID, INT2OID, INT4OID, INT8OID, NUMERICOID), type) &&
-			!list_member_oid(list_make5_oid(UUIDOID, JSONOID, JSONBOID, UNKNOWNOID, VOIDOID), type) &&
-			TypeCategory(type) != TYPCATEGORY_STRING && TypeCategory(type) != TYPCATEGORY_ENUM;
-	fields = lookup_rowtype_tupdesc_copy(type, -1);
-	for (int i = 0; i < fields->natts; i++)
-		has |= !TupleDescAttr(fields, i)->attisdropped && has_format(TupleDescAttr(fields, i)->atttypid);
-	return has;
+	return shard_type_contains(type, is_formatted);
 }
 
 /* Might an operand or the result of this call have a format? */
@@ -476,12 +467,10 @@ shard_are_rows_outdated(EarlyRows *early, ParamListInfo params)
 void
 shard_refuse_outdated_rows(void)
 {
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("a query over several shards cannot depend on a setting or role that changes after its start"),
-			 errdetail("It has already chosen its shards, or read their rows, with the earlier value."),
-			 errhint("Change the setting or role in a statement of its own, before the query starts or its cursor is opened."),
-			 shard_note_refusal()));
+	shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+				 errmsg("a query over several shards cannot depend on a setting or role that changes after its start"),
+				 errdetail("It has already chosen its shards, or read their rows, with the earlier value."),
+				 errhint("Change the setting or role in a statement of its own, before the query starts or its cursor is opened."));
 }
 
 /*

@@ -69,7 +69,10 @@ typedef struct ChangedSequence
 	SequenceState set;			/* by the last setval() */
 } ChangedSequence;
 
-/* Of one transaction.  The lists are in its memory. */
+/*
+ * Of one transaction.  The lists are in its memory.  ENDS_WITH_TRANSACTION won't do, because the ROLLBACK of a failed block
+ * comes here after the abort, and no callback follows it.
+ */
 static struct
 {
 	LocalTransactionId transaction;
@@ -210,9 +213,7 @@ state_of(Oid sequence)
 static ChangedSequence *
 note_change(Oid sequence)
 {
-	ChangedSequence *changed;
 	SequenceState before;
-	MemoryContext old;
 
 	if (!is_noting() || get_rel_relkind(sequence) != RELKIND_SEQUENCE)
 		return NULL;
@@ -222,12 +223,8 @@ note_change(Oid sequence)
 			return each;
 	}
 	before = state_of(sequence);
-	old = MemoryContextSwitchTo(TopTransactionContext);
-	changed = palloc_object(ChangedSequence);
-	*changed = (ChangedSequence) {sequence, before, before};
-	traces.sequences = lappend(traces.sequences, changed);
-	MemoryContextSwitchTo(old);
-	return changed;
+	append_copy(TopTransactionContext, traces.sequences, (ChangedSequence) {sequence, before, before});
+	return llast(traces.sequences);
 }
 
 /* These are the lock and the checks of PostgreSQL's do_setval(). */
@@ -287,8 +284,7 @@ shard_is_current_value_outdated(Oid sequence)
 static void
 restore_sequence(ChangedSequence *changed)
 {
-	Oid			user;
-	int			security;
+	UserContext outer;
 
 	if (get_rel_relkind(changed->sequence) != RELKIND_SEQUENCE)
 		return;
@@ -304,11 +300,10 @@ restore_sequence(ChangedSequence *changed)
 			return;
 	}
 	/* The role may have only the right to draw. */
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	outer = shard_act_as(BOOTSTRAP_SUPERUSERID, SECURITY_LOCAL_USERID_CHANGE);
 	DirectFunctionCall3(setval3_oid, ObjectIdGetDatum(changed->sequence), Int64GetDatum(changed->before.value),
 						BoolGetDatum(changed->before.is_called));
-	SetUserIdAndSecContext(user, security);
+	RestoreUserContext(&outer);
 	(void) shard_count_setvals(true);
 	shard_note_current_value(changed->sequence);
 }

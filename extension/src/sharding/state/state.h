@@ -86,6 +86,10 @@ typedef struct Frame Frame;
 /* The same, but the request begins with the value of the statement that it interrupts. */
 #define INHERITED_BY_FRAME(name)	DECLARE_LIFETIME(LIFETIME_INHERITED, name, 0, NULL)
 
+/* Appends a copy of a struct to a list.  Both are in this memory context, but what the struct points to isn't copied. */
+#define append_copy(memory, list, ...)	((list) = shard_append_copy(memory, list, &(__VA_ARGS__), sizeof(__VA_ARGS__)))
+
+extern List *shard_append_copy(MemoryContext memory, List *list, const void *item, size_t size);
 extern void shard_declare_variable(Lifetime lifetime, Variable *variable);
 extern void shard_clear_transaction_state(void);
 extern void shard_shorten_queues(SubTransactionId ending);
@@ -161,6 +165,8 @@ extern bool shard_is_clients_text(const char *text);
 extern QueryDesc *shard_running_query;
 extern void shard_note_running_query(QueryDesc *query);
 extern TimestampTz shard_request_time;
+extern bool shard_is_first_in_request(TimestampTz *last);
+extern void shard_pause(long milliseconds, uint32 event);
 extern bool shard_is_in_call;
 extern bool shard_is_rest(const char *text);
 extern bool shard_is_serving(void);

@@ -17,7 +17,8 @@
 
 #include "access/xact.h"
 #include "executor/spi.h"
-#include "storage/proc.h"
+#include "miscadmin.h"
+#include "storage/latch.h"
 #include "tcop/tcopprot.h"
 
 #include "sharding/state/state.h"
@@ -54,8 +55,9 @@ struct Definition *shard_definition = NULL;
 /* The starting query, if choice/choice.c has proven that it needs only this shard's rows */
 QueryDesc  *shard_proven_local = NULL;
 
-/* The last transaction in which rows have left or arrived (shipping/) */
-static LocalTransactionId shipped_in = InvalidLocalTransactionId;
+/* Rows have left or arrived in this transaction (shipping/). */
+static bool has_shipped_rows = false;
+ENDS_WITH_TRANSACTION(has_shipped_rows);
 
 static bool
 same_text(const char *one, const char *other)
@@ -150,11 +152,30 @@ shard_is_proven_local(QueryDesc *query)
 bool
 shard_has_shipped_rows(void)
 {
-	return shipped_in == MyProc->vxid.lxid;
+	return has_shipped_rows;
 }
 
 void
 shard_note_shipped_rows(void)
 {
-	shipped_in = MyProc->vxid.lxid;
+	has_shipped_rows = true;
+}
+
+/* True the first time in a request that it gets this variable, which starts as 0. */
+bool
+shard_is_first_in_request(TimestampTz *last)
+{
+	bool		is_first = *last != quorate_request_time();
+
+	*last = quorate_request_time();
+	return is_first;
+}
+
+/* Sleeps so long, or until the latch is set.  A cancel request ends the statement here. */
+void
+shard_pause(long milliseconds, uint32 event)
+{
+	(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, milliseconds, event);
+	ResetLatch(MyLatch);
+	CHECK_FOR_INTERRUPTS();
 }

@@ -18,13 +18,11 @@
  */
 #include "quorate.h"
 
-#include "access/table.h"
 #include "access/xlog.h"
 #include "catalog/catalog.h"
 #include "catalog/dependency.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_class.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/dbcommands.h"
 #include "libpq/pqformat.h"
@@ -34,8 +32,6 @@
 #include "storage/latch.h"
 #include "storage/lmgr.h"
 #include "storage/proc.h"
-#include "utils/acl.h"
-#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -81,21 +77,15 @@ subject_type_of(Oid function)
 static bool
 redirect_sizes(Node *node, void *context)
 {
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, redirect_sizes, context, 0);
 	if (IsA(node, FuncExpr) && OidIsValid(subject_type_of(((FuncExpr *) node)->funcid)))
 	{
 		FuncExpr   *call = (FuncExpr *) node;
-		Oid			ours = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("size_over_shards"),
-										   PointerGetDatum(buildoidvector((Oid[]) {OIDOID, ANYOID, TEXTOID}, 3)),
-										   ObjectIdGetDatum(this_shard.schema));
+		Oid			ours = shard_own_function("size_over_shards", (Oid[]) {OIDOID, ANYOID, TEXTOID}, 3);
 
 		/* Version 1.0 of the extension's SQL lacks it. */
 		if (OidIsValid(ours))
 		{
-			Const	   *function = makeConst(OIDOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(call->funcid), false, true);
+			Const	   *function = shard_make_id(OIDOID, call->funcid);
 			Node	   *fork = list_length(call->args) > 1 ? lsecond(call->args) :
 				(Node *) makeConst(TEXTOID, -1, InvalidOid, -1, CStringGetTextDatum("main"), false, false);
 
@@ -103,13 +93,13 @@ redirect_sizes(Node *node, void *context)
 			call->funcid = ours;
 		}
 	}
-	return expression_tree_walker(node, redirect_sizes, context);
+	return false;
 }
 
 void
 shard_redirect_sizes(Query *query)
 {
-	(void) redirect_sizes((Node *) query, NULL);
+	(void) contains_node(query, redirect_sizes, NULL);
 }
 
 /* Of a relation or a database here.  -1: there is none. */
@@ -118,11 +108,9 @@ own_size(Oid function, Oid subject, const char *fork)
 {
 	LOCAL_FCINFO(call, 2);
 	FmgrInfo	routine;
-	AclResult	right = object_aclcheck(ProcedureRelationId, function, GetUserId(), ACL_EXECUTE);
 	Datum		size;
 
-	if (right != ACLCHECK_OK)
-		aclcheck_error(right, OBJECT_FUNCTION, get_func_name(function));
+	shard_check_right_to_call(function);
 	fmgr_info(function == F_PG_RELATION_SIZE_REGCLASS ? F_PG_RELATION_SIZE_REGCLASS_TEXT :
 			  function == F_PG_DATABASE_SIZE_NAME ? F_PG_DATABASE_SIZE_OID : function, &routine);
 	InitFunctionCallInfoData(*call, &routine, routine.fn_nargs, InvalidOid, NULL, NULL);
@@ -175,11 +163,9 @@ size_on_others(StringInfo question)
 		if (strncmp(answer, "size ", 5) == 0)
 			return strtoi64(answer + 5, NULL, 10);
 		if (strncmp(answer, "error ", 6) == 0 && strlen(answer) > 12)
-			ereport(ERROR,
-					(errcode(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10])),
-					 errmsg_internal("%s", answer + 12),
-					 errcontext("while asking the other shards for a size"),
-					 shard_note_refusal()));
+			shard_refuse(MAKE_SQLSTATE(answer[6], answer[7], answer[8], answer[9], answer[10]),
+						 errmsg_internal("%s", answer + 12),
+						 errcontext("while asking the other shards for a size"));
 		if (TimestampDifferenceExceeds(since, GetCurrentTimestamp(), LockTimeout > 0 ? Min(LockTimeout, MAX_WAIT_MS) : MAX_WAIT_MS))
 			ereport(ERROR,
 					(errcode(ERRCODE_LOCK_NOT_AVAILABLE),
@@ -195,11 +181,10 @@ warn_on_follower(void)
 {
 	static TimestampTz warned_in = 0;
 
-	if (warned_in != quorate_request_time())
+	if (shard_is_first_in_request(&warned_in))
 		ereport(WARNING,
 				(errmsg("these sizes are those of shard \"%s\" alone", NameStr(this_shard.name)),
 				 errhint("A follower cannot ask the other shards. Use the port for writes.")));
-	warned_in = quorate_request_time();
 }
 
 /* (function, subject, fork) */
@@ -234,7 +219,7 @@ quorate_sql_size_over_shards(PG_FUNCTION_ARGS)
 
 /* What this shard lacks has the size 0. */
 static const char *
-answer_to(StringInfo question)
+size_for(StringInfo question)
 {
 	Oid			function = pq_getmsgint(question, 4);
 	bool		is_toast = pq_getmsgbyte(question);
@@ -269,18 +254,15 @@ answer_to(StringInfo question)
 	return psprintf(INT64_FORMAT, Max(size, 0));
 }
 
+static void
+answer_to(char *hex, StringInfo line)
+{
+	appendStringInfoString(line, size_for(shard_from_hex(hex)));
+}
+
 /* (questions): gives a line for each. */
 Datum
 quorate_sql_sizes(PG_FUNCTION_ARGS)
 {
-	Datum	   *texts;
-	int			count;
-	StringInfoData answers;
-
-	shard_require_gateways_call();
-	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
-	initStringInfo(&answers);
-	for (int i = 0; i < count; i++)
-		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(shard_from_hex(TextDatumGetCString(texts[i]))));
-	PG_RETURN_TEXT_P(cstring_to_text(answers.data));
+	return shard_answer_each(fcinfo, answer_to);
 }
