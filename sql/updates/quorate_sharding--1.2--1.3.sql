@@ -23,8 +23,10 @@ DECLARE
 	ordered_on text;
 	needs_whole boolean;
 	default_writes boolean := EXISTS (
-		SELECT FROM pg_attrdef a
-			JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass
+		SELECT FROM pg_attrdef a,
+			-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
+			LATERAL (SELECT d.refobjid FROM pg_depend d
+				WHERE d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass OFFSET 0) d
 			JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace,
 			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
 		WHERE a.adrelid = target AND n.act IN ('insert', 'change'));
