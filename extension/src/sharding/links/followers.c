@@ -44,6 +44,7 @@
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/links/links.h"
 #include "sharding/orphans/orphans.h"
 #include "sharding/placement/placement.h"
@@ -109,7 +110,7 @@ refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
 			(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
 			 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", RelationGetRelationName(table), name),
 			 errdetail("Key%s is not present in table \"%s\".",
-					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), shard_text_of(value, column->atttypid)) : "",
+					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), shard_output_text(value, column->atttypid)) : "",
 					   get_rel_name(path->parents[0])),
 			 errhint("In a sharded database, a row that follows another can refer to it only after that one has been inserted."),
 			 errtableconstraint(table, name)));
@@ -253,7 +254,7 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 	{
 		Oid			types[] = {OIDOID, INT2OID, TEXTOID};
 		Datum		values[] = {ObjectIdGetDatum(RelationGetRelid(table)), Int16GetDatum(column->attnum),
-		CStringGetTextDatum(shard_text_of(value, column->atttypid))};
+		CStringGetTextDatum(shard_output_text(value, column->atttypid))};
 
 		shard_run_own("SELECT quorate.check_not_followed($1, $2, $3)", lengthof(types), types, values, NULL);
 	}

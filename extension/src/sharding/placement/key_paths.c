@@ -34,6 +34,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/placement/placement.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
@@ -226,16 +227,6 @@ shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash)
 	return has_led_elsewhere(path, 0, value, type, hash);
 }
 
-char *
-shard_text_of(Datum value, Oid type)
-{
-	Oid			output;
-	bool		is_varlena;
-
-	getTypeOutputInfo(type, &output, &is_varlena);
-	return OidOutputFunctionCall(output, value);
-}
-
 static Relation
 open_briefly(Oid relation)
 {
@@ -278,7 +269,7 @@ quorate_sql_find_parent(PG_FUNCTION_ARGS)
 	table_close(parent, NoLock);
 	if (!is_here)
 		PG_RETURN_NULL();
-	PG_RETURN_TEXT_P(cstring_to_text(psprintf(INT64_FORMAT " %s", this_shard.low, shard_text_of(PG_GETARG_DATUM(1), type))));
+	PG_RETURN_TEXT_P(cstring_to_text(psprintf(INT64_FORMAT " %s", this_shard.low, shard_output_text(PG_GETARG_DATUM(1), type))));
 }
 
 /*

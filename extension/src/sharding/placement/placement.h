@@ -42,7 +42,6 @@ extern void shard_read_key_path(KeyPath *path, const char *text);
 extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
 extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
 extern bool shard_has_led_elsewhere(const KeyPath *path, Datum value, Oid type, int64 hash);
-extern char *shard_text_of(Datum value, Oid type);
 extern bool shard_may_find_parents(Oid child);
 extern Form_pg_attribute shard_attribute_of(Relation table, AttrNumber number);
 extern Oid	shard_unique_index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition);

@@ -357,7 +357,7 @@ sort_row(Sorting *sorting, ChangedRow *row)
 	else if (!is_null && placing->follows != InvalidAttrNumber && shard_hash_of_row(sorting->table, sorting->row) == NO_PARENT)
 	{
 		sorting->unplaced = lappend(sorting->unplaced, row);
-		sorting->parents = lappend(sorting->parents, shard_text_of(value, type));
+		sorting->parents = lappend(sorting->parents, shard_output_text(value, type));
 	}
 	else if ((row->flags & ROW_OWES_POLICY) != 0 || (row->follower != NULL ? gets_other_key(sorting, row) : sorting->follows || sorting->has_other_links))
 		add_to_group(sorting, NameStr(this_shard.name), row);
