@@ -6,6 +6,7 @@ import { once } from "node:events";
 import { appendFileSync } from "node:fs";
 import net from "node:net";
 import tls from "node:tls";
+import { relay } from "@quorate/lab/servers/relay.ts";
 import { int32Bytes, saslMechanisms } from "@quorate/wire/build.ts";
 import { be, fe, sslRequestCode } from "@quorate/wire/codec.ts";
 import { readErrorFields } from "@quorate/wire/errors.ts";
@@ -27,29 +28,6 @@ async function connectTo({ port, authority }: Target): Promise<net.Socket> {
   socket.write(Buffer.concat([int32Bytes(8), int32Bytes(sslRequestCode)]));
   await once(socket, "data");
   return tls.connect({ socket, host: "127.0.0.1", ca: authority });
-}
-
-/** `firstLengthAt` is 0 for a client, because its first message has no type. */
-function relay(
-  from: net.Socket,
-  to: net.Socket,
-  firstLengthAt: number,
-  see: (message: Buffer) => Buffer,
-): void {
-  let rest = Buffer.alloc(0);
-  let lengthAt = firstLengthAt;
-  from.on("data", (chunk: Buffer) => {
-    rest = Buffer.concat([rest, chunk]);
-    const whole: Buffer[] = [];
-    while (rest.length >= lengthAt + 4 && rest.length >= lengthAt + rest.readInt32BE(lengthAt)) {
-      const end = lengthAt + rest.readInt32BE(lengthAt);
-      whole.push(see(rest.subarray(0, end)));
-      rest = rest.subarray(end);
-      lengthAt = 1;
-    }
-    to.write(Buffer.concat(whole));
-  });
-  from.on("error", () => to.end()).on("close", () => to.end());
 }
 
 export class Witness {

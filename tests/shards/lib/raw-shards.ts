@@ -11,6 +11,7 @@ import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import type { Members } from "@quorate/control/shards/members.ts";
 import { parseConfig, startGateway } from "@quorate/gateway";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { handOutBlocks, type Raw } from "@quorate/lab/servers/blocks.ts";
 import { binDirectory, type Server } from "@quorate/lab/servers/cluster.ts";
 import { startRawShards, startShardServer } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";
@@ -44,33 +45,10 @@ const usualSettings = [
 ];
 const blocksEveryMs = 250;
 
-type Raw = { readonly server: Server; admin: pg.Client };
-
 const withAdmin = async (server: Server): Promise<Raw> => ({
   server,
   admin: await server.connect("", "app"),
 });
-
-/** In the place of the sidecars. A sequence may be dropped meanwhile. */
-async function handOutBlocks([first, ...others]: readonly Raw[]): Promise<void> {
-  const home = first?.admin;
-  for (const other of others) {
-    // The database of a shard that is added is made again.
-    if (other.admin.connection.stream.destroyed) {
-      other.admin = await other.server.connect("", "app");
-    }
-    const shard = other.admin;
-    const wanted = "select sequence, sequence::regclass::oid::text as id, count from quorate.wanted_blocks()";
-    for (const { sequence, id, count } of (await shard.query({ name: "wanted", text: wanted })).rows) {
-      const block = await home?.query("select * from quorate.take_block($1, $2)", [sequence, count]);
-      await shard.query("select quorate.add_block($1, $2, $3)", [
-        id,
-        block?.rows[0].low,
-        block?.rows[0].high,
-      ]);
-    }
-  }
-}
 
 /** `role`: more attributes of the role `app`. `gatewayPassword`: with one, the gateway signs its calls. */
 export async function startGrowingShards(
