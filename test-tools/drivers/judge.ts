@@ -3,15 +3,18 @@
  * Fails if a test ends differently for a reason that docs/gateway-differences.md doesn't give. With `--shards`, the
  * gateway is that of real shards, and the direct connection goes to one plain server.
  */
-import { mkdir, writeFile } from "node:fs/promises";
+import { hash } from "node:crypto";
+import { existsSync } from "node:fs";
+import { mkdir, readFile, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { Command, Option } from "commander";
-import { suiteOf } from "./suites/checkout.ts";
 import type { Given, Suite, Way } from "./suites/context.ts";
 import { libpq } from "./suites/libpq.ts";
 import { drizzle, knex, kysely, sequelize, typeorm } from "./suites/libraries.ts";
+import { suiteOf } from "./suites/library.ts";
 import { nodePostgres } from "./suites/node-postgres.ts";
+import { readPart } from "./suites/parts.ts";
 import { pgbench } from "./suites/pgbench.ts";
 import { postgresjs } from "./suites/postgresjs.ts";
 import { psycopg } from "./suites/psycopg.ts";
@@ -19,9 +22,9 @@ import { psycopg3 } from "./suites/psycopg3.ts";
 import { asyncpg, pgjdbc, pgx, sqlalchemy } from "./suites/registries.ts";
 import { core, isolation } from "./suites/regress.ts";
 import * as batches from "./suites/shards/drivers.ts";
+import { libraries } from "./suites/shards/libraries.ts";
 import { peewee, peeweeSharded } from "./suites/shards/peewee.ts";
 import { pgbench as shardedPgbench } from "./suites/shards/pgbench.ts";
-import * as orm from "./suites/shards/sqlalchemy.ts";
 import { stopShards, useShards } from "./suites/shards/target.ts";
 import { tools } from "./suites/shards/tools.ts";
 import {
@@ -30,6 +33,7 @@ import {
   type Difference,
   passed,
   type Results,
+  type TestResult,
   unexplained,
   type Verdict,
   withRefusals,
@@ -48,8 +52,8 @@ const unsharded: Readonly<Record<string, Suite>> = {
   sequelize: suiteOf(sequelize),
   typeorm: suiteOf(typeorm),
   drizzle: suiteOf(drizzle),
-  asyncpg,
-  sqlalchemy,
+  asyncpg: suiteOf(asyncpg),
+  sqlalchemy: suiteOf(sqlalchemy),
   pgx,
   pgjdbc,
   isolation,
@@ -59,8 +63,7 @@ const sharded: Readonly<Record<string, Suite>> = {
   pgbench: shardedPgbench,
   tools,
   ...batches,
-  sqlalchemy: orm.sqlalchemy,
-  "sqlalchemy-sharded": orm.sqlalchemySharded,
+  ...libraries,
   peewee,
   "peewee-sharded": peeweeSharded,
 };
@@ -77,14 +80,22 @@ const command = new Command("judge:gateway")
   .option("--shards <count>", `judge so many shards, with the suites ${Object.keys(sharded).join(",")}`)
   .option("--cluster <directory>", "the same, on shards that run there; each run leaves a database behind")
   .option("--variants <count>", "of a test in Python with parameters, run at most so many variants")
+  .option(
+    "--part <number/count>",
+    "of the suite of a query builder or an ORM, only this random part, such as 3/20",
+  )
+  .option("--seed <text>", "divides a suite into its parts", "1")
   .option("--sources <directory>", "where checkouts lie, for suites that packages don't have")
   .option("--keep <directory>", "where suites that were made ready stay, to be used again")
+  .option("--resume", "judge the results that are in the directory of --keep, and run only what is missing")
   .addOption(new Option("--transport <name>", "the gateway's").choices(["native", "net"]).default("native"))
   .option("--json", "print the verdicts as JSON")
   .option("--details", "print what differing tests said, also where the difference is known")
   .addHelpText("after", "\nExample: npm test -- --suite judge-gateway --suite libpq,pgbench")
   .parse();
-const given = command.opts<Given & { suite: string; transport: string; json?: boolean; details?: boolean }>();
+const given = command.opts<
+  Given & { suite: string; transport: string; json?: boolean; details?: boolean; resume?: boolean }
+>();
 
 const onShards = (given.shards ?? given.cluster) !== undefined;
 const suites = onShards ? sharded : unsharded;
@@ -92,15 +103,27 @@ const suites = onShards ? sharded : unsharded;
 /** Of tests that differ: many of them have time limits. Those on shards have none. */
 const repetitions = onShards ? 0 : 3;
 
-/** With --keep, the results of a whole run stay in a file, whatever happens to the next run. */
+const runs = new Map<string, Results>();
+
+/** With --keep, the results of each run of a suite or of a part stay in a file, whatever happens to the next run. */
 async function runOneWay(name: string, suite: Suite, way: Way): Promise<Results> {
-  const results = await suite.run(way, command.args);
-  if (given.keep !== undefined && command.args.length === 0) {
-    await mkdir(given.keep, { recursive: true });
-    await writeFile(
-      path.join(given.keep, `${name}-${onShards ? "shards-" : ""}${way}.json`),
-      JSON.stringify([...results]),
-    );
+  const { number, count, seed } = readPart(given.part, given.seed);
+  const run = [
+    way === "direct" ? (suite.directRun ?? name) : name,
+    ...(onShards ? [`${given.shards ?? "running"}-shards`] : []),
+    ...(count > 1 ? [`${number}-of-${count}`, encodeURIComponent(seed)] : []),
+    ...(command.args.length > 0 ? [hash("sha256", command.args.join("\n")).slice(0, 8)] : []),
+    way,
+  ].join("-");
+  const file = given.keep === undefined ? undefined : path.join(given.keep, `${run}.json`);
+  if (given.resume === true && file !== undefined && existsSync(file)) {
+    return new Map(JSON.parse(await readFile(file, "utf8")) as [string, TestResult][]);
+  }
+  const results = runs.get(run) ?? (await suite.run(way, command.args));
+  runs.set(run, results);
+  if (file !== undefined) {
+    await mkdir(path.dirname(file), { recursive: true });
+    await writeFile(file, JSON.stringify([...results]));
   }
   return results;
 }
@@ -140,8 +163,7 @@ function print(said: Said): void {
   console.log(
     `  through the gateway  ${through.ok} passed, ${through.failed} failed, ${through.skipped} skipped`,
   );
-  const isCounted = ({ reason }: Difference) =>
-    given.details !== true && reason?.startsWith("refused: ") === true;
+  const isCounted = ({ reason }: Difference) => given.details !== true && onShards && reason !== undefined;
   const kinds = Map.groupBy(differences.filter(isCounted), ({ reason }) => reason);
   for (const [reason, { length }] of [...kinds].sort(([, one], [, other]) => other.length - one.length)) {
     console.log(`  ${length} ${reason}`);
@@ -168,6 +190,7 @@ function print(said: Said): void {
 async function main(): Promise<number> {
   process.env["GATEWAY_TRANSPORT"] = given.transport;
   process.env["JUDGE_VARIANTS"] = given.variants ?? "0";
+  readPart(given.part, given.seed);
   useShards(given);
   const names = given.suite === "all" ? Object.keys(suites) : given.suite.split(",");
   for (const name of names) {

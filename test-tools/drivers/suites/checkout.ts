@@ -2,19 +2,13 @@
  * Suites of libraries for Node.js. The library is npm's package. Packages have no tests, so the test files are copied
  * from a checkout of the same release, and handed to their test runner. Nothing is built.
  */
-import { existsSync } from "node:fs";
-import { cp, readFile, rm, writeFile } from "node:fs/promises";
+import { existsSync, globSync } from "node:fs";
+import { cp, readFile, writeFile } from "node:fs/promises";
 import path from "node:path";
-import { messageOf, run } from "@quorate/common";
-import { type Given, madeReady, type Suite, suiteTimeoutMs, type Target, withNode } from "./context.ts";
-import { type Known, type Results, resultLines } from "./verdict.ts";
-
-export type Place = {
-  /** The copy, with node_modules. */
-  readonly directory: string;
-  /** Where each test's line goes (resultLines). */
-  readonly results: string;
-};
+import { run } from "@quorate/common";
+import { type Given, madeReady, suiteTimeoutMs } from "./context.ts";
+import type { Library, Place } from "./library.ts";
+import { isIn } from "./parts.ts";
 
 export type Published = {
   readonly name: string;
@@ -36,12 +30,6 @@ export type Ingredients = {
   /** What the tests need from npm; one without a version gets the one that the manifest names. */
   readonly packages: readonly string[];
   configure?(directory: string): Promise<void>;
-};
-
-export type Library = Ingredients & {
-  readonly title: string;
-  readonly known?: readonly Known[];
-  run(target: Target, place: Place, tests: readonly string[]): Promise<void>;
 };
 
 type Manifest = { readonly [kind: string]: Readonly<Record<string, string>> | undefined };
@@ -66,6 +54,16 @@ export async function replaceIn(file: string, old: string, by: string): Promise<
   }
   await writeFile(file, text.replaceAll(old, by));
 }
+
+/** The files of this run's part. */
+export const filesOf = (
+  { directory, part }: Place,
+  pattern: string,
+  exclude: readonly string[] = [],
+): string[] =>
+  globSync(pattern, { cwd: directory, exclude })
+    .filter((file) => isIn(part, file))
+    .sort();
 
 export type Mocha = {
   readonly cwd?: string;
@@ -131,28 +129,7 @@ export async function assembled(library: Ingredients, { sources, keep }: Given):
   return await madeReady(`${name}-${version}`, keep, (made) => assemble(library, checkout, made));
 }
 
-export function suiteOf(library: Library): Suite {
-  let directory: string | undefined;
-  return {
-    title: library.title,
-    known: library.known ?? [],
-    async prepare(given) {
-      try {
-        directory = await assembled(library, given);
-        return undefined;
-      } catch (error) {
-        return messageOf(error).slice(-1_000);
-      }
-    },
-    run: (way, tests) =>
-      withNode(way, async (target): Promise<Results> => {
-        if (directory === undefined) {
-          throw new Error("not prepared");
-        }
-        const results = path.join(directory, "results.jsonl");
-        await rm(results, { force: true });
-        await library.run(target, { directory, results }, tests);
-        return resultLines((await readFile(results, "utf8")).split("\n").filter(Boolean));
-      }),
-  };
-}
+export const fromCheckout = (library: Ingredients & Omit<Library, "prepare">): Library => ({
+  ...library,
+  prepare: (given) => assembled(library, given),
+});

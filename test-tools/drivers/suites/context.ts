@@ -24,12 +24,22 @@ export type Target = {
   readonly way: Way;
 };
 
+/** A new database for one run of a library's suite. */
+export type Database = {
+  readonly port: number;
+  /** As the superuser. */
+  sql(text: string): Promise<void>;
+};
+
 export type Given = {
   /** A directory with checkouts. */
   readonly sources?: string;
   /** A directory for what was made ready, to be used again. */
   readonly keep?: string;
   readonly variants?: string;
+  /** Which part of a library's suite runs, and the seed that has divided it (parts.ts). */
+  readonly part?: string;
+  readonly seed?: string;
   /** How many shards to start. */
   readonly shards?: string;
   /** The directory of shards that run already. */
@@ -39,6 +49,8 @@ export type Given = {
 export type Suite = {
   readonly title: string;
   readonly known: readonly Known[];
+  /** Suites with the same name here compare with the same direct run. */
+  readonly directRun?: string;
   /** A test may fail because shards refuse one of its statements. */
   readonly mayBeRefused?: boolean;
   /** Why it can't be run here, or undefined; may fetch what it needs. */
@@ -87,19 +99,15 @@ export async function makeCertificate(directory: string): Promise<{ certFile: st
 
 type Options = { readonly poolSize?: number; readonly gateway?: Record<string, unknown> };
 
-async function withGateway<T>(
-  way: Way,
-  postgres: Server,
-  host: string,
-  work: (target: Target) => Promise<T>,
-  options: Options,
+/** `servers` is the part of the gateway's configuration that names them. */
+export async function withGatewayTo<T>(
+  servers: Record<string, unknown>,
+  work: (port: number) => Promise<T>,
+  options: Options = {},
 ): Promise<T> {
-  if (way === "direct") {
-    return await work({ postgres, way, port: postgres.port });
-  }
   const config = parseConfig({
     listen: { host: "127.0.0.1", port: 0 },
-    server: { host, port: postgres.port },
+    ...servers,
     authentication: { method: "trust" },
     log: { level: "warn" },
     workers: 1,
@@ -109,10 +117,28 @@ async function withGateway<T>(
   });
   const gateway = await startGateway({ config, log: createLogger({ name: "gateway", level: "warn" }) });
   try {
-    return await work({ postgres, way, port: gateway.port });
+    return await work(gateway.port);
   } finally {
     await gateway.close();
   }
+}
+
+function withGateway<T>(
+  way: Way,
+  postgres: Server,
+  host: string,
+  work: (target: Target) => Promise<T>,
+  options: Options,
+): Promise<T> {
+  const onPort = (port: number) => work({ postgres, way, port });
+  return way === "direct"
+    ? onPort(postgres.port)
+    : withGatewayTo({ server: { host, port: postgres.port } }, onPort, options);
+}
+
+export async function databaseOn({ postgres, port }: Target, name: string): Promise<Database> {
+  await (name !== "postgres" && postgres.sql(`create database ${name}`));
+  return { port, sql: async (text) => void (await postgres.sql(text, name)) };
 }
 
 /** PostgreSQL without the extension; nobody needs a password. */

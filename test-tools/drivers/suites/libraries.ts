@@ -1,15 +1,16 @@
 /** Knex, Kysely, Sequelize, TypeORM and Drizzle: which tests of theirs, and where they look for their server. */
-import { readFile, writeFile } from "node:fs/promises";
+import { appendFile, readFile, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { type Library, mocha, replaceIn } from "./checkout.ts";
+import { filesOf, fromCheckout, mocha, replaceIn } from "./checkout.ts";
 import { password, suiteTimeoutMs } from "./context.ts";
 
 /** Tests whose time limits a busy machine would miss. */
 const patience = ["--timeout", "60000"];
 
-export const knex: Library = {
+export const knex = fromCheckout({
   title: "Knex's suite",
+  database: "knex_test",
   checkout: "knex",
   published: [{ name: "knex", version: "3.3.0", at: "." }],
   parts: ["test"],
@@ -17,27 +18,24 @@ export const knex: Library = {
     ...["pg", "pg-query-stream", "chai", "chai-as-promised", "chai-subset-in-order", "sinon", "sinon-chai"],
     ...["mocha", "cli-testlab", "rimraf", "source-map-support", "semver", "JSONStream"],
   ],
-  async run({ postgres, port }, place, tests) {
-    await postgres.sql("create database knex_test");
+  async run({ port }, place, tests) {
     const settings = path.join(place.directory, "judge.json");
     const connection = { host: "127.0.0.1", port, user: "postgres", password, database: "knex_test" };
     await writeFile(settings, JSON.stringify({ postgres: { adapter: "postgresql", ...connection } }));
+    const others = ["test/integration2/dialects/{sqlite,better-sqlite3,mssql}.spec.js"];
     const files = [
       "test/prep-db-mocha.js",
-      "test/integration-test-suite.js",
-      "test/integration2/**/*.spec.js",
+      ...filesOf(place, "test/integration-test-suite.js"),
+      ...filesOf(place, "test/integration2/**/*.spec.js", others),
     ];
-    const others = ["sqlite", "better-sqlite3", "mssql"].flatMap((name) => [
-      "--ignore",
-      `test/integration2/dialects/${name}.spec.js`,
-    ]);
     const env = { DB: "postgres", KNEX_TEST: settings, KNEX_TEST_TIMEOUT: "60000" };
-    await mocha(place, { args: [...patience, ...others, ...files], env }, tests);
+    await mocha(place, { args: [...patience, ...files], env }, tests);
   },
-};
+});
 
-export const kysely: Library = {
+export const kysely = fromCheckout({
   title: "Kysely's suite",
+  database: "kysely_test",
   checkout: "kysely",
   published: [{ name: "kysely", version: "0.29.5", at: "." }],
   parts: ["test/node/src"],
@@ -53,16 +51,17 @@ export const kysely: Library = {
       "port: Number(process.env.PGPORT)",
     );
   },
-  async run({ postgres, port }, place, tests) {
-    await postgres.sql("create role kysely superuser login password 'kysely'");
-    await postgres.sql("create database kysely_test owner kysely");
+  async run({ sql, port }, place, tests) {
+    await sql("create role kysely superuser login password 'kysely'");
     const env = { DIALECTS: "postgres", PGPORT: String(port) };
-    await mocha(place, { args: [...patience, "-r", "tsx", "test/node/src/**/*.test.ts"], env }, tests);
+    const files = filesOf(place, "test/node/src/**/*.test.ts");
+    await mocha(place, { args: [...patience, "-r", "tsx", ...files], env }, tests);
   },
-};
+});
 
-export const sequelize: Library = {
+export const sequelize = fromCheckout({
   title: "Sequelize's suite",
+  database: "sequelize_test",
   checkout: "sequelize",
   published: [{ name: "sequelize", version: "6.37.8", at: "." }],
   parts: ["test"],
@@ -71,9 +70,8 @@ export const sequelize: Library = {
     ...["delay", "p-map", "p-props", "p-settle", "p-timeout", "js-combinatorics", "fs-jetpack", "cls-hooked"],
     ...["node-hook", "esbuild@0.25", "module-alias", "source-map-support"],
   ],
-  async run({ postgres, port }, place, tests) {
-    await postgres.sql("create database sequelize_test");
-    await postgres.sql("create extension hstore; create extension btree_gist", "sequelize_test");
+  async run({ sql, port }, place, tests) {
+    await sql("create extension hstore; create extension btree_gist");
     const env = {
       DIALECT: "postgres",
       SEQ_PG_USER: "postgres",
@@ -81,11 +79,13 @@ export const sequelize: Library = {
       SEQ_PG_HOST: "127.0.0.1",
       SEQ_PG_PORT: String(port),
       SEQ_TEST_CLEANUP_TIMEOUT: "60000",
+      // Each test begins with an empty database, so a part can have single tests instead of files.
+      JUDGE_PART: JSON.stringify(place.part),
     };
     const args = ["--no-config", "--check-leaks", ...patience, "-r", "./test/registerEsbuild"];
     await mocha(place, { args: [...args, "test/integration/**/*.test.[tj]s"], env }, tests);
   },
-};
+});
 
 /** How mocha reads TypeORM's tests, which have decorators. */
 const withDecorators = {
@@ -102,8 +102,9 @@ const withDecorators = {
   }),
 };
 
-export const typeorm: Library = {
+export const typeorm = fromCheckout({
   title: "TypeORM's suite",
+  database: "typeorm",
   checkout: "typeorm",
   published: [{ name: "typeorm", version: "1.1.0", at: "src" }],
   parts: ["test"],
@@ -111,8 +112,7 @@ export const typeorm: Library = {
     ...["pg", "pg-query-stream", "mocha", "chai", "chai-as-promised", "sinon", "sinon-chai"],
     ...["source-map-support", "mongodb", "ts-node", "typescript"],
   ],
-  async run({ postgres, port }, place, tests) {
-    await postgres.sql("create database typeorm");
+  async run({ port }, place, tests) {
     const connection = { host: "127.0.0.1", port, username: "postgres", password, database: "typeorm" };
     await writeFile(
       path.join(place.directory, "ormconfig.json"),
@@ -128,12 +128,11 @@ export const typeorm: Library = {
     const args = [
       ...["-r", "ts-node/register/transpile-only"],
       ...["--file", "test/utils/test-setup.ts", "--timeout", "90000"],
-      ...without.flatMap((files) => ["--ignore", files]),
-      "test/{functional,github-issues,other-issues}/**/*.test.ts",
+      ...filesOf(place, "test/{functional,github-issues,other-issues}/**/*.test.ts", without),
     ];
     await mocha(place, { args, env: withDecorators }, tests);
   },
-};
+});
 
 type Vitest = {
   readonly testResults: readonly {
@@ -165,8 +164,27 @@ async function vitestLines(report: string): Promise<string> {
     .join("");
 }
 
-export const drizzle: Library = {
+/** The report comes only at the end. So a line after each test tells which requests were its own. */
+const vitestSetup = `import { appendFileSync } from "node:fs";
+import path from "node:path";
+import { afterEach } from "vitest";
+const titlesOf = (task) => (task === undefined || task === task.file ? [] : [...titlesOf(task.suite), task.name]);
+afterEach(({ task }) => {
+  const name = path.basename(task.file.name, ".test.ts") + ": " + titlesOf(task).join(" ");
+  appendFileSync(process.env.JUDGE_RESULTS, JSON.stringify([name, "skipped", ""]) + "\\n");
+});
+`;
+
+const vitestConfig = `import path from "node:path";
+export default {
+  resolve: { alias: { "~": path.resolve("tests") } },
+  test: { testTimeout: 100000, hookTimeout: 200000, fileParallelism: false, maxWorkers: 1, setupFiles: ["judge.mjs"] },
+};
+`;
+
+export const drizzle = fromCheckout({
   title: "Drizzle's suite, with pg and postgres.js",
+  database: "drizzle",
   checkout: "drizzle-orm",
   published: [{ name: "drizzle-orm", version: "0.45.2" }],
   manifest: "integration-tests/package.json",
@@ -175,27 +193,13 @@ export const drizzle: Library = {
     ...["pg", "postgres", "vitest", "async-retry", "dockerode", "get-port"],
     ...["uuid", "keyv", "dotenv", "@electric-sql/pglite", "@neondatabase/serverless"],
   ],
-  configure: (directory) =>
-    writeFile(
-      path.join(directory, "integration-tests/vitest.config.mjs"),
-      `import path from "node:path";
-export default {
-  resolve: { alias: { "~": path.resolve("tests") } },
-  test: { testTimeout: 100000, hookTimeout: 200000, fileParallelism: false, maxWorkers: 1 },
-};
-`,
-    ),
-  async run({ postgres, port }, { directory, results }, tests) {
-    await postgres.sql("create database drizzle");
+  async run({ port }, place, tests) {
+    const { directory, results } = place;
     const folder = path.join(directory, "integration-tests");
-    const files = [
-      "pg/node-postgres",
-      "pg/postgres-js",
-      "pg/pg-custom",
-      "relational/pg",
-      "relational/pg.postgresjs",
-      "replicas/postgres",
-    ];
+    const names = "pg/{node-postgres,postgres-js,pg-custom},relational/{pg,pg.postgresjs},replicas/postgres";
+    const files = filesOf({ ...place, directory: folder }, `tests/{${names}}.test.ts`);
+    await writeFile(path.join(folder, "judge.mjs"), vitestSetup);
+    await writeFile(path.join(folder, "vitest.config.mjs"), vitestConfig);
     const output = path.join(directory, "vitest.json");
     const titles = tests.map((test) => test.replace(/^[\w.-]+: /, "").replaceAll(/[^\w\s]/g, "\\$&"));
     await run(
@@ -204,15 +208,18 @@ export default {
         path.join(directory, "node_modules/vitest/vitest.mjs"),
         ...["run", "--reporter", "json", "--outputFile", output],
         ...(tests.length === 0 ? [] : ["-t", titles.join("|")]),
-        ...files.map((file) => `tests/${file}.test.ts`),
+        ...files,
       ],
       {
         cwd: folder,
-        env: { PG_CONNECTION_STRING: `postgres://postgres:${password}@127.0.0.1:${port}/drizzle` },
+        env: {
+          PG_CONNECTION_STRING: `postgres://postgres:${password}@127.0.0.1:${port}/drizzle`,
+          JUDGE_RESULTS: results,
+        },
         timeoutMs: suiteTimeoutMs,
         okCodes: [0, 1],
       },
     );
-    await writeFile(results, await vitestLines(output));
+    await appendFile(results, await vitestLines(output));
   },
-};
+});

@@ -2,8 +2,9 @@
 import { appendFile, readdir } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { type Library, mocha, type Place } from "./checkout.ts";
-import { password, type Target } from "./context.ts";
+import { fromCheckout, mocha } from "./checkout.ts";
+import { type Database, password } from "./context.ts";
+import type { Place } from "./library.ts";
 
 const environment = (port: number) => ({
   PGHOST: "127.0.0.1",
@@ -46,9 +47,9 @@ async function programs(place: Place, env: Record<string, string>, tests: readon
   }
 }
 
-async function runAll({ postgres, port }: Target, place: Place, tests: readonly string[]): Promise<void> {
-  await postgres.sql("create role scram_test login password 'test4scram'");
-  await postgres.sql("create role scram_unicode_test login password U&'IX-\\2168'");
+async function runAll({ sql, port }: Database, place: Place, tests: readonly string[]): Promise<void> {
+  await sql("create role scram_test login password 'test4scram'");
+  await sql("create role scram_unicode_test login password U&'IX-\\2168'");
   const env = environment(port);
   await programs(place, env, tests);
   for (const name of ["pg-pool", "pg-cursor"]) {
@@ -57,7 +58,8 @@ async function runAll({ postgres, port }: Target, place: Place, tests: readonly 
   await mocha(place, { cwd: "packages/pg-query-stream", args: ["-r", "tsx/cjs", "test/*.ts"], env }, tests);
 }
 
-export const nodePostgres: Library = {
+export const nodePostgres = fromCheckout({
+  database: "postgres",
   title: "node-postgres: pg, pg-pool, pg-cursor, pg-query-stream",
   checkout: "node-postgres",
   known: [
@@ -81,4 +83,4 @@ export const nodePostgres: Library = {
     ...["JSONStream@1.3", "concat-stream@1.0", "stream-spec@0.3", "tsx@4"],
   ],
   run: runAll,
-};
+});

@@ -3,9 +3,11 @@ import { existsSync } from "node:fs";
 import { cp, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
+import { filesOf } from "./checkout.ts";
 import { madeReady, password, type Suite, suiteTimeoutMs, type Target, withNode } from "./context.ts";
+import type { Library } from "./library.ts";
 import { pytestPlugin } from "./pytest.ts";
-import { goResults, type Known, type Results, resultLines, surefireResults } from "./verdict.ts";
+import { goResults, type Known, type Results, surefireResults } from "./verdict.ts";
 
 /** The versions that the known differences belong to. */
 export const versions = { asyncpg: "0.32.0", sqlalchemy: "2.1.10", pgx: "v5.13.0", pgjdbc: "42.7.13" };
@@ -75,9 +77,8 @@ async function pytest(
   directory: string,
   args: readonly string[],
   env: Readonly<Record<string, string>>,
-): Promise<Results> {
-  const results = path.join(directory, `results-${process.pid}.jsonl`);
-  await rm(results, { force: true });
+  results: string,
+): Promise<void> {
   const { stdout } = await run(
     path.join(directory, "venv/bin/python"),
     ["-m", "pytest", "-q", "-p", "judge_plugin", "-p", "no:cacheprovider", ...args],
@@ -91,53 +92,54 @@ async function pytest(
   if (!existsSync(results)) {
     throw new Error(`no test was run: ${stdout.slice(-1_000)}`);
   }
-  return resultLines((await readFile(results, "utf8")).split("\n").filter(Boolean));
 }
 
-export const asyncpg = suiteOf({
-  name: "asyncpg",
+export const asyncpg: Library = {
   title: "asyncpg's suite",
-  needs: "python3",
-  async prepare(directory) {
-    await python(directory, "asyncpg", ["distro"]);
-    // The tests are to find the package that is installed, with its compiled parts.
-    await rm(path.join(directory, "source/asyncpg"), { recursive: true });
-  },
-  run: ({ port }, directory, tests) =>
-    pytest(directory, tests.length > 0 ? tests : ["tests", "--ignore=tests/test__sourcecode.py"], {
+  database: "postgres",
+  prepare: ({ keep }) =>
+    madeReady(`asyncpg-${versions.asyncpg}`, keep, async (directory) => {
+      await python(directory, "asyncpg", ["distro"]);
+      // The tests are to find the package that is installed, with its compiled parts.
+      await rm(path.join(directory, "source/asyncpg"), { recursive: true });
+    }),
+  run({ port }, { directory, results }, tests) {
+    const env = {
       PGHOST: "127.0.0.1",
       PGPORT: String(port),
       PGUSER: "postgres",
       PGPASSWORD: password,
       PGDATABASE: "postgres",
-    }),
-});
+    };
+    return pytest(
+      directory,
+      tests.length > 0 ? tests : ["tests", "--ignore=tests/test__sourcecode.py"],
+      env,
+      results,
+    );
+  },
+};
 
-/** After `sqlalchemy.prepare`. */
-export const sqlalchemyTests = (uri: string, tests: readonly string[]): Promise<Results> =>
-  pytest(directories.get("sqlalchemy") ?? "", ["--backend-only", "--dburi", uri, ...tests], {});
-
-export const sqlalchemy = suiteOf({
-  name: "sqlalchemy",
+export const sqlalchemy: Library = {
   title: "SQLAlchemy's suite, what depends on the database, with psycopg",
-  needs: "python3",
-  async prepare(directory) {
-    await python(directory, "sqlalchemy", ["psycopg[binary]", "greenlet", "asyncpg"]);
-    // Of the library's sources, the tests need only their plugin. They are to find the package that is installed.
-    await rm(path.join(directory, "source/lib/sqlalchemy/__init__.py"));
-  },
-  async run({ postgres, port }, _, tests) {
-    await postgres.sql("create database test");
-    await postgres.sql("create schema test_schema; create schema test_schema_2", "test");
-    for (const extension of ["hstore", "citext"]) {
-      await postgres.sql(`create extension if not exists ${extension}`, "test");
-    }
-    await postgres.sql("alter database test set default_text_search_config = 'pg_catalog.english'");
+  database: "test",
+  prepare: ({ keep }) =>
+    madeReady(`sqlalchemy-${versions.sqlalchemy}`, keep, async (directory) => {
+      await python(directory, "sqlalchemy", ["psycopg[binary]", "greenlet", "asyncpg"]);
+      // Of the library's sources, the tests need only their plugin. They are to find the package that is installed.
+      await rm(path.join(directory, "source/lib/sqlalchemy/__init__.py"));
+    }),
+  async run({ sql, port }, place, tests) {
+    await sql("create schema test_schema; create schema test_schema_2");
+    await sql("create extension hstore; create extension citext");
+    await sql("alter database test set default_text_search_config = 'pg_catalog.english'");
     const uri = `postgresql+psycopg://postgres:${password}@127.0.0.1:${port}/test`;
-    const which = tests.length > 0 ? tests : ["test", "--ignore=test/aaa_profiling", "--ignore=test/typing"];
-    return await sqlalchemyTests(uri, which);
+    const source = { ...place, directory: path.join(place.directory, "source") };
+    const files = filesOf(source, "test/**/test_*.py", ["test/aaa_profiling", "test/typing"]);
+    const args = ["--backend-only", "--dburi", uri, ...(tests.length > 0 ? tests : files)];
+    await pytest(place.directory, args, { PGSSLMODE: "disable", PGGSSENCMODE: "disable" }, place.results);
   },
-});
+};
 
 export const pgx = suiteOf({
   name: "pgx",

@@ -1,4 +1,5 @@
 /** What a suite said on a direct connection and through the gateway, compared. Pure. */
+import { differenceOf, type Request } from "./shards/requests.ts";
 
 export type Outcome = "ok" | "failed" | "skipped";
 
@@ -6,6 +7,8 @@ export type TestResult = {
   readonly outcome: Outcome;
   /** What it said when it failed: for pg_regress the lines that differ. */
   readonly detail?: string;
+  /** What it has sent, if that was recorded. */
+  readonly requests?: readonly Request[];
 };
 
 export type Results = ReadonlyMap<string, TestResult>;
@@ -76,7 +79,8 @@ export function compare(suite: string, direct: Results, through: Results, known:
     if (one?.outcome === other?.outcome) {
       continue;
     }
-    const detail = other?.detail ?? one?.detail ?? "";
+    const said = other?.detail ?? one?.detail ?? "";
+    const detail = other?.requests ? `${differenceOf(one?.requests ?? [], other.requests)}\n${said}` : said;
     differences.push({
       test,
       direct: one?.outcome ?? "missing",
@@ -149,13 +153,26 @@ export function pgRegressResults(output: string, diffs: string): Results {
   return results;
 }
 
-/** Of runners of our own: a line `[name, outcome, detail]` for each test; the end of what it said is kept. */
+/**
+ * Of runners of our own: a line `[name, outcome, detail]` for each test; the end of what it said is kept. Any other line is
+ * a request of the next test (shards/recorder.ts).
+ */
 export function resultLines(lines: readonly string[]): Results {
   const results = new Map<string, TestResult>();
+  const sent: Request[] = [];
   for (const line of lines) {
+    if (line.startsWith("{")) {
+      sent.push(JSON.parse(line) as Request);
+      continue;
+    }
     const [name, outcome, detail] = JSON.parse(line) as [string, Outcome, string];
     const said = detail.split("\n").filter((each) => !/^\s+at |^\s*$/.test(each)); // without JavaScript's call stacks
-    results.set(name, { outcome, detail: said.slice(-8).join("\n") });
+    const requests = [...(results.get(name)?.requests ?? []), ...sent.splice(0)];
+    results.set(name, {
+      outcome,
+      detail: said.slice(-8).join("\n"),
+      ...(requests.length > 0 && { requests }),
+    });
   }
   return results;
 }

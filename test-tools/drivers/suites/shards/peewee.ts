@@ -55,12 +55,10 @@ async function runTests(way: Way, key: string, tests: readonly string[]): Promis
   return resultLines((await readFile(results, "utf8")).split("\n").filter(Boolean));
 }
 
-/** Both suites compare with the same run. */
-const direct = new Map<string, Results>();
-
 const suiteOf = (title: string, key: string, known: readonly Known[]): Suite => ({
   title: `Peewee's suite, ${title}`,
   known,
+  directRun: "peewee",
   mayBeRefused: true,
   async prepare({ keep }) {
     try {
@@ -70,14 +68,7 @@ const suiteOf = (title: string, key: string, known: readonly Known[]): Suite => 
       return messageOf(error).slice(-1_000);
     }
   },
-  async run(way, tests) {
-    if (way === "through") {
-      return await runTests(way, key, tests);
-    }
-    const results = direct.get(tests.join()) ?? (await runTests(way, key, tests));
-    direct.set(tests.join(), results);
-    return results;
-  },
+  run: (way, tests) => runTests(way, key, tests),
 });
 
 export const peewee = suiteOf("with single tables", "", []);

@@ -5,12 +5,12 @@ import type { Server } from "./cluster.ts";
 export type Raw = { readonly server: Server; admin: pg.Client };
 
 /** In the place of the sidecars. A sequence may be dropped meanwhile. */
-export async function handOutBlocks([first, ...others]: readonly Raw[]): Promise<void> {
+export async function handOutBlocks([first, ...others]: readonly Raw[], database = "app"): Promise<void> {
   const home = first?.admin;
   for (const other of others) {
     // The database of a shard that is added is made again.
     if (other.admin.connection.stream.destroyed) {
-      other.admin = await other.server.connect("", "app");
+      other.admin = await other.server.connect("", database);
     }
     const shard = other.admin;
     const wanted = "select sequence, sequence::regclass::oid::text as id, count from quorate.wanted_blocks()";

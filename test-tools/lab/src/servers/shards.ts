@@ -31,6 +31,8 @@ export type RawShardsOptions = {
   readonly role?: string;
   /** Gives home a system identifier of its own, which it needs before another server can be added as a shard. */
   readonly homeOrigin?: string;
+  /** The name of the sharded database, instead of "app". */
+  readonly database?: string;
 };
 
 export type ShardServerOptions = {
@@ -39,12 +41,13 @@ export type ShardServerOptions = {
   readonly role?: string | undefined;
   /** Servers of different origins have different system identifiers. Otherwise they are copies of one data directory. */
   readonly origin?: string | undefined;
+  readonly database?: string;
 };
 
 /** Starts a server with the role and the database "app", which is not a shard yet. */
 export async function startShardServer(
   t: Teardown,
-  { settings, role = "createrole", origin }: ShardServerOptions,
+  { settings, role = "createrole", origin, database = "app" }: ShardServerOptions,
 ): Promise<Server> {
   const cluster = await makeCluster({
     nodes: 1,
@@ -56,7 +59,7 @@ export async function startShardServer(
   await server.start();
   await cluster.lead("n1", 2, "n1");
   await server.sql(`create role app login ${role}`);
-  await server.sql("create database app owner app", 300_000);
+  await server.sql(`create database ${database} owner app`, 300_000);
   return server;
 }
 
@@ -64,13 +67,13 @@ export async function startRawShards(
   t: Teardown,
   shards: number,
   settings: readonly string[],
-  { sqlVersion, asksForOneShard = true, role, homeOrigin }: RawShardsOptions = {},
+  { sqlVersion, asksForOneShard = true, role, homeOrigin, database = "app" }: RawShardsOptions = {},
 ): Promise<RawShards> {
   const all = asksForOneShard ? ["quorate_sharding.one_shard = on", ...settings] : settings;
   const names = Array.from({ length: shards }, (_, at) => `s${at + 1}`);
   const servers = await Promise.all(
     names.map((_, at) =>
-      startShardServer(t, { settings: all, role, origin: at === 0 ? homeOrigin : undefined }),
+      startShardServer(t, { settings: all, role, database, origin: at === 0 ? homeOrigin : undefined }),
     ),
   );
   // Their data directories are copies of one, so their identifiers may be equal.
@@ -79,7 +82,7 @@ export async function startRawShards(
   );
   await Promise.all(
     servers.map(async (server, at) => {
-      const admin = await server.connect("", "app");
+      const admin = await server.connect("", database);
       await admin.query("create extension quorate");
       await (sqlVersion && admin.query(`create extension quorate_sharding version '${sqlVersion}'`));
       await admin.query("select quorate.init_shard($1, 's1', $2, $3)", [names[at], names, identifiers]);
@@ -100,14 +103,17 @@ export async function startRawShards(
         await admin.query(`create function pg_temp.run_in_database(oid, text) returns text
           language c strict as '$libdir/quorate', 'quorate_sql_run_in_database'`);
         await admin
-          .query("select pg_temp.run_in_database(oid, $1) from pg_database where datname = 'app'", [text])
+          .query("select pg_temp.run_in_database(oid, $1) from pg_database where datname = $2", [
+            text,
+            database,
+          ])
           .finally(() => admin.end());
       }
     },
     onEach: (text) =>
       Promise.all(
         servers.map(async (server) => {
-          const admin = await server.connect("", "app");
+          const admin = await server.connect("", database);
           const { rows } = await admin.query({ text, rowMode: "array" }).finally(() => admin.end());
           return rows[0]?.[0];
         }),
