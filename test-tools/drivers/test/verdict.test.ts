@@ -1,4 +1,6 @@
 import t from "tap";
+import { isIn, readPart } from "../suites/parts.ts";
+import { differenceOf, type Request } from "../suites/shards/requests.ts";
 import {
   afterRepetition,
   changedLines,
@@ -188,4 +190,48 @@ t.test("a known difference explains only the failure that it names", async (test
   };
   test.equal(reasonFor("SQLSTATE 42703: no such column"), "a table was left");
   test.equal(reasonFor("AssertionError: 1 != 2"), undefined);
+});
+
+t.test("the parts of one seed are the whole suite, and another seed divides it in another way", async (t) => {
+  const names = Array.from({ length: 100 }, (_, at) => `test ${at}`);
+  const partOf = (text: string, seed: string) => names.filter((name) => isIn(readPart(text, seed), name));
+  t.same(["1/3", "2/3", "3/3"].flatMap((text) => partOf(text, "a")).sort(), names.toSorted());
+  t.notSame(partOf("1/3", "a"), partOf("1/3", "b"));
+  for (const text of ["0/3", "4/3", "3", "a/b"]) {
+    t.throws(() => readPart(text), /is no part/);
+  }
+});
+
+t.test("a wrong answer of shards is told from an order that SQL leaves open", async (t) => {
+  const request = (sql: string, ...rows: string[]): Request => ({
+    sql,
+    rows,
+    tags: [`SELECT ${rows.length}`],
+  });
+  const kindOf = (sql: string, ...rows: string[]) =>
+    differenceOf([request(sql, "[1, 2]", "3")], [request(sql, ...rows)]).split(" ")[0];
+  t.equal(kindOf("select a from t", "[1, 2]", "3"), "SAME");
+  t.equal(kindOf("select a from t", "3", "[1, 2]"), "UNSORTED");
+  t.equal(kindOf("select (select a from u order by a) from t", "3", "[1, 2]"), "UNSORTED");
+  t.equal(kindOf("select a from t order by a", "3", "[1, 2]"), "SORTED");
+  t.equal(kindOf("insert into t values (1), (2) returning a", "3", "[1, 2]"), "SORTED");
+  t.equal(kindOf("select json_agg(a) from t", "[2, 1]", "3"), "NESTED");
+  t.equal(kindOf("select json_agg(a order by a) from t", "[2, 1]", "3"), "ANSWER");
+  t.equal(kindOf("select a from t limit 2", "4", "3"), "LIMITED");
+  t.equal(kindOf("select a from t limit 2", "3"), "ANSWER");
+  t.equal(kindOf("select a from t", "4", "3"), "ANSWER");
+  const failed = { ...request("table u"), error: "0A000: no" };
+  const found = differenceOf([request("table t", "1", "2")], [request("table t", "2", "1"), failed]);
+  t.match(found, /^ERROR 0A000: no/, "a harmless difference doesn't hide a later one");
+});
+
+t.test("recorded requests belong to the test whose line follows them", async (t) => {
+  const lines = (row: string, outcome: string) =>
+    resultLines(
+      [["one", "ok", ""], { sql: "table t", rows: [row], tags: [] }, ["two", outcome, "said"]].map((each) =>
+        JSON.stringify(each),
+      ),
+    );
+  const { differences } = compare("suite", lines("1", "ok"), lines("2", "failed"), []);
+  t.match(differences, [{ test: "two", detail: /^ANSWER table t\n.*1\n.*2\nsaid$/, reason: undefined }]);
 });

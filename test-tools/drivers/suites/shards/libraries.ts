@@ -5,9 +5,47 @@ import { suiteOnShards } from "../library.ts";
 import { sqlalchemy } from "../registries.ts";
 import type { Known } from "../verdict.ts";
 
-const withSingleTables: readonly Known[] = [];
+const anyTest = /^/;
 
-const withShardedTables: readonly Known[] = [];
+/** What a test said begins with the kind of its difference (requests.ts). */
+const withSingleTables: readonly Known[] = [
+  {
+    test: /introspect getTables|able to list schemas/,
+    said: /'quorate'/,
+    reason: "extension: a list of all schemas or tables also has those of the schema quorate",
+  },
+];
+
+const withShardedTables: readonly Known[] = [
+  { test: anyTest, said: /^UNSORTED /, reason: "order: the same rows, of a statement without ORDER BY" },
+  { test: anyTest, said: /^NESTED /, reason: "order: the same elements, of an aggregate without ORDER BY" },
+  { test: anyTest, said: /^LIMITED /, reason: "order: other rows, for a LIMIT without ORDER BY" },
+  {
+    test: anyTest,
+    said: /"XCL_\w+" of the sharded table \S+ must contain its key/,
+    reason: "refused: an exclusion constraint without the key",
+  },
+  {
+    test: anyTest,
+    said: /the sharded table \S+ would have no valid key/,
+    reason: 'refused: the column "id" has a type that no key can have',
+  },
+  {
+    test: anyTest,
+    said: /^ERROR 0A000: this MERGE is not supported.*\n.* then insert /,
+    reason: "refused: a MERGE that inserts, and whose condition doesn't compare the key",
+  },
+  {
+    test: anyTest,
+    said: /^ERROR 23505: .*\n.* on conflict \([^)]*\) where .* do update /i,
+    reason: "refused: an upsert by a partial index, whose existing row has another key",
+  },
+  {
+    test: anyTest,
+    said: /^ERROR 0A000: .* is on another shard .*\n {2}in create temporary view /i,
+    reason: "refused: a temporary view of a sharded table",
+  },
+];
 
 export const libraries: Readonly<Record<string, Suite>> = Object.fromEntries(
   Object.entries({ knex, kysely, sequelize, typeorm, drizzle, sqlalchemy }).flatMap(([name, library]) => [

@@ -19,6 +19,10 @@ function record(client: net.Socket, server: net.Socket, file: string): void {
   const waiting = [""];
   let sql = "";
   let answer: { rows: string[]; tags: string[]; error?: string } = { rows: [], tags: [] };
+  const write = (): void => {
+    const request: Request = { sql: waiting[0] ?? sql, ...answer };
+    void (request.sql !== "" && appendFileSync(file, `${JSON.stringify(request)}\n`));
+  };
   relay(client, server, 0, (message) => {
     if (message[0] === fe.parse) {
       const [name = "", text = ""] = textsOf(message);
@@ -38,13 +42,13 @@ function record(client: net.Socket, server: net.Socket, file: string): void {
       answer.tags.push(textsOf(message)[0] ?? "");
     } else if (message[0] === be.error) {
       const error = readError(message, 0, message.length);
+      // A client may end its test before ReadyForQuery comes.
       answer.error = `${error.code}: ${error.message}`;
+      write();
     } else if (message[0] === be.readyForQuery) {
-      const request: Request = { sql: waiting.shift() ?? "", ...answer };
+      void (answer.error === undefined && write());
+      waiting.shift();
       answer = { rows: [], tags: [] };
-      if (request.sql !== "") {
-        appendFileSync(file, `${JSON.stringify(request)}\n`);
-      }
     }
     return message;
   });

@@ -8,8 +8,9 @@ export type Request = {
   readonly error?: string;
 };
 
-/** The most serious comes first. SQL leaves the last two to the server, because the statement has no ORDER BY. */
-const kinds = ["ERROR", "ANSWER", "SORTED", "LIMITED", "UNSORTED"] as const;
+/** The most serious comes first. SQL leaves LIMITED and UNSORTED to the server, because the statement has no ORDER BY.
+ * NESTED is the same for the elements of an aggregate. EXTENSION is about our own schema, which many requests may show. */
+const kinds = ["ERROR", "ANSWER", "SORTED", "LIMITED", "UNSORTED", "NESTED", "EXTENSION"] as const;
 
 type Finding = { readonly kind: (typeof kinds)[number]; readonly text: string };
 
@@ -23,28 +24,64 @@ const masked = (text: string): string =>
 const shown = ({ rows, tags, error }: Request): string =>
   (error ?? [...tags, ...rows].join(" ")).slice(0, 300);
 
-function findingOf(direct: Request | undefined, through: Request): Finding | undefined {
-  const sql = through.sql.replaceAll(/\s+/g, " ").trim();
-  if (through.error !== undefined) {
-    const isSame = masked(through.error) === masked(direct?.error ?? "");
-    return isSame ? undefined : { kind: "ERROR", text: `${through.error}\n  in ${sql.slice(0, 600)}` };
+/** Without what is in brackets, such as subqueries. */
+function outermost(sql: string): string {
+  const rest = sql.replaceAll(/\([^()]*\)/g, " ");
+  return rest === sql ? sql : outermost(rest);
+}
+
+/** The rows as if their JSON arrays had no order. */
+const withoutOrder = (rows: readonly string[]): string =>
+  rows
+    .map((row) =>
+      row
+        .split(/[\s,[\]]+/)
+        .sort()
+        .join(),
+    )
+    .sort()
+    .join();
+
+function kindOf(direct: Request | undefined, through: Request): Finding["kind"] | undefined {
+  const { sql, error, tags } = through;
+  if (error !== undefined) {
+    return masked(error) === masked(direct?.error ?? "") ? undefined : "ERROR";
   }
   if (direct === undefined) {
     return undefined;
   }
+  if (direct.error !== undefined || direct.tags.join() !== tags.join()) {
+    return "ANSWER";
+  }
   const [wanted, found] = [direct.rows.map(masked), through.rows.map(masked)];
-  const endsAlike = direct.error === undefined && direct.tags.join() === through.tags.join();
-  if (endsAlike && wanted.join() === found.join()) {
+  if (wanted.join() === found.join()) {
     return undefined;
   }
-  const text = `${sql.slice(0, 600)}\n  one server: ${shown(direct)}\n  shards:     ${shown(through)}`;
-  const isSorted = /\border by\b/i.test(sql);
-  if (endsAlike && wanted.toSorted().join() === found.toSorted().join()) {
+  if (wanted.toSorted().join() === found.toSorted().join()) {
     // The rows of INSERT … RETURNING come in the order of VALUES, and libraries rely on that.
-    return { kind: isSorted || /^insert\b.*\bvalues\b/i.test(sql) ? "SORTED" : "UNSORTED", text };
+    return /\border by\b|^\s*insert\b.*\bvalues\b/is.test(outermost(sql)) ? "SORTED" : "UNSORTED";
   }
-  const isLimited = endsAlike && !isSorted && /\b(limit|offset|fetch first)\b/i.test(sql);
-  return { kind: isLimited ? "LIMITED" : "ANSWER", text };
+  if (/\border by\b/i.test(sql)) {
+    return "ANSWER";
+  }
+  if (/_agg\(/i.test(sql) && withoutOrder(wanted) === withoutOrder(found)) {
+    return "NESTED";
+  }
+  return /\b(limit|offset|fetch first)\b/i.test(sql) ? "LIMITED" : "ANSWER";
+}
+
+function findingOf(direct: Request | undefined, through: Request): Finding | undefined {
+  const kind = kindOf(direct, through);
+  if (kind === undefined) {
+    return undefined;
+  }
+  const sql = through.sql.replaceAll(/\s+/g, " ").trim().slice(0, 600);
+  const text =
+    direct === undefined || kind === "ERROR"
+      ? `${through.error}\n  in ${sql}`
+      : `${sql}\n  one server: ${shown(direct)}\n  shards:     ${shown(through)}`;
+  const isOurs = sql.includes('"quorate"') || through.rows.some((row) => row.includes("'quorate'"));
+  return { kind: isOurs ? "EXTENSION" : kind, text };
 }
 
 /**
