@@ -1,11 +1,11 @@
 /** Suites that come with packages of PyPI, Go's module proxy and Maven Central: asyncpg, SQLAlchemy, pgx, pgjdbc. */
-import { existsSync } from "node:fs";
+import { existsSync, globSync } from "node:fs";
 import { cp, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { filesOf } from "./checkout.ts";
 import { madeReady, password, type Suite, suiteTimeoutMs, type Target, withNode } from "./context.ts";
 import type { Library } from "./library.ts";
+import { isIn } from "./parts.ts";
 import { pytestPlugin } from "./pytest.ts";
 import { goResults, type Known, type Results, surefireResults } from "./verdict.ts";
 
@@ -134,9 +134,12 @@ export const sqlalchemy: Library = {
     await sql("create extension hstore; create extension citext");
     await sql("alter database test set default_text_search_config = 'pg_catalog.english'");
     const uri = `postgresql+psycopg://postgres:${password}@127.0.0.1:${port}/test`;
-    const source = { ...place, directory: path.join(place.directory, "source") };
-    const files = filesOf(source, "test/**/test_*.py", ["test/aaa_profiling", "test/typing"]);
-    const args = ["--backend-only", "--dburi", uri, ...(tests.length > 0 ? tests : files)];
+    // Files that are named would also run if the suite's own configuration leaves them out.
+    const others = globSync("test/**/test_*.py", { cwd: path.join(place.directory, "source") }).filter(
+      (file) => /^test\/(aaa_profiling|typing)\//.test(file) || !isIn(place.part, file),
+    );
+    const which = tests.length > 0 ? tests : ["test", ...others.map((file) => `--ignore=${file}`)];
+    const args = ["--backend-only", "--dburi", uri, ...which];
     await pytest(place.directory, args, { PGSSLMODE: "disable", PGGSSENCMODE: "disable" }, place.results);
   },
 };
