@@ -33,6 +33,9 @@ const objectIdTypes = /^reg(class|proc|procedure|namespace|role|oper|operator|co
 const plainFunctions =
   /^(lower|upper|length|concat|abs|round|now|date_trunc|timezone|extract|to_char|substring|btrim|to_jsonb?|row_to_json|jsonb?_build_(array|object))$/;
 
+/** The gateway must know of a change of these before it happens. An empty name stands for one that is computed. */
+const settingsOfGateway = /^(quorate.*|role|session_authorization|search_path|transaction_\w+|seed|)$/i;
+
 function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   const { funcname, args = [], agg_order } = call;
   const names = namesOf(funcname);
@@ -52,7 +55,7 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   if (own === "set_config") {
     const setting = as(as(args[0], "TypeCast")?.arg ?? args[0], "A_Const")?.sval?.sval ?? "";
     // A view is read without a search path. The gateway doesn't see its call, so it wouldn't tell the other shards.
-    const isOwn = /^(?!quorate)\w+\./i.test(setting) && scope.searchPath.length > 0;
+    const isOwn = !settingsOfGateway.test(setting) && scope.searchPath.length > 0;
     needs.traits.add(isOwn ? "sets own" : "sets");
   }
   if (names.at(-2) === "pg_temp") {

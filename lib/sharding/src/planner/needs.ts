@@ -68,7 +68,7 @@ export type Trait =
   /** It locks rows of a sharded table together with rows that only one shard has, or may lock. */
   | "locks apart"
   | "sets"
-  /** Its own text calls set_config for a setting of the application. */
+  /** Its own text calls set_config for a setting that the other shards can take over afterwards. */
   | "sets own"
   /** It writes through a view whose trigger, rules, CHECK OPTION or security barrier may read rows that no piece would fetch. */
   | "rewritten"
