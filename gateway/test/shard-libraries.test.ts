@@ -42,3 +42,9 @@ t.test("a query that needs home may change a setting, as Kysely's lock for migra
     ...onEach,
   ]);
 });
+
+t.test("an upsert on several shards may move rows in both directions", async (t) => {
+  const mirror = `insert into tasks values (1, 1), (5, 5), (2, 2), (4, 4)
+    on conflict (id) do update set project_id = 7 - tasks.project_id returning *`;
+  await same(t, ["begin", mirror, "select * from tasks order by id", "rollback"]);
+});

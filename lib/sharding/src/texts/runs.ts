@@ -5,7 +5,7 @@
  */
 import type { InsertStmt, OnConflictClause, RangeVar } from "libpg-query";
 import { placingColumn, type Relation, type ShardName } from "../map.ts";
-import { as } from "../planner/tree.ts";
+import { as, namesOf } from "../planner/tree.ts";
 import { quotedName, quotedText } from "./tokens.ts";
 
 /** Triggers of the new rows, or of those that they update instead, have effects whose order shows. */
@@ -23,10 +23,23 @@ export const firesSql = (relation: RangeVar | undefined): string =>
   `SELECT ${idOf(relation)}::pg_catalog.oid::pg_catalog.int8 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
     SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = ${idOf(relation)} AND NOT tgisinternal AND tgenabled IN ('A', 'R'))`;
 
+/**
+ * Its updated rows may move. Their shard must ask the others for the new parents, and then send them the rows. Only a write
+ * that keeps the order of its rows may make both kinds of calls.
+ */
+function computesParent({ onConflictClause }: InsertStmt, table: Relation): boolean {
+  return (onConflictClause?.targetList ?? []).some((node) => {
+    const { name, val } = as(node, "ResTarget") ?? {};
+    const source = String(namesOf(as(val, "ColumnRef")?.fields));
+    return table.kind === "sharded" && name === table.follows && source !== `excluded,${name}`;
+  });
+}
+
 /** It gives a row for each reason why the INSERT needs runs: 1 for conflicts, or the table's id for its triggers. Undefined: there is none. */
 export function runsSql(insert: InsertStmt, table: Relation): string | undefined {
   const reasons = [
     conflictsSql(insert, table) ?? [],
+    computesParent(insert, table) ? "SELECT 1" : [],
     firesInOrder(table, insert.onConflictClause) ? firesSql(insert.relation) : [],
   ].flat();
   return reasons.length > 1 ? reasons.map((sql) => `(${sql})`).join(" UNION ALL ") : reasons[0];
