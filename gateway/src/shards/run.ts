@@ -74,7 +74,7 @@ import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
 import { openSpread } from "./execution/spread-portals.ts";
 import { runTried } from "./execution/tries.ts";
-import { existingKeys } from "./execution/upserts.ts";
+import { existingKeys, runWithExistingParents } from "./execution/upserts.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
 import {
   as,
@@ -687,7 +687,9 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
       if (way.form === "parts") {
         return runInParts(reply, way, routed, runCalled);
       }
-      return (way.form === "changes" ? writeComputed : runComputed)(reply, way, routed);
+      return way.form === "changes"
+        ? writeComputed(reply, way, routed)
+        : runWithExistingParents(reply, routed, runCalled, () => runComputed(reply, way, routed));
     case "filled":
       return runFilled(reply, way, routed);
     case "filled lines":

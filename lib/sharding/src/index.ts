@@ -11,6 +11,7 @@ export {
   stepCommit,
 } from "./commit.ts";
 export { type CopySplitter, copySplitter } from "./compat/copy-splitter.ts";
+export { searchForUpsert } from "./compat/upserts.ts";
 export { circumstancesSql, type Doubt, doubtsSql, hashesSql } from "./copy/doubts.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";
@@ -74,5 +75,5 @@ export { argumentsOfExecute, beforeExecute, partsOfPrepare } from "./texts/prepa
 export { sharesOf } from "./texts/runs.ts";
 export { type Statement, splitStatements } from "./texts/statements.ts";
 export { fills, outlineOf, type Template, templateOf } from "./texts/template.ts";
-export { searchForUpsert } from "./texts/upserts.ts";
+export { type Conflict, type UpsertSearch, upsertOf } from "./texts/upserts.ts";
 export { deadlockVictims, type Wait } from "./waits.ts";

@@ -93,6 +93,17 @@ export async function runText(
   );
 }
 
+/** The client gets the answer to this text as that to its own statement. */
+export const runInstead = (
+  reply: Reply,
+  run: RunPart,
+  text: Parameters<typeof runText>[2],
+  { values }: Routed,
+): Promise<End> =>
+  runText(reply, run, text, values?.results ?? [], (message) =>
+    message[0] === be.rowDescription || message[0] === be.noData ? reply.opens(message) : reply.hear(message),
+  );
+
 /** Their texts mean the same with any settings. */
 const plainTypes = /^(smallint|integer|bigint|numeric|boolean|uuid|text|character varying|jsonb?)($|[( ])/;
 
@@ -226,7 +237,5 @@ export async function runInParts(
     }
   }
   const rest = withRows(split.rest, [...found.values()], routed.values?.parameters ?? []);
-  return runText(reply, run, rest, routed.values?.results ?? [], (message) =>
-    message[0] === be.rowDescription || message[0] === be.noData ? reply.opens(message) : reply.hear(message),
-  );
+  return runInstead(reply, run, rest, routed);
 }
