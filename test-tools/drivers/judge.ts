@@ -112,6 +112,7 @@ async function runOneWay(name: string, suite: Suite, way: Way): Promise<Results>
     way === "direct" ? (suite.directRun ?? name) : name,
     ...(onShards ? [`${given.shards ?? "running"}-shards`] : []),
     ...(count > 1 ? [`${number}-of-${count}`, encodeURIComponent(seed)] : []),
+    ...(given.variants === undefined ? [] : [`${Number(given.variants)}-variants`]),
     ...(command.args.length > 0 ? [hash("sha256", command.args.join("\n")).slice(0, 8)] : []),
     way,
   ].join("-");

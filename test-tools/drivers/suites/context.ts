@@ -27,6 +27,8 @@ export type Target = {
 /** A new database for one run of a library's suite. */
 export type Database = {
   readonly port: number;
+  /** Clients must not even ask for encryption there. */
+  readonly isRecorded?: boolean;
   /** As the superuser. */
   sql(text: string): Promise<void>;
 };

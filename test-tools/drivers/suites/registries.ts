@@ -129,7 +129,7 @@ export const sqlalchemy: Library = {
       // Of the library's sources, the tests need only their plugin. They are to find the package that is installed.
       await rm(path.join(directory, "source/lib/sqlalchemy/__init__.py"));
     }),
-  async run({ sql, port }, place, tests) {
+  async run({ sql, port, isRecorded }, place, tests) {
     await sql("create schema test_schema; create schema test_schema_2");
     await sql("create extension hstore; create extension citext");
     await sql("alter database test set default_text_search_config = 'pg_catalog.english'");
@@ -140,7 +140,8 @@ export const sqlalchemy: Library = {
     );
     const which = tests.length > 0 ? tests : ["test", ...others.map((file) => `--ignore=${file}`)];
     const args = ["--backend-only", "--dburi", uri, ...which];
-    await pytest(place.directory, args, { PGSSLMODE: "disable", PGGSSENCMODE: "disable" }, place.results);
+    const env = isRecorded ? { PGSSLMODE: "disable", PGGSSENCMODE: "disable" } : {};
+    await pytest(place.directory, args, env, place.results);
   },
 };
 

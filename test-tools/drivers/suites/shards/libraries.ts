@@ -14,6 +14,16 @@ const withSingleTables: readonly Known[] = [
     said: /'quorate'/,
     reason: "extension: a list of all schemas or tables also has those of the schema quorate",
   },
+  {
+    test: anyTest,
+    said: /^ERROR 0A000: two-phase commit by the client /,
+    reason: "refused: two-phase commit by the client",
+  },
+  {
+    test: anyTest,
+    said: /^ERROR 0A000: this client_encoding /,
+    reason: "refused: a client encoding other than UTF8",
+  },
 ];
 
 const withShardedTables: readonly Known[] = [

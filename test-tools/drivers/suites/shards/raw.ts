@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from "node:timers/promises";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { handOutBlocks } from "@quorate/lab/servers/blocks.ts";
+import { handOutBlocks } from "@quorate/lab/internal/blocks.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import { type Database, databaseOn, type Way, withGatewayTo, withTarget } from "../context.ts";
 import { withRecorder } from "./recorder.ts";
@@ -60,7 +60,7 @@ export function withRecordedDatabase<T>(
   work: Work<T>,
 ): Promise<T> {
   const recorded: Work<T> = (database) =>
-    withRecorder(database.port, results, (port) => work({ ...database, port }));
+    withRecorder(database.port, results, (port) => work({ ...database, port, isRecorded: true }));
   return way === "through"
     ? onShards(layout, name, recorded)
     : withTarget(way, { jit: "off" }, async (target) => recorded(await databaseOn(target, name)));
