@@ -140,7 +140,7 @@ export const sqlalchemy: Library = {
     );
     const which = tests.length > 0 ? tests : ["test", ...others.map((file) => `--ignore=${file}`)];
     const args = ["--backend-only", "--dburi", uri, ...which];
-    const env = isRecorded ? { PGSSLMODE: "disable", PGGSSENCMODE: "disable" } : {};
+    const env: Record<string, string> = isRecorded ? { PGSSLMODE: "disable", PGGSSENCMODE: "disable" } : {};
     await pytest(place.directory, args, env, place.results);
   },
 };
