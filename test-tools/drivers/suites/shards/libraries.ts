@@ -55,6 +55,11 @@ const withShardedTables: readonly Known[] = [
     said: /^ERROR 0A000: .* is on another shard .*\n {2}in create temporary view /i,
     reason: "refused: a temporary view of a sharded table",
   },
+  {
+    test: anyTest,
+    said: /^ERROR 0A000: a query can fill a new table only if its rows are at home/,
+    reason: "refused: a query that fills a new table which quorate.shard_by would shard",
+  },
 ];
 
 export const libraries: Readonly<Record<string, Suite>> = Object.fromEntries(
