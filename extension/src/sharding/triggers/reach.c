@@ -104,6 +104,19 @@ note_user_trigger(HeapTuple row, TupleDesc columns, WritePath path, TriggerReach
 		(TRIGGER_FOR_AFTER(trigger->tgtype) && volatility == PROVOLATILE_STABLE) || get_rel_relkind(trigger->tgrelid) == RELKIND_FOREIGN_TABLE;
 }
 
+/*
+ * The triggers of a reference table never wait.  So if a cascade goes on in one, they would overtake those of the same
+ * level in other tables.  That matters unless they only lead to further reference tables.
+ */
+static bool
+would_overtake(Form_pg_trigger trigger, WritePath path)
+{
+	if (path != PATH_NEAR || !TRIGGER_FOR_AFTER(trigger->tgtype) || shard_rows_of(trigger->tgrelid).kind != ROWS_REFERENCE)
+		return false;
+	return !trigger->tgisinternal ||
+		(RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK && shard_rows_of(trigger->tgconstrrelid).kind != ROWS_REFERENCE);
+}
+
 static void
 visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys)
 {
@@ -127,6 +140,7 @@ visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys)
 
 			if ((trigger->tgtype & own_events) == 0 || trigger->tgenabled == TRIGGER_DISABLED)
 				continue;
+			reach->cannot_wait |= would_overtake(trigger, path);
 			if (!trigger->tgisinternal)
 				note_user_trigger(row, RelationGetDescr(catalog), path, reach);
 			else if (RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK)
