@@ -476,6 +476,50 @@ test("the order of triggers", async (t) => {
     );
   });
 
+  await t.test(
+    "a cascade into a second reference table doesn't overtake that of a sharded one",
+    async (t) => {
+      await same(t, [
+        `create table shops (id int primary key);
+       create table sales (k int not null, id int primary key, shop int references shops on delete cascade);
+       create table wares (id int primary key, shop int references shops on delete cascade)`,
+      ]);
+      await place(t, "reference_table('shops')", "reference_table('wares')", "shard_table('sales', 'k')");
+      const filled = (references: string) => [
+        `create table items (sale int not null references sales on delete cascade, ware int ${references})`,
+        "insert into shops values (1); insert into wares values (1, 1)",
+        "insert into sales values (1, 1, 1), (2, 2, 1), (4, 3, 1); insert into items select id, 1 from sales",
+      ];
+      await stories(
+        t,
+        [...filled("references wares"), trigger("after delete on sales for each row", "null")],
+        [["delete from shops", "table items"]],
+      );
+      await stories(
+        t,
+        [...filled(""), trigger("after delete on wares for each row", note("(select count(*) from items)"))],
+        [["delete from shops", logged]],
+      );
+    },
+  );
+
+  await t.test("the unnamed portal of a write keeps its rows while the triggers fire", async (t) => {
+    const deleted = "with w as (delete from c returning v)";
+    const writes = [
+      `${deleted} select * from w`,
+      `${deleted}, x as (update p set v = (select count(*) from w) returning v) select * from x`,
+      `${deleted} insert into log (what) select v from w returning what`,
+      "insert into c values (2, 11, 1), (2, 12, 1), (2, 13, 1) returning id",
+    ];
+    const inParts = (write: string): Step[] => [
+      [wire.parse("", write), wire.bind("", ""), wire.execute("", 1), wire.sync()],
+      [wire.describe("P", ""), wire.execute("", 1), wire.execute("", 5), wire.execute(""), wire.sync()],
+      rows,
+    ];
+    await stories(t, [], writes.map(inParts));
+    await stories(t, [trigger("after delete on c for each row", note("0"))], writes.map(inParts));
+  });
+
   await t.test("foreign keys are checked after all writes of a statement", async (t) => {
     await same(t, [
       `create table carts (k int not null, id int, primary key (k, id));

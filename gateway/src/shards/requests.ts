@@ -33,6 +33,7 @@ import type { Handler } from "./execution/context.ts";
 import { type Binding, type Context, type Portal, portalOf } from "./execution/context.ts";
 import { askDescription, describeAny } from "./execution/descriptions.ts";
 import { passOn } from "./execution/reply.ts";
+import { fetchHeldRows } from "./execution/unfetched-rows.ts";
 import type { Prepared } from "./routing/statements.ts";
 import { as, type Description, kindOf, type Parsed } from "./routing/statements.ts";
 import { runStatement } from "./run.ts";
@@ -290,6 +291,9 @@ async function handleExecute(context: Context, bytes: Buffer, request: FrontendM
     context.client.send(await portal.spread.execute(context, limit));
   } else if (portal.kind === "bound") {
     await answerBy(context, await shardSessionOf(context, portal), bytes);
+  } else if (portal.kind === "held") {
+    refuseIfFailed(context, undefined);
+    fetchHeldRows(context, portal, limit);
   } else if (portal.kind === "kept") {
     await runBinding(context, { ...portal.binding, binds: false, describes: false, limit });
   } else if (as(portal.binding.prepared.statement?.node, "SelectStmt") !== undefined) {

@@ -74,6 +74,7 @@ import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
 import { openSpread } from "./execution/spread-portals.ts";
 import { runTried } from "./execution/tries.ts";
+import { keepUnfetchedRows } from "./execution/unfetched-rows.ts";
 import { existingKeys } from "./execution/upserts.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
 import {
@@ -164,6 +165,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
       context.checkCancel();
       await (retries.includes("repeat-in-transaction") && transactions.ensure());
       end = await attempt(new Reply(context, work));
+      await (work.binding?.limit && keepUnfetchedRows(context, work, end));
       await (transactions.current?.reports.relocating.length && relocate(context));
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       await (transactions.current?.hasFarWork && settleFarKeys(context));

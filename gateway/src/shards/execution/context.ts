@@ -77,6 +77,15 @@ export type Portal =
       readonly spread?: SpreadPortal;
       readonly transaction: Transaction | undefined;
     }
+  /** The gateway has the rest of its rows, the last one first. See unfetched-rows.ts. */
+  | {
+      readonly kind: "held";
+      readonly binding: Binding;
+      readonly transaction: Transaction;
+      readonly rows: Buffer[];
+      /** Its tag, without the count. */
+      readonly verb: string;
+    }
   /** No shard has heard of it: it concerns several, or the session. */
   | {
       readonly kind: "kept" | "done";
