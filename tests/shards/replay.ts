@@ -61,7 +61,9 @@ async function record(cluster: TestCluster, url: string): Promise<void> {
   };
   await withClient(url, async (first) => {
     for (let tenant = 1; tenant <= 8; tenant++) {
-      await first.query("insert into orders (tenant_id, amount) values ($1, $2) returning *", [tenant, 5]);
+      const insert = "insert into orders (tenant_id, amount) values ($1, $2) returning *";
+      const [{ id }] = (await first.query(insert, [tenant, 5])).rows;
+      await first.query("select amount from orders where tenant_id = $1 and id = $2", [tenant, id]);
     }
     await first.query(
       "insert into orders (tenant_id, amount) select id, 7 from tenants returning id, tenant_id",
@@ -83,7 +85,11 @@ test("shard replay", async (t) => {
   const url = (await done(t, cluster, "url")).trim();
   await done(t, cluster, "role", "create", "web");
   await valuesAt(url, `${schema}; grant select on tenants to web`);
-  const files = t.testdir({ "plan.json": JSON.stringify(plan), "script.sql": script });
+  const files = t.testdir({
+    "plan.json": JSON.stringify(plan),
+    "script.sql": script,
+    "other.json": '{"invoices": {"key": "id"}}',
+  });
   const command = (file: string): string[] => [
     ...["shard", "replay", file],
     ...["--plan", path.join(files, "plan.json"), "--dir", cluster.dir],
@@ -93,6 +99,10 @@ test("shard replay", async (t) => {
     valuesAt(url, "select t::text from tenants t union all select o::text from orders o order by 1");
 
   await t.test("a recorded log passes, although sessions wait and ids, times and uuids differ", async (t) => {
+    await done(t, cluster, "backup", "now");
+    // After the backup's checkpoint, this logs the sequence ahead of its value.
+    await valuesAt(url, "insert into orders (tenant_id, amount) values (1, 1)");
+    const began = String((await valuesAt(url, "select clock_timestamp()::text"))[0]);
     await done(t, cluster, "cluster", "set", "log_statement=all");
     await record(cluster, url);
     await done(t, cluster, "cluster", "set", "--unset", "log_statement");
@@ -107,7 +117,7 @@ test("shard replay", async (t) => {
     const file = path.join(files, "postgres.log");
     writeFileSync(file, `${recorded}${unreleased.join("\n")}\n`);
     const before = await contents();
-    const { code, stdout, stderr } = await quorate(...command(file));
+    const { code, stdout, stderr } = await quorate(...command(file), "--to-time", began);
     t.equal(code, 0, stdout + stderr);
     t.match(
       stdout,
@@ -117,6 +127,7 @@ test("shard replay", async (t) => {
     t.match(stdout, /select id from tenants\n +the order of rows without ORDER BY/);
     t.match(stdout, /table public\.orders: .*ids that were drawn from a sequence/);
     t.notMatch(stdout, /failed on all copies/);
+    t.notMatch(stdout, /never found a row/, "the copies draw the recorded ids");
     t.same(await contents(), before, "the original is unchanged");
     checkRemoved(t, stdout);
   });
@@ -136,6 +147,13 @@ test("shard replay", async (t) => {
       doubts: { length: 0 },
     });
     checkRemoved(t, stderr);
+  });
+
+  await t.test("a plan of another database is refused before a copy is made", async (t) => {
+    const other = ["--plan", path.join(files, "other.json")];
+    const { code, stdout, stderr } = await quorate(...command(path.join(files, "script.sql")), ...other);
+    t.same([code, stdout], [1, ""]);
+    t.match(stderr, /the plan names tables that the database "app" doesn't have: invoices/);
   });
 
   await t.test("the copies are removed after Ctrl-C", async (t) => {

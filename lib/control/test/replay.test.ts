@@ -1,8 +1,12 @@
-/** The files that `shard replay` reads, and when a replay without differences doesn't pass. */
+/** The files that `shard replay` reads, when a replay without differences doesn't pass, and which processes it ends. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import path from "node:path";
-import { Tally } from "@quorate/sharding/internal/replay.ts";
+import { isAlive, parseMoment } from "@quorate/common";
+import { Coverage, newAnswer, Tally, uncomparedReason } from "@quorate/sharding/internal/replay.ts";
 import t, { type Test } from "tap";
-import { resultOf } from "../src/replay/result.ts";
+import { TemporaryClusters } from "../src/providers/local/temporary.ts";
+import { describeResult, resultOf } from "../src/replay/result.ts";
 import { entriesOf, openWorkload, survey } from "../src/replay/workload.ts";
 
 const choice = { database: "shop", role: undefined, usualRole: "app", roles: new Set(["app", "postgres"]) };
@@ -54,6 +58,93 @@ t.test("only the application's statements in this database are replayed", async 
   t.match(await surveyOf(t, log, "app"), { statements: 4, roles: ["app"] });
 });
 
+t.test(
+  "the copies already have the effects of statements before --to-time, except for settings",
+  async (t) => {
+    const log = [
+      "09.1 UTC [7] LOG:  statement: insert into t values (1)",
+      "09.2 UTC [7] LOG:  statement: RESET a; SELECT pg_catalog.set_config('app.tenant', '7', false)",
+      "10.0 UTC [7] LOG:  statement: insert into t values (2)",
+    ].map((line) => `2027-01-04 13:17:${line}\n`);
+    const found = await survey(
+      await openWorkload(fileWith(t, log.join(""))),
+      { ...choice, fromMicros: parseMoment("2027-01-04 13:17:10") },
+      new AbortController().signal,
+    );
+    t.match(found, { statements: 2, leftOut: { "statements before --to-time": 1 }, missing: 0 });
+  },
+);
+
+t.test("a replay that has compared little doesn't pass", async (t) => {
+  const shards = ["home", "s2"].map((shard) => ({ shard, rowsRead: 1, rowsWritten: 1 }));
+  /** Each statement has its command tag, or else has failed. */
+  const resultAfter = (statements: string[][], missing = 0, tables: Parameters<typeof resultOf>[2] = []) => {
+    const [tally, coverage] = [new Tally(), new Coverage()];
+    for (const [at, [sql = "", tag]] of statements.entries()) {
+      const outcome =
+        tag === undefined ? { error: { code: "23505", message: "" } } : { results: [[`C ${tag}\0`]] };
+      coverage.add({ kind: "statement", line: at + 1, session: "1", sql }, sql, {
+        ...newAnswer(),
+        ...outcome,
+      });
+      tally.counts[tag === undefined ? "failed" : "same"]++;
+    }
+    return resultOf({ database: "shop", leftOut: {}, missing, shards }, { tally, coverage }, tables);
+  };
+  const [insert, read] = [
+    ["insert into t values (1)", "INSERT 0 1"],
+    ["select a from t for update", "SELECT 10"],
+  ];
+  const poor = { passed: false, doubts: [/always failed or found no row/] };
+  t.match(
+    resultAfter([["begin", "BEGIN"], read, ["insert into t values (1)"], ["commit", "ROLLBACK"]]),
+    poor,
+  );
+  t.match(resultAfter([read, ["with a as (delete from t returning 1) table a", "SELECT 0"]]), poor);
+  t.match(
+    resultAfter([
+      ["select a from t", "SELECT 0"],
+      ["select set_config('a.b', '', true)", "SELECT 1"],
+    ]),
+    poor,
+  );
+  const polled = resultAfter([
+    insert,
+    read,
+    ...Array.from({ length: 9 }, () => ["update jobs set a = 1", "UPDATE 0"]),
+  ]);
+  t.match(polled, { passed: true, empty: { length: 1, 0: { line: 3, count: 9 } } });
+  t.match(describeResult(polled), /never found a row\n {2}line 3, 9 times: update jobs/);
+
+  const log = ["app", "gone", "gone", "postgres"].map(
+    (role) => `[7] ${role}@shop LOG:  statement: select 1\n`,
+  );
+  const { missing } = await surveyOf(t, `${log.join("")}[7] LOG:  statement: copy t from stdin\n`);
+  t.equal(missing, 3);
+  t.match(resultAfter([insert, read], missing), { passed: false, doubts: [/weren't replayed/] });
+
+  const verdict = { kind: "expected", reason: uncomparedReason, plain: [], sharded: [] } as const;
+  t.match(resultAfter([insert], 0, [{ table: "t", verdict }]), {
+    passed: false,
+    doubts: [/t couldn't be compared/],
+  });
+});
+
+t.test("removing the copies ends their own processes, but not one that only names them", async (t) => {
+  const clusters = new TemporaryClusters({}, new AbortController().signal);
+  const start = async (env: NodeJS.ProcessEnv) => {
+    const child = spawn("sh", ["-c", "echo; read line", `${clusters.dir}/plain/postgres.log`], { env });
+    t.teardown(() => void child.kill());
+    await once(child.stdout, "data");
+    return child;
+  };
+  const [reader, own] = [await start({}), await start({ QUORATE_TEMPORARY_DIR: clusters.dir })];
+  const ended = once(own, "exit");
+  await clusters[Symbol.asyncDispose]();
+  t.same(await ended, [null, "SIGKILL"]);
+  t.ok(isAlive(reader.pid ?? 0));
+});
+
 t.test("a replay that has stayed on one shard, or has mostly failed, doesn't pass", async (t) => {
   const resultWith = (read: number[], written: number[], tally = new Tally()) => {
     const shards = read.map((rowsRead, at) => ({
@@ -61,7 +152,11 @@ t.test("a replay that has stayed on one shard, or has mostly failed, doesn't pas
       rowsRead,
       rowsWritten: written[at] ?? 0,
     }));
-    return resultOf({ database: "shop", leftOut: {}, shards }, tally, []);
+    return resultOf(
+      { database: "shop", leftOut: {}, missing: 0, shards },
+      { tally, coverage: new Coverage() },
+      [],
+    );
   };
   t.match(resultWith([1, 1], [1, 1]), { passed: true, doubts: { length: 0 } });
   t.match(resultWith([1, 1], [0, 0]), { passed: true });

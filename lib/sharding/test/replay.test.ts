@@ -50,17 +50,19 @@ t.test("a log gives each session's statements with their parameters", async (t) 
     { kind: "statement", session: "11", role: "app", database: "shop" },
     { kind: "statement", session: "12", role: "web", database: "shop" },
   ];
+  const at = (tenths: number): string => `2027-01-04 13:17:09.${tenths} UTC`;
   const entries = [
-    { ...app, line: 2, sql: "BEGIN" },
+    { ...app, line: 2, time: at(1), sql: "BEGIN" },
     {
       ...web,
       line: 3,
+      time: at(2),
       sql: "select $1,\n $2, $3, 'LOG:  statement: no'",
       parameters: ["it's, $2 = 'x'\ntwo\r", null, ""],
     },
-    { ...app, line: 9, sql: "execute p(1)" },
+    { ...app, line: 9, time: at(4), sql: "execute p(1)" },
     { kind: "end", session: "11" },
-    { ...web, line: 14, sql: "select 2", parameters: [] },
+    { ...web, line: 14, time: at(6), sql: "select 2", parameters: [] },
   ];
   t.strictSame(read(new LogReader(), log), entries);
   t.strictSame(read(new LogReader(), log.replaceAll("\n", "\r\n")), entries, "also with CRLF");
@@ -136,6 +138,8 @@ t.test("what can't be replayed, or would reach beyond the copies, is left out", 
     ["select 1; COPY (select 1) TO PROGRAM 'mail'", /programs/],
     ["copy t (a) to '/etc/x'", /files/],
     ["create subscription s connection 'x' publication p", /other servers/],
+    ['CREATE EXTENSION IF NOT EXISTS "dblink"', /other servers/],
+    ["create tablespace t location '/srv/t'", /files/],
     ["copy t from stdin", /aren't logged/],
     ["explain analyze select 1", /EXPLAIN/],
   ] as const) {
@@ -235,9 +239,45 @@ t.test("only ids that a statement has drawn together may differ", async (t) => {
   t.match(judgeRows("select", ["1|100"], ["1|101"]), different, "an amount");
 });
 
+t.test("a masked column still shows nulls, shifted times, and the order of its times", async (t) => {
+  t.match(
+    judgeRows("select", ["1|0.1"], ["1|null"], ["1|0.3"]),
+    different,
+    "no value instead of a random one",
+  );
+  const at = (id: number, time: string): string => `${id}|2027-01-04 ${time}`;
+  const shifted = (control: string) =>
+    judgeRows("select", [at(1, "13:00:00.1")], [at(1, "14:00:00.2")], [at(1, control)]);
+  t.match(shifted("13:00:00.3"), different, "another time zone");
+  t.match(shifted("13:20:00.3"), expected(/times/), "a random delay");
+  const ordered = (plain: string[], sharded: string[]) => {
+    const rows = (all: string[], copy: number): string[] =>
+      all.map((row) => at(Number(row[0]), `13:00:0${row[2]}.${copy}`));
+    return judgeRows("select order by v", rows(plain, 1), rows(sharded, 2), rows(plain, 3));
+  };
+  t.match(ordered(["1 1", "2 2"], ["2 2", "1 1"]), { ...different, reason: "another order of rows" });
+  t.match(ordered(["1 1", "2 1", "3 2"], ["2 1", "1 1", "3 2"]), expected(/tie/));
+  t.match(ordered(["1 1", "2 2", "3 2"], ["2 1", "1 1", "3 2"]), expected(/tie/), "rounded times");
+});
+
+t.test("the ids of one sequence don't excuse a column of another", async (t) => {
+  const drawn = new DrawnIds([
+    { column: "org_id", sequence: "orgs" },
+    { column: "task_id", sequence: "tasks" },
+  ]);
+  drawn.add({ sequence: "tasks", first: 1n, last: 20n });
+  drawn.add({ sequence: "made later", first: 30n, last: 40n });
+  t.same(
+    ["org_id", "task_id", "row_id"].map((name) => drawn.has(name, 7n)),
+    [false, true, true],
+  );
+  t.ok(drawn.has("org_id", 35n), "nobody knows which columns a new sequence fills");
+});
+
 t.test("errors and notices", async (t) => {
   const fine = rowsOf([]);
   t.match(judge("select", fine, errorOf("QR012")), { kind: "refused", sharded: ["ERROR QR012: no"] });
+  t.match(judge("select", fine, errorOf("QR012"), errorOf("23505")), { kind: "refused" }, "beside chance");
   t.match(judge("select", errorOf("0A000"), errorOf("0A000")), { kind: "failed" });
   t.match(judge("select", fine, errorOf("23505")), { ...different, reason: "an error only on shards" });
   t.match(judge("commit", errorOf("23514"), fine), { ...different, reason: "an error only without shards" });
@@ -265,6 +305,12 @@ t.test("statements are counted by their shape, and are slower only if most runs 
     tally.add({ ...stepOf(`select ${at}`), line: at + 1 }, at < 1_500 ? "one" : `${at}`, verdict);
   }
   t.equal(tally.counts.refused, 3_000);
+  tally.add(stepOf("select 1"), "one", { ...verdict, kind: "failed", reason: "ERROR 25P02" });
+  t.same(
+    [tally.counts.failed, tally.cases("failed")],
+    [1, []],
+    "the rest of a failed transaction isn't listed",
+  );
   t.match(tally.cases("refused"), { length: 1_000, 0: { line: 1, count: 1_500, statement: "select 0" } });
   const timesOf = {
     often: [9, 9, 9, 9, 9, 1],

@@ -54,6 +54,30 @@ export const isOwnSchemaSql = (name: string): string =>
 export const sequencesFromSql = `from pg_sequence s join pg_class c on c.oid = s.seqrelid
   where c.relpersistence <> 't' and not ${isOwnSchemaSql("c.relnamespace::regnamespace::text")}`;
 
+/** Each pair of a sequence and a column that draws from it. */
+export const drawingColumnsSql = `select d.refobjid as seqrelid, a.adrelid as attrelid, a.adnum as attnum
+    from pg_attrdef a join pg_depend d on (d.classid, d.objid) = ('pg_attrdef'::regclass, a.oid)
+    join pg_sequence s on (d.refclassid, d.refobjid) = ('pg_class'::regclass, s.seqrelid)
+    where pg_get_expr(adbin, adrelid) like 'nextval(%'
+  union select objid, refobjid, refobjsubid from pg_depend
+    join pg_sequence s on (classid, objid) = ('pg_class'::regclass, s.seqrelid)
+    where refclassid = 'pg_class'::regclass and refobjsubid > 0`;
+
+/**
+ * PostgreSQL logs a sequence 32 values ahead, so a restored one would skip the ids that the recorded statements name.
+ * Each of these statements sets one back to the highest id in its columns, unless that is further away.
+ */
+const rewindsSql = `select format(
+    'select setval(%L, coalesce(used, %s), used is not null) from (select max(id)::bigint as used from (%s) ids) highest
+     where pg_sequence_last_value(%1$L)::numeric - coalesce(used, %2$s) between 1 and %4$s',
+    seqrelid::regclass, seqstart,
+    string_agg(format('select max(%I) as id from %s', attname, attrelid::regclass), ' union all '),
+    (32 + seqcache::numeric) * seqincrement)
+  from (${drawingColumnsSql}) drawing join pg_attribute using (attrelid, attnum)
+    join (select s.* ${sequencesFromSql} and seqincrement > 0) s using (seqrelid)
+  where atttypid = any ('{int2, int4, int8}'::regtype[])
+  group by seqrelid, seqstart, seqcache, seqincrement`;
+
 /** Through these, a statement on a copy would write to real servers. */
 const waysOutSql = `select 'server ' || quote_ident(srvname) from pg_foreign_server
   union all select 'extension ' || extname from pg_extension where extname in ('dblink', 'http', 'pg_net')`;
@@ -68,7 +92,7 @@ export async function needUnsharded(home: LocalServer, database: string): Promis
 }
 
 /** Returns what it has dropped. */
-async function prepare({ url, shards }: CopyPlace, database: string): Promise<string[]> {
+async function prepare({ url, shards }: CopyPlace, { database, moment }: CopyRequest): Promise<string[]> {
   const home = shards[0]?.server;
   if (url === undefined || home === undefined) {
     throw cliErrors.error("refused", "shards need a gateway, but this cluster was made with --no-gateway");
@@ -79,6 +103,9 @@ async function prepare({ url, shards }: CopyPlace, database: string): Promise<st
   const waysOut = await column(client, waysOutSql);
   for (const each of waysOut) {
     await client.query(`drop ${each} cascade`);
+  }
+  for (const sql of moment === undefined ? [] : await column(client, rewindsSql)) {
+    await client.query(sql);
   }
   // With a cache, a value would depend on which of the pool's connections draws it.
   for (const name of await column(client, `select seqrelid::regclass ${sequencesFromSql} and seqcache > 1`)) {
@@ -97,7 +124,7 @@ export async function makeCopies(workshop: Workshop, request: CopyRequest): Prom
     await (isFromOriginal
       ? workshop.branch(name, undefined, moment)
       : workshop.branch(name, "plain", undefined));
-    const dropped = await prepare(workshop.placeOf(name), database);
+    const dropped = await prepare(workshop.placeOf(name), request);
     if (at === 0 && dropped.length > 0) {
       warn(
         `warning: the copies lack the ${dropped.join(" and the ")}, so that no statement reaches another server. What uses them isn't checked.`,

@@ -7,6 +7,7 @@ import { messageOf } from "@quorate/common";
 import {
   type Answer,
   type CopyName,
+  Coverage,
   copyNames,
   type Entry,
   judgeAnswers,
@@ -61,6 +62,7 @@ const unanswered = ({ exchanges }: Turn): Exchange[] =>
 
 export class Player {
   readonly tally = new Tally();
+  readonly coverage = new Coverage();
   readonly #copies: Copies;
   readonly #sequences: Sequences;
   readonly #signal: AbortSignal;
@@ -223,11 +225,12 @@ export class Player {
     const { leeway } = this;
     // A function may return the id that it has just drawn under any name.
     const isDrawnId: Leeway["isDrawnId"] = (name, value) =>
-      leeway.isDrawnId(hasDrawn && /^\s*(select|call)\b/i.test(step.sql) ? "id" : name, value);
+      leeway.isDrawnId(hasDrawn && /^\s*(select|call)\b/i.test(step.sql) ? "nextval" : name, value);
     const verdict = judgeAnswers(step, answers, { ...leeway, isDrawnId });
     const text = Buffer.from(step.sql);
     const shape = String(fingerprintOf(text, 0, text.length));
     this.tally.add(step, shape, withWaits(verdict, waited));
+    this.coverage.add(step, shape, answers.plain);
     if (waited.length === 0 && answers.plain.error === undefined && verdict.kind !== "refused") {
       this.tally.time(step, shape, Math.max(exchanges.plain.ms, exchanges.control.ms), exchanges.sharded.ms);
     }

@@ -1,6 +1,6 @@
 /** quorate shard replay: runs a recorded workload on copies with and without shards (docs/shard-an-application.md). */
 import { formatMoment, momentExamples, parseMoment } from "@quorate/common";
-import { readPlan } from "../advisor/plan-file.ts";
+import { type PlanFile, readPlan } from "../advisor/plan-file.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { counted, note, say } from "../report.ts";
@@ -65,16 +65,30 @@ function momentOf(toTime: string | undefined): string | undefined {
   return moment === undefined ? undefined : formatMoment(moment);
 }
 
+/** It reads names as quorate.table_named() does, which a database without shards lacks. */
+const unknownTablesSql = `select name from unnest($1::text[]) name
+  where to_regclass(case cardinality(parse_ident(name)) when 1 then 'public.' else '' end || name) is null`;
+
 /** It only reads the original's catalogs. */
-async function checkOriginal(cluster: Shard, options: ReplayOptions, ofPlan: string | undefined) {
+async function checkOriginal(cluster: Shard, options: ReplayOptions, plan: PlanFile) {
   const [, leader] = await leaderOf(cluster);
   await using sessions = new Sessions();
   const postgres = await sessions.open(leader, "postgres");
   const databases = await column(postgres, "select datname from pg_database");
   // As for a move: an import may have given the plan's database another name.
-  const database = options.database ?? databases.find((name) => name === ofPlan) ?? cluster.file.app.database;
+  const database =
+    options.database ?? databases.find((name) => name === plan.database) ?? cluster.file.app.database;
   if (!databases.includes(database)) {
     throw bad(`there is no database "${database}": see "quorate database list"`);
+  }
+  // Otherwise only the move would notice it, after all copies have been made.
+  const unknown = await column(await sessions.open(leader, database), unknownTablesSql, [
+    Object.keys(plan.tables),
+  ]);
+  if (unknown.length > 0) {
+    throw bad(
+      `the plan names tables that the database "${database}" doesn't have: ${unknown.join(", ")}. Name their schema unless it is "public", or choose the database with --database`,
+    );
   }
   await (options.toTime === undefined && needUnsharded(leader, database));
   return { database, roles: await column(postgres, "select rolname from pg_roles where rolcanlogin") };
@@ -107,7 +121,8 @@ async function compare(
     table = name;
   });
   const verdicts = await showing(() => `at ${table}`, tables);
-  return resultOf({ database: choice.database, leftOut: found.leftOut, shards }, player.tally, verdicts);
+  const { leftOut, missing } = found;
+  return resultOf({ database: choice.database, leftOut, missing, shards }, player, verdicts);
 }
 
 export async function replay(
@@ -117,12 +132,18 @@ export async function replay(
 ): Promise<ReplayResult> {
   const [plan, moment] = [readPlan(options.plan), momentOf(options.toTime)];
   const workload = await openWorkload(options.workload);
-  const { database, roles } = await checkOriginal(cluster, options, plan.database);
+  const { database, roles } = await checkOriginal(cluster, options, plan);
   const { role } = options;
   if (role !== undefined && (!roles.includes(role) || role === "postgres")) {
     throw bad(`--role ${role}: choose a role that "quorate role list" shows`);
   }
-  const choice = { database, role, usualRole: cluster.file.app.user, roles: new Set(roles) };
+  const choice = {
+    database,
+    role,
+    usualRole: cluster.file.app.user,
+    roles: new Set(roles),
+    fromMicros: parseMoment(moment ?? ""),
+  };
   using caught = catchSignals();
   const { signal } = caught;
   const found = await showing(() => `reading ${workload.file}`, survey(workload, choice, signal));

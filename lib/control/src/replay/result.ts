@@ -1,5 +1,12 @@
 /** Pure: the result of a replay, and its report for people. */
-import type { Case, SlowStatement, Tally } from "@quorate/sharding/internal/replay.ts";
+import {
+  type Case,
+  type Coverage,
+  type EmptyStatement,
+  type SlowStatement,
+  type Tally,
+  uncomparedReason,
+} from "@quorate/sharding/internal/replay.ts";
 import { counted } from "../report.ts";
 import type { ShardWork, TableVerdict } from "./tables.ts";
 
@@ -20,6 +27,8 @@ export type ReplayResult = {
   };
   readonly expected: readonly Case[];
   readonly failed: readonly Case[];
+  /** These have succeeded on all copies, but have never returned or changed a row. */
+  readonly empty: readonly EmptyStatement[];
   readonly leftOut: Readonly<Record<string, number>>;
   readonly shards: readonly ShardWork[];
   /** Why the replay proves little, even without a difference. */
@@ -32,7 +41,16 @@ const maxShownCharacters = 160;
 const sumOf = (counts: ReplayResult["statements"]): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0);
 
-function doubtsAbout(counts: ReplayResult["statements"], shards: readonly ShardWork[]): string[] {
+/** `missing`: how many of the statements that were left out may be the application's. */
+type Run = Pick<ReplayResult, "database" | "leftOut" | "shards"> & { readonly missing: number };
+
+type Played = { readonly tally: Tally; readonly coverage: Coverage };
+
+function doubtsAbout(
+  { shards, missing }: Run,
+  { tally: { counts }, coverage }: Played,
+  expected: readonly TableCase[],
+): string[] {
   const writes = shards.some(({ rowsWritten }) => rowsWritten > 0);
   const used = shards.filter(({ rowsRead, rowsWritten }) => (writes ? rowsWritten : rowsRead) > 0);
   const doubts: string[] = [];
@@ -47,28 +65,40 @@ function doubtsAbout(counts: ReplayResult["statements"], shards: readonly ShardW
     doubts.push(
       "Most statements have failed on all copies. Give --to-time the time at which the recording began, and check the role.",
     );
+  } else if (coverage.isPoor) {
+    doubts.push(
+      "Most of the distinct statements, or of the writes among them, have always failed or found no row. Give --to-time the time at which the recording began, and check the role.",
+    );
+  }
+  if (missing > sumOf(counts)) {
+    doubts.push(
+      'Most statements weren\'t replayed, for the reasons under "Not replayed" (leftOut in the JSON).',
+    );
+  }
+  for (const { table } of expected.filter(({ reason }) => reason === uncomparedReason)) {
+    doubts.push(
+      `The table ${oneLine(table)} couldn't be compared, because even the copies without shards have different numbers of rows. Leave out the statements that write it by chance or by the clock.`,
+    );
   }
   return doubts;
 }
 
-export function resultOf(
-  { database, leftOut, shards }: Pick<ReplayResult, "database" | "leftOut" | "shards">,
-  tally: Tally,
-  verdicts: readonly TableVerdict[],
-): ReplayResult {
+export function resultOf(run: Run, played: Played, verdicts: readonly TableVerdict[]): ReplayResult {
   const tablesWith = (kind: "different" | "expected"): TableCase[] =>
     verdicts.flatMap(({ table, verdict }) =>
       verdict.kind === kind
         ? { table, reason: verdict.reason, plain: verdict.plain, sharded: verdict.sharded }
         : [],
     );
+  const { database, leftOut, shards } = run;
+  const { tally, coverage } = played;
   const { counts } = tally;
   const tables = {
     compared: verdicts.length,
     differences: tablesWith("different"),
     expected: tablesWith("expected"),
   };
-  const doubts = doubtsAbout(counts, shards);
+  const doubts = doubtsAbout(run, played, tables.expected);
   return {
     passed: counts.different + counts.refused + tables.differences.length + doubts.length === 0,
     database,
@@ -79,6 +109,7 @@ export function resultOf(
     tables,
     expected: tally.cases("expected"),
     failed: tally.cases("failed"),
+    empty: coverage.empty(),
     leftOut,
     shards,
     doubts,
@@ -97,7 +128,7 @@ function sidesOf({ plain, sharded }: Pick<Case, "plain" | "sharded">): string[] 
   return [...side("one server:", plain), ...side("shards:", sharded)];
 }
 
-const headOf = ({ line, count, statement }: Case): string =>
+const headOf = ({ line, count, statement }: EmptyStatement): string =>
   `  line ${line}${count > 1 ? `, ${counted(count, "time")}` : ""}: ${oneLine(statement)}`;
 
 function parametersOf({ parameters }: Case): string[] {
@@ -154,6 +185,7 @@ export function describeResult(result: ReplayResult): string {
       headOf(each),
       ...each.plain.map((line) => `    ${oneLine(line)}`),
     ]),
+    ...section("Not checked, because they never found a row", result.empty, (each) => [headOf(each)]),
     ...section("Not replayed", Object.entries(result.leftOut), ([reason, count]) => [
       `  ${oneLine(reason)}: ${count.toLocaleString("en-US")}`,
     ]),

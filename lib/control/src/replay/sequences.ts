@@ -2,10 +2,9 @@
  * Keeps the sequences of the copies at the same values. Shards usually draw ids from blocks of their own, but a recorded
  * statement names the ids that one server gave out. So the sharded copy's sequences are ordered.
  */
-import { copyNames, DrawnIds } from "@quorate/sharding/internal/replay.ts";
+import { copyNames, DrawnIds, type IdColumn } from "@quorate/sharding/internal/replay.ts";
 import pg from "pg";
-import { column } from "../shards/sessions.ts";
-import { type Copies, type Copy, sequencesFromSql } from "./copies.ts";
+import { type Copies, type Copy, drawingColumnsSql, sequencesFromSql } from "./copies.ts";
 
 /** `draws`: how many values lead from its start to its last value. */
 type Position = {
@@ -23,11 +22,11 @@ const briefly = (sql: string): string => `set local lock_timeout = '20ms'; ${sql
 const positionsSql = `select seqrelid::regclass::text as name, seqstart as start, seqincrement as step,
   coalesce(div(pg_sequence_last_value(seqrelid)::numeric - seqstart, seqincrement) + 1, 0) as draws ${sequencesFromSql}`;
 
-const idColumnsSql = `with drawn as (
-    select attrelid, attnum from pg_attribute left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
-    where attidentity <> '' or pg_get_expr(adbin, adrelid) like 'nextval(%')
-  select distinct attname from pg_attribute where (attrelid, attnum) in (table drawn union all
-    select conrelid, own from pg_constraint, unnest(conkey, confkey) k (own, other) where (confrelid, other) in (table drawn))`;
+const idColumnsSql = `with drawn as (${drawingColumnsSql})
+  select distinct attname as column, seqrelid::regclass::text as sequence
+  from pg_attribute join (table drawn union all
+    select seqrelid, conrelid, own from pg_constraint, unnest(conkey, confkey) k (own, other), drawn
+    where (confrelid, other) = (attrelid, attnum)) ids using (attrelid, attnum)`;
 
 /** Undefined: the server has refused it, for example because of a lock. */
 async function attempt(client: pg.Client, sql: string): Promise<Record<string, string>[] | undefined> {
@@ -62,7 +61,8 @@ export class Sequences {
   }
 
   static async of(copies: Copies): Promise<Sequences> {
-    const sequences = new Sequences(copies, new DrawnIds(await column(copies.plain.home, idColumnsSql)));
+    const { rows } = await copies.plain.home.query<IdColumn>(idColumnsSql);
+    const sequences = new Sequences(copies, new DrawnIds(rows));
     await sequences.align();
     return sequences;
   }

@@ -1,10 +1,12 @@
 /** Reads a recorded workload from its file, a line at a time, and chooses the statements that are replayed. */
 import { createReadStream, statSync } from "node:fs";
 import { open } from "node:fs/promises";
-import { codeOf, encodingOf, messageOf } from "@quorate/common";
+import { codeOf, encodingOf, messageOf, parseMoment } from "@quorate/common";
 import {
+  changesOnlySession,
   type Entry,
   formatOf,
+  gaps,
   LogReader,
   ScriptReader,
   type Step,
@@ -29,6 +31,8 @@ export type Choice = {
   readonly usualRole: string;
   /** Those of the cluster that can log in. */
   readonly roles: ReadonlySet<string>;
+  /** The moment of the copies, in microseconds. They already have the effects of earlier statements. */
+  readonly fromMicros?: bigint | undefined;
 };
 
 export type Survey = {
@@ -36,6 +40,8 @@ export type Survey = {
   readonly roles: readonly string[];
   /** The number of statements, by reason. */
   readonly leftOut: Readonly<Record<string, number>>;
+  /** How many of those may be the application's. */
+  readonly missing: number;
 };
 
 const headBytes = 64 * 1024;
@@ -87,13 +93,18 @@ export async function* entriesOf({ file, bytes, encoding, isLog }: Workload): As
     rest += decoder.decode();
   } catch (error) {
     throw codeOf(error) === "ERR_ENCODING_INVALID_ENCODED_DATA"
-      ? bad(`${file} is not ${encoding.toUpperCase()} after line ${line}: save the file as UTF-8`)
+      ? bad(
+          `${file} is not ${encoding.toUpperCase()}${line === 0 ? "" : ` after line ${line}`}: save the file as UTF-8`,
+        )
       : error;
   }
   yield* [...(rest === "" ? [] : reader.read(rest, line + 1)), ...reader.finish()];
 }
 
 export const roleOf = ({ role }: Step, choice: Choice): string => choice.role ?? role ?? choice.usualRole;
+
+const lacksLogin = (role: string): string =>
+  `statements of ${role}, which can't log in at a gateway (see --role)`;
 
 /** Undefined: it is replayed. */
 export function reasonToLeaveOut(step: Step, choice: Choice): string | undefined {
@@ -103,25 +114,34 @@ export function reasonToLeaveOut(step: Step, choice: Choice): string | undefined
   if (step.role?.startsWith("quorate_") === true) {
     return "Quorate's own statements";
   }
+  const { fromMicros } = choice;
+  const isEarlier = fromMicros !== undefined && (parseMoment(step.time ?? "") ?? fromMicros) < fromMicros;
+  if (isEarlier && !changesOnlySession(step.sql)) {
+    return "statements before --to-time";
+  }
   const role = roleOf(step, choice);
-  return role === "postgres" || !choice.roles.has(role)
-    ? `statements of ${role}, which can't log in at a gateway (see --role)`
-    : whyLeftOut(step);
+  return role === "postgres" || !choice.roles.has(role) ? lacksLogin(role) : whyLeftOut(step);
 }
 
 /** It reads the whole file, so a mistake in it shows before any copy is made. */
 export async function survey(workload: Workload, choice: Choice, signal: AbortSignal): Promise<Survey> {
   const [roles, leftOut] = [new Set<string>(), new Map<string, number>()];
-  let statements = 0;
+  let [statements, missing] = [0, 0];
   for await (const entry of entriesOf(workload)) {
     signal.throwIfAborted();
-    const reason = entry.kind === "statement" ? reasonToLeaveOut(entry, choice) : undefined;
+    if (entry.kind !== "statement") {
+      continue;
+    }
+    const [reason, role] = [reasonToLeaveOut(entry, choice), roleOf(entry, choice)];
     if (reason !== undefined) {
       const key = leftOut.has(reason) || leftOut.size < maxReasons ? reason : "others";
       leftOut.set(key, (leftOut.get(key) ?? 0) + 1);
-    } else if (entry.kind === "statement") {
+      // The sidecar works as postgres in every database.
+      const isOfOtherRole = role !== "postgres" && reason === lacksLogin(role);
+      missing += Number(isOfOtherRole || reason === gaps.outside || reason === gaps.copy);
+    } else {
       statements++;
-      roles.add(roleOf(entry, choice));
+      roles.add(role);
     }
   }
   if (statements === 0) {
@@ -129,5 +149,5 @@ export async function survey(workload: Workload, choice: Choice, signal: AbortSi
     const advice = workload.isLog ? ". Record with log_statement = all, and lc_messages in English" : "";
     throw bad(`${workload.file} has no statement to replay in ${choice.database}${others || advice}`);
   }
-  return { statements, roles: [...roles], leftOut: Object.fromEntries(leftOut) };
+  return { statements, roles: [...roles], leftOut: Object.fromEntries(leftOut), missing };
 }

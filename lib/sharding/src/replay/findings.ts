@@ -37,7 +37,7 @@ const minSlowRuns = 5;
 const largeLossMs = 1_000;
 
 /** A part of a long text would keep all of it in memory, so it is copied. */
-const kept = (text: string): string =>
+export const kept = (text: string): string =>
   [...text.slice(0, maxTextCharacters), ...(text.length > maxTextCharacters ? " …" : "")].join("");
 
 export class Tally {
@@ -48,7 +48,8 @@ export class Tally {
   /** `shape`: the same for all statements that differ only in their constants. */
   add({ line, sql, parameters = [] }: Step, shape: string, verdict: Verdict): void {
     this.counts[verdict.kind]++;
-    if (verdict.kind === "same") {
+    // 25P02 only repeats that an earlier statement of the transaction has failed.
+    if (verdict.kind === "same" || (verdict.kind === "failed" && verdict.reason === "ERROR 25P02")) {
       return;
     }
     const { kind, reason, plain, sharded } = verdict;

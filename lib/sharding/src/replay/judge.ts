@@ -64,7 +64,7 @@ function cellsOf(text: string): Cells {
 }
 
 const isRow = (text: string): boolean => /^[Dd] /.test(text);
-const tagOf = (result: readonly string[]): string =>
+export const tagOf = (result: readonly string[]): string =>
   result.find((text) => text.startsWith("C "))?.slice(2, -1) ?? "";
 const descriptionOf = (result: readonly string[]): string =>
   result.find((text) => text.startsWith("T ")) ?? "";
@@ -125,6 +125,32 @@ const judgeTexts = (name: string, texts: Record<CopyName, string[]>, leeway: Lee
     `other ${name}`,
   );
 
+/**
+ * Masked times look alike, but they don't tie. Wherever the time changes from one row to the next on both copies, the
+ * same rows must have come before. Columns after one that has ids or random values decide nothing.
+ */
+function followsTimes(rows: Rows, masked: Rows, keys: readonly number[]): boolean {
+  const isRandom = (key: number): boolean =>
+    masked.plain.some(
+      (cells, at) => cells[key] !== rows.plain[at]?.[key] && cells[key]?.includes("<time>") !== true,
+    );
+  const end = keys.findIndex(isRandom);
+  const deciding = end < 0 ? keys : keys.slice(0, end);
+  const changesAt = (copy: CopyName, at: number): boolean =>
+    deciding.some((key) => rows[copy][at]?.[key] !== rows[copy][at + 1]?.[key]);
+  const surplus = new Map<string, number>();
+  const count = (cells: Cells | undefined, change: number): void => {
+    const text = JSON.stringify(cells);
+    const sum = (surplus.get(text) ?? 0) + change;
+    void (sum === 0 ? surplus.delete(text) : surplus.set(text, sum));
+  };
+  return masked.plain.every((cells, at) => {
+    count(cells, 1);
+    count(masked.sharded[at], -1);
+    return surplus.size === 0 || !changesAt("plain", at) || !changesAt("sharded", at);
+  });
+}
+
 /** The rows are the same ones. `keys`: the positions of the columns of ORDER BY, or -1 for what the answer lacks. */
 function judgeOrder(rows: Rows, comparison: RowComparison, keys: readonly number[]): Verdict {
   const masked = each(rows, (all) => all.map((cells) => comparison.withoutIds(comparison.masked(cells))));
@@ -143,7 +169,7 @@ function judgeOrder(rows: Rows, comparison: RowComparison, keys: readonly number
   if (firstDifference("control") >= 0) {
     return expected("an order that changes with each run");
   }
-  if (!keys.includes(-1) && firstDifference("sharded", keys) < 0) {
+  if (!keys.includes(-1) && firstDifference("sharded", keys) < 0 && followsTimes(rows, masked, keys)) {
     return expected("the order of rows that tie in ORDER BY");
   }
   const shown = (copy: CopyName): string[] => rows[copy].slice(at, at + maxShownRows).map(shownRow);
@@ -215,7 +241,8 @@ function judgeOutcome({ sql, parameters }: Step, answers: Answers, leeway: Leewa
   if (allowed !== undefined && allowed.error === sharded.error) {
     return { kind: "expected", reason: "which of several faulty rows is reported", ...sides };
   }
-  if (codes.plain !== codes.control || plain.status !== control.status) {
+  const isRefusedAlone = isRefusalCode(codes.sharded) && codes.sharded !== codes.control;
+  if (!isRefusedAlone && (codes.plain !== codes.control || plain.status !== control.status)) {
     return { kind: "expected", reason: "an error that doesn't come in each run", ...sides };
   }
   if (isTurnedDown(sharded)) {

@@ -18,6 +18,12 @@ function loginIn(prefix: string): Pick<Step, "role" | "database"> {
   };
 }
 
+/** Only as %m writes it in UTC, because the abbreviations of other zones are ambiguous. */
+function timeIn(prefix: string): Pick<Step, "time"> {
+  const [time] = /\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d+ (UTC|GMT)\b/.exec(prefix) ?? [];
+  return time === undefined ? {} : { time };
+}
+
 /** `lines`: the first ones of a file. A log may begin in the middle of an entry. */
 export function formatOf(lines: readonly string[]): "log" | "log without process ids" | "other log" | "sql" {
   const [first = ""] = lines.filter((line) => line.trim() !== "" && !line.startsWith("\t"));
@@ -97,7 +103,7 @@ export class LogReader implements WorkloadReader {
     const [head, isSimple] = (severity === "LOG" ? statement.exec(text) : null) ?? [];
     if (head !== undefined) {
       const sql = text.slice(head.length);
-      const step: Step = { kind: "statement", line, session, ...loginIn(prefix), sql };
+      const step: Step = { kind: "statement", line, session, ...loginIn(prefix), ...timeIn(prefix), sql };
       this.#step = isSimple === undefined ? { ...step, parameters: [] } : step;
     } else if (severity === "FATAL" || (severity === "LOG" && sessionEdge.test(text))) {
       entries.push({ kind: "end", session });

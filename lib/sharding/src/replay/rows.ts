@@ -38,9 +38,15 @@ const times: Mask = { what: "times", apply: (value) => value?.replace(time, "<ti
 const uuids: Mask = { what: "random uuids", apply: (value) => value?.replace(uuid, "<uuid>") ?? null };
 const both: Mask = { what: "times and random uuids", apply: (value) => uuids.apply(times.apply(value)) };
 const whole: Mask = { what: "values that change with each run", apply: () => "" };
+const allButNulls: Mask = { ...whole, apply: (value) => (value === null ? null : "") };
 /** From the weakest on. */
-const masks = [exact, times, uuids, both];
+const masks = [exact, times, uuids, both, allButNulls];
 
+/** Such rows count as the same, although they aren't compared. */
+export const uncomparedReason = "rows whose number changes with each run";
+
+/** Half of the smallest step between time zones. */
+const minShiftSeconds = 450;
 const modulus = 2 ** 48;
 const bucketCount = 4_096;
 const maxExamples = 3;
@@ -125,7 +131,7 @@ export class RowComparison {
   endPass(): RowOutcome | undefined {
     if (this.#pass === "columns") {
       if (this.#counts.plain !== this.#counts.control) {
-        return this.#outcome(true, ["rows whose number changes with each run"]);
+        return this.#outcome(true, [uncomparedReason]);
       }
       this.#masks = this.#names.map((_, at) => this.#maskOf(at));
       this.#pass = "rows";
@@ -189,8 +195,17 @@ export class RowComparison {
     const needed = agrees(sharded, exact) ? exact : (masks.find((mask) => agrees(control, mask)) ?? whole);
     // A rounded time may be the same in two copies by chance, and a second later in the third.
     const withTimes = needed === exact ? times : needed === uuids ? both : undefined;
-    const apartSeconds = Math.abs(Number(plain.seconds - sharded.seconds));
-    const isClose = apartSeconds <= plain.timeCount * this.#leeway.clockSeconds;
+    const apartSeconds = (other: Column): number => Math.abs(Number(plain.seconds - other.seconds));
+    const closeSeconds = plain.timeCount * this.#leeway.clockSeconds;
+    const isClose = apartSeconds(sharded) <= closeSeconds;
+    // The clock explains a few seconds, but not another day or time zone on shards alone.
+    const isShifted =
+      plain.timeCount === sharded.timeCount &&
+      apartSeconds(control) <= closeSeconds &&
+      apartSeconds(sharded) >= closeSeconds + minShiftSeconds;
+    if (isShifted && (needed === times || needed === both)) {
+      return needed === both ? uuids : exact;
+    }
     return withTimes !== undefined && !agrees(sharded, needed) && agrees(sharded, withTimes) && isClose
       ? withTimes
       : needed;

@@ -9,6 +9,8 @@ export type Step = {
   /** Undefined, like the database: the file doesn't say. */
   readonly role?: string | undefined;
   readonly database?: string | undefined;
+  /** When it was logged, as the log says it. */
+  readonly time?: string;
   readonly sql: string;
   /** They are present if the client has used the extended protocol. */
   readonly parameters?: readonly (string | null)[];
@@ -40,21 +42,52 @@ function outerTokens(sql: string): Token[][] {
   return statements.filter(({ length }) => length > 0);
 }
 
-/** Each statement as its outer words and signs, with ' for a string and ? for anything else. */
+/** Each statement as its outer words and signs, with ' for a string, a quoted name as it is, and ? for anything else. */
 const outlinesOf = (sql: string): string[] =>
   outerTokens(sql).map((tokens) =>
-    tokens.map(({ kind, value }) => (kind === "string" ? "'" : value || "?")).join(" "),
+    tokens
+      .map(({ kind, value, start, end }) =>
+        kind === "string" ? "'" : value || (/^"\w+"$/.exec(sql.slice(start, end))?.[0] ?? "?"),
+      )
+      .join(" "),
   );
 
 export const controlsTransaction = (sql: string): boolean =>
   outlinesOf(sql).some((outline) => /^(begin|start|commit|end|rollback|abort)\b/.test(outline));
+
+/** Its effect stays in the session, so no backup has it. */
+export const changesOnlySession = (sql: string): boolean =>
+  outlinesOf(sql).every((outline) =>
+    /^(set|reset|discard|deallocate|prepare(?! transaction)|select (pg_catalog \. )?set_config)\b/.test(
+      outline,
+    ),
+  );
+
+/** Undefined: it needs no table, like BEGIN, SET or SELECT set_config(…), or it changes the schema. */
+export function useOfRows(sql: string): "read" | "write" | undefined {
+  const outlines = outlinesOf(sql);
+  if (!outlines.some((outline) => /^(insert|update|delete|merge|with|select)\b/.test(outline))) {
+    return undefined;
+  }
+  const words = tokensOf(sql).map(({ value }) => value);
+  const writes = words.some(
+    (word, at) => /^(insert|update|delete|merge)$/.test(word) && !/^(for|key)$/.test(words[at - 1] ?? ""),
+  );
+  return writes ? "write" : words.includes("from") ? "read" : undefined;
+}
 
 /** A gateway logs these under the client's role. Those by which it gives a connection the client's settings are replayed. */
 const ofGateway =
   /quorate\.(session_settings|wait_for_lsn)\(|'quorate\.leader_lsn'|quorate_own\.|\/\* gateway \*\/|\) 'session_settings' AND/;
 
 const reachesOutside =
-  /^(copy .*\b(from|to) (program )?'|(create|alter|drop) subscription |create server |create extension (if not exists )?(dblink|http|pg_net)\b)/;
+  /^(copy .*\b(from|to) (program )?'|(create|alter|drop) subscription |create (server|tablespace) |create extension (if not exists )?"?(dblink|http|pg_net)\b)/;
+
+/** The reasons for which a statement of the application is missing from the replay. The others leave no gap. */
+export const gaps = {
+  outside: "statements that use the server's files, programs or other servers",
+  copy: "COPY FROM STDIN, whose rows aren't logged",
+} as const;
 
 /** Undefined: it is replayed. */
 export function whyLeftOut({ sql, data }: Step): string | undefined {
@@ -69,10 +102,10 @@ export function whyLeftOut({ sql, data }: Step): string | undefined {
     return "empty statements";
   }
   if (outlines.some((outline) => reachesOutside.test(outline))) {
-    return "statements that use the server's files, programs or other servers";
+    return gaps.outside;
   }
   if (data === undefined && outlines.some((outline) => /^copy .*\bfrom stdin\b/.test(outline))) {
-    return "COPY FROM STDIN, whose rows aren't logged";
+    return gaps.copy;
   }
   return outlines.every((outline) => outline.startsWith("explain ")) ? "EXPLAIN" : undefined;
 }

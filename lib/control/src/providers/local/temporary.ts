@@ -1,8 +1,8 @@
 /** Branches of a cluster that exist for one command, in a directory of their own below $TMPDIR. */
-import { chmodSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { commandLine, killTree, messageOf } from "@quorate/common";
+import { commandLine, killTree, messageOf, postgresUser } from "@quorate/common";
 import type { Target } from "../../deployment/target.ts";
 import type { Call } from "../../operations/index.ts";
 import type { CopyPlace, Workshop } from "../../replay/copies.ts";
@@ -12,6 +12,19 @@ import { stopCluster } from "./down.ts";
 import { clusterExists, gatewayUrl, localServer, openCluster, shardsOf } from "./files.ts";
 
 const stepTimeoutMs = 7 * 86_400_000;
+/** Every process that a step starts inherits this variable, whose value is the directory of the copies. */
+const markVariable = "QUORATE_TEMPORARY_DIR";
+
+/** Its arguments alone don't tell, because the user may be reading a copy's log with another program. */
+function belongsTo(dir: string, pid: number): boolean {
+  try {
+    return readFileSync(`/proc/${pid}/environ`, "utf8").split("\0").includes(`${markVariable}=${dir}`);
+  } catch {
+    // In a container, even root may be unable to read the environment of PostgreSQL's processes.
+    const uid = statSync(`/proc/${pid}`, { throwIfNoEntry: false })?.uid;
+    return commandLine(pid).includes(`${dir}/`) && uid !== undefined && uid === postgresUser()?.uid;
+  }
+}
 
 export class TemporaryClusters implements Workshop {
   readonly dir = mkdtempSync(path.join(tmpdir(), "quorate-replay-"));
@@ -57,10 +70,10 @@ export class TemporaryClusters implements Workshop {
         await stopCluster(shard, () => undefined);
       }
     };
-    // A copy may be half made. What an interrupted step has left running names the directory in its arguments.
+    // A copy may be half made. An interrupted step may have left processes that have no pid file.
     await Promise.allSettled(this.#names.map((name) => stop(this.#dirOf(name))));
     for (const pid of readdirSync("/proc").map(Number)) {
-      if (pid > 1 && pid !== process.pid && commandLine(pid).includes(`${this.dir}/`)) {
+      if (pid > 1 && pid !== process.pid && belongsTo(this.dir, pid)) {
         try {
           killTree(pid);
         } catch (error) {
@@ -82,6 +95,7 @@ export class TemporaryClusters implements Workshop {
       timeoutMs: stepTimeoutMs,
       signal: this.#signal,
       stdin,
+      env: { ...process.env, [markVariable]: this.dir },
       onEvent: (event) => {
         // A connection string has the copy's password.
         if ("text" in event && event.kind !== "warning" && !event.text.includes("://")) {
