@@ -81,7 +81,7 @@ async function record(cluster: TestCluster, url: string): Promise<void> {
 }
 
 test("shard replay", async (t) => {
-  const cluster = await TestCluster.start(t, { nodes: 1 });
+  const cluster = await TestCluster.start(t, { nodes: 1, backup: true });
   const url = (await done(t, cluster, "url")).trim();
   await done(t, cluster, "role", "create", "web");
   await valuesAt(url, `${schema}; grant select on tenants to web`);
