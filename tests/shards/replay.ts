@@ -138,7 +138,7 @@ test("shard replay", async (t) => {
     t.match(JSON.parse(stdout), {
       passed: false,
       statements: { different: 1, refused: 1, failed: 0 },
-      differences: [{ line: 2, statement: "SELECT others(3)", reason: "other rows", plain: ["(45)"] }],
+      differences: [{ line: 2, statement: "SELECT others(3)", reason: "other rows", plain: ["(46)"] }],
       refusals: [{ line: 7, sharded: [/^ERROR 0A000: .*CURRENT OF/] }],
       // The refused transaction is rolled back on all copies, so `tenants` is the same.
       tables: {
