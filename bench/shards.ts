@@ -12,6 +12,7 @@ import { Command } from "commander";
 import { counts, count as positive, runBenchmark, someOf } from "./lib/program.ts";
 import { treeMicroseconds } from "./lib/usage.ts";
 import { accountsSql, capacityLoads, reads, reports, salesSql, scripts, transfer } from "./shards-loads.ts";
+import { measureMix, mixScripts, mixSql } from "./shards-mix.ts";
 import { Quotas } from "./shards-quotas.ts";
 import { type Cost, connect, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
@@ -21,6 +22,7 @@ const partNames = [
   "commit",
   "beside",
   "tpcc",
+  "mix",
   "snapshot",
   "aggregate",
   "capacity",
@@ -249,6 +251,31 @@ async function tpcc(site: Site): Promise<void> {
   }
 }
 
+async function mix(site: Site): Promise<void> {
+  const rows = sized(200_000);
+  heading(
+    `An application's statements, unnamed, with ${rows} rows: 2 shards ÷ unsharded`,
+    "runs/s",
+    "p99, µs",
+    ...costColumns,
+    "round trips",
+  );
+  const sides = await sidesOf(site, [2, 0]);
+  for (const [at, side] of sides.entries()) {
+    await psql(side, mixSql(rows, at === 0));
+  }
+  for (const [title, script] of Object.entries(mixScripts(rows)).filter(([name]) => wanted(name))) {
+    const [own = [], base = []] = await inTurns(sides, (side) => measureMix(site, side, script, sized(3)));
+    row(
+      title,
+      compared(own, base, ({ tps }) => tps),
+      compared(own, base, ({ p99Us }) => p99Us),
+      ...costs(own, base),
+      compared(own, base, ({ trips }) => trips),
+    );
+  }
+}
+
 async function snapshot(site: Site): Promise<void> {
   heading(
     "Reads over 4 shards, no writes: one snapshot ÷ quorate.snapshot = local (aim: 1.1)",
@@ -339,7 +366,7 @@ async function capacity(site: Site, test: Teardown): Promise<void> {
 }
 
 async function measure(test: Teardown): Promise<void> {
-  const needs = { one: [1], unsharded: [2], commit: [2], beside: [2], snapshot: [4] } as Readonly<
+  const needs = { one: [1], unsharded: [2], commit: [2], beside: [2], mix: [2], snapshot: [4] } as Readonly<
     Record<string, readonly number[]>
   >;
   const sizes = [...new Set([...spans, ...parts.flatMap((part) => needs[part] ?? [])])];
@@ -353,7 +380,7 @@ async function measure(test: Teardown): Promise<void> {
   console.log(
     `nodes per shard: ${given.nodes}, flush: ${given.flush ?? "the disk's"}, rounds: ${rounds}, load average before: ${loadavg()[0]?.toFixed(1)}`,
   );
-  const all = { one: oneShard, unsharded, commit, beside, tpcc, snapshot, aggregate, capacity };
+  const all = { one: oneShard, unsharded, commit, beside, tpcc, mix, snapshot, aggregate, capacity };
   for (const name of partNames.filter((each) => parts.includes(each))) {
     await all[name](site, test);
   }
