@@ -31,6 +31,7 @@
 #define VISIBILITY_COLUMNS			Anum_pg_class_relallvisible, Anum_pg_class_relallfrozen
 #define allow_overlaps(index)		((index)->iswithoutoverlaps = false)
 #define report_search_path()		((void) 0)
+#define lc_collate_is_c(collation)	(pg_newlocale_from_collation(collation)->collate_is_c)
 #define append_cancel_key(into)		pq_sendbytes(into, MyCancelKey, MyCancelKeyLength)
 #define acquire_slot(name)			ReplicationSlotAcquire(name, true, false)
 #define is_valid_not_null(columns, i)	(TupleDescCompactAttr(columns, i)->attnullability == ATTNULLABLE_VALID)

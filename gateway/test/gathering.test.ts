@@ -450,6 +450,9 @@ test("statements over several shards", async (t) => {
       "select * from orders order by total desc limit 20",
     ];
     t.same(await costOf(one), ["s1 s2 s3", 0]);
+    t.same(await costOf("select * from orders order by id desc limit 20"), ["s1 s2 s3", 0]);
+    t.same(await costOf("select count(*), max(id) from orders"), ["s1 s2 s3", 0]);
+    t.same(await costOf("select * from orders where total = 6", 1), ["s1 s2 s3", 0], "with another literal");
     const [alone, parsedAlone] = await costOf(top);
     t.equal(alone, "s1 s1 s2 s3");
     t.ok(
@@ -474,12 +477,13 @@ test("statements over several shards", async (t) => {
   await t.test("what is staged has a bound, and what is passed on has none", async (t) => {
     const wide = "select repeat(part, 500), n from orders, generate_series(1, 100) n";
     await app.query("set quorate.staged_limit = '1MB'");
-    await t.rejects(app.query(`${wide} order by n`), {
+    await t.rejects(app.query(`${wide} order by total`), {
       code: "53400",
       detail: /"orders"/,
       hint: /staged_limit/,
     });
     t.equal((await app.query(wide)).rowCount, 6000);
+    t.equal((await app.query(`${wide} order by n`)).rowCount, 6000, "the gateway merges by an integer");
     await answer(sharded, "set quorate.staged_limit = '1MB'");
     const endsOf = async (...steps: Step[]): Promise<string[]> => {
       const all: string[] = [];
@@ -517,7 +521,7 @@ test("statements over several shards", async (t) => {
     t.match(await endsOf("declare c cursor for table orders\n/* quorate: may stay whole */"), [/C0A000/]);
     await answer(sharded, "reset quorate.staged_limit");
     await app.query("reset quorate.staged_limit; set work_mem = '64kB'");
-    t.equal((await app.query(`${wide} order by n`)).rowCount, 6000, "control");
+    t.equal((await app.query(`${wide} order by total`)).rowCount, 6000, "control");
     await app.query("reset work_mem");
   });
 

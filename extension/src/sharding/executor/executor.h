@@ -4,7 +4,9 @@
  *	  Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *
  *	pieces.c		Run a statement's pieces for a gateway.
+ *	kept_plans.c	Keep the plans of pieces that only read, and that come again.
  *	output.c		Send the rows of a piece to the gateway.
+ *	merge.c			Leave a simple rest to the gateway, so that a read needs no second statement.
  *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT.
  *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
@@ -36,7 +38,7 @@ typedef enum Argument
 	ARGUMENT_NOW,				/* null: it has its time */
 	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
 	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
-	ARGUMENT_ROUND,
+	ARGUMENT_ROUND,				/* null: the first, and a gateway that gives formats can merge */
 	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/calls/functions.c */
 	ARGUMENT_COUNT
 } Argument;
@@ -51,6 +53,16 @@ typedef struct Asker
 	Context		fetcher;		/* only for a cursor that is fetched in another context.  Otherwise it has no user. */
 } Asker;
 
+/* How a gateway makes the client's rows of those of the only piece */
+typedef struct Merge
+{
+	bool		has_totals;		/* false: it merges sorted rows */
+	const char *rule;			/* one word for the gateway */
+	List	   *results;		/* the statement's target list */
+	List	   *columns;		/* for each column of the client, that of the piece, from 0 */
+	List	   *keys;
+} Merge;
+
 /* pieces.c */
 
 /* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items.  Release 0.3 ignores them. */
@@ -64,10 +76,18 @@ extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthe
 extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order));
 extern Asker shard_read_asker(Datum settings, bool is_own);
 
+/* kept_plans.c */
+extern PlannedStmt *shard_plan_piece(Query *query, const char *text, int piece, ParamListInfo params);
+
 /* output.c */
 extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats);
-extern void shard_describe_final_rows(PlannedStmt *plan, bytea *formats);
+extern void shard_send_for_merge(DestReceiver *receiver, const Merge *merge);
+extern void shard_describe_final_rows(List *targets, bytea *formats);
+
+/* merge.c */
+extern Merge *shard_leave_rest_to_gateway(Query *rest, Split *split, ParamListInfo params);
+extern void shard_write_sort_keys(const Merge *merge, TupleTableSlot *row, StringInfo into);
 
 /* locks.c */
 extern void shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,

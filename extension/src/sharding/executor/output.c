@@ -34,8 +34,10 @@ typedef struct Receiver
 	int			piece;
 	char		kind;			/* of its chunks.  0: this shard keeps the rows. */
 	RowCoder   *coder;
-	bytea	   *formats;		/* these two are only for the kind F */
+	bytea	   *formats;		/* these four are only for the kind F */
 	FmgrInfo   *outputs;
+	int			count;			/* of the client's columns */
+	const Merge *merge;			/* NULL: they are those of the piece, and rows have no keys */
 	MemoryContext row_memory;
 	StringInfoData chunk;
 	uint32		rows;
@@ -80,10 +82,10 @@ end_message(StringInfo messages, int start)
 
 /* Sends the value T.  Drivers look up the ids of tables at home. */
 void
-shard_describe_final_rows(PlannedStmt *plan, bytea *formats)
+shard_describe_final_rows(List *targets, bytea *formats)
 {
 	int			given = VARSIZE_ANY_EXHDR(formats);
-	int			count = ExecCleanTargetListLength(plan->planTree->targetlist);
+	int			count = ExecCleanTargetListLength(targets);
 	int			column = 0;
 	StringInfoData message;
 
@@ -95,7 +97,7 @@ shard_describe_final_rows(PlannedStmt *plan, bytea *formats)
 	pq_sendbyte(&message, PqMsg_RowDescription);
 	pq_sendint32(&message, 0);
 	pq_sendint16(&message, count);
-	foreach_node(TargetEntry, target, plan->planTree->targetlist)
+	foreach_node(TargetEntry, target, targets)
 	{
 		int32		modifier = exprTypmod((Node *) target->expr);
 		Oid			type = getBaseTypeAndTypmod(exprType((Node *) target->expr), &modifier);
@@ -114,30 +116,42 @@ shard_describe_final_rows(PlannedStmt *plan, bytea *formats)
 	send_value('T', &message, NULL);
 }
 
+/* Returns the piece's column that the client gets in this place. */
+static int
+source_column(Receiver *receiver, int place)
+{
+	return receiver->merge != NULL ? list_nth_int(receiver->merge->columns, place) : place;
+}
+
 static void
 write_final_row(Receiver *receiver, TupleTableSlot *row)
 {
 	StringInfo	chunk = &receiver->chunk;
-	int			start = chunk->len;
+	int			start;
 
 	slot_getallattrs(row);
+	if (receiver->merge != NULL)
+		shard_write_sort_keys(receiver->merge, row, chunk);
+	start = chunk->len;
 	pq_sendbyte(chunk, PqMsg_DataRow);
 	pq_sendint32(chunk, 0);
-	pq_sendint16(chunk, row->tts_tupleDescriptor->natts);
-	for (int i = 0; i < row->tts_tupleDescriptor->natts; i++)
+	pq_sendint16(chunk, receiver->count);
+	for (int i = 0; i < receiver->count; i++)
 	{
-		if (row->tts_isnull[i])
+		int			column = source_column(receiver, i);
+
+		if (row->tts_isnull[column])
 			pq_sendint32(chunk, -1);
 		else if (is_binary(receiver->formats, i))
 		{
-			bytea	   *bytes = SendFunctionCall(&receiver->outputs[i], row->tts_values[i]);
+			bytea	   *bytes = SendFunctionCall(&receiver->outputs[i], row->tts_values[column]);
 
 			pq_sendint32(chunk, VARSIZE(bytes) - VARHDRSZ);
 			pq_sendbytes(chunk, VARDATA(bytes), VARSIZE(bytes) - VARHDRSZ);
 		}
 		else
 		{
-			char	   *text = OutputFunctionCall(&receiver->outputs[i], row->tts_values[i]);
+			char	   *text = OutputFunctionCall(&receiver->outputs[i], row->tts_values[column]);
 
 			pq_sendcountedtext(chunk, text, strlen(text));
 		}
@@ -181,14 +195,15 @@ begin_rows(DestReceiver *self, int operation, TupleDesc columns)
 		receiver->coder = receiver->kind == 0 ? NULL : shard_row_coder(columns, true);
 		return;
 	}
-	receiver->outputs = palloc_array(FmgrInfo, columns->natts);
-	for (int i = 0; i < columns->natts; i++)
+	receiver->count = receiver->merge != NULL ? list_length(receiver->merge->columns) : columns->natts;
+	receiver->outputs = palloc_array(FmgrInfo, receiver->count);
+	for (int i = 0; i < receiver->count; i++)
 	{
 		Oid			function;
 		bool		is_varlena;
 
 		(is_binary(receiver->formats, i) ? getTypeBinaryOutputInfo : getTypeOutputInfo)
-			(TupleDescAttr(columns, i)->atttypid, &function, &is_varlena);
+			(TupleDescAttr(columns, source_column(receiver, i))->atttypid, &function, &is_varlena);
 		fmgr_info(function, &receiver->outputs[i]);
 	}
 }
@@ -228,4 +243,11 @@ shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats)
 	*receiver = (Receiver) {{receive_row, begin_rows, send_chunk, NULL, DestNone},.piece = piece,.kind = kind,.formats = formats};
 	strlcpy(receiver->shape, shape, SHAPE_LENGTH + 1);
 	return &receiver->functions;
+}
+
+/* Makes a receiver of the kind F send its rows as merge.c describes.  NULL changes nothing. */
+void
+shard_send_for_merge(DestReceiver *receiver, const Merge *merge)
+{
+	((Receiver *) receiver)->merge = merge;
 }

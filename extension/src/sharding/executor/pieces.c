@@ -7,7 +7,7 @@
  * request has the client's parameters, and then those of Argument.  The shard
  * answers with DataRows of one value, whose first byte says what it is:
  *
- *	H	"<outcome> <clock> <shape> <rounds> <repeats> <wide>".  The outcome is the SplitKind:
+ *	H	"<outcome> <clock> <shape> <rounds> <repeats> <wide> [<rule>]".  The outcome is the SplitKind:
  *		"staged", "final" or "apart".  Or nothing has run: "late" if the snapshot
  *		can't be had, "transaction" if it has several rounds, may write, or
  *		must keep its snapshot for a function.  "whole": it would be "final",
@@ -15,6 +15,7 @@
  *		itself as its rest, which is how a portal or COPY needs no staged rows.
  *		"turns": the function of a policy is expected to ask other shards, which must
  *		be free then.  So the gateway asks one after the other, with TURNS_MARK.
+ *		"merged" and "totals" are like "final", but the gateway combines the rows by the rule, see merge.c.
  *		For the repeats, see shard_repeats_for_part().  "wide" is 1 if a function is
  *		expected to ask all shards, which should therefore all get the snapshot,
  *		and no VOLATILE function forbids running the pieces again for that.
@@ -106,6 +107,7 @@ typedef struct Request
 	Snapshot	snapshot;
 	QueryEnvironment *staged;
 	Split		split;
+	Merge	   *merge;			/* NULL unless the gateway does the rest */
 	int64		clock;
 	Keeping		keeping;
 	bool		is_wide;
@@ -374,6 +376,7 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	QueryDesc  *query = start_piece(request, plan, shard_piece_receiver(request->split.shape, piece, kind, formats), 0);
 	bool		is_staged = request->split.kind == SPLIT_STAGED;
 
+	shard_send_for_merge(query->dest, request->merge);
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
 	shard_watch_order(query, piece, true, shard_keep_first_rows);
@@ -455,6 +458,8 @@ tell_outcome(Request *request, const char *outcome)
 	initStringInfo(&text);
 	appendStringInfo(&text, "%s " INT64_FORMAT " %s %d %d %d", outcome, request->clock, request->split.shape, request->split.rounds,
 					 shard_repeats_for_part(), request->is_wide);
+	if (request->merge != NULL)
+		appendStringInfo(&text, " %s", request->merge->rule);
 	shard_send_value('H', &text);
 }
 
@@ -472,7 +477,10 @@ plan_pieces(Request *request, bool explains)
 			request->staged = shard_staged_for(piece->query);
 		if (is_due)
 			shard_number_source(piece->query);
-		plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
+		if (is_due && request->round == 0 && !request->arguments[ARGUMENT_FORMATS].isnull && request->arguments[ARGUMENT_SETTINGS].isnull)
+			plans = lappend(plans, shard_plan_piece(piece->query, request->text, foreach_current_index(piece), request->params));
+		else
+			plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
 	}
 	return plans;
 }
@@ -612,6 +620,8 @@ run_request(Request *request)
 		return;
 	}
 	shard_pieces_may_ask = takes_turns;
+	if (has_formats && request->arguments[ARGUMENT_ROUND].isnull && !in_function && !takes_turns && !may_ask && !may_change_context)
+		request->merge = shard_leave_rest_to_gateway(query, split, request->params);
 	if (request->round == 0 && !in_function)
 		shard_forget_inserted_rows();
 	if (request->round > 0)
@@ -633,9 +643,11 @@ run_request(Request *request)
 		UnregisterSnapshot(request->snapshot);
 		return;
 	}
-	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");
+	tell_outcome(request, request->merge != NULL ? (request->merge->has_totals ? "totals" : "merged") :
+				 split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");
 	if (split->kind == SPLIT_FINAL && gathers)
-		shard_describe_final_rows(linitial(plans), DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
+		shard_describe_final_rows(request->merge != NULL ? request->merge->results : linitial_node(PlannedStmt, plans)->planTree->targetlist,
+								  DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
 	if (split->kind == SPLIT_STAGED && request->round == 0)
 		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
 	if (early != NIL)

@@ -80,6 +80,7 @@ typedef struct Piece
 	const char *shard;			/* the only one that has rows, or NULL */
 	const char *table;			/* one that it reads, for messages */
 	RangeTblEntry *staged;		/* in its place in the rest */
+	bool		is_statement;	/* the rest only repeats its DISTINCT, ORDER BY and LIMIT */
 	bool		is_shared;		/* every shard gets its rows, not only the gatherer */
 	bool		takes_turns;	/* it locks rows up to a LIMIT, see executor/locks.c */
 	bool		numbers_rows;	/* its last column is for executor/changed_rows.c */

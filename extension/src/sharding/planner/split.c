@@ -298,6 +298,7 @@ push_query(Splitter *splitter, Query *query, bool needs_one_row)
 			return false;
 	}
 	piece = shard_add_piece(splitter, copyObject(query));
+	piece->is_statement = query == splitter->statement;
 	limit_piece(piece->query, query);
 	if (needs_one_row && query->limitCount == NULL && query->limitOffset == NULL)
 		piece->query->limitCount = bigint(1);

@@ -107,9 +107,6 @@ export class Fields {
 }
 
 const nameBytes = (name: string): Buffer => Buffer.from(`${name}\0`, "latin1");
-const int16Bytes = (value: number): Buffer => Buffer.of(value >>> 8, value & 255);
-const formatBytes = (formats: readonly number[]): Buffer =>
-  Buffer.concat([formats.length, ...formats].map(int16Bytes));
 
 /** On shards every statement is the unnamed one. Their pools prepare what comes often. */
 export const parse = (text: string, types: Buffer): Buffer => message(fe.parse, `\0${text}\0`, types);
@@ -124,8 +121,14 @@ export const execute = (portal: string, limit: number): Buffer =>
 export const oidsOf = (types: Buffer): number[] =>
   Array.from({ length: types.readUInt16BE() }, (_, at) => types.readUInt32BE(2 + at * 4));
 
-export const typesOf = (parameters: readonly Parameter[]): Buffer =>
-  Buffer.concat([int16Bytes(parameters.length), ...parameters.map(({ typeOid }) => int32Bytes(typeOid))]);
+export function typesOf(parameters: readonly Parameter[]): Buffer {
+  const types = Buffer.allocUnsafe(2 + 4 * parameters.length);
+  let at = types.writeUInt16BE(parameters.length & 0xffff);
+  for (const { typeOid } of parameters) {
+    at = types.writeUInt32BE(typeOid >>> 0, at);
+  }
+  return types;
+}
 
 const isBinary = (formats: readonly number[], at: number): boolean =>
   formats[formats.length > 1 ? at : 0] === 1;
@@ -155,15 +158,28 @@ export function readValues(values: Buffer, types: Buffer): { parameters: Paramet
   return { parameters, results: Array.from({ length }, (_, at) => reader.resultFormat(values, at)) };
 }
 
-export const valuesOf = (parameters: readonly Parameter[], results: readonly number[]): Buffer =>
-  Buffer.concat([
-    formatBytes(parameters.map(({ binary }) => Number(binary))),
-    int16Bytes(parameters.length),
-    ...parameters.flatMap(({ bytes }) =>
-      bytes === null ? [int32Bytes(-1)] : [int32Bytes(bytes.length), bytes],
-    ),
-    formatBytes(results),
-  ]);
+/** It writes into one buffer, because every read of several shards calls it. */
+export function valuesOf(parameters: readonly Parameter[], results: readonly number[]): Buffer {
+  const size = parameters.reduce((sum, { bytes }) => sum + 6 + (bytes?.length ?? 0), 6 + 2 * results.length);
+  const values = Buffer.allocUnsafe(size);
+  const count = parameters.length & 0xffff;
+  let at = values.writeUInt16BE(count);
+  for (const { binary } of parameters) {
+    at = values.writeUInt16BE(Number(binary), at);
+  }
+  at = values.writeUInt16BE(count, at);
+  for (const { bytes } of parameters) {
+    at = values.writeInt32BE(bytes?.length ?? -1, at);
+    if (bytes !== null) {
+      values.set(bytes, at);
+      at += bytes.length;
+    }
+  }
+  for (const number of [results.length, ...results]) {
+    at = values.writeUInt16BE(number & 0xffff, at);
+  }
+  return values;
+}
 
 /** The description of a statement's rows as that of a portal, which has formats. */
 export function withFormats(description: Buffer, results: readonly number[]): Buffer {

@@ -32,8 +32,10 @@ import type { End } from "./context.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
+import { mergeRows, mergeTotals } from "./merge.ts";
 import {
   call,
+  descriptionKind,
   kindAt,
   type Outcome,
   piecesCall,
@@ -128,8 +130,6 @@ async function stageMost(
   return { left, bytes };
 }
 
-const descriptionKind = "T".charCodeAt(0);
-
 async function passOn(reply: Reply, round: Round): Promise<End> {
   let count = 0;
   for await (const rows of round.rows()) {
@@ -143,6 +143,25 @@ async function passOn(reply: Reply, round: Round): Promise<End> {
     }
   }
   return commandComplete(`SELECT ${count}`);
+}
+
+/** With these outcomes the shards send rows in the client's formats, and no rest runs. */
+const needsNoRest = (kind: Outcome["kind"] | undefined): boolean =>
+  kind === "final" || kind === "merged" || kind === "totals";
+
+function answerFrom(
+  reply: Reply,
+  round: Round,
+  { kind, rule }: Outcome,
+  formats: readonly number[],
+): Promise<End> {
+  for (const notice of round.earlyNotices) {
+    reply.hear(notice);
+  }
+  if (kind === "totals") {
+    return mergeTotals(reply, round, rule, formats);
+  }
+  return kind === "merged" ? mergeRows(reply, round, rule) : passOn(reply, round);
 }
 
 /** Of a plain read. The last rows and the rest go in one request, and so does the COMMIT if the read is its own transaction. */
@@ -193,6 +212,21 @@ function unlessSerializable(error: unknown): undefined {
  */
 const maxTriesAlone = 8;
 
+/**
+ * The fingerprints of statements that have needed no rest. A text with literal values is new each time, and would otherwise
+ * get a BEGIN and a ROLLBACK on the gatherer. A wrong guess only costs another attempt.
+ */
+const withoutRest = new Set<number>();
+const maxWithoutRest = 10_000;
+
+function noteOutcome({ context: { meter } }: Reply, plan: Planned, kind: Outcome["kind"]): void {
+  if (plan.outcome !== kind) {
+    void (withoutRest.size >= maxWithoutRest && withoutRest.clear());
+    withoutRest[needsNoRest(kind) ? "add" : "delete"](meter.running);
+    plan.outcome = kind;
+  }
+}
+
 /** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
 async function readAlone(
   reply: Reply,
@@ -210,13 +244,16 @@ async function readAlone(
   const gatherer = shardSessions[0] as ShardSession;
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
   const [now, repeats] = [nowUs(), new Repeats(shardSessions.length, context)];
+  let merges = true;
   for (let tries = 0; tries < maxTriesAlone; tries++) {
     const stamp = nextStamp(tries);
-    const ask = piecesCall({ ...question, alone: { stamp, nowUs: now } });
+    const ask = piecesCall({ ...question, merges, alone: { stamp, nowUs: now } });
     context.checkCancel();
     // As quorate.pieces() names it. Transactions count seconds, so in a deadlock it seems the youngest.
     context.transactions.readsAloneAs(`${now} ${stamp}`);
-    const opens = plan.outcome !== "final";
+    const opens = !(plan.outcome === undefined
+      ? withoutRest.has(context.meter.running)
+      : needsNoRest(plan.outcome));
     const round = new Round(
       reply,
       shardSessions,
@@ -233,7 +270,13 @@ async function readAlone(
         gatherer.whole.wasLate();
         continue;
       }
-      plan.outcome = outcome.kind;
+      // PEER(0.3): Its shards stage the rows that later ones leave to the gateway.
+      if (merges && round.mergesOnlyPartly) {
+        merges = false;
+        noteOutcome(reply, plan, "staged");
+        continue;
+      }
+      noteOutcome(reply, plan, outcome.kind);
       if (outcome.kind === "transaction") {
         return undefined;
       }
@@ -242,8 +285,8 @@ async function readAlone(
         tries--; // it needs no margin
         continue;
       }
-      if (outcome.kind === "final") {
-        return await passOn(reply, round);
+      if (needsNoRest(outcome.kind)) {
+        return await answerFrom(reply, round, outcome, formats);
       }
       if (opens) {
         const { left, bytes } = await stageMost(reply, [gatherer], round.rows());
@@ -292,6 +335,8 @@ type Asked = {
   readonly mayStayWhole?: boolean;
   /** It calls no code of the user, and runs to its end. So its rest can go with its last rows, and keep its plan. */
   readonly isPlainRead?: boolean;
+  /** See `Question`. */
+  readonly merges?: boolean;
 };
 
 /** WHOLE_MARK in extension/src/sharding/executor/pieces.c. */
@@ -330,7 +375,7 @@ function insertGuards({ effect, onEach }: Gathering, text: string): Guards {
 async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
   const { context } = reply;
   const [{ effect, temporary: usesTemporary }, { guards, values }] = [way, routed];
-  const { shards, writers, formats, mayStayWhole = false, isPlainRead = false } = asked;
+  const { shards, writers, formats, mayStayWhole = false, isPlainRead = false, merges = false } = asked;
   const transaction = await context.transactions.ensure();
   await context.transactions.awaitLeaders(shards);
   const hold = effect === "locks" ? holdForWrite : holdSnapshot;
@@ -353,7 +398,7 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   let takesTurns = false;
   for (let number = 0; ; number++) {
     const text: string = `${marked}${takesTurns ? turnsMark : ""}${mayStayWhole ? wholeMark : ""}`;
-    const ask = piecesCall({ ...question, text }, number);
+    const ask = piecesCall({ ...question, text, merges: merges && number === 0 }, number);
     // The triggers of an earlier round may have changed settings.
     await context.transactions.shareSettings(transaction);
     const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns, {
@@ -364,6 +409,11 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
       if (mayStayWhole && !round.agrees) {
         await round.end(() => true);
         return await runRounds(reply, way, routed, { ...asked, mayStayWhole: false });
+      }
+      // PEER(0.3): As in `readAlone`.
+      if (merges && round.mergesOnlyPartly) {
+        await round.end(() => true);
+        return await runRounds(reply, way, routed, { ...asked, merges: false });
       }
       // The other shards couldn't take this snapshot when the function asks them later.
       const all = [...new Set([...shards, ...inOrder(routed.scope.map)])];
@@ -384,8 +434,8 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
       if (outcome.kind === "whole" && !mayStayWhole) {
         throw unsupported("this comment", "Remove the statement's last line. Only a gateway writes it.");
       }
-      if (outcome.kind === "final") {
-        return { kind: "answered", end: await passOn(reply, round) };
+      if (needsNoRest(outcome.kind)) {
+        return { kind: "answered", end: await answerFrom(reply, round, outcome, formats ?? []) };
       }
       const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
       const rows = withLockedRows(reply, shardSessions, round.rows());
@@ -479,6 +529,7 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
       shards,
       formats: routed.values?.results ?? [],
       isPlainRead,
+      merges: isPlainRead,
     });
     if (found.kind !== "staged" || !isPlainRead) {
       return found;

@@ -30,6 +30,8 @@ export type Question = {
   readonly formats: readonly number[] | undefined;
   /** The columns of its temporary tables, as an array of texts. */
   readonly temporary: string | undefined;
+  /** The shards may leave the rest to the gateway, see merge.ts. Only for the first round. */
+  readonly merges?: boolean;
 };
 
 const oids = { bytea: 17, int8: 20, text: 25, texts: 1009 } as const;
@@ -45,7 +47,7 @@ export const call = (sql: string, parameters: readonly Parameter[] = []): Buffer
   Buffer.concat([parse(sql, typesOf(parameters)), bind("", valuesOf(parameters, [])), execute("", 0)]);
 
 export const piecesCall = (
-  { text, parameters, gatherer, alone, formats, temporary }: Question,
+  { text, parameters, gatherer, alone, formats, temporary, merges }: Question,
   round = 0,
 ): Buffer =>
   call(piecesSql, [
@@ -56,13 +58,14 @@ export const piecesCall = (
     given(oids.int8, alone?.nowUs),
     given(oids.bytea, formats && Buffer.from(formats)),
     given(oids.texts, temporary),
-    given(oids.int8, String(round)),
+    given(oids.int8, merges === true ? undefined : String(round)),
     given(oids.texts, undefined),
   ]);
 
 /** A DataRow has its type, its length and a count before the length of its one value. */
 const lengthAt = 7;
 export const kindAt = 11;
+export const descriptionKind = "T".charCodeAt(0);
 
 export const chunksOf = (rows: readonly Buffer[]): Buffer =>
   Buffer.concat(rows.map((row) => row.subarray(lengthAt)));
@@ -82,6 +85,8 @@ export type Outcome = {
   readonly repeats: number;
   /** A STABLE function of the statement is expected to ask all shards. */
   readonly isWide: boolean;
+  /** How the gateway merges the rows, or "". */
+  readonly rule: string;
 };
 
 type Stream = {
@@ -126,6 +131,8 @@ const ignore = (): void => {};
 type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "setRowsFrom">>;
 
 export class Round {
+  /** Those of the first shard from before its outcome. If the statement has a rest, that repeats them. */
+  readonly earlyNotices: Buffer[] = [];
   readonly #reply: Listener;
   readonly #streams: readonly Stream[];
   readonly #options: Pick<Options, "route" | "keepsParsing">;
@@ -152,8 +159,21 @@ export class Round {
       rows: [],
       bytes: 0,
     }));
-    for (const stream of this.#streams.slice(0, inTurn ? 1 : undefined)) {
-      this.#start(stream);
+    this.#startTogether(this.#streams.slice(0, inTurn ? 1 : undefined));
+  }
+
+  /** The transport sends all that one of its turns has written with one system call. It would only log an error. */
+  #startTogether(streams: readonly Stream[]): void {
+    const errors: unknown[] = [];
+    streams[0]?.shardSession.turn(() => {
+      try {
+        streams.forEach((stream) => void this.#start(stream));
+      } catch (error) {
+        errors.push(error);
+      }
+    });
+    if (errors.length > 0) {
+      throw errors[0];
     }
   }
 
@@ -170,19 +190,20 @@ export class Round {
       });
   }
 
-  /** The rest of the statement repeats the notices that come before the outcome. */
   #hear(stream: Stream, message: Buffer): void {
     if (this.#isOver) {
       return;
     }
     if (message[0] === be.notice && stream.outcome !== undefined) {
       this.#reply.hear(message);
+    } else if (message[0] === be.notice && stream === this.#streams[0]) {
+      this.earlyNotices.push(message);
     }
     if (message[0] !== be.dataRow || message.length <= kindAt) {
       return;
     }
     if (stream.outcome === undefined) {
-      const [kind, clock = "", shape = "", rounds, repeats = "0", wide] = message
+      const [kind, clock = "", shape = "", rounds, repeats = "0", wide, rule = ""] = message
         .toString("latin1", kindAt + 1)
         .split(" ");
       heardClock(BigInt(clock));
@@ -192,6 +213,7 @@ export class Round {
         rounds: Number(rounds),
         repeats: Number(repeats),
         isWide: wide === "1",
+        rule,
       };
     } else {
       if (stream !== this.#streams[0]) {
@@ -238,11 +260,32 @@ export class Round {
     return new Set(this.#streams.map(({ outcome }) => outcome?.kind)).size === 1;
   }
 
+  /** After `outcome`: some shards have left the rest to the gateway, and others have not. */
+  get mergesOnlyPartly(): boolean {
+    const merging = this.#streams.filter(({ outcome }) => outcome !== undefined && outcome.rule !== "");
+    return merging.length > 0 && merging.length < this.#streams.length;
+  }
+
+  /** The number of its shards. */
+  get size(): number {
+    return this.#streams.length;
+  }
+
+  /** Waits for more DataRows of the shard with this index. There are none once it has ended. */
+  async next(at: number): Promise<Buffer[]> {
+    const [stream, first] = [this.#streams[at] as Stream, this.#streams[0]?.outcome];
+    await this.#until(() => stream.rows.length > 0 || stream.answer !== undefined);
+    const { outcome } = stream;
+    if (outcome?.kind !== first?.kind || outcome?.shape !== first?.shape || outcome?.rule !== first?.rule) {
+      throw misunderstood;
+    }
+    return this.#take(stream);
+  }
+
   /**
    * The DataRows of one shard after the other. The first shard's shard session is free once another one's rows come.
    */
   async *rows(): AsyncGenerator<readonly Buffer[]> {
-    const first = this.#streams[0]?.outcome;
     for (const [at, stream] of this.#streams.entries()) {
       if (!stream.started) {
         await this.#passSettingsOn(this.#streams[at - 1] as Stream);
@@ -250,11 +293,7 @@ export class Round {
         this.#start(stream);
       }
       do {
-        await this.#until(() => stream.rows.length > 0 || stream.answer !== undefined);
-        if (stream.outcome?.kind !== first?.kind || stream.outcome?.shape !== first?.shape) {
-          throw misunderstood;
-        }
-        yield this.#take(stream);
+        yield await this.next(at);
       } while (stream.rows.length > 0 || stream.answer === undefined);
     }
     await this.#until(() => true);

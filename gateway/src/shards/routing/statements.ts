@@ -30,7 +30,16 @@ export type Scope = Setting & {
 export type Description = { readonly types: Buffer; readonly rows: Buffer };
 
 /** How the shards can answer a statement that reads several of them, see execution/pieces.ts. */
-export type GatherOutcome = "late" | "transaction" | "turns" | "staged" | "final" | "whole" | "apart";
+export type GatherOutcome =
+  | "late"
+  | "transaction"
+  | "turns"
+  | "staged"
+  | "final"
+  | "merged"
+  | "totals"
+  | "whole"
+  | "apart";
 
 export type Planned = {
   readonly plan: ShardPlan;
