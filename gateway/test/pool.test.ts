@@ -35,6 +35,7 @@ t.test(
       nextServerId: () => 2,
       later() {},
       log() {},
+      serverAnswered() {},
     } as unknown as PoolHost;
     const config = parseConfig({ server: { host: "127.0.0.1", port: 5432 }, pool: { size: 1 } });
     const limits = limitsFor(config, "db", "user");
@@ -137,6 +138,7 @@ t.test("a connection whose client read too slowly is read again for the next one
     nextServerId: () => 2,
     later() {},
     log() {},
+    serverAnswered() {},
   } as unknown as PoolHost;
   const config = parseConfig({ server: { host: "127.0.0.1", port: 5432 }, pool: { size: 1 } });
   const pool = new Pool({ ...start, host, limits: limitsFor(config, "db", "user") });

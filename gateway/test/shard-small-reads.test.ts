@@ -3,7 +3,7 @@ import { int32Bytes, message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import { type Test, test } from "tap";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
-import { wire } from "./lib/raw-client.ts";
+import { readable, wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins, type Twins } from "./lib/twins.ts";
 
 const schema = `
@@ -103,6 +103,20 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
       ...["begin", "insert into t (id) values (-1)", "select id from t order by id limit 2", "rollback"],
       `select id as ${"long".repeat(20)} from t order by 1 limit 1`,
     ]);
+  });
+
+  await t.test("the gateway counts one round trip to each shard", async (t) => {
+    const operator = await twins.raw({ user: "postgres", database: "quorate" });
+    t.teardown(() => operator.close());
+    const trips = async (): Promise<number> =>
+      Number(/server_round_trips\D+(\d+)/.exec(readable(await operator.query("show stats")).join())?.[1]);
+    const counts: number[] = [];
+    for (const step of often("select id from t order by at, id limit 3")) {
+      const before = await trips();
+      await answersTo(step);
+      counts.push((await trips()) - before);
+    }
+    t.equal(Math.min(...counts), 3);
   });
 
   await t.test("other orders are left to the gatherer", async (t) => {

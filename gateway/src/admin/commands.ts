@@ -292,6 +292,7 @@ function showStats(worker: AdminHost): Table {
       ["logins_failed", tally.loginsFailed],
       ["requests", latency.count],
       ...latencyRows(latency),
+      ["server_round_trips", tally.roundTrips],
       ["reads_for_followers", tally.followerReads],
       ["shared_statements", statements.size],
       ["texts_told_by_the_lexer", quick],

@@ -304,6 +304,7 @@ export class Connection implements LinkOwner {
     const { ledger, answers, holder } = this;
     const { head } = ledger;
     const status = bytes[start + 5] as number;
+    this.owner.serverAnswered?.();
     if (head === owed.internal) {
       answers.forward(bytes, run, start);
       ledger.pop();

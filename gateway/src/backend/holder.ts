@@ -88,6 +88,8 @@ export type ConnectionOwner = {
   startup(server: Connection): Buffer;
   /** Logged in: `settings` and `reported` are set. */
   serverReady(server: Connection): void;
+  /** A server has sent ReadyForQuery. */
+  serverAnswered?(): void;
   serverFailed(server: Connection, error: WireError, raw: Buffer | undefined): void;
   serverClosed(server: Connection, reason: string): void;
   /** Asks the leader what a lost connection has committed. */

@@ -58,6 +58,8 @@ export type PoolHost = {
   /** For a server that is a shard. */
   gatewayKey(): string | undefined;
   nowMs(): number;
+  /** A server has sent ReadyForQuery. */
+  serverAnswered(): void;
   connect(server: Connection): Link;
   disconnected(server: Connection): void;
   /** Room for one more connection to this node within the gateway's budget. */

@@ -377,6 +377,10 @@ export class Pool implements ConnectionOwner {
     inquire(this, lost, done);
   }
 
+  serverAnswered(): void {
+    this.host.serverAnswered();
+  }
+
   serverGone(server: Connection): void {
     this.host.disconnected(server);
   }

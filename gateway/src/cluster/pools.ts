@@ -388,6 +388,10 @@ export class Pools implements PoolHost {
     return this.#shared.options.tracing?.tracer !== undefined;
   }
 
+  serverAnswered(): void {
+    this.#shared.tally.serverAnswered();
+  }
+
   nowMs(): number {
     return this.#shared.nowMs();
   }

@@ -13,6 +13,7 @@ export class Tally {
   #followerReads = 0;
   #lateSnapshots = 0;
   #calls = 0;
+  #roundTrips = 0;
   readonly #shardCommits = { committed: 0, "rolled back": 0, unknown: 0 };
 
   /** Of transactions on several shards. */
@@ -40,6 +41,15 @@ export class Tally {
 
   snapshotWasLate(): void {
     this.#lateSnapshots++;
+  }
+
+  /** Requests that servers have answered, including those of the gateway itself. */
+  get roundTrips(): number {
+    return this.#roundTrips;
+  }
+
+  serverAnswered(): void {
+    this.#roundTrips++;
   }
 
   /** Clients that logged in. */
