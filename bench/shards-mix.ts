@@ -3,12 +3,22 @@ import { readdirSync, readFileSync, rmSync } from "node:fs";
 import path from "node:path";
 import { placing } from "@quorate/lab/load/tpcc.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
-import { type Cost, connect, pgbench, type Side, type Site } from "./shards-site.ts";
+import { distributing } from "./shards-citus.ts";
+import { type Cost, connect, pgbench, type Side, type Site, type Target } from "./shards-site.ts";
 
 const tenants = 1_000;
 
+const keys = { tenants: "id", events: "tenant", jobs: "tenant" };
+
+/** Citus can't distribute "members", whose unique column lacks the key. */
+const placements = {
+  shards: placing({ ...keys, members: "tenant" }),
+  unsharded: "",
+  citus: distributing(keys),
+};
+
 /** Ids that scripts insert are random, so that no statement waits for a block of a sequence. */
-export const mixSql = (rows: number, sharded: boolean): string => `
+export const mixSql = (rows: number, side: keyof typeof placements): string => `
 CREATE TABLE tenants (id int PRIMARY KEY, name text NOT NULL, balance bigint NOT NULL DEFAULT 0) WITH (fillfactor = 50);
 CREATE TABLE events (tenant int, id bigint, ticket int, created timestamptz NOT NULL DEFAULT now(), cents int NOT NULL,
   PRIMARY KEY (tenant, id));
@@ -17,8 +27,8 @@ CREATE TABLE members (tenant int NOT NULL, email text NOT NULL UNIQUE);
 CREATE INDEX ON events (ticket);
 CREATE INDEX ON events (created);
 CREATE INDEX ON jobs (created);
-${sharded ? placing({ tenants: "id", events: "tenant", jobs: "tenant", members: "tenant" }) : ""}
-CREATE FUNCTION charge(who int, event bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+${placements[side]}
+CREATE FUNCTION bill(who int, event bigint) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
   before bigint;
 BEGIN
@@ -55,7 +65,7 @@ INSERT INTO events (tenant, id, cents) VALUES (:tenant, :id, 1);\n${add("tenant"
     `\\set one random(1, ${tenants - 1})\n\\set other random(:one + 1, ${tenants})\nBEGIN;\n${add("one")}${add("other")}COMMIT;\n`,
     4,
   ],
-  "an undeclared function": [`${draw}SELECT charge(:tenant, :id);\n`, 4],
+  "an undeclared function": [`${draw}SELECT bill(:tenant, :id);\n`, 4],
   "a job of a queue": [
     `${draw}INSERT INTO jobs (tenant, id) VALUES (:tenant, :id);
 DELETE FROM jobs WHERE (tenant, id) IN (SELECT tenant, id FROM jobs ORDER BY created LIMIT 1 FOR UPDATE SKIP LOCKED);\n`,
@@ -64,22 +74,31 @@ DELETE FROM jobs WHERE (tenant, id) IN (SELECT tenant, id FROM jobs ORDER BY cre
   "an insert of a unique value": [`${draw}INSERT INTO members VALUES (:tenant, :id);\n`, 4],
 });
 
-/** `trips`: the requests that the gateway's sessions send to servers for each run of the script, as SHOW STATS counts them. */
+/** Citus refuses the first, and doesn't enforce the uniqueness of the second. */
+export const notOnCitus: readonly string[] = ["a job of a queue", "an insert of a unique value"];
+
+/**
+ * `trips`: the requests that all servers together answer for each run of the script, as SHOW STATS counts them.
+ * Without a gateway it is NaN.
+ */
 export type MixCost = Cost & { readonly p99Us: number; readonly trips: number };
 
-async function requestsOf(side: Side): Promise<number> {
+async function requestsOf(side: Side | Target): Promise<number> {
+  if (!("gatewayPid" in side)) {
+    return Number.NaN;
+  }
   const url = new URL(side.url);
   url.pathname = "quorate";
-  const client = await connect({ ...side, url: url.href });
+  const client = await connect({ url: url.href });
   const { rows } = await client
     .query<{ name: string; value: string }>("SHOW STATS")
     .finally(() => client.end());
-  return Number(rows.find(({ name }) => name === "requests")?.value);
+  return Number(rows.find(({ name }) => name === "server_round_trips")?.value);
 }
 
 export async function measureMix(
   site: Site,
-  side: Side,
+  side: Target,
   [script, clients]: readonly [string, number],
   seconds: number,
 ): Promise<MixCost> {

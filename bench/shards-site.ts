@@ -16,14 +16,22 @@ import pg from "pg";
 import { command, gatewayPidOf, gatewayUrlOf, startProduction, untilFirstBackup } from "./lib/production.ts";
 import { cpuMicroseconds, treeMicroseconds } from "./lib/usage.ts";
 
-/** A database behind a gateway. */
-export type Side = {
+/** A database that gets a load. */
+export type Target = {
   readonly url: string;
+  /** The directory of psql and pgbench. */
+  readonly bin: string;
+  /** The µs of processor time so far, as in `Cost`. */
+  readonly used: () => readonly [gateway: number, all: number];
+  /** Of its sessions, as in PGOPTIONS. */
+  readonly options?: string;
+};
+
+/** A database behind a gateway. */
+export type Side = Target & {
   readonly gatewayPid: number;
   /** Those that have its rows. */
   readonly shards: readonly TestCluster[];
-  /** Of its sessions, as in PGOPTIONS. */
-  readonly options?: string;
 };
 
 /** µs of processor time for each transaction. `all`: every process of the nodes of its shards, gateways included. */
@@ -101,7 +109,10 @@ export class Site {
     const url = new URL(gatewayUrlOf(this.#home, leader));
     url.pathname = shards === 0 ? "app" : `shards_${shards}`;
     const gatewayPid = await gatewayPidOf(this.#home, leader);
-    return { url: url.href, gatewayPid, shards: this.#shards.slice(0, Math.max(shards, 1)) };
+    const own = this.#shards.slice(0, Math.max(shards, 1));
+    const sidecars = () => own.flatMap((shard) => shard.ids.map((id) => shard.sidecarPid(id)));
+    const used = () => [cpuMicroseconds(gatewayPid), treeMicroseconds(sidecars())] as const;
+    return { url: url.href, bin: this.#home.bin, used, gatewayPid, shards: own };
   }
 
   /** Writes a script of pgbench, and returns its path. */
@@ -119,35 +130,34 @@ export class Site {
   }
 }
 
-export async function connect({ url }: Side): Promise<pg.Client> {
+export async function connect({ url }: Pick<Target, "url">): Promise<pg.Client> {
   const client = new pg.Client({ connectionString: url });
   await client.connect();
   return client;
 }
 
-function program({ shards, url, options }: Side, name: string, args: readonly string[], input?: string) {
-  return run(path.join(shards[0]?.bin ?? "", name), [...args, url], {
+function program({ bin, url, options }: Target, name: string, args: readonly string[], input?: string) {
+  return run(path.join(bin, name), [...args, url], {
     timeoutMs: 600_000,
     env: { PGOPTIONS: options },
     ...(input !== undefined && { input }),
   });
 }
 
-export async function psql(side: Side, script: string): Promise<void> {
+export async function psql(side: Target, script: string): Promise<void> {
   await program(side, "psql", ["-X", "-q", "-v", "ON_ERROR_STOP=1"], script);
 }
 
 /** `args`: those of pgbench, but for the number of clients and the `length`, in transactions or seconds. */
 export async function pgbench(
-  side: Side,
+  side: Target,
   args: readonly string[],
   length: number | { readonly seconds: number },
   clients = 8,
 ): Promise<Cost> {
   const limit =
     typeof length === "number" ? ["-t", `${Math.ceil(length / clients)}`] : ["-T", `${length.seconds}`];
-  const sidecars = side.shards.flatMap((shard) => shard.ids.map((id) => shard.sidecarPid(id)));
-  const used = (): [number, number] => [cpuMicroseconds(side.gatewayPid), treeMicroseconds(sidecars)];
+  const { used } = side;
   const before = used();
   // A thread of pgbench stops while it prepares, and its other clients would keep the connections that it waits for.
   const threads = ["-c", `${clients}`, "-j", `${clients}`];

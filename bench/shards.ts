@@ -11,8 +11,9 @@ import type { Teardown } from "@quorate/lab/told.ts";
 import { Command } from "commander";
 import { counts, count as positive, runBenchmark, someOf } from "./lib/program.ts";
 import { treeMicroseconds } from "./lib/usage.ts";
+import { checkCitus, startCitus } from "./shards-citus.ts";
 import { accountsSql, capacityLoads, reads, reports, salesSql, scripts, transfer } from "./shards-loads.ts";
-import { measureMix, mixScripts, mixSql } from "./shards-mix.ts";
+import { type MixCost, measureMix, mixScripts, mixSql, notOnCitus } from "./shards-mix.ts";
 import { Quotas } from "./shards-quotas.ts";
 import { type Cost, connect, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
@@ -39,6 +40,7 @@ type Options = {
   readonly quota: string;
   readonly clients: number;
   readonly cgroup?: string;
+  readonly citus?: string;
 };
 
 const command = new Command("npm run bench -- shards")
@@ -58,6 +60,10 @@ const command = new Command("npm run bench -- shards")
   .option("--quota <cores>", "for capacity: what the servers of a shard may use together", "0.25")
   .option("--clients <count>", "for capacity", positive, 64)
   .option("--cgroup <directory>", "for capacity: where cgroups are made (default: in that of this process)")
+  .option(
+    "--citus <directory>",
+    "for mix: the programs of a PostgreSQL with Citus, which becomes a third side",
+  )
   .parse();
 
 const given = command.opts<Options>();
@@ -72,6 +78,11 @@ function flushOf(text: string | undefined) {
 
 const flush = flushOf(given.flush);
 const { parts, rounds } = given;
+if (given.citus !== undefined && (given.nodes !== 1 || flush !== undefined || !parts.includes("mix"))) {
+  command.error(
+    "Citus runs in the part mix, without followers and with the disk's flush. Use --parts mix --nodes 1, and no --flush.",
+  );
+}
 const spans = /tpcc|aggregate|capacity/.test(parts.join()) ? given.shards : [];
 const sized = (count: number): number => Math.ceil(count * Number(given.size));
 const wanted = (title: string): boolean => new RegExp(given.only).test(title);
@@ -251,28 +262,39 @@ async function tpcc(site: Site): Promise<void> {
   }
 }
 
-async function mix(site: Site): Promise<void> {
+async function mix(site: Site, test: Teardown): Promise<void> {
   const rows = sized(200_000);
+  const [sharded, plain] = [await site.side(2), await site.side(0)];
+  const citus = given.citus === undefined ? undefined : await startCitus(test, given.citus);
+  console.error(`loading ${rows} rows into each side`);
+  await psql(sharded, mixSql(rows, "shards"));
+  await psql(plain, mixSql(rows, "unsharded"));
+  await (citus && psql(citus, mixSql(rows, "citus")));
   heading(
-    `An application's statements, unnamed, with ${rows} rows: 2 shards ÷ unsharded`,
+    `An application's statements, unnamed, with ${rows} rows: 2 shards ÷ unsharded${citus ? `, and ÷ ${citus.version}` : ""}`,
     "runs/s",
     "p99, µs",
     ...costColumns,
     "round trips",
   );
-  const sides = await sidesOf(site, [2, 0]);
-  for (const [at, side] of sides.entries()) {
-    await psql(side, mixSql(rows, at === 0));
-  }
+  const figures = (own: readonly MixCost[], base: readonly MixCost[]): string[] => [
+    compared(own, base, ({ tps }) => tps),
+    compared(own, base, ({ p99Us }) => p99Us),
+    ...costs(own, base),
+  ];
   for (const [title, script] of Object.entries(mixScripts(rows)).filter(([name]) => wanted(name))) {
-    const [own = [], base = []] = await inTurns(sides, (side) => measureMix(site, side, script, sized(3)));
+    const sides = [sharded, plain, ...(citus === undefined || notOnCitus.includes(title) ? [] : [citus])];
+    const [own = [], base = [], peer] = await inTurns(sides, (side) =>
+      measureMix(site, side, script, sized(3)),
+    );
     row(
       title,
-      compared(own, base, ({ tps }) => tps),
-      compared(own, base, ({ p99Us }) => p99Us),
-      ...costs(own, base),
+      ...figures(own, base),
       compared(own, base, ({ trips }) => trips),
     );
+    if (citus !== undefined) {
+      row("  ÷ Citus", ...(peer === undefined ? ["Citus can't do this."] : figures(own, peer)));
+    }
   }
 }
 
@@ -366,6 +388,7 @@ async function capacity(site: Site, test: Teardown): Promise<void> {
 }
 
 async function measure(test: Teardown): Promise<void> {
+  await (given.citus !== undefined && checkCitus(given.citus));
   const needs = { one: [1], unsharded: [2], commit: [2], beside: [2], mix: [2], snapshot: [4] } as Readonly<
     Record<string, readonly number[]>
   >;
