@@ -25,6 +25,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/state/state.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
 
@@ -49,13 +50,13 @@ shard_act_as(Oid role, int flag)
 void
 shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char *nulls)
 {
-	bool		was_in_own_code = shard_in_own_code;
+	int			overrides = shard_count_overrides();
 	UserContext outer = shard_act_as(BOOTSTRAP_SUPERUSERID, SECURITY_LOCAL_USERID_CHANGE);
 
 	RestrictSearchPath();
 	(void) set_config_option("quote_all_identifiers", "off", PGC_USERSET, PGC_S_SESSION,
 							 GUC_ACTION_SAVE, true, 0, false);
-	shard_in_own_code = true;
+	override_variable(shard_in_own_code, true);
 	PG_TRY();
 	{
 		PushActiveSnapshot(GetTransactionSnapshot());
@@ -67,13 +68,13 @@ shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char 
 	}
 	PG_CATCH();
 	{
-		shard_in_own_code = was_in_own_code;
+		shard_undo_overrides(overrides);
 		if (geterrcode() == ERRCODE_FEATURE_NOT_SUPPORTED || geterrcode() == ERRCODE_INVALID_TABLE_DEFINITION)
 			shard_note_refusal();
 		PG_RE_THROW();
 	}
 	PG_END_TRY();
-	shard_in_own_code = was_in_own_code;
+	shard_undo_overrides(overrides);
 	RestoreUserContext(&outer);
 }
 

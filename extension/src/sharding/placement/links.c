@@ -283,7 +283,6 @@ find_crossing(Link *link, Fired *fired)
 {
 	Oid			owner = link->child.table->rd_rel->relowner;
 	bool		has_one_owner = is_owner_of_path(owner, &link->child) && is_owner_of_path(owner, &link->parent);
-	bool		was_in_own_code = shard_in_own_code;
 	int			level = NewGUCNestLevel();
 	HeapTuple volatile row = NULL;
 	StringInfoData sql;
@@ -300,17 +299,8 @@ find_crossing(Link *link, Fired *fired)
 		appendStringInfo(&sql, " AND %s", match_sql(link, fired));
 
 	become(has_one_owner ? owner : BOOTSTRAP_SUPERUSERID, &user, &security);
-	shard_in_own_code = !has_one_owner;
-	PG_TRY();
-	{
-		CommandCounterIncrement();
-		row = first_row(prepare(&sql, link, fired), fired, GetLatestSnapshot());
-	}
-	PG_FINALLY();
-	{
-		shard_in_own_code = was_in_own_code;
-	}
-	PG_END_TRY();
+	CommandCounterIncrement();
+	with_override(shard_in_own_code, !has_one_owner, row = first_row(prepare(&sql, link, fired), fired, GetLatestSnapshot()));
 	SetUserIdAndSecContext(user, security);
 	AtEOXact_GUC(false, level);
 	return row;
