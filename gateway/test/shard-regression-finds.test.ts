@@ -398,11 +398,7 @@ t.test("nor does an AFTER trigger miss those of a cascade's second step", async 
      create trigger refund after delete on tenants for each row execute function refund()`,
     ...["malls", "tenants", "leases", "deposits"].map((name) => `insert into ${name} values (2)`),
   ]);
-  t.match(await twins.errorsOf("delete from malls where id = 2"), /C0A000.*cannot use "deposits"/);
-  await twins.same(t, [
-    "delete from tenants where mall = 2; delete from malls where id = 2",
-    "table expired order by 1",
-  ]);
+  await twins.same(t, ["delete from malls where id = 2", "table expired order by 1"]);
 });
 
 t.test("nor does a further trigger, which a call fires on another shard", async (t) => {
