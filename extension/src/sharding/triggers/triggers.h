@@ -60,6 +60,9 @@ typedef struct TriggerLevel
 	bool		fires_own;		/* except those of the query's own rows */
 	bool		is_of_action;
 	bool		is_past_rows;	/* a statement trigger has come */
+	bool		is_of_copies;	/* its query writes a reference table, so all shards run the same actions */
+	List	   *actions;		/* their commands, in their order */
+	int			cause;			/* how many of them have begun up to the one whose triggers are being kept */
 	WritePart	part;
 	int			place;			/* among the writes of its statement, see shard_writes_around().  0: it is the only one. */
 	int			partitions;		/* those of a COPY that have stand-ins */

@@ -18,6 +18,7 @@
  * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
  * The statement triggers must follow the rows of all shards, so they begin another batch.
+ * Under a write of a reference table, an event has the number of the action that has caused it.
  * If the statement has several writes, the gateway takes the batches of one after the other.
  *
  * Runs in client backends of a shard.  Locks: those that the writes have taken.
@@ -160,9 +161,32 @@ is_first_level(void)
 	return !level->is_of_action && !level->fires_own && !level->is_past_rows;
 }
 
+/* The command that has written the event's row, which must not be that of a partitioned table */
+static CommandId
+command_of(TriggerData *event)
+{
+	HeapTupleHeader row = (TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_data;
+
+	return TRIGGER_FIRED_BY_DELETE(event->tg_event) ? HeapTupleHeaderGetCmax(row) : HeapTupleHeaderGetCmin(row);
+}
+
+/* PostgreSQL fires the triggers in the order of their actions.  One without a stored row stays with its predecessor. */
+static int64
+cause_of(TriggerData *event)
+{
+	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && event->tg_relation->rd_rel->relkind != RELKIND_PARTITIONED_TABLE)
+	{
+		while (level->cause < list_length(level->actions) && list_nth_oid(level->actions, level->cause) <= command_of(event))
+			level->cause++;
+	}
+	return Max(level->cause, 1);
+}
+
 static int64
 row_of(TriggerData *event)
 {
+	if (level->is_of_copies)
+		return cause_of(event);
 	if (!is_first_level())
 		return 0;
 	if (level->part.run > 0)
@@ -201,7 +225,7 @@ open_batch(int64 row)
 	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
 		return level->batch;
 	place = level->place != 0 ? psprintf(" write %d", level->place) : "";
-	number = !is_first_level() ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, place) :
+	number = !is_first_level() && !level->is_of_copies ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, place) :
 		shard_announce_far_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT "%s", level->part.run > 0 ? "run" : "row", row, place));
 	memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	old = MemoryContextSwitchTo(memory);
@@ -311,10 +335,7 @@ keep(TriggerData *event, StandIn *own)
 static bool
 is_of_own_row(TriggerData *event)
 {
-	HeapTupleHeader row = (TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_data;
-
-	return event->tg_relation->rd_rel->relkind == RELKIND_PARTITIONED_TABLE ||
-		(TRIGGER_FIRED_BY_DELETE(event->tg_event) ? HeapTupleHeaderGetCmax(row) : HeapTupleHeaderGetCmin(row)) == level->state->es_output_cid;
+	return event->tg_relation->rd_rel->relkind == RELKIND_PARTITIONED_TABLE || command_of(event) == level->state->es_output_cid;
 }
 
 /* The same for a statement trigger */
@@ -406,8 +427,16 @@ shard_let_later_levels_wait(List *tables)
 void
 shard_note_action(QueryDesc *query)
 {
-	if (unlikely(shard_own_level() != NULL) && level->is_waiting)
-		let_rows_wait(query->estate);
+	if (likely(shard_own_level() == NULL) || !level->is_waiting)
+		return;
+	let_rows_wait(query->estate);
+	if (level->is_of_copies)
+	{
+		MemoryContext old = MemoryContextSwitchTo(level->state->es_query_cxt);
+
+		level->actions = lappend_oid(level->actions, query->estate->es_output_cid);
+		MemoryContextSwitchTo(old);
+	}
 }
 
 static TriggerLevel *
@@ -434,7 +463,8 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	}
 	override_variable(level, new_level(query->estate, action_depth > 0 ? action_depth : shard_trigger_depth() + 1, first_batch));
 	level->is_waiting = waits;
-	level->fires_own = !waits || shard_everywhere;
+	level->is_of_copies = waits && shard_everywhere;
+	level->fires_own = !waits || level->is_of_copies;
 	level->is_of_action = shard_is_far_action(query);
 	if (waits)
 	{
