@@ -1,4 +1,4 @@
-/** `quorate worker REQUEST`: performs one operation for another program. worker.ts has the protocol. */
+/** `quorate worker REQUEST`: performs one operation for another program. worker-process.ts has the protocol. */
 import { quickly } from "@quorate/common/quick-imports.ts";
 import type { Event } from "./report.ts";
 import type { Outcome, Request } from "./worker.ts";

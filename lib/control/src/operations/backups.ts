@@ -154,7 +154,6 @@ export const rows = {
     scope: "all",
     input: { workload: z.string(), plan: z.string(), database: text, role: text, toTime: text },
     requires: [standalone(), { capability: "unmanaged" }],
-    // The type is written out, because the body performs other rows of this table.
     async run(cluster, input, target): Promise<ReplayResult> {
       const { TemporaryClusters } = await import("../providers/local/temporary.ts");
       const { replay } = await import("../replay/replay.ts");

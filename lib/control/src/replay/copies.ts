@@ -6,9 +6,9 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { PlanFile } from "../advisor/plan-file.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { Call } from "../operations/index.ts";
 import { say, warn } from "../report.ts";
 import { column, databasesOf, Sessions } from "../shards/sessions.ts";
+import type { UncheckedCall } from "../worker-process.ts";
 
 /** `url`: of its gateway, for the application's role. Home is the first of `shards`. */
 export type CopyPlace = {
@@ -24,7 +24,7 @@ export interface Workshop extends AsyncDisposable {
   /** `from`: another copy, or undefined for the original. */
   branch(name: string, from: string | undefined, moment: string | undefined): Promise<void>;
   /** Performs an operation on a copy. */
-  perform(name: string, call: Call, stdin?: string): Promise<void>;
+  perform(name: string, call: UncheckedCall, stdin?: string): Promise<void>;
   placeOf(name: string): CopyPlace;
 }
 
@@ -131,7 +131,8 @@ export async function makeCopies(workshop: Workshop, request: CopyRequest): Prom
       );
     }
   }
-  const onSharded = (call: Call, stdin?: string): Promise<void> => workshop.perform("sharded", call, stdin);
+  const onSharded = (call: UncheckedCall, stdin?: string): Promise<void> =>
+    workshop.perform("sharded", call, stdin);
   say("sharding the last copy by the plan");
   if (workshop.placeOf("sharded").shards.length === 1) {
     await onSharded({ name: "shard add", input: { acceptLimits: true } });

@@ -4,10 +4,9 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { commandLine, killTree, messageOf, postgresUser } from "@quorate/common";
 import type { Target } from "../../deployment/target.ts";
-import type { Call } from "../../operations/index.ts";
 import type { CopyPlace, Workshop } from "../../replay/copies.ts";
 import { warn } from "../../report.ts";
-import { performInWorker, type Request } from "../../worker.ts";
+import { type Addressing, runWorker, type UncheckedCall } from "../../worker-process.ts";
 import { stopCluster } from "./down.ts";
 import { clusterExists, gatewayUrl, localServer, openCluster, shardsOf } from "./files.ts";
 
@@ -28,7 +27,7 @@ function belongsTo(dir: string, pid: number): boolean {
 
 export class TemporaryClusters implements Workshop {
   readonly dir = mkdtempSync(path.join(tmpdir(), "quorate-replay-"));
-  readonly #original: Request["target"];
+  readonly #original: Addressing["target"];
   readonly #signal: AbortSignal;
   readonly #names: string[] = [];
   #lastWords = "";
@@ -51,7 +50,7 @@ export class TemporaryClusters implements Workshop {
     return this.#perform({ name: "branch --into", input, target });
   }
 
-  perform(name: string, call: Call, stdin?: string): Promise<void> {
+  perform(name: string, call: UncheckedCall, stdin?: string): Promise<void> {
     return this.#perform({ ...call, target: { dir: this.#dirOf(name) } }, stdin);
   }
 
@@ -89,9 +88,9 @@ export class TemporaryClusters implements Workshop {
   }
 
   /** In a process of its own, because an operation can't be stopped halfway otherwise. */
-  async #perform(request: Request, stdin = ""): Promise<void> {
+  async #perform(request: UncheckedCall & Addressing, stdin = ""): Promise<void> {
     this.#signal.throwIfAborted();
-    await performInWorker(request, {
+    await runWorker(request, {
       timeoutMs: stepTimeoutMs,
       signal: this.#signal,
       stdin,
