@@ -17,7 +17,7 @@ const readers = /\/(peer-texts|extension-protocol)\.ts:/;
 
 /** Files whose job is to read the texts of PostgreSQL, pgBackRest or the system's tools, or users' SQL. */
 const foreignReaders =
-  /\/(adopt\/standby|archive-replay|backup-failures|bad-pages|bundles\/(from-deb|target)|verify-report|damage|page-signs|postgres-(process|messages)|replay-probes|session-probe|login-(advice|probes)|checks\/sessions|stats\/outcomes|advisor\/(calls|code))\.ts:/;
+  /\/(adopt\/standby|archive-replay|backup-failures|bad-pages|bundles\/(from-deb|target)|verify-report|damage|page-signs|postgres-(process|messages)|replay-probes|session-probe|login-(advice|probes)|checks\/sessions|stats\/outcomes|advisor\/(calls|code)|replay\/(script|steps))\.ts:/;
 
 /** Words that may be looked for elsewhere, although one of our strings has them. */
 const allowed: readonly string[] = [
