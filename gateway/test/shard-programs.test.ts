@@ -20,14 +20,11 @@ import { startTwins } from "./lib/twins.ts";
 const firstSeed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
 const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 6);
 
-/** A statement may have several faulty rows, and one server gives most writes no order of rows. */
-const faultsOfRows = /^(23503|23505|23514|42501)$/;
-
 /** Of an error only the code counts, because it may be that of another row. Notices may come shard by shard, and with another context. */
 function outcomeOf(answer: readonly string[]): readonly string[] {
   const code = /\bC([0-9A-Z]{5})\b/.exec(answer.find((line) => line.startsWith("E")) ?? "")?.[1];
   if (code !== undefined) {
-    return [code.replace(faultsOfRows, "a faulty row")];
+    return [code];
   }
   const notices = answer.filter((line) => line.startsWith("N ")).map((line) => line.replace(/\|W.*/s, ""));
   return [...notices.sort(), ...answer.filter((line) => !line.startsWith("N "))];
