@@ -21,6 +21,7 @@ LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
 	ordered_on text;
+	runs_on text;
 	needs_whole boolean;
 	default_writes boolean := EXISTS (
 		SELECT FROM pg_attrdef a,
@@ -51,11 +52,12 @@ BEGIN
 			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
 		WHERE o.act = 'call' AND n.act <> 'call')
 	SELECT min(CASE WHEN u.is_for_insert THEN 'insert' ELSE 'update' END),
+		min(CASE WHEN u.is_for_insert THEN 'insert' ELSE 'update' END) FILTER (WHERE NOT u.is_after),
 		EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.confrelid = target AND NOT c.condeferred)
 		OR EXISTS (
 			SELECT FROM uses o WHERE o.is_for_insert AND (o.tgnewtable IS NOT NULL OR o.is_declared AND NOT o.is_for_row
 				OR o.is_after AND o.act <> 'insert' AND o.name = (SELECT c.relname FROM pg_class c WHERE c.oid = target)))
-	INTO ordered_on, needs_whole FROM uses u
+	INTO ordered_on, runs_on, needs_whole FROM uses u
 	WHERE u.is_for_row AND (u.lanname <> 'plpgsql' OR 'execute' = ANY (u.words) OR u.act = 'call' AND u.name IN ('pg_notify', 'set_config')
 			OR u.act = 'call' AND EXISTS (
 				SELECT FROM pg_proc p WHERE p.proname = u.name AND p.oid >= 16384 AND p.provolatile = 'v'
@@ -68,6 +70,10 @@ BEGIN
 				FROM pg_class c WHERE c.relname = u.name AND c.oid >= 16384 AND c.relpersistence <> 't'), u.act LIKE 'read%'));
 	RETURN jsonb_strip_nulls(jsonb_build_object(CASE WHEN needs_whole THEN 'sortedOn' ELSE 'orderedOn' END,
 		CASE WHEN default_writes THEN 'insert' ELSE ordered_on END,
+		-- A BEFORE trigger for the statement would fire for each run.
+		'runsOn', CASE WHEN needs_whole AND NOT EXISTS (
+			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 3 = 2 AND g.tgtype & 20 <> 0)
+			THEN CASE WHEN default_writes THEN 'insert' ELSE runs_on END END,
 		'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END

@@ -6,17 +6,19 @@ import type { Random } from "@quorate/lab/random.ts";
 import { wire } from "./raw-client.ts";
 import { bound, type Step } from "./twins.ts";
 
-/** `far` and `loose` refer to parents with any key, and `lines` follows its parent. */
+/** `far` and `loose` refer to parents with any key, and `lines` follows its parent. `tenants` and `plans` are reference tables. */
 export const tables = `create table log (id serial, what text);
   create table audit (parent int, seen text);
   create table hidden (k int);
   create table tenants (k int primary key, id int, v int not null default 0);
+  create table plans (k int not null references tenants on delete cascade, id int primary key, v int not null default 0);
   create table parents (k int not null, id int primary key, v int not null default 0);
   create table far (k int not null, id int primary key, parent int references parents on delete cascade on update cascade, v int default 0);
   create table loose (k int not null, id int primary key, parent int references parents on delete set null on update cascade, v int default 0)`;
 
 export const placing = `select quorate.shard_table('parents', 'k'), quorate.shard_table('far', 'k'), quorate.shard_table('loose', 'k'),
-  quorate.reference_table('hidden'), quorate.reference_table('tenants'), quorate.far_foreign_key('far', 'far_parent_fkey'), quorate.far_foreign_key('loose', 'loose_parent_fkey')`;
+  quorate.reference_table('hidden'), quorate.reference_table('tenants'), quorate.reference_table('plans'),
+  quorate.far_foreign_key('far', 'far_parent_fkey'), quorate.far_foreign_key('loose', 'loose_parent_fkey')`;
 
 export const follower =
   "create table lines (id int primary key, parent int not null references parents on delete cascade on update cascade, v int default 0)";
@@ -27,6 +29,7 @@ export const firstRows = `insert into parents select (array[1, 2, 4])[n % 3 + 1]
   insert into lines select n, n % 6 + 1 from generate_series(1, 8) n;
   insert into hidden values (3), (4);
   insert into tenants select n, n from generate_series(1, 5) n;
+  insert into plans select 1 + n % 3, n from generate_series(1, 4) n;
   grant all on all tables in schema public to clerk; grant all on all sequences in schema public to clerk`;
 
 /** Each server needs it before the rows come. */
@@ -46,7 +49,7 @@ export const functions = `create function is_shown(int) returns bool stable lang
 export const allRows = `set local app.hides = 0; show app.n; select * from audit order by 1, 2;
   select 'parents', k, id, null::int, v from parents union all select 'far', * from far
   union all select 'loose', * from loose union all select 'lines', null, * from lines
-  union all select 'tenants', k, id, null, v from tenants order by 1, 3`;
+  union all select 'tenants', k, id, null, v from tenants union all select 'plans', k, id, null, v from plans order by 1, 3`;
 
 /** A query of a transition table has no order of rows, so neighbouring lines that come from one are sorted. */
 export const logInOrder = `select what from log
@@ -64,6 +67,8 @@ export type Write = {
 export type Program = { readonly definitions: readonly string[]; readonly writes: readonly Write[] };
 
 const children = ["far", "loose", "lines"] as const;
+
+const isCopied = (table: string): boolean => table === "tenants" || table === "plans";
 
 const note = (what: string): string =>
   `insert into log (what) values (concat_ws(' ', tg_name, tg_op, pg_trigger_depth(), r.id, ${what}))`;
@@ -88,6 +93,10 @@ function bodyOf(random: Random, table: string, when: string): string {
     ];
     return random.pick([...anywhere, "new.v := new.v + 100", ...(table === "parents" ? ofParent : [])]);
   }
+  if (when === "stable") {
+    const ofRow = table === "parents" || isCopied(table) ? `(select v from ${table} where id = r.id)` : "r.v";
+    return `raise notice 'saw % %', r.id, ${random.pick([ofRow, "(select count(*) from tenants)", "current_setting('app.n')"])}`;
+  }
   // Deferred triggers of several shards can't both read and write other shards.
   if (when === "deferred") {
     return random.pick(anywhere);
@@ -109,17 +118,17 @@ function bodyOf(random: Random, table: string, when: string): string {
           audits,
           `if tg_op <> 'DELETE' then update ${child} set v = v + 1 where parent = r.id; end if`,
         ]
-      : table === "tenants"
-        ? [note("(select count(*) from parents where k = r.k)")]
+      : isCopied(table)
+        ? ["parents", "plans"].map((each) => note(`(select count(*) from ${each} where k = r.k)`))
         : [note("(select k from parents where id = r.parent)")]),
   ]);
 }
 
 function triggerOf(random: Random, number: number): string {
-  const table = random.pick(["parents", "parents", "parents", "parents", "tenants", ...children]);
-  const anyTime = ["before", "after", "after", "after", "deferred"];
-  const when = table === "tenants" ? "after" : random.pick(anyTime);
-  const traits = random.pick(["", "", "security definer", "set app.actor = 'bob'"]);
+  const table = random.pick(["parents", "parents", "parents", "parents", "tenants", "plans", ...children]);
+  const late = ["after", "after", "after", "after", "after", "stable"];
+  const when = random.pick(isCopied(table) ? late : [...late, "before", "before", "deferred", "deferred"]);
+  const traits = when === "stable" ? when : random.pick(["", "", "security definer", "set app.actor = 'bob'"]);
   const events = random.pick([
     "insert",
     "update",
@@ -130,7 +139,7 @@ function triggerOf(random: Random, number: number): string {
   const head =
     when === "deferred"
       ? `constraint trigger t${number} after ${events} on ${table} initially deferred`
-      : `trigger t${number} ${when} ${events} on ${table}`;
+      : `trigger t${number} ${when === "stable" ? "after" : when} ${events} on ${table}`;
   return `create function t${number}() returns trigger language plpgsql ${traits} as $$ declare r record := coalesce(new, old); n int;
       begin ${bodyOf(random, table, when)}; return case tg_op when 'DELETE' then old else new end; end $$;
     create ${head} for each row execute function t${number}()`;
@@ -150,7 +159,7 @@ function wholeTriggerOf(random: Random): string {
     ["row", "insert into log (what) select 'row ' || v from changed where id = coalesce(new.id, old.id)"],
   ]);
   return `create function whole() returns trigger language plpgsql as $$ begin ${body}; return null; end $$;
-    create trigger whole after ${event} on ${random.pick(["parents", "parents", "parents", "lines"])}
+    create trigger whole after ${event} on ${random.pick(["parents", "parents", "parents", "tenants", ...children])}
     referencing ${event === "delete" ? "old" : "new"} table as changed for each ${each} execute function whole()`;
 }
 
@@ -200,6 +209,7 @@ function writeOf(random: Random): Omit<Write, "stays"> {
     `delete from ${child} where id % 2 = ${id % 2}`,
     `update tenants set v = v + 1 where ${some}`,
     `delete from tenants where ${random.pick([`k = ${key()}`, some])}`,
+    `insert into tenants values (${key()}, 7), (6, 6) on conflict (k) do update set v = 8`,
   ];
   const merge = `merge into parents p using (values (2, 1), (4, 2), (1, 3), (${lines[0]})) s (k, id) on p.k = s.k and p.id = s.id
     when matched and s.id = ${1 + (id % 3)} then delete when matched then update set v = 9
@@ -217,6 +227,8 @@ function writeOf(random: Random): Omit<Write, "stays"> {
         `insert into lines select id, id from (${values}) s (k, id) where true`,
       ],
       [ofTenants, ofParents],
+      [ofChildren, `delete from tenants where k = ${key()}`],
+      ["insert into tenants values (6, 6)", `insert into parents select 6, id from (${values}) s (k, id) where true`],
     ]);
     // The subquery makes the first write come first.
     const step = `with w as (${first} returning 1) ${second} and (select count(*) from w) >= 0`;

@@ -146,9 +146,9 @@ const groupNamed = (fields: Fields, { groups }: Known): Group =>
 /** Version 1.0 of the extension tells none of these. */
 function idsOf(
   fields: Fields,
-): Pick<ShardedTable, "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn"> {
+): Pick<ShardedTable, "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn" | "runsOn"> {
   const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
-  const { orderedOn, sortedOn } = fields;
+  const { orderedOn, sortedOn, runsOn } = fields;
   return {
     ...(ids && { ids: new Map(Object.keys(ids).map((column) => [column, textOf(ids, column)])) }),
     ...(fields["keyMayBeNull"] === true && { keyMayBeNull: true }),
@@ -156,6 +156,7 @@ function idsOf(
     ...(fields["statementTriggers"] === true && { statementTriggers: true }),
     ...((orderedOn === "insert" || orderedOn === "update") && { orderedOn }),
     ...((sortedOn === "insert" || sortedOn === "update") && { sortedOn }),
+    ...((runsOn === "insert" || runsOn === "update") && { runsOn }),
   };
 }
 

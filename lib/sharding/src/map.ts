@@ -57,6 +57,8 @@ export type ShardedTable = Columns & {
   readonly orderedOn?: "insert" | "update";
   /** In place of `orderedOn`, if a shard needs all its rows in one statement. The effects of the triggers are then sorted. */
   readonly sortedOn?: "insert" | "update";
+  /** Beside `sortedOn`, if a BEFORE trigger needs the order. It counts as `orderedOn` if all AFTER triggers can wait. */
+  readonly runsOn?: "insert" | "update";
 };
 
 /** The column that decides where a new row goes. */

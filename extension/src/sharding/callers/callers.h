@@ -86,10 +86,9 @@ extern bool shard_acts_for_home(void);
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
-extern bool shard_is_announced(struct Trigger *trigger);
-extern void shard_resume_announced(struct Trigger *trigger, Relation table);
-extern CommandId shard_finishing_command(void);
-extern void shard_resume_finishing_command(CommandId command);
+extern void shard_postpone_announced(struct Trigger *trigger);
+extern void shard_announce_waited(struct Trigger *trigger, Relation table);
+extern void shard_resume_finishing_command(void);
 extern void shard_enter_trigger(struct TriggerData *event);
 extern void shard_report_firing(struct TriggerData *event);
 extern void shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query);

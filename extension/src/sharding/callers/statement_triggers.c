@@ -9,6 +9,7 @@
  * of a transition table one by one.  For an undeclared trigger the gateway gets
  *
  *	"fires" name	the client's statement may fire it on this shard
+ *	"waits" name	it doesn't fire for now, and will be announced again if it does
  *	"trigger" name	it has done something that may be right only once per statement
  *	"firing" ...	what one firing had and did
  *
@@ -179,6 +180,12 @@ announce(Trigger *trigger, Relation table, CommandId cause)
 }
 
 /* The triggers that an import puts on its tables only refuse. */
+static bool
+needs_announcement(Oid function)
+{
+	return !shard_use_of(function).declared && strncmp(get_namespace_name(get_func_namespace(function)), "quorate_", 8) != 0;
+}
+
 static void
 announce_all(Oid relation, int events, List **told, CommandId cause)
 {
@@ -198,8 +205,7 @@ announce_all(Oid relation, int events, List **told, CommandId cause)
 			continue;
 		/* The look-ups below may rebuild the table's description. */
 		trigger.tgname = pstrdup(trigger.tgname);
-		if (!shard_use_of(trigger.tgfoid).declared &&
-			strncmp(get_namespace_name(get_func_namespace(trigger.tgfoid)), "quorate_", 8) != 0)
+		if (needs_announcement(trigger.tgfoid))
 			announce(&trigger, table, cause);
 		*told = lappend_oid(*told, trigger.tgoid);
 	}
@@ -229,17 +235,22 @@ shard_announce_cascade(PlannedStmt *plan)
 					 &(List *) {NIL}, finishing_command);
 }
 
-bool
-shard_is_announced(Trigger *trigger)
+/* This trigger waits (triggers/waiting.c).  It may be joined with a later step's, so it counts only when it fires. */
+void
+shard_postpone_announced(Trigger *trigger)
 {
-	return find_announced(trigger->tgoid) != NULL;
+	Announced  *own = find_announced(trigger->tgoid);
+
+	if (own != NULL)
+		shard_report(psprintf("waits %s", own->name));
 }
 
-/* An earlier request has announced this trigger, which has waited until now (triggers/waiting.c). */
+/* A statement trigger that has waited is about to fire. */
 void
-shard_resume_announced(Trigger *trigger, Relation table)
+shard_announce_waited(Trigger *trigger, Relation table)
 {
-	(void) entry_for(trigger, table);
+	if (shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid))
+		announce(trigger, table, InvalidCommandId);
 }
 
 static Announced *
@@ -660,15 +671,9 @@ shard_note_finishing_command(QueryDesc *query, bool is_forwarded)
 	override_variable(finishing_command, is_clients ? query->estate->es_output_cid : InvalidCommandId);
 }
 
-CommandId
-shard_finishing_command(void)
-{
-	return finishing_command;
-}
-
-/* The same for triggers that have waited.  "command": what shard_finishing_command() gave when they were kept. */
+/* The same for triggers that have waited */
 void
-shard_resume_finishing_command(CommandId command)
+shard_resume_finishing_command(void)
 {
-	override_variable(finishing_command, command);
+	override_variable(finishing_command, FirstCommandId);
 }

@@ -62,6 +62,14 @@ static bool has_written = false;
 ENDS_WITH_TRANSACTION(has_written);
 static CommandId written_by;
 
+/* Under a STABLE trigger that has waited: the tables that its statement may have written on other shards, and its command */
+static struct
+{
+	List	   *tables;
+	CommandId	command;
+}			statement;
+BELONGS_TO_FRAME(statement);
+
 /*
  * A gateway's order takes no calls, unless it fires deferred triggers for that purpose.  A trigger that runs without a portal
  * is in the commit.  The gateway declines its call, or repeats the statement in a transaction block (triggers.c).
@@ -113,12 +121,24 @@ shard_announce_caller(const char *ticket, bool needs_signature)
  * can hide that only if they have kept a snapshot from before the call.
  */
 void
-shard_check_not_behind_call(Snapshot snapshot)
+shard_check_not_behind_call(QueryDesc *query)
 {
-	if (has_written && snapshot->curcid <= written_by)
+	bool		is_behind = has_written && query->snapshot->curcid <= written_by;
+
+	foreach_oid(table, query->snapshot->curcid <= statement.command ? statement.tables : NIL)
+		is_behind |= shard_plan_uses(query->plannedstmt, table);
+	if (is_behind)
 		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
 					 errmsg("a STABLE function cannot read other shards after its statement has written there"),
 					 errhint("Call the function in a statement of its own, or make it VOLATILE."));
+}
+
+/* Until the overrides are undone, these tables count as written on other shards for a query with this snapshot. */
+void
+shard_note_written_since(Snapshot snapshot, List *tables)
+{
+	override_variable(statement.tables, tables);
+	override_variable(statement.command, snapshot->curcid);
 }
 
 /* A later run of an INSERT begins, with the command of the first one. */

@@ -481,7 +481,7 @@ start_gathered(QueryDesc *query, int eflags, StartPlan start, const char *text, 
 	List	   *queries;
 
 	if (keeping != KEEP_AGAIN && !is_planning)
-		shard_check_not_behind_call(query->snapshot);
+		shard_check_not_behind_call(query);
 	for (int i = 0; i < params->numParams; i++)
 		types[i] = params->params[i].ptype;
 	/* Above READ COMMITTED, all shards are branches of the transaction. */

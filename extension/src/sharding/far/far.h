@@ -36,8 +36,9 @@ typedef enum Duty
 	DUTY_RESTRICT = 'r',
 	DUTY_ON_DELETE = 'd',
 	DUTY_ON_UPDATE = 'u',		/* for CASCADE, the new values come first */
-	DUTY_FIRST_TRIGGERS = 'a',	/* these two are batches of triggers/waiting.c: for a statement's own rows, */
-	DUTY_LATER_TRIGGERS = 't',	/* and for those of its cascades */
+	DUTY_FIRST_TRIGGERS = 'a',	/* these three are batches of triggers/waiting.c: for a statement's own rows, */
+	DUTY_LATER_TRIGGERS = 't',	/* for those of its cascades, */
+	DUTY_TRIGGERS_OF_COPIES = 'e',	/* and for the rows of reference tables, which all shards have */
 } Duty;
 
 static inline bool
@@ -95,6 +96,7 @@ extern void shard_settle_before_action(const ForeignKey *key, Duty duty);
 extern void shard_settle_if_urgent(void);
 
 /* steps.c */
+extern Oid	shard_parent_of_far_action(void);
 extern bool shard_is_far_action(QueryDesc *query);
 extern int	shard_depth_of_waiting_action(QueryDesc *query);
 extern void shard_watch_far_action(QueryDesc *query);

@@ -90,7 +90,7 @@ fires_before(const ForeignKey *key, Duty duty)
 	return shard_reach_of(&(PlannedStmt) {.permInfos = list_make1(&write)}).fires_before;
 }
 
-/* PostgreSQL's query has queued this duty in that batch.  Nothing is due for a reference table, because its triggers can't wait. */
+/* PostgreSQL's query has queued this duty in that batch.  Nothing is due for a reference table, whose action must lock all copies. */
 void
 shard_note_due(const ForeignKey *key, Duty duty, uint64 batch)
 {

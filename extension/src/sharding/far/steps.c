@@ -69,8 +69,7 @@ typedef struct Action
 	const char *sql;
 	Oid			user;
 	int			security;
-	int			depth;
-	bool		lets_triggers_wait;
+	const Step *step;
 	ExecProcNodeMtd write;
 } Action;
 
@@ -178,8 +177,7 @@ run_as_owner(Oid table, const char *sql, bool sees_latest, const Step *action)
 	GetUserIdAndSecContext(&acting.user, &acting.security);
 	SetUserIdAndSecContext(owner_of(table), acting.security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
 	acting.sql = shard_executed_text = acts ? sql : NULL;
-	acting.depth = acts ? action->depth : 0;
-	acting.lets_triggers_wait = acts && action->lets_triggers_wait;
+	acting.step = action;
 	PG_TRY();
 	{
 		SPIPlanPtr	plan = SPI_prepare(sql, 0, NULL);
@@ -209,7 +207,13 @@ shard_is_far_action(QueryDesc *query)
 int
 shard_depth_of_waiting_action(QueryDesc *query)
 {
-	return shard_is_far_action(query) && acting.lets_triggers_wait ? acting.depth : 0;
+	return shard_is_far_action(query) && acting.step->lets_triggers_wait ? acting.step->depth : 0;
+}
+
+Oid
+shard_parent_of_far_action(void)
+{
+	return acting.step->key->form->confrelid;
 }
 
 static void
@@ -222,7 +226,7 @@ write_children(void *plan)
 static TupleTableSlot *
 write_inside_trigger(PlanState *plan)
 {
-	shard_run_at_depth(acting.depth, write_children, plan);
+	shard_run_at_depth(acting.step->depth, write_children, plan);
 	return NULL;
 }
 

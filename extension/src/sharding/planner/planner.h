@@ -101,7 +101,6 @@ typedef struct Writes
 {
 	int			count;
 	List	   *tables;			/* RTEPermissionInfo of those that they write */
-	bool		has_source_order;	/* one is an INSERT or a MERGE, whose rows come in the order of a source */
 } Writes;
 
 typedef struct Split

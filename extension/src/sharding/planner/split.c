@@ -846,7 +846,6 @@ note_write(Writes *writes, Query *query)
 	if (query->commandType == CMD_SELECT)
 		return;
 	writes->count++;
-	writes->has_source_order |= query->commandType == CMD_INSERT || query->commandType == CMD_MERGE;
 	writes->tables = lappend(writes->tables, getRTEPermissionInfo(query->rteperminfos, rt_fetch(query->resultRelation, query->rtable)));
 }
 

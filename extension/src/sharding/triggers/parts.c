@@ -27,10 +27,11 @@
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
-/* See markForParts() in gateway/src/shards/transactions/waiting-triggers.ts. */
+/* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
 #define PART_MARK	" a part of a write */"
 #define RUN_MARK	"\n/* quorate: run "
 #define WRITE_MARK	" of write "
+#define AMONG_MARK	" among other writes"
 
 typedef struct Write
 {
@@ -61,6 +62,7 @@ shard_part_in(const char *text)
 
 	if (likely(line == NULL || !(is_run || pg_str_endswith(line, PART_MARK))) || !shard_is_clients_text(text) || !shard_can_keep_triggers())
 		return (WritePart) {false};
+	part.is_among_writes = strstr(line, AMONG_MARK) != NULL;
 	if (is_run)
 	{
 		part.run = strtoi64(line + strlen(RUN_MARK), &rest, 10);
@@ -101,25 +103,18 @@ shard_continue_command(QueryDesc *query)
 bool
 shard_part_must_wait(QueryDesc *query)
 {
+	WritePart	part = shard_part_in(query->sourceText);
 	const Writes *all;
-	int			place;
 	TriggerReach reach;
 
-	if (likely(!shard_part_in(query->sourceText).is_marked))
+	if (likely(!part.is_marked))
 		return false;
 
-	/*
-	 * A foreign key can tell, too, whether another write of the statement has been done.  The triggers of a write
-	 * that didn't wait would overtake those of an earlier one, so all of them wait, or at most the last.
-	 */
-	all = shard_writes_around(query, &place);
-	if (all != NULL && !shard_reach_of_tables(all->tables, all->has_source_order).cannot_wait)
-		return true;
-	if (all != NULL && place != LAST_POSITION)
-		return false;
-	reach = shard_reach_of(query->plannedstmt);
+	/* A foreign key can tell, too, whether another write of the statement has been done. */
+	all = shard_writes_around(query, &(int) {0});
+	reach = all != NULL ? shard_reach_of_tables(all->tables) : shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&
-		(reach.has_user_code || (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL) ||
+		(all != NULL || part.is_among_writes || reach.has_user_code || (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL) ||
 		 (reach.has_second_path && shard_has_far_keys()));
 }
 
@@ -133,7 +128,7 @@ shard_part_has_any_order(QueryDesc *query)
 	return (query->operation == CMD_UPDATE || query->operation == CMD_DELETE) && shard_part_must_wait(query);
 }
 
-/* The same as shard_part_must_wait() for a COPY FROM.  Waiting slows it down, so the checks of foreign keys alone are no reason. */
+/* The same as shard_part_must_wait() for a COPY FROM.  Waiting slows it down, so the checks of other tables' keys are no reason. */
 bool
 shard_copy_must_wait(Oid table, const char *text)
 {

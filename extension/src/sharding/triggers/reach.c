@@ -46,15 +46,7 @@ typedef struct Known
 	TriggerReach reach;
 } Known;
 
-/* How the write gets to a table */
-typedef enum WritePath
-{
-	PATH_DIRECT,
-	PATH_NEAR,					/* by actions that each shard does for its own rows */
-	PATH_FAR,					/* by at least one that needs other shards */
-} WritePath;
-
-static void visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys);
+static void visit(Oid table, int events, bool is_direct, TriggerReach *reach, List **keys);
 
 static int
 events_of_action(Oid function)
@@ -66,7 +58,7 @@ events_of_action(Oid function)
 }
 
 static void
-follow(Form_pg_trigger trigger, WritePath path, TriggerReach *reach, List **keys)
+follow(Form_pg_trigger trigger, TriggerReach *reach, List **keys)
 {
 	ReachedKey	own = {trigger->tgconstraint, trigger->tgconstrrelid, events_of_action(trigger->tgfoid)};
 	ForeignKey *key;
@@ -82,43 +74,23 @@ follow(Form_pg_trigger trigger, WritePath path, TriggerReach *reach, List **keys
 	}
 	*keys = lappend(*keys, memcpy(palloc_object(ReachedKey), &own, sizeof(own)));
 	if (own.events != 0)
-		visit(own.child, own.events, shard_is_far(own.constraint) ? PATH_FAR : Max(path, PATH_NEAR), reach, keys);
+		visit(own.child, own.events, false, reach, keys);
 }
 
 static void
-note_user_trigger(HeapTuple row, TupleDesc columns, WritePath path, TriggerReach *reach)
+note_user_trigger(Form_pg_trigger trigger, bool is_direct, TriggerReach *reach)
 {
-	Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT(row);
 	HeapTuple	function = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(trigger->tgfoid));
-	char		volatility = function != NULL ? ((Form_pg_proc) GETSTRUCT(function))->provolatile : PROVOLATILE_VOLATILE;
-	bool		needs_whole = !TRIGGER_FOR_ROW(trigger->tgtype) ||
-		!heap_attisnull(row, Anum_pg_trigger_tgoldtable, columns) || !heap_attisnull(row, Anum_pg_trigger_tgnewtable, columns);
 
 	reach->has_user_code = true;
-	reach->fires_before |= path == PATH_DIRECT && TRIGGER_FOR_BEFORE(trigger->tgtype);
-	reach->fires_after |= path == PATH_DIRECT && TRIGGER_FOR_AFTER(trigger->tgtype) && TRIGGER_FOR_ROW(trigger->tgtype);
-	reach->has_stable_trigger |= volatility != PROVOLATILE_VOLATILE;
-	reach->has_whole_action |= needs_whole && path != PATH_DIRECT;
-	/* A far action may come for each parent.  An action on the written table would fire the trigger a second time. */
-	reach->cannot_wait |= (needs_whole && (path == PATH_FAR || (path == PATH_NEAR && trigger->tgrelid == linitial_oid(reach->tables)))) ||
-		(TRIGGER_FOR_AFTER(trigger->tgtype) && volatility == PROVOLATILE_STABLE) || get_rel_relkind(trigger->tgrelid) == RELKIND_FOREIGN_TABLE;
-}
-
-/*
- * The triggers of a reference table never wait.  So if a cascade goes on in one, they would overtake those of the same
- * level in other tables.  That matters unless they only lead to further reference tables.
- */
-static bool
-would_overtake(Form_pg_trigger trigger, WritePath path)
-{
-	if (path != PATH_NEAR || !TRIGGER_FOR_AFTER(trigger->tgtype) || shard_rows_of(trigger->tgrelid).kind != ROWS_REFERENCE)
-		return false;
-	return !trigger->tgisinternal ||
-		(RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK && shard_rows_of(trigger->tgconstrrelid).kind != ROWS_REFERENCE);
+	reach->fires_before |= is_direct && TRIGGER_FOR_BEFORE(trigger->tgtype);
+	reach->fires_after |= is_direct && TRIGGER_FOR_AFTER(trigger->tgtype);
+	reach->has_stable_trigger |= function != NULL && ((Form_pg_proc) GETSTRUCT(function))->provolatile != PROVOLATILE_VOLATILE;
+	reach->cannot_wait |= get_rel_relkind(trigger->tgrelid) == RELKIND_FOREIGN_TABLE;
 }
 
 static void
-visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys)
+visit(Oid table, int events, bool is_direct, TriggerReach *reach, List **keys)
 {
 	Relation	catalog = table_open(TriggerRelationId, AccessShareLock);
 
@@ -140,11 +112,11 @@ visit(Oid table, int events, WritePath path, TriggerReach *reach, List **keys)
 
 			if ((trigger->tgtype & own_events) == 0 || trigger->tgenabled == TRIGGER_DISABLED)
 				continue;
-			reach->cannot_wait |= would_overtake(trigger, path);
+			reach->fires_after |= is_direct && trigger->tgconstrrelid == table;
 			if (!trigger->tgisinternal)
-				note_user_trigger(row, RelationGetDescr(catalog), path, reach);
+				note_user_trigger(trigger, is_direct, reach);
 			else if (RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK)
-				follow(trigger, path, reach, keys);
+				follow(trigger, reach, keys);
 		}
 		systable_endscan(scan);
 	}
@@ -175,7 +147,7 @@ reach_of_table(Oid table, int events)
 		if (each->table == table && each->events == events)
 			return &each->reach;
 	}
-	visit(table, events, PATH_DIRECT, &reach, &(List *) {NIL});
+	visit(table, events, true, &reach, &(List *) {NIL});
 	old = MemoryContextSwitchTo(memory);
 	reach.tables = list_copy(reach.tables);
 	found = palloc_object(Known);
@@ -198,9 +170,18 @@ shard_may_fire_stable_trigger(Oid table)
 	return reach_of_table(table, ROW_EVENTS)->has_stable_trigger;
 }
 
-/* "tables": RTEPermissionInfo, of which only the written ones count.  "has_source_order": as in Writes. */
+/* Of a foreign key's trigger on the parent.  An action that updates may send rows to a shard that has yet to run an earlier one. */
+bool
+shard_can_tell_order_of_action(const Trigger *trigger)
+{
+	int			events = events_of_action(trigger->tgfoid);
+
+	return events == TRIGGER_TYPE_UPDATE || (events != 0 && reach_of_table(trigger->tgconstrrelid, events)->has_user_code);
+}
+
+/* "tables": RTEPermissionInfo, of which only the written ones count */
 TriggerReach
-shard_reach_of_tables(List *tables, bool has_source_order)
+shard_reach_of_tables(List *tables)
 {
 	TriggerReach all = {0};
 
@@ -218,17 +199,15 @@ shard_reach_of_tables(List *tables, bool has_source_order)
 		all.fires_before |= own->fires_before;
 		all.fires_after |= own->fires_after;
 		all.has_second_path |= own->has_second_path;
-		all.has_whole_action |= own->has_whole_action;
+		all.has_stable_trigger |= own->has_stable_trigger;
 		all.cannot_wait |= own->cannot_wait;
 		all.tables = list_concat(all.tables, own->tables);
 	}
-	/* The actions would come in several steps: in the turns of numbered rows, or on several levels. */
-	all.cannot_wait |= all.has_whole_action && (has_source_order || all.has_second_path);
 	return all;
 }
 
 TriggerReach
 shard_reach_of(PlannedStmt *plan)
 {
-	return shard_reach_of_tables(plan->permInfos, plan->commandType == CMD_INSERT || plan->commandType == CMD_MERGE);
+	return shard_reach_of_tables(plan->permInfos);
 }

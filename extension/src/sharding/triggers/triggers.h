@@ -11,6 +11,8 @@
  *	reach.c		Find out whether anything can tell in which order a write's triggers fire.
  *	parts.c		Recognize a part of a write, and give all parts one command.
  *	waiting.c	Keep AFTER triggers until the gateway has them fired.
+ *	transitions.c	Join what several steps of one statement have done to a table.
+ *	references.c	Let the waiting triggers of a reference table fire on all its copies in step.
  *
  * docs/internals/decisions/0071-triggers-wait.md has the reasons.
  *
@@ -29,11 +31,10 @@ typedef struct TriggerReach
 {
 	bool		has_user_code;
 	bool		fires_before;	/* the written table itself has a user's BEFORE trigger */
-	bool		fires_after;	/* it has a user's AFTER trigger for each row */
+	bool		fires_after;	/* it has a user's AFTER trigger, or a foreign key to itself */
 	bool		has_second_path;	/* an action and another foreign key lead to one table */
-	bool		has_whole_action;	/* a trigger needs all rows of an action at once */
 	bool		has_stable_trigger; /* it reads with the snapshot of the write */
-	bool		cannot_wait;	/* they wouldn't come at once, or a trigger needs the snapshot of its query */
+	bool		cannot_wait;	/* a foreign table has a trigger, whose rows can't be fetched again */
 	List	   *tables;			/* those that it may write */
 } TriggerReach;
 
@@ -41,15 +42,26 @@ typedef struct TriggerReach
 typedef struct WritePart
 {
 	bool		is_marked;		/* the gateway will have its AFTER triggers fired when all parts are written */
+	bool		is_among_writes;	/* and when the other writes of its statement are */
 	uint64		write;			/* these two are 0 unless the rows come in runs */
 	int64		run;
 } WritePart;
+
+/* What the STABLE triggers of a statement read with.  It is empty if the statement can fire none. */
+typedef struct StatementStart
+{
+	Snapshot	snapshot;
+	List	   *tables;			/* those that it may have written since */
+} StatementStart;
+
+typedef struct Transition Transition;
 
 /* AFTER triggers that are firing here: those of a query, or a batch that has waited */
 typedef struct TriggerLevel
 {
 	EState	   *state;
 	int			depth;			/* as pg_trigger_depth() gives it in them */
+	uint64		number;
 	Oid			user;
 	int			security;
 	ErrorContextCallback *callers;
@@ -60,13 +72,17 @@ typedef struct TriggerLevel
 	bool		fires_own;		/* except those of the query's own rows */
 	bool		is_of_action;
 	bool		is_past_rows;	/* a statement trigger has come */
-	bool		is_of_copies;	/* its query writes a reference table, so all shards run the same actions */
-	List	   *actions;		/* their commands, in their order */
-	int			cause;			/* how many of them have begun up to the one whose triggers are being kept */
 	WritePart	part;
 	int			place;			/* among the writes of its statement, see shard_writes_around().  0: it is the only one. */
 	int			partitions;		/* those of a COPY that have stand-ins */
+	List	   *other_tables;	/* those that its statement writes besides this query */
+	StatementStart *start;		/* of the batch that is firing, or NULL */
 	struct WaitingBatch *batch;
+	struct WaitingBatch *batch_of_copies;
+
+	/* references.c */
+	int64		turn;
+	bool		is_turn_full;	/* no further action may join it */
 
 	/* far/moment.c */
 	const char *duties;			/* those that are done at PostgreSQL's moment.  NULL: undecided. */
@@ -74,10 +90,11 @@ typedef struct TriggerLevel
 } TriggerLevel;
 
 /* reach.c */
-extern TriggerReach shard_reach_of_tables(List *tables, bool has_source_order);
+extern TriggerReach shard_reach_of_tables(List *tables);
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
 extern bool shard_may_fire_stable_trigger(Oid table);
+extern bool shard_can_tell_order_of_action(const Trigger *trigger);
 
 /* parts.c */
 extern bool shard_can_keep_triggers(void);
@@ -86,6 +103,15 @@ extern void shard_continue_command(QueryDesc *query);
 extern bool shard_part_must_wait(QueryDesc *query);
 extern bool shard_part_has_any_order(QueryDesc *query);
 extern bool shard_copy_must_wait(Oid table, const char *text);
+
+/* transitions.c */
+extern Transition *shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action);
+extern bool shard_use_transition(Transition *own, uint64 kept_by, TriggerData *event);
+extern void shard_release_transition(Transition *own);
+
+/* references.c */
+extern int64 shard_turn_of_copies(TriggerLevel *level, const Trigger *trigger);
+extern bool shard_enter_trigger_of_copies(const Trigger *trigger);
 
 /* waiting.c */
 extern void shard_begin_level(QueryDesc *query, uint64 first_batch);

@@ -6,8 +6,7 @@
  * PostgreSQL's queue must be emptied when its query ends.  So we let it fire the triggers,
  * but put a stand-in in the place of their functions, for that execution only.  It notes
  * the trigger and the places of its rows in a batch.  PostgreSQL has evaluated the WHEN
- * conditions by then, and has set the deferred triggers aside.  It frees the transition
- * tables with its queue, so the batch gets copies of them.
+ * conditions by then, and has set the deferred triggers aside.
  *
  * The gateway hears of a batch as of one of far/queue.c, and has the batches fired in the
  * order in which they were made.  The cascades of a batch queue the next level of triggers,
@@ -18,8 +17,10 @@
  * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
  * The statement triggers must follow the rows of all shards, so they begin another batch.
- * Under a write of a reference table, an event has the number of the action that has caused it.
+ * The events of reference tables have batches and numbers of their own (references.c).
  * If the statement has several writes, the gateway takes the batches of one after the other.
+ *
+ * A STABLE trigger reads with the snapshot of its statement, so each batch passes that on to the next.
  *
  * Runs in client backends of a shard.  Locks: those that the writes have taken.
  *
@@ -30,6 +31,7 @@
 #include "access/htup_details.h"
 #include "access/tableam.h"
 #include "access/xact.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
@@ -40,9 +42,9 @@
 #include "utils/rel.h"
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
-#include "utils/tuplestore.h"
 
 #include "sharding/callers/callers.h"
+#include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
@@ -68,8 +70,8 @@ typedef struct Kind
 	TriggerEvent event;
 	Bitmapset  *updated;
 	HeapTuple	rows[2];		/* only for a partitioned table, whose foreign keys act if a row changes its partition */
-	Tuplestorestate *transitions[2];	/* the old and the new table, or NULL */
-	bool		is_announced;	/* see callers/statement_triggers.c */
+	Transition *transition;		/* NULL for a row trigger without transition tables */
+	uint64		kept_by;		/* the number of the level */
 	FmgrInfo   *function;
 	int64		function_turn;	/* the function lasts only for this turn of the batch */
 } Kind;
@@ -94,8 +96,7 @@ typedef struct WaitingBatch
 	uint64		write;			/* whose further runs may join it, or 0 */
 	bool		is_first_level;
 	int64		turns;
-	CommandId	command;		/* see shard_finishing_command() */
-	ResourceOwner owner;		/* of the files of its transition tables, or NULL */
+	StatementStart start;
 } WaitingBatch;
 
 typedef struct StandIn
@@ -106,11 +107,17 @@ typedef struct StandIn
 } StandIn;
 
 static void
-release_batch(void *batch)
+release_batch(void *item)
 {
-	if (((WaitingBatch *) batch)->owner != NULL)
-		shard_drop_owner(((WaitingBatch *) batch)->owner);
-	MemoryContextDelete(((WaitingBatch *) batch)->memory);
+	WaitingBatch *batch = item;
+
+	foreach_ptr(Kind, kind, batch->kinds)
+	{
+		if (kind->transition != NULL)
+			shard_release_transition(kind->transition);
+	}
+	UnregisterSnapshotFromOwner(batch->start.snapshot, TopTransactionResourceOwner);
+	MemoryContextDelete(batch->memory);
 }
 
 static List *batches = NIL;
@@ -170,23 +177,9 @@ command_of(TriggerData *event)
 	return TRIGGER_FIRED_BY_DELETE(event->tg_event) ? HeapTupleHeaderGetCmax(row) : HeapTupleHeaderGetCmin(row);
 }
 
-/* PostgreSQL fires the triggers in the order of their actions.  One without a stored row stays with its predecessor. */
-static int64
-cause_of(TriggerData *event)
-{
-	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && event->tg_relation->rd_rel->relkind != RELKIND_PARTITIONED_TABLE)
-	{
-		while (level->cause < list_length(level->actions) && list_nth_oid(level->actions, level->cause) <= command_of(event))
-			level->cause++;
-	}
-	return Max(level->cause, 1);
-}
-
 static int64
 row_of(TriggerData *event)
 {
-	if (level->is_of_copies)
-		return cause_of(event);
 	if (!is_first_level())
 		return 0;
 	if (level->part.run > 0)
@@ -211,34 +204,57 @@ batch_of_earlier_run(void)
 	return NULL;
 }
 
-/* "row": that of the next event */
-static WaitingBatch *
-open_batch(int64 row)
+/* The tables that the level's statement may write, if it may fire a STABLE trigger */
+static List *
+tables_for_stable_triggers(void)
 {
-	MemoryContext memory;
-	MemoryContext old;
-	const char *place;
-	uint64		number;
+	TriggerReach reach;
 
-	if (level->batch == NULL)
-		level->batch = batch_of_earlier_run();
-	if (level->batch != NULL && level->batch->events.len < BATCH_BYTES)
-		return level->batch;
-	place = level->place != 0 ? psprintf(" write %d", level->place) : "";
-	number = !is_first_level() && !level->is_of_copies ? shard_announce_far_batch(DUTY_LATER_TRIGGERS, place) :
-		shard_announce_far_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT "%s", level->part.run > 0 ? "run" : "row", row, place));
-	memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
-	old = MemoryContextSwitchTo(memory);
-	level->batch = palloc_object(WaitingBatch);
-	*level->batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth,
-	GetCurrentStatementStartTimestamp(), shard_may_join_new_rows(),.write = level->part.write,
-	.is_first_level = is_first_level(),.command = shard_finishing_command()};
+	if (level->state->es_plannedstmt != NULL)
+		reach = shard_reach_of(level->state->es_plannedstmt);
+	else
+		reach = shard_reach_of_copy(linitial_node(RTEPermissionInfo, level->state->es_rteperminfos)->relid);
+	return reach.has_stable_trigger ? list_concat_copy(reach.tables, level->other_tables) : NIL;
+}
+
+static WaitingBatch *
+new_batch(Duty duty, const char *order)
+{
+	uint64		number = shard_announce_far_batch(duty, level->place != 0 ? psprintf("%s write %d", order, level->place) : order);
+	StatementStart start = level->start != NULL ? *level->start : (StatementStart) {GetActiveSnapshot(), tables_for_stable_triggers()};
+	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+	WaitingBatch *batch = palloc_object(WaitingBatch);
+
+	*batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth, GetCurrentStatementStartTimestamp(),
+	shard_may_join_new_rows(),.write = level->part.write,.is_first_level = is_first_level()};
+	if (start.tables != NIL)
+		batch->start = (StatementStart) {RegisterSnapshotOnOwner(start.snapshot, TopTransactionResourceOwner), list_copy(start.tables)};
 	/* In a call, each run has a batch of its own. */
-	level->batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
+	batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
 	MemoryContextSwitchTo(TopTransactionContext);
-	batches = lappend(batches, level->batch);
+	batches = lappend(batches, batch);
 	MemoryContextSwitchTo(old);
-	return level->batch;
+	return batch;
+}
+
+/* "row": the number of the next event */
+static WaitingBatch *
+batch_for(bool is_of_copies, int64 row)
+{
+	WaitingBatch **own = is_of_copies ? &level->batch_of_copies : &level->batch;
+
+	if (*own == NULL)
+		*own = batch_of_earlier_run();
+	if (*own != NULL && (*own)->events.len < BATCH_BYTES)
+		return *own;
+	if (is_of_copies)
+		*own = new_batch(DUTY_TRIGGERS_OF_COPIES, psprintf(" run " INT64_FORMAT, row));
+	else if (is_first_level())
+		*own = new_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT, level->part.run > 0 ? "run" : "row", row));
+	else
+		*own = new_batch(DUTY_LATER_TRIGGERS, "");
+	return *own;
 }
 
 static bool
@@ -248,40 +264,13 @@ is_of_kind(TriggerData *event, Kind *kind)
 		kind->event == event->tg_event && kind->user == GetUserId() && bms_equal(kind->updated, event->tg_updatedcols);
 }
 
-/* In the batch's memory, which must be the current one */
-static Tuplestorestate *
-copy_transition_table(Tuplestorestate *rows, Relation table, WaitingBatch *batch)
-{
-	ResourceOwner owner = CurrentResourceOwner;
-	Tuplestorestate *copy;
-	TupleTableSlot *row;
-
-	if (rows == NULL)
-		return NULL;
-	if (batch->owner == NULL)
-		batch->owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate transition tables");
-	CurrentResourceOwner = batch->owner;
-	copy = tuplestore_begin_heap(false, false, work_mem);
-	CurrentResourceOwner = owner;
-	row = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsMinimalTuple);
-	tuplestore_select_read_pointer(rows, tuplestore_alloc_read_pointer(rows, EXEC_FLAG_REWIND));
-	tuplestore_rescan(rows);
-	while (tuplestore_gettupleslot(rows, true, false, row))
-	{
-		CHECK_FOR_INTERRUPTS();
-		tuplestore_puttupleslot(copy, row);
-	}
-	ExecDropSingleTupleTableSlot(row);
-	return copy;
-}
-
 /* Returns its index in the batch. */
 static int
 kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 {
 	Relation	table = event->tg_relation;
 	bool		copies_rows = table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE && TRIGGER_FIRED_FOR_ROW(event->tg_event);
-	bool		has_transitions = event->tg_oldtable != NULL || event->tg_newtable != NULL;
+	bool		has_transition = !TRIGGER_FIRED_FOR_ROW(event->tg_event) || event->tg_oldtable != NULL || event->tg_newtable != NULL;
 	int			count = list_length(batch->kinds);
 	MemoryContext old;
 	Kind	   *kind;
@@ -289,7 +278,7 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	if (own->batch == batch->number && TRIGGER_FIRED_FOR_ROW(event->tg_event) && is_of_kind(event, list_nth(batch->kinds, own->kind)))
 		return own->kind;
 	/* Those of an earlier run have other rows. */
-	for (int i = count - 1; !has_transitions && i >= Max(0, count - RECENT_KINDS); i--)
+	for (int i = count - 1; !has_transition && i >= Max(0, count - RECENT_KINDS); i--)
 	{
 		if (is_of_kind(event, list_nth(batch->kinds, i)))
 			return i;
@@ -300,11 +289,11 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	bms_copy(event->tg_updatedcols)};
 	kind->rows[0] = copies_rows ? heap_copytuple(event->tg_trigtuple) : NULL;
 	kind->rows[1] = copies_rows ? heap_copytuple(event->tg_newtuple) : NULL;
-	kind->transitions[0] = copy_transition_table(event->tg_oldtable, table, batch);
-	kind->transitions[1] = copy_transition_table(event->tg_newtable, table, batch);
-	kind->is_announced = shard_is_announced(event->tg_trigger);
 	batch->kinds = lappend(batch->kinds, kind);
 	MemoryContextSwitchTo(old);
+	kind->transition = shard_keep_transition(event, level, level->is_of_action || level->fires_own);
+	kind->kept_by = level->number;
+	shard_postpone_announced(event->tg_trigger);
 	return count;
 }
 
@@ -312,6 +301,7 @@ static void
 keep(TriggerData *event, StandIn *own)
 {
 	bool		is_for_row = TRIGGER_FIRED_FOR_ROW(event->tg_event);
+	bool		is_of_copies = shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_REFERENCE;
 	Event		kept = {0};
 	WaitingBatch *batch;
 
@@ -320,8 +310,8 @@ keep(TriggerData *event, StandIn *own)
 		level->is_past_rows = true;
 		level->batch = NULL;
 	}
-	kept.row = row_of(event);
-	batch = open_batch(kept.row);
+	kept.row = is_of_copies ? shard_turn_of_copies(level, event->tg_trigger) : row_of(event);
+	batch = batch_for(is_of_copies, kept.row);
 	kept.kind = own->kind = kind_of(event, batch, own);
 	own->batch = batch->number;
 	if (is_for_row)
@@ -377,18 +367,13 @@ can_wait(const Trigger *trigger)
 		shard_is_link_trigger(trigger, "followed");
 }
 
-/*
- * PostgreSQL finds the functions of a table's triggers in the same way.  Those of a reference table never wait, because
- * the gateway compares what the statement has done to the copies.
- */
+/* PostgreSQL finds the functions of a table's triggers in the same way. */
 static void
 place_stand_ins(Oid relation)
 {
 	ResultRelInfo *table = ExecGetTriggerResultRel(level->state, relation, NULL);
 	MemoryContext memory = level->state->es_query_cxt;
 
-	if (shard_rows_of(relation).kind == ROWS_REFERENCE)
-		return;
 	for (int i = 0; table->ri_TrigDesc != NULL && i < table->ri_TrigDesc->numtriggers; i++)
 	{
 		Trigger    *trigger = &table->ri_TrigDesc->triggers[i];
@@ -427,24 +412,18 @@ shard_let_later_levels_wait(List *tables)
 void
 shard_note_action(QueryDesc *query)
 {
-	if (likely(shard_own_level() == NULL) || !level->is_waiting)
-		return;
-	let_rows_wait(query->estate);
-	if (level->is_of_copies)
-	{
-		MemoryContext old = MemoryContextSwitchTo(level->state->es_query_cxt);
-
-		level->actions = lappend_oid(level->actions, query->estate->es_output_cid);
-		MemoryContextSwitchTo(old);
-	}
+	if (unlikely(shard_own_level() != NULL) && level->is_waiting)
+		let_rows_wait(query->estate);
 }
 
+/* "state" is NULL for a COPY that hasn't begun. */
 static TriggerLevel *
 new_level(EState *state, int depth, uint64 first_batch)
 {
-	TriggerLevel *own = MemoryContextAlloc(state->es_query_cxt, sizeof(TriggerLevel));
+	static uint64 count = 0;
+	TriggerLevel *own = MemoryContextAlloc(state != NULL ? state->es_query_cxt : CurrentMemoryContext, sizeof(TriggerLevel));
 
-	*own = (TriggerLevel) {state, depth,.callers = error_context_stack,.first_batch = first_batch};
+	*own = (TriggerLevel) {state, depth,.number = ++count,.callers = error_context_stack,.first_batch = first_batch};
 	GetUserIdAndSecContext(&own->user, &own->security);
 	return own;
 }
@@ -463,13 +442,15 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	}
 	override_variable(level, new_level(query->estate, action_depth > 0 ? action_depth : shard_trigger_depth() + 1, first_batch));
 	level->is_waiting = waits;
-	level->is_of_copies = waits && shard_everywhere;
-	level->fires_own = !waits || level->is_of_copies;
+	level->fires_own = !waits;
 	level->is_of_action = shard_is_far_action(query);
 	if (waits)
 	{
+		const Writes *all = shard_writes_around(query, &level->place);
+
 		level->part = shard_part_in(query->sourceText);
-		(void) shard_writes_around(query, &level->place);
+		if (all != NULL || level->is_of_action)
+			level->other_tables = all != NULL ? shard_reach_of_tables(all->tables).tables : list_make1_oid(shard_parent_of_far_action());
 		let_rows_wait(query->estate);
 	}
 }
@@ -478,8 +459,10 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 TriggerLevel *
 shard_begin_level_of_copy(const char *text)
 {
-	override_variable(level, palloc_object(TriggerLevel));
-	*level = (TriggerLevel) {.depth = shard_trigger_depth() + 1,.is_waiting = true,.part = shard_part_in(text),.duties = ""};
+	override_variable(level, new_level(NULL, shard_trigger_depth() + 1, 0));
+	level->is_waiting = true;
+	level->part = shard_part_in(text);
+	level->duties = "";
 	return level;
 }
 
@@ -523,15 +506,15 @@ fetch_row(Relation table, HeapTuple copy, ItemPointer place, TupleTableSlot *slo
 	return copy != NULL ? copy : ExecFetchSlotHeapTuple(slot, false, NULL);
 }
 
-/* As AfterTriggerExecute() does.  After an error, the abort restores the role. */
+/* As AfterTriggerExecute() does.  The caller undoes the overrides.  After an error, the abort restores the role. */
 static void
 fire_event(WaitingBatch *batch, Event *kept)
 {
 	Kind	   *kind = list_nth(batch->kinds, kept->kind);
 	EState	   *state = level->state;
 	ResultRelInfo *table = get_rel_relkind(kind->table) != '\0' ? ExecGetTriggerResultRel(state, kind->table, NULL) : NULL;
-	TriggerData event = {T_TriggerData, kind->event,.tg_updatedcols = kind->updated,
-	.tg_oldtable = kind->transitions[0],.tg_newtable = kind->transitions[1]};
+	TriggerData event = {T_TriggerData, kind->event,.tg_updatedcols = kind->updated};
+	bool		is_stable;
 
 	/* One server would have refused the command that has done that. */
 	if (table == NULL || table->ri_RelationDesc->rd_locator.relNumber != kind->file)
@@ -543,11 +526,12 @@ fire_event(WaitingBatch *batch, Event *kept)
 		if (table->ri_TrigDesc->triggers[i].tgoid == kind->trigger)
 			event.tg_trigger = &table->ri_TrigDesc->triggers[i];
 	}
-	if (event.tg_trigger == NULL)
+	if (event.tg_trigger == NULL || (kind->transition != NULL && !shard_use_transition(kind->transition, kind->kept_by, &event)) ||
+		(shard_rows_of(kind->table).kind == ROWS_REFERENCE && !shard_enter_trigger_of_copies(event.tg_trigger)))
 		return;
 	event.tg_relation = table->ri_RelationDesc;
-	if (kind->is_announced)
-		shard_resume_announced(event.tg_trigger, event.tg_relation);
+	if (!TRIGGER_FIRED_FOR_ROW(kind->event))
+		shard_announce_waited(event.tg_trigger, event.tg_relation);
 	if (TRIGGER_FIRED_FOR_ROW(kind->event))
 	{
 		event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
@@ -563,7 +547,15 @@ fire_event(WaitingBatch *batch, Event *kept)
 	kind->function_turn = batch->turns;
 	if (kind->user != level->user)
 		SetUserIdAndSecContext(kind->user, level->security | SECURITY_LOCAL_USERID_CHANGE);
+	is_stable = batch->start.tables != NIL && func_volatile(event.tg_trigger->tgfoid) != PROVOLATILE_VOLATILE;
+	if (is_stable)
+	{
+		PushActiveSnapshot(batch->start.snapshot);
+		shard_note_written_since(batch->start.snapshot, batch->start.tables);
+	}
 	(void) call_trigger(&event, kind->function);
+	if (is_stable)
+		PopActiveSnapshot();
 	if (kind->user != level->user)
 		SetUserIdAndSecContext(level->user, level->security);
 	if (event.tg_trigslot != NULL)
@@ -595,6 +587,7 @@ fire_events(void *argument)
 	WaitingBatch *batch = firing->batch;
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate trigger", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
+	int			overrides = shard_count_overrides();
 
 	level->depth = shard_trigger_depth();
 	batch->turns++;
@@ -605,6 +598,7 @@ fire_events(void *argument)
 		if (firing->is_out_of_turn)
 			shard_resume_position(event->row, level->state->es_query_cxt);
 		fire_event(batch, event);
+		shard_undo_overrides(overrides);
 		MemoryContextReset(memory);
 	}
 	MemoryContextSwitchTo(old);
@@ -623,9 +617,10 @@ fire_batch(void *argument)
 
 	shard_begin_collecting(NULL);
 	overrides = shard_count_overrides();
-	shard_resume_finishing_command(batch->command);
+	shard_resume_finishing_command();
 	override_variable(level, new_level(state, batch->depth, first_batch));
 	level->is_waiting = level->is_of_action = true;
+	level->start = &batch->start;
 	level->duties = psprintf("%c%c%s", DUTY_ON_DELETE, DUTY_ON_UPDATE, firing->checks);
 
 	AfterTriggerBeginQuery();

@@ -342,7 +342,7 @@ export class Calls implements CallListener {
         }
         const end = farFrom === undefined ? await runCalled(context, await workOf(context, call)) : undefined;
         await settleFarKeys(context);
-        void (farFrom === undefined && checkTriggers(transaction));
+        checkTriggers(transaction);
         return end;
       };
       const end = await outer.names.inCall({ ...call, seesAll }, () => outer.lastValues.inCall(run));

@@ -17,7 +17,7 @@ import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import { countsRows, everywhere } from "../transactions/transactions.ts";
-import { marksParts, partMark } from "../transactions/waiting-triggers.ts";
+import { markFor, marksParts } from "../transactions/waiting-triggers.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 
 // Release 0.2 published this name here.
@@ -146,7 +146,7 @@ async function copyToAll(
   await (home && takeIdAtHome(transactions.current as Transaction, home));
   await dealer?.prepare(shardSessions[0] as ShardSession);
   const isNumbered = Object.entries(countsRows).every(([name, value]) => guards[name] === value);
-  const mark = isNumbered && (await marksParts(reply.work, shardSessions)) ? partMark : "";
+  const mark = isNumbered && (await marksParts(reply.work, shardSessions)) ? markFor(reply.work) : "";
   reply.opens();
   const text = (dealer?.textFor(reply.work.text) ?? reply.work.text) + mark;
   const streams: Stream[] = [];

@@ -32,7 +32,7 @@ import { draw, needsRuns, type Routed, withPositions } from "../execution/spread
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
 import { settleFarKeys } from "../transactions/far-keys.ts";
 import { everywhere } from "../transactions/transactions.ts";
-import { letTriggersWait, markerOfRuns, partMark } from "../transactions/waiting-triggers.ts";
+import { letTriggersWait, markerOfRuns, markFor } from "../transactions/waiting-triggers.ts";
 import { isOutOfPlace } from "./copy.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 
@@ -212,7 +212,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   client.send(message(be.copyIn, Buffer.of(format, width >> 8, width & 255), ...formats));
   client.flush(); // from here on the statement can't be made again
   const ends: End[] = [];
-  const markRun = markerOfRuns();
+  const markRun = markerOfRuns(reply.work);
   for (let last = false; !last; ) {
     const batch = await gather(reply);
     const rows = filler.rowsOf(batch.parts, batch.last);
@@ -235,7 +235,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     if (shards.length === 0) {
       const waits =
         loading.guards !== routed.guards && (await letWait(reply, inOrder(routed.scope.map), loading));
-      const loadAll = () => load(reply, dealer, waits ? text + partMark : text, data, toAll, loading);
+      const loadAll = () => load(reply, dealer, waits ? text + markFor(reply.work) : text, data, toAll, loading);
       ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));
       // The shards number the lines of the next batch from 1 again. Without runs, notifications would pile up.
       await ((loading.guards !== routed.guards || way.runsSql !== undefined) && runErrands(reply.context));

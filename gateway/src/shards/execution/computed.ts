@@ -30,11 +30,12 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { Row, ShardSession } from "../connections/shard-session.ts";
 import { as, type Parsed, planned } from "../routing/statements.ts";
 import { guardsFor } from "../transactions/transactions.ts";
+import { markFor } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { askDescription } from "./descriptions.ts";
 import { gathererOf, stageFor } from "./gather.ts";
 import { findParents } from "./parents.ts";
-import { lockReferences, writeReferences } from "./references.ts";
+import { lockReferences, marksCopies, writeReferences } from "./references.ts";
 import { asPart, type Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import { draw, needsRuns, type RequestFor, type Routed, runPieces } from "./spread.ts";
@@ -278,7 +279,10 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
     const { text, parameters } = deal.pieces[piece] as Deal["pieces"][number];
     return request(mark(text), parameters, routed.values?.results ?? [], describes);
   };
-  return onAll
-    ? writeReferences(reply, routed, { request: deal.pieces.length > 0 ? requestFor(0, asPart) : undefined })
-    : runPieces(reply, deal, requestFor, routed);
+  if (!onAll) {
+    return runPieces(reply, deal, requestFor, routed);
+  }
+  const waits = await marksCopies(reply, (await reply.context.transactions.ensure()).workers);
+  const mark = waits ? (text: string) => text + markFor(reply.work) : asPart;
+  return writeReferences(reply, routed, { request: deal.pieces.length > 0 ? requestFor(0, mark) : undefined });
 }

@@ -106,8 +106,8 @@ export type Work = {
   readonly wasSimple?: boolean;
   /** It is a part of the client's statement, see parts.ts. */
   readonly isPart?: boolean;
-  /** Further parts follow, which must find its cascades and triggers done. */
-  readonly hasRest?: boolean;
+  /** Its AFTER triggers and foreign keys wait until the other parts have run. */
+  readonly isAmongWrites?: boolean;
 };
 
 /** What ends a statement's answer. Undefined: it was only bound. */

@@ -27,7 +27,7 @@ import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
-import { marksParts, partComment } from "../transactions/waiting-triggers.ts";
+import { commentFor, marksParts } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
@@ -383,7 +383,7 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
   const { node } = reply.work.statement;
   const waits = writesInWith(node) && (await marksParts(reply.work, shardSessions));
-  const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${waits ? `\n${partComment}` : ""}`;
+  const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${waits ? `\n${commentFor(reply.work)}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const restWaits = waits ? kindOf(node) !== "SelectStmt" : await marksParts(reply.work, runners);
@@ -452,7 +452,7 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
       }
       if (isLast) {
         // A shard recognizes a rest by its last line, so the mark joins that.
-        const rest = `${restOf(text, outcome, bytes, routed)}${restWaits ? ` ${partComment}` : ""}`;
+        const rest = `${restOf(text, outcome, bytes, routed)}${restWaits ? ` ${commentFor(reply.work)}` : ""}`;
         return { kind: "staged", shard: gatherer.shard, text: rest, left };
       }
     } finally {

@@ -1,6 +1,6 @@
 /**
  * Runs a statement in parts, see lib/sharding/src/planner/parts.ts. Each part is routed like a statement of the client, in
- * the same transaction.
+ * the same transaction. The AFTER triggers and foreign keys of all parts wait until the last one has run.
  */
 import {
   errorOf,
@@ -159,8 +159,7 @@ async function rowsOf(
   const rows: Buffer[] = [];
   let description: Buffer | undefined;
   let bytes = 0;
-  const runFirst: RunPart = (context, work) => run(context, { ...work, hasRest: true });
-  await runText(reply, runFirst, withRows(body, earlier, routed.values?.parameters ?? []), [], (message) => {
+  await runText(reply, run, withRows(body, earlier, routed.values?.parameters ?? []), [], (message) => {
     if (message[0] === be.rowDescription) {
       description = message;
     } else if (message[0] === be.dataRow) {
@@ -204,7 +203,7 @@ export async function runInParts(
   reply: Reply,
   { parts, refusal }: { readonly parts: Parts; readonly refusal: Refusal },
   routed: Routed,
-  run: RunPart,
+  runAlone: RunPart,
 ): Promise<End> {
   const { transactions, shardSessions } = reply.context;
   const { statement, binding, text, isPart } = reply.work;
@@ -212,7 +211,9 @@ export async function runInParts(
   if (split === undefined) {
     throw failure(errorOf(refusal));
   }
-  (await transactions.ensure()).needs(inOrder(routed.scope.map));
+  const transaction = await transactions.ensure();
+  const run: RunPart = (context, work) => runAlone(context, { ...work, isAmongWrites: parts.queries.length > 0 });
+  transaction.needs(inOrder(routed.scope.map));
   // If shards come or go, the statement begins again. That must not happen after a part has written.
   await (parts.writesCopies && lockReferences(reply, routed));
   const home = await transactions.enter(shardSessions.home, routed.guards);
@@ -220,12 +221,13 @@ export async function runInParts(
   await (binding === undefined && askDescription(home, text, noTypes));
   const found = new Map<string, PartRows>();
   for (const name of parts.temporary) {
-    found.set(name, await rowsOf(reply, run, temporaryQuery(name), [], routed));
+    found.set(name, await rowsOf(reply, runAlone, temporaryQuery(name), [], routed));
   }
   for (const [at, { name, uses, mustNotChange }] of parts.queries.entries()) {
     const earlier = uses.flatMap((each) => found.get(each) ?? []);
     const before = await writesTo(reply, mustNotChange, routed);
     found.set(name, await rowsOf(reply, run, split.queries[at] as WithQuery, earlier, routed));
+    transaction.reports.notePart(at - parts.queries.length);
     const changed = (await writesTo(reply, mustNotChange, routed)).findIndex((now, n) => now !== before[n]);
     if (changed >= 0) {
       throw failure({

@@ -14,11 +14,11 @@ import { knowsPoliciesSql, librarySql } from "../connections/extension-versions.
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
-import { kindOf } from "../routing/statements.ts";
+import { as } from "../routing/statements.ts";
 import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
-import { marksParts, partComment, partMark } from "../transactions/waiting-triggers.ts";
+import { commentFor, markFor, marksParts } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { stageFor } from "./gather.ts";
 import { hearCopies } from "./reference-notices.ts";
@@ -66,7 +66,7 @@ async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promi
   const { transactions } = reply.context;
   const { map } = routed.scope;
   const { marks, reports } = await transactions.ensure();
-  reports.forgetCommonTime(); // a function may write several times in one statement of the client
+  reports.copiesBegin(); // a function may write several times in one statement of the client
   const mode = marks.has("only writer") ? "alone" : wanted;
   const shardSessions: ShardSession[] = [];
   let tellChanges = true;
@@ -126,7 +126,7 @@ type Attempt = {
   /** In the place of the client's own. */
   readonly request: Buffer | undefined;
   readonly lead: Lead | undefined;
-  /** The AFTER triggers of the rows that it cascades to may wait until all copies are written. */
+  /** Its AFTER triggers and foreign keys may wait until all copies are written. */
   readonly waits: boolean;
   /** The shard that comes after all others, because the statement cascades to rows there whose triggers make calls. */
   readonly last: ShardName | undefined;
@@ -170,12 +170,12 @@ async function runOnAll(
   const guards = { ...routed.guards, ...everywhere };
   const order = inOrder(map).toSorted((one, other) => Number(one === last) - Number(other === last));
   const from = lead?.from ?? (order[0] as ShardName);
-  const mark = waits ? partMark : "";
+  const mark = waits ? markFor(reply.work) : "";
   const request = given ?? reply.request(false, waits ? { text: reply.work.text + mark } : undefined);
   const rest = lead?.gathering && (await stageForLead(reply, routed, lead, lead.gathering));
   // A shard recognizes a rest by its last line, so the mark joins that.
   const staged =
-    rest === undefined ? undefined : reply.request(false, { text: waits ? `${rest} ${partComment}` : rest });
+    rest === undefined ? undefined : reply.request(false, { text: waits ? `${rest} ${commentFor(reply.work)}` : rest });
   let running = from;
   const runOn = async (shard: ShardName, bytes: Buffer, listener: Hear): Promise<End> => {
     running = shard;
@@ -261,6 +261,13 @@ async function runBesideOthers(
   return outcome;
 }
 
+/** A plain INSERT causes no actions, and its triggers fire on the last shard, so they come late enough by themselves. */
+export async function marksCopies({ work }: Reply, members: readonly ShardSession[]): Promise<boolean> {
+  const insert = as(work.statement.node, "InsertStmt");
+  const isPlain = insert !== undefined && insert.onConflictClause?.action !== "ONCONFLICT_UPDATE";
+  return (!isPlain || work.isAmongWrites === true) && marksParts(work, members);
+}
+
 /** `request`: in the place of the client's own. */
 export async function writeReferences(
   reply: Reply,
@@ -277,8 +284,7 @@ export async function writeReferences(
     if (lead !== undefined && !locked.tellChanges) {
       throw lead.refusal;
     }
-    const mayCascade = request === undefined && kindOf(reply.work.statement.node) !== "InsertStmt";
-    const waits = mayCascade && (await marksParts(reply.work, locked.shardSessions));
+    const waits = request === undefined && (await marksCopies(reply, locked.shardSessions));
     const attempt = { request, lead, waits, last };
     const outcome = await (locked.mode === "shared"
       ? runBesideOthers(reply, routed, locked, attempt)

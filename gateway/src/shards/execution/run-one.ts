@@ -4,6 +4,7 @@ import { failure } from "../connections/messages.ts";
 import type { Hear } from "../connections/shard-session.ts";
 import { withoutOurObjects } from "../routing/schema-dumps.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
+import { markFor, marksParts } from "../transactions/waiting-triggers.ts";
 import { type Context, type End, portalOf } from "./context.ts";
 import { cursorName } from "./descriptions.ts";
 import type { Instead, Reply } from "./reply.ts";
@@ -44,7 +45,9 @@ export async function runOne(
       transaction?.marks.add("notifies");
     }
   }
-  const text = duties.includes("leave our objects out") ? withoutOurObjects(work.statement.text) : exported;
+  const waits = work.isAmongWrites === true && instead === undefined && (await marksParts(work, [shardSession]));
+  const own = waits ? work.text + markFor(work) : exported;
+  const text = duties.includes("leave our objects out") ? withoutOurObjects(work.statement.text) : own;
   const run = (): Promise<End> =>
     reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }), hear);
   const keepsFeeds = duties.includes("keep feeds") && shard === shardSessions.home;

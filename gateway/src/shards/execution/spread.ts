@@ -25,8 +25,8 @@ import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
-import { markerOfRuns, marksParts, partMark } from "../transactions/waiting-triggers.ts";
-import type { End } from "./context.ts";
+import { letTriggersWait, markerOfRuns, markFor, marksParts } from "../transactions/waiting-triggers.ts";
+import type { Context, End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
 import { triggersNeedOrder } from "./trigger-order.ts";
@@ -47,7 +47,7 @@ export async function runEach(
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
   const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
-  const mark = (await marksParts(reply.work, members)) ? partMark : "";
+  const mark = (await marksParts(reply.work, members)) ? markFor(reply.work) : "";
   const request = reply.request(false, { text: reply.work.text + mark });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
@@ -88,10 +88,26 @@ export async function needsRuns(
   }
   const home = await context.transactions.visit(context.shardSessions.home);
   const [reason, other] = (await home.ask(sql)).map(([each]) => Number(each));
+  if (reason === undefined || reason === 1 || other !== undefined) {
+    return reason !== undefined;
+  }
   return (
-    reason !== undefined &&
-    (reason === 1 || other !== undefined || rows < manyRows || (await triggersNeedOrder(home, reason)))
+    (rows < manyRows || (await triggersNeedOrder(home, Math.abs(reason)))) &&
+    (reason > 0 || (await allLetTriggersWait(context)))
   );
+}
+
+const mapsThatWait = new WeakSet<object>();
+
+/** PEER(0.3): Such a shard would check a foreign key or fire a trigger after each run. */
+async function allLetTriggersWait({ transactions, names: { map } }: Context): Promise<boolean> {
+  for (const shard of mapsThatWait.has(map) ? [] : map.keyShards) {
+    if (!(await letTriggersWait([await transactions.visit(shard)]))) {
+      return false;
+    }
+  }
+  mapsThatWait.add(map);
+  return true;
 }
 
 async function dealHere(
@@ -203,14 +219,14 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
   const ends: End[] = [];
   let bytes = 0;
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
-  const guards = shards.length > 1 ? await withPositions(reply, routed) : routed.guards;
+  const guards = shards.length > 1 && !deal.inRuns ? await withPositions(reply, routed) : routed.guards;
   const members: ShardSession[] = [];
   // Triggers may wait only if their rows have numbers, by which the shards can take turns.
   const isNumbered = shards.length > 1 && (deal.inRuns || guards !== routed.guards);
-  for (const shard of isNumbered ? inOrder(routed.scope.map, [...new Set(shards)]) : []) {
+  for (const shard of isNumbered || reply.work.isAmongWrites === true ? inOrder(routed.scope.map, [...new Set(shards)]) : []) {
     members.push(await reply.context.transactions.enter(shard, guards));
   }
-  const nextMark = deal.inRuns ? markerOfRuns() : () => partMark;
+  const nextMark = deal.inRuns ? markerOfRuns(reply.work) : () => markFor(reply.work);
   const mark = (await marksParts(reply.work, members)) ? (text: string) => text + nextMark() : asPart;
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {

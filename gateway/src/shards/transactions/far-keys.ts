@@ -148,7 +148,7 @@ async function act(
   for (const shard of writesCopies ? inOrder(names.map) : []) {
     const member = await transactions.enter(shard, { ...guardsFor(names.map.version), ...everywhere });
     transaction.marks.add("copies");
-    transaction.reports.forgetCommonTime();
+    transaction.reports.copiesBegin();
     await member.ask(referenceLockSql.replace("lock(", "lock_shared("));
   }
   for (const shard of writesCopies ? inOrder(names.map) : others) {
@@ -171,8 +171,7 @@ function firing(context: Context, transaction: Transaction, ofOwnRows: readonly 
       return { left: [], hasNoticed };
     }
     context.checkCancel?.();
-    const turn = { duty, subject: `${number} ${upTo}`, rows: duty === "t" ? "" : isAlone ? "rn" : "r" };
-    transaction.reports.firesWaiting(from, member.notices);
+    const turn = { duty, subject: `${number} ${upTo}`, rows: duty !== "a" ? "" : isAlone ? "rn" : "r" };
     const left = await ask(context, from, "fire", turn, false, () => {
       hasNoticed = true;
     });
@@ -273,6 +272,13 @@ export async function settleDue(
   reports.noteCause({ from, number: first });
 }
 
+/** The batches that take turns with each other. */
+const groupOf = ({ copies, write }: FarWork): unknown => copies ?? write;
+
+/** Writers of a reference table queue at home, and the triggers that fire only once do so on the last shard. */
+const inOrderOfCopies = ({ names }: Context, level: readonly FarWork[]): FarWork[] =>
+  inOrder(names.map).flatMap((shard) => level.filter(({ from, copies }) => copies && from === shard));
+
 /**
  * Does all that the shards have queued. Each round has one level of triggers and actions. Checks come last, because those
  * or a relay may still bring or remove their rows.
@@ -280,7 +286,7 @@ export async function settleDue(
 export async function settleFarKeys(context: Context, hasPassed = false): Promise<void> {
   const transaction = context.transactions.current;
   const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
-  const hasTriggers = ({ duty }: FarWork): boolean => "at".includes(duty);
+  const hasTriggers = ({ duty }: FarWork): boolean => "ate".includes(duty);
   for (let round = 0; transaction?.phase === "open" && transaction.hasFarWork; round++) {
     if (round === maxRounds) {
       throw endless;
@@ -291,12 +297,12 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     level.sort((one, other) => (one.write ?? lastWrite) - (other.write ?? lastWrite));
     const ofOwnRows = level.filter(({ duty }) => duty === "a");
     const fire = firing(context, transaction, ofOwnRows);
-    const unfired = Map.groupBy(ofOwnRows, ({ write }) => write);
+    const unfired = Map.groupBy([...ofOwnRows, ...inOrderOfCopies(context, level)], groupOf);
     for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
       // A shard without rows may have reported its statement triggers before another one those of its rows.
-      const ofItsWrite = hasTriggers(work) ? unfired.get(work.write) : undefined;
+      const ofItsWrite = hasTriggers(work) ? unfired.get(groupOf(work)) : undefined;
       if (ofItsWrite !== undefined) {
-        unfired.delete(work.write);
+        unfired.delete(groupOf(work));
         await fireInOrder(context, transaction, ofItsWrite, fire);
       }
       if (work.duty === "t") {

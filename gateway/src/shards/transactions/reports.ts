@@ -23,6 +23,8 @@ export type FarWork = {
   readonly order?: Order;
   /** Of the triggers that one of a statement's several writes has queued: the place of that write in their order. */
   readonly write?: number;
+  /** Of the triggers of a reference table: it is the same for the batches that the other copies have for them. */
+  readonly copies?: object;
   /** It stems from work that was due, so it belongs to the statement that has queued this batch. */
   readonly cause?: Pick<FarWork, "from" | "number">;
 };
@@ -55,7 +57,7 @@ type Fired = {
   /** The shards on which it may fire, once for each time. */
   readonly announced: ShardName[];
   readonly firings: Firing[];
-  /** How many notices each shard had raised when it announced the trigger, or last began to fire those that wait. */
+  /** How many notices each shard had raised when it announced the trigger. */
   readonly notices: Map<ShardName, number>;
   /** It has done something that may be right only once. */
   isDoubtful: boolean;
@@ -158,6 +160,7 @@ export class Reports {
   #parentValues = new Map<string, ShardName>();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
+  #reportedCopies = new Set<ShardName>();
   #unsettled: Unsettled | undefined;
   /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
   #commonTime: string | undefined;
@@ -217,6 +220,9 @@ export class Reports {
       const fired = this.#firedAs(rest);
       fired.announced.push(from);
       fired.notices.set(from, notices);
+    } else if (kind === "waits") {
+      const { announced } = this.#firedAs(rest);
+      void (announced.includes(from) && announced.splice(announced.indexOf(from), 1));
     } else if (kind === "trigger") {
       this.#firedAs(rest).isDoubtful = true;
     } else if (kind === "firing") {
@@ -236,15 +242,15 @@ export class Reports {
       number: Number(number),
       duty,
       ...(order && { order }),
+      ...(duty === "e" && { copies: this.#copiesFor(from) }),
       ...(write !== undefined && { write: Number(write) }),
     };
   }
 
-  /** The notices that this shard has raised while its triggers waited are not theirs. */
-  firesWaiting(shard: ShardName, notices: number): void {
-    for (const fired of this.#fired.values()) {
-      fired.notices.set(shard, notices);
-    }
+  /** All shards report the same batches for reference tables, so one that reports again has begun the next. */
+  #copiesFor(from: ShardName): object {
+    this.#reportedCopies = this.#reportedCopies.has(from) ? new Set() : this.#reportedCopies;
+    return this.#reportedCopies.add(from);
   }
 
   #firedAs(name: string): Fired {
@@ -334,6 +340,13 @@ export class Reports {
     this.#farWork = this.#farWork.map((work) => ({ ...work, cause }));
   }
 
+  /** The far work so far belongs to parts of the statement that come before all later ones. `place` is negative. */
+  notePart(place: number): void {
+    this.#farWork = this.#farWork.map((work) =>
+      (work.write ?? 0) < 0 ? work : { ...work, write: place * 2 ** 32 + (work.write ?? lastPosition) },
+    );
+  }
+
   takeFarWork(isWanted: (work: FarWork) => boolean): FarWork[] {
     const all = this.#farWork.splice(0);
     all.forEach((work) => void (isWanted(work) || this.#farWork.push(work)));
@@ -370,15 +383,16 @@ export class Reports {
     const ownWork = isOwn === undefined ? [] : this.takeFarWork(isOwn);
     const farWork = this.#farWork;
     this.#farWork = ownWork;
-    const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues] as const;
+    const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] as const;
     this.#parentValues = isDue ? this.#parentValues : new Map();
+    this.#fired = isDue ? this.#fired : new Map();
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
     const relocating = this.relocating.splice(0);
-    [this.#dealt, this.#fired] = [new Map(), new Map()];
+    [this.#dealt, this.#reportedCopies] = [new Map(), new Set()];
     this.#worded = undefined;
     this.postponed.clear();
     return () => {
-      [this.#dealt, this.#worded, this.#fired, this.#parentValues] = own;
+      [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] = own;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));
@@ -395,6 +409,12 @@ export class Reports {
 
   forgetCommonTime(): void {
     this.#commonTime = undefined;
+  }
+
+  /** A write of a reference table begins, or is tried again. */
+  copiesBegin(): void {
+    this.forgetCommonTime();
+    this.#reportedCopies = new Set();
   }
 
   /** Also if it is tried again. */

@@ -30,26 +30,27 @@ export async function letTriggersWait(members: readonly ShardSession[]): Promise
   return true;
 }
 
+type Marked = { readonly isAmongWrites?: boolean };
+
+const amongOf = ({ isAmongWrites }: Marked): string => (isAmongWrites === true ? " among other writes" : "");
+
 /** What follows the text of a shard's only part of a write, see extension/src/sharding/triggers/parts.c. */
-export const partComment = "/* quorate: a part of a write */";
+export const commentFor = (work: Marked): string => `/* quorate:${amongOf(work)} a part of a write */`;
 
 /** The semicolon keeps a comment out of pg_stat_statements. */
-export const partMark: string = `\n;\n${partComment}`;
+export const markFor = (work: Marked): string => `\n;\n${commentFor(work)}`;
 
 let runs = 0;
 
 /** Returns what gives the mark for each run of one write, in their order. */
-export function markerOfRuns(): () => string {
+export function markerOfRuns(work: Marked): () => string {
   const write = ++runs;
-  return () => `\n;\n/* quorate: run ${++runs} of write ${write} */`;
+  return () => `\n;\n/* quorate: run ${++runs} of write ${write}${amongOf(work)} */`;
 }
 
 /** Whether the parts of a write on these members may be marked, so that their triggers wait. */
-export async function marksParts(
-  { hasRest }: { readonly hasRest?: boolean },
-  members: readonly ShardSession[],
-): Promise<boolean> {
-  return hasRest !== true && members.length > 1 && (await letTriggersWait(members));
+export async function marksParts(work: Marked, members: readonly ShardSession[]): Promise<boolean> {
+  return (work.isAmongWrites === true || members.length > 1) && (await letTriggersWait(members));
 }
 
 /**
@@ -97,7 +98,10 @@ async function fireRests(
   await runErrands(context);
 }
 
-/** The triggers of a statement's own rows fire in the order of those rows, so the shards take turns. */
+/**
+ * The triggers of a statement's own rows fire in the order of those rows, so the shards take turns. Among equal
+ * numbers, they keep the order in which `all` first names them.
+ */
 export async function fireInOrder(
   context: Firing,
   transaction: Transaction,
@@ -109,15 +113,18 @@ export async function fireInOrder(
   let needsOrder = all.some(({ order }) => order?.inRuns);
   let turns = 0;
   for (const portion of Map.groupBy(all, ({ order }) => order?.dealt?.portion).values()) {
-    const byShard = Map.groupBy(portion, ({ from }) => from).values();
-    const queues = [...byShard].flatMap((works) => queueFrom(works.reverse()));
+    const byShard = Map.groupBy(portion, ({ from }) => from);
+    const queues = [...byShard.values()].flatMap((works) => queueFrom(works.reverse()));
+    const ranks = [...byShard.keys()];
+    const rankOf = ({ work }: Queue): number => ranks.indexOf(work.from);
     while (queues.length > 0) {
       needsOrder ||= transaction.reports.asked > asked || transaction.marks.has("sets");
       if (!needsOrder && turns >= maxQuietTurns && queues.length > 1) {
         await fireRests(context, transaction, queues.splice(0), fire);
         break;
       }
-      const [own, next] = queues.sort((one, other) => placeIn(one) - placeIn(other)) as [Queue, Queue?];
+      queues.sort((one, other) => placeIn(one) - placeIn(other) || rankOf(one) - rankOf(other));
+      const [own, next] = queues as [Queue, Queue?];
       const { work, row, lastRow } = own;
       const upTo = next ? lastBefore(work.order?.dealt?.numbers, placeIn(next), row, lastRow) : allRows;
       await runErrandsFor(context, work.from);

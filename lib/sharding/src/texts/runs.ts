@@ -9,18 +9,21 @@ import { as, namesOf } from "../planner/tree.ts";
 import { quotedName, quotedText } from "./tokens.ts";
 
 /** Triggers of the new rows, or of those that they update instead, have effects whose order shows. */
-export const firesInOrder = (table: Relation | undefined, conflict?: OnConflictClause): boolean =>
-  table?.kind === "sharded" &&
-  (table.orderedOn === "insert" ||
-    (table.orderedOn === "update" && conflict?.action === "ONCONFLICT_UPDATE"));
+export function firesInOrder(table: Relation | undefined, conflict?: OnConflictClause): boolean {
+  const event = table?.kind === "sharded" ? (table.orderedOn ?? table.runsOn) : undefined;
+  return event === "insert" || (event === "update" && conflict?.action === "ONCONFLICT_UPDATE");
+}
 
 export function idOf({ schemaname, relname = "" }: RangeVar = {}): string {
   return `${quotedText([schemaname ?? [], relname].flat().map(quotedName).join("."))}::pg_catalog.regclass`;
 }
 
-/** It gives the table's id unless the session has switched the table's triggers off, as loaders do. */
-export const firesSql = (relation: RangeVar | undefined): string =>
-  `SELECT ${idOf(relation)}::pg_catalog.oid::pg_catalog.int8 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
+/**
+ * It gives the table's id unless the session has switched the table's triggers off, as loaders do. The id is negative if
+ * runs are right only while the AFTER triggers wait.
+ */
+export const firesSql = (relation: RangeVar | undefined, table?: Relation): string =>
+  `SELECT ${table?.kind === "sharded" && table.runsOn !== undefined ? "-" : ""}${idOf(relation)}::pg_catalog.oid::pg_catalog.int8 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
     SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = ${idOf(relation)} AND NOT tgisinternal AND tgenabled IN ('A', 'R'))`;
 
 /**
@@ -40,7 +43,7 @@ export function runsSql(insert: InsertStmt, table: Relation): string | undefined
   const reasons = [
     conflictsSql(insert, table) ?? [],
     computesParent(insert, table) ? "SELECT 1" : [],
-    firesInOrder(table, insert.onConflictClause) ? firesSql(insert.relation) : [],
+    firesInOrder(table, insert.onConflictClause) ? firesSql(insert.relation, table) : [],
   ].flat();
   return reasons.length > 1 ? reasons.map((sql) => `(${sql})`).join(" UNION ALL ") : reasons[0];
 }
