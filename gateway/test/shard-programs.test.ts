@@ -2,27 +2,52 @@
  * Random programs with triggers do on shards what they do on one plain server, unless they are refused.
  * GATEWAY_FUZZ_PROGRAMS makes it longer, and GATEWAY_FUZZ_SEED begins elsewhere.
  */
+import { isDeepStrictEqual } from "node:util";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import {
   allRows,
+  cleaning,
   firstRows,
   follower,
   functions,
-  logInOrder,
+  type Program,
   placing,
   programOf,
   roles,
+  rowsAtHome,
+  shuffling,
   tables,
+  type Write,
 } from "./lib/trigger-programs.ts";
-import { startTwins } from "./lib/twins.ts";
+import { type Step, startTwins } from "./lib/twins.ts";
 
 const firstSeed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
-const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 6);
+const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 4);
+const shuffles = 60;
+
+type Ask = (step: Step) => Promise<string[]>;
+
+const isError = (line: string): boolean => line.startsWith("E ");
+
+const defers = ({ definitions }: Program): boolean =>
+  definitions.some((each) => each.includes("initially deferred"));
+
+/** The answer to the write, and all rows afterwards. Deferred triggers fire shard by shard, so their order isn't compared. */
+async function run(ask: Ask, program: Program, write: Write, isFirst: boolean): Promise<string[]> {
+  const hasOrder = write.isOrdered && !defers(program);
+  const answer = await ask(write.step);
+  if (answer.some(isError)) {
+    return answer;
+  }
+  const deferred = defers(program) ? await ask("set constraints all immediate") : [];
+  const rows = await ask(`${allRows}; ${rowsAtHome(hasOrder && isFirst)}`);
+  return [...(hasOrder ? answer : answer.toSorted()), ...deferred.toSorted(), ...rows.toSorted()];
+}
 
 /** Of an error only the code counts, because it may be that of another row. Notices may come shard by shard, and with another context. */
 function outcomeOf(answer: readonly string[]): readonly string[] {
-  const code = /\bC([0-9A-Z]{5})\b/.exec(answer.find((line) => line.startsWith("E")) ?? "")?.[1];
+  const code = /\bC([0-9A-Z]{5})\b/.exec(answer.find(isError) ?? "")?.[1];
   if (code !== undefined) {
     return [code];
   }
@@ -30,51 +55,76 @@ function outcomeOf(answer: readonly string[]): readonly string[] {
   return [...notices.sort(), ...answer.filter((line) => !line.startsWith("N "))];
 }
 
+/** Whether one server has this very outcome if it has stored its rows in another order. */
+async function isPossible(
+  plain: Ask,
+  program: Program,
+  writes: readonly Write[],
+  outcome: readonly string[],
+): Promise<boolean> {
+  for (let order = 0; order < shuffles; order++) {
+    const errors = (await plain(`rollback; begin; ${shuffling(order)}; ${program.opening}`)).filter(isError);
+    if (errors.length > 0) {
+      throw new Error(`the rows could not be shuffled: ${errors}`);
+    }
+    let answer: string[] = [];
+    for (const write of writes) {
+      answer = await run(plain, program, write, write === writes[0]);
+    }
+    if (isDeepStrictEqual(outcomeOf(answer), outcome)) {
+      return true;
+    }
+  }
+  return false;
+}
+
 test("programs with triggers, policies, cascades and changes of keys", async (t) => {
-  const { same, errorsOf, answersTo, servers } = await startTwins(t);
+  const { same, errorsOf, answersTo, servers, sharded, plain } = await startTwins(t);
   await Promise.all(servers.map((server) => server.sql(roles)));
   await same(t, [tables]);
   t.equal(await errorsOf(placing), "");
   await same(t, [follower, firstRows, functions]);
-  let [compared, refused] = [0, 0];
+  let [compared, refused, shuffled] = [0, 0, 0];
   for (let seed = firstSeed; seed < firstSeed + programs; seed++) {
-    const { definitions, writes } = programOf(Random.stream(seed, "triggers"), 12);
-    await same(t, [["begin", ...definitions, "savepoint s"].join(";")]);
-    const defers = definitions.some((each) => each.includes("initially deferred"));
-    const earlier: string[] = [];
-    for (const { title, step, isOrdered, stays } of writes) {
-      // Deferred triggers fire shard by shard.
-      const hasOrder = isOrdered && !defers;
-      const answers = (await answersTo(step)).map((answer) => (hasOrder ? answer : answer.toSorted()));
-      const deferred = defers ? await answersTo("set constraints all immediate") : [];
-      const log = hasOrder && earlier.length === 0 ? logInOrder : "select what from log order by what";
-      const states = await answersTo(`${allRows}; ${log}`);
-      const [found = [], wanted = []] = answers.map((answer, at) =>
-        [answer, deferred[at]?.toSorted() ?? [], states[at] ?? []].flat(),
+    const program = programOf(Random.stream(seed, "triggers"), 25);
+    const { definitions, opening } = program;
+    await same(t, [definitions.join(";"), `begin; ${opening}`]);
+    const earlier: Write[] = [];
+    for (const write of program.writes) {
+      const [found = [], wanted = []] = await Promise.all(
+        [sharded, plain].map((ask) => run(ask, program, write, earlier.length === 0)),
       );
       // An upsert can't update a row with another key.
-      const refusals = title.includes("do update")
+      const refusals = write.title.includes("do update")
         ? /^E .*\bC(0A000|QR01[12]|23505)\b/
         : /^E .*\bC(0A000|QR01[12])\b/;
       const refusal = found.find((line) => refusals.test(line) && !wanted.includes(line));
-      if (refusal === undefined) {
-        compared++;
-        t.same(outcomeOf(found), outcomeOf(wanted), `seed ${seed}: ${title}`, {
-          definitions,
-          earlier,
-          errors: [...found, ...wanted].filter((line) => line.startsWith("E ")),
-        });
-      } else {
+      const differs = !isDeepStrictEqual(outcomeOf(found), outcomeOf(wanted));
+      const errors = [...found, ...wanted].filter(isError);
+      if (refusal !== undefined) {
         refused++;
-        t.comment(`seed ${seed}: ${title} is refused: ${/\|M([^|]*)/.exec(refusal)?.[1]}`);
+        t.comment(`seed ${seed}: ${write.title} is refused: ${/\|M([^|]*)/.exec(refusal)?.[1]}`);
+      } else if (differs && (await isPossible(plain, program, [...earlier, write], outcomeOf(found)))) {
+        shuffled++;
+      } else {
+        compared++;
+        t.same(outcomeOf(found), outcomeOf(wanted), `seed ${seed}: ${write.title}`, {
+          definitions: [opening, ...definitions],
+          earlier: earlier.map(({ title }) => title),
+          errors,
+        });
       }
-      earlier.push(title);
-      if (!stays || defers || [...found, ...wanted].some((line) => line.startsWith("E "))) {
-        await answersTo("rollback to s");
+      earlier.push(write);
+      if (!write.stays || defers(program) || differs || errors.length > 0) {
+        await answersTo(`rollback; begin; ${opening}`);
         earlier.length = 0;
       }
     }
-    await same(t, ["rollback"]);
+    await same(t, ["rollback", cleaning]);
+    await (seed % 8 === 0 && answersTo("vacuum"));
   }
-  t.ok(refused * 5 < compared, `${compared} writes were compared, and only ${refused} refused`);
+  t.ok(
+    (refused + shuffled) * 5 < compared,
+    `${compared} writes were compared, ${shuffled} agreed with another order of rows, and only ${refused} were refused`,
+  );
 });

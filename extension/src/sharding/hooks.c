@@ -217,7 +217,7 @@ start_plan(QueryDesc *query, int eflags)
 		shard_watch_rest(query, eflags, staging);
 	else if (shard_known && query->operation == CMD_INSERT)
 		shard_watch_share(query, shard_keep_first_rows);
-	if (shard_known && query->operation == CMD_INSERT)
+	if (shard_known && query->operation != CMD_SELECT)
 		shard_continue_command(query);
 }
 
@@ -243,7 +243,7 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 
 	shard_forward_write(query, eflags);
 	if (relay != 0)
-		shard_relay_insert(query, relay);
+		shard_relay_insert(query, relay, shard_table_outdated_by_delay());
 	shard_watch_choice(query, choice);
 }
 

@@ -1,6 +1,6 @@
 /**
  * Random programs of triggers, functions, policies, cascades, changes of keys and session state. One server gives UPDATE and
- * DELETE no order of rows, so each trigger observes only what is the same in any order.
+ * DELETE no order of rows, so most triggers observe only what is the same in any order.
  */
 import type { Random } from "@quorate/lab/random.ts";
 import { wire } from "./raw-client.ts";
@@ -32,6 +32,16 @@ export const firstRows = `insert into parents select (array[1, 2, 4])[n % 3 + 1]
   insert into plans select 1 + n % 3, n from generate_series(1, 4) n;
   grant all on all tables in schema public to clerk; grant all on all sequences in schema public to clerk`;
 
+/** Gives the rows of each table another order, in which scans then return them. The first orders keep each key's rows together. */
+export const shuffling = (order: number): string =>
+  ["parents", "far", "loose", "lines", "tenants", "plans"]
+    .map((table) => {
+      const first = order >= 30 ? "id" : table === "lines" ? "parent % 3" : "k";
+      return `create index ${table}_order on ${table} (hashint4(${first} + ${100 * order}), id); cluster ${table} using ${table}_order;`;
+    })
+    .join("")
+    .concat("set local enable_indexscan = off; set local enable_bitmapscan = off");
+
 /** Each server needs it before the rows come. */
 export const roles = "create role clerk; grant clerk to app; grant set on parameter app.actor to public";
 
@@ -46,14 +56,17 @@ export const functions = `create function is_shown(int) returns bool stable lang
     $$ declare n int; begin execute $1; get diagnostics n = row_count; return n; end $$`;
 
 /** It lifts the policies. */
-export const allRows = `set local app.hides = 0; show app.n; select * from audit order by 1, 2;
+export const allRows = `set local app.hides = 0;
   select 'parents', k, id, null::int, v from parents union all select 'far', * from far
   union all select 'loose', * from loose union all select 'lines', null, * from lines
-  union all select 'tenants', k, id, null, v from tenants union all select 'plans', k, id, null, v from plans order by 1, 3`;
+  union all select 'tenants', k, id, null, v from tenants union all select 'plans', k, id, null, v from plans`;
 
-/** A query of a transition table has no order of rows, so neighbouring lines that come from one are sorted. */
-export const logInOrder = `select what from log
-  order by count(*) filter (where what not like 'changed %') over (order by id), what like 'changed %', what`;
+/** A query of a transition table has no order of rows, so neighbouring lines that come from one share their place. */
+const placeInLog = "count(*) filter (where what not like 'changed %') over (order by id)";
+
+/** The order of these rows, as that of `allRows`, means nothing. */
+export const rowsAtHome = (hasOrder: boolean): string => `select ${hasOrder ? placeInLog : 0}, what from log
+  union all select parent, 'audit ' || coalesce(seen, 'null') from audit union all select null, current_setting('app.n')`;
 
 export type Write = {
   readonly title: string;
@@ -64,7 +77,12 @@ export type Write = {
   readonly stays: boolean;
 };
 
-export type Program = { readonly definitions: readonly string[]; readonly writes: readonly Write[] };
+export type Program = {
+  readonly definitions: readonly string[];
+  /** It begins each transaction. */
+  readonly opening: string;
+  readonly writes: readonly Write[];
+};
 
 const children = ["far", "loose", "lines"] as const;
 
@@ -181,7 +199,7 @@ function policyOf(random: Random): string {
     "k in (select shown_keys())",
   ]);
   return `alter table ${table} enable row level security, force row level security;
-    create policy shown on ${table} using (${shown}) with check (true); set local app.hides = ${random.pick([2, 4])}`;
+    create policy shown on ${table} using (${shown}) with check (true)`;
 }
 
 function writeOf(random: Random): Omit<Write, "stays"> {
@@ -259,19 +277,25 @@ function writeOf(random: Random): Omit<Write, "stays"> {
 }
 
 const circumstances = [
-  "alter table parents add foreign key (k) references tenants on delete cascade",
+  "alter table parents add constraint of_tenant foreign key (k) references tenants on delete cascade",
   "create temp table acting (name text)",
-  "set local role clerk",
 ];
+
+/** Takes back the definitions of any program. */
+export const cleaning = `drop function if exists t0, t1, t2, t3, whole, audits cascade; drop table if exists pg_temp.acting;
+  drop policy if exists shown on parents; drop policy if exists shown on far;
+  alter table parents drop constraint if exists of_tenant, disable row level security; alter table far disable row level security`;
 
 export const programOf = (random: Random, writes: number): Program => ({
   definitions: [
-    "set local app.n = 0; set local app.hides = 0; set local app.actor = 'ann'",
+    "set local app.hides = 0",
     ...Array.from({ length: 2 + random.below(3) }, (_, number) => triggerOf(random, number)),
     ...[wholeTriggerOf, auditTriggerOf, policyOf].flatMap((make) =>
       random.below(3) === 0 ? make(random) : [],
     ),
     ...circumstances.filter(() => random.below(3) === 0),
   ],
+  opening: `set local app.n = 0; set local app.hides = ${random.pick([2, 4])}; set local app.actor = 'ann';
+    ${random.pick(["", "", "set local role clerk"])}`,
   writes: Array.from({ length: writes }, () => ({ ...writeOf(random), stays: random.below(4) === 0 })),
 });

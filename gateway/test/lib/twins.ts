@@ -19,6 +19,9 @@ export type Twins = TestShards & {
   same(t: Test, steps: readonly Step[], fails?: number): Promise<void>;
   /** That of the sharded one, and that of the plain one. */
   answersTo(step: Step): Promise<string[][]>;
+  /** These give the answer of only one of them. */
+  sharded(step: Step): Promise<string[]>;
+  plain(step: Step): Promise<string[]>;
   /** Only the sharded one gets it. Gives its errors. */
   errorsOf(step: Step): Promise<string>;
 };
@@ -58,6 +61,8 @@ export async function startTwins(
   return {
     ...shards,
     answersTo: (step) => Promise.all([answer(sharded, step), answer(plain, step)]),
+    sharded: (step) => answer(sharded, step),
+    plain: (step) => answer(plain, step),
     errorsOf: async (step) => (await answer(sharded, step)).filter(isError).join(),
     async same(t, steps, fails = 0) {
       const errors: string[] = [];

@@ -10,6 +10,7 @@
  * before it, whereas a relay otherwise arrives only after that statement.  So it waits
  * while such a function may still run.  The executor asks for the right to execute each
  * function that it prepares, and to write each table, which is how we hear of them.
+ * If it waits in the middle of a write, its triggers must not use the written table.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -154,9 +155,25 @@ has_snapshot_readers(void)
 static bool
 may_deliver_now(void)
 {
-	return shard_may_call() && !shard_is_in_call && shard_position().phase == PHASE_NONE &&
+	return shard_may_call() && !shard_is_in_call && !shard_writes_numbered_rows() &&
 		(shard_written_tables.count == 0 || !shard_part_in(debug_query_string).is_marked) &&
 		shard_turn.cascaded == NULL && shard_cascades_of_callers() == NIL;
+}
+
+/* An insert is about to be relayed.  If it can't be delivered at once, returns the table that the client's statement is writing. */
+Oid
+shard_table_outdated_by_delay(void)
+{
+	PlannedStmt *plan = shard_running_query != NULL ? shard_running_query->plannedstmt : NULL;
+
+	if (plan == NULL || plan->resultRelations == NIL || !shard_can_keep_triggers() || (may_deliver_now() && !has_snapshot_readers()))
+		return InvalidOid;
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if (shard_is_written(table) && shard_rows_of(table->relid).kind == ROWS_SHARDED)
+			return table->relid;
+	}
+	return InvalidOid;
 }
 
 /* A query that has relayed rows to this table has ended. */

@@ -27,6 +27,9 @@
 #include "sharding/transaction/transaction.h"
 
 /* A gateway adds this to a statement whose shards run their pieces one after the other, see pieces.c. */
+/* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
+#define PART_MARK	" a part of a write */"
+
 #define TURNS_MARK		"\n/* quorate: in turn */"
 
 /* The last parameters of a request for pieces */

@@ -380,6 +380,11 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 		request->fetcher->initial = shard_initial_settings();
 		shard_run_in_context(request->fetcher, run_to_end, query);
 	}
+	else if (query->operation != CMD_SELECT && pg_str_endswith(request->text, PART_MARK))
+	{
+		/* The shards write one after the other, so the triggers may make calls. */
+		with_override(shard_is_in_call, false, run_to_end(query));
+	}
 	else
 		run_to_end(query);
 	if (is_staged)

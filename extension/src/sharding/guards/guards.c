@@ -341,7 +341,7 @@ shard_check_copy(CopyStmt *copy, const char *text)
 	if (copy->is_from)
 		shard_announce_deferred(table);
 	if (copy->is_from && !use.nested)
-		shard_written_tables = (WrittenTables) {1, {relation}};
+		shard_written_tables = (WrittenTables) {1, {relation}, shard_part_in(text).run > 0 && !shard_reach_of_copy(relation).cannot_wait};
 	if (copy->is_from && !use.nested)
 		shard_announce_triggers(relation, TRIGGER_TYPE_INSERT, &(List *) {NIL});
 	if (!copy->is_from)

@@ -34,7 +34,9 @@
 #include "nodes/makefuncs.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
+#include "utils/lsyscache.h"
 #include "utils/memutils.h"
+#include "utils/regproc.h"
 #include "utils/snapmgr.h"
 
 #include "sharding/callers/callers.h"
@@ -47,6 +49,7 @@
 /* These travel among the items of a parcel's context. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
 #define DEPTH_NAME		"quorate_parcel.depth"
+#define OUTDATED_NAME	"quorate_parcel.outdated"
 
 /* A parcel that is being opened */
 typedef struct Parcel
@@ -56,6 +59,7 @@ typedef struct Parcel
 	ReceiveRows receive;
 	bool		needs_all_rows; /* the sender has called shard_require_all_rows() */
 	int			trigger_depth;
+	Oid			outdated;
 } Parcel;
 
 static bool is_in_statement = false;
@@ -124,6 +128,13 @@ shard_add_trigger_depth(StringInfo parcel)
 	add_last_item(parcel, DEPTH_NAME, psprintf("%d", shard_trigger_depth()));
 }
 
+/* Also then: those triggers must not use this table, because it will have changed by the time they fire. */
+void
+shard_add_outdated_table(StringInfo parcel, Oid table)
+{
+	add_last_item(parcel, OUTDATED_NAME, quote_qualified_identifier(get_namespace_name(get_rel_namespace(table)), get_rel_name(table)));
+}
+
 static bool
 skip_char(const char **at, char mark)
 {
@@ -145,6 +156,15 @@ take_field(const char **at)
 	return pnstrdup(colon + 1, length);
 }
 
+/* The session's role needs no right on its schema. */
+static Oid
+table_named(const char *name)
+{
+	List	   *names = stringToQualifiedNameList(name, NULL);
+
+	return get_relname_relid(strVal(llast(names)), get_namespace_oid(strVal(linitial(names)), true));
+}
+
 static List *
 take_items(Parcel *parcel)
 {
@@ -159,6 +179,8 @@ take_items(Parcel *parcel)
 			parcel->needs_all_rows = true;
 		else if (strcmp(name, DEPTH_NAME) == 0)
 			parcel->trigger_depth = pg_strtoint32(value);
+		else if (strcmp(name, OUTDATED_NAME) == 0)
+			parcel->outdated = table_named(value);
 		else
 			items = shard_add_item(items, name, value, true);
 	}
@@ -264,7 +286,7 @@ run_parcel(void *argument)
 	Parcel	   *parcel = argument;
 
 	if (parcel->kind == PARCEL_INSERT)
-		insert_rows(parcel->at, parcel->needs_all_rows);
+		with_override(shard_outdated_table, parcel->outdated, insert_rows(parcel->at, parcel->needs_all_rows));
 	else if (parcel->kind == PARCEL_ROWS)
 		receive_rows(parcel->at, parcel->receive);
 	else

@@ -95,6 +95,9 @@ static SubTransactionId owed_in = InvalidSubTransactionId;
 
 static bool is_starting = false;
 
+/* See shard_relay_insert() */
+static Oid	outdated_table = InvalidOid;
+
 /* Identifies the executor's memory of such an insert. */
 static const char relay_mark[] = "quorate relay";
 
@@ -525,6 +528,8 @@ relay_rows(PlanState *node)
 		shard_require_all_rows(&parcel);
 	if (shard_has_insert_triggers(table))
 		shard_add_trigger_depth(&parcel);
+	if (shard_has_insert_triggers(table) && OidIsValid(outdated_table))
+		shard_add_outdated_table(&parcel, outdated_table);
 	shard_add_field(&parcel, get_namespace_name(RelationGetNamespace(table)));
 	shard_add_field(&parcel, RelationGetRelationName(table));
 	foreach_int(number, given)
@@ -579,10 +584,14 @@ shard_prepare_relay(QueryDesc *query)
 	return way;
 }
 
-/* Makes the started insert relay its rows, or only count them, unless they belong here. */
+/*
+ * Makes the started insert relay its rows, or only count them, unless they belong here.  "outdated": the
+ * table that the client's statement goes on to write before they are delivered, or InvalidOid.
+ */
 void
-shard_relay_insert(QueryDesc *query, int way)
+shard_relay_insert(QueryDesc *query, int way, Oid outdated)
 {
+	outdated_table = outdated;
 	restore_variable(is_starting);
 	MemoryContextSetIdentifier(query->estate->es_query_cxt, relay_mark);
 	if (way_of_insert(query) != way)

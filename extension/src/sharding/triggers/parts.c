@@ -6,7 +6,8 @@
  * The gateway ends the text of each part with a comment.  Usually a shard gets one part.  But
  * an INSERT may come in many runs of rows, whose comments have numbers for the run and for
  * the write.  The later runs take the command of the first, so a STABLE function sees none
- * of the statement's rows, and an upsert can't change one twice.
+ * of the statement's rows, and an upsert can't change one twice.  The same holds for the
+ * writes of a statement that the gateway runs one after the other.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -28,10 +29,9 @@
 #include "sharding/triggers/triggers.h"
 
 /* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
-#define PART_MARK	" a part of a write */"
 #define RUN_MARK	"\n/* quorate: run "
 #define WRITE_MARK	" of write "
-#define AMONG_MARK	" among other writes"
+#define STATEMENT_MARK	" in statement "
 
 typedef struct Write
 {
@@ -40,7 +40,7 @@ typedef struct Write
 	CommandId	command;
 } Write;
 
-/* The inserts whose first run has come, by rising numbers.  A call may run further ones between the runs of another. */
+/* The statements whose first part has come, by rising numbers.  A call may run further ones between the runs of another. */
 static List *writes = NIL;
 SHORTENED_BY_ROLLBACK(writes, Write, NULL);
 
@@ -62,7 +62,8 @@ shard_part_in(const char *text)
 
 	if (likely(line == NULL || !(is_run || pg_str_endswith(line, PART_MARK))) || !shard_is_clients_text(text) || !shard_can_keep_triggers())
 		return (WritePart) {false};
-	part.is_among_writes = strstr(line, AMONG_MARK) != NULL;
+	if ((rest = strstr(line, STATEMENT_MARK)) != NULL)
+		part.statement = strtou64(rest + strlen(STATEMENT_MARK), NULL, 10);
 	if (is_run)
 	{
 		part.run = strtoi64(line + strlen(RUN_MARK), &rest, 10);
@@ -71,11 +72,12 @@ shard_part_in(const char *text)
 	return part;
 }
 
-/* An INSERT has started. */
+/* A write has started. */
 void
 shard_continue_command(QueryDesc *query)
 {
-	uint64		number = shard_part_in(query->sourceText).write;
+	WritePart	part = shard_part_in(query->sourceText);
+	uint64		number = part.statement != 0 ? part.statement : part.write;
 	MemoryContext old;
 
 	/* Otherwise the AFTER triggers of earlier runs have fired, and this one may have to change their rows. */
@@ -87,7 +89,8 @@ shard_continue_command(QueryDesc *query)
 	{
 		query->estate->es_snapshot->curcid = query->estate->es_output_cid = ((Write *) llast(writes))->command;
 		/* Otherwise a call of an earlier run would keep this one's STABLE functions from reading other shards. */
-		shard_forget_written_by_call();
+		if (part.run > 0)
+			shard_forget_written_by_call();
 		return;
 	}
 	old = MemoryContextSwitchTo(TopTransactionContext);
@@ -114,18 +117,19 @@ shard_part_must_wait(QueryDesc *query)
 	all = shard_writes_around(query, &(int) {0});
 	reach = all != NULL ? shard_reach_of_tables(all->tables) : shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&
-		(all != NULL || part.is_among_writes || reach.has_user_code || (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL) ||
+		(all != NULL || part.statement != 0 || reach.has_user_code || (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL) ||
 		 (reach.has_second_path && shard_has_far_keys()));
 }
 
 /*
- * UPDATE and DELETE have no order of rows.  If their AFTER triggers wait, one shard after the other is
- * therefore an order that one server could have taken.
+ * Are the rows written in an order that one server could have taken, while the AFTER triggers wait?  Runs
+ * keep the order of their statement, and UPDATE and DELETE have none.
  */
 bool
 shard_part_has_any_order(QueryDesc *query)
 {
-	return (query->operation == CMD_UPDATE || query->operation == CMD_DELETE) && shard_part_must_wait(query);
+	return (query->operation == CMD_UPDATE || query->operation == CMD_DELETE || shard_part_in(query->sourceText).run > 0) &&
+		shard_part_must_wait(query);
 }
 
 /* The same as shard_part_must_wait() for a COPY FROM.  Waiting slows it down, so the checks of other tables' keys are no reason. */

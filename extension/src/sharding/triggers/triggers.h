@@ -42,7 +42,7 @@ typedef struct TriggerReach
 typedef struct WritePart
 {
 	bool		is_marked;		/* the gateway will have its AFTER triggers fired when all parts are written */
-	bool		is_among_writes;	/* and when the other writes of its statement are */
+	uint64		statement;		/* 0 unless that has other writes, for which they wait too */
 	uint64		write;			/* these two are 0 unless the rows come in runs */
 	int64		run;
 } WritePart;

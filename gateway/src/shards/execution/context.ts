@@ -106,8 +106,8 @@ export type Work = {
   readonly wasSimple?: boolean;
   /** It is a part of the client's statement, see parts.ts. */
   readonly isPart?: boolean;
-  /** Its AFTER triggers and foreign keys wait until the other parts have run. */
-  readonly isAmongWrites?: boolean;
+  /** The number of that statement, if its AFTER triggers and foreign keys wait until all parts have run. */
+  readonly whole?: number;
 };
 
 /** What ends a statement's answer. Undefined: it was only bound. */

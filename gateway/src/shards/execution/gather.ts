@@ -372,7 +372,12 @@ function insertGuards({ effect, onEach }: Gathering, text: string): Guards {
 }
 
 /** In the session's transaction. */
-async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
+function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
+  const run = () => runEachRound(reply, way, routed, asked);
+  return writesInWith(reply.work.statement.node) ? reply.context.transactions.inParts(run) : run();
+}
+
+async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
   const { context } = reply;
   const [{ effect, temporary: usesTemporary }, { guards, values }] = [way, routed];
   const { shards, writers, formats, mayStayWhole = false, isPlainRead = false, merges = false } = asked;

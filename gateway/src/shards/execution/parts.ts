@@ -30,6 +30,7 @@ import { inOrder } from "../connections/shard-order.ts";
 import { messagesIn } from "../connections/waiting.ts";
 import { PlannerRefusal } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
+import { numberOfWhole } from "../transactions/waiting-triggers.ts";
 import { arrayNullsSql, exactSql } from "./computed.ts";
 import type { Context, End, Work } from "./context.ts";
 import { askDescription } from "./descriptions.ts";
@@ -212,7 +213,8 @@ export async function runInParts(
     throw failure(errorOf(refusal));
   }
   const transaction = await transactions.ensure();
-  const run: RunPart = (context, work) => runAlone(context, { ...work, isAmongWrites: parts.queries.length > 0 });
+  const whole = parts.queries.length > 0 && { whole: numberOfWhole() };
+  const run: RunPart = (context, work) => runAlone(context, { ...work, ...whole });
   transaction.needs(inOrder(routed.scope.map));
   // If shards come or go, the statement begins again. That must not happen after a part has written.
   await (parts.writesCopies && lockReferences(reply, routed));

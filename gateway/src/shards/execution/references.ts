@@ -265,7 +265,7 @@ async function runBesideOthers(
 export async function marksCopies({ work }: Reply, members: readonly ShardSession[]): Promise<boolean> {
   const insert = as(work.statement.node, "InsertStmt");
   const isPlain = insert !== undefined && insert.onConflictClause?.action !== "ONCONFLICT_UPDATE";
-  return (!isPlain || work.isAmongWrites === true) && marksParts(work, members);
+  return (!isPlain || work.whole !== undefined) && marksParts(work, members);
 }
 
 /** `request`: in the place of the client's own. */

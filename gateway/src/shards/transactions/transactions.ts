@@ -162,9 +162,10 @@ export class Transactions {
   }
 
   async inParts<Result>(write: () => Promise<Result>): Promise<Result> {
+    const wasHalfDone = this.#isHalfDone;
     this.#isHalfDone = true;
     return this.withRows("in order", write).finally(() => {
-      this.#isHalfDone = false;
+      this.#isHalfDone = wasHalfDone;
     });
   }
 

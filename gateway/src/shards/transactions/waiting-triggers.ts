@@ -30,9 +30,9 @@ export async function letTriggersWait(members: readonly ShardSession[]): Promise
   return true;
 }
 
-type Marked = { readonly isAmongWrites?: boolean };
+type Marked = { readonly whole?: number };
 
-const amongOf = ({ isAmongWrites }: Marked): string => (isAmongWrites === true ? " among other writes" : "");
+const amongOf = ({ whole }: Marked): string => (whole === undefined ? "" : ` in statement ${whole}`);
 
 /** What follows the text of a shard's only part of a write, see extension/src/sharding/triggers/parts.c. */
 export const commentFor = (work: Marked): string => `/* quorate:${amongOf(work)} a part of a write */`;
@@ -42,6 +42,8 @@ export const markFor = (work: Marked): string => `\n;\n${commentFor(work)}`;
 
 let runs = 0;
 
+export const numberOfWhole = (): number => ++runs;
+
 /** Returns what gives the mark for each run of one write, in their order. */
 export function markerOfRuns(work: Marked): () => string {
   const write = ++runs;
@@ -50,7 +52,7 @@ export function markerOfRuns(work: Marked): () => string {
 
 /** Whether the parts of a write on these members may be marked, so that their triggers wait. */
 export async function marksParts(work: Marked, members: readonly ShardSession[]): Promise<boolean> {
-  return (work.isAmongWrites === true || members.length > 1) && (await letTriggersWait(members));
+  return (work.whole !== undefined || members.length > 1) && (await letTriggersWait(members));
 }
 
 /**
