@@ -3,20 +3,9 @@ import { type Test, test } from "tap";
 import { failure } from "../src/shards/connections/messages.ts";
 import { earliest } from "../src/shards/copy/copy-dealer.ts";
 import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
+import { logged, note, trigger } from "./lib/logging-triggers.ts";
 import { wire } from "./lib/raw-client.ts";
 import { type Step, startTwins } from "./lib/twins.ts";
-
-let triggers = 0;
-
-/** They fire in the order in which they are made, and after those of foreign keys. */
-const trigger = (when: string, body: string): string =>
-  `create function t${++triggers + 100}() returns trigger language plpgsql as $$ begin ${body}; return coalesce(new, old); end $$;
-   create trigger t${triggers + 100} ${when} execute function t${triggers + 100}()`;
-
-const note = (what: string): string =>
-  `insert into log (what) values (concat_ws(' ', tg_when, tg_table_name, pg_trigger_depth(), ${what}))`;
-
-const logged = "select what from log order by id";
 
 test("a reused value is noticed although only one shard tells its trigger depth", async (t) => {
   const seen = new Map<string, string>();

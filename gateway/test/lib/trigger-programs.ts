@@ -146,7 +146,8 @@ function triggerOf(random: Random, number: number): string {
   const table = random.pick(["parents", "parents", "parents", "parents", "tenants", "plans", ...children]);
   const late = ["after", "after", "after", "after", "after", "stable"];
   const when = random.pick(isCopied(table) ? late : [...late, "before", "before", "deferred", "deferred"]);
-  const traits = when === "stable" ? when : random.pick(["", "", "security definer", "set app.actor = 'bob'"]);
+  const traits =
+    when === "stable" ? when : random.pick(["", "", "security definer", "set app.actor = 'bob'"]);
   const events = random.pick([
     "insert",
     "update",
@@ -174,6 +175,7 @@ function wholeTriggerOf(random: Random): string {
     ],
     ["statement", "if exists (select from changed where id = 22) then raise check_violation; end if"],
     ["statement", "insert into log (what) select 'changed ' || count(*) from changed"],
+    ["row", "insert into log (what) select 'rows ' || count(*) from changed"],
     ["row", "insert into log (what) select 'row ' || v from changed where id = coalesce(new.id, old.id)"],
   ]);
   return `create function whole() returns trigger language plpgsql as $$ begin ${body}; return null; end $$;
@@ -246,7 +248,10 @@ function writeOf(random: Random): Omit<Write, "stays"> {
       ],
       [ofTenants, ofParents],
       [ofChildren, `delete from tenants where k = ${key()}`],
-      ["insert into tenants values (6, 6)", `insert into parents select 6, id from (${values}) s (k, id) where true`],
+      [
+        "insert into tenants values (6, 6)",
+        `insert into parents select 6, id from (${values}) s (k, id) where true`,
+      ],
     ]);
     // The subquery makes the first write come first.
     const step = `with w as (${first} returning 1) ${second} and (select count(*) from w) >= 0`;
@@ -282,7 +287,8 @@ const circumstances = [
 ];
 
 /** Takes back the definitions of any program. */
-export const cleaning = `drop function if exists t0, t1, t2, t3, whole, audits cascade; drop table if exists pg_temp.acting;
+export const cleaning = `set local client_min_messages = warning;
+  drop function if exists t0, t1, t2, t3, whole, audits cascade; drop table if exists pg_temp.acting;
   drop policy if exists shown on parents; drop policy if exists shown on far;
   alter table parents drop constraint if exists of_tenant, disable row level security; alter table far disable row level security`;
 

@@ -146,7 +146,10 @@ const groupNamed = (fields: Fields, { groups }: Known): Group =>
 /** Version 1.0 of the extension tells none of these. */
 function idsOf(
   fields: Fields,
-): Pick<ShardedTable, "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn" | "runsOn"> {
+): Pick<
+  ShardedTable,
+  "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn" | "runsOn"
+> {
   const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
   const { orderedOn, sortedOn, runsOn } = fields;
   return {

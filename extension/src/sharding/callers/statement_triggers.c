@@ -12,6 +12,7 @@
  *	"waits" name	it doesn't fire for now, and will be announced again if it does
  *	"trigger" name	it has done something that may be right only once per statement
  *	"firing" ...	what one firing had and did
+ *	"examines" name	a row trigger has read the rows of any keys in a transition table
  *
  * and fails the statement if such a trigger fires more than once, unless its firings
  * together do what one would (gateway/src/shards/transactions/firings.ts).  The
@@ -41,6 +42,7 @@
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -241,7 +243,7 @@ shard_postpone_announced(Trigger *trigger)
 {
 	Announced  *own = find_announced(trigger->tgoid);
 
-	if (own != NULL)
+	if (own != NULL && !TRIGGER_FOR_ROW(trigger->tgtype))
 		shard_report(psprintf("waits %s", own->name));
 }
 
@@ -636,14 +638,49 @@ judge_test(Announced *own, QueryDesc *query)
 	}
 }
 
+/* Does the plan scan a transition table without comparing its key, or the columns of a unique index, with a value? */
+static bool
+scans_all_keys(PlanState *plan, List *rtable)
+{
+	Bitmapset  *columns = NULL;
+
+	if (!IsA(plan, NamedTuplestoreScanState))
+		return planstate_tree_walker(plan, scans_all_keys, rtable);
+	foreach_ptr(OpExpr, condition, plan->plan->qual)
+	{
+		if (!IsA(condition, OpExpr) || list_length(condition->args) != 2 || !op_mergejoinable(condition->opno, exprType(linitial(condition->args))))
+			continue;
+		for (int side = 0; side < 2; side++)
+		{
+			Var		   *var = (Var *) shard_without_casts(list_nth(condition->args, side));
+
+			if (OidIsValid(transition_source(var, rtable)) && !contain_var_clause(list_nth(condition->args, 1 - side)))
+				columns = bms_add_member(columns, var->varattnosyn);
+		}
+	}
+	return !decides_key(rt_fetch(((Scan *) plan->plan)->scanrelid, rtable)->relid, columns);
+}
+
+/* The transition tables of a row trigger have only this shard's rows, too.  That is right if no other shard has any. */
+static void
+judge_query_of_row_trigger(QueryDesc *query, TriggerData *event)
+{
+	if (shard_fired.on == ROWS_SHARDED && find_announced(event->tg_trigger->tgoid) == NULL && needs_announcement(event->tg_trigger->tgfoid) &&
+		!shard_is_of_first_version(event->tg_trigger->tgoid) && scans_all_keys(query->planstate, query->plannedstmt->rtable))
+		shard_report(psprintf("examines %s", entry_for(event->tg_trigger, event->tg_relation)->name));
+}
+
 /* A query is about to end.  If it is a test in an announced trigger, judges its result. */
 void
 shard_judge_triggers_test(QueryDesc *query)
 {
 	Announced  *own = running_trigger();
+	TriggerData *event = shard_fired.event;
 
 	if (unlikely(own != NULL) && own->open_tests > 0 && is_test(query->plannedstmt))
 		judge_test(own, query);
+	if (unlikely(query->queryEnv != NULL) && event != NULL && TRIGGER_FIRED_FOR_ROW(event->tg_event) && (event->tg_oldtable != NULL || event->tg_newtable != NULL))
+		judge_query_of_row_trigger(query, event);
 }
 
 /* Notes that an announced trigger calls set_config(). */

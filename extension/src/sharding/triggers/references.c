@@ -7,7 +7,8 @@
  * which each shard does for its own rows, and the triggers of users, which fire on the last
  * shard unless they are declared.  So all shards give an event the same number, and the gateway
  * has each number fired on one shard after the other.  That costs round trips, so neighbours
- * share a number unless something could tell.
+ * share a number unless something could tell.  Each copy stores its rows in an order of its own,
+ * so the events are sorted by their rows if there are several numbers.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -15,11 +16,13 @@
  */
 #include "quorate.h"
 
+#include "access/sysattr.h"
 #include "utils/guc.h"
 #include "utils/rel.h"
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/state/state.h"
 #include "sharding/callers/callers.h"
 #include "sharding/triggers/triggers.h"
@@ -30,19 +33,80 @@ looks_for_children(const Trigger *trigger)
 	return trigger->tgisinternal && RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK;
 }
 
-/* Returns the number of the level's next event of a reference table. */
-int64
-shard_turn_of_copies(TriggerLevel *level, const Trigger *trigger)
+/* The text of the row's primary key, or else of all its columns */
+static char *
+name_of_row(Relation table, TupleTableSlot *row)
 {
-	bool		is_visible = looks_for_children(trigger) && shard_can_tell_order_of_action(trigger);
+	Bitmapset  *key = RelationGetIndexAttrBitmap(table, INDEX_ATTR_BITMAP_PRIMARY_KEY);
+	const char *name = "";
 
-	if (level->turn == 0 || is_visible || (looks_for_children(trigger) && level->is_turn_full))
+	slot_getallattrs(row);
+	for (int i = 0; i < RelationGetNumberOfAttributes(table); i++)
 	{
-		level->turn++;
-		level->is_turn_full = false;
+		if (!row->tts_isnull[i] && !TupleDescAttr(RelationGetDescr(table), i)->attisdropped &&
+			(key == NULL || bms_is_member(i + 1 - FirstLowInvalidHeapAttributeNumber, key)))
+			name = psprintf("%s %s", name, shard_exact_text(row->tts_values[i], TupleDescAttr(RelationGetDescr(table), i)->atttypid));
 	}
-	level->is_turn_full |= is_visible || shard_fires_once(trigger);
-	return level->turn;
+	return (char *) name;
+}
+
+/* Appends the next event of a batch to its list, which is in "memory".  "has_order": the statement's source gives its rows one. */
+List *
+shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, MemoryContext memory)
+{
+	Trigger    *trigger = event->tg_trigger;
+	CopiedEvent *last = events != NIL ? llast(events) : NULL;
+	CopiedEvent own = {list_length(events),.table = RelationGetRelid(event->tg_relation),.looks = looks_for_children(trigger),
+	.is_once = shard_fires_once(trigger)};
+
+	own.is_visible = own.looks && shard_can_tell_order_of_action(trigger);
+	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && !has_order)
+		own.row = MemoryContextStrdup(memory, name_of_row(event->tg_relation, event->tg_trigslot));
+	own.group = last != NULL && last->table == own.table && last->row != NULL && own.row != NULL ? last->group : own.place;
+	return shard_append_copy(memory, events, &own, sizeof(own));
+}
+
+/* Shorter names come first, so that ids rise, as they usually do on one server. */
+static int
+compare_events(const ListCell *left, const ListCell *right)
+{
+	CopiedEvent *one = lfirst(left);
+	CopiedEvent *other = lfirst(right);
+	int			order = one->group - other->group;
+
+	if (order == 0 && one != other)
+		order = strlen(one->row) != strlen(other->row) ? (int) strlen(one->row) - (int) strlen(other->row) : strcmp(one->row, other->row);
+	return order != 0 ? order : one->place - other->place;
+}
+
+/* Returns the last number. */
+static int64
+number_events(List *events)
+{
+	int64		turn = 0;
+	bool		is_full = false;	/* no further action may join the turn */
+
+	foreach_ptr(CopiedEvent, each, events)
+	{
+		if (turn == 0 || each->is_visible || (each->looks && is_full))
+		{
+			turn++;
+			is_full = false;
+		}
+		is_full |= each->is_visible || each->is_once;
+		each->turn = turn;
+	}
+	return turn;
+}
+
+/* Before the batch's first turn: gives the events their order and their numbers, which begin with 1. */
+void
+shard_order_events_of_copies(List *events)
+{
+	if (number_events(events) == 1)
+		return;
+	list_sort(events, compare_events);
+	(void) number_events(events);
 }
 
 /*

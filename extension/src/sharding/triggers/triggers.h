@@ -56,6 +56,19 @@ typedef struct StatementStart
 
 typedef struct Transition Transition;
 
+/* What decides when an event of a reference table fires */
+typedef struct CopiedEvent
+{
+	int			place;			/* in the order in which this shard has queued them */
+	int			group;			/* only neighbours with the same one may change places */
+	Oid			table;
+	char	   *row;			/* the same text on all shards, or NULL */
+	bool		looks;			/* for the children of a parent */
+	bool		is_visible;		/* something can tell when it does that on each shard */
+	bool		is_once;		/* only the last shard fires it */
+	int64		turn;
+} CopiedEvent;
+
 /* AFTER triggers that are firing here: those of a query, or a batch that has waited */
 typedef struct TriggerLevel
 {
@@ -79,10 +92,6 @@ typedef struct TriggerLevel
 	StatementStart *start;		/* of the batch that is firing, or NULL */
 	struct WaitingBatch *batch;
 	struct WaitingBatch *batch_of_copies;
-
-	/* references.c */
-	int64		turn;
-	bool		is_turn_full;	/* no further action may join it */
 
 	/* far/moment.c */
 	const char *duties;			/* those that are done at PostgreSQL's moment.  NULL: undecided. */
@@ -110,7 +119,8 @@ extern bool shard_use_transition(Transition *own, uint64 kept_by, TriggerData *e
 extern void shard_release_transition(Transition *own);
 
 /* references.c */
-extern int64 shard_turn_of_copies(TriggerLevel *level, const Trigger *trigger);
+extern List *shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, MemoryContext memory);
+extern void shard_order_events_of_copies(List *events);
 extern bool shard_enter_trigger_of_copies(const Trigger *trigger);
 
 /* waiting.c */

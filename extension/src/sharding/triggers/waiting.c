@@ -97,6 +97,7 @@ typedef struct WaitingBatch
 	bool		is_first_level;
 	int64		turns;
 	StatementStart start;
+	List	   *of_copies;		/* a CopiedEvent for each event, if those are of reference tables */
 } WaitingBatch;
 
 typedef struct StandIn
@@ -221,7 +222,8 @@ static WaitingBatch *
 new_batch(Duty duty, const char *order)
 {
 	uint64		number = shard_announce_far_batch(duty, level->place != 0 ? psprintf("%s write %d", order, level->place) : order);
-	StatementStart start = level->start != NULL ? *level->start : (StatementStart) {GetActiveSnapshot(), tables_for_stable_triggers()};
+	Snapshot	snapshot = level->state->es_snapshot != NULL ? level->state->es_snapshot : GetActiveSnapshot();
+	StatementStart start = level->start != NULL ? *level->start : (StatementStart) {snapshot, tables_for_stable_triggers()};
 	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	WaitingBatch *batch = palloc_object(WaitingBatch);
@@ -249,7 +251,7 @@ batch_for(bool is_of_copies, int64 row)
 	if (*own != NULL && (*own)->events.len < BATCH_BYTES)
 		return *own;
 	if (is_of_copies)
-		*own = new_batch(DUTY_TRIGGERS_OF_COPIES, psprintf(" run " INT64_FORMAT, row));
+		*own = new_batch(DUTY_TRIGGERS_OF_COPIES, " run 1");
 	else if (is_first_level())
 		*own = new_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT, level->part.run > 0 ? "run" : "row", row));
 	else
@@ -302,6 +304,7 @@ keep(TriggerData *event, StandIn *own)
 {
 	bool		is_for_row = TRIGGER_FIRED_FOR_ROW(event->tg_event);
 	bool		is_of_copies = shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_REFERENCE;
+	PlannedStmt *plan = level->state->es_plannedstmt;
 	Event		kept = {0};
 	WaitingBatch *batch;
 
@@ -310,10 +313,12 @@ keep(TriggerData *event, StandIn *own)
 		level->is_past_rows = true;
 		level->batch = NULL;
 	}
-	kept.row = is_of_copies ? shard_turn_of_copies(level, event->tg_trigger) : row_of(event);
+	kept.row = is_of_copies ? 0 : row_of(event);
 	batch = batch_for(is_of_copies, kept.row);
 	kept.kind = own->kind = kind_of(event, batch, own);
 	own->batch = batch->number;
+	if (is_of_copies)
+		batch->of_copies = shard_add_event_of_copies(batch->of_copies, event, plan != NULL && plan->commandType == CMD_INSERT, batch->memory);
 	if (is_for_row)
 		kept.places[0] = event->tg_trigslot->tts_tid;
 	if (is_for_row && TRIGGER_FIRED_BY_UPDATE(event->tg_event))
@@ -581,6 +586,20 @@ next_event(WaitingBatch *batch)
 }
 
 static void
+order_events_of_copies(WaitingBatch *batch)
+{
+	Event	   *kept = memcpy(palloc(batch->events.len), batch->events.data, batch->events.len);
+
+	shard_order_events_of_copies(batch->of_copies);
+	resetStringInfo(&batch->events);
+	foreach_ptr(CopiedEvent, each, batch->of_copies)
+	{
+		kept[each->place].row = each->turn;
+		appendBinaryStringInfo(&batch->events, &kept[each->place], sizeof(Event));
+	}
+}
+
+static void
 fire_events(void *argument)
 {
 	Firing	   *firing = argument;
@@ -590,7 +609,8 @@ fire_events(void *argument)
 	int			overrides = shard_count_overrides();
 
 	level->depth = shard_trigger_depth();
-	batch->turns++;
+	if (batch->turns++ == 0 && batch->of_copies != NIL)
+		order_events_of_copies(batch);
 	for (Event *event; (event = next_event(batch)) != NULL && event->row <= firing->last_row;)
 	{
 		CHECK_FOR_INTERRUPTS();

@@ -235,7 +235,8 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     if (shards.length === 0) {
       const waits =
         loading.guards !== routed.guards && (await letWait(reply, inOrder(routed.scope.map), loading));
-      const loadAll = () => load(reply, dealer, waits ? text + markFor(reply.work) : text, data, toAll, loading);
+      const loadAll = () =>
+        load(reply, dealer, waits ? text + markFor(reply.work) : text, data, toAll, loading);
       ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));
       // The shards number the lines of the next batch from 1 again. Without runs, notifications would pile up.
       await ((loading.guards !== routed.guards || way.runsSql !== undefined) && runErrands(reply.context));

@@ -284,5 +284,7 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
   }
   const waits = await marksCopies(reply, (await reply.context.transactions.ensure()).workers);
   const mark = waits ? (text: string) => text + markFor(reply.work) : asPart;
-  return writeReferences(reply, routed, { request: deal.pieces.length > 0 ? requestFor(0, mark) : undefined });
+  return writeReferences(reply, routed, {
+    request: deal.pieces.length > 0 ? requestFor(0, mark) : undefined,
+  });
 }

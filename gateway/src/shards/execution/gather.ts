@@ -27,7 +27,7 @@ import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
-import { commentFor, marksParts } from "../transactions/waiting-triggers.ts";
+import { commentFor, letTriggersWait, marksParts } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
@@ -387,7 +387,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
   const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, asked.text) });
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
   const { node } = reply.work.statement;
-  const waits = writesInWith(node) && (await marksParts(reply.work, shardSessions));
+  const waits = writesInWith(node) && (await letTriggersWait(shardSessions));
   const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${waits ? `\n${commentFor(reply.work)}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];

@@ -175,7 +175,9 @@ async function runOnAll(
   const rest = lead?.gathering && (await stageForLead(reply, routed, lead, lead.gathering));
   // A shard recognizes a rest by its last line, so the mark joins that.
   const staged =
-    rest === undefined ? undefined : reply.request(false, { text: waits ? `${rest} ${commentFor(reply.work)}` : rest });
+    rest === undefined
+      ? undefined
+      : reply.request(false, { text: waits ? `${rest} ${commentFor(reply.work)}` : rest });
   let running = from;
   const runOn = async (shard: ShardName, bytes: Buffer, listener: Hear): Promise<End> => {
     running = shard;

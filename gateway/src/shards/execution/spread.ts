@@ -223,7 +223,9 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
   const members: ShardSession[] = [];
   // Triggers may wait only if their rows have numbers, by which the shards can take turns.
   const isNumbered = shards.length > 1 && (deal.inRuns || guards !== routed.guards);
-  for (const shard of isNumbered || reply.work.whole !== undefined ? inOrder(routed.scope.map, [...new Set(shards)]) : []) {
+  for (const shard of isNumbered || reply.work.whole !== undefined
+    ? inOrder(routed.scope.map, [...new Set(shards)])
+    : []) {
     members.push(await reply.context.transactions.enter(shard, guards));
   }
   const nextMark = deal.inRuns ? markerOfRuns(reply.work) : () => markFor(reply.work);

@@ -45,7 +45,14 @@ export async function runErrandsFor(
 
 /** One server fires a statement trigger once, with all rows in its transition tables. */
 export function checkTriggers(transaction: Transaction | undefined): void {
-  const trigger = transaction?.reports.repeatedTrigger;
+  const [trigger, ofRows] = [transaction?.reports.repeatedTrigger, transaction?.reports.misledTrigger];
+  if (ofRows !== undefined) {
+    throw failure({
+      code: "0A000",
+      message: `the row trigger ${ofRows} would see only one shard's rows in its transition table`,
+      hint: "Let its query compare the key or an id with that of its own row. Or write the rows of one key at a time.",
+    });
+  }
   if (trigger !== undefined) {
     throw failure({
       code: "0A000",

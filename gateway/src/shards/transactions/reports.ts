@@ -61,6 +61,8 @@ type Fired = {
   readonly notices: Map<ShardName, number>;
   /** It has done something that may be right only once. */
   isDoubtful: boolean;
+  /** For a row trigger: the shards on which it has needed all rows of its transition tables. */
+  readonly examinedOn: Set<ShardName>;
 };
 
 /** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
@@ -223,6 +225,8 @@ export class Reports {
     } else if (kind === "waits") {
       const { announced } = this.#firedAs(rest);
       void (announced.includes(from) && announced.splice(announced.indexOf(from), 1));
+    } else if (kind === "examines") {
+      this.#firedAs(rest).examinedOn.add(from);
     } else if (kind === "trigger") {
       this.#firedAs(rest).isDoubtful = true;
     } else if (kind === "firing") {
@@ -259,6 +263,7 @@ export class Reports {
       firings: [],
       notices: new Map(),
       isDoubtful: false,
+      examinedOn: new Set(),
     };
     this.#fired.set(name, fired);
     return fired;
@@ -373,6 +378,11 @@ export class Reports {
       ([, { announced, firings, isDoubtful }]) =>
         isDoubtful && announced.length > 1 && !actAsOne(announced, firings),
     )?.[0];
+  }
+
+  /** A row trigger that has taken one shard's rows for all of its transition table. */
+  get misledTrigger(): string | undefined {
+    return [...this.#fired].find(([, { examinedOn }]) => examinedOn.size > 1)?.[0];
   }
 
   /**

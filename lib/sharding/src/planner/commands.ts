@@ -192,7 +192,9 @@ export function planCopy(
         return refused("key_unknown", name);
       }
       const order =
-        firesInOrder(relation) && group.ranges.length > 1 ? { runsSql: firesSql(table, relation) } : undefined;
+        firesInOrder(relation) && group.ranges.length > 1
+          ? { runsSql: firesSql(table, relation) }
+          : undefined;
       // The shards that it looks for parents on can't answer during a COPY.
       if (relation.follows !== undefined) {
         return { ...plan, ...order, key: { group, field, follower: relation } };

@@ -1,0 +1,225 @@
+/** Triggers can't tell that shards run one statement in several steps: on copies, in parts, in runs and in turns. One plain server is the oracle. */
+import { type Test, test } from "tap";
+import { logged, note, trigger } from "./lib/logging-triggers.ts";
+import { wire } from "./lib/raw-client.ts";
+import { type Step, startTwins } from "./lib/twins.ts";
+
+const copy = (table: string, lines: string): Step => [
+  wire.query(`copy ${table} from stdin csv`),
+  wire.copyData(`${lines.replaceAll(" ", "\n")}\n`),
+  wire.copyDone(),
+];
+
+const sorted = "select what from log order by what";
+
+// The keys 1, 2 and 4 are on s1, s2 and s3.
+test("a statement in several steps", async (t) => {
+  const { same, errorsOf, updateEach } = await startTwins(t);
+  await same(t, [
+    `create table log (id serial, what text); create table audit (id int, seen int);
+     create table tenants (k int primary key, v int default 0);
+     create table plans (id int primary key, k int references tenants on delete cascade on update cascade);
+     create table billing (k int references tenants on delete cascade on update cascade);
+     create table orders (k int not null, id int primary key, v int default 0, plan int)`,
+  ]);
+  t.equal(
+    await errorsOf(
+      "select quorate.reference_table('tenants'), quorate.reference_table('plans'), quorate.shard_table('orders', 'k')",
+    ),
+    "",
+  );
+  await same(t, [
+    `alter table orders add constraint of_tenant foreign key (k) references tenants on delete cascade on update cascade;
+     create table lines (id int primary key, parent int not null references orders on delete cascade);
+     insert into tenants values (1), (2), (4); insert into plans values (1, 1), (2, 1), (3, 2); insert into billing values (1), (2);
+     insert into orders values (1, 1, 0, 3), (2, 2, 0, 1), (4, 3, 0, 2), (1, 4, 0, null), (2, 5, 0, null), (4, 6, 0, null);
+     insert into lines select n, n from generate_series(1, 6) n`,
+  ]);
+  const undone = (t: Test, ...steps: Step[]) => same(t, ["begin", ...steps, "rollback"]);
+  const refused = async (t: Test, definitions: string, sql: string, message: RegExp) => {
+    await same(t, ["begin", definitions]);
+    t.match(await errorsOf(sql), message);
+    await same(t, ["rollback"]);
+  };
+  const ofTenants = trigger(
+    "after delete on tenants for each row",
+    note("old.k, (select count(*) from orders)"),
+  );
+
+  await t.test("a reference table's trigger comes between the cascades of its rows", (t) =>
+    undone(t, ofTenants, "delete from tenants", logged),
+  );
+
+  await t.test("also if a copy stores its rows in another order", async (t) => {
+    await same(t, ["create index backward on tenants (k desc)"]);
+    await updateEach("cluster tenants using backward", 2);
+    await undone(t, ofTenants, "delete from tenants", logged);
+  });
+
+  await t.test("the BEFORE triggers of several tenants' rows make calls", (t) =>
+    undone(
+      t,
+      trigger("before delete on orders for each row", note("old.k, (select count(*) from orders)")),
+      "delete from tenants",
+      logged,
+    ),
+  );
+
+  await t.test("a cascade goes on in a reference table, and in a single one", (t) =>
+    undone(
+      t,
+      "alter table orders add foreign key (plan) references plans on delete cascade",
+      trigger("before delete on plans for each row", "raise notice 'plan %', old.id"),
+      trigger("after delete on plans for each row", note("old.id, (select count(*) from orders)")),
+      trigger("after delete on billing", note("(select count(*) from orders)")),
+      trigger("after delete on lines for each row", note("(select count(*) from plans)")),
+      "delete from tenants where k = 1",
+      logged,
+    ),
+  );
+
+  await t.test("a tenant gets the old key of another", (t) =>
+    undone(
+      t,
+      trigger("after update on orders for each row", note("old.id, old.k, new.k")),
+      "insert into tenants values (2), (1) on conflict (k) do update set k = 2 * tenants.k - tenants.k / 2",
+      sorted,
+      "select * from orders order by id",
+    ),
+  );
+
+  await t.test("the parts of a statement are all written before any trigger or check", async (t) => {
+    await undone(
+      t,
+      trigger("after insert on tenants for each row", note("(select count(*) from orders)")),
+      trigger("after insert on orders for each row", note("new.id")),
+      "with w as (insert into tenants values (7) returning k) insert into orders select k, 7 from w",
+      logged,
+    );
+    await undone(
+      t,
+      "with w as (insert into orders values (7, 7) returning k) insert into tenants select k from w",
+      "select * from orders order by id",
+    );
+  });
+
+  await t.test("the actions of a statement fire a statement trigger once", async (t) => {
+    const merge = `merge into orders o using (values (1, 1), (2, 2), (1, 4)) s (k, id) on o.k = s.k and o.id = s.id
+      when matched and s.k = 1 then delete when matched then update set v = 1`;
+    await undone(
+      t,
+      trigger("after update or delete on orders for each row", note("old.id, (select sum(v) from orders)")),
+      trigger(
+        "after delete on lines referencing old table as gone",
+        "insert into log (what) select 'gone ' || id from gone order by id",
+      ),
+      trigger(
+        "after delete on lines referencing old table as gone for each row",
+        note("old.id, (select count(*) from gone)"),
+      ),
+      merge,
+      logged,
+    );
+  });
+
+  await t.test("a row trigger doesn't take one shard's rows for its transition table", async (t) => {
+    const counts = (condition: string): string =>
+      trigger(
+        "after update on orders referencing new table as changed for each row",
+        note(`(select count(*) from changed where ${condition})`),
+      );
+    await refused(t, counts("true"), "update orders set v = 1", /0A000.*only one shard's rows in its/);
+    await undone(t, counts("true"), "update orders set v = 1 where v = 5 or id % 3 = 1", sorted);
+    await undone(t, counts("k = new.k"), "update orders set v = 1", sorted);
+  });
+
+  await t.test("a STABLE trigger sees nothing of its statement, and lets the others wait", async (t) => {
+    const stable = (table: string, seen: string): string =>
+      trigger(`after update or delete on ${table} for each row`, `raise notice 'saw %', ${seen}`).replace(
+        "plpgsql",
+        "plpgsql stable",
+      );
+    const own = "(select v from orders where k = old.k and id = old.id)";
+    const sums = trigger("after update on orders for each row", note("(select sum(v) from orders)"));
+    await undone(t, stable("orders", own), sums, "update orders set v = 1", logged);
+    await undone(t, stable("orders", "(select count(*) from tenants)"), "delete from tenants");
+    await undone(
+      t,
+      stable("orders", "(select sum(v) from tenants)"),
+      "with w as (update tenants set v = 1 returning 1) update orders set v = (select count(*) from w)",
+    );
+    await refused(
+      t,
+      stable("orders", "(select v from orders where k = 4 and id = 3)"),
+      "update orders set v = 1",
+      /0A000.*STABLE function cannot read other shards/,
+    );
+  });
+
+  await t.test("BEFORE triggers keep the order of new rows, although others need them all", async (t) => {
+    const definitions = [
+      "set local app.n = 0; alter table orders add foreign key (plan) references orders not valid",
+      trigger(
+        "before insert on orders for each row",
+        "new.v := set_config('app.n', (current_setting('app.n')::int + 1)::text, true)",
+      ),
+    ];
+    const rows = "select * from orders order by id";
+    const lines = "2,7,0,9 1,8,0, 2,9,0, 4,10,0,";
+    await undone(t, ...definitions, copy("orders", lines), rows);
+    await undone(
+      t,
+      ...definitions,
+      trigger("after insert on orders for each row", note("new.id, (select count(*) from orders)")),
+      trigger(
+        "after insert on orders referencing new table as added",
+        "insert into log (what) select 'added ' || id from added",
+      ),
+      copy("orders", lines),
+      "insert into orders values (4, 11, 0, 13), (1, 12, 0, null), (4, 13, 0, null)",
+      rows,
+      sorted,
+    );
+  });
+
+  await t.test("a BEFORE trigger sees the rows that have been written so far", async (t) => {
+    const counts = trigger(
+      "before insert or delete on orders for each row",
+      note("(select count(*) from orders)"),
+    );
+    await undone(
+      t,
+      counts,
+      "insert into orders values (2, 7), (1, 8), (2, 9)",
+      copy("orders", "4,10,0, 1,11,0,"),
+      logged,
+    );
+    await undone(t, counts, "with w as (delete from orders returning 1) select count(*) from w", logged);
+  });
+
+  await t.test("the triggers of a write in WITH make calls, although its keys share a shard", (t) =>
+    undone(
+      t,
+      trigger("after insert on orders for each row", "update tenants set v = v + 1"),
+      "insert into tenants values (3)",
+      "with w as (insert into orders select * from (values (2, 7), (3, 8)) s (k, id) order by id returning 1) select count(*) from w",
+      "select * from tenants order by k",
+    ),
+  );
+
+  await t.test("the trigger of an audit table sees the row as its sender did, or is refused", async (t) => {
+    const audits = [
+      trigger("before insert or update on orders for each row", "insert into audit values (new.id)"),
+      trigger("before insert on audit for each row", "new.seen := (select v from orders where id = new.id)"),
+    ].join(";");
+    const seen = "select * from audit order by id";
+    await undone(t, audits, "with w as (update orders set v = 1 returning 1) select count(*) from w", seen);
+    await undone(t, audits, "insert into orders values (2, 7), (1, 8), (2, 9)", seen);
+    await refused(
+      t,
+      audits,
+      "merge into orders o using (values (2, 2), (4, 3)) s (k, id) on o.k = s.k and o.id = s.id when matched then update set v = 1",
+      /0A000.*cannot use "orders" here/,
+    );
+  });
+});
