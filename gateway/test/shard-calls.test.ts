@@ -391,9 +391,9 @@ await t.test("a write that can't keep the order of its rows admits only calls th
       "rollback",
       "drop trigger posted on posts; create trigger posted before insert on posts for each row execute function posted()",
     ]);
-    for (const sql of writes(3)) {
-      t.match(await errorsOf(sql), /C0A000.*order of their rows/, sql);
-    }
+    const [insert = "", merge = ""] = writes(3);
+    await same(t, ["begin", insert, ...state, "rollback"]);
+    t.match(await errorsOf(merge), /C0A000.*order of their rows/);
   }
   await same(t, ["insert into posts values (2, 9)", "select * from posts order by 1, 2", ...state]);
 });
@@ -701,8 +701,7 @@ await t.test("the deletion of a tenant cascades to rows whose triggers make call
     "delete from clubs where id = 20",
     ...contents,
   ]);
-  t.match(await errorsOf("delete from clubs"), /QR012/, "only one shard can be the last");
-  await same(t, contents);
+  await same(t, ["delete from clubs", ...contents]);
 });
 
 await t.test("a trigger inserts rows whose keys it computes", async (t) => {

@@ -382,11 +382,11 @@ t.test("a BEFORE trigger doesn't miss the rows that a cascade has deleted on ano
     ...["malls", "tenants", "leases"].map((name) => `insert into ${name} values (1), (2), (3)`),
     "delete from malls where id = 1", // all its rows are at home
   ]);
-  for (const id of [2, 3]) {
-    t.match(await twins.errorsOf(`delete from malls where id = ${id}`), /C0A000.*cannot use "leases"/);
-    await twins.same(t, [`delete from tenants where mall = ${id}; delete from malls where id = ${id}`]);
-  }
-  await twins.same(t, ["table expired order by 1"]);
+  await twins.same(t, [
+    "delete from malls where id = 2",
+    "delete from malls where id = 3",
+    "table expired order by 1",
+  ]);
 });
 
 t.test("nor does an AFTER trigger miss those of a cascade's second step", async (t) => {
@@ -421,10 +421,9 @@ t.test("nor does a further trigger, which a call fires on another shard", async 
     "insert into closings values (old.mall, -1) returning mall into old.mall",
     "perform from closings where leases_of(mall) > 0",
   ]) {
-    await twins.same(t, closeBy(sql));
-    t.match(await twins.errorsOf("delete from malls where id = 2"), /C0A000.*"expire" cannot use "leases"/);
     await twins.same(t, [
-      "delete from tenants where mall = 2; delete from malls where id = 2",
+      ...closeBy(sql),
+      "delete from malls where id = 2",
       "delete from closings returning *",
     ]);
   }

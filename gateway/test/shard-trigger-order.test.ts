@@ -3,7 +3,7 @@ import { type Test, test } from "tap";
 import { failure } from "../src/shards/connections/messages.ts";
 import { earliest } from "../src/shards/copy/copy-dealer.ts";
 import { checkNotReused } from "../src/shards/transactions/far-keys.ts";
-import { logged, note, trigger } from "./lib/logging-triggers.ts";
+import { dropLastTriggers, logged, note, trigger } from "./lib/logging-triggers.ts";
 import { wire } from "./lib/raw-client.ts";
 import { type Step, startTwins } from "./lib/twins.ts";
 
@@ -738,7 +738,7 @@ test("the order of triggers", async (t) => {
       "begin isolation level repeatable read",
       ...["select * from p where k = 2", "select * from p where k = 4", "update p set v = 1 where k = 2"],
       "rollback",
-      `drop function t${triggers + 99}, t${triggers + 100} cascade`,
+      dropLastTriggers(2),
     ]),
   );
 
@@ -747,7 +747,7 @@ test("the order of triggers", async (t) => {
       trigger("after update on p for each row", note("new.id")),
       trigger("before insert on log for each row", "new.what := (select v from p where k = 2)"),
       ...["begin isolation level repeatable read", "update p set v = 1 where k = 2", logged, "rollback"],
-      `drop function t${triggers + 99}, t${triggers + 100} cascade`,
+      dropLastTriggers(2),
     ]),
   );
 

@@ -52,7 +52,7 @@ test("a statement in several steps", async (t) => {
 
   await t.test("also if a copy stores its rows in another order", async (t) => {
     await same(t, ["create index backward on tenants (k desc)"]);
-    await updateEach("cluster tenants using backward", 2);
+    await updateEach("cluster public.tenants using backward", 2);
     await undone(t, ofTenants, "delete from tenants", logged);
   });
 

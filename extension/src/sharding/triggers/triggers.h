@@ -89,6 +89,7 @@ typedef struct TriggerLevel
 	int			place;			/* among the writes of its statement, see shard_writes_around().  0: it is the only one. */
 	int			partitions;		/* those of a COPY that have stand-ins */
 	List	   *other_tables;	/* those that its statement writes besides this query */
+	List	   *acted_on;		/* the tables that its actions have written here */
 	StatementStart *start;		/* of the batch that is firing, or NULL */
 	struct WaitingBatch *batch;
 	struct WaitingBatch *batch_of_copies;

@@ -417,8 +417,15 @@ shard_let_later_levels_wait(List *tables)
 void
 shard_note_action(QueryDesc *query)
 {
-	if (unlikely(shard_own_level() != NULL) && level->is_waiting)
-		let_rows_wait(query->estate);
+	MemoryContext old;
+
+	if (likely(shard_own_level() == NULL) || !level->is_waiting)
+		return;
+	let_rows_wait(query->estate);
+	old = MemoryContextSwitchTo(level->state->es_query_cxt);
+	foreach_node(RTEPermissionInfo, table, query->plannedstmt->permInfos)
+		level->acted_on = list_append_unique_oid(level->acted_on, table->relid);
+	MemoryContextSwitchTo(old);
 }
 
 /* "state" is NULL for a COPY that hasn't begun. */
@@ -613,6 +620,11 @@ fire_events(void *argument)
 		order_events_of_copies(batch);
 	for (Event *event; (event = next_event(batch)) != NULL && event->row <= firing->last_row;)
 	{
+		Kind	   *kind = list_nth(batch->kinds, event->kind);
+
+		/* The triggers that an action has queued must be kept first, because they may add to this one or cancel it. */
+		if (kind->transition != NULL && list_member_oid(level->acted_on, kind->table))
+			break;
 		CHECK_FOR_INTERRUPTS();
 		batch->events.cursor += sizeof(Event);
 		if (firing->is_out_of_turn)
@@ -688,8 +700,11 @@ shard_fire_waiting(const char *turn, const char *checks)
 
 		if (batch->number != number)
 			continue;
-		context = context_for(batch);
-		undoing_overrides(shard_run_in_context(&context, fire_batch, &firing));
+		do
+		{
+			context = context_for(batch);
+			undoing_overrides(shard_run_in_context(&context, fire_batch, &firing));
+		} while (next_event(batch) != NULL && next_event(batch)->row <= firing.last_row);
 		if (next_event(batch) != NULL)
 			return psprintf(INT64_FORMAT " " INT64_FORMAT, next_event(batch)->row, ((Event *) (batch->events.data + batch->events.len))[-1].row);
 		batches = list_delete_ptr(batches, batch);
