@@ -800,12 +800,21 @@ test("the order of triggers", async (t) => {
       "begin",
       trigger("after insert on p for each row", note("new.id")),
       trigger("after insert on p for each statement", "null"),
+    ]);
+    // The counter includes earlier transactions whose statistics have not been sent yet.
+    const steps = `do $$ begin raise '%', coalesce(pg_stat_get_xact_function_calls('quorate.far_step'::regproc), 0); end $$`;
+    const stepsSoFar = async (): Promise<number> => {
+      const error = await errorsOf(`savepoint s; set local quorate.shard = 's2'; ${steps}`);
+      await errorsOf("rollback to s");
+      return Number(/\|M(\d+)/.exec(error)?.[1]);
+    };
+    const before = await stepsSoFar();
+    await same(t, [
       `insert into p values ${Array.from({ length: 40 }, (_, at) => `(${2 + 2 * (at % 2)}, ${100 + at})`)}`,
       logged,
     ]);
-    const steps = `do $$ begin raise '%', pg_stat_get_xact_function_calls('quorate.far_step'::regproc); end $$`;
-    const count = Number(/\|M(\d+)/.exec(await errorsOf(`set local quorate.shard = 's2'; ${steps}`))?.[1]);
-    t.ok(count < 25, `${count} steps for 20 runs`);
+    const count = (await stepsSoFar()) - before;
+    t.ok(count >= 20 && count < 25, `${count} steps for 20 runs`);
     await same(t, ["rollback"]);
   });
 
