@@ -122,6 +122,26 @@ test("a statement in several steps", async (t) => {
     );
   });
 
+  await t.test("a statement trigger without transition tables fires on only one shard", (t) =>
+    undone(
+      t,
+      ...["orders", "lines"].map((table) =>
+        trigger(
+          `after insert or update or delete on ${table}`,
+          `raise notice 'once'; ${note("tg_op, (select count(*) from orders), (select count(*) from lines)")}`,
+        ),
+      ),
+      "insert into orders values (2, 7), (1, 8), (4, 9)",
+      copy("orders", "4,10,0, 1,11,0,"),
+      copy("lines", "7,1 8,2"),
+      "update orders set v = 1",
+      "update orders set v = 1 where v = 7",
+      "do 'begin delete from orders where id < 4; end'",
+      "delete from tenants",
+      logged,
+    ),
+  );
+
   await t.test("a row trigger doesn't take one shard's rows for its transition table", async (t) => {
     const counts = (condition: string): string =>
       trigger(

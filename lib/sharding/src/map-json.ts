@@ -148,7 +148,7 @@ function idsOf(
   fields: Fields,
 ): Pick<
   ShardedTable,
-  "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn" | "runsOn"
+  "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "firesOnce" | "orderedOn" | "sortedOn" | "runsOn"
 > {
   const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
   const { orderedOn, sortedOn, runsOn } = fields;
@@ -157,6 +157,7 @@ function idsOf(
     ...(fields["keyMayBeNull"] === true && { keyMayBeNull: true }),
     ...(fields["keepsKey"] === true && { keepsKey: true }),
     ...(fields["statementTriggers"] === true && { statementTriggers: true }),
+    ...(fields["firesOnce"] === true && { firesOnce: true }),
     ...((orderedOn === "insert" || orderedOn === "update") && { orderedOn }),
     ...((sortedOn === "insert" || sortedOn === "update") && { sortedOn }),
     ...((runsOn === "insert" || runsOn === "update") && { runsOn }),

@@ -4,7 +4,8 @@
  *	  Tell a gateway whether it matters that a statement trigger fires on each shard.
  *
  * One server fires such a trigger once, with all rows in its transition tables.
- * Here it fires on each shard that runs the statement.  That gives the same result
+ * Here it fires on each shard that runs the statement, unless it waits and has no such
+ * tables (triggers/waiting.c).  That gives the same result
  * if the trigger only reads settings or reference tables, or if it copies the rows
  * of a transition table one by one.  For an undeclared trigger the gateway gets
  *
@@ -113,6 +114,12 @@ BELONGS_TO_FRAME(firing);
  */
 static bool has_set = false;
 ENDS_WITH_TRANSACTION(has_set);
+
+static uint64
+with_text(uint64 hash, const char *text)
+{
+	return hash_bytes_extended((const unsigned char *) text, strlen(text) + 1, hash);
+}
 
 static Announced *
 find_announced(Oid trigger)
@@ -247,6 +254,24 @@ shard_postpone_announced(Trigger *trigger)
 		shard_report(psprintf("waits %s", own->name));
 }
 
+/*
+ * A waiting statement trigger without transition tables needn't fire on each shard.  Returns a number
+ * that is the same on all shards for its events at this depth, or NULL for any other trigger.
+ */
+char *
+shard_number_if_fires_once(TriggerData *event, int depth)
+{
+	Trigger    *trigger = event->tg_trigger;
+	Relation	table = event->tg_relation;
+	uint64		hash = (uint64) depth << 8 | (event->tg_event & TRIGGER_EVENT_OPMASK);
+
+	if (TRIGGER_FOR_ROW(trigger->tgtype) || trigger->tgoldtable != NULL || trigger->tgnewtable != NULL ||
+		shard_rows_of(RelationGetRelid(table)).kind != ROWS_SHARDED || !needs_announcement(trigger->tgfoid) || shard_is_of_first_version(trigger->tgoid))
+		return NULL;
+	hash = with_text(with_text(hash, get_namespace_name(RelationGetNamespace(table))), RelationGetRelationName(table));
+	return psprintf(UINT64_FORMAT, with_text(hash, trigger->tgname));
+}
+
 /* A statement trigger that has waited is about to fire. */
 void
 shard_announce_waited(Trigger *trigger, Relation table)
@@ -281,12 +306,6 @@ void
 shard_note_effect(void)
 {
 	(void) note_need(NEEDS_ONCE);
-}
-
-static uint64
-with_text(uint64 hash, const char *text)
-{
-	return hash_bytes_extended((const unsigned char *) text, strlen(text) + 1, hash);
 }
 
 /* A transaction delivers equal notifications once, so several shards may send the same ones. */

@@ -17,6 +17,7 @@
  * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
  * The statement triggers must follow the rows of all shards, so they begin another batch.
+ * Those without transition tables fire only in the batch that has queued them last, on any shard.
  * The events of reference tables have batches and numbers of their own (references.c).
  * If the statement has several writes, the gateway takes the batches of one after the other.
  *
@@ -48,6 +49,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/far/far.h"
+#include "sharding/gateway/gateway.h"
 #include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
@@ -72,6 +74,7 @@ typedef struct Kind
 	HeapTuple	rows[2];		/* only for a partitioned table, whose foreign keys act if a row changes its partition */
 	Transition *transition;		/* NULL for a row trigger without transition tables */
 	uint64		kept_by;		/* the number of the level */
+	char	   *once;			/* see shard_number_if_fires_once() */
 	FmgrInfo   *function;
 	int64		function_turn;	/* the function lasts only for this turn of the batch */
 } Kind;
@@ -291,8 +294,11 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	bms_copy(event->tg_updatedcols)};
 	kind->rows[0] = copies_rows ? heap_copytuple(event->tg_trigtuple) : NULL;
 	kind->rows[1] = copies_rows ? heap_copytuple(event->tg_newtuple) : NULL;
+	kind->once = shard_number_if_fires_once(event, level->depth);
 	batch->kinds = lappend(batch->kinds, kind);
 	MemoryContextSwitchTo(old);
+	if (kind->once != NULL)
+		shard_report(psprintf("queues " UINT64_FORMAT " %s", batch->number, kind->once));
 	kind->transition = shard_keep_transition(event, level, level->is_of_action || level->fires_own);
 	kind->kept_by = level->number;
 	shard_postpone_announced(event->tg_trigger);
@@ -583,6 +589,7 @@ typedef struct Firing
 	int64		last_row;
 	bool		is_out_of_turn; /* the gateway sorts what the triggers send, by their rows */
 	const char *checks;
+	const char *once;			/* the statement triggers that no later batch has, each after a comma */
 } Firing;
 
 /* NULL if all have fired */
@@ -629,7 +636,8 @@ fire_events(void *argument)
 		batch->events.cursor += sizeof(Event);
 		if (firing->is_out_of_turn)
 			shard_resume_position(event->row, level->state->es_query_cxt);
-		fire_event(batch, event);
+		if (kind->once == NULL || strstr(firing->once, psprintf(",%s,", kind->once)) != NULL)
+			fire_event(batch, event);
 		shard_undo_overrides(overrides);
 		MemoryContextReset(memory);
 	}
@@ -684,7 +692,7 @@ context_for(WaitingBatch *batch)
 /*
  * The step "fire".  "turn" has the number of a batch, which may have been rolled back, and then the last row that is
  * due, or "rest" for all rows although other shards have earlier ones.  "checks": the further duties that far/moment.c
- * does at once.  Returns the numbers of the first and the last row that are left, or an empty string.
+ * does at once, and then Firing's "once".  Returns the numbers of the first and the last row that are left, or an empty string.
  */
 char *
 shard_fire_waiting(const char *turn, const char *checks)
@@ -695,7 +703,8 @@ shard_fire_waiting(const char *turn, const char *checks)
 
 	foreach_ptr(WaitingBatch, batch, batches)
 	{
-		Firing		firing = {batch, is_rest ? PG_INT64_MAX : strtoi64(limit, NULL, 10), is_rest, checks};
+		Firing		firing = {batch, is_rest ? PG_INT64_MAX : strtoi64(limit, NULL, 10), is_rest,
+		pnstrdup(checks, strcspn(checks, ",")), psprintf("%s,", checks)};
 		Context		context;
 
 		if (batch->number != number)

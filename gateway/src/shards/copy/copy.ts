@@ -12,11 +12,11 @@ import type { End } from "../execution/context.ts";
 import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import { countOf, totalOf } from "../execution/reply.ts";
-import { type Routed, withPositions } from "../execution/spread.ts";
+import { needsAllRows, type Routed, withPositions } from "../execution/spread.ts";
 import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
-import { countsRows, everywhere } from "../transactions/transactions.ts";
+import { everywhere } from "../transactions/transactions.ts";
 import { markFor, marksParts } from "../transactions/waiting-triggers.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 
@@ -41,7 +41,7 @@ export async function copyLines(reply: Reply, way: Lines, routed: Routed): Promi
     splitter.keepAllLines();
   }
   const dealer = new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope));
-  return copyIn(reply, shards, guards, dealer);
+  return copyIn(reply, shards, guards, dealer, needsAllRows(reply, routed));
 }
 
 /** COPY FROM into a reference table, of which every shard gets all rows. */
@@ -114,25 +114,27 @@ async function start(reply: Reply, shardSession: ShardSession, text: string, hea
   return { shardSession, answer, response: await promise, over: () => over };
 }
 
-/** Without a dealer each shard gets all lines. */
+/** Without a dealer each shard gets all lines. `mayWait`: see `needsAllRows`. */
 export async function copyIn(
   reply: Reply,
   shards: readonly ShardName[],
   guards: Guards,
   dealer?: CopyDealer,
+  mayWait = false,
 ): Promise<End> {
   const { transactions } = reply.context;
   // A trigger may need another shard, and a COPY can't be repeated in a transaction then.
   await transactions.ensure();
   const arrival = shards.length > 1 ? "at once" : "in order";
-  return transactions.withRows(arrival, () => copyToAll(reply, shards, guards, dealer));
+  return transactions.withRows(arrival, () => copyToAll(reply, shards, guards, dealer, mayWait));
 }
 
 async function copyToAll(
   reply: Reply,
   shards: readonly ShardName[],
   guards: Guards,
-  dealer?: CopyDealer,
+  dealer: CopyDealer | undefined,
+  mayWait: boolean,
 ): Promise<End> {
   const { context } = reply;
   const { transactions, client } = context;
@@ -145,8 +147,7 @@ async function copyToAll(
   const home = shards.length > 1 ? transactions.current?.memberAt(context.shardSessions.home) : undefined;
   await (home && takeIdAtHome(transactions.current as Transaction, home));
   await dealer?.prepare(shardSessions[0] as ShardSession);
-  const isNumbered = Object.entries(countsRows).every(([name, value]) => guards[name] === value);
-  const mark = isNumbered && (await marksParts(reply.work, shardSessions)) ? markFor(reply.work) : "";
+  const mark = mayWait && (await marksParts(reply.work, shardSessions)) ? markFor(reply.work) : "";
   reply.opens();
   const text = (dealer?.textFor(reply.work.text) ?? reply.work.text) + mark;
   const streams: Stream[] = [];

@@ -28,7 +28,7 @@ import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import { countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
-import { draw, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
+import { draw, needsAllRows, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
 import { settleFarKeys } from "../transactions/far-keys.ts";
 import { everywhere } from "../transactions/transactions.ts";
@@ -234,7 +234,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const shards = (await scout?.shardsOfRows(data, split)) ?? [];
     if (shards.length === 0) {
       const waits =
-        loading.guards !== routed.guards && (await letWait(reply, inOrder(routed.scope.map), loading));
+        isDealt && needsAllRows(reply, routed) && (await letWait(reply, inOrder(routed.scope.map), loading));
       const loadAll = () =>
         load(reply, dealer, waits ? text + markFor(reply.work) : text, data, toAll, loading);
       ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));

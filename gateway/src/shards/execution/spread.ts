@@ -179,18 +179,27 @@ const returnsTooMuch = failure({
   hint: "Insert the rows in several statements, or return fewer columns.",
 });
 
+/** Whether the sharded table that an INSERT or a COPY names has this trait. */
+function targetHas({ work }: Reply, { scope }: Routed, trait: "sortedOn" | "firesOnce"): boolean {
+  const { node } = work.statement;
+  const { schemaname, relname = "" } = (as(node, "InsertStmt") ?? as(node, "CopyStmt"))?.relation ?? {};
+  return (schemaname === undefined ? scope.searchPath : [schemaname]).some((schema) => {
+    const table = scope.map.schemas.get(schema)?.relations.get(relname);
+    return table?.kind === "sharded" && table[trait] !== undefined;
+  });
+}
+
+/** Whether the AFTER triggers of new rows that don't come in runs must wait for all shards. */
+export const needsAllRows = (reply: Reply, routed: Routed): boolean =>
+  targetHas(reply, routed, "sortedOn") || targetHas(reply, routed, "firesOnce");
+
 /**
  * For an INSERT or a COPY that is dealt out to several shards. Returns the guards with which they say which row has fired
  * each trigger, if the table needs that. See extension/src/sharding/relays/row_order.c.
  */
-export async function withPositions({ work, context }: Reply, { scope, guards }: Routed): Promise<Guards> {
-  const { node } = work.statement;
-  const { schemaname, relname = "" } = (as(node, "InsertStmt") ?? as(node, "CopyStmt"))?.relation ?? {};
-  const isSorted = (schemaname === undefined ? scope.searchPath : [schemaname]).some((schema) => {
-    const table = scope.map.schemas.get(schema)?.relations.get(relname);
-    return table?.kind === "sharded" && table.sortedOn !== undefined;
-  });
-  if (!isSorted) {
+export async function withPositions(reply: Reply, routed: Routed): Promise<Guards> {
+  const [{ context }, { guards }] = [reply, routed];
+  if (!targetHas(reply, routed, "sortedOn")) {
     return guards;
   }
   (await context.transactions.ensure()).marks.add("counts rows");
@@ -221,9 +230,8 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
   const guards = shards.length > 1 && !deal.inRuns ? await withPositions(reply, routed) : routed.guards;
   const members: ShardSession[] = [];
-  // Triggers may wait only if their rows have numbers, by which the shards can take turns.
-  const isNumbered = shards.length > 1 && (deal.inRuns || guards !== routed.guards);
-  for (const shard of isNumbered || reply.work.whole !== undefined
+  const mayWait = shards.length > 1 && (deal.inRuns || needsAllRows(reply, routed));
+  for (const shard of mayWait || reply.work.whole !== undefined
     ? inOrder(routed.scope.map, [...new Set(shards)])
     : []) {
     members.push(await reply.context.transactions.enter(shard, guards));

@@ -164,14 +164,15 @@ async function act(
  */
 function firing(context: Context, transaction: Transaction, ofOwnRows: readonly FarWork[]): Fire {
   const isAlone = ofOwnRows.every(({ from }) => from === ofOwnRows[0]?.from);
-  return async ({ from, number, duty }, upTo) => {
+  return async ({ from, number, duty, once }, upTo) => {
     const member = transaction.memberAt(from);
     let hasNoticed = false;
     if (member === undefined) {
       return { left: [], hasNoticed };
     }
     context.checkCancel?.();
-    const turn = { duty, subject: `${number} ${upTo}`, rows: duty !== "a" ? "" : isAlone ? "rn" : "r" };
+    const checks = duty !== "a" ? "" : isAlone ? "rn" : "r";
+    const turn = { duty, subject: `${number} ${upTo}`, rows: [checks, ...once].join() };
     const left = await ask(context, from, "fire", turn, false, () => {
       hasNoticed = true;
     });

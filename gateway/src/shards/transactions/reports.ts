@@ -25,6 +25,8 @@ export type FarWork = {
   readonly write?: number;
   /** Of the triggers of a reference table: it is the same for the batches that the other copies have for them. */
   readonly copies?: object;
+  /** The statement triggers that fire only once, and that no batch has queued after this one. */
+  readonly once: Set<string>;
   /** It stems from work that was due, so it belongs to the statement that has queued this batch. */
   readonly cause?: Pick<FarWork, "from" | "number">;
 };
@@ -163,6 +165,8 @@ export class Reports {
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
   #reportedCopies = new Set<ShardName>();
+  /** For each such trigger, the `once` of its batch. */
+  #queuedLast = new Map<string, Set<string>>();
   #unsettled: Unsettled | undefined;
   /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
   #commonTime: string | undefined;
@@ -208,6 +212,8 @@ export class Reports {
       this.farLater.add(from);
     } else if (kind === "far") {
       this.#farWork.push(this.#readFarWork(from, rest));
+    } else if (kind === "queues") {
+      this.#queues(from, rest);
     } else if (kind === "moves") {
       this.relocating.push(from);
     } else if (kind === "parentless") {
@@ -245,10 +251,21 @@ export class Reports {
       from,
       number: Number(number),
       duty,
+      once: new Set(),
       ...(order && { order }),
       ...(duty === "e" && { copies: this.#copiesFor(from) }),
       ...(write !== undefined && { write: Number(write) }),
     };
+  }
+
+  /** As in PostgreSQL, a statement trigger that is queued again loses its earlier place. */
+  #queues(from: ShardName, text: string): void {
+    const [number, trigger = ""] = text.split(" ");
+    const work = this.#farWork.findLast((each) => each.from === from && each.number === Number(number));
+    if (work !== undefined) {
+      this.#queuedLast.get(trigger)?.delete(trigger);
+      this.#queuedLast.set(trigger, work.once.add(trigger));
+    }
   }
 
   /** All shards report the same batches for reference tables, so one that reports again has begun the next. */
@@ -396,6 +413,8 @@ export class Reports {
     const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] as const;
     this.#parentValues = isDue ? this.#parentValues : new Map();
     this.#fired = isDue ? this.#fired : new Map();
+    const queuedLast = this.#queuedLast;
+    this.#queuedLast = isOwn === undefined ? new Map() : queuedLast;
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
     const relocating = this.relocating.splice(0);
     [this.#dealt, this.#reportedCopies] = [new Map(), new Set()];
@@ -403,6 +422,7 @@ export class Reports {
     this.postponed.clear();
     return () => {
       [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] = own;
+      this.#queuedLast = queuedLast;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));
