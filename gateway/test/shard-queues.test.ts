@@ -2,6 +2,8 @@
 import { poll } from "@quorate/common";
 import pg from "pg";
 import { type Test, test } from "tap";
+import { Session } from "../src/session/session.ts";
+import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, startTwins } from "./lib/twins.ts";
 
@@ -235,6 +237,40 @@ test("queues over shards", async (t) => {
       /Staged as piece1, from each shard: rows=2 .*LockRows/s,
     );
     t.match(String(await answerOf(app, `explain ${writes["River"]}`)), /LockRows/);
+  });
+
+  await t.test("taking a job needs few requests", async (t) => {
+    const requestsFor = async (sql: string): Promise<number> => {
+      await same(t, [bound(sql)]); // the first run asks for the statement's description, too
+      const inputs = t.capture(Session.prototype, "data", Session.prototype.data);
+      await same(t, [bound(sql)]);
+      inputs.restore();
+      return inputs().filter(({ receiver }) => (receiver as Session).link instanceof ShardSession).length;
+    };
+    // Four open the transaction and its snapshot, five lock the row, three run the rest, and five commit.
+    t.equal(await requestsFor(`update jobs set tries = 0 where id = (${next(1)})`), 17);
+    // Four open it, three run the statement, and five commit on three shards.
+    t.equal(await requestsFor("update jobs set tries = 0"), 12);
+  });
+
+  await t.test("a shard that has yet to get its locked rows can serve another one's trigger", async (t) => {
+    const take = `delete from jobs where id in (${next(12)})`;
+    await same(t, [
+      `begin; create function archive() returns trigger language plpgsql as $$ begin
+        insert into finished select old.id, min(id) + old.team from teams; return old; end $$`,
+      "create trigger archive before delete on jobs for each row execute function archive()",
+      bound(take),
+      take,
+      "select * from finished order by id",
+      "rollback",
+    ]);
+  });
+
+  await t.test("a failure before a shard has got its locked rows leaves nothing behind", async (t) => {
+    for (const id of [1, 2, 3, 4]) {
+      const failing = `update jobs set tries = 1 / (id - ${id}) where id in (${next(4)})`;
+      await same(t, ["begin; savepoint s", bound(failing), "rollback to s", bound(next(2)), "commit"], 1);
+    }
   });
 
   await t.test("a cursor skips the rows that its own transaction has changed", async (t) => {

@@ -46,6 +46,8 @@ export type Pending = Options & {
   end?: Buffer;
   error?: Failure;
   told?: Told;
+  /** So many statements at its beginning have yet to end. They were put off, so their answers are dropped. */
+  unheard?: number;
   /** It went in an envelope, so its answer comes inside notices. See waiting.ts. */
   readonly isWrapped?: boolean;
   /** Ends the watch for deadlocks that its first call has begun. */

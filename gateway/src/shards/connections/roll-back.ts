@@ -6,6 +6,7 @@ import type { ShardSession } from "./shard-session.ts";
 const maxRollbacks = 3;
 
 export async function rollBack(shardSession: ShardSession): Promise<void> {
+  shardSession.dropPutOff();
   for (let tries = 0; shardSession.status !== txIdle; tries++) {
     if (tries === maxRollbacks) {
       shardSession.turn(() => shardSession.close());

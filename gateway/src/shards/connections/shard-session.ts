@@ -5,7 +5,7 @@
  */
 
 import type { ShardName } from "@quorate/sharding";
-import { query } from "@quorate/wire/build.ts";
+import { query, syncBytes } from "@quorate/wire/build.ts";
 import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError, wireError } from "@quorate/wire/errors.ts";
@@ -25,7 +25,7 @@ import { MessageQueue } from "./message-queue.ts";
 import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
 import { type Answer, failAnyway, type Hear, type Options, type Pending, type Taker } from "./pending.ts";
 import { misreading } from "./reading.ts";
-import { detachedFrom, type ShardSessionOwner } from "./shard-session-owner.ts";
+import { detachedFrom, type ShardSessionOwner, type Wrapped } from "./shard-session-owner.ts";
 import { endsOrWarns, messagesIn, Wait, withoutEnvelope } from "./waiting.ts";
 
 export type { Answer, Hear, Taker };
@@ -95,6 +95,9 @@ export class ShardSession implements Link {
   #order: LeadingOrder | undefined;
   #orderedOn: object | undefined;
   #whenRoom: (() => void) | undefined;
+  #told: Answer["told"];
+  /** See `putOff`. */
+  #front: { readonly statements: readonly Buffer[]; readonly keepsParsing: boolean } | undefined;
 
   constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
     this.shard = shard;
@@ -155,6 +158,11 @@ export class ShardSession implements Link {
   /** The number of calls that its backend waits for. */
   get waits(): number {
     return this.#waits.length;
+  }
+
+  /** As in the answer to its last request. */
+  get told(): Answer["told"] {
+    return this.#told;
   }
 
   /** As in its last ReadyForQuery. */
@@ -221,6 +229,7 @@ export class ShardSession implements Link {
       this.#transaction = nothingYet();
       this.#lacks = undefined;
       this.#consulted = undefined;
+      this.#front = undefined;
     }
   }
 
@@ -285,6 +294,50 @@ export class ShardSession implements Link {
       return Promise.resolve({ end: undefined, error });
     }
     const wrapped = this.whole.calls?.wrap(this, bytes, this.#waits.at(-1));
+    if (this.#front === undefined) {
+      return this.#send(bytes, options, wrapped);
+    }
+    // After an error in front of a simple query, the server would wait for a Sync.
+    if (wrapped !== undefined || bytes[0] !== fe.parse) {
+      return this.#sendWithFront(syncBytes, { firm: options.firm === true }).then((answer) =>
+        answer.error === undefined ? this.request(bytes, options) : answer,
+      );
+    }
+    return this.#sendWithFront(bytes, options);
+  }
+
+  /**
+   * A statement of its open transaction whose answer nobody needs goes in front of its next request, which gets its error.
+   * It is in the extended protocol, without a Sync. `keepsParsing` then holds for that whole request.
+   */
+  putOff(statement: Buffer, keepsParsing: boolean): void {
+    this.#front = { statements: [...(this.#front?.statements ?? []), statement], keepsParsing };
+  }
+
+  /** Runs what has been put off, and throws its error. */
+  async catchUp(): Promise<void> {
+    const error = this.#front && (await this.#sendWithFront(syncBytes, {})).error;
+    if (error !== undefined) {
+      throw error;
+    }
+  }
+
+  /** The statement that has put something off is being rolled back. */
+  dropPutOff(): void {
+    this.#front = undefined;
+  }
+
+  #sendWithFront(bytes: Buffer, options: Options): Promise<Answer> {
+    const { statements = [], keepsParsing = false } = this.#front ?? {};
+    this.#front = undefined;
+    return this.#send(Buffer.concat([...statements, bytes]), {
+      ...options,
+      keepsParsing: keepsParsing || options.keepsParsing === true,
+      unheard: statements.length,
+    });
+  }
+
+  #send(bytes: Buffer, options: Pending, wrapped?: Wrapped): Promise<Answer> {
     const kinds = { isWrapped: wrapped !== undefined, isWrittenQuery: bytes[0] === fe.query };
     const pending = this.#begin({ ...options, ...kinds }, () => {
       this.session.drained();
@@ -383,6 +436,7 @@ export class ShardSession implements Link {
   #finish(): void {
     const pending = this.#pending;
     this.#pending = undefined;
+    this.#told = pending?.told;
     this.wake();
     pending?.ended?.();
     pending?.taker?.done(pending.error);
@@ -568,6 +622,8 @@ export class ShardSession implements Link {
       this.#finish();
     } else if (type === be.error) {
       pending.error ??= this.#failure(message);
+    } else if (pending.unheard) {
+      pending.unheard -= Number(type === be.commandComplete);
     } else if (pending.taker !== undefined) {
       if (pending.taker.skim(message, 0, message.length) === 0) {
         pending.taker.hear(message);

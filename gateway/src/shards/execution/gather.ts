@@ -48,6 +48,7 @@ import type { Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 import { whenToSpread } from "./spread-portals.ts";
+import { mayKeepRest, stageLater, stageNow } from "./staging.ts";
 
 const batchBytes = 512 * 1024;
 
@@ -318,9 +319,14 @@ async function* gathererRows(all: Rows, shared: Buffer[]): AsyncGenerator<readon
   }
 }
 
-async function stageAll(reply: Reply, shardSessions: readonly ShardSession[], all: Rows): Promise<number> {
+async function stageAll(
+  reply: Reply,
+  shardSessions: readonly ShardSession[],
+  all: Rows,
+  keepsParsing = false,
+): Promise<number> {
   const { left, bytes } = await stageMost(reply, shardSessions, all);
-  await (left.length > 0 && stageOn(reply, shardSessions, left));
+  await (left.length > 0 && stageLater(reply, shardSessions, left, keepsParsing));
   return bytes;
 }
 
@@ -394,6 +400,8 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
     formats,
     temporary,
   };
+  const keepsParsing =
+    isPlainRead || ((formats ?? writers) !== undefined && !usesTemporary && mayKeepRest(reply, routed.scope));
   let bytes = 0;
   let takesTurns = false;
   for (let number = 0; ; number++) {
@@ -402,7 +410,7 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
     // The triggers of an earlier round may have changed settings.
     await context.transactions.shareSettings(transaction);
     const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns, {
-      keepsParsing: isPlainRead,
+      keepsParsing,
     });
     try {
       const outcome = await round.outcome();
@@ -438,12 +446,14 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
         return { kind: "answered", end: await answerFrom(reply, round, outcome, formats ?? []) };
       }
       const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
-      const rows = withLockedRows(reply, shardSessions, round.rows());
+      const rows = withLockedRows(reply, shardSessions, round.rows(), keepsParsing);
       const most = await stageMost(reply, [gatherer], gathererRows(rows, shared));
       const left = isLast && isPlainRead ? most.left.splice(0) : [];
-      await stageAll(reply, [gatherer], [most.left]);
+      await stageAll(reply, [gatherer], [most.left], keepsParsing);
       bytes += most.bytes;
-      bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
+      bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared], keepsParsing);
+      await (isLast &&
+        stageNow(shardSessions.filter((each) => outcome.kind !== "staged" || !runners.includes(each))));
       if (outcome.kind === "apart") {
         return { kind: "answered", end: undefined };
       }
@@ -474,6 +484,7 @@ async function stageOrSpread(reply: Reply, way: Gathering, routed: Routed, asked
   await onAll("SAVEPOINT quorate_staging");
   try {
     const found = await runRounds(reply, way, routed, asked);
+    await stageNow(members);
     await onAll("RELEASE quorate_staging");
     return found;
   } catch (error) {
@@ -481,6 +492,7 @@ async function stageOrSpread(reply: Reply, way: Gathering, routed: Routed, asked
       throw error;
     }
   }
+  members.forEach((member) => void member.dropPutOff());
   await onAll("ROLLBACK TO quorate_staging; RELEASE quorate_staging");
   transaction.forgetGuards(asked.shards);
   return runRounds(reply, way, routed, { ...asked, mayStayWhole: true });

@@ -9,6 +9,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { kindAt, misunderstood, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
+import { stageLater } from "./staging.ts";
 
 /** One candidate: the index of its shard, and whether WITH TIES keeps it if it keeps the one before. */
 type Turn = readonly [shard: number, isTie: boolean];
@@ -38,13 +39,14 @@ async function order(
 ): Promise<Buffer[]> {
   const rows: Buffer[] = [];
   const request = Buffer.concat([stageCall([...given, dataRow([`O${text}`])]), syncBytes]);
-  await reply.run(shardSession, request, (message) => {
+  const hear = (message: Buffer): void => {
     if (message[0] === be.notice) {
       reply.hear(message);
     } else if (message[0] === be.dataRow && message.length > kindAt) {
       rows.push(message);
     }
-  });
+  };
+  await reply.run(shardSession, request, hear, true); // if the pieces run code, their own request has counted that
   return rows;
 }
 
@@ -92,7 +94,6 @@ async function* lockPiece(
     }
     candidates = await order(reply, sessionAt(merged.drained), `more ${piece}`);
   }
-  await allOf(shardSessions.map((shardSession) => order(reply, shardSession, `end ${piece}`)));
 }
 
 /** The rows of a round, and then those that its pieces with LIMIT lock. No request is under way while one of those is yielded. */
@@ -100,6 +101,7 @@ export async function* withLockedRows(
   reply: Reply,
   shardSessions: readonly ShardSession[],
   round: AsyncIterable<readonly Buffer[]>,
+  keepsParsing = false,
 ): AsyncGenerator<readonly Buffer[]> {
   const candidates: Buffer[] = [];
   for await (const rows of round) {
@@ -111,5 +113,6 @@ export async function* withLockedRows(
       throw misunderstood;
     }
     yield* lockPiece(reply, shardSessions, piece, first);
+    await stageLater(reply, shardSessions, [dataRow([`Oend ${piece}`])], keepsParsing);
   }
 }

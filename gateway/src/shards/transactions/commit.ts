@@ -62,6 +62,10 @@ const fireSql = (transaction: Transaction): string =>
  */
 const optionsOf = (order: Order): Options => ({ firm: true, settlesLosses: order !== "commit" });
 
+const confirmUnlessWrittenSql =
+  "SELECT pg_catalog.pg_current_xact_id_if_assigned(), " +
+  "CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NULL THEN quorate.confirm() END";
+
 /** After these errors an order may have been carried out. */
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
 
@@ -160,6 +164,8 @@ class DistributedCommit {
   #stamp = "";
   /** A decider that has only read must take an ID first, because its transaction may have become read-only. */
   #takeIdSql = "";
+  /** The members that have carried out the order "confirm" when they were asked whether they have an ID. */
+  readonly #confirmed = new Set<ShardName>();
 
   constructor(context: TransactionContext, transaction: Transaction) {
     this.#context = context;
@@ -175,9 +181,12 @@ class DistributedCommit {
         delete member.holds;
       }
     }
-    const states = this.#needsNoQuestion(members)
-      ? members.map(({ shard }) => ({ shard, hasId: true }))
-      : await this.#askMembers(members);
+    let states: BranchState[] = members.map(({ shard }) => ({ shard, hasId: true }));
+    if (!this.#isPlainWrite(members)) {
+      states = await this.#askMembers(members);
+    } else if (members.some(({ wrote }) => !wrote)) {
+      states = await allOf(members.map((member) => this.#askAndConfirm(member)));
+    }
     if (
       states.some(({ hasId }) => hasId) &&
       members.some(({ shard }) => this.#transaction.holdsCursorOn(shard))
@@ -235,16 +244,36 @@ class DistributedCommit {
     return holder?.shard ?? this.#context.shardSessions.home;
   }
 
-  /** As in most transactions, `#askMembers` would send nothing, and find only writers. */
-  #needsNoQuestion(members: readonly ShardSession[]): boolean {
+  /** As in most transactions, a member is known to have written, and `#askMembers` would only ask the others for their IDs. */
+  #isPlainWrite(members: readonly ShardSession[]): boolean {
     const transaction = this.#transaction;
     const reports = transaction.mayHaveReports ? transaction.reports : undefined;
     return (
       !this.#map.defers &&
       transaction.marks.size === 0 &&
       (reports === undefined || reports.postponed.size + reports.copies.size === 0) &&
-      members.every((shardSession) => shardSession.wrote && transaction.isReadyOn(shardSession))
+      members.some(({ wrote }) => wrote) &&
+      members.every(
+        (each) =>
+          transaction.isReadyOn(each) &&
+          (each.wrote || !(each.checksReads || transaction.holdsCursorOn(each.shard))),
+      )
     );
+  }
+
+  /** A member without an ID would get the order "confirm" next, so one request does both. */
+  async #askAndConfirm(member: ShardSession): Promise<BranchState> {
+    const { shard } = member;
+    if (member.wrote || (await member.ask(confirmUnlessWrittenSql, true))[0]?.[0] !== null) {
+      return { shard, hasId: true };
+    }
+    this.#confirmed.add(shard);
+    this.#raiseBound(member.told?.clock);
+    return { shard, hasId: false };
+  }
+
+  #raiseBound(clock = 0n): void {
+    this.#bound = clock > this.#bound ? clock : this.#bound;
   }
 
   /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
@@ -358,6 +387,9 @@ class DistributedCommit {
     if (order === "settle") {
       return this.#settle(shardSession).catch(() => ({ kind: "lost", shard }));
     }
+    if (order === "confirm" && this.#confirmed.has(shard)) {
+      return { kind: "tag", shard, tag: "SELECT 1" };
+    }
     const finishes = order.endsWith(" prepared");
     if (finishes) {
       if (shardSession.status !== txIdle) {
@@ -377,8 +409,8 @@ class DistributedCommit {
     }
     if (told !== undefined && order === "decide") {
       this.#stamp = stampSuffix("at", told.clock);
-    } else if (told !== undefined && told.clock > this.#bound) {
-      this.#bound = told.clock;
+    } else {
+      this.#raiseBound(told?.clock);
     }
     if (error === undefined) {
       return { kind: "tag", shard, tag: tagOf(end) };

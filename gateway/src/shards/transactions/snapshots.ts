@@ -79,19 +79,23 @@ type Taker = "hold" | "copy" | "open";
 
 /**
  * Without `repeats`, these are all shards. `keepers`: members whose transaction has already read. Each of them checks that
- * its snapshot is as good as the new one, and fails with 40001 otherwise.
+ * its snapshot is as good as the new one, and fails with 40001 otherwise. `isOrdered`: the last request of each shard
+ * session has been the first attempt.
  */
 export async function shareSnapshot(
   shardSessions: readonly ShardSession[],
   taker: Taker,
   repeats?: Repeats,
   keepers: readonly ShardSession[] = [],
+  isOrdered = false,
 ): Promise<void> {
+  const given = isOrdered ? [shardSessions.map(({ told }) => ({ told, error: undefined }))] : [];
   for (let tries = 0; tries < maxTries; ) {
     const stamp = nextStamp(tries);
     const order = (verb: string) => (shardSession: ShardSession) =>
       shardSession.request(query(`SET LOCAL quorate.stamp = '${verb} ${stamp}'`));
-    const answers = await Promise.all([...keepers.map(order("keep")), ...shardSessions.map(order(taker))]);
+    const answers =
+      given.pop() ?? (await Promise.all([...keepers.map(order("keep")), ...shardSessions.map(order(taker))]));
     const failed = answers.find(({ error }) => error !== undefined);
     if (failed !== undefined) {
       throw failed.error;
@@ -121,8 +125,13 @@ export async function holdSnapshot(
 ): Promise<ShardSession[]> {
   const { transactions } = context;
   const transaction = await transactions.ensure();
-  const shardSessions = await transactions.enterAll(shards, guards);
-  await (transaction.isShared || shareSnapshot(shardSessions, taker, new Repeats(shards.length, context)));
+  let isOrdered = false;
+  const shardSessions = await transactions.enterAll(shards, guards, () => {
+    isOrdered = true;
+    return `${taker} ${nextStamp(0)}`;
+  });
+  const repeats = new Repeats(shards.length, context);
+  await (transaction.isShared || shareSnapshot(shardSessions, taker, repeats, [], isOrdered));
   return shardSessions;
 }
 

@@ -18,7 +18,7 @@ import {
 import { NextKey } from "./next-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { type Arrival, RowOrder } from "./row-order.ts";
-import { spreadOf } from "./second-shard.ts";
+import { spreadOf, spreadWithGuards } from "./second-shard.ts";
 import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
 import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
 
@@ -56,6 +56,9 @@ const setLocal = (wanted: Guards, given: Guards): string[] =>
   Object.entries(wanted)
     .filter(([name, value]) => given[name] !== value)
     .map(([name, value]) => `SET LOCAL ${name} = ${literal(value)}`);
+
+/** Gives an order for "quorate.stamp". It is called only if all shards can get that in the request that has their guards. */
+export type FirstOrder = () => string;
 
 /** `mayCommit`: it is a procedure or a block, which can't be repeated outside of a transaction block. */
 export type RunningStatement = { readonly text: string; readonly mayCommit: boolean };
@@ -267,10 +270,10 @@ export class Transactions {
   }
 
   /** The same for several shards at once, in the open transaction. */
-  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<ShardSession[]> {
+  async enterAll(shards: readonly ShardName[], guards: Guards, order?: FirstOrder): Promise<ShardSession[]> {
     const transaction = this.#current as Transaction;
     transaction.needs(shards);
-    return this.#enter(transaction, shards, guards, false, true);
+    return this.#enter(transaction, shards, guards, false, true, order);
   }
 
   async #enter(
@@ -279,6 +282,7 @@ export class Transactions {
     guards: Guards,
     defines: boolean,
     binds: boolean,
+    order?: FirstOrder,
   ): Promise<ShardSession[]> {
     const [shard, ...more] = shards as [ShardName, ...ShardName[]];
     if (transaction.marks.has("uncompared")) {
@@ -297,8 +301,13 @@ export class Transactions {
       transaction.needs([first.shard, shard]);
       await (transaction.spread?.oneSnapshot && this.#joinFollowers(transaction, first, [shard]));
     }
-    const shardSession = await this.#work(transaction, shard, guards, binds);
-    const shardSessions = [shardSession, ...(await this.#workToo(transaction, shardSession, more, guards))];
+    const shardSession = await (more.length === 0
+      ? this.#work(transaction, shard, guards, binds)
+      : this.#firstOfSeveral(transaction, shard, guards));
+    const shardSessions =
+      more.length === 0
+        ? [shardSession]
+        : await this.#workToo(transaction, shardSession, shards, guards, order);
     // A DO block or a definition has missed a snapshot before if its code reads other shards.
     const reads =
       !defines ||
@@ -317,12 +326,33 @@ export class Transactions {
     return shardSessions;
   }
 
-  /** These shards become workers beside `first`. */
+  /** Returns a member on that shard. It may get its guards later, at the same time as the other shards. */
+  async #firstOfSeveral(transaction: Transaction, shard: ShardName, guards: Guards): Promise<ShardSession> {
+    const [mode, later] = transaction.log;
+    const isNew = transaction.members.size === 0 && transaction.spread === undefined;
+    if (isNew && mode?.kind === "mode" && later === undefined && guards["quorate.read"] === undefined) {
+      const usual = guardsFor(this.#map().version);
+      const shardSession = await this.#shardSessions.ready(shard, usual);
+      // Only a BEGIN that comes alone is sent to a follower.
+      if (!shardSession.session.routes) {
+        const spread = await spreadOf(shardSession, mode.sql).catch(async (error: unknown) => {
+          await rollBack(shardSession);
+          throw error;
+        });
+        transaction.members.set(shardSession, { worked: false, guards: { ...usual, ...notEverywhere } });
+        this.#noteSpread(transaction, spread);
+      }
+    }
+    return transaction.memberAt(shard) ?? this.#work(transaction, shard, guards);
+  }
+
+  /** These shards become workers beside the member `first`, which may be one of them. */
   async #workToo(
     transaction: Transaction,
     first: ShardSession,
     shards: readonly ShardName[],
     guards: Guards,
+    order?: FirstOrder,
   ): Promise<ShardSession[]> {
     if (shards.length === 0) {
       return [];
@@ -333,7 +363,10 @@ export class Transactions {
       checkSnapshotOn(transaction, shard);
     }
     await this.#joinFollowers(transaction, first, shards);
-    return allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
+    // In a call, an order needs the caller's envelope, which guards don't get.
+    const mayOrder = order !== undefined && transaction.spread?.oneSnapshot === false && !this.#isInCall;
+    const all = mayOrder ? { ...guards, "quorate.stamp": order() } : guards;
+    return allOf(shards.map((shard) => this.#work(transaction, shard, all)));
   }
 
   /** These shards will share a snapshot with `first`. If that is on a follower, they use their followers, too. */
@@ -348,11 +381,11 @@ export class Transactions {
     await allOf(fresh.map((shard) => this.#joinLate(transaction, shard, {}, true)));
   }
 
-  /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
+  /** For the fast path, if the transaction `mayWiden`: that shard joins, while workers get the guards that they lack. */
   async widen(transaction: Transaction, shard: ShardName, guards: Guards): Promise<void> {
     const { workers } = transaction;
     if (transaction.spread === undefined) {
-      this.#noteSpread(transaction, await spreadOf(workers[0] as ShardSession));
+      await this.#askForSpread(transaction, workers[0] as ShardSession);
     }
     if (transaction.mayWiden) {
       const { spreadGuards } = transaction;
@@ -361,6 +394,18 @@ export class Transactions {
         this.#joinLate(transaction, shard, { ...spreadGuards, ...guards }),
       ]);
     }
+  }
+
+  async #askForSpread(transaction: Transaction, first: ShardSession): Promise<void> {
+    // What is set in a call counts as a change by the calling code.
+    if (this.#isInCall || first.waits > 0) {
+      this.#noteSpread(transaction, await spreadOf(first));
+      return;
+    }
+    const spread = await spreadWithGuards(first);
+    const member = transaction.members.get(first) as Member;
+    member.guards = { ...member.guards, ...spread.guards };
+    this.#noteSpread(transaction, spread);
   }
 
   #noteSpread(transaction: Transaction, spread: Spread): void {
@@ -381,7 +426,7 @@ export class Transactions {
   async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
     if (transaction.spread === undefined) {
       // Home may have joined the first worker to give it an id.
-      this.#noteSpread(transaction, await spreadOf(transaction.workers[0] ?? first));
+      await this.#askForSpread(transaction, transaction.workers[0] ?? first);
     }
     for (const worker of transaction.workers) {
       await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
@@ -658,6 +703,7 @@ export class Transactions {
     }
     // A shard session that fails here says so again when the client rolls back.
     const sound = [...transaction.members.keys()].filter(({ status }) => status === txOpen);
+    sound.forEach((shardSession) => void shardSession.dropPutOff());
     await Promise.allSettled(
       sound.map((shardSession) => shardSession.ask(`ROLLBACK TO ${quoteName(savepoint.name)}`, true)),
     );
