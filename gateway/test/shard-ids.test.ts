@@ -2,6 +2,7 @@
 
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
+import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { randomJoin } from "./lib/random-joins.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, startTwins } from "./lib/twins.ts";
@@ -50,6 +51,26 @@ test("tables with ids", async (t) => {
       t,
       Array.from({ length: Number(process.env["QUORATE_STATEMENTS"] ?? 60) }, () => randomJoin(random)),
     );
+  });
+
+  await t.test("a total under one id needs only the shard of that id", async (t) => {
+    const total = "select count(*), sum(hits), min(title) from tasks where project = $1";
+    const levels = ["read committed", "repeatable read", "serializable"];
+    for (const id of ["1", "2", "3", "5", "99", null]) {
+      await same(t, [
+        bound(total, id),
+        `/* first */ select count(*) from tasks where project = ${id} and hits > 0; -- last`,
+        `select count(*) from tasks t join projects p on p.id = t.project where p.id = ${id} -- last`,
+        `(select count(*) from tasks where project = ${id})`,
+        ...levels.flatMap((level) => [`begin isolation level ${level}`, bound(total, id), "commit"]),
+      ]);
+    }
+    await same(t, ["select 1 / count(*) from tasks where project = 5"]);
+    await same(t, ["  select sum(title) from tasks where project = 5"], 1);
+    const requests = t.capture(ShardSession.prototype, "request", ShardSession.prototype.request);
+    await same(t, [bound(total, "1"), bound(total, "2"), bound(total, "3")]);
+    requests.restore();
+    t.equal(requests().length, 3, "one request for each, once its shard is known");
   });
 
   await t.test("a reference to another key fails alike on the same shard and on another", async (t) => {

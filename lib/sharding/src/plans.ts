@@ -118,6 +118,8 @@ export type ById = {
   readonly likely?: KeyInput;
   /** It neither writes nor locks, and can be gathered. */
   readonly isRead: boolean;
+  /** It aggregates, and its text ends with its WHERE. So a try needs a HAVING, or every shard would give a row. */
+  readonly isTotal?: true;
 };
 
 /**
@@ -190,7 +192,7 @@ const keysText = (keys: readonly (KeyInput | "default")[]): string => `(${keys.m
 /** One line. */
 export function describePlan({ byId, tried, ...plan }: ShardPlan): string {
   if (byId !== undefined) {
-    const by = `by id ${keysText([byId.value])}${byId.likely ? ` likely ${keysText([byId.likely])}` : ""}`;
+    const by = `${byId.isTotal ? "total " : ""}by id ${keysText([byId.value])}${byId.likely ? ` likely ${keysText([byId.likely])}` : ""}`;
     return byId.isRead ? `${by}, else ${describePlan(plan)}` : by;
   }
   if (tried !== undefined) {

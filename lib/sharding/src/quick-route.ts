@@ -67,7 +67,7 @@ function quickById({ id, value, likely }: ById, oids: readonly number[] | undefi
 /** `oids`: the types of the parameters; undefined: they are a template's holes. Undefined: it takes route.ts. */
 export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined): QuickPlan | undefined {
   if (plan.byId !== undefined) {
-    return quickById(plan.byId, oids);
+    return plan.byId.isTotal ? undefined : quickById(plan.byId, oids);
   }
   if (plan.kind === "any" || plan.kind === "place") {
     return plan.kind === "place" ? { at: plan.at, keys: [], literal: "place" } : { at: undefined, keys: [] };

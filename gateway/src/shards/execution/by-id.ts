@@ -5,6 +5,8 @@
  * After a miss, a read asks all shards in one snapshot: between two tries a transaction may delete the row, and insert it
  * with another key, or change its key. A write or a lock first tries one shard after the other, because that keeps its
  * transaction on one shard. It needs the snapshot only if it has missed on all of them.
+ *
+ * A query with aggregates would give a row on every shard. Its tries get a HAVING, so that only the right shard gives one.
  */
 import { type ById, rowOf, type ShardName, shardsOf } from "@quorate/sharding";
 import { be } from "@quorate/wire/codec.ts";
@@ -13,7 +15,7 @@ import { inOrder } from "../connections/shard-order.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import { kindOf, type Planned } from "../routing/statements.ts";
 import type { End } from "./context.ts";
-import type { Reply } from "./reply.ts";
+import { asPart, type Instead, type Reply } from "./reply.ts";
 import { runOne } from "./run-one.ts";
 import type { Routed } from "./spread.ts";
 
@@ -65,6 +67,14 @@ export class Missed {
 export const canTry = ({ work: { binding } }: Reply): boolean =>
   binding === undefined || (binding.portal === "" && binding.limit !== undefined);
 
+/** Undefined: the query may be in parentheses. The spaces keep the positions of errors. */
+function withHaving({ work: { statement, amongOthers } }: Reply): Instead | undefined {
+  const text = `${" ".repeat(amongOthers ? 0 : statement.offset)}${statement.text}`;
+  return /^\s*select\b/i.test(text)
+    ? { text: asPart(`${text}\nHAVING pg_catalog.count(*) OPERATOR(pg_catalog.>) 0`) }
+    : undefined;
+}
+
 /**
  * `everywhere`: runs the statement as if it named no row. Without `canAskAll`, the planner has refused that. `onEach`: the
  * same for a write that has missed on all shards.
@@ -83,11 +93,12 @@ export async function runById(
   const { map } = routed.scope;
   const missed = context.missed.take(map.version);
   const found = canTry(reply) ? rowOf(byId, routed.values?.parameters ?? []) : undefined;
-  if (found === undefined) {
-    return everywhere();
-  }
   const { group } = byId.value;
   const shards = inOrder(map, shardsOf(group));
+  const instead = byId.isTotal && shards.length > 1 ? withHaving(reply) : undefined;
+  if (found === undefined || (byId.isTotal && instead === undefined)) {
+    return everywhere();
+  }
   const transaction = transactions.current;
   transaction?.needs(shards); // as without an id, REPEATABLE READ then begins on all of them
   const mayUndo = transaction?.hasTouched !== true; // or the undo of a miss would take back more than that
@@ -100,7 +111,7 @@ export async function runById(
   const tryNext = async (): Promise<boolean> => {
     const shard = left.shift() as ShardName;
     context.missed.tryBegins();
-    last = await runOne(reply, plan, shard, routed);
+    last = await runOne(reply, plan, shard, routed, instead);
     if (last === undefined || !context.missed.foundNothing(last, 0, last.length)) {
       catalog.rowShards.set(found.row, shard);
       return true;

@@ -2,13 +2,13 @@
  * Statements that need only the rows of one key, which they don't name. They name a row by its id, or compute the key of
  * their new rows. Whichever shard has that key gives the whole answer.
  */
-import type { Node } from "libpg-query";
+import type { FuncCall, Node, SelectStmt } from "libpg-query";
 import type { Group } from "../map.ts";
 import type { ById, ShardPlan, Tried } from "../plans.ts";
 import { type Column, type Constant, fits, policyKey } from "./flows.ts";
 import type { Needs, Trait } from "./needs.ts";
 import { inputOf } from "./places.ts";
-import { tagOf } from "./tree.ts";
+import { namesOf, tagOf, walk } from "./tree.ts";
 
 /** With these a try on the wrong shard would have an effect, or fail. */
 const unfit: readonly Trait[] = [
@@ -42,6 +42,25 @@ function keepsTo({ flows, keys }: Needs, group: Group, ...own: readonly Column[]
   return keys.every((key) => key.group === group && beside.has(key.column));
 }
 
+/** The map doesn't tell aggregates. A function of the user with such a name would have made the statement unfit. */
+const aggregates =
+  /^(pg_catalog\.)?(count|sum|avg|min|max|every|bool_(and|or)|(array|string|jsonb?(_object)?)_agg)$/;
+
+/** Whether the query surely aggregates all of its rows into one, and has no clause after WHERE. */
+function isTotal(query: SelectStmt): boolean {
+  const { groupClause, havingClause, windowClause, sortClause, limitCount, limitOffset, lockingClause } =
+    query;
+  let found = false;
+  walk(query.targetList, (field, value) => {
+    const call = field === "FuncCall" ? (value as FuncCall) : undefined;
+    found ||=
+      call !== undefined && call.over === undefined && aggregates.test(namesOf(call.funcname).join("."));
+    return field !== "SelectStmt";
+  });
+  const later = [groupClause, havingClause, windowClause, sortClause, limitCount, limitOffset, lockingClause];
+  return found && later.every((clause) => clause === undefined);
+}
+
 export function withById(plan: ShardPlan, needs: Needs): ShardPlan {
   const { keys, traits, written, named, places } = needs;
   const hasPlace = places.size > 0 && !needs.onlyLocksAtHome;
@@ -62,10 +81,15 @@ export function withById(plan: ShardPlan, needs: Needs): ShardPlan {
   }
   // A write finds no row where the subquery that chooses its rows finds none.
   const chooses = write !== undefined && needs.main !== undefined;
-  for (const { into, from } of chooses ? [...named, ...needs.namedInside] : named) {
+  const totals = isRead && needs.namedInTotal.length > 0 && isTotal(needs.main as SelectStmt);
+  for (const { into, from } of totals
+    ? needs.namedInTotal
+    : chooses
+      ? [...named, ...needs.namedInside]
+      : named) {
     const id = from.length === 1 ? idOf(needs, first.group, into, from[0]) : undefined;
     if (id !== undefined && into.owner !== undefined && keepsTo(needs, first.group, into.owner.key)) {
-      return { ...plan, byId: { ...id, isRead } };
+      return { ...plan, byId: { ...id, isRead, ...(totals && { isTotal: true }) } };
     }
   }
   return plan;

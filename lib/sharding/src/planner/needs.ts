@@ -108,6 +108,8 @@ export class Needs {
   main: unknown;
   /** What the WHERE of `main` demands. Empty if it can give a row although none passes, as an aggregate does. */
   named: readonly Flow[] = [];
+  /** What that WHERE demands in the other case. */
+  namedInTotal: readonly Flow[] = [];
   /** What the WHERE of each other query demands. */
   readonly namedInside: Flow[] = [];
   /** What UPDATE sets the key to. Often that is the key which the row has already. */

@@ -263,9 +263,9 @@ function readLevel(needs: Needs, query: SelectStmt, outer: Scope, locked: boolea
   const isOneGroup =
     groupClause?.some((node) => as(node, "GroupingSet") !== undefined) ??
     (havingClause !== undefined || needs.aggregates > aggregates);
-  if (query === needs.main && !isOneGroup) {
-    needs.named = named;
-  } else if (query !== needs.main) {
+  if (query === needs.main) {
+    needs[isOneGroup ? "namedInTotal" : "named"] = named;
+  } else {
     needs.namedInside.push(...named);
   }
   const outputs = outputsOf(needs, targetList, scope);
