@@ -248,14 +248,16 @@ CREATE VIEW quorate.map_entries AS
 				coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END)) AS entry
 	FROM quorate.user_relations r;
 
+-- It isn't inlined, for the same reason as quorate.home_name().
+CREATE FUNCTION quorate.describe_versions() RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (SELECT jsonb_build_object('version', s.version, 'schemaVersion', s.schema_version, 'home', s.home) FROM quorate.shard s);
+
 -- The map without its relations.
 CREATE FUNCTION quorate.describe_layout() RETURNS jsonb
 LANGUAGE SQL STABLE SET enable_seqscan = on
 RETURN (
-	SELECT jsonb_build_object(
-		'version', s.version,
-		'schemaVersion', s.schema_version,
-		'home', s.home,
+	SELECT quorate.describe_versions() || jsonb_build_object(
 		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low, name) FROM quorate.shards),
 		'groups', (
 			WITH domains AS MATERIALIZED (
@@ -268,8 +270,7 @@ RETURN (
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
-		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END
-	FROM quorate.shard s);
+		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END);
 
 CREATE FUNCTION quorate.describe_database() RETURNS jsonb
 LANGUAGE SQL STABLE SET enable_seqscan = on

@@ -142,7 +142,7 @@ BEGIN
 
 	FOR r IN
 		SELECT DISTINCT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
-		FROM quorate.shard h, unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
+		FROM (SELECT quorate.home_name() OFFSET 0) h (home), unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
 		-- A new child follows a table that was moved.
 		LEFT JOIN LATERAL (
 			SELECT t.place, t.moved_by FROM quorate.tables t

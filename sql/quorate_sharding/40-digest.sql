@@ -22,11 +22,18 @@ BEGIN ATOMIC
 	WHERE c.oid = ANY (scope);
 END;
 
+-- It isn't inlined, for the same reason as quorate.home_name().
+CREATE FUNCTION quorate.version_lines() RETURNS SETOF text
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard;
+END;
+
 -- Those that belong to no relation.  An array's type goes with its element's.
 CREATE FUNCTION quorate.other_definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
+	SELECT quorate.version_lines()
 	UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
 	UNION ALL SELECT (name, more)::text FROM quorate.shards WHERE more IS NOT NULL
 	UNION ALL SELECT nspname::text FROM quorate.user_schemas

@@ -73,6 +73,28 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION quorate.describe_versions() RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (SELECT jsonb_build_object('version', s.version, 'schemaVersion', s.schema_version, 'home', s.home) FROM quorate.shard s);
+
+CREATE OR REPLACE FUNCTION quorate.describe_layout() RETURNS jsonb
+LANGUAGE SQL STABLE SET enable_seqscan = on
+RETURN (
+	SELECT quorate.describe_versions() || jsonb_build_object(
+		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low, name) FROM quorate.shards),
+		'groups', (
+			WITH domains AS MATERIALIZED (
+				SELECT t.oid FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace WHERE t.typtype = 'd')
+			SELECT jsonb_agg(jsonb_build_object('name', g.type, 'type', g.type, 'domains', (
+				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
+					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
+				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
+				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
+			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
+		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
+		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
+		|| CASE WHEN EXISTS (SELECT FROM quorate.far_keys) THEN '{"hasFarKeys": true}'::jsonb ELSE '{}' END);
+
 CREATE OR REPLACE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text, nullable boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -144,7 +166,7 @@ BEGIN
 
 	FOR r IN
 		SELECT DISTINCT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
-		FROM quorate.shard h, unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
+		FROM (SELECT quorate.home_name() OFFSET 0) h (home), unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
 		-- A new child follows a table that was moved.
 		LEFT JOIN LATERAL (
 			SELECT t.place, t.moved_by FROM quorate.tables t
@@ -704,6 +726,33 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION quorate.version_lines() RETURNS SETOF text
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.other_definitions() RETURNS SETOF text
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT quorate.version_lines()
+	UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
+	UNION ALL SELECT (name, more)::text FROM quorate.shards WHERE more IS NOT NULL
+	UNION ALL SELECT nspname::text FROM quorate.user_schemas
+	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
+	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
+	UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
+		FROM (SELECT * FROM pg_type WHERE typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
+		JOIN quorate.user_schemas n ON n.oid = e.typnamespace,
+			LATERAL (SELECT * FROM pg_type t WHERE t.oid = ANY (ARRAY[e.oid, e.typarray]) OFFSET 0) t
+	UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
+		FROM pg_enum JOIN quorate.user_schemas n ON n.oid = (SELECT t.typnamespace FROM pg_type t WHERE t.oid = enumtypid)
+	UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
+		FROM (SELECT * FROM pg_constraint WHERE conrelid = 0 OFFSET 0) c JOIN quorate.user_schemas n ON n.oid = c.connamespace
+	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
+		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
+END;
+
 CREATE OR REPLACE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
 	may_place boolean) RETURNS void
 LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
@@ -913,6 +962,7 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('read_own_ids', 'skip_ids', 'stays_unlogged', 'differs_from_key',
+				'describe_versions', 'version_lines',
 				'is_with_parents', 'tables_below', 'take_along', 'declared_for', 'column_without_parent', 'forget_keys', 'place_again',
 				'without_key', 'place_parentless', 'place_parentless_at_commit', 'changed_relations')
 			UNION ALL
