@@ -1,6 +1,10 @@
-/** What one definition costs among few and among many sharded tables: on all shards and in the gateway, up to its new map. */
+/**
+ * What one definition costs among few and among many sharded tables: on all shards and in the gateway, up to its new map.
+ * It also compares what the definition costs each shard with what it costs a database without shards.
+ */
 import { parseArgs } from "node:util";
 import { descendants } from "@quorate/common";
+import type { Server } from "@quorate/lab/servers/cluster.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import pg from "pg";
@@ -22,23 +26,41 @@ const statements = [
 ];
 
 /** Of the processes that are there now. */
-function processorMs(pids: readonly number[]): number {
-  const all = pids.flatMap((pid) => [pid, ...descendants(pid).map((each) => each.pid)]);
-  return all.reduce((sum, pid) => sum + cpuMicroseconds(pid), 0) / 1000;
+function processorMs(pid: number): number {
+  return sumOf([pid, ...descendants(pid).map((each) => each.pid)].map(cpuMicroseconds)) / 1000;
 }
 
-/** Returns the median for each statement. */
-async function measure(client: pg.Client, pids: readonly number[]): Promise<number[]> {
-  const times = statements.map((): number[] => []);
+/** Returns for each statement the median of each process with its descendants. */
+async function measure(client: pg.Client, pids: readonly number[]): Promise<number[][]> {
+  const times = statements.map(() => pids.map((): number[] => []));
   for (let round = 0; round < rounds; round++) {
     for (const [at, statement] of statements.entries()) {
-      const beforeMs = processorMs(pids);
+      const beforeMs = pids.map(processorMs);
       await client.query(statement);
       await client.query("select from first where tenant = 1");
-      times[at]?.push(processorMs(pids) - beforeMs);
+      pids.forEach((pid, of) => void times[at]?.[of]?.push(processorMs(pid) - (beforeMs[of] ?? 0)));
     }
   }
-  return times.map((each) => each.sort((a, b) => a - b)[rounds / 2] ?? 0);
+  return times.map((all) => all.map((each) => each.sort((a, b) => a - b)[rounds / 2] ?? 0));
+}
+
+const sumOf = (times: readonly number[] = []): number => times.reduce((sum, each) => sum + each, 0);
+
+function print(title: string, figuresOf: (at: number) => readonly number[]): void {
+  process.stdout.write(`${title}\n`);
+  for (const [at, statement] of statements.entries()) {
+    const figures = figuresOf(at).map((each) => each.toFixed(2).padStart(8));
+    process.stdout.write(`${figures.join("")}  ${statement.split(" (t")[0]}\n`);
+  }
+}
+
+async function measureWithoutShards(server: Server): Promise<number[][]> {
+  await server.sql("create database plain");
+  const client = await server.connect("", "plain");
+  await client.query(`create table first ${columns}`);
+  await addTables(client, 1, 20);
+  await measure(client, []);
+  return measure(client, [server.pid()]).finally(() => client.end());
 }
 
 async function addTables(client: pg.Client, from: number, to: number): Promise<void> {
@@ -70,18 +92,20 @@ if (values.help === true) {
     await addTables(client, 1, 20);
     await measure(client, pids); // warms the gateway up
     const few = await measure(client, pids);
+    const plain = await measureWithoutShards(servers[0] as Server);
     await addTables(client, 20, Number(values.tables));
     const many = await measure(client, pids);
-    process.stdout.write(
-      `ms of processor time among 20 and among ${values.tables} tables, and their ratio\n`,
+    print(`ms of processor time among 20 and among ${values.tables} tables, and their ratio`, (at) => {
+      const [one, other] = [sumOf(few[at]), sumOf(many[at])];
+      return [one, other, other / one];
+    });
+    print(
+      "among 20 tables: ms without shards, at home and on the other shard, and the ratios of those two",
+      (at) => {
+        const [[alone = 0] = [], [, home = 0, other = 0] = []] = [plain[at], few[at]];
+        return [alone, home, other, home / alone, other / alone];
+      },
     );
-    for (const [at, statement] of statements.entries()) {
-      const [one = 0, other = 0] = [few[at], many[at]];
-      const figures = [one.toFixed(1), other.toFixed(1), (other / one).toFixed(2)];
-      process.stdout.write(
-        `${figures.map((each) => each.padStart(8)).join("")}  ${statement.split(" (t")[0]}\n`,
-      );
-    }
     await client.end();
   } finally {
     await Promise.all(ends.map((end) => end()));
