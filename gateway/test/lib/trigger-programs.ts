@@ -175,12 +175,17 @@ function wholeTriggerOf(random: Random): string {
     ],
     ["statement", "if exists (select from changed where id = 22) then raise check_violation; end if"],
     ["statement", "insert into log (what) select 'changed ' || count(*) from changed"],
-    ["statement", "insert into log (what) select concat_ws(' ', tg_op, pg_trigger_depth(), count(*)) from parents"],
+    [
+      "statement",
+      "insert into log (what) select concat_ws(' ', tg_op, pg_trigger_depth(), count(*)) from parents",
+    ],
     ["statement", "raise notice 'once'; update tenants set v = v + 1 where k = 5 and pg_trigger_depth() = 1"],
     ["row", "insert into log (what) select 'rows ' || count(*) from changed"],
     ["row", "insert into log (what) select 'row ' || v from changed where id = coalesce(new.id, old.id)"],
   ]);
-  const referencing = body?.includes("from changed") ? `referencing ${event === "delete" ? "old" : "new"} table as changed` : "";
+  const referencing = body?.includes("from changed")
+    ? `referencing ${event === "delete" ? "old" : "new"} table as changed`
+    : "";
   return `create function whole() returns trigger language plpgsql as $$ begin ${body}; return null; end $$;
     create trigger whole after ${event} on ${random.pick(["parents", "parents", "parents", "tenants", ...children])}
     ${referencing} for each ${each} execute function whole()`;
@@ -210,7 +215,10 @@ function policyOf(random: Random): string {
 function writeOf(random: Random): Omit<Write, "stays"> {
   const key = (): number => random.pick([1, 2, 3, 4, 5]);
   // Large writes may take shortcuts.
-  const lines = Array.from({ length: random.below(16) === 0 ? 100 : 2 + random.below(5) }, (_, at) => `${key()},${20 + at}`);
+  const lines = Array.from(
+    { length: random.below(16) === 0 ? 100 : 2 + random.below(5) },
+    (_, at) => `${key()},${20 + at}`,
+  );
   const values = `values (${lines.join("), (")})`;
   const [id, child] = [1 + random.below(6), random.pick(children)];
   const some = random.pick(["true", `id = ${id}`, `id % 2 = ${id % 2}`, `k = ${key()}`]);

@@ -148,7 +148,14 @@ function idsOf(
   fields: Fields,
 ): Pick<
   ShardedTable,
-  "ids" | "keyMayBeNull" | "keepsKey" | "statementTriggers" | "firesOnce" | "orderedOn" | "sortedOn" | "runsOn"
+  | "ids"
+  | "keyMayBeNull"
+  | "keepsKey"
+  | "statementTriggers"
+  | "firesOnce"
+  | "orderedOn"
+  | "sortedOn"
+  | "runsOn"
 > {
   const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
   const { orderedOn, sortedOn, runsOn } = fields;

@@ -118,7 +118,7 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	*statement = with_watch(*statement);
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
 	own.rows = own.keeps_order || checks_links ? shard_new_written_rows(memory) : NULL;
-	own.waiting = waits ? shard_begin_level_of_copy(text) : NULL;
+	own.waiting = waits ? shard_begin_level_of_copy(table, text) : NULL;
 	override_variable(copying, &own);
 	PG_TRY();
 	{

@@ -87,7 +87,8 @@ typedef struct TriggerLevel
 	bool		is_past_rows;	/* a statement trigger has come */
 	WritePart	part;
 	int			place;			/* among the writes of its statement, see shard_writes_around().  0: it is the only one. */
-	int			partitions;		/* those of a COPY that have stand-ins */
+	Oid			copied;			/* the table of a COPY, or InvalidOid */
+	int			partitions;		/* those of it that have stand-ins */
 	List	   *other_tables;	/* those that its statement writes besides this query */
 	List	   *acted_on;		/* the tables that its actions have written here */
 	StatementStart *start;		/* of the batch that is firing, or NULL */
@@ -127,7 +128,8 @@ extern bool shard_enter_trigger_of_copies(const Trigger *trigger);
 /* waiting.c */
 extern void shard_begin_level(QueryDesc *query, uint64 first_batch);
 extern bool shard_end_level(void);
-extern TriggerLevel *shard_begin_level_of_copy(const char *text);
+extern TriggerLevel *shard_begin_level_of_copy(Oid table, const char *text);
+extern bool shard_keep_trigger_of_empty_copy(TriggerData *event);
 extern void shard_let_copied_row_wait(TriggerLevel *own, EState *state);
 extern TriggerLevel *shard_own_level(void);
 extern void shard_let_later_levels_wait(List *tables);

@@ -212,12 +212,8 @@ batch_of_earlier_run(void)
 static List *
 tables_for_stable_triggers(void)
 {
-	TriggerReach reach;
+	TriggerReach reach = OidIsValid(level->copied) ? shard_reach_of_copy(level->copied) : shard_reach_of(level->state->es_plannedstmt);
 
-	if (level->state->es_plannedstmt != NULL)
-		reach = shard_reach_of(level->state->es_plannedstmt);
-	else
-		reach = shard_reach_of_copy(linitial_node(RTEPermissionInfo, level->state->es_rteperminfos)->relid);
 	return reach.has_stable_trigger ? list_concat_copy(reach.tables, level->other_tables) : NIL;
 }
 
@@ -225,7 +221,7 @@ static WaitingBatch *
 new_batch(Duty duty, const char *order)
 {
 	uint64		number = shard_announce_far_batch(duty, level->place != 0 ? psprintf("%s write %d", order, level->place) : order);
-	Snapshot	snapshot = level->state->es_snapshot != NULL ? level->state->es_snapshot : GetActiveSnapshot();
+	Snapshot	snapshot = OidIsValid(level->copied) ? GetActiveSnapshot() : level->state->es_snapshot;
 	StatementStart start = level->start != NULL ? *level->start : (StatementStart) {snapshot, tables_for_stable_triggers()};
 	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
@@ -310,7 +306,7 @@ keep(TriggerData *event, StandIn *own)
 {
 	bool		is_for_row = TRIGGER_FIRED_FOR_ROW(event->tg_event);
 	bool		is_of_copies = shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_REFERENCE;
-	PlannedStmt *plan = level->state->es_plannedstmt;
+	PlannedStmt *plan = level->state != NULL ? level->state->es_plannedstmt : NULL;
 	Event		kept = {0};
 	WaitingBatch *batch;
 
@@ -475,12 +471,13 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 
 /* The same for a COPY whose triggers must wait, but before it starts, because no hook sees its end. */
 TriggerLevel *
-shard_begin_level_of_copy(const char *text)
+shard_begin_level_of_copy(Oid table, const char *text)
 {
 	override_variable(level, new_level(NULL, shard_trigger_depth() + 1, 0));
 	level->is_waiting = true;
 	level->part = shard_part_in(text);
 	level->duties = "";
+	level->copied = table;
 	return level;
 }
 
@@ -498,6 +495,16 @@ shard_let_copied_row_wait(TriggerLevel *own, EState *state)
 	}
 	for (; own->partitions < list_length(partitions); own->partitions++)
 		place_stand_ins(RelationGetRelid(list_nth_node(ResultRelInfo, partitions, own->partitions)->ri_RelationDesc));
+}
+
+/* A user's trigger is about to run.  A COPY without rows has no stand-ins, so its statement triggers are kept here, and the result is true. */
+bool
+shard_keep_trigger_of_empty_copy(TriggerData *event)
+{
+	if (likely(shard_own_level() == NULL) || level->state != NULL || !can_wait(event->tg_trigger))
+		return false;
+	keep(event, &(StandIn) {0});
+	return true;
 }
 
 /* The triggers have fired.  Returns whether the gateway may have to fire later levels, here or on other shards. */
