@@ -14,7 +14,10 @@ const sorted = "select what from log order by what";
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("a statement in several steps", async (t) => {
-  const { same, errorsOf, updateEach } = await startTwins(t);
+  const { same, errorsOf, servers, updateEach } = await startTwins(t);
+  await Promise.all(
+    servers.map((each) => each.sql("grant set on parameter temp_file_limit, quorate.calls to app")),
+  );
   await same(t, [
     `create table log (id serial, what text); create table audit (id int, seen int);
      create table tenants (k int primary key, v int default 0);
@@ -85,8 +88,47 @@ test("a statement in several steps", async (t) => {
       "insert into tenants values (2), (1) on conflict (k) do update set k = 2 * tenants.k - tenants.k / 2",
       sorted,
       "select * from orders order by id",
+      "rollback; begin",
+      "insert into tenants values (13), (12), (11); insert into orders values (11, 11), (12, 12), (13, 13)",
+      trigger("before update on orders for each row", "null"),
+      "update tenants set k = k + 1 where k > 10",
+      "select * from orders order by id",
     ),
   );
+
+  await t.test("the actions of many tenants stop taking turns", (t) =>
+    undone(
+      t,
+      "insert into tenants select generate_series(200, 101, -1); insert into orders select k, k from tenants where k > 100",
+      trigger("before update on orders for each row", "new.v := old.k"),
+      "update tenants set k = k + 1 where k > 100",
+      "select * from orders order by id",
+    ),
+  );
+
+  await t.test("a function in a write of a reference table runs once", (t) =>
+    undone(
+      t,
+      "create sequence drawn; create function draws() returns bool language plpgsql as $$ begin return nextval('drawn') > 0; end $$",
+      "delete from tenants where draws() and random() < 2",
+      "select nextval('drawn')",
+    ),
+  );
+
+  await t.test("the triggers of a write that nobody reads come last", async (t) => {
+    const removed = ["tenants", "orders"].map((table) => `with w as (delete from ${table} where k + 0 = 1)`);
+    await same(t, ["begin", `${removed[0]} insert into orders values (1, 50)`, "rollback"], 1);
+    await undone(
+      t,
+      ...["tenants", "orders", "plans"].map((table) =>
+        trigger(`after update on ${table} for each row`, note("0")),
+      ),
+      "with a as (update plans set k = 1), b as (update tenants set v = 1) update orders set v = 1",
+      "with a as (update plans set k = 1 returning 1), b as (update tenants set v = 1) update orders set v = (select count(*) from a)",
+      logged,
+    );
+    await same(t, ["begin", `${removed[1]} insert into lines values (50, 1)`, "rollback"], 1);
+  });
 
   await t.test("the parts of a statement are all written before any trigger or check", async (t) => {
     await undone(
@@ -137,10 +179,22 @@ test("a statement in several steps", async (t) => {
       "update orders set v = 1",
       "update orders set v = 1 where v = 7",
       "do 'begin delete from orders where id < 4; end'",
+      "with w as (update tenants set v = 1 returning 1) insert into orders values (2, 5) on conflict (id) do update set v = 3",
       "delete from tenants",
       logged,
     ),
   );
+
+  await t.test("a transition table that could not be kept leaves nothing behind", async (t) => {
+    await same(t, [
+      "begin; insert into lines select n, 1 from generate_series(100, 20000) n",
+      trigger("after delete on lines referencing old table as gone", "perform from gone where id < 0"),
+      "savepoint s",
+    ]);
+    const limited = "set local work_mem = '64kB'; set local temp_file_limit = '450kB'; delete from lines";
+    t.match(await errorsOf(limited), /C53400/);
+    await same(t, ["rollback to s; release s", "delete from orders", "rollback"]);
+  });
 
   await t.test("a row trigger doesn't take one shard's rows for its transition table", async (t) => {
     const counts = (condition: string): string =>
@@ -150,7 +204,22 @@ test("a statement in several steps", async (t) => {
       );
     await refused(t, counts("true"), "update orders set v = 1", /0A000.*only one shard's rows in its/);
     await undone(t, counts("true"), "update orders set v = 1 where v = 5 or id % 3 = 1", sorted);
-    await undone(t, counts("k = new.k"), "update orders set v = 1", sorted);
+    await refused(
+      t,
+      counts("k = 2 or v = 7"),
+      "update orders set v = 1",
+      /0A000.*only one shard's rows in its/,
+    );
+    await undone(t, counts("k = new.k"), counts("v < 0"), "update orders set v = 1", sorted);
+    await undone(
+      t,
+      trigger(
+        "after update on orders referencing new table as changed for each row",
+        "perform count(*) from changed",
+      ),
+      trigger("after update on lines for each row", "update orders set v = 1 where id = new.parent"),
+      "update lines set id = id",
+    );
   });
 
   await t.test("a STABLE trigger sees nothing of its statement, and lets the others wait", async (t) => {
@@ -168,6 +237,7 @@ test("a statement in several steps", async (t) => {
       stable("orders", "(select sum(v) from tenants)"),
       "with w as (update tenants set v = 1 returning 1) update orders set v = (select count(*) from w)",
     );
+    await undone(t, stable("tenants", "(select count(*) from orders)"), "update tenants set v = 1");
     await refused(
       t,
       stable("orders", "(select v from orders where k = 4 and id = 3)"),
@@ -199,6 +269,24 @@ test("a statement in several steps", async (t) => {
       "insert into orders values (4, 11, 0, 13), (1, 12, 0, null), (4, 13, 0, null)",
       rows,
       sorted,
+    );
+  });
+
+  await t.test("a foreign key to the same table holds in runs, also without triggers or calls", async (t) => {
+    const ofSelf = "alter table orders add foreign key (plan) references orders not valid";
+    const insert = "insert into orders (k, id, plan) values (1, 7, 9), (2, 8, null), (1, 9, null)";
+    await undone(
+      t,
+      `${ofSelf}; create function logs() returns int language sql as $$ insert into log (what) values ('drawn') returning 0 $$;
+       alter table orders alter v set default logs()`,
+      insert,
+    );
+    await undone(
+      t,
+      ofSelf,
+      trigger("before insert on orders for each row", "perform set_config('app.n', '1', true)"),
+      "set local quorate.calls = off",
+      insert,
     );
   });
 
@@ -235,6 +323,10 @@ test("a statement in several steps", async (t) => {
     const seen = "select * from audit order by id";
     await undone(t, audits, "with w as (update orders set v = 1 returning 1) select count(*) from w", seen);
     await undone(t, audits, "insert into orders values (2, 7), (1, 8), (2, 9)", seen);
+    const stably = (column: string): string => `update orders set ${column} = one() where k = 2`;
+    const one = "create function one() returns int stable language plpgsql as 'begin return 1; end'";
+    await undone(t, audits, one, stably("plan"), seen);
+    await refused(t, `${audits}; ${one}`, stably("v"), /0A000.*cannot use "orders" here/);
     await refused(
       t,
       audits,

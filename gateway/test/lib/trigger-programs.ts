@@ -265,8 +265,8 @@ function writeOf(random: Random): Omit<Write, "stays"> {
         `insert into parents select 6, id from (${values}) s (k, id) where true`,
       ],
     ]);
-    // The subquery makes the first write come first.
-    const step = `with w as (${first} returning 1) ${second} and (select count(*) from w) >= 0`;
+    // The subquery makes the first write come first. Without it, that one comes last.
+    const step = `with w as (${first} returning 1) ${second}${random.below(4) === 0 ? "" : " and (select count(*) from w) >= 0"}`;
     return { title: step, step, isOrdered: false };
   }
   if (sql === "copy") {

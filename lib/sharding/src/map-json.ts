@@ -152,7 +152,7 @@ function idsOf(
   | "keyMayBeNull"
   | "keepsKey"
   | "statementTriggers"
-  | "firesOnce"
+  | "needsAllRows"
   | "orderedOn"
   | "sortedOn"
   | "runsOn"
@@ -164,7 +164,7 @@ function idsOf(
     ...(fields["keyMayBeNull"] === true && { keyMayBeNull: true }),
     ...(fields["keepsKey"] === true && { keepsKey: true }),
     ...(fields["statementTriggers"] === true && { statementTriggers: true }),
-    ...(fields["firesOnce"] === true && { firesOnce: true }),
+    ...(fields["needsAllRows"] === true && { needsAllRows: true }),
     ...((orderedOn === "insert" || orderedOn === "update") && { orderedOn }),
     ...((sortedOn === "insert" || sortedOn === "update") && { sortedOn }),
     ...((runsOn === "insert" || runsOn === "update") && { runsOn }),

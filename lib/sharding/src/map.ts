@@ -53,8 +53,8 @@ export type ShardedTable = Columns & {
   readonly keepsKey?: true;
   /** UPDATE or DELETE fires a trigger even if it finds no row. */
   readonly statementTriggers?: true;
-  /** INSERT fires an AFTER trigger that must fire on only one shard. */
-  readonly firesOnce?: true;
+  /** INSERT fires an AFTER trigger that must wait for all shards, although the order of the rows may not matter. */
+  readonly needsAllRows?: true;
   /** A row trigger for this event may notify or insert into a single table, so the order of new rows matters. */
   readonly orderedOn?: "insert" | "update";
   /** In place of `orderedOn`, if a shard needs all its rows in one statement. The effects of the triggers are then sorted. */

@@ -80,6 +80,8 @@ export type Part = {
 export type Parts = {
   readonly temporary: readonly string[];
   readonly queries: readonly Part[];
+  /** The indexes of the queries in the order of their AFTER triggers. The rest has the index after the last one. */
+  readonly order?: readonly number[];
   readonly writesCopies: boolean;
 };
 

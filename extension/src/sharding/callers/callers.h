@@ -88,7 +88,7 @@ extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
 extern void shard_postpone_announced(struct Trigger *trigger);
 extern char *shard_number_if_fires_once(struct TriggerData *event, int depth);
-extern void shard_announce_waited(struct Trigger *trigger, Relation table);
+extern void shard_announce_waited(struct TriggerData *event);
 extern void shard_resume_finishing_command(void);
 extern void shard_enter_trigger(struct TriggerData *event);
 extern void shard_report_firing(struct TriggerData *event);

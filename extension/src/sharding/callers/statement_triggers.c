@@ -13,7 +13,7 @@
  *	"waits" name	it doesn't fire for now, and will be announced again if it does
  *	"trigger" name	it has done something that may be right only once per statement
  *	"firing" ...	what one firing had and did
- *	"examines" name	a row trigger has read the rows of any keys in a transition table
+ *	"examines" ...	a row trigger has looked at the rows of any keys in a transition table
  *
  * and fails the statement if such a trigger fires more than once, unless its firings
  * together do what one would (gateway/src/shards/transactions/firings.ts).  The
@@ -83,6 +83,9 @@ typedef struct Announced
 	uint64		sent;			/* a hash of its notifications, or 0 */
 } Announced;
 
+/* Stands for the statement of the triggers that have waited.  No other id is higher. */
+#define WAITED_COMMAND	(InvalidCommandId - 1)
+
 /* How the rows of a plan depend on transition tables */
 typedef enum Reading
 {
@@ -107,6 +110,10 @@ static TimestampTz announced_at = 0;
 /* The announced trigger whose code is running, or InvalidOid */
 static Oid	firing = InvalidOid;
 BELONGS_TO_FRAME(firing);
+
+/* The row trigger with transition tables that has waited for other shards and is firing, or NULL */
+static TriggerData *waited_for_row = NULL;
+BELONGS_TO_FRAME(waited_for_row);
 
 /*
  * An announced trigger has changed a setting in this transaction.  PL/pgSQL
@@ -272,12 +279,21 @@ shard_number_if_fires_once(TriggerData *event, int depth)
 	return psprintf(UINT64_FORMAT, with_text(hash, trigger->tgname));
 }
 
-/* A statement trigger that has waited is about to fire. */
+/*
+ * A statement trigger, or one with transition tables, has waited and is about to fire.  The caller undoes the
+ * overrides.  An upsert fires the same trigger for two operations, as on one server, so a request announces it once.
+ */
 void
-shard_announce_waited(Trigger *trigger, Relation table)
+shard_announce_waited(TriggerData *event)
 {
-	if (shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid))
-		announce(trigger, table, InvalidCommandId);
+	Trigger    *trigger = event->tg_trigger;
+
+	if (shard_rows_of(RelationGetRelid(event->tg_relation)).kind != ROWS_SHARDED || !needs_announcement(trigger->tgfoid))
+		return;
+	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event))
+		announce(trigger, event->tg_relation, WAITED_COMMAND);
+	else if (!shard_is_of_first_version(trigger->tgoid))
+		override_variable(waited_for_row, event);
 }
 
 static Announced *
@@ -579,6 +595,12 @@ is_test(PlannedStmt *plan)
 	return plan->commandType == CMD_SELECT && !plan->hasModifyingCTE && transition_tables(plan) != NIL && !shard_is_of_first_version(firing);
 }
 
+static bool
+is_in_waited_row_trigger(void)
+{
+	return unlikely(waited_for_row != NULL) && waited_for_row == shard_fired.event;
+}
+
 /* Before a query starts.  "query" is NULL if it runs on other shards. */
 void
 shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
@@ -586,6 +608,8 @@ shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
 	Walk		walk = {plan->rtable};
 	bool		writes_single = false;
 
+	if (is_in_waited_row_trigger() && query != NULL && transition_tables(plan) != NIL)
+		query->instrument_options |= INSTRUMENT_ROWS;
 	if (likely(running_trigger() == NULL))
 		return;
 	running_trigger()->has_tested |= is_test(plan);
@@ -680,13 +704,21 @@ scans_all_keys(PlanState *plan, List *rtable)
 	return !decides_key(rt_fetch(((Scan *) plan->plan)->scanrelid, rtable)->relid, columns);
 }
 
-/* The transition tables of a row trigger have only this shard's rows, too.  That is right if no other shard has any. */
+/* Those of a row trigger have only this shard's rows, too.  That is right if no other shard has any, or if no row passes. */
 static void
-judge_query_of_row_trigger(QueryDesc *query, TriggerData *event)
+judge_query_of_row_trigger(QueryDesc *query)
 {
-	if (shard_fired.on == ROWS_SHARDED && find_announced(event->tg_trigger->tgoid) == NULL && needs_announcement(event->tg_trigger->tgfoid) &&
-		!shard_is_of_first_version(event->tg_trigger->tgoid) && scans_all_keys(query->planstate, query->plannedstmt->rtable))
-		shard_report(psprintf("examines %s", entry_for(event->tg_trigger, event->tg_relation)->name));
+	bool		is_first = find_announced(waited_for_row->tg_trigger->tgoid) == NULL;
+	bool		has_used;
+	Announced  *own;
+
+	if (!scans_all_keys(query->planstate, query->plannedstmt->rtable))
+		return;
+	has_used = has_used_a_row(query->planstate, NULL);
+	own = entry_for(waited_for_row->tg_trigger, waited_for_row->tg_relation);
+	if (is_first || (has_used && !own->is_reported))
+		shard_report(psprintf("examines %d %s", has_used, own->name));
+	own->is_reported |= has_used;
 }
 
 /* A query is about to end.  If it is a test in an announced trigger, judges its result. */
@@ -694,12 +726,11 @@ void
 shard_judge_triggers_test(QueryDesc *query)
 {
 	Announced  *own = running_trigger();
-	TriggerData *event = shard_fired.event;
 
 	if (unlikely(own != NULL) && own->open_tests > 0 && is_test(query->plannedstmt))
 		judge_test(own, query);
-	if (unlikely(query->queryEnv != NULL) && event != NULL && TRIGGER_FIRED_FOR_ROW(event->tg_event) && (event->tg_oldtable != NULL || event->tg_newtable != NULL))
-		judge_query_of_row_trigger(query, event);
+	if (is_in_waited_row_trigger())
+		judge_query_of_row_trigger(query);
 }
 
 /* Notes that an announced trigger calls set_config(). */

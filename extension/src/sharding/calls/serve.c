@@ -658,11 +658,6 @@ shard_name_of_root(Oid table)
 void
 shard_check_unfinished(PlannedStmt *plan)
 {
-	if (unlikely(OidIsValid(shard_outdated_table)) && !shard_in_own_code && shard_plan_uses(plan, shard_outdated_table))
-		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
-					 errmsg("the trigger of a single table cannot use \"%s\" here, because it fires only after the statement has written that table",
-							get_rel_name(shard_outdated_table)),
-					 errhint("Insert into the single table from an AFTER trigger, or pass the values in the inserted row."));
 	if (likely(current == NULL) || current->unfinished == NIL || shard_in_own_code)
 		return;
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)

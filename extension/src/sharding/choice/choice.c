@@ -500,7 +500,10 @@ shard_choose_place(QueryDesc *query, int eflags, StartPlan start, uint64 wanted)
 	PlanLimit	limit;
 
 	if (unlikely(shard_known) && !shard_is_for_foreign_key(query, eflags))
+	{
 		shard_check_unfinished(query->plannedstmt);
+		shard_check_outdated(query->plannedstmt);
+	}
 	if (unlikely(shard_hidden_tables[0] != '\0') && shard_known && has_choice(query, eflags))
 		shard_check_hidden_tables(query->sourceText, query->plannedstmt);
 	if (unlikely(shard_known) && shard_cascades_of_callers() != NIL && has_choice(query, eflags))

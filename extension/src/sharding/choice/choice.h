@@ -39,7 +39,7 @@ extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*st
 /* delay.c */
 extern void shard_note_prepared_function(Oid function);
 extern void shard_note_prepared_writes(List *permissions);
-extern Oid	shard_table_outdated_by_delay(void);
+extern RTEPermissionInfo *shard_table_outdated_by_delay(void);
 extern void shard_avoid_delay(Oid relation);
 
 /* queries.c */

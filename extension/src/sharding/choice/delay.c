@@ -161,19 +161,19 @@ may_deliver_now(void)
 }
 
 /* An insert is about to be relayed.  If it can't be delivered at once, returns the table that the client's statement is writing. */
-Oid
+RTEPermissionInfo *
 shard_table_outdated_by_delay(void)
 {
 	PlannedStmt *plan = shard_running_query != NULL ? shard_running_query->plannedstmt : NULL;
 
 	if (plan == NULL || plan->resultRelations == NIL || !shard_can_keep_triggers() || (may_deliver_now() && !has_snapshot_readers()))
-		return InvalidOid;
+		return NULL;
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
 		if (shard_is_written(table) && shard_rows_of(table->relid).kind == ROWS_SHARDED)
-			return table->relid;
+			return table;
 	}
-	return InvalidOid;
+	return NULL;
 }
 
 /* A query that has relayed rows to this table has ended. */

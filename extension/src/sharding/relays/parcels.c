@@ -26,6 +26,7 @@
  */
 #include "quorate.h"
 
+#include "access/sysattr.h"
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "commands/async.h"
@@ -59,10 +60,13 @@ typedef struct Parcel
 	ReceiveRows receive;
 	bool		needs_all_rows; /* the sender has called shard_require_all_rows() */
 	int			trigger_depth;
-	Oid			outdated;
+	List	   *outdated;
 } Parcel;
 
 static bool is_in_statement = false;
+
+/* While an insert is delivered late: the schema and the table that have changed meanwhile, and the columns unless rows have come or gone */
+static List *outdated = NIL;
 
 /* The settings that the triggers of parcels were the first to change in this transaction.  Later parcels must see them. */
 static List *set_by_parcels = NIL;
@@ -128,11 +132,39 @@ shard_add_trigger_depth(StringInfo parcel)
 	add_last_item(parcel, DEPTH_NAME, psprintf("%d", shard_trigger_depth()));
 }
 
-/* Also then: those triggers must not use this table, because it will have changed by the time they fire. */
+/* Also then: those triggers must not read what this write will have changed by the time they fire. */
 void
-shard_add_outdated_table(StringInfo parcel, Oid table)
+shard_add_outdated(StringInfo parcel, RTEPermissionInfo *write)
 {
-	add_last_item(parcel, OUTDATED_NAME, quote_qualified_identifier(get_namespace_name(get_rel_namespace(table)), get_rel_name(table)));
+	char	   *names = quote_qualified_identifier(get_namespace_name(get_rel_namespace(write->relid)), get_rel_name(write->relid));
+
+	for (int bit = -1; (write->requiredPerms & (ACL_INSERT | ACL_DELETE)) == 0 && (bit = bms_next_member(write->updatedCols, bit)) >= 0;)
+		names = psprintf("%s.%s", names, quote_identifier(get_attname(write->relid, bit + FirstLowInvalidHeapAttributeNumber, false)));
+	add_last_item(parcel, OUTDATED_NAME, names);
+}
+
+/* Before a query starts */
+void
+shard_check_outdated(PlannedStmt *plan)
+{
+	Oid			table;
+
+	if (likely(outdated == NIL) || shard_in_own_code)
+		return;
+	table = get_relname_relid(strVal(lsecond(outdated)), get_namespace_oid(strVal(linitial(outdated)), true));
+	foreach_node(RTEPermissionInfo, use, plan->permInfos)
+	{
+		bool		can_tell = list_length(outdated) == 2 || shard_is_written(use) ||
+			bms_is_member(InvalidAttrNumber - FirstLowInvalidHeapAttributeNumber, use->selectedCols);
+
+		for (int i = 2; i < list_length(outdated); i++)
+			can_tell |= bms_is_member(get_attnum(table, strVal(list_nth(outdated, i))) - FirstLowInvalidHeapAttributeNumber, use->selectedCols);
+		if (use->relid == table && can_tell)
+			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+						 errmsg("the trigger of a single table cannot use \"%s\" here, because it fires only after the statement has written that table",
+								get_rel_name(table)),
+						 errhint("Insert into the single table from an AFTER trigger, or pass the values in the inserted row."));
+	}
 }
 
 static bool
@@ -156,15 +188,6 @@ take_field(const char **at)
 	return pnstrdup(colon + 1, length);
 }
 
-/* The session's role needs no right on its schema. */
-static Oid
-table_named(const char *name)
-{
-	List	   *names = stringToQualifiedNameList(name, NULL);
-
-	return get_relname_relid(strVal(llast(names)), get_namespace_oid(strVal(linitial(names)), true));
-}
-
 static List *
 take_items(Parcel *parcel)
 {
@@ -180,7 +203,7 @@ take_items(Parcel *parcel)
 		else if (strcmp(name, DEPTH_NAME) == 0)
 			parcel->trigger_depth = pg_strtoint32(value);
 		else if (strcmp(name, OUTDATED_NAME) == 0)
-			parcel->outdated = table_named(value);
+			parcel->outdated = stringToQualifiedNameList(value, NULL);
 		else
 			items = shard_add_item(items, name, value, true);
 	}
@@ -286,7 +309,7 @@ run_parcel(void *argument)
 	Parcel	   *parcel = argument;
 
 	if (parcel->kind == PARCEL_INSERT)
-		with_override(shard_outdated_table, parcel->outdated, insert_rows(parcel->at, parcel->needs_all_rows));
+		with_override(outdated, parcel->outdated, insert_rows(parcel->at, parcel->needs_all_rows));
 	else if (parcel->kind == PARCEL_ROWS)
 		receive_rows(parcel->at, parcel->receive);
 	else

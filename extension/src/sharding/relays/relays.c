@@ -96,7 +96,7 @@ static SubTransactionId owed_in = InvalidSubTransactionId;
 static bool is_starting = false;
 
 /* See shard_relay_insert() */
-static Oid	outdated_table = InvalidOid;
+static RTEPermissionInfo *outdated_table = NULL;
 
 /* Identifies the executor's memory of such an insert. */
 static const char relay_mark[] = "quorate relay";
@@ -528,8 +528,8 @@ relay_rows(PlanState *node)
 		shard_require_all_rows(&parcel);
 	if (shard_has_insert_triggers(table))
 		shard_add_trigger_depth(&parcel);
-	if (shard_has_insert_triggers(table) && OidIsValid(outdated_table))
-		shard_add_outdated_table(&parcel, outdated_table);
+	if (shard_has_insert_triggers(table) && outdated_table != NULL)
+		shard_add_outdated(&parcel, outdated_table);
 	shard_add_field(&parcel, get_namespace_name(RelationGetNamespace(table)));
 	shard_add_field(&parcel, RelationGetRelationName(table));
 	foreach_int(number, given)
@@ -586,10 +586,10 @@ shard_prepare_relay(QueryDesc *query)
 
 /*
  * Makes the started insert relay its rows, or only count them, unless they belong here.  "outdated": the
- * table that the client's statement goes on to write before they are delivered, or InvalidOid.
+ * table that the client's statement goes on to write before they are delivered, or NULL.
  */
 void
-shard_relay_insert(QueryDesc *query, int way, Oid outdated)
+shard_relay_insert(QueryDesc *query, int way, RTEPermissionInfo *outdated)
 {
 	outdated_table = outdated;
 	restore_variable(is_starting);

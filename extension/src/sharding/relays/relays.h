@@ -78,7 +78,7 @@ extern void shard_require_relays_done(void);
 extern void shard_reset_relays(void);
 extern void shard_undo_relays(SubTransactionId ending);
 extern int	shard_prepare_relay(QueryDesc *query);
-extern void shard_relay_insert(QueryDesc *query, int way, Oid outdated);
+extern void shard_relay_insert(QueryDesc *query, int way, RTEPermissionInfo *outdated);
 extern void shard_define_relays(void);
 
 /* relayed_conflicts.c */
@@ -93,7 +93,8 @@ typedef void (*ReceiveRows) (const char *source, int offset, int length, const c
 extern void shard_begin_parcel(StringInfo parcel, char kind);
 extern void shard_require_all_rows(StringInfo parcel);
 extern void shard_add_trigger_depth(StringInfo parcel);
-extern void shard_add_outdated_table(StringInfo parcel, Oid table);
+extern void shard_add_outdated(StringInfo parcel, RTEPermissionInfo *write);
+extern void shard_check_outdated(PlannedStmt *plan);
 extern void shard_add_field(StringInfo parcel, const char *text);
 extern void shard_end_list(StringInfo parcel);
 extern void shard_end_parcel(StringInfo parcel);

@@ -160,7 +160,6 @@ typedef struct WrittenTables
 } WrittenTables;
 
 extern WrittenTables shard_written_tables;
-extern Oid	shard_outdated_table;
 extern const char *shard_executed_text;
 extern bool shard_is_clients_text(const char *text);
 extern QueryDesc *shard_running_query;

@@ -26,10 +26,6 @@
 WrittenTables shard_written_tables;
 INHERITED_BY_FRAME(shard_written_tables);
 
-/* While a relayed insert is delivered late: the table that its statement has gone on to write.  Otherwise InvalidOid. */
-Oid			shard_outdated_table = InvalidOid;
-INHERITED_BY_FRAME(shard_outdated_table);
-
 /* The text of the prepared statement that the client's EXECUTE is running, or NULL. */
 const char *shard_executed_text = NULL;
 BELONGS_TO_FRAME(shard_executed_text);

@@ -101,7 +101,8 @@ shard_continue_command(QueryDesc *query)
 
 /*
  * Must the AFTER triggers of this query wait until the other parts are written?  A function in the statement
- * could see an earlier part's cascades, too.  The plan has an item for each one that isn't built in.
+ * could see an earlier part's cascades, too.  The plan has an item for each one that isn't built in.  But all
+ * copies of a reference table must decide alike, although only one may get the function.
  */
 bool
 shard_part_must_wait(QueryDesc *query)
@@ -117,7 +118,8 @@ shard_part_must_wait(QueryDesc *query)
 	all = shard_writes_around(query, &(int) {0});
 	reach = all != NULL ? shard_reach_of_tables(all->tables) : shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&
-		(all != NULL || part.statement != 0 || reach.has_user_code || (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL) ||
+		(all != NULL || part.statement != 0 || reach.has_user_code || (part.run > 0 && reach.fires_after) ||
+		 (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL && !shard_everywhere) ||
 		 (reach.has_second_path && shard_has_far_keys()));
 }
 

@@ -19,6 +19,7 @@
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
+#include "executor/executor.h"
 #include "miscadmin.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -204,6 +205,31 @@ shard_reach_of_tables(List *tables)
 		all.tables = list_concat(all.tables, own->tables);
 	}
 	return all;
+}
+
+/* Does the running write delete rows, or assign a column that a foreign key could refer to? */
+static bool
+may_cause_actions(EState *writer)
+{
+	CmdType		command = writer->es_plannedstmt->commandType;
+	bool		may = (command != CMD_INSERT && command != CMD_UPDATE) || writer->es_plannedstmt->hasModifyingCTE;
+
+	foreach_ptr(ResultRelInfo, table, writer->es_opened_result_relations)
+		may |= bms_overlap(ExecGetUpdatedCols(table, writer), RelationGetIndexAttrBitmap(table->ri_RelationDesc, INDEX_ATTR_BITMAP_KEY));
+	return may;
+}
+
+/* By the running write, and by the actions of its foreign keys */
+List *
+shard_tables_changed_by(EState *writer)
+{
+	List	   *tables = NIL;
+
+	if (may_cause_actions(writer))
+		return shard_reach_of(writer->es_plannedstmt).tables;
+	foreach_node(RTEPermissionInfo, table, writer->es_plannedstmt->permInfos)
+		tables = shard_is_written(table) ? list_concat(tables, find_all_inheritors(table->relid, NoLock, NULL)) : tables;
+	return tables;
 }
 
 TriggerReach

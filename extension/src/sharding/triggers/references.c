@@ -8,7 +8,8 @@
  * shard unless they are declared.  So all shards give an event the same number, and the gateway
  * has each number fired on one shard after the other.  That costs round trips, so neighbours
  * share a number unless something could tell.  Each copy stores its rows in an order of its own,
- * so the events are sorted by their rows if there are several numbers.
+ * so the events of deleted rows are sorted if there are several numbers.  Those of an UPDATE keep
+ * their order, because one row may have got the old key of another.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -60,7 +61,7 @@ shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, Memo
 	.is_once = shard_fires_once(trigger)};
 
 	own.is_visible = own.looks && shard_can_tell_order_of_action(trigger);
-	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && !has_order)
+	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BY_DELETE(event->tg_event) && !has_order)
 		own.row = MemoryContextStrdup(memory, name_of_row(event->tg_relation, event->tg_trigslot));
 	own.group = last != NULL && last->table == own.table && last->row != NULL && own.row != NULL ? last->group : own.place;
 	return shard_append_copy(memory, events, &own, sizeof(own));
@@ -107,6 +108,21 @@ shard_order_events_of_copies(List *events)
 		return;
 	list_sort(events, compare_events);
 	(void) number_events(events);
+}
+
+/* A trigger that fires once may make any call, so its table's events must keep their turns even if the first ones need none. */
+bool
+shard_copies_keep_turns(Relation table)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		/* The look-ups may rebuild the table's description. */
+		Trigger		trigger = table->trigdesc->triggers[i];
+
+		if (shard_fires_once(&trigger))
+			return true;
+	}
+	return false;
 }
 
 /*

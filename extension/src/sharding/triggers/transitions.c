@@ -93,29 +93,36 @@ add_rows(Transition *own, int side, Tuplestorestate *rows, Relation table)
 }
 
 /*
- * A trigger of this level is kept.  PostgreSQL frees its transition tables with its queue, so we copy them.  Returns NULL
- * for a row trigger without any.  Otherwise the caller passes the result to shard_release_transition() in the end.
+ * A trigger of this level is kept.  Returns NULL for a row trigger without transition tables.  Otherwise the
+ * caller passes the result to shard_fill_transition(), and in the end, also after an error, to shard_release_transition().
  */
 Transition *
 shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action)
 {
-	Tuplestorestate *given[2] = {event->tg_oldtable, event->tg_newtable};
 	Transition *own;
 
-	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && given[0] == NULL && given[1] == NULL)
+	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && event->tg_oldtable == NULL && event->tg_newtable == NULL)
 		return NULL;
 	own = open_transition(event, level, is_of_action);
 	own->last_level = level->number;
-	for (int side = 0; side < 2; side++)
-	{
-		if (given[side] != NULL && own->filled_by[side] != level->number)
-		{
-			add_rows(own, side, given[side], event->tg_relation);
-			own->filled_by[side] = level->number;
-		}
-	}
 	own->users++;
 	return own;
+}
+
+/* PostgreSQL frees the transition tables with its queue, so we copy them, once for each level. */
+void
+shard_fill_transition(Transition *own, TriggerData *event)
+{
+	Tuplestorestate *given[2] = {event->tg_oldtable, event->tg_newtable};
+
+	for (int side = 0; side < 2; side++)
+	{
+		if (given[side] != NULL && own->filled_by[side] != own->last_level)
+		{
+			add_rows(own, side, given[side], event->tg_relation);
+			own->filled_by[side] = own->last_level;
+		}
+	}
 }
 
 /* Gives the event its transition tables.  Returns false for a statement trigger that a later level has queued again. */

@@ -105,6 +105,7 @@ extern TriggerReach shard_reach_of_tables(List *tables);
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
 extern bool shard_may_fire_stable_trigger(Oid table);
+extern List *shard_tables_changed_by(EState *writer);
 extern bool shard_can_tell_order_of_action(const Trigger *trigger);
 
 /* parts.c */
@@ -117,12 +118,14 @@ extern bool shard_copy_must_wait(Oid table, const char *text);
 
 /* transitions.c */
 extern Transition *shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action);
+extern void shard_fill_transition(Transition *own, TriggerData *event);
 extern bool shard_use_transition(Transition *own, uint64 kept_by, TriggerData *event);
 extern void shard_release_transition(Transition *own);
 
 /* references.c */
 extern List *shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, MemoryContext memory);
 extern void shard_order_events_of_copies(List *events);
+extern bool shard_copies_keep_turns(Relation table);
 extern bool shard_enter_trigger_of_copies(const Trigger *trigger);
 
 /* waiting.c */

@@ -214,7 +214,9 @@ tables_for_stable_triggers(void)
 {
 	TriggerReach reach = OidIsValid(level->copied) ? shard_reach_of_copy(level->copied) : shard_reach_of(level->state->es_plannedstmt);
 
-	return reach.has_stable_trigger ? list_concat_copy(reach.tables, level->other_tables) : NIL;
+	if (!reach.has_stable_trigger)
+		return NIL;
+	return list_concat_copy(OidIsValid(level->copied) ? reach.tables : shard_tables_changed_by(level->state), level->other_tables);
 }
 
 static WaitingBatch *
@@ -241,7 +243,7 @@ new_batch(Duty duty, const char *order)
 
 /* "row": the number of the next event */
 static WaitingBatch *
-batch_for(bool is_of_copies, int64 row)
+batch_for(Relation table, bool is_of_copies, int64 row)
 {
 	WaitingBatch **own = is_of_copies ? &level->batch_of_copies : &level->batch;
 
@@ -250,7 +252,7 @@ batch_for(bool is_of_copies, int64 row)
 	if (*own != NULL && (*own)->events.len < BATCH_BYTES)
 		return *own;
 	if (is_of_copies)
-		*own = new_batch(DUTY_TRIGGERS_OF_COPIES, " run 1");
+		*own = new_batch(DUTY_TRIGGERS_OF_COPIES, shard_copies_keep_turns(table) ? " run 1" : " row 1");
 	else if (is_first_level())
 		*own = new_batch(DUTY_FIRST_TRIGGERS, psprintf(" %s " INT64_FORMAT, level->part.run > 0 ? "run" : "row", row));
 	else
@@ -297,6 +299,8 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 		shard_report(psprintf("queues " UINT64_FORMAT " %s", batch->number, kind->once));
 	kind->transition = shard_keep_transition(event, level, level->is_of_action || level->fires_own);
 	kind->kept_by = level->number;
+	if (kind->transition != NULL)
+		shard_fill_transition(kind->transition, event);
 	shard_postpone_announced(event->tg_trigger);
 	return count;
 }
@@ -316,11 +320,11 @@ keep(TriggerData *event, StandIn *own)
 		level->batch = NULL;
 	}
 	kept.row = is_of_copies ? 0 : row_of(event);
-	batch = batch_for(is_of_copies, kept.row);
+	batch = batch_for(event->tg_relation, is_of_copies, kept.row);
 	kept.kind = own->kind = kind_of(event, batch, own);
 	own->batch = batch->number;
 	if (is_of_copies)
-		batch->of_copies = shard_add_event_of_copies(batch->of_copies, event, plan != NULL && plan->commandType == CMD_INSERT, batch->memory);
+		batch->of_copies = shard_add_event_of_copies(batch->of_copies, event, plan != NULL && plan->commandType == CMD_MERGE, batch->memory);
 	if (is_for_row)
 		kept.places[0] = event->tg_trigslot->tts_tid;
 	if (is_for_row && TRIGGER_FIRED_BY_UPDATE(event->tg_event))
@@ -555,8 +559,8 @@ fire_event(WaitingBatch *batch, Event *kept)
 		(shard_rows_of(kind->table).kind == ROWS_REFERENCE && !shard_enter_trigger_of_copies(event.tg_trigger)))
 		return;
 	event.tg_relation = table->ri_RelationDesc;
-	if (!TRIGGER_FIRED_FOR_ROW(kind->event))
-		shard_announce_waited(event.tg_trigger, event.tg_relation);
+	if (kind->transition != NULL)
+		shard_announce_waited(&event);
 	if (TRIGGER_FIRED_FOR_ROW(kind->event))
 	{
 		event.tg_trigslot = ExecGetTriggerOldSlot(state, table);

@@ -229,7 +229,7 @@ export async function runInParts(
     const earlier = uses.flatMap((each) => found.get(each) ?? []);
     const before = await writesTo(reply, mustNotChange, routed);
     found.set(name, await rowsOf(reply, run, split.queries[at] as WithQuery, earlier, routed));
-    transaction.reports.notePart(at - parts.queries.length);
+    transaction.reports.notePart(parts.order?.indexOf(at) ?? at);
     const changed = (await writesTo(reply, mustNotChange, routed)).findIndex((now, n) => now !== before[n]);
     if (changed >= 0) {
       throw failure({
@@ -241,5 +241,7 @@ export async function runInParts(
     }
   }
   const rest = withRows(split.rest, [...found.values()], routed.values?.parameters ?? []);
-  return runInstead(reply, run, rest, routed);
+  const end = await runInstead(reply, run, rest, routed);
+  transaction.reports.notePart(parts.order?.indexOf(parts.queries.length) ?? parts.queries.length);
+  return end;
 }

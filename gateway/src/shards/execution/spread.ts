@@ -180,7 +180,7 @@ const returnsTooMuch = failure({
 });
 
 /** Whether the sharded table that an INSERT or a COPY names has this trait. */
-function targetHas({ work }: Reply, { scope }: Routed, trait: "sortedOn" | "firesOnce"): boolean {
+function targetHas({ work }: Reply, { scope }: Routed, trait: "sortedOn" | "needsAllRows"): boolean {
   const { node } = work.statement;
   const { schemaname, relname = "" } = (as(node, "InsertStmt") ?? as(node, "CopyStmt"))?.relation ?? {};
   return (schemaname === undefined ? scope.searchPath : [schemaname]).some((schema) => {
@@ -191,7 +191,7 @@ function targetHas({ work }: Reply, { scope }: Routed, trait: "sortedOn" | "fire
 
 /** Whether the AFTER triggers of new rows that don't come in runs must wait for all shards. */
 export const needsAllRows = (reply: Reply, routed: Routed): boolean =>
-  targetHas(reply, routed, "sortedOn") || targetHas(reply, routed, "firesOnce");
+  targetHas(reply, routed, "sortedOn") || targetHas(reply, routed, "needsAllRows");
 
 /**
  * For an INSERT or a COPY that is dealt out to several shards. Returns the guards with which they say which row has fired

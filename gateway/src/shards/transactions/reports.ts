@@ -232,7 +232,9 @@ export class Reports {
       const { announced } = this.#firedAs(rest);
       void (announced.includes(from) && announced.splice(announced.indexOf(from), 1));
     } else if (kind === "examines") {
-      this.#firedAs(rest).examinedOn.add(from);
+      const fired = this.#firedAs(rest.slice(2));
+      fired.examinedOn.add(from);
+      fired.isDoubtful ||= rest.startsWith("1");
     } else if (kind === "trigger") {
       this.#firedAs(rest).isDoubtful = true;
     } else if (kind === "firing") {
@@ -246,7 +248,8 @@ export class Reports {
     const [batch = "", write] = text.split(" write ");
     const [number, duty = "", unit, first] = batch.split(" ");
     const inRuns = unit === "run";
-    const order = unit && { inRuns, first: Number(first), dealt: inRuns ? undefined : this.#dealt.get(from) };
+    const dealt = inRuns || duty === "e" ? undefined : this.#dealt.get(from);
+    const order = unit && { inRuns, first: Number(first), dealt };
     return {
       from,
       number: Number(number),
@@ -362,10 +365,12 @@ export class Reports {
     this.#farWork = this.#farWork.map((work) => ({ ...work, cause }));
   }
 
-  /** The far work so far belongs to parts of the statement that come before all later ones. `place` is negative. */
+  /** A part of the statement has run. The far work of all parts is done in the order of their places. */
   notePart(place: number): void {
     this.#farWork = this.#farWork.map((work) =>
-      (work.write ?? 0) < 0 ? work : { ...work, write: place * 2 ** 32 + (work.write ?? lastPosition) },
+      (work.write ?? 0) >= 2 ** 32
+        ? work
+        : { ...work, write: (place + 1) * 2 ** 32 + (work.write ?? lastPosition) },
     );
   }
 
@@ -399,7 +404,7 @@ export class Reports {
 
   /** A row trigger that has taken one shard's rows for all of its transition table. */
   get misledTrigger(): string | undefined {
-    return [...this.#fired].find(([, { examinedOn }]) => examinedOn.size > 1)?.[0];
+    return [...this.#fired].find(([, { examinedOn, isDoubtful }]) => isDoubtful && examinedOn.size > 1)?.[0];
   }
 
   /**

@@ -121,7 +121,10 @@ export async function fireInOrder(
     const rankOf = ({ work }: Queue): number => ranks.indexOf(work.from);
     while (queues.length > 0) {
       needsOrder ||= transaction.reports.asked > asked || transaction.marks.has("sets");
-      if (!needsOrder && turns >= maxQuietTurns && queues.length > 1) {
+      // The copies of a reference table must all have the same rest.
+      const isEven = queues.every(({ work, row }) => work.copies === undefined || row === queues[0]?.row);
+      if (!needsOrder && turns >= maxQuietTurns && queues.length > 1 && isEven) {
+        queues.sort((one, other) => rankOf(one) - rankOf(other));
         await fireRests(context, transaction, queues.splice(0), fire);
         break;
       }

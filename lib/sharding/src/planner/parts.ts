@@ -3,7 +3,7 @@
  * sharded table that it writes with a temporary one. The gateway runs the WITH queries and reads the temporary tables as
  * statements of their own, and gives their rows to the later parts (texts/parts.ts).
  */
-import type { Node, RangeVar, WithClause } from "libpg-query";
+import type { CommonTableExpr, Node, RangeVar, WithClause } from "libpg-query";
 import type { Part, Parts } from "../plans.ts";
 import type { Needs, Setting } from "./needs.ts";
 import { as, tagOf, walk } from "./tree.ts";
@@ -25,6 +25,26 @@ function namesReadIn(tree: unknown): string[] {
     return true;
   });
   return [...names];
+}
+
+/**
+ * PostgreSQL runs a WITH query when it is first read, and then the writes that nobody has read, the last one first.
+ * Gives their indexes in that order. The main statement has the index after the last query.
+ */
+function orderOf(queries: readonly CommonTableExpr[], main: unknown, parts: number): number[] {
+  const [begun, order] = [new Set<number>(), [] as number[]];
+  const run = (at: number): void => {
+    if (at >= 0 && !begun.has(at)) {
+      begun.add(at);
+      const names = namesReadIn(queries[at]?.ctequery ?? main);
+      names.forEach((name) => void run(queries.slice(0, at).findIndex(({ ctename }) => ctename === name)));
+      order.push(at);
+    }
+  };
+  for (let at = queries.length; at >= 0; at--) {
+    void ((at === queries.length || at < parts) && run(at));
+  }
+  return order.flatMap((at) => (at === queries.length ? parts : at < parts ? at : []));
 }
 
 /** Undefined: parts don't help, or could give another result. `read` reads a statement. */
@@ -59,5 +79,6 @@ export function partsOf(node: Node, setting: Setting, read: (node: Node) => Need
     const mustNotChange = isWrite(query) ? [...later.read] : [];
     queries.push({ name: query.ctename ?? "", uses: namesReadIn(query.ctequery), mustNotChange });
   }
-  return { temporary, queries, writesCopies };
+  const order = orderOf(all, { ...statement, withClause: undefined }, first.length);
+  return { temporary, queries, writesCopies, order };
 }

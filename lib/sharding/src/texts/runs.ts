@@ -20,11 +20,15 @@ export function idOf({ schemaname, relname = "" }: RangeVar = {}): string {
 
 /**
  * It gives the table's id unless the session has switched the table's triggers off, as loaders do. The id is negative if
- * runs are right only while the AFTER triggers wait.
+ * runs are right only while the AFTER triggers wait, which needs calls.
  */
-export const firesSql = (relation: RangeVar | undefined, table?: Relation): string =>
-  `SELECT ${table?.kind === "sharded" && table.runsOn !== undefined ? "-" : ""}${idOf(relation)}::pg_catalog.oid::pg_catalog.int8 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
+export function firesSql(relation: RangeVar | undefined, table?: Relation): string {
+  const sql = `SELECT ${idOf(relation)}::pg_catalog.oid::pg_catalog.int8 WHERE pg_catalog.current_setting('session_replication_role') <> 'replica' OR EXISTS (
     SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = ${idOf(relation)} AND NOT tgisinternal AND tgenabled IN ('A', 'R'))`;
+  return table?.kind === "sharded" && table.runsOn !== undefined
+    ? `SELECT -id FROM (${sql}) t (id) WHERE pg_catalog.current_setting('quorate.calls') = 'on'`
+    : sql;
+}
 
 /**
  * Its updated rows may move. Their shard must ask the others for the new parents, and then send them the rows. Only a write
