@@ -5,6 +5,7 @@
  *
  *	pieces.c		Run a statement's pieces for a gateway.
  *	kept_plans.c	Keep the plans of pieces that only read, and that come again.
+ *	kept_reads.c	Run a read that comes again without analysing and splitting it.
  *	output.c		Send the rows of a piece to the gateway.
  *	merge.c			Leave a simple rest to the gateway, so that a read needs no second statement.
  *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT.
@@ -61,7 +62,18 @@ typedef struct Merge
 	List	   *results;		/* the statement's target list */
 	List	   *columns;		/* for each column of the client, that of the piece, from 0 */
 	List	   *keys;
+	Node	   *offset;			/* these two make the rule for sorted rows */
+	Node	   *limit;
 } Merge;
+
+/* What a read needs to run again */
+typedef struct KeptRead
+{
+	PlannedStmt *plan;			/* of its only piece */
+	List	   *relations;		/* the tables and views that it names */
+	Merge	   *merge;			/* or NULL */
+	char		shape[SHAPE_LENGTH + 1];
+} KeptRead;
 
 /* pieces.c */
 
@@ -77,7 +89,11 @@ extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo orde
 extern Asker shard_read_asker(Datum settings, bool is_own);
 
 /* kept_plans.c */
-extern PlannedStmt *shard_plan_piece(Query *query, const char *text, int piece, ParamListInfo params);
+extern PlannedStmt *shard_plan_piece(Query *query, const char *text, int piece, ParamListInfo params, bool *is_generic);
+
+/* kept_reads.c */
+extern const KeptRead *shard_find_kept_read(const char *key, bool *is_steady);
+extern void shard_keep_read(const char *key, const KeptRead *read, List *queries);
 
 /* output.c */
 extern void shard_send_value(char kind, StringInfo value);
@@ -87,6 +103,8 @@ extern void shard_describe_final_rows(List *targets, bytea *formats);
 
 /* merge.c */
 extern Merge *shard_leave_rest_to_gateway(Query *rest, Split *split, ParamListInfo params);
+extern bool shard_make_merge_rule(Merge *merge, ParamListInfo params);
+extern Merge *shard_copy_merge(const Merge *merge);
 extern void shard_write_sort_keys(const Merge *merge, TupleTableSlot *row, StringInfo into);
 
 /* locks.c */

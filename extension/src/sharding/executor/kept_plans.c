@@ -3,7 +3,7 @@
  * kept_plans.c
  *	  Keep the plans of pieces that only read, and that come again.
  *
- * Every request is still analysed, rewritten and split.  A plan is used again
+ * The request has been analysed, rewritten and split.  A plan is used again
  * only for a piece that is equal to the one that was planned, node by node.  So
  * names, policies, views and constants like 'now' always mean what they mean to a
  * new statement, and nothing here has to know what they depend on.
@@ -187,7 +187,7 @@ keep_generic(Entry *entry, PlannedStmt *plan)
 }
 
 static PlannedStmt *
-plan_with(Entry *entry, Query *query, const char *text, ParamListInfo params)
+plan_with(Entry *entry, Query *query, const char *text, ParamListInfo params, bool *is_generic)
 {
 	bool		has_parameters = params->numParams > ARGUMENT_COUNT;
 	PlannedStmt *plan;
@@ -198,6 +198,7 @@ plan_with(Entry *entry, Query *query, const char *text, ParamListInfo params)
 	{
 		/* The planner hook would have checked this. */
 		shard_check_ids(query);
+		*is_generic = true;
 		return copyObject(entry->generic);
 	}
 	plan = plan_anew(query, text, params);
@@ -208,15 +209,16 @@ plan_with(Entry *entry, Query *query, const char *text, ParamListInfo params)
 
 /*
  * Returns a plan in the current memory context for this piece of the text, which must read no staged rows.  "params" are
- * those of a request for pieces.  The query may be changed.
+ * those of a request for pieces.  The query may be changed, unless the plan "is_generic" and was kept.
  */
 PlannedStmt *
-shard_plan_piece(Query *query, const char *text, int piece, ParamListInfo params)
+shard_plan_piece(Query *query, const char *text, int piece, ParamListInfo params, bool *is_generic)
 {
 	static bool is_planning = false;
 	Entry	   *entry;
 	PlannedStmt *plan;
 
+	*is_generic = false;
 	/* A function in an index or a constraint may run while the planner works, and must leave the entries alone. */
 	if (is_planning || query->commandType != CMD_SELECT || query->hasModifyingCTE || query->rowMarks != NIL ||
 		shard_has_changed_definitions() || shard_calls_function(query, is_users_or_volatile, NULL) ||
@@ -225,7 +227,7 @@ shard_plan_piece(Query *query, const char *text, int piece, ParamListInfo params
 	is_planning = true;
 	PG_TRY();
 	{
-		plan = plan_with(entry, query, text, params);
+		plan = plan_with(entry, query, text, params, is_generic);
 	}
 	PG_FINALLY();
 	{

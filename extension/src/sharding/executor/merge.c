@@ -190,13 +190,25 @@ read_count(Node *expression, ParamListInfo params, int64 *count)
 	return true;
 }
 
-/* The rest is that of step 1 in planner/split.c, so its results are columns of the piece. */
-static bool
-merges_rows(Merge *merge, Query *rest, Piece *piece, ParamListInfo params)
+/* For sorted rows the rule depends on the parameters.  False: with these, only the rest can do the work. */
+bool
+shard_make_merge_rule(Merge *merge, ParamListInfo params)
 {
 	int64		offset = 0;
 	int64		limit = PG_INT64_MAX;
 
+	if (merge->has_totals)
+		return true;
+	if (!read_count(merge->offset, params, &offset) || !read_count(merge->limit, params, &limit))
+		return false;
+	merge->rule = psprintf(INT64_FORMAT "," INT64_FORMAT, offset, limit);
+	return true;
+}
+
+/* The rest is that of step 1 in planner/split.c, so its results are columns of the piece. */
+static bool
+merges_rows(Merge *merge, Query *rest, Piece *piece, ParamListInfo params)
+{
 	if (rest->distinctClause != NIL || rest->limitOption == LIMIT_OPTION_WITH_TIES)
 		return false;
 	foreach_node(SortGroupClause, clause, rest->sortClause)
@@ -206,7 +218,9 @@ merges_rows(Merge *merge, Query *rest, Piece *piece, ParamListInfo params)
 		if (!add_key(merge, column, clause->sortop, column->varcollid, clause->nulls_first))
 			return false;
 	}
-	if (!read_count(rest->limitOffset, params, &offset) || !read_count(rest->limitCount, params, &limit))
+	merge->offset = rest->limitOffset;
+	merge->limit = rest->limitCount;
+	if (!shard_make_merge_rule(merge, params))
 		return false;
 	foreach_node(TargetEntry, target, rest->targetList)
 	{
@@ -215,7 +229,6 @@ merges_rows(Merge *merge, Query *rest, Piece *piece, ParamListInfo params)
 	}
 	/* Without a LIMIT, the piece has left the sorting to the rest. */
 	piece->query->sortClause = copyObject(rest->sortClause);
-	merge->rule = psprintf(INT64_FORMAT "," INT64_FORMAT, offset, limit);
 	return true;
 }
 
@@ -316,4 +329,17 @@ shard_leave_rest_to_gateway(Query *rest, Split *split, ParamListInfo params)
 		return NULL;
 	split->kind = SPLIT_FINAL;
 	return merge;
+}
+
+/* Copies all of it into the current memory context. */
+Merge *
+shard_copy_merge(const Merge *merge)
+{
+	Merge	   *copy = palloc_object(Merge);
+
+	*copy = (Merge) {merge->has_totals, pstrdup(merge->rule), copyObject(merge->results), list_copy(merge->columns), NIL,
+		copyObject(merge->offset), copyObject(merge->limit)};
+	foreach_ptr(SortKey, key, merge->keys)
+		copy->keys = lappend(copy->keys, memcpy(palloc_object(SortKey), key, sizeof(SortKey)));
+	return copy;
 }

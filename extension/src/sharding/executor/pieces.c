@@ -108,6 +108,9 @@ typedef struct Request
 	int64		clock;
 	Keeping		keeping;
 	bool		is_wide;
+	char	   *key;			/* for kept_reads.c.  NULL: it isn't to be kept. */
+	List	   *relations;		/* the tables and views that it names */
+	bool		has_generic_plan;
 	AskOthers	ask;			/* a function on this shard asks, not a gateway */
 	void	   *context;
 } Request;
@@ -316,9 +319,28 @@ analyse(Request *request)
 	return linitial(queries);
 }
 
+/* A read with a notice or a warning isn't kept, because its client is owed that each time. */
+static void
+note_message(void *request)
+{
+	((Request *) request)->key = NULL;
+}
+
+static Query *
+analyse_and_listen(Request *request)
+{
+	ErrorContextCallback listener = {error_context_stack, note_message, request};
+	Query	   *query;
+
+	error_context_stack = &listener;
+	query = analyse(request);
+	error_context_stack = listener.previous;
+	return query;
+}
+
 /* Before any piece runs: one may be from a view that the client can't use. */
 static bool
-check_rights(Node *node, void *context)
+check_rights(Node *node, Request *request)
 {
 	if (!IsA(node, Query))
 		return false;
@@ -328,6 +350,7 @@ check_rights(Node *node, void *context)
 			aclcheck_error(ACLCHECK_NO_PRIV, get_relkind_objtype(get_rel_relkind(table->relid)), get_rel_name(table->relid));
 		if (shard_rows_of(table->relid).kind != ROWS_LOCAL)
 			shard_compare_map_for(table->relid);
+		request->relations = lappend_oid(request->relations, table->relid);
 	}
 	return false;
 }
@@ -458,6 +481,19 @@ tell_outcome(Request *request, const char *outcome)
 	shard_send_value('H', &text);
 }
 
+/* The pieces will run. */
+static void
+announce_rows(Request *request, List *plans, bool gathers)
+{
+	SplitKind	kind = request->split.kind;
+
+	tell_outcome(request, request->merge != NULL ? (request->merge->has_totals ? "totals" : "merged") :
+				 kind == SPLIT_FINAL ? "final" : kind == SPLIT_APART ? "apart" : "staged");
+	if (kind == SPLIT_FINAL && gathers)
+		shard_describe_final_rows(request->merge != NULL ? request->merge->results : linitial_node(PlannedStmt, plans)->planTree->targetlist,
+								  DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
+}
+
 /* One for each piece.  NULL: it is of another round, or nothing to this shard. */
 static List *
 plan_pieces(Request *request, bool explains)
@@ -473,7 +509,8 @@ plan_pieces(Request *request, bool explains)
 		if (is_due)
 			shard_number_source(piece->query);
 		if (is_due && request->round == 0 && !request->arguments[ARGUMENT_FORMATS].isnull && request->arguments[ARGUMENT_SETTINGS].isnull)
-			plans = lappend(plans, shard_plan_piece(piece->query, request->text, foreach_current_index(piece), request->params));
+			plans = lappend(plans, shard_plan_piece(piece->query, request->text, foreach_current_index(piece), request->params,
+													&request->has_generic_plan));
 		else
 			plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
 	}
@@ -567,11 +604,84 @@ keep_held_snapshot(void)
 	(void) shard_swap_held_snapshot((HeldSnapshot) {held, stamp, false, GetCurrentSubTransactionId()});
 }
 
+/*
+ * Kept reads
+ */
+
+/* Returns all that the request itself gives to the analysis and the split, or NULL if such requests aren't kept. */
+static char *
+key_of_read(Request *request)
+{
+	ParamExternData *arguments = request->arguments;
+	StringInfoData key;
+
+	if (arguments[ARGUMENT_STAMP].isnull || !arguments[ARGUMENT_SETTINGS].isnull || arguments[ARGUMENT_FORMATS].isnull ||
+		!arguments[ARGUMENT_TEMPORARY].isnull || request->round != 0)
+		return NULL;
+	initStringInfo(&key);
+	for (int i = 0; i < request->params->numParams - ARGUMENT_COUNT; i++)
+		appendStringInfo(&key, "%u,", request->params->params[i].ptype);
+	appendStringInfo(&key, "%c%s\n%s", arguments[ARGUMENT_ROUND].isnull ? 'm' : 's', request->gatherer, request->text);
+	return key.data;
+}
+
+static void
+keep_read(Request *request, Query *rest, PlannedStmt *plan)
+{
+	KeptRead	read = {plan, request->relations, request->merge};
+
+	strlcpy(read.shape, request->split.shape, sizeof(read.shape));
+	shard_keep_read(request->key, &read, list_make2(rest, ((Piece *) linitial(request->split.pieces))->query));
+}
+
+/* Does what run_request() would.  Returns false if the request has to be analysed. */
+static bool
+run_kept_read(Request *request)
+{
+	char	   *key = key_of_read(request);
+	bool		is_steady = false;
+	const KeptRead *read = key != NULL ? shard_find_kept_read(key, &is_steady) : NULL;
+	bool		gathers = strcmp(request->gatherer, NameStr(this_shard.name)) == 0;
+	List	   *plans;
+
+	if (read == NULL)
+	{
+		request->key = is_steady ? key : NULL;
+		return false;
+	}
+	if (read->merge != NULL)
+	{
+		Merge	   *merge = memcpy(palloc_object(Merge), read->merge, sizeof(Merge));
+
+		if (request->params->numParams > ARGUMENT_COUNT && !shard_make_merge_rule(merge, request->params))
+			return false;
+		request->merge = merge;
+	}
+	elog(DEBUG2, "this read was kept, and is not analysed again");
+	request->split = (Split) {.kind = SPLIT_FINAL,.pieces = list_make1(palloc0_object(Piece)),.rounds = 1};
+	strlcpy(request->split.shape, read->shape, sizeof(request->split.shape));
+	shard_forget_inserted_rows();
+	if ((request->snapshot = take_snapshot(request)) == NULL)
+	{
+		tell_outcome(request, "late");
+		return true;
+	}
+	plans = list_make1(read->plan);
+	announce_rows(request, plans, gathers);
+	run_pieces(request, plans, gathers, false);
+	UnregisterSnapshot(request->snapshot);
+	return true;
+}
+
+/*
+ * Requests
+ */
+
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
 static void
 run_request(Request *request)
 {
-	Query	   *query = analyse(request);
+	Query	   *query = analyse_and_listen(request);
 	Split	   *split = &request->split;
 	bool		gathers = strcmp(request->gatherer, NameStr(this_shard.name)) == 0;
 	bool		explains = gathers && request->explains != NULL;
@@ -595,7 +705,7 @@ run_request(Request *request)
 			!shard_calls_function(query, is_volatile_code, NULL);
 	}
 	shard_inline_ctes(query);
-	(void) contains_node(query, check_rights, NULL);
+	(void) contains_node(query, check_rights, request);
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
 						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
 						 strstr(request->text, UPGRADE_MARK) == NULL);
@@ -625,6 +735,8 @@ run_request(Request *request)
 		(may_change_context || request->is_cursor))
 		early = reading_queries(split);
 	plans = plan_pieces(request, explains);
+	if (request->key != NULL && split->kind == SPLIT_FINAL && request->has_generic_plan)
+		keep_read(request, query, linitial(plans));
 	if (request->round == 0 && (request->snapshot = take_snapshot(request)) == NULL)
 	{
 		tell_outcome(request, "late");
@@ -638,11 +750,7 @@ run_request(Request *request)
 		UnregisterSnapshot(request->snapshot);
 		return;
 	}
-	tell_outcome(request, request->merge != NULL ? (request->merge->has_totals ? "totals" : "merged") :
-				 split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");
-	if (split->kind == SPLIT_FINAL && gathers)
-		shard_describe_final_rows(request->merge != NULL ? request->merge->results : linitial_node(PlannedStmt, plans)->planTree->targetlist,
-								  DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
+	announce_rows(request, plans, gathers);
 	if (split->kind == SPLIT_STAGED && request->round == 0)
 		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
 	if (early != NIL)
@@ -669,6 +777,8 @@ answer(Request *request)
 	override_variable(shard_is_in_call, true);
 	override_variable(shard_pieces_may_ask, false);
 	override_variable(shard_executed_text, request->text);
+	if (run_kept_read(request))
+		return;
 	run_request(request);
 	if (!is_in_piece)
 		shard_end_as_owner();

@@ -65,6 +65,7 @@
 #include "utils/rel.h"
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
+#include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
@@ -708,6 +709,20 @@ hold_as_of(int64 stamp, bool for_copy)
 	tell_snapshot(own.held == NULL && !IsolationUsesXactSnapshot(), clock, own.held != NULL ? shard_repeats_for_part() : 0);
 }
 
+/* Returns true if the snapshot surely shows the present row of this relation in pg_class, which saves a search. */
+static bool
+is_older_than(Snapshot snapshot, Oid relation)
+{
+	HeapTuple	row = SearchSysCache1(RELOID, ObjectIdGetDatum(relation));
+	bool		is_older;
+
+	if (row == NULL)
+		return false;
+	is_older = TransactionIdPrecedes(HeapTupleHeaderGetXmin(row->t_data), snapshot->xmin);
+	ReleaseSysCache(row);
+	return is_older;
+}
+
 /*
  * TRUNCATE and a rewrite leave nothing for older snapshots, so this shard would
  * show another moment than the others.  The relation must be locked.
@@ -726,7 +741,7 @@ shard_check_unchanged(Snapshot snapshot, Oid relation)
 	shard_check_not_moved(snapshot, relation);
 	Assert(CheckRelationOidLockedByMe(relation, AccessShareLock, true));
 	table = relation_open(relation, NoLock);
-	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
+	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind) && !is_older_than(snapshot, relation))
 	{
 		classes = table_open(RelationRelationId, AccessShareLock);
 		ScanKeyInit(&key, Anum_pg_class_oid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(relation));
