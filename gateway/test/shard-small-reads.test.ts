@@ -1,9 +1,13 @@
-/** Sorted rows and totals that the gateway merges, and plans of pieces that shards keep, give the answers of one server. */
-import { int32Bytes, message } from "@quorate/wire/build.ts";
+/**
+ * Sorted rows and totals that the gateway merges, also on its fast path, and the plans and reads that shards keep, give the
+ * answers of one server.
+ */
+import { poll } from "@quorate/common";
+import { cancelRequest, int32Bytes, message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import { type Test, test } from "tap";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
-import { readable, wire } from "./lib/raw-client.ts";
+import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins, type Twins } from "./lib/twins.ts";
 
 const schema = `
@@ -45,8 +49,29 @@ const inBinary = (sql: string, ...formats: number[]): Step => [
   wire.sync(),
 ];
 
-/** Often enough for a shard to keep the plan, also a generic one. */
-const often = (step: Step): Step[] => Array.from({ length: 9 }, () => step);
+/** Often enough for a shard to keep the plan, also a generic one, and then the whole read. */
+const often = (step: Step): Step[] => Array.from({ length: 10 }, () => step);
+
+/** Runs the step often, and returns how the fast path and the general path have asked for pieces the last time. */
+async function pathsOf(t: Test, { answersTo }: Twins, step: Step, last = step): Promise<string> {
+  for (const each of often(step)) {
+    await answersTo(each);
+  }
+  const passes = t.capture(ShardSession.prototype, "pass", ShardSession.prototype.pass);
+  const requests = t.capture(ShardSession.prototype, "request", ShardSession.prototype.request);
+  const [found, wanted] = (await answersTo(last)).map(essence);
+  passes.restore();
+  requests.restore();
+  t.same(found, wanted);
+  const asks = ({ args }: { args: readonly [Buffer, ...unknown[]] }) => args[0].includes("quorate.pieces()");
+  return [passes().some(asks) && "fast", requests().some(asks) && "general"].filter(Boolean).join(", then ");
+}
+
+/** A shard may fail before the gateway has passed on what precedes the rows, and names the place of an error differently. */
+const essence = (lines: readonly string[]): readonly string[] =>
+  lines.some((line) => line.startsWith("E "))
+    ? lines.filter((line) => /^[1EZ] /.test(line)).map((line) => line.replace(/\|W.*/s, ""))
+    : lines;
 
 /** Runs the steps on both, and returns whether the gateway has sent a rest for any of them. */
 async function needsRest(t: Test, twins: Twins, steps: readonly Step[], fails = 0): Promise<boolean> {
@@ -81,7 +106,8 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
   t.equal(await errorsOf(placing), "");
   await same(t, ["grant select on t to clerk", filling]);
   const merged = async (t: Test, steps: readonly Step[], fails = 0) =>
-    t.notOk(await needsRest(t, twins, steps, fails), "no rest has run");
+    // The third time is on the fast path.
+    t.notOk(await needsRest(t, twins, [...steps, ...steps, ...steps], fails), "no rest has run");
 
   await t.test("each order that has a key", async (t) => {
     const orders = withKeys.flatMap((column) => directions.map((way) => `${column} ${way}`));
@@ -177,6 +203,8 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
       const [found, wanted] = await answersTo(sql);
       t.ok(found?.join() === wanted?.join() && (found?.length ?? 0) > 3000, sql);
     }
+    const growing = "select g, id, repeat('x', 900) from t, generate_series(1, $1::int) g order by g, id";
+    t.equal(await pathsOf(t, twins, bound(growing, "0"), bound(growing, "80")), "fast");
     t.match(await errorsOf("select 1 / (id - 55) from t order by id limit 60"), /C22012/);
   });
 
@@ -196,7 +224,7 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
   });
 
   await t.test("beside a shard of release 0.3", async (t) => {
-    const { request } = ShardSession.prototype;
+    const { request, pass } = ShardSession.prototype;
     const reads = ["select id from t order by at, id limit 9", "select count(*) from t"];
     for (const old of [["s1"], ["s3"], ["s1", "s2", "s3"]]) {
       await merged(t, reads);
@@ -208,6 +236,16 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
           return request.call(this, isOld ? withoutMerging(bytes) : bytes, options);
         },
       );
+      const fastPatch = t.capture(
+        ShardSession.prototype,
+        "pass",
+        function (this: ShardSession, bytes, start, end, ...rest) {
+          const given = bytes.subarray(start, end);
+          const sent =
+            old.includes(this.shard) && given.includes("quorate.pieces()") ? withoutMerging(given) : given;
+          pass.call(this, sent, 0, sent.length, ...rest);
+        },
+      );
       await same(t, [...reads, ...reads, "begin", ...reads, "commit"]);
       t.equal(
         patch().filter(({ args }) => args[0].includes("quorate: the rest")).length,
@@ -215,7 +253,167 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
         `rests beside ${old}`,
       );
       patch.restore();
+      fastPatch.restore();
     }
+  });
+
+  await t.test("the fast path", async (t) => {
+    const paths = (step: Step, last = step) => pathsOf(t, twins, step, last);
+    const top = "select id, word from t where small < $1 order by at, id limit $2";
+    const withConstants = (value: string) =>
+      `select id from t where word > '${value}' order by id desc limit 4`;
+    const named = [wire.bind("", "top", ["5", "3"]), wire.execute(""), wire.sync()];
+    await same(t, [[wire.parse("top", top), wire.sync()]]);
+    for (const [step, last] of [
+      [bound(top, "5", "3"), bound(top, null, "7")],
+      [named, named],
+      [withConstants("a"), withConstants("é''")],
+      [bound(withConstants("a")), bound(withConstants("B"))],
+      [inBinary("select count(*), max(at) from t", 1), inBinary("select count(*), max(at) from t", 0, 1)],
+      ["select flag from t where small = 0 and flag", "select flag from t where small = 255 and flag"],
+    ] as const) {
+      t.equal(await paths(step, last), "fast");
+    }
+    await same(t, [[wire.bind("", ""), wire.execute(""), wire.sync()]], 1);
+    await paths(bound(withConstants("a")));
+    await same(t, [[wire.bind("", ""), wire.describe("P", ""), wire.execute(""), wire.sync()]]);
+
+    const divided = (by: string) => `select id from t where 5 / (small + ${by}) > 9 order by id`;
+    const dated = (day: string) => `select id from t where day = '${day}' order by id`;
+    for (const [step, last] of [
+      [divided("0.5"), divided("1.0")],
+      [bound(divided("0.5")), bound(divided("1.0"))],
+      [bound(dated("2000-01-02")), bound(dated("no day"))],
+      [bound(top, "5", "3"), bound(top, "x", "3")],
+    ] as const) {
+      t.equal(await paths(step, last), "fast", "an error isn't met twice");
+    }
+    const skipping = "select id from t order by id offset $1";
+    t.equal(
+      await paths(bound(skipping, "58"), bound(skipping, "-1")),
+      "fast, then general",
+      "it needs a rest now",
+    );
+    const inParts = [wire.bind("", "top", ["5", "3"]), wire.execute("", 2), wire.sync()];
+    t.equal(await paths(named, inParts), "general");
+    await paths(withConstants("a"));
+    t.match(
+      await errorsOf([message(fe.query, Buffer.from(`${withConstants("\xff")}\0`, "latin1"))]),
+      /C22021/,
+    );
+
+    await same(t, ["set default_transaction_isolation = serializable"]);
+    t.equal(await paths(withConstants("a")), "general");
+    await same(t, ["reset default_transaction_isolation"]);
+    t.equal(await paths(withConstants("a")), "fast");
+  });
+
+  await t.test("operators see a read of the fast path once, and can ban it", async (t) => {
+    const operator = await twins.gateway.client({ database: "quorate" });
+    t.teardown(() => operator.end());
+    const sql = "select true as counted from t where small = 0";
+    t.equal(await pathsOf(t, twins, sql), "fast");
+    const count = (await answersTo(sql))[1]?.filter((line) => line.startsWith("D ")).length ?? 0;
+    const { rows } = await operator.query("show queries");
+    const found = rows.find(({ query }) => /counted/i.test(query));
+    t.same([found?.calls, found?.rows].map(Number), [12, 12 * count]);
+    t.notOk(rows.some(({ query }) => /pieces/i.test(query)));
+    await operator.query(`ban query ${found?.fingerprint}`);
+    t.match(await errorsOf(sql), /banned/);
+  });
+
+  await t.test("a read that waits can be cancelled, and notices what it has waited for", async (t) => {
+    const [reader, other] = [await twins.raw(), await twins.client()];
+    t.teardown(() => Promise.all([reader.close(), other.end()]));
+    const waitFor = async (change: string): Promise<void> => {
+      for (const _ of often("")) {
+        await reader.query("select * from other.t order by id limit 1");
+      }
+      await other.query(`begin; ${change}`);
+      reader.send(wire.query("select * from other.t order by id limit 1"));
+      const waiting = async () => twins.onEach("select exists (select from pg_locks where not granted)");
+      await poll(async () => (await waiting()).every(Boolean), {
+        what: "the read to wait",
+        timeoutMs: 20_000,
+      });
+    };
+    await waitFor("lock other.t");
+    const canceller = await RawClient.open(twins.gateway.port);
+    canceller.send(cancelRequest(reader.cancelKey as Buffer));
+    t.match(readable(await reader.until(1)).join(), /^E .*C57014.*,Z I$/);
+    canceller.close();
+    await other.query("rollback");
+    await waitFor("alter table other.t add added text default 'new'");
+    await other.query("commit");
+    t.match(readable(await reader.until(1)).join(), /^T .*added.*,D .*new,C /s);
+    await other.query("alter table other.t drop added");
+  });
+
+  await t.test("a kept read means what a new statement means", async (t) => {
+    const isKept = async (step: Step): Promise<boolean> => {
+      for (const again of often(step)) {
+        await answersTo(again);
+      }
+      return /was kept/.test((await answersTo(step))[0]?.join() ?? "");
+    };
+    await same(t, [
+      `create schema early; create view seen as select id, small from t;
+       create table early.spare (id int primary key, small int2); insert into early.spare values (7, 7)`,
+      "set search_path = early, public",
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('early.spare', 'id')"), "");
+    const seconds = "select extract(epoch from interval '-1 2:00:00') from t order by id limit 1";
+    const cases: readonly (readonly [read: Step, change: string])[] = [
+      [
+        "select * from seen order by id limit 2",
+        "create or replace view public.seen as select -id as id, small from t",
+      ],
+      [seconds, "set intervalstyle = sql_standard"],
+      ["select count(*) from t where m = 'sad'", "alter type mood rename value 'sad' to 'blue'"],
+      ["select count(*) from parted", "truncate parted"],
+      [
+        bound("select length(short) + $1 from t order by id limit 2", "1"),
+        "create function early.length(varchar) returns int immutable language sql return 77",
+      ],
+      ["select id, small from t order by id limit 3", "alter table early.spare rename to t"],
+    ];
+    for (const [read, change] of cases) {
+      await answersTo("set client_min_messages = debug2");
+      t.ok(await isKept(read), "control: it is kept");
+      await answersTo("reset client_min_messages");
+      await isKept(read);
+      const [before] = await answersTo(read);
+      await same(t, [change]);
+      const [found, wanted] = (await answersTo(read)).map(essence);
+      t.same(found, wanted, change);
+      t.notSame(found, before);
+    }
+    await same(t, ["reset all"]);
+    await answersTo("drop view seen; drop schema early cascade; insert into parted values (1, 1)");
+
+    const reload = async (change: string, wanted: string): Promise<void> => {
+      for (const server of twins.servers) {
+        await server.sql(`alter system ${change}`);
+        await server.sql("select pg_reload_conf()");
+      }
+      const shows = async () => (await twins.onEach("show intervalstyle")).every((each) => each === wanted);
+      await poll(shows, { what: "the reload", timeoutMs: 20_000 });
+    };
+    await isKept(seconds);
+    await reload("set intervalstyle = sql_standard", "sql_standard");
+    const [found, wanted] = (await answersTo(seconds)).map((lines) =>
+      lines.find((line) => line.startsWith("D ")),
+    );
+    t.equal(found, wanted, "after a reload");
+    t.match(found, /-93600/);
+    await reload("reset intervalstyle", "postgres");
+    await answersTo(seconds);
+    await same(t, often(`select id as ${"wide".repeat(20)} from t order by 1 limit 1`));
+    await answersTo("set client_min_messages = debug2");
+    for (const constant of ["'today'::date", "'{today}'::date[]", "'[today,)'::daterange"]) {
+      t.notOk(await isKept(`select ${constant} from t order by id limit 1`), constant);
+    }
+    await answersTo("reset client_min_messages");
   });
 
   await t.test("a plan is kept", async (t) => {
@@ -281,6 +479,6 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
     for (const step of often("select 'now'::timestamptz from t order by id limit 1")) {
       moments.add((await answersTo(step))[0]?.join());
     }
-    t.equal(moments.size, 9, "'now' is read each time");
+    t.equal(moments.size, 10, "'now' is read each time");
   });
 });

@@ -64,6 +64,7 @@ import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
 import { maintainOnAll, namedIndex, onlyOneShard } from "./execution/index-upkeep.ts";
 import { cannotRepeat, isHolder, needsBlockInAdvance } from "./execution/lock-holders.ts";
+import { repeatsLostRead } from "./execution/lost-reads.ts";
 import { runInParts } from "./execution/parts.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
 import { createsEmptyTable, workToExecute } from "./execution/prepared.ts";
@@ -154,6 +155,7 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
   const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
   // The fast path hands over a statement that has needed a transaction.
   let retries = isKnownToRelay || client.isRepeating ? inTransaction : noRetries;
+  retries = repeatsLostRead(client) ? [...retries, "repeat"] : retries;
   let end: End;
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];

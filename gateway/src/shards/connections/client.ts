@@ -204,9 +204,10 @@ export class Client {
 
   // --- what it gets
 
-  send(bytes: Buffer): void {
+  /** `rows`: how many DataRows it has, if it begins with one. */
+  send(bytes: Buffer, rows = 1): void {
     if (this.#repeated === undefined) {
-      this.#hold(bytes);
+      this.#hold(bytes, rows);
       return;
     }
     const before = this.#repeated.length;
@@ -218,10 +219,10 @@ export class Client {
     fresh.forEach((message) => void this.#hold(message));
   }
 
-  #hold(bytes: Buffer): void {
+  #hold(bytes: Buffer, rows = 1): void {
     this.trace()?.tells(bytes);
     if (bytes[0] === be.dataRow || bytes[0] === be.copyData) {
-      this.#rows++;
+      this.#rows += rows;
       this.#rowBytes += bytes.length;
     }
     this.#held.push(bytes);

@@ -118,8 +118,13 @@ export const execute = (portal: string, limit: number): Buffer =>
   message(fe.execute, nameBytes(portal), int32Bytes(limit));
 
 /** `types`: a count and as many oids, as in Parse and ParameterDescription. */
-export const oidsOf = (types: Buffer): number[] =>
-  Array.from({ length: types.readUInt16BE() }, (_, at) => types.readUInt32BE(2 + at * 4));
+export function oidsOf(types: Buffer): number[] {
+  const oids: number[] = [];
+  for (let at = 0, count = types.readUInt16BE(); at < count; at++) {
+    oids.push(types.readUInt32BE(2 + at * 4));
+  }
+  return oids;
+}
 
 export function typesOf(parameters: readonly Parameter[]): Buffer {
   const types = Buffer.allocUnsafe(2 + 4 * parameters.length);
@@ -140,13 +145,14 @@ export function readValues(values: Buffer, types: Buffer): { parameters: Paramet
     throw truncated;
   }
   const oids = oidsOf(types);
-  const parameters = Array.from({ length: reader.count }, (_, at) => {
+  const parameters: Parameter[] = [];
+  for (let at = 0; at < reader.count; at++) {
     if (!reader.readValue(values)) {
       throw truncated;
     }
     const bytes = reader.form === "null" ? null : values.subarray(reader.valueAt, reader.valueEnd);
-    return { typeOid: oids[at] ?? 0, binary: reader.isBinary(values, at), bytes };
-  });
+    parameters.push({ typeOid: oids[at] ?? 0, binary: reader.isBinary(values, at), bytes });
+  }
   if (!reader.formatsFit) {
     const text = `bind message has ${reader.formatCount} parameter formats but ${reader.count} parameters`;
     throw failure({ code: "08P01", message: text });
@@ -155,10 +161,14 @@ export function readValues(values: Buffer, types: Buffer): { parameters: Paramet
   if (length < 0) {
     throw truncated;
   }
-  return { parameters, results: Array.from({ length }, (_, at) => reader.resultFormat(values, at)) };
+  const results: number[] = [];
+  for (let at = 0; at < length; at++) {
+    results.push(reader.resultFormat(values, at));
+  }
+  return { parameters, results };
 }
 
-/** It writes into one buffer, because every read of several shards calls it. */
+/** What follows the names in Bind. */
 export function valuesOf(parameters: readonly Parameter[], results: readonly number[]): Buffer {
   const size = parameters.reduce((sum, { bytes }) => sum + 6 + (bytes?.length ?? 0), 6 + 2 * results.length);
   const values = Buffer.allocUnsafe(size);

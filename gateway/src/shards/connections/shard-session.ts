@@ -305,7 +305,7 @@ export class ShardSession implements Link {
    */
   pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer, onlyReads = false): void {
     void (onlyReads || this.#mayWrite());
-    this.#pending = { taker, firm: taker.firm };
+    this.#pending = { taker, firm: taker.firm, keepsParsing: taker.keepsParsing, isFull: taker.isFull };
     this.session.drained();
     void (before && this.session.data(before, 0, before.length));
     this.session.data(bytes, start, end);

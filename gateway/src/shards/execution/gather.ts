@@ -8,7 +8,6 @@ import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Node } from "libpg-query";
 import type { Route } from "../../transport/transport.ts";
-import { nextStamp } from "../connections/clock.ts";
 import {
   bind,
   describe,
@@ -28,15 +27,16 @@ import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
 import { marksParts, partComment } from "../transactions/waiting-triggers.ts";
+import { callAlone, expectsNoRest, isDeadlock, needsBlockOnShards, noteOutcome, nowUs } from "./alone.ts";
 import type { End } from "./context.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
-import { mergeRows, mergeTotals } from "./merge.ts";
+import { answerFrom } from "./merge.ts";
 import {
   call,
-  descriptionKind,
   kindAt,
+  needsNoRest,
   type Outcome,
   piecesCall,
   type Question,
@@ -77,22 +77,18 @@ export const onlyExplains = (node: Node): boolean =>
   kindOf(node) === "ExplainStmt";
 
 /** Always the same one, or rows without ORDER BY would come in another order each time. */
-export const gathererOf = ({ rest, shards }: Gathering, { scope }: Routed): ShardName =>
+export const gathererOf = ({ rest, shards }: Gathering, { scope }: Pick<Routed, "scope">): ShardName =>
   inOrder(scope.map, rest ?? shards)[0] as ShardName;
 
-const gathererFirst = (gatherer: ShardName, { shards }: Gathering, { scope }: Routed): ShardName[] => [
-  ...new Set([gatherer, ...inOrder(scope.map, shards)]),
-];
+export const gathererFirst = (
+  gatherer: ShardName,
+  { shards }: Gathering,
+  { scope }: Pick<Routed, "scope">,
+): ShardName[] => [...new Set([gatherer, ...inOrder(scope.map, shards)])];
 
 /** A pool keeps a plan for each text. So the text says which pieces it has, about how large they are, and for which definitions. */
 const restOf = (text: string, { shape }: Outcome, bytes: number, { scope }: Routed): string =>
   `${text}\n/* quorate: the rest ${shape} ${(32 - Math.clz32(bytes)) >> 1} ${scope.map.version} */`;
-
-/** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
-function nowUs(): bigint {
-  const [coarse, fine] = [Date.now(), performance.timeOrigin + performance.now()];
-  return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
-}
 
 const stageOn = (
   reply: Reply,
@@ -130,40 +126,6 @@ async function stageMost(
   return { left, bytes };
 }
 
-async function passOn(reply: Reply, round: Round): Promise<End> {
-  let count = 0;
-  for await (const rows of round.rows()) {
-    for (const row of rows) {
-      if (row[kindAt] === descriptionKind) {
-        reply.opens(row.subarray(kindAt + 1));
-      } else {
-        count += row.readUInt32BE(kindAt + 1);
-        reply.context.client.send(row.subarray(kindAt + 5));
-      }
-    }
-  }
-  return commandComplete(`SELECT ${count}`);
-}
-
-/** With these outcomes the shards send rows in the client's formats, and no rest runs. */
-const needsNoRest = (kind: Outcome["kind"] | undefined): boolean =>
-  kind === "final" || kind === "merged" || kind === "totals";
-
-function answerFrom(
-  reply: Reply,
-  round: Round,
-  { kind, rule }: Outcome,
-  formats: readonly number[],
-): Promise<End> {
-  for (const notice of round.earlyNotices) {
-    reply.hear(notice);
-  }
-  if (kind === "totals") {
-    return mergeTotals(reply, round, rule, formats);
-  }
-  return kind === "merged" ? mergeRows(reply, round, rule) : passOn(reply, round);
-}
-
 /** Of a plain read. The last rows and the rest go in one request, and so does the COMMIT if the read is its own transaction. */
 async function finishRead(
   reply: Reply,
@@ -194,14 +156,13 @@ async function finishRead(
 
 /** The client has got nothing yet, so the statement can give up its locks and begin again. */
 function unlessDeadlock(error: unknown): undefined {
-  if (!(error instanceof Failure && error.code === "40P01")) {
+  if (!isDeadlock(error)) {
     throw error;
   }
 }
 
-/** A SERIALIZABLE read must stay open on all shards until each has checked it. */
 function unlessSerializable(error: unknown): undefined {
-  if (!(error instanceof Failure && error.code === "0A000" && error.condition === "needs_block")) {
+  if (!needsBlockOnShards(error)) {
     throw error;
   }
 }
@@ -211,21 +172,6 @@ function unlessSerializable(error: unknown): undefined {
  * commits keep overtaking it. A transaction has its connections before it asks for the snapshot.
  */
 const maxTriesAlone = 8;
-
-/**
- * The fingerprints of statements that have needed no rest. A text with literal values is new each time, and would otherwise
- * get a BEGIN and a ROLLBACK on the gatherer. A wrong guess only costs another attempt.
- */
-const withoutRest = new Set<number>();
-const maxWithoutRest = 10_000;
-
-function noteOutcome({ context: { meter } }: Reply, plan: Planned, kind: Outcome["kind"]): void {
-  if (plan.outcome !== kind) {
-    void (withoutRest.size >= maxWithoutRest && withoutRest.clear());
-    withoutRest[needsNoRest(kind) ? "add" : "delete"](meter.running);
-    plan.outcome = kind;
-  }
-}
 
 /** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
 async function readAlone(
@@ -242,18 +188,13 @@ async function readAlone(
     shardSessions.push(await context.transactions.outside(shard, routed.guards));
   }
   const gatherer = shardSessions[0] as ShardSession;
-  const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
+  const question = { text: work.text, parameters, formats, gatherer: gatherer.shard };
   const [now, repeats] = [nowUs(), new Repeats(shardSessions.length, context)];
   let merges = true;
   for (let tries = 0; tries < maxTriesAlone; tries++) {
-    const stamp = nextStamp(tries);
-    const ask = piecesCall({ ...question, merges, alone: { stamp, nowUs: now } });
     context.checkCancel();
-    // As quorate.pieces() names it. Transactions count seconds, so in a deadlock it seems the youngest.
-    context.transactions.readsAloneAs(`${now} ${stamp}`);
-    const opens = !(plan.outcome === undefined
-      ? withoutRest.has(context.meter.running)
-      : needsNoRest(plan.outcome));
+    const ask = callAlone(context, { ...question, merges }, now, tries);
+    const opens = !expectsNoRest(plan, context.meter.running);
     const round = new Round(
       reply,
       shardSessions,
@@ -273,10 +214,10 @@ async function readAlone(
       // PEER(0.3): Its shards stage the rows that later ones leave to the gateway.
       if (merges && round.mergesOnlyPartly) {
         merges = false;
-        noteOutcome(reply, plan, "staged");
+        noteOutcome(plan, context.meter.running, "staged");
         continue;
       }
-      noteOutcome(reply, plan, outcome.kind);
+      noteOutcome(plan, context.meter.running, outcome.kind);
       if (outcome.kind === "transaction") {
         return undefined;
       }

@@ -1,13 +1,15 @@
 /**
- * The rests that the gateway does itself: it merges sorted rows, and combines totals. It knows no types for that, because
- * each row comes with keys that are compared as bytes. See extension/src/sharding/executor/merge.c.
+ * Answers that need no rest on a shard. The gateway passes rows on, merges sorted rows, or combines totals. It knows no types
+ * for that, because each row comes with keys that are compared as bytes. See extension/src/sharding/executor/merge.c.
  */
 import { commandComplete, int32Bytes, message } from "@quorate/wire/build.ts";
-import { be } from "@quorate/wire/codec.ts";
+import { be, int32 } from "@quorate/wire/codec.ts";
 import { failure } from "../connections/messages.ts";
-import type { End } from "./context.ts";
-import { descriptionKind, kindAt, type Round } from "./pieces.ts";
+import { descriptionKind, kindAt, type Outcome, type Round } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
+
+/** It yields the index of a shard, and gets that shard's next chunks. So the same code works with and without waiting. */
+type Steps<Result> = Generator<number, Result, Buffer[]>;
 
 /** The first row of a chunk comes after the kind and a count. */
 const firstRowAt = kindAt + 5;
@@ -15,16 +17,14 @@ const firstRowAt = kindAt + 5;
 /** The rows of one shard, of which one is at hand. */
 class Cursor {
   readonly #reply: Reply;
-  readonly #round: Round;
   readonly #shard: number;
   #chunks: Buffer[] = [];
-  #chunk: Buffer = Buffer.alloc(0);
+  #chunk: Buffer = noChunk;
   /** Where the row's key begins, with its length. */
   #at = 0;
 
-  constructor(reply: Reply, round: Round, shard: number) {
+  constructor(reply: Reply, shard: number) {
     this.#reply = reply;
-    this.#round = round;
     this.#shard = shard;
   }
 
@@ -32,10 +32,10 @@ class Cursor {
     return this.#at < this.#chunk.length;
   }
 
-  /** Waits for the next chunk. Returns false if the shard has no more. */
-  async fill(): Promise<boolean> {
+  /** Gets the next chunk, if this one is used up. Returns false if the shard has no more. */
+  *fill(): Steps<boolean> {
     while (!this.hasRow) {
-      this.#chunks = this.#chunks.length > 0 ? this.#chunks : await this.#round.next(this.#shard);
+      this.#chunks = this.#chunks.length > 0 ? this.#chunks : yield this.#shard;
       const chunk = this.#chunks.shift();
       if (chunk === undefined) {
         return false;
@@ -51,11 +51,22 @@ class Cursor {
   }
 
   get #keyEnd(): number {
-    return this.#at + 4 + this.#chunk.readUInt32BE(this.#at);
+    return this.#at + 4 + int32(this.#chunk, this.#at);
   }
 
+  /** Most keys differ after a few bytes, so this loop is quicker than a call of `Buffer.compare`. */
   isBefore(other: Cursor): boolean {
-    return this.#chunk.compare(other.#chunk, other.#at + 4, other.#keyEnd, this.#at + 4, this.#keyEnd) < 0;
+    const end = this.#keyEnd;
+    const otherEnd = other.#keyEnd;
+    let at = this.#at + 4;
+    let otherAt = other.#at + 4;
+    while (at < end && otherAt < otherEnd && this.#chunk[at] === other.#chunk[otherAt]) {
+      at++;
+      otherAt++;
+    }
+    return (
+      otherAt < otherEnd && (at === end || (this.#chunk[at] as number) < (other.#chunk[otherAt] as number))
+    );
   }
 
   takeKey(): Buffer {
@@ -70,20 +81,39 @@ class Cursor {
       this.#at = this.#keyEnd;
     }
     const start = this.#at;
-    this.#at += 1 + this.#chunk.readUInt32BE(start + 1);
+    this.#at += 1 + int32(this.#chunk, start + 1);
     return this.#chunk.subarray(start, this.#at);
   }
 }
 
-const cursorsOf = (reply: Reply, round: Round): Cursor[] =>
-  Array.from({ length: round.size }, (_, shard) => new Cursor(reply, round, shard));
+const noChunk = Buffer.alloc(0);
+
+/** The rows of one shard after the other. They have no keys. */
+function* joinRows(reply: Reply, shards: number): Steps<Buffer> {
+  let count = 0;
+  for (let shard = 0; shard < shards; shard++) {
+    for (let chunks = yield shard; chunks.length > 0; chunks = yield shard) {
+      for (const chunk of chunks) {
+        if (chunk[kindAt] === descriptionKind) {
+          reply.opens(chunk.subarray(kindAt + 1));
+        } else {
+          const rows = int32(chunk, kindAt + 1);
+          count += rows;
+          reply.context.client.send(chunk.subarray(firstRowAt), rows);
+        }
+      }
+    }
+  }
+  return commandComplete(`SELECT ${count}`);
+}
 
 /** `rule`: "OFFSET,LIMIT". Rows with equal keys come in the order of their shards. */
-export async function mergeRows(reply: Reply, round: Round, rule: string): Promise<End> {
+function* mergeRows(reply: Reply, shards: number, rule: string): Steps<Buffer> {
   const [offset = 0, limit = 0] = rule.split(",").map(Number);
   const open: Cursor[] = [];
-  for (const cursor of cursorsOf(reply, round)) {
-    void ((await cursor.fill()) && open.push(cursor));
+  for (let shard = 0; shard < shards; shard++) {
+    const cursor = new Cursor(reply, shard);
+    void ((yield* cursor.fill()) && open.push(cursor));
   }
   let taken = 0;
   for (; open.length > 0 && taken < offset + limit; taken++) {
@@ -92,13 +122,13 @@ export async function mergeRows(reply: Reply, round: Round, rule: string): Promi
     if (taken >= offset) {
       reply.context.client.send(row);
     }
-    if (!first.hasRow && !(await first.fill())) {
+    if (!first.hasRow && !(yield* first.fill())) {
       open.splice(open.indexOf(first), 1);
     }
   }
   // A shard may still fail, and one that is cancelled would abort the transaction. Its own LIMIT bounds what is left.
-  for (let shard = 0; shard < round.size; shard++) {
-    while ((await round.next(shard)).length > 0) {
+  for (let shard = 0; shard < shards; shard++) {
+    while ((yield shard).length > 0) {
       // These rows come after the limit.
     }
   }
@@ -133,15 +163,11 @@ function sumOf(values: readonly Buffer[], isBinary: boolean): Buffer {
 }
 
 /** `rule` has a letter for each column: "c" for a count, "s" for a sum, "f" for the value with the first key. */
-export async function mergeTotals(
-  reply: Reply,
-  round: Round,
-  rule: string,
-  formats: readonly number[],
-): Promise<End> {
+function* mergeTotals(reply: Reply, shards: number, rule: string, formats: readonly number[]): Steps<Buffer> {
   const rows: Cell[][] = [];
-  for (const cursor of cursorsOf(reply, round)) {
-    while (await cursor.fill()) {
+  for (let shard = 0; shard < shards; shard++) {
+    const cursor = new Cursor(reply, shard);
+    while (yield* cursor.fill()) {
       rows.push(cellsOf(cursor, rule.length));
     }
   }
@@ -159,4 +185,44 @@ export async function mergeTotals(
   );
   reply.context.client.send(message(be.dataRow, int32Bytes(totals.length).subarray(2), ...fields));
   return commandComplete("SELECT 1");
+}
+
+function stepsOf(
+  reply: Reply,
+  round: Round,
+  { kind, rule }: Outcome,
+  formats: readonly number[],
+): Steps<Buffer> {
+  for (const notice of round.earlyNotices) {
+    reply.hear(notice);
+  }
+  if (kind === "totals") {
+    return mergeTotals(reply, round.size, rule, formats);
+  }
+  return kind === "merged" ? mergeRows(reply, round.size, rule) : joinRows(reply, round.size);
+}
+
+/** Gives the client its rows as they come, and returns the CommandComplete. The outcome must need no rest. */
+export async function answerFrom(
+  reply: Reply,
+  round: Round,
+  outcome: Outcome,
+  formats: readonly number[],
+): Promise<Buffer> {
+  const steps = stepsOf(reply, round, outcome, formats);
+  let step = steps.next();
+  while (step.done !== true) {
+    step = steps.next(await round.next(step.value));
+  }
+  return step.value;
+}
+
+/** The same for a round that has ended without an error. */
+export function answerNow(reply: Reply, round: Round, outcome: Outcome, formats: readonly number[]): Buffer {
+  const steps = stepsOf(reply, round, outcome, formats);
+  let step = steps.next();
+  while (step.done !== true) {
+    step = steps.next(round.nextNow(step.value));
+  }
+  return step.value;
 }

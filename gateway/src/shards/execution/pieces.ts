@@ -6,11 +6,11 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
-import { be } from "@quorate/wire/codec.ts";
+import { be, fe, int32, putInt32 } from "@quorate/wire/codec.ts";
 import { heardClock } from "../connections/clock.ts";
-import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
-import type { Options } from "../connections/pending.ts";
-import type { Answer, ShardSession } from "../connections/shard-session.ts";
+import { execute, type Failure, failure } from "../connections/messages.ts";
+import type { Options, Taker } from "../connections/pending.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
 import type { GatherOutcome } from "../routing/statements.ts";
 import type { Reply } from "./reply.ts";
 
@@ -31,20 +31,53 @@ export type Question = {
   /** The columns of its temporary tables, as an array of texts. */
   readonly temporary: string | undefined;
   /** The shards may leave the rest to the gateway, see merge.ts. Only for the first round. */
-  readonly merges?: boolean;
+  readonly merges?: boolean | undefined;
 };
 
 const oids = { bytea: 17, int8: 20, text: 25, texts: 1009 } as const;
 
-const given = (typeOid: number, value: Buffer | string | bigint | undefined): Parameter => ({
+/** A string goes as text. */
+type Argument = Omit<Parameter, "bytes"> & { readonly bytes: Parameter["bytes"] | string };
+
+const given = (typeOid: number, value: Buffer | string | bigint | undefined): Argument => ({
   typeOid,
-  binary: value instanceof Buffer,
-  bytes: value === undefined ? null : value instanceof Buffer ? value : Buffer.from(String(value)),
+  binary: typeof value === "object",
+  bytes: typeof value === "bigint" ? String(value) : (value ?? null),
 });
 
-/** Without its Sync. */
-export const call = (sql: string, parameters: readonly Parameter[] = []): Buffer =>
-  Buffer.concat([parse(sql, typesOf(parameters)), bind("", valuesOf(parameters, [])), execute("", 0)]);
+const lengthOf = ({ bytes }: Argument): number =>
+  typeof bytes === "string" ? Buffer.byteLength(bytes) : (bytes?.length ?? 0);
+
+const executeAll = execute("", 0);
+const noFormats = Buffer.alloc(0);
+
+/** Parse, Bind and Execute, without a Sync. It writes into one buffer, because every read of several shards calls it. */
+export function call(sql: string, values: readonly Argument[] = []): Buffer {
+  const count = values.length;
+  const bindAt = 9 + Buffer.byteLength(sql) + 4 * count;
+  const executeAt = values.reduce((sum, each) => sum + 6 + lengthOf(each), bindAt + 13);
+  const request = Buffer.allocUnsafe(executeAt + executeAll.length).fill(0, 0, bindAt + 9 + 2 * count);
+  request[0] = fe.parse;
+  putInt32(request, 1, bindAt - 1);
+  const typesAt = request.writeUInt16BE(count & 0xffff, 7 + request.write(sql, 6));
+  request[bindAt] = fe.bind;
+  putInt32(request, bindAt + 1, executeAt - bindAt - 1);
+  const formatsAt = request.writeUInt16BE(count & 0xffff, bindAt + 7);
+  let at = request.writeUInt16BE(count & 0xffff, formatsAt + 2 * count);
+  for (let index = 0; index < count; index++) {
+    const { typeOid, binary, bytes } = values[index] as Argument;
+    putInt32(request, typesAt + 4 * index, typeOid);
+    request[formatsAt + 2 * index + 1] = Number(binary);
+    const length = typeof bytes === "string" ? request.write(bytes, at + 4) : (bytes?.length ?? -1);
+    if (typeof bytes === "object" && bytes !== null) {
+      request.set(bytes, at + 4);
+    }
+    putInt32(request, at, length);
+    at += 4 + Math.max(0, length);
+  }
+  request.set(executeAll, request.writeUInt16BE(0, at));
+  return request;
+}
 
 export const piecesCall = (
   { text, parameters, gatherer, alone, formats, temporary, merges }: Question,
@@ -56,7 +89,7 @@ export const piecesCall = (
     given(oids.text, gatherer),
     given(oids.int8, alone?.stamp),
     given(oids.int8, alone?.nowUs),
-    given(oids.bytea, formats && Buffer.from(formats)),
+    given(oids.bytea, formats && (formats.length === 0 ? noFormats : Buffer.from(formats))),
     given(oids.texts, temporary),
     given(oids.int8, merges === true ? undefined : String(round)),
     given(oids.texts, undefined),
@@ -89,15 +122,48 @@ export type Outcome = {
   readonly rule: string;
 };
 
+/** With these outcomes the shards send rows in the client's formats, and no rest runs. */
+export const needsNoRest = (kind: Outcome["kind"] | undefined): boolean =>
+  kind === "final" || kind === "merged" || kind === "totals";
+
+function outcomeOf(message: Buffer): Outcome {
+  const words = message.latin1Slice(kindAt + 1, message.length).split(" ");
+  heardClock(BigInt(words[1] ?? ""));
+  return {
+    kind: words[0] as Outcome["kind"],
+    shape: words[2] ?? "",
+    rounds: Number(words[3]),
+    repeats: Number(words[4] ?? 0),
+    isWide: words[5] === "1",
+    rule: words[6] ?? "",
+  };
+}
+
+const areAlike = (one: Outcome | undefined, other: Outcome | undefined): boolean =>
+  one?.kind === other?.kind && one?.shape === other?.shape && one?.rule === other?.rule;
+
 type Stream = {
   readonly shardSession: ShardSession;
   readonly request: Buffer;
   started: boolean;
-  outcome?: Outcome;
+  outcome: Outcome | undefined;
   rows: Buffer[];
   bytes: number;
-  answer?: Answer;
+  hasEnded: boolean;
 };
+
+/** Follows a round without promises. Its shard sessions must be able to take a request at once, see `ShardSession.pass`. */
+export interface Watcher {
+  /** All shards have answered with a few rows that need no rest, and with nothing else. */
+  ended(round: Round): void;
+  /** An answer is different. From now on the watcher hears nothing, and must wait for the round like anybody else. */
+  needsCare(round: Round): void;
+}
+
+type RoundOptions = Pick<Options, "route" | "keepsParsing"> & { readonly watcher?: Watcher };
+
+/** A watcher waits for the end of an answer that has at most one full chunk, see CHUNK_BYTES in output.c. */
+const maxWatchedBytes = 64 * 1024;
 
 /** Of one shard's answer, while it isn't that shard's turn. */
 const maxHeldBytes = 1024 * 1024;
@@ -135,7 +201,8 @@ export class Round {
   readonly earlyNotices: Buffer[] = [];
   readonly #reply: Listener;
   readonly #streams: readonly Stream[];
-  readonly #options: Pick<Options, "route" | "keepsParsing">;
+  readonly #options: RoundOptions;
+  #watcher: Watcher | undefined;
   #isOver = false;
   #error: Failure | undefined;
   #wake: (() => void) | undefined;
@@ -146,9 +213,10 @@ export class Round {
     shardSessions: readonly ShardSession[],
     requestFor: (shardSession: ShardSession) => Buffer,
     inTurn: boolean,
-    options: Pick<Options, "route" | "keepsParsing"> = {},
+    options: RoundOptions = {},
   ) {
     this.#options = options;
+    this.#watcher = options.watcher;
     reply.context.checkCancel();
     this.#reply = reply;
     reply.setRowsFrom?.(shardSessions[0]?.shard);
@@ -156,8 +224,10 @@ export class Round {
       shardSession,
       request: requestFor(shardSession),
       started: false,
+      outcome: undefined,
       rows: [],
       bytes: 0,
+      hasEnded: false,
     }));
     this.#startTogether(this.#streams.slice(0, inTurn ? 1 : undefined));
   }
@@ -178,16 +248,76 @@ export class Round {
   }
 
   #start(stream: Stream): void {
-    stream.started = true;
-    const hear = (message: Buffer): void => this.#hear(stream, message);
+    const { shardSession } = stream;
+    const { route, keepsParsing, watcher } = this.#options;
+    const request = Buffer.concat([stream.request, syncBytes]);
     const isFull = (): boolean => stream.bytes > maxHeldBytes;
-    void stream.shardSession
-      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull, ...this.#options })
-      .then((answer) => {
-        stream.answer = answer;
-        this.#error ??= answer.error;
-        this.#wake?.();
-      });
+    const done = (error: Failure | undefined): void => this.#ended(stream, error);
+    stream.started = true;
+    if (watcher === undefined) {
+      const hear = (message: Buffer): void => this.#hear(stream, message);
+      void shardSession
+        .request(request, { hear, isFull, route, keepsParsing })
+        .then(({ error }) => done(error));
+      return;
+    }
+    const taker: Taker = {
+      firm: false,
+      keepsParsing,
+      isFull,
+      done,
+      skim: (bytes, start, end) => this.#skim(stream, bytes, start, end),
+      hear: (message) => {
+        this.#needsCare();
+        this.#hear(stream, message);
+      },
+    };
+    shardSession.pass(request, 0, request.length, taker, undefined, true);
+  }
+
+  #skim(stream: Stream, bytes: Buffer, start: number, end: number): number {
+    let at = start;
+    while (end - at >= 5) {
+      const type = bytes[at];
+      const next = at + int32(bytes, at + 1) + 1;
+      const isKnown =
+        type === be.dataRow ||
+        type === be.parseComplete ||
+        type === be.bindComplete ||
+        type === be.commandComplete;
+      if (next > end || !isKnown) {
+        break;
+      }
+      if (type === be.dataRow && next - at > kindAt) {
+        const row = bytes.subarray(at, next);
+        this.#hear(stream, stream.outcome === undefined ? row : Buffer.from(row));
+      }
+      at = next;
+    }
+    if (
+      stream.bytes > maxWatchedBytes ||
+      (stream.outcome !== undefined && !needsNoRest(stream.outcome.kind))
+    ) {
+      this.#needsCare();
+    }
+    return at;
+  }
+
+  #needsCare(): void {
+    const watcher = this.#watcher;
+    this.#watcher = undefined;
+    watcher?.needsCare(this);
+  }
+
+  #ended(stream: Stream, error: Failure | undefined): void {
+    stream.hasEnded = true;
+    this.#error ??= error;
+    this.#notify();
+    if (error !== undefined) {
+      this.#needsCare();
+    } else if (this.#streams.every(({ hasEnded }) => hasEnded)) {
+      this.#watcher?.ended(this);
+    }
   }
 
   #hear(stream: Stream, message: Buffer): void {
@@ -203,18 +333,7 @@ export class Round {
       return;
     }
     if (stream.outcome === undefined) {
-      const [kind, clock = "", shape = "", rounds, repeats = "0", wide, rule = ""] = message
-        .toString("latin1", kindAt + 1)
-        .split(" ");
-      heardClock(BigInt(clock));
-      stream.outcome = {
-        kind: kind as Outcome["kind"],
-        shape,
-        rounds: Number(rounds),
-        repeats: Number(repeats),
-        isWide: wide === "1",
-        rule,
-      };
+      stream.outcome = outcomeOf(message);
     } else {
       if (stream !== this.#streams[0]) {
         this.#reply.setRowsFrom?.(stream.shardSession.shard);
@@ -222,8 +341,16 @@ export class Round {
       stream.rows.push(message);
       stream.bytes += message.length;
     }
-    stream.shardSession.wake();
-    this.#wake?.();
+    this.#notify();
+  }
+
+  #notify(): void {
+    const wake = this.#wake;
+    if (wake !== undefined) {
+      this.#wake = undefined;
+      this.#streams[0]?.shardSession.wake();
+      wake();
+    }
   }
 
   #changed(): Promise<void> {
@@ -260,6 +387,12 @@ export class Round {
     return new Set(this.#streams.map(({ outcome }) => outcome?.kind)).size === 1;
   }
 
+  /** After `outcome`: the outcome, if it is exactly the same on all shards. */
+  get common(): Outcome | undefined {
+    const first = this.#streams[0]?.outcome;
+    return this.#streams.every(({ outcome }) => areAlike(outcome, first)) ? first : undefined;
+  }
+
   /** After `outcome`: some shards have left the rest to the gateway, and others have not. */
   get mergesOnlyPartly(): boolean {
     const merging = this.#streams.filter(({ outcome }) => outcome !== undefined && outcome.rule !== "");
@@ -271,12 +404,22 @@ export class Round {
     return this.#streams.length;
   }
 
-  /** Waits for more DataRows of the shard with this index. There are none once it has ended. */
+  /** Waits for more DataRows of the shard with this index, and begins its turn if need be. There are none once it has ended. */
   async next(at: number): Promise<Buffer[]> {
-    const [stream, first] = [this.#streams[at] as Stream, this.#streams[0]?.outcome];
-    await this.#until(() => stream.rows.length > 0 || stream.answer !== undefined);
-    const { outcome } = stream;
-    if (outcome?.kind !== first?.kind || outcome?.shape !== first?.shape || outcome?.rule !== first?.rule) {
+    const stream = this.#streams[at] as Stream;
+    if (!stream.started) {
+      await this.#passSettingsOn(this.#streams[at - 1] as Stream);
+      this.#reply.context.checkCancel();
+      this.#start(stream);
+    }
+    await this.#until(() => stream.rows.length > 0 || stream.hasEnded);
+    return this.nextNow(at);
+  }
+
+  /** The same without waiting, for a round that has ended. */
+  nextNow(at: number): Buffer[] {
+    const stream = this.#streams[at] as Stream;
+    if (!areAlike(stream.outcome, this.#streams[0]?.outcome)) {
       throw misunderstood;
     }
     return this.#take(stream);
@@ -287,14 +430,9 @@ export class Round {
    */
   async *rows(): AsyncGenerator<readonly Buffer[]> {
     for (const [at, stream] of this.#streams.entries()) {
-      if (!stream.started) {
-        await this.#passSettingsOn(this.#streams[at - 1] as Stream);
-        this.#reply.context.checkCancel();
-        this.#start(stream);
-      }
       do {
         yield await this.next(at);
-      } while (stream.rows.length > 0 || stream.answer === undefined);
+      } while (stream.rows.length > 0 || !stream.hasEnded);
     }
     await this.#until(() => true);
   }
@@ -321,12 +459,12 @@ export class Round {
   /** Who waits for its outcome or its rows gets this error. */
   giveUp(error: Failure): void {
     this.#error ??= error;
-    this.#wake?.();
+    this.#notify();
   }
 
   /** Afterwards no shard session has a request of this round. What still runs is cancelled, unless it `isSpared`. */
   async end(isSpared: (shardSession: ShardSession) => boolean = () => false): Promise<void> {
-    const running = () => this.#streams.filter(({ started, answer }) => started && answer === undefined);
+    const running = () => this.#streams.filter(({ started, hasEnded }) => started && !hasEnded);
     this.#isOver = true;
     if (running().length === 0) {
       return;

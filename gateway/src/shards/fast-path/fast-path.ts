@@ -1,6 +1,7 @@
 /**
  * The fast path, for requests whose statements are known and go to one shard, and for BEGIN and COMMIT
- * around them. It leaves the session and its shard sessions as the slow path would, but passes answers on where they
+ * around them. It also takes small reads of several shards, see wide-read.ts.
+ * It leaves the session and its shard sessions as the slow path would, but passes answers on where they
  * lie. It waits for promises only where a transaction reaches a further shard, or commits on several. The slow path
  * gets all other requests, and finishes those that meet an error.
  */
@@ -15,6 +16,7 @@ import { bindComplete, cancelled, type Failure, noData } from "../connections/me
 import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { commitStatement } from "../connections/statement-meter.ts";
+import { expectsNoRest } from "../execution/alone.ts";
 import type { Context } from "../execution/context.ts";
 import { codeMayUnlock, holdsStateForCode } from "../execution/lock-holders.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
@@ -34,18 +36,23 @@ import {
   RequestMatcher,
   rewritten,
   type Statements,
+  type Wide,
 } from "./request-matcher.ts";
 import { RoundTrip, type RoundTripOwner } from "./round-trip.ts";
+import { shardsOfWide, WideRead, type WideReadOwner } from "./wide-read.ts";
 
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
 const commitQuery = query("COMMIT");
 const commitTag = commandComplete("COMMIT");
 
+/** The constants of a known text can have any bytes. The general path refuses those that are no text. */
+const mayBeInvalid = /[\0\ufffd]/;
+
 /** A request that may have to be read again. */
 type Kept = { readonly copy: RequestCopy; readonly length: number };
 
-export class FastPath implements RoundTripOwner {
+export class FastPath implements RoundTripOwner, WideReadOwner {
   readonly context: Context;
   readonly #reader: RequestMatcher;
   readonly #transport: Transport;
@@ -106,7 +113,13 @@ export class FastPath implements RoundTripOwner {
       return start;
     }
     this.context.client.trace()?.reads(bytes, start, reading.end);
-    if (reading.kind === "control" ? this.#control(reading) : this.#statements(reading, bytes, start)) {
+    const isTaken =
+      reading.kind === "statements"
+        ? this.#statements(reading, bytes, start)
+        : reading.kind === "control"
+          ? this.#control(reading)
+          : this.#wide(reading, bytes, start);
+    if (isTaken) {
       return reading.end;
     }
     this.#verdict = "no";
@@ -219,16 +232,8 @@ export class FastPath implements RoundTripOwner {
     const { client, shardSessions, transactions, prepared, portals } = this.context;
     const { fastPlan, parsed, end } = reading;
     const transaction = transactions.current;
-    const { relaying } = this.context.catalog;
-    if (transaction === undefined && relaying.size > 0 && relaying.has(fastPlan.subject)) {
-      return false; // such statements have needed a transaction block before, which only the general path begins
-    }
-    if (
-      transaction === undefined &&
-      (((!fastPlan.onlyReads || parsed.length > 1) && codeMayUnlock(this.context)) ||
-        (fastPlan.runsCode && holdsStateForCode(this.context)))
-    ) {
-      return false; // the general path may begin a transaction block in advance
+    if (transaction === undefined && this.#mayNeedBlock(fastPlan, parsed.length)) {
+      return false;
     }
     if (transaction !== undefined && parsed.length > 1 && this.context.catalog.map?.hasFarKeys === true) {
       return false; // each statement must see what the far foreign keys of the previous one have done
@@ -248,7 +253,7 @@ export class FastPath implements RoundTripOwner {
     if (joins && (mode?.kind !== "mode" || !fastPlan.usual || transaction.spread !== undefined)) {
       return false; // the shard would need more than BEGIN before the statement, such as a SET or other guards
     }
-    if (!this.#canRunAtOnce(reading, shardSession, member)) {
+    if (!this.#canRunAtOnce(fastPlan, shardSession, member)) {
       return false;
     }
     transactions.noteStatement(fastPlan, client.mark);
@@ -318,8 +323,62 @@ export class FastPath implements RoundTripOwner {
     return true;
   }
 
+  /** Only the general path begins a transaction block in advance. `count`: of the request's statements. */
+  #mayNeedBlock({ subject, onlyReads, runsCode }: StatementFastPlan, count: number): boolean {
+    const { relaying } = this.context.catalog;
+    return (
+      (relaying.size > 0 && relaying.has(subject)) || // such statements have needed one before
+      ((!onlyReads || count > 1) && codeMayUnlock(this.context)) ||
+      (runsCode && holdsStateForCode(this.context))
+    );
+  }
+
+  #wide(reading: Wide, bytes: Buffer, start: number): boolean {
+    const { client, shardSessions, transactions, portals, meter, pool, catalog } = this.context;
+    const { fastPlan, wide, text } = reading;
+    if (transactions.current !== undefined || this.#mayNeedBlock(fastPlan, 1) || mayBeInvalid.test(text)) {
+      return false;
+    }
+    const asked: ShardSession[] = [];
+    for (const shard of shardsOfWide(wide)) {
+      const shardSession = shardSessions.readyNow(shard, fastPlan.guards);
+      if (shardSession === undefined || !this.#canRunAtOnce(fastPlan, shardSession, undefined)) {
+        return false;
+      }
+      if (shardSession.session.routes || shardSession.session.readOnly) {
+        return false; // followers may answer, see follower-reads.ts
+      }
+      asked.push(shardSession);
+    }
+    const fingerprint = meter.begins(wide.statement);
+    if (
+      !expectsNoRest(wide.planned, fingerprint) ||
+      pool.host.queries.bans.refusal(fingerprint) !== undefined
+    ) {
+      meter.settle();
+      return false;
+    }
+    meter.forgetTenant();
+    transactions.noteStatement(fastPlan, client.mark, text);
+    this.context.lastValues.statementBegins();
+    portals.delete("");
+    this.#keep(bytes, start, reading.end);
+    client.takeResultSize();
+    client.lend();
+    for (const { session } of asked) {
+      session.statements.areParsedWith(catalog.steadyDefinitions);
+    }
+    this.#transport.began(); // for the timers that look for deadlocks
+    new WideRead(this, reading, asked);
+    return true;
+  }
+
   /** Whether the shard session can take the statement as it is. `member` is its part in the transaction, if it has one. */
-  #canRunAtOnce({ fastPlan }: Statements, shardSession: ShardSession, member: Member | undefined): boolean {
+  #canRunAtOnce(
+    fastPlan: StatementFastPlan,
+    shardSession: ShardSession,
+    member: Member | undefined,
+  ): boolean {
     if (shardSession.session.settings.told !== this.#plainTold || shardSession.misreading !== undefined) {
       return false; // the shard might read the text differently from the gateway
     }
@@ -502,7 +561,7 @@ export class FastPath implements RoundTripOwner {
 
   #fail(error: unknown): void {
     if (this.context.meter.running !== 0) {
-      this.context.meter.ends(noResult, true); // a commit on several shards
+      this.context.meter.ends(noResult, true); // a commit or a read on several shards
     }
     this.#failure = error;
     this.#handOver(syncBytes);
@@ -527,6 +586,35 @@ export class FastPath implements RoundTripOwner {
     this.#verdict = "no";
     client.input.putBack(messages);
     client.giveBack();
+  }
+
+  // --- for its wide reads
+
+  answeredRead(isQuiet: boolean): void {
+    const { client, shardSessions } = this.context;
+    this.#takeKept()?.copy.giveBack();
+    if (isQuiet && shardSessions.last.session.settings.told === this.#plainTold) {
+      client.pass(readyIdle, 0, readyIdle.length);
+      client.giveBack();
+    } else {
+      this.#transport.began();
+      queueMicrotask(() => this.#handOver(syncBytes)); // the session tells what has changed
+    }
+  }
+
+  repeatRead(): void {
+    if (this.#cancelled) {
+      this.failRead(cancelled);
+      return;
+    }
+    const { copy, length } = this.#takeKept() as Kept;
+    this.context.meter.settle(); // the general path counts it
+    this.#handOver(copy.bytes.subarray(0, length));
+  }
+
+  failRead(error: unknown): void {
+    this.#takeKept()?.copy.giveBack();
+    this.#fail(error);
   }
 
   // --- for its session

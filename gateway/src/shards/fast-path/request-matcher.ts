@@ -2,11 +2,18 @@
 
 import { keyReader, quickRoute, type ShardName, type Spans } from "@quorate/sharding";
 import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
-import { fe, putInt32 } from "@quorate/wire/codec.ts";
+import { fe, int32, putInt32 } from "@quorate/wire/codec.ts";
 import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { noData, noTypes } from "../connections/messages.ts";
 import type { StatementMeter } from "../connections/statement-meter.ts";
-import type { FastPlan, FastPlanCache, KnownText, StatementFastPlan } from "../routing/plan-cache.ts";
+import type { Binding } from "../execution/context.ts";
+import type {
+  FastPlan,
+  FastPlanCache,
+  KnownText,
+  StatementFastPlan,
+  WidePlan,
+} from "../routing/plan-cache.ts";
 import type { Description, Prepared, Scope } from "../routing/statements.ts";
 
 /** BEGIN or COMMIT. */
@@ -38,8 +45,21 @@ export type Statements = {
   readonly hasOneKey: boolean;
 };
 
+/** A read of several shards that is alone in its request, and runs to its end. */
+export type Wide = {
+  readonly kind: "wide";
+  readonly fastPlan: StatementFastPlan;
+  readonly wide: WidePlan;
+  readonly end: number;
+  readonly text: string;
+  /** Undefined in a simple query. Its values lie in the request. */
+  readonly binding: Binding | undefined;
+  /** The request has a Parse, which makes the statement of the binding. */
+  readonly parses: boolean;
+};
+
 /** "incomplete": it ends in the middle of a message, and may still become one for the fast path. */
-export type Reading = Control | Statements | "no" | "incomplete";
+export type Reading = Control | Statements | Wide | "no" | "incomplete";
 
 export const longestRequest = 64 * 1024;
 /** On shards every statement is the unnamed one, so a Bind gets a Parse in front. Valid until the next reading. */
@@ -132,6 +152,11 @@ export class RequestMatcher {
     if (fastPlan.kind !== "statement") {
       return { kind: "control", fastPlan, end, bound: undefined, synced: true };
     }
+    const { wide } = fastPlan;
+    if (wide !== undefined) {
+      const text = bytes.utf8Slice(textAt, end - 1);
+      return { kind: "wide", fastPlan, wide, end, text, binding: undefined, parses: false };
+    }
     const shard = quickRoute(fastPlan.plan, bytes, fastPlans.values);
     return shard === false
       ? "no"
@@ -197,6 +222,7 @@ export class RequestMatcher {
       if (!isOfUnnamedPortal(fe.execute, 4)) {
         return mismatch();
       }
+      const hasLimit = int32(bytes, message.rest) !== 0;
       message.readNext(bytes);
       const synced = message.is(fe.sync);
       const end = synced ? message.next : message.at;
@@ -218,7 +244,8 @@ export class RequestMatcher {
       const fits =
         before === undefined ||
         (!before.runsCode && !fastPlan.hasRivals && before.guards === fastPlan.guards);
-      if (fastPlan.plan.byId !== undefined && (before !== undefined || !synced)) {
+      const { wide } = fastPlan;
+      if ((fastPlan.plan.byId ?? wide) !== undefined && (before !== undefined || !synced)) {
         return before === undefined ? mismatch() : "no";
       }
       if (own === false || !fits || (own ?? shard) !== (shard ?? own)) {
@@ -229,6 +256,11 @@ export class RequestMatcher {
       }
       if (describes && described !== undefined) {
         prepared.shape = fastPlan.shape; // as it will be in any case
+      }
+      if (wide !== undefined) {
+        const binding = bindingOf(prepared, name ?? "", bytes.subarray(valuesAt, bindEnd), describes);
+        const parses = parsed !== undefined;
+        return hasLimit ? "no" : { kind: "wide", fastPlan, wide, end, text: prepared.text, binding, parses };
       }
       shard ??= own;
       const key = fastPlan.key?.hash ?? values.parameterKey;
@@ -255,6 +287,10 @@ export class RequestMatcher {
       }
     }
   }
+}
+
+function bindingOf(prepared: Prepared, name: string, values: Buffer, describes: boolean): Binding {
+  return { prepared, name, portal: "", values, binds: true, describes, limit: 0 };
 }
 
 /** These write at `to` in `rewritten`, and give its new length. */

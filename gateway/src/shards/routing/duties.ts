@@ -98,6 +98,16 @@ export function allowsFastPath({ kind, plan, scope }: Subject, duties: readonly 
   return quick !== undefined && duties.every((duty) => isNeedless(rules[duty], quick.at, scope.map.home));
 }
 
+/** The fast path may also take a plain read whose shards don't depend on its values, see fast-path/wide-read.ts. */
+export const isWideRead = (kind: string, plan: ShardPlan, duties: readonly Duty[]): boolean =>
+  kind === "SelectStmt" &&
+  duties.length === 0 &&
+  plan.kind === "gather" &&
+  plan.effect === "reads" &&
+  plan.reads.keys === undefined &&
+  !plan.temporary &&
+  (plan.writes ?? plan.byId ?? plan.tried) === undefined;
+
 /** `at`: undefined if only the parameters tell. */
 const isNeedless = ({ onlyAtHome }: Rule, at: ShardName | undefined, home: ShardName): boolean =>
   onlyAtHome === true && at !== undefined && at !== home;

@@ -3,11 +3,13 @@
 import { isUtf8 } from "node:buffer";
 import {
   fills,
+  type Gathering,
   type NamedKey,
   namedKeyOf,
   outlineOf,
   type QuickPlan,
   quickPlan,
+  route,
   type ShardPlan,
   Spans,
   type Template,
@@ -21,7 +23,7 @@ import { noTypes, oidsOf, parse } from "../connections/messages.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import type { Entry } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere, type Readers } from "../transactions/transactions.ts";
-import { isFastKind } from "./duties.ts";
+import { isFastKind, isWideRead } from "./duties.ts";
 import type { Prepared } from "./statements.ts";
 import {
   as,
@@ -29,15 +31,26 @@ import {
   kindOf,
   mayCommit,
   type Parsed,
+  type Planned,
   planned,
   type Scope,
   subjectOf,
   type Texts,
 } from "./statements.ts";
 
+/** A read that goes to the same several shards whatever its values are. */
+export type WidePlan = {
+  readonly statement: Parsed;
+  readonly planned: Planned;
+  readonly way: Gathering;
+  readonly scope: Scope;
+};
+
 export type StatementFastPlan = {
   readonly kind: "statement";
+  /** It says nothing if the plan is `wide`. */
   readonly plan: QuickPlan;
+  readonly wide: WidePlan | undefined;
   /** Its one key, if that is written in its text and is no hole of a template. */
   readonly key: NamedKey | undefined;
   /** As JSON: those of a shard session outside of a transaction. */
@@ -124,8 +137,10 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
   if (isControl(statement)) {
     return controlOf(statement);
   }
-  const { fastPath, plan, readers, runsCode, descriptions, rivals } = planned(statement, scope);
-  if (!fastPath) {
+  const found = planned(statement, scope);
+  const { fastPath, plan, readers, runsCode, descriptions, rivals, duties } = found;
+  const isWide = isWideRead(kindOf(statement.node), plan, duties);
+  if (!fastPath && !isWide) {
     return none;
   }
   const description = descriptions.get(types.toString("latin1"));
@@ -133,13 +148,14 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
     return undefined;
   }
   const oids = description && oidsOf(description.types);
-  const quick = quickPlan(plan, oids);
+  const quick = isWide ? { at: undefined, keys: [] } : quickPlan(plan, oids);
   if (quick === undefined) {
     return none;
   }
   return {
     kind: "statement",
     plan: quick,
+    wide: isWide ? { statement, planned: found, way: route(plan, []) as Gathering, scope } : undefined,
     key: namedKeyOf(plan, []),
     ...planGuards(scope, readers),
     runsCode,

@@ -57,7 +57,7 @@ export type Planned = {
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
   /** What the shards made of it when it last ran on several. */
-  outcome?: GatherOutcome;
+  outcome?: GatherOutcome | undefined;
   /** A shard has said that it can't tell where the rows of this statement are, see execution/tries.ts. */
   cannotBeTried?: true;
 };
