@@ -5,6 +5,7 @@ import { test } from "tap";
 import { loadParser, statementsOf } from "../src/facts/parser.ts";
 import { noData } from "../src/shards/connections/messages.ts";
 import { RequestMatcher, rewritten } from "../src/shards/fast-path/request-matcher.ts";
+import { isWideRead } from "../src/shards/routing/duties.ts";
 import { FastPlanCache } from "../src/shards/routing/plan-cache.ts";
 import type { Prepared } from "../src/shards/routing/statements.ts";
 import { type Parsed, planned, type Scope, Texts } from "../src/shards/routing/statements.ts";
@@ -83,6 +84,20 @@ test("a duty keeps a statement off it", async (t) => {
     [false, true],
     "unless it is a duty at home, and the statement goes elsewhere",
   );
+});
+
+test("a plain read of several shards may take it, unless its values choose the shards", async (t) => {
+  for (const [text, isWide] of [
+    ["select n from t where n = $1 order by id limit 5", true],
+    ["select count(*) from t join at_home using (n)", true],
+    ["select n from t where id in ($1, $2)", false],
+    ["select n from t for update", false],
+    ["select n from listeners", false],
+    ["with gone as (delete from t returning n) table gone", false],
+  ] as const) {
+    const { plan, duties } = planOf(text);
+    t.equal(isWideRead("SelectStmt", plan, duties), isWide, text);
+  }
 });
 
 test("all else stays off it", async (t) => {

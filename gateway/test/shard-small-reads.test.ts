@@ -6,6 +6,8 @@ import { poll } from "@quorate/common";
 import { cancelRequest, int32Bytes, message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import { type Test, test } from "tap";
+import type { SettableLeaderSource } from "../src/route/leader-source.ts";
+import { failure } from "../src/shards/connections/messages.ts";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins, type Twins } from "./lib/twins.ts";
@@ -322,30 +324,92 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
     t.match(await errorsOf(sql), /banned/);
   });
 
-  await t.test("a read that waits can be cancelled, and notices what it has waited for", async (t) => {
+  /** The second shard gets a new term. */
+  const changeLeader = (): void => {
+    const leaders = twins.gateway.worker.options.shards[0]?.leaders as SettableLeaderSource;
+    const { leader } = leaders.view;
+    leaders.set({ ...leaders.view, leader: leader && { ...leader, term: leader.term + 1 } });
+  };
+
+  await t.test("a loss that the pool can't hide is repeated once on both paths together", async (t) => {
+    const { request, pass } = ShardSession.prototype;
+    const error = failure({ code: "08006", message: "the connection was lost" });
+    const step = bound("select id from t where small = $1 order by id", "0");
+    for (const losses of [1, 2]) {
+      t.equal(await pathsOf(t, twins, step), "fast");
+      let attempts = 0;
+      const isLost = ({ shard }: ShardSession, bytes: Buffer): boolean =>
+        shard === "s2" && bytes.includes("quorate.pieces()") && ++attempts <= losses;
+      const patches = [
+        t.capture(ShardSession.prototype, "pass", function (this: ShardSession, ...args) {
+          if (isLost(this, args[0])) {
+            setImmediate(() => {
+              changeLeader();
+              args[3].done(error);
+            });
+          } else {
+            pass.apply(this, args);
+          }
+        }),
+        t.capture(ShardSession.prototype, "request", async function (this: ShardSession, ...args) {
+          if (!isLost(this, args[0])) {
+            return request.apply(this, args);
+          }
+          changeLeader();
+          return { end: undefined, error };
+        }),
+      ];
+      t.match(await errorsOf(step), losses === 1 ? /^$/ : /C08006/);
+      t.equal(attempts, 2);
+      patches.forEach((each) => void each.restore());
+    }
+  });
+
+  await t.test("a read that waits", async (t) => {
     const [reader, other] = [await twins.raw(), await twins.client()];
-    t.teardown(() => Promise.all([reader.close(), other.end()]));
-    const waitFor = async (change: string): Promise<void> => {
-      for (const _ of often("")) {
-        await reader.query("select * from other.t order by id limit 1");
+    const locker = await (twins.servers[1] as Twins["servers"][number]).connect("", "app");
+    t.teardown(() => Promise.all([reader.close(), other.end(), locker.end()]));
+    const sql = "select * from other.t order by id limit 1";
+    const waiter = async () => (await twins.onEach("select max(pid) from pg_locks where not granted"))[1];
+    const until = (holds: () => Promise<boolean>) =>
+      poll(holds, { what: "the read to wait", timeoutMs: 20_000 });
+    const waitFor = async (block: () => Promise<unknown>): Promise<void> => {
+      for (const _ of often(sql)) {
+        await reader.query(sql);
       }
-      await other.query(`begin; ${change}`);
-      reader.send(wire.query("select * from other.t order by id limit 1"));
-      const waiting = async () => twins.onEach("select exists (select from pg_locks where not granted)");
-      await poll(async () => (await waiting()).every(Boolean), {
-        what: "the read to wait",
-        timeoutMs: 20_000,
-      });
+      await block();
+      reader.send(wire.query(sql));
+      await until(async () => (await waiter()) !== null);
     };
-    await waitFor("lock other.t");
+    const lock = () => locker.query("begin; lock other.t");
+    const answer = async (): Promise<string> => readable(await reader.until(1)).join();
+
+    await waitFor(lock);
     const canceller = await RawClient.open(twins.gateway.port);
     canceller.send(cancelRequest(reader.cancelKey as Buffer));
-    t.match(readable(await reader.until(1)).join(), /^E .*C57014.*,Z I$/);
+    t.match(await answer(), /^E .*C57014.*,Z I$/, "it can be cancelled");
     canceller.close();
-    await other.query("rollback");
-    await waitFor("alter table other.t add added text default 'new'");
+    await locker.query("rollback");
+
+    for (const [losses, hasNewLeader, wanted] of [
+      [1, false, /^E .*C57P01/],
+      [1, true, /^T .*,D .*,C SELECT 1/s],
+      [2, true, /^E .*C57P02/],
+    ] as const) {
+      await waitFor(lock);
+      for (let count = 0; count < losses; count++) {
+        const pid = await waiter();
+        void (hasNewLeader && changeLeader());
+        await twins.servers[1]?.sql(`select pg_terminate_backend(${pid}, 20000)`);
+        await (hasNewLeader && count === 0 && until(async () => (await waiter()) !== null));
+      }
+      await locker.query("rollback");
+      t.match(await answer(), wanted, "it is repeated once, and only under a new leader");
+    }
+
+    await waitFor(() => other.query("begin; alter table other.t add added text default 'new'"));
     await other.query("commit");
-    t.match(readable(await reader.until(1)).join(), /^T .*added.*,D .*new,C /s);
+    t.match(await answer(), /^T .*added.*,D .*new,C /s, "it sees the change that it has waited for");
     await other.query("alter table other.t drop added");
   });
 
