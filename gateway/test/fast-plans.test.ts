@@ -134,7 +134,7 @@ test("a request takes it only if it is complete, well formed, and allowed by its
   const outcomeOf = (...messages: Buffer[]) => {
     const bytes = Buffer.concat(messages);
     const found = matcher.read(bytes, 0, bytes.length, scope);
-    return typeof found === "string" || found.kind === "control"
+    return typeof found === "string" || found.kind !== "statements"
       ? found
       : [found.shard, rewritten.latin1Slice(0, found.length)];
   };

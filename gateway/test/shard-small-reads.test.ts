@@ -241,7 +241,7 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
       const fastPatch = t.capture(
         ShardSession.prototype,
         "pass",
-        function (this: ShardSession, bytes, start, end, ...rest) {
+        function (this: ShardSession, ...[bytes, start, end, ...rest]: Parameters<typeof pass>) {
           const given = bytes.subarray(start, end);
           const sent =
             old.includes(this.shard) && given.includes("quorate.pieces()") ? withoutMerging(given) : given;
@@ -341,23 +341,31 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
       const isLost = ({ shard }: ShardSession, bytes: Buffer): boolean =>
         shard === "s2" && bytes.includes("quorate.pieces()") && ++attempts <= losses;
       const patches = [
-        t.capture(ShardSession.prototype, "pass", function (this: ShardSession, ...args) {
-          if (isLost(this, args[0])) {
-            setImmediate(() => {
-              changeLeader();
-              args[3].done(error);
-            });
-          } else {
-            pass.apply(this, args);
-          }
-        }),
-        t.capture(ShardSession.prototype, "request", async function (this: ShardSession, ...args) {
-          if (!isLost(this, args[0])) {
-            return request.apply(this, args);
-          }
-          changeLeader();
-          return { end: undefined, error };
-        }),
+        t.capture(
+          ShardSession.prototype,
+          "pass",
+          function (this: ShardSession, ...args: Parameters<typeof pass>) {
+            if (isLost(this, args[0])) {
+              setImmediate(() => {
+                changeLeader();
+                args[3].done(error);
+              });
+            } else {
+              pass.apply(this, args);
+            }
+          },
+        ),
+        t.capture(
+          ShardSession.prototype,
+          "request",
+          async function (this: ShardSession, ...args: Parameters<typeof request>) {
+            if (!isLost(this, args[0])) {
+              return request.apply(this, args);
+            }
+            changeLeader();
+            return { end: undefined, error };
+          },
+        ),
       ];
       t.match(await errorsOf(step), losses === 1 ? /^$/ : /C08006/);
       t.equal(attempts, 2);
