@@ -31,15 +31,6 @@ UPDATE accounts SET balance = balance + 1 WHERE id = :other;
 COMMIT;
 `;
 
-/** Scripts with their weights. The 16 warehouses of the load like TPC-C wouldn't be spread evenly. */
-export const capacityLoads = {
-  "one key": [[scripts.transaction, 1]],
-  "5 % transfers": [
-    [scripts.transaction, 95],
-    [transfer, 5],
-  ],
-} as const;
-
 const few = "SELECT sum(balance) FROM accounts WHERE id BETWEEN :id AND :id + 20;\n";
 
 /** Small, so that the snapshot is as large a share of them as it can be. */

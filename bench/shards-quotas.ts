@@ -1,11 +1,8 @@
-/** Gives each shard of bench/shards.ts the same share of a processor, by a cgroup (v1 or v2) for all of its servers. */
+/** Limits the processor time of groups of processes, such as those of one shard, by a cgroup (v1 or v2) for each. */
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { descendants, messageOf, poll } from "@quorate/common";
+import { descendants, messageOf, poll, run } from "@quorate/common";
 import { unlessEnded } from "./lib/usage.ts";
-
-/** Short, because clients queue at a shard that has used its share, and the others then lack work. */
-const periodUs = 10_000;
 
 /** That of this process, so that its limits still hold. */
 function ownCgroup(): string {
@@ -16,13 +13,21 @@ function ownCgroup(): string {
   return path.join("/sys/fs/cgroup", old === undefined ? "" : "cpu", (old ?? unified)?.[2] ?? "");
 }
 
+/** Changes a group's quota. Undefined lifts it. */
+export type Quota = (cores: number | undefined) => void;
+
 export class Quotas {
   readonly #parent: string;
+  readonly #periodUs: number;
   readonly #groups: string[] = [];
 
-  /** `parent`: a cgroup in which this user may make others. */
-  constructor(parent = ownCgroup()) {
+  /**
+   * `parent`: a cgroup in which this user may make others. The period should be short, because a group that has used its
+   * share stands still for the rest of it. The kernel wants a share of at least 1 ms.
+   */
+  constructor(parent = ownCgroup(), periodUs = 10_000) {
     this.#parent = parent;
+    this.#periodUs = periodUs;
   }
 
   get #isUnified(): boolean {
@@ -30,10 +35,10 @@ export class Quotas {
   }
 
   /** These processes, with all that they have started or will start, share so many cores from now on. */
-  limit(pids: readonly number[], cores: number): void {
+  limit(pids: readonly number[], cores: number): Quota {
     const group = path.join(this.#parent, `quorate-bench-${process.pid}-${this.#groups.length + 1}`);
-    if (!(cores * periodUs >= 1_000)) {
-      throw new Error(`a quota must be at least ${1_000 / periodUs} cores`);
+    if (!(cores * this.#periodUs >= 1_000)) {
+      throw new Error(`a quota must be at least ${1_000 / this.#periodUs} cores`);
     }
     try {
       if (this.#isUnified) {
@@ -41,7 +46,7 @@ export class Quotas {
       }
       mkdirSync(group);
       this.#groups.push(group);
-      this.#setQuota(group, Math.round(cores * periodUs));
+      this.#setQuota(group, cores);
     } catch (error) {
       const advice =
         "Run as root, or give --cgroup a directory that is delegated to you and has no processes.";
@@ -51,14 +56,16 @@ export class Quotas {
       pids.flatMap((pid) => [pid, ...descendants(pid).map((each) => each.pid)]),
       group,
     );
+    return (now) => this.#setQuota(group, now);
   }
 
-  #setQuota(group: string, quotaUs: number): void {
+  #setQuota(group: string, cores: number | undefined): void {
+    const quotaUs = cores && Math.round(cores * this.#periodUs);
     if (this.#isUnified) {
-      writeFileSync(path.join(group, "cpu.max"), `${quotaUs} ${periodUs}`);
+      writeFileSync(path.join(group, "cpu.max"), `${quotaUs ?? "max"} ${this.#periodUs}`);
     } else {
-      writeFileSync(path.join(group, "cpu.cfs_period_us"), `${periodUs}`);
-      writeFileSync(path.join(group, "cpu.cfs_quota_us"), `${quotaUs}`);
+      writeFileSync(path.join(group, "cpu.cfs_period_us"), `${this.#periodUs}`);
+      writeFileSync(path.join(group, "cpu.cfs_quota_us"), `${quotaUs ?? -1}`);
     }
   }
 
@@ -73,6 +80,25 @@ export class Quotas {
       await poll(isEmpty, { what: `the processes to leave ${group}`, timeoutMs: 30_000 });
       rmdirSync(group);
     }
+  }
+}
+
+/** The numbers of the cores on which this process may run. */
+export function allowedCores(): number[] {
+  const list = /^Cpus_allowed_list:\s*(\S+)/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1] ?? "";
+  return list.split(",").flatMap((span) => {
+    const [first = 0, last = first] = span.split("-").map(Number);
+    return Array.from({ length: last - first + 1 }, (_, at) => first + at);
+  });
+}
+
+/** This process, with all that it has started or will start, runs only on that core from now on. */
+export async function keepOn(core: number, root: number): Promise<void> {
+  const pin = (pid: number, okCodes: readonly number[]) =>
+    run("taskset", ["--all-tasks", "--cpu-list", "--pid", `${core}`, `${pid}`], { okCodes });
+  await pin(root, [0]);
+  for (const { pid } of descendants(root)) {
+    await pin(pid, [0, 1]); // it may have ended
   }
 }
 

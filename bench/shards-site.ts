@@ -3,13 +3,22 @@
  * enter with TLS at the gateway of home's leader. The database "shards_N" has its rows on the first N shards, and "app"
  * is an unsharded one at home.
  */
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import {
+  chmodSync,
+  copyFileSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { shardsOf } from "@quorate/control/providers/local/files.ts";
+import { paths, shardsOf } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { type GatewayProcess, GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { type SlowFlush, slowFlushEnvironment } from "@quorate/lab/servers/slow-flush.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import pg from "pg";
@@ -71,19 +80,19 @@ export class Site {
     return new Site(test, home, scratch);
   }
 
-  get #shards(): TestCluster[] {
+  get shards(): TestCluster[] {
     return shardsOf(this.#home.open).map(({ dir }) => TestCluster.at(dir, 0));
   }
 
   /** Adds shards as needed, and makes a database for each of these numbers of shards. */
-  async grow(spans: readonly number[]): Promise<void> {
+  async grow(spans: readonly number[], shards = Math.max(...spans)): Promise<void> {
     const create = (count: number) => command(this.#home, ["database", "create", `shards_${count}`]);
     // A database gets equal ranges on the shards that exist when it is made.
     if (spans.includes(1)) {
       await create(1);
       await command(this.#home, ["database", "shard", "shards_1", "--accept-limits"]);
     }
-    for (let count = this.#shards.length + 1; count <= Math.max(...spans); count++) {
+    for (let count = this.shards.length + 1; count <= shards; count++) {
       console.error(`adding shard ${count}`);
       await command(this.#home, ["shard", "add", "--accept-limits"]);
       if (spans.includes(count)) {
@@ -91,7 +100,7 @@ export class Site {
       }
     }
     await untilFirstBackup(this.#home);
-    await Promise.all(this.#shards.map((shard) => shard.waitUntilWhole()));
+    await Promise.all(this.shards.map((shard) => shard.waitUntilWhole()));
     const leader = await this.#home.leader();
     for (const count of spans) {
       const { rowCount } = await withClient(this.#home.superuser(leader, `shards_${count}`), (client) =>
@@ -109,10 +118,30 @@ export class Site {
     const url = new URL(gatewayUrlOf(this.#home, leader));
     url.pathname = shards === 0 ? "app" : `shards_${shards}`;
     const gatewayPid = await gatewayPidOf(this.#home, leader);
-    const own = this.#shards.slice(0, Math.max(shards, 1));
+    const own = this.shards.slice(0, Math.max(shards, 1));
     const sidecars = () => own.flatMap((shard) => shard.ids.map((id) => shard.sidecarPid(id)));
     const used = () => [cpuMicroseconds(gatewayPid), treeMicroseconds(sidecars())] as const;
     return { url: url.href, bin: this.#home.bin, used, gatewayPid, shards: own };
+  }
+
+  /** Runs the command line on the cluster. */
+  command(...words: string[]): Promise<string> {
+    return command(this.#home, words);
+  }
+
+  /** Starts a standalone gateway with the settings of home's own. It reaches all shards by TCP, as from another machine. */
+  async startGateway(): Promise<GatewayProcess> {
+    const directory = path.dirname(paths.poolerPid(this.#home.dir, await this.#home.leader()));
+    const { home, localServer, ...own } = JSON.parse(
+      readFileSync(path.join(directory, "gateway.json"), "utf8"),
+    );
+    const gateways = new GatewayProcesses();
+    this.#test.teardown(() => gateways.end());
+    for (const file of readdirSync(directory).filter((name) => /^(token|password|.*\.pem)$/.test(name))) {
+      copyFileSync(path.join(directory, file), path.join(gateways.directory, file));
+    }
+    gateways.configure({ ...own, workers: 1, listen: { host: own.listen.host, port: 0 } });
+    return gateways.start();
   }
 
   /** Writes a script of pgbench, and returns its path. */
@@ -123,10 +152,10 @@ export class Site {
   }
 
   /** A pool without clients closes its connections, and each round would begin with cold server processes. */
-  async keepOpen(side: Side): Promise<void> {
+  async keepOpen(side: Pick<Target, "url">, table = "accounts"): Promise<void> {
     const client = await connect(side);
     this.#test.teardown(() => client.end());
-    await client.on("error", () => {}).query("SELECT count(*) FROM accounts");
+    await client.on("error", () => {}).query(`SELECT count(*) FROM ${table}`);
   }
 }
 

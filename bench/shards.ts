@@ -10,24 +10,12 @@ import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { Command } from "commander";
 import { counts, count as positive, runBenchmark, someOf } from "./lib/program.ts";
-import { treeMicroseconds } from "./lib/usage.ts";
 import { checkCitus, startCitus } from "./shards-citus.ts";
-import { accountsSql, capacityLoads, reads, reports, salesSql, scripts, transfer } from "./shards-loads.ts";
+import { accountsSql, reads, reports, salesSql, scripts, transfer } from "./shards-loads.ts";
 import { type MixCost, measureMix, mixScripts, mixSql, notOnCitus } from "./shards-mix.ts";
-import { Quotas } from "./shards-quotas.ts";
 import { type Cost, connect, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
-const partNames = [
-  "one",
-  "unsharded",
-  "commit",
-  "beside",
-  "tpcc",
-  "mix",
-  "snapshot",
-  "aggregate",
-  "capacity",
-] as const;
+const partNames = ["one", "unsharded", "commit", "beside", "tpcc", "mix", "snapshot", "aggregate"] as const;
 
 type Options = {
   readonly parts: readonly (typeof partNames)[number][];
@@ -37,29 +25,18 @@ type Options = {
   readonly shards: readonly number[];
   readonly only: string;
   readonly flush?: string;
-  readonly quota: string;
-  readonly clients: number;
-  readonly cgroup?: string;
   readonly citus?: string;
 };
 
 const command = new Command("npm run bench -- shards")
-  .description("processor time on one shard and on several, distributed commits, reads over shards, capacity")
-  .option(
-    "--parts <list>",
-    'what to measure; "capacity" is no default, because it needs the right to make cgroups',
-    someOf(partNames),
-    partNames.filter((name) => name !== "capacity"),
-  )
+  .description("processor time on one shard and on several, distributed commits, reads over shards")
+  .option("--parts <list>", "what to measure", someOf(partNames), [...partNames])
   .option("--rounds <count>", "rounds in turn", positive, 7)
   .option("--size <factor>", "of the length of a round", "1")
   .option("--nodes <count>", "of each shard: 1 or 3", positive, 3)
-  .option("--shards <list>", "numbers of shards for tpcc, aggregate and capacity", counts, [1, 2, 4])
+  .option("--shards <list>", "numbers of shards for tpcc and aggregate", counts, [1, 2, 4])
   .option("--only <pattern>", "only the cases whose titles match", "")
   .option("--flush <time>", "every flush of WAL, on all servers, is a wait of this length, for example 4ms")
-  .option("--quota <cores>", "for capacity: what the servers of a shard may use together", "0.25")
-  .option("--clients <count>", "for capacity", positive, 64)
-  .option("--cgroup <directory>", "for capacity: where cgroups are made (default: in that of this process)")
   .option(
     "--citus <directory>",
     "for mix: the programs of a PostgreSQL with Citus, which becomes a third side",
@@ -83,7 +60,7 @@ if (given.citus !== undefined && (given.nodes !== 1 || flush !== undefined || !p
     "Citus runs in the part mix, without followers and with the disk's flush. Use --parts mix --nodes 1, and no --flush.",
   );
 }
-const spans = /tpcc|aggregate|capacity/.test(parts.join()) ? given.shards : [];
+const spans = /tpcc|aggregate/.test(parts.join()) ? given.shards : [];
 const sized = (count: number): number => Math.ceil(count * Number(given.size));
 const wanted = (title: string): boolean => new RegExp(given.only).test(title);
 
@@ -344,49 +321,6 @@ async function aggregate(site: Site): Promise<void> {
   }
 }
 
-/** It comes last, because the servers keep their quotas. Sidecars and gateways have none. */
-async function capacity(site: Site, test: Teardown): Promise<void> {
-  const quota = Number(given.quota);
-  const servers = (await site.side(Math.max(...spans))).shards.map((shard) =>
-    shard.ids.map((id) => shard.postmasterPid(id)),
-  );
-  const quotas = new Quotas(given.cgroup);
-  test.teardown(() => quotas.remove());
-  for (const pids of servers) {
-    quotas.limit(pids, quota);
-  }
-  heading(
-    `Capacity with ${quota} cores for each shard, ${given.clients} clients: ÷ ${spans[0]} shard (aim: 3.2 on four)`,
-    "transactions/s",
-    "share of the quotas that was used",
-    "gateway, cores",
-  );
-  for (const [title, load] of Object.entries(capacityLoads).filter(([name]) => wanted(name))) {
-    const args = ["-M", "prepared"];
-    for (const [at, [script, weight]] of load.entries()) {
-      args.push("-f", `${site.fileOf(`capacity-${at}`, script)}@${weight}`);
-    }
-    const results = await inTurns(await sidesOf(site, spans), async (side) => {
-      const postmasters = servers.slice(0, side.shards.length).flat();
-      const [before, sinceMs] = [treeMicroseconds(postmasters), performance.now()];
-      const cost = await pgbench(side, args, { seconds: sized(6) }, given.clients);
-      const cores = (treeMicroseconds(postmasters) - before) / 1_000 / (performance.now() - sinceMs);
-      return { ...cost, used: cores / (quota * side.shards.length) };
-    });
-    for (const [at, own] of results.entries()) {
-      const count = spans[at] as number;
-      row(
-        `${title}, ${count} shard${count === 1 ? "" : "s"}`,
-        compared(own, results[0] ?? [], ({ tps }) => tps),
-        median(own.map(({ used }) => used))
-          .toFixed(2)
-          .padEnd(36),
-        median(own.map(({ gateway, tps }) => (gateway * tps) / 1e6)).toFixed(2),
-      );
-    }
-  }
-}
-
 async function measure(test: Teardown): Promise<void> {
   await (given.citus !== undefined && checkCitus(given.citus));
   const needs = { one: [1], unsharded: [2], commit: [2], beside: [2], mix: [2], snapshot: [4] } as Readonly<
@@ -403,7 +337,7 @@ async function measure(test: Teardown): Promise<void> {
   console.log(
     `nodes per shard: ${given.nodes}, flush: ${given.flush ?? "the disk's"}, rounds: ${rounds}, load average before: ${loadavg()[0]?.toFixed(1)}`,
   );
-  const all = { one: oneShard, unsharded, commit, beside, tpcc, mix, snapshot, aggregate, capacity };
+  const all = { one: oneShard, unsharded, commit, beside, tpcc, mix, snapshot, aggregate };
   for (const name of partNames.filter((each) => parts.includes(each))) {
     await all[name](site, test);
   }

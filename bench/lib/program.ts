@@ -12,6 +12,13 @@ export function count(text: string): number {
 
 export const counts = (text: string): number[] => text.split(",").map(count);
 
+export function cores(text: string): number {
+  if (!/^\d*\.?\d+$/.test(text) || Number(text) === 0) {
+    throw new InvalidArgumentError("Write a number of cores above 0, such as 0.25.");
+  }
+  return Number(text);
+}
+
 export function someOf<Name extends string>(names: readonly Name[]): (text: string) => Name[] {
   return (text) =>
     text.split(",").map((wanted) => {

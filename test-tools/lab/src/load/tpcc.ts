@@ -11,10 +11,11 @@ export const copy = (table: string, rows: readonly (readonly number[])[]): strin
 export const placing = (keys: Readonly<Record<string, string>>): string =>
   `SELECT ${Object.entries(keys).map(([table, key]) => `quorate.shard_table('${table}', '${key}')`)};\n`;
 
-const [warehouses, districts, customers, items] = [16, 10, 30, 1_000];
+const [districts, customers, items] = [10, 30, 1_000];
+const usualWarehouses = range(16);
 
-const inWarehouses = (rows: readonly (readonly number[])[]): number[][] =>
-  range(warehouses).flatMap((w) => rows.map((row) => [w, ...row]));
+const inEach = (warehouses: readonly number[], rows: readonly (readonly number[])[]): number[][] =>
+  warehouses.flatMap((w) => rows.map((row) => [w, ...row]));
 
 const byWarehouse = [
   "warehouse",
@@ -27,7 +28,8 @@ const byWarehouse = [
   "stock",
 ];
 
-export const tpccSql = (sharded: boolean): string => `
+/** `warehouses`: their ids. */
+export const tpccSql = (sharded: boolean, warehouses: readonly number[] = usualWarehouses): string => `
 CREATE TABLE item (i int PRIMARY KEY, price numeric NOT NULL DEFAULT 9.5, name text DEFAULT 'item');
 CREATE TABLE warehouse (w int PRIMARY KEY, tax numeric DEFAULT 0.1, ytd numeric DEFAULT 0);
 CREATE TABLE district (w int, d int, tax numeric DEFAULT 0.1, ytd numeric DEFAULT 0, next_o int DEFAULT 1, PRIMARY KEY (w, d));
@@ -43,44 +45,73 @@ ${copy(
   "item (i)",
   range(items).map((i) => [i]),
 )}
-${copy("warehouse (w)", inWarehouses([[]]))}
-${copy("district (w, d)", inWarehouses(range(districts).map((d) => [d])))}
-${copy("customer (w, d, c)", inWarehouses(range(districts).flatMap((d) => range(customers).map((c) => [d, c]))))}
-${copy("stock (w, i)", inWarehouses(range(items).map((i) => [i])))}
+${copy("warehouse (w)", inEach(warehouses, [[]]))}
+${copy(
+  "district (w, d)",
+  inEach(
+    warehouses,
+    range(districts).map((d) => [d]),
+  ),
+)}
+${copy(
+  "customer (w, d, c)",
+  inEach(
+    warehouses,
+    range(districts).flatMap((d) => range(customers).map((c) => [d, c])),
+  ),
+)}
+${copy(
+  "stock (w, i)",
+  inEach(
+    warehouses,
+    range(items).map((i) => [i]),
+  ),
+)}
 VACUUM ANALYZE item, customer, stock;`;
 
-const terminal = `\\set w random(1, ${warehouses})
+/** An expression for the id at the position that this variable holds. pgbench has no arrays. */
+const idAt = (warehouses: readonly number[], variable: string): string =>
+  `CASE ${warehouses.map((id, at) => `WHEN :${variable} = ${at} THEN ${id}`).join(" ")} END`;
+
+const terminal = (warehouses: readonly number[]): string => `\\set at random(0, ${warehouses.length - 1})
+\\set w ${idAt(warehouses, "at")}
 \\set d random(1, ${districts})
 \\set c random(1, ${customers})
 `;
 
-const sometimesOther = (name: string, percent: number): string =>
-  `\\set ${name} CASE WHEN random(1, 100) <= ${percent} THEN (:w + random(0, ${warehouses - 2})) % ${warehouses} + 1 ELSE :w END`;
+const sometimesOther = (warehouses: readonly number[], name: string, percent: number): string =>
+  `\\set other (:at + random(1, ${warehouses.length - 1})) % ${warehouses.length}
+\\set ${name} CASE WHEN random(1, 100) <= ${percent} THEN ${idAt(warehouses, "other")} ELSE :w END`;
 
 /** Items are in rising order, so orders can't deadlock. */
-const orderLine = (n: number): string => `\\set n ${n}
+const orderLine = (n: number, drawSupply: string): string => `\\set n ${n}
 \\set i random(${((n - 1) * items) / 10 + 1}, ${(n * items) / 10})
-${sometimesOther("supply", 1)}
+${drawSupply}
 SELECT price FROM item WHERE i = :i \\gset
 UPDATE stock SET quantity = CASE WHEN quantity > 14 THEN quantity - 5 ELSE quantity + 86 END, ytd = ytd + 5 WHERE w = :supply AND i = :i;
 INSERT INTO order_line VALUES (:w, :d, :o, :n, :i, :supply, :price);
 `;
 
 /** Each with its weight. */
-export const tpccScripts: Readonly<Record<string, readonly [number, string]>> = {
+type Scripts = Readonly<Record<string, readonly [number, string]>>;
+
+/** With `staysLocal`, no transaction uses a second warehouse. */
+export const tpccScriptsFor = (warehouses: readonly number[], staysLocal = false): Scripts => ({
   "new-order": [
     45,
-    `${terminal}BEGIN;
+    `${terminal(warehouses)}BEGIN;
 SELECT balance, tax FROM customer JOIN warehouse USING (w) WHERE w = :w AND d = :d AND c = :c;
 UPDATE district SET next_o = next_o + 1 WHERE w = :w AND d = :d RETURNING next_o - 1 AS o \\gset
 INSERT INTO orders VALUES (:w, :d, :o, :c, now());
 INSERT INTO new_order VALUES (:w, :d, :o);
-${range(10).map(orderLine).join("")}COMMIT;
+${range(10)
+  .map((n) => orderLine(n, sometimesOther(warehouses, "supply", staysLocal ? 0 : 1)))
+  .join("")}COMMIT;
 `,
   ],
   payment: [
     43,
-    `${terminal}${sometimesOther("home", 15)}
+    `${terminal(warehouses)}${sometimesOther(warehouses, "home", staysLocal ? 0 : 15)}
 \\set amount random(1, 5000)
 BEGIN;
 UPDATE warehouse SET ytd = ytd + :amount WHERE w = :w;
@@ -92,7 +123,7 @@ COMMIT;
   ],
   "order-status": [
     4,
-    `${terminal}BEGIN;
+    `${terminal(warehouses)}BEGIN;
 SELECT balance FROM customer WHERE w = :w AND d = :d AND c = :c;
 SELECT coalesce(max(o), 0) AS o FROM orders WHERE w = :w AND d = :d AND c = :c \\gset
 SELECT i, amount, delivered FROM order_line WHERE w = :w AND d = :d AND o = :o;
@@ -101,7 +132,7 @@ COMMIT;
   ],
   delivery: [
     4,
-    `${terminal}BEGIN;
+    `${terminal(warehouses)}BEGIN;
 SELECT coalesce(min(o), 0) AS o FROM new_order WHERE w = :w AND d = :d \\gset
 DELETE FROM new_order WHERE w = :w AND d = :d AND o = :o;
 UPDATE orders SET carrier = 1 WHERE w = :w AND d = :d AND o = :o;
@@ -112,11 +143,13 @@ COMMIT;
   ],
   "stock-level": [
     4,
-    `${terminal}SELECT next_o AS o FROM district WHERE w = :w AND d = :d \\gset
+    `${terminal(warehouses)}SELECT next_o AS o FROM district WHERE w = :w AND d = :d \\gset
 SELECT count(DISTINCT i) FROM order_line JOIN stock USING (w, i) WHERE w = :w AND d = :d AND o >= :o - 20 AND quantity < 15;
 `,
   ],
-};
+});
+
+export const tpccScripts = tpccScriptsFor(usualWarehouses);
 
 /** TPC-C's conditions of consistency, as far as this load has their columns. Returns the names of those that are broken. */
 export const tpccMistakesSql = Object.entries({
