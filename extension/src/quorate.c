@@ -99,6 +99,7 @@ start_shmem(void)
 		quorate_shared->lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)[0].lock;
 		quorate_shared->file_lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)[1].lock;
 		pg_atomic_init_u64(&quorate_shared->earlier_peer_at, 0);
+		pg_atomic_init_u64(&quorate_shared->paced_until, 0);
 		pg_atomic_init_u64(&quorate_shared->control_latch, 0);
 		SpinLockInit(&quorate_shared->refused_mutex);
 		SpinLockInit(&quorate_shared->last_error_mutex);
@@ -184,6 +185,7 @@ _PG_init(void)
 	shard_define_far_keys();
 	shard_define_twin();
 	quorate_define_act_as();
+	quorate_define_pace();
 	quorate_define_sql_version();
 	quorate_claim_rmgr_id();
 	quorate_define_settings();

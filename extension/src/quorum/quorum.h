@@ -152,6 +152,9 @@ typedef struct QuorateShared
 	/* clients/timing.c notes flushes until this QuorumClock(); 0 if not.  No lock. */
 	pg_atomic_uint64 timed_until;
 
+	/* workflows/pace.c rests until then, in nanoseconds of the monotonic clock.  No lock. */
+	pg_atomic_uint64 paced_until;
+
 	/* Latch of the control worker or NULL; a pointer that is read atomically. */
 	pg_atomic_uint64 control_latch;
 

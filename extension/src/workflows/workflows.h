@@ -7,6 +7,7 @@
  *	owners_code.c			In Quorate's own sessions, the function of an ordinary role runs as that role.
  *	run_script.c			Runs what pg_dump has written, without trusting the objects' owners.
  *	locks.c					Advisory locks for the runner of workflows and for gateways.
+ *	pace.c					Limits the processor time of a workflow's bulk work, to spare the application.
  *	materialized.c			Takes the query of a materialised table apart.
  *	materialized_guards.c	Those guards of materialised tables that no trigger can be.
  *	shadows.c				The hidden tables that rows are copied into while they move.
@@ -46,6 +47,9 @@ extern void quorate_install_materialized_guards(void);
 
 /* owners_code.c */
 extern void quorate_install_owners_code(void);
+
+/* pace.c */
+extern void quorate_define_pace(void);
 
 /* shadows.c */
 extern bool shard_is_shadow(Oid relation);

@@ -1,6 +1,7 @@
 /** What differs between the kinds of workflows. Each method may be cut off at any point, and is then called again. */
 import type { Logger } from "@quorate/common";
 import type { Outcome, Serving, Side } from "@quorate/sharding/workflow.ts";
+import type { Pacing } from "./pace.ts";
 import type { Server } from "./server.ts";
 import type { Difference } from "./stream/compare.ts";
 import type { StreamPlan } from "./stream/plan.ts";
@@ -13,6 +14,8 @@ export type Turn = {
   readonly signal: AbortSignal;
   /** What takes time now, for `quorate workflow show`. "waiting": it depends on others, such as an open transaction. */
   readonly doing: (text: string, kind?: "waiting") => void;
+  /** It follows the workflow's throttle, which may change during the turn. */
+  readonly pacing: Pacing;
 };
 
 export const defaultMaxPauseMs = 2_000;

@@ -13,6 +13,7 @@ import {
   type WorkflowRecord,
 } from "@quorate/sharding/workflow.ts";
 import type { Mover } from "./mover.ts";
+import { type Pacing, paced } from "./pace.ts";
 import { type Look, progressOf } from "./progress.ts";
 import { type RecordChanges, type StandingOrder, TurnRecord } from "./records.ts";
 import type { Session } from "./server.ts";
@@ -102,7 +103,8 @@ class OneTurn {
       this.#doing = { doing: text, ...(kind === "waiting" && { isWaiting: true }) };
     };
     const fail = (error: unknown): void => this.#over.abort(error);
-    const turn = { number: this.#stored.turn, signal: this.#signal, doing };
+    const pacing: Pacing = (server) => (this.#throttle.sparesSources ? paced(server) : server);
+    const turn = { number: this.#stored.turn, signal: this.#signal, doing, pacing };
     const untilWork = (serving: Serving): Promise<void> => this.#untilWork(serving);
     const { comparedStamp, sidesDiffer, lost, copiedAgain } = this.#stored;
     const steps = new Steps({

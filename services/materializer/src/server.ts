@@ -13,6 +13,8 @@ export type Server = {
   readonly address: () => Promise<pg.ClientConfig>;
   /** Each session runs it after `sessionSettings`. */
   readonly sessionSql?: string;
+  /** Limits the processor time of each session, also of one that sends changes (pace.ts). */
+  readonly paceSql?: string;
   /** For a server that remembers its address: a connection to it has failed. */
   readonly unreached?: () => void;
   /** Tells its followers to copy the slot, and says whether one has yet to. */
@@ -115,7 +117,8 @@ async function connectAt(
   signal.addEventListener("abort", end, { once: true });
   try {
     await client.connect();
-    await client.query((kind === "writer" ? writerSettings : sessionSettings) + (server.sessionSql ?? ""));
+    const settings = kind === "writer" ? writerSettings : sessionSettings;
+    await client.query(settings + (server.paceSql ?? "") + (server.sessionSql ?? ""));
     return client;
   } catch (error) {
     end();

@@ -115,10 +115,13 @@ test("a throttle holds the copy back", async (t) => {
   t.ok(performance.now() - sinceMs > 3_000, "4 MB can't have come sooner");
 });
 
-test("an automatic throttle times commits at the source", async (t) => {
+test("an automatic throttle times commits at the source, and paces the copy", async (t) => {
   const gate = Promise.withResolvers<void>();
   const schema = `${table}; alter table t add pad text default repeat('x', 2000)`;
-  const { name, bench, source } = await moving(t, { schema, beforeStep: () => gate.promise });
+  const { name, bench, source, target } = await moving(t, { schema, beforeStep: () => gate.promise });
+  const isPaced = "current_setting('quorate.background_cores') <> '0'";
+  await target.query(`alter table t add check (${isPaced})`);
+  await t.rejects(target.query("insert into t values (0)"), /check constraint/, "control: another session");
   await leader.sql(`select quorate.throttle_workflow('${name}', 'auto')`);
   gate.resolve();
   const timing = "select from pg_stat_activity where query ~ '^begin; .*clock_timestamp'";
@@ -127,6 +130,26 @@ test("an automatic throttle times commits at the source", async (t) => {
     timeoutMs: 60_000,
   });
   t.match(await bench.untilFollowing(name), { compared: "equal", spares_sources: true });
+});
+
+test("paced sessions share their limit of processor time", async (t) => {
+  const over = new AbortController();
+  t.teardown(() => over.abort());
+  const sessions = await Promise.all(
+    [1, 2, 3].map(() => connect(ownServer(leader, "postgres"), over.signal)),
+  );
+  const usedSql = "select split_part(pg_read_file('/proc/self/schedstat'), ' ', 1)::float8 / 1e6 as ms";
+  const work = async (session: pg.Client): Promise<number> => {
+    const usedMs = async (): Promise<number> => (await session.query(usedSql)).rows[0].ms;
+    await session.query("set quorate.background_cores = 0.1");
+    const beforeMs = await usedMs();
+    await session.query("select count(distinct md5(n::text)) from generate_series(1, 50000) n");
+    return (await usedMs()) - beforeMs;
+  };
+  const sinceMs = performance.now();
+  const usedMs = (await Promise.all(sessions.map(work))).reduce((sum, each) => sum + each);
+  const cores = usedMs / (performance.now() - sinceMs);
+  t.ok(cores > 0 && cores < 0.15, "a busy machine can only lower this", { cores });
 });
 
 test("rows exchange unique values and keys, a transaction is larger than a group, a table is truncated", async (t) => {

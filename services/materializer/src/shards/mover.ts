@@ -322,10 +322,12 @@ class ShardMover implements Mover {
 
   async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {
     const move = await this.#move(turn);
-    await this.#onEach(move.shards, turn, async (session, shard) => {
-      await indexShadows({ server: this.#server(shard), session }, move, shard, turn);
-      await analyzeShadows(session, move.id);
-    });
+    const finish = (shard: ShardName): Promise<void> =>
+      withSession(turn.pacing(this.#server(shard)), turn.signal, async (session) => {
+        await indexShadows({ server: this.#server(shard), session }, move, shard, turn);
+        await analyzeShadows(session, move.id);
+      });
+    await Promise.all(move.shards.map(finish));
     await catchUp();
   }
 

@@ -59,7 +59,7 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
   for (const [at, stream] of streams.entries()) {
     for (const [{ plan, writer }, tables] of await tablesOf(stream)) {
       const server = plan.target;
-      const reader = readers.get(server.name) ?? (await connect(server, signal));
+      const reader = readers.get(server.name) ?? (await connect(stream.pacing(server), signal));
       if (!readers.has(server.name)) {
         await reader.query("begin isolation level repeatable read read only; select");
         readers.set(server.name, reader);

@@ -7,7 +7,7 @@
 import { sleep } from "@quorate/common";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import type pg from "pg";
-import { scoped } from "../server.ts";
+import { scoped, withSession } from "../server.ts";
 import { Brake } from "./brake.ts";
 import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
@@ -65,7 +65,7 @@ export async function followToSnapshot(
   readers: number,
   signal: AbortSignal,
 ): Promise<Snapshot> {
-  const snapshot = await takeSnapshot(stream.plan.source, readers, signal);
+  const snapshot = await takeSnapshot(stream.pacing(stream.plan.source), readers, signal);
   const follower = new Follower(stream);
   follower.stopAt(snapshot.lsn);
   await mark(stream.source);
@@ -197,9 +197,11 @@ export class Copier {
 
   /** The stream stands still while chunks are copied. The result says whether it may do so for one more. */
   async #beginRound(signal: AbortSignal): Promise<() => Promise<boolean>> {
-    const { source, name } = this.#stream;
+    const { source, name, plan, pacing } = this.#stream;
     if (await holdsMore(source, name, maxHeldShare / 2)) {
-      await releaseLog(source, name, positionOf(this.#stream) as Lsn, signal);
+      await withSession(pacing(plan.source), signal, (reader) =>
+        releaseLog(reader, name, positionOf(this.#stream) as Lsn, signal),
+      );
     }
     const untilMs = performance.now() + this.#limits.snapshotMs;
     return async () => performance.now() <= untilMs && !(await holdsMore(source, name, maxHeldShare));
@@ -224,7 +226,8 @@ export class Copier {
   ): Promise<void> {
     const writers = new Map<Lane, Writer>();
     const writerOf = async (lane: Lane): Promise<Writer> => {
-      const writer = writers.get(lane) ?? (await Writer.connect(lane.plan.target, signal));
+      const writer =
+        writers.get(lane) ?? (await Writer.connect(this.#stream.pacing(lane.plan.target), signal));
       writers.set(lane, writer);
       return writer;
     };

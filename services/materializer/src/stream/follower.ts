@@ -76,13 +76,13 @@ export class Follower {
   /** If it ends at its stop, that is the position of all lanes, unless they had passed it before it was set. */
   run(signal: AbortSignal): Promise<void> {
     return scoped(signal, async (signal) => {
-      const { name, plan, source } = this.#stream;
+      const { name, plan, source, pacing } = this.#stream;
       const from = positionOf(this.#stream);
       if (from !== undefined) {
         await this.#describe();
         await freeSlot(source, name, signal);
         this.#taken = from;
-        this.#changes = new Changes(plan, name, from, signal);
+        this.#changes = new Changes({ ...plan, source: pacing(plan.source) }, name, from, signal);
         await this.#follow(this.#changes, signal);
       }
       this.#taken = this.#stopAt !== undefined && this.#stopAt > this.#taken ? this.#stopAt : this.#taken;

@@ -1,4 +1,6 @@
 /** A stream as one turn has it: its sessions, and its claims in the ledgers. */
+import type { Turn } from "../mover.ts";
+import { type Pacing, unpaced } from "../pace.ts";
 import { connect, type Server, type Session, shared } from "../server.ts";
 import { Ledger } from "./ledger.ts";
 import type { LogPump } from "./log-pump.ts";
@@ -21,13 +23,15 @@ export type Stream = {
   /** For short statements. */
   readonly source: Session;
   readonly lanes: readonly Lane[];
+  /** For the sessions that copy, compare and decode. */
+  readonly pacing: Pacing;
 };
 
 export async function openStream(
   plan: StreamPlan,
   claim: { readonly id: string; readonly stream: string; readonly turn: number },
   pumpOf: (target: Server) => LogPump,
-  signal: AbortSignal,
+  { signal, pacing }: Pick<Turn, "signal" | "pacing">,
 ): Promise<Stream> {
   const openLane = async (lane: LanePlan): Promise<Lane> => {
     const writer = await Writer.connect(lane.target, signal);
@@ -38,7 +42,14 @@ export async function openStream(
     connect(plan.source, signal),
     Promise.all(plan.lanes.map(openLane)),
   ]);
-  return { name: claim.stream, plan, source: shared(source), lanes };
+  // The application of a foreign source doesn't use our servers yet.
+  return {
+    name: claim.stream,
+    plan,
+    source: shared(source),
+    lanes,
+    pacing: plan.source.isOurs ? pacing : unpaced,
+  };
 }
 
 /** As the catalogs are now. */

@@ -78,7 +78,7 @@ export class Streams {
     const { id, since, turn } = options;
     const pumpOf = logPumps(turn.signal);
     const open = (plan: StreamPlan, at: number): Promise<Stream> =>
-      openStream(plan, { id, stream: streamName(id, since, at), turn: turn.number }, pumpOf, turn.signal);
+      openStream(plan, { id, stream: streamName(id, since, at), turn: turn.number }, pumpOf, turn);
     return new Streams(await Promise.all(plans.map(open)), options);
   }
 

@@ -29,7 +29,7 @@ export function workflowByHand(shards: Shards, kind: string, wish: object, onWri
   let [number, life] = [0, new AbortController()];
   const next = (): Turn => {
     life = new AbortController();
-    return { number: ++number, signal: life.signal, doing() {} };
+    return { number: ++number, signal: life.signal, doing() {}, pacing: (server) => server };
   };
   const begin = async (): Promise<{ turn: Turn; side: Side }> => {
     const turn = next();

@@ -1,0 +1,17 @@
+/** Sessions whose bulk work leaves most processor time to the application. extension/src/workflows/pace.c does the pacing. */
+import { availableParallelism } from "node:os";
+import type { Server } from "./server.ts";
+
+/** Of a node's cores. The nodes of other shards are taken to be as large as this one. */
+const backgroundShare = 1 / 4;
+
+/** Returns the server for the sessions of bulk work. They must hold no lock for which the application waits. */
+export type Pacing = (server: Server) => Server;
+
+export const unpaced: Pacing = (server) => server;
+
+/** A server that lacks the setting works at full speed. */
+export const paced: Pacing = (server) => ({
+  ...server,
+  paceSql: `select set_config(name, '${backgroundShare * availableParallelism()}', false) from pg_settings where name = 'quorate.background_cores';`,
+});
