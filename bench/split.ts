@@ -28,7 +28,7 @@ type Options = {
 
 const given = new Command("npm run bench -- split")
   .description("the latency of a steady load before and during a split, with a CPU quota for each shard")
-  .option("--rows <count>", "of the table, which has two indexes", count, 500_000)
+  .option("--rows <count>", "of the table, which has two indexes", count, 600_000)
   .option("--rate <count>", "transactions a second", count, 200)
   .option("--quota <cores>", "of each shard", cores, 0.8)
   .option("--seconds <count>", "that the load is measured for before the split", count, 30)
@@ -43,6 +43,8 @@ const loginMs = 1_000;
 const warmUpMs = 10_000;
 /** The application's sessions on the new shard are new after the switch, and their first statements count. */
 const switchedMs = 3_000;
+/** The materializer ends after its last workflow. */
+const exitMs = 500;
 const patience = { timeoutMs: 30 * 60_000, intervalMs: 250 };
 
 const schemaSql = (home: string): string => `
@@ -145,6 +147,7 @@ async function split(
   await sleep(switchedMs);
   mark("completing");
   await records.query("CALL quorate.complete_workflow($1)", [name]);
+  await sleep(exitMs);
   return pauseMs;
 }
 

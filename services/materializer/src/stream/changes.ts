@@ -19,7 +19,9 @@ export type News = Message | { readonly kind: "passed"; readonly lsn: Lsn };
 /** Our own servers hang up after 5 s. */
 const reportMs = 1_000;
 const silenceMs = 180_000;
-const maxQueuedBytes = 4 << 20;
+export const maxQueuedBytes = 4 << 20;
+
+export const queuedBytesOf = (news: News): number => ("bytes" in news ? news.bytes + 64 : 64);
 
 export class Changes {
   #service: LogicalReplicationService | undefined;
@@ -88,7 +90,7 @@ export class Changes {
 
   #hear(news: News): void {
     this.#queue.push(news);
-    this.#queuedBytes += "bytes" in news ? news.bytes + 64 : 64;
+    this.#queuedBytes += queuedBytesOf(news);
     if (this.#queuedBytes > maxQueuedBytes) {
       this.#socket?.pause();
     }

@@ -3,7 +3,7 @@ import { sleep } from "@quorate/common";
 import { materializerErrors } from "../error-codes.ts";
 import { scoped } from "../server.ts";
 import { Bound, chunkColumn } from "./bound.ts";
-import { Changes, type News } from "./changes.ts";
+import { Changes, maxQueuedBytes, type News, queuedBytesOf } from "./changes.ts";
 import { Deltas } from "./deltas.ts";
 import { depthOf } from "./followers.ts";
 import { describeLargeRow, isTooLarge } from "./large-rows.ts";
@@ -17,8 +17,10 @@ import type { Table } from "./tables.ts";
 
 /** More changes than this are written before their transaction has ended. */
 const maxHeldBytes = 4 << 20;
-/** Changes gather so long, unless somebody waits for them. It adds to the pause of a switch. */
-const gatherMs = 25;
+/** Changes gather so long, unless somebody waits for them. */
+const usualGatherMs = 25;
+/** A small group costs nearly as much processor time as a large one. */
+const pacedGatherMs = 200;
 /** How often a lane without changes notes its position, so that the source can forget its log. */
 const idleMs = 5_000;
 
@@ -39,6 +41,9 @@ type Following = {
 /** `at`: the place of the bound's column in a row. */
 type Undecided = { readonly bound: Bound; readonly at: number; readonly changes: Change[] };
 
+const isLarge = (arrived: readonly News[]): boolean =>
+  arrived.reduce((sum, news) => sum + queuedBytesOf(news), 0) > maxQueuedBytes / 16;
+
 export class Follower {
   readonly #stream: Stream;
   readonly #relations = new Map<number, string>();
@@ -53,6 +58,7 @@ export class Follower {
   #notedMs = performance.now();
   #changes: Changes | undefined;
   #stopAt: Lsn | undefined;
+  #endGathering: (() => void) | undefined;
   #waiters: { readonly lsn: Lsn; readonly resolve: () => void }[] = [];
   /** All before it has committed in the targets. */
   passed = 0n;
@@ -66,10 +72,12 @@ export class Follower {
   stopAt(lsn: Lsn): void {
     this.#stopAt = lsn;
     this.#changes?.interrupt();
+    this.#endGathering?.();
   }
 
   /** Never resolves if `run` fails. */
   reach(lsn: Lsn): Promise<void> {
+    this.#endGathering?.();
     return new Promise((resolve) => (this.passed >= lsn ? resolve() : this.#waiters.push({ lsn, resolve })));
   }
 
@@ -82,8 +90,13 @@ export class Follower {
         await this.#describe();
         await freeSlot(source, name, signal);
         this.#taken = from;
-        this.#changes = new Changes({ ...plan, source: pacing(plan.source) }, name, from, signal);
-        await this.#follow(this.#changes, signal);
+        const sender = pacing(plan.source, "decoding");
+        this.#changes = new Changes({ ...plan, source: sender }, name, from, signal);
+        await this.#follow(
+          this.#changes,
+          sender.paceSql === undefined ? usualGatherMs : pacedGatherMs,
+          signal,
+        );
       }
       this.#taken = this.#stopAt !== undefined && this.#stopAt > this.#taken ? this.#stopAt : this.#taken;
       await this.#commit(true);
@@ -110,7 +123,7 @@ export class Follower {
     }));
   }
 
-  async #follow(changes: Changes, signal: AbortSignal): Promise<void> {
+  async #follow(changes: Changes, gatherMs: number, signal: AbortSignal): Promise<void> {
     while (this.#open !== undefined || this.#stopAt === undefined || this.#taken < this.#stopAt) {
       const arrived = await changes.next();
       const beganMs = performance.now();
@@ -133,8 +146,16 @@ export class Follower {
           }
         }
       }
-      if (this.#stopAt === undefined && this.#waiters.length === 0 && this.#open === undefined) {
-        await sleep(Math.max(0, gatherMs - (performance.now() - beganMs)), signal);
+      const isWanted = this.#stopAt !== undefined || this.#waiters.length > 0;
+      if (!isWanted && this.#open === undefined) {
+        // The source stops sending when its queue is full, so a long wait would limit a busy stream.
+        const waitMs = isLarge(arrived) ? usualGatherMs : gatherMs;
+        const ended = Promise.withResolvers<void>();
+        this.#endGathering = ended.resolve;
+        await Promise.race([
+          ended.promise,
+          sleep(Math.max(0, waitMs - (performance.now() - beganMs)), signal),
+        ]);
       }
     }
   }
