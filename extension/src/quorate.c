@@ -180,6 +180,7 @@ _PG_init(void)
 	shard_define_one_shard();
 	shard_define_probes();
 	shard_define_numbers();
+	shard_define_blocks();
 	shard_define_statistics();
 	shard_define_calls();
 	shard_define_far_keys();

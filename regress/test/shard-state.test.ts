@@ -328,7 +328,13 @@ test("the state of a shard", async (t) => {
       `with new as (insert into orders select ${key} from generate_series(1, ${rows}) returning id, n)
        select min(id), max(id), count(distinct id), count(distinct n) from new`;
 
+    const isWanting = () =>
+      away.value(
+        "select oid = any (current_setting('quorate.wanting_blocks')::oid[]) from pg_database where datname = current_database()",
+      );
+    t.equal(await isWanting(), "f", "the sidecar has no reason to log in to this database");
     t.equal(await s2.attempt(`set local quorate.block_timeout = 0; ${insert(keyOn.s2)}`), "QR013");
+    t.equal(await isWanting(), "t");
     t.same(await s1.run(insert(keyOn.s1)), [["1", "1", "1", "1"]]);
     t.same(await supplied(s2.run(insert(keyOn.s2, 1200))), [["2", "1201", "1200", "1200"]]);
     t.ok(Number(await s1.value(insert(keyOn.s1))) > 2000, "home goes on after the blocks");

@@ -88,8 +88,17 @@ test("two shards", async (t) => {
   // Before there are more databases than a sidecar keeps connections to.
   await t.test("a database can be dropped", async (t) => {
     await cluster.run("database", "create", "brief");
-    const sidecarIsIn = async () =>
-      (await cluster.query("s2", "select from pg_stat_activity where datname = 'brief'")).length > 0;
+    // The sidecar keeps asking for the values of a sequence that is used up.
+    const url = Object.assign(new URL(cluster.url), { pathname: "/brief" });
+    const drawn = await withClient(url.href, async (client) => {
+      await client.query("create sequence few maxvalue 2");
+      await client.query("set quorate.shard = 's2'");
+      return (await client.query("select nextval('few') as first, nextval('few') as last")).rows;
+    });
+    t.same(drawn, [{ first: "1", last: "2" }]);
+    const sidecarSql =
+      "select from pg_stat_activity where datname = 'brief' and application_name = 'quorate sequences'";
+    const sidecarIsIn = async () => (await cluster.query("s2", sidecarSql)).length > 0;
     await poll(sidecarIsIn, { what: "the sidecar to ask for blocks", timeoutMs: 60_000 });
     await t.resolves(
       onEach("drop database brief", "postgres"),

@@ -19,6 +19,9 @@ type Wanted = {
  */
 const wantedSql =
   "select quorate.map_version() as version, sequence, sequence::regclass::oid::text as id, count from quorate.wanted_blocks()";
+/** A server of release 0.3 lacks the setting, so there each database must be asked. */
+const wantingSql = `select datname as name from pg_database, current_setting('quorate.wanting_blocks', true) wanting
+  where wanting is null or oid = any (wanting::oid[])`;
 const addSql = "select quorate.add_block($1, $2, $3) where quorate.map_version() = $4";
 const homeSql = "select name, identifier from quorate.shards where name = (select home from quorate.shard)";
 /** A session waits 5 s for a block, and that may be in a new database. */
@@ -39,17 +42,21 @@ export class Blocks {
     this.#shards = shards;
   }
 
-  /** Returns how many databases need blocks. One sequence's failure doesn't hold up the others. */
+  /** Returns how many databases it has asked. One sequence's failure doesn't hold up the others. */
   async turn(): Promise<number> {
     const failures: unknown[] = [];
     const note = (error: unknown): [] => {
       failures.push(...(isGone(error) ? [] : [error]));
       return [];
     };
-    if (performance.now() >= this.#listAtMs) {
+    // A login costs far more than this question, and usually no database wants anything.
+    const wanting = (await this.#sql<{ name: string }>("postgres", wantingSql)).map(({ name }) => name);
+    if (wanting.length > 0 && performance.now() >= this.#listAtMs) {
       await this.#list().catch(note);
     }
-    const away = [...this.#homes].filter(([, home]) => home.name !== this.#self.shard);
+    const away = [...this.#homes].filter(
+      ([database, home]) => wanting.includes(database) && home.name !== this.#self.shard,
+    );
     for (const [database, home] of away) {
       const wanted = await this.#sql<Wanted>(database, wantedSql).catch(note);
       if (wanted.length === 0 || (await this.#isSpare(database).catch(note)) !== false) {

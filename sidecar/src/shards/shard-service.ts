@@ -241,8 +241,7 @@ export class ShardService {
     repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
       // Home draws from the sequences itself, so it needn't log in to each database to look for any.
       const leadsHome = this.#options.topology()?.shards[0]?.name === config.cluster;
-      const databases = leadsHome ? 0 : await blocks.turn();
-      return databases > 0 && databases < databasesKept ? blocksMs : slowBlocksMs;
+      return !leadsHome && (await blocks.turn()) < databasesKept ? blocksMs : slowBlocksMs;
     });
     repeat("remove old decisions", forgetMs, forgetMs, async () => {
       await forgetOldDecisions(sessions.blocks.sql, shards, Date.now());

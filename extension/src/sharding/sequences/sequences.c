@@ -5,6 +5,7 @@
  *
  * A sequence counts only at home.  Another shard draws from blocks of values:
  *
+ *	quorate.wanting_blocks		here: which databases have a sequence that is running low
  *	quorate.wanted_blocks()		here: which sequences are running low
  *	quorate.take_block()		at home: draws the values, and commits
  *	quorate.add_block()			here
@@ -57,6 +58,7 @@
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/regproc.h"
@@ -541,6 +543,46 @@ quorate_sql_next_key(PG_FUNCTION_ARGS)
 	PG_RETURN_INT64(draw(sequence, false));
 }
 
+static bool
+is_running_low(const Supply *supply)
+{
+	return supply->spare.left == 0 && supply->current.left <= supply->size / 2;
+}
+
+/* An array of the databases in which wanted_blocks() may find something.  Without locks, because the sidecar soon asks again. */
+static const char *
+show_wanting_databases(void)
+{
+	List	   *databases = NIL;
+	StringInfoData text;
+
+	for (int i = 0; buckets != NULL && i < BUCKETS * SUPPLIES_PER_BUCKET; i++)
+	{
+		Supply	   *supply = &buckets[i / SUPPLIES_PER_BUCKET].supplies[i % SUPPLIES_PER_BUCKET];
+
+		if (OidIsValid(supply->database) && is_running_low(supply))
+			databases = list_append_unique_oid(databases, supply->database);
+	}
+	initStringInfo(&text);
+	foreach_oid(database, databases)
+		appendStringInfo(&text, "%s%u", text.len > 0 ? "," : "", database);
+	return psprintf("{%s}", text.data);
+}
+
+/* It is a setting, so that the sidecar can read it in any database, and needn't log in to each of them. */
+void
+shard_define_blocks(void)
+{
+	static char *unused;
+
+	DefineCustomStringVariable("quorate.wanting_blocks",
+							   "The databases in which a sequence is running out of values.",
+							   NULL,
+							   &unused, "",
+							   PGC_INTERNAL, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE | GUC_SUPERUSER_ONLY,
+							   NULL, NULL, show_wanting_databases);
+}
+
 /* (sequence, count) */
 Datum
 quorate_sql_wanted_blocks(PG_FUNCTION_ARGS)
@@ -564,8 +606,7 @@ quorate_sql_wanted_blocks(PG_FUNCTION_ARGS)
 		if (shared->database != MyDatabaseId)
 			continue;
 		SpinLockAcquire(&bucket->mutex);
-		wanted = shared->database == MyDatabaseId && shared->spare.left == 0 &&
-			shared->current.left <= shared->size / 2;
+		wanted = shared->database == MyDatabaseId && is_running_low(shared);
 		shared->asked |= wanted;
 		supply = *shared;
 		SpinLockRelease(&bucket->mutex);

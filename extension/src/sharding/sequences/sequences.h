@@ -16,6 +16,7 @@
 #include "nodes/parsenodes.h"
 
 /* sequences.c */
+extern void shard_define_blocks(void);
 extern Size shard_blocks_size(void);
 extern void shard_attach_blocks(void);
 extern void shard_reserve_values(Oid sequence, int64 count);
