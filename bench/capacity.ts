@@ -34,10 +34,10 @@ const command = new Command("npm run bench -- capacity")
     [1, 4, 8],
   )
   .option("--quota <cores>", "of each shard's PostgreSQL", cores, 0.08)
-  .option("--gateway-quota <cores>", "of each gateway", cores, 0.08)
+  .option("--gateway-quota <cores>", "of each gateway", cores, 0.1)
   .option("--clients <count>", "of each gateway", count, 8)
   .option("--rounds <count>", "rounds in turn", count, 3)
-  .option("--seconds <count>", "that each turn is measured for", count, 5)
+  .option("--seconds <count>", "that each turn is measured for", count, 7)
   .option("--cgroup <directory>", "where cgroups are made (default: in that of this process)")
   .parse();
 const given = command.opts<Options>();
@@ -104,8 +104,15 @@ function loadOf(site: Site, name: string, warehouses: readonly number[], staysLo
   return ["-M", "prepared", "--random-seed", "rand", ...files];
 }
 
-async function measureTurn(test: Teardown, { side, servers, gateways }: Layout): Promise<Turn> {
-  const loads = gateways.map(({ url, args }) => startLoad(test, { bin: side.bin, url }, args, given.clients));
+/** With `isIdle` there are no clients, but the pools keep their connections. */
+async function measureTurn(
+  test: Teardown,
+  { side, servers, gateways }: Layout,
+  isIdle = false,
+): Promise<Turn> {
+  const loads = (isIdle ? [] : gateways).map(({ url, args }) =>
+    startLoad(test, { bin: side.bin, url }, args, given.clients),
+  );
   await sleep(loginMs);
   for (const { quota, cores } of [...servers, ...gateways]) {
     quota(cores);
@@ -163,6 +170,14 @@ function print(layouts: readonly Layout[], results: readonly (readonly Turn[])[]
     console.log([layouts[at]?.title.padEnd(width), ...cells, formatRatio(ratios)].join("  "));
   }
   console.log("The aim is 3.5 on four shards, and 6.5 on eight.");
+}
+
+/** Periodic work takes the same time on a large machine, so a small quota exaggerates it. */
+function printIdle(title: string, idle: Turn): void {
+  const names = ["shards: % used", "home", "gateways: % used"];
+  console.log(
+    `${title} without load: ${names.map((name) => `${name} ${columns[name]?.(idle).toFixed(0)}`).join(", ")}`,
+  );
 }
 
 /**
@@ -241,4 +256,7 @@ await runBenchmark("capacity", async (test) => {
     }
   }
   print(layouts, results);
+  for (const layout of layouts.slice(0, given.shards.length)) {
+    printIdle(layout.title, await measureTurn(test, layout, true));
+  }
 });

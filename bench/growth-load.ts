@@ -1,6 +1,5 @@
 /** The application of growth-story.ts: clients that write and read single rows at a steady pace, and loads in batches. */
 import { codeOf, messageOf, sleep } from "@quorate/common";
-import { percentile } from "@quorate/lab/statistics.ts";
 import pg from "pg";
 
 export type Period = { readonly fromMs: number; readonly toMs: number };
@@ -98,12 +97,10 @@ export class GrowingLoad {
     return this.#requests.filter((each) => !overlaps(each, periods)).flatMap(({ error }) => error ?? []);
   }
 
-  latencies(within: readonly Period[], outside: readonly Period[]) {
-    const sorted = this.#requests
+  slowestMs(within: readonly Period[], outside: readonly Period[]): number {
+    return this.#requests
       .filter((each) => overlaps(each, within) && !overlaps(each, outside))
-      .map(({ fromMs, toMs }) => toMs - fromMs)
-      .sort((one, other) => one - other);
-    return { count: sorted.length, p99Ms: percentile(sorted, 0.99), maxMs: percentile(sorted, 1) };
+      .reduce((most, { fromMs, toMs }) => Math.max(most, toMs - fromMs), 0);
   }
 
   /** A row that a read has missed at any time counts as lost. */

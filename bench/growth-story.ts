@@ -193,15 +193,6 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
   // The data grows in stages, so that the sizes at which shards are split don't depend on the machine's speed.
   const growTo = (limits: number) => load.growTo((limits * megabytes * 2 ** 20) / rowBytes);
 
-  const calmPeriod = async (): Promise<Period> => {
-    const [fromMs, rowsBefore] = [performance.now(), load.rows];
-    await until("requests without a split", () => load.rows >= rowsBefore + 600);
-    return { fromMs, toMs: performance.now() };
-  };
-
-  await growTo(0.7);
-  const calm = await calmPeriod();
-
   await growTo(1.1);
   await until(
     "a new shard",
@@ -222,8 +213,6 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
   await trouble.killLeader(observer.shards.at(-1) as TestCluster);
   await untilCount(/^complete$/, 3);
   const rowsAtLastSplit = load.rows;
-  // All nodes share one host, so four shards are slower than one even without a split.
-  const calmAfter = await calmPeriod();
   await growTo(3.5);
   await trouble.migrate("on four shards");
 
@@ -234,7 +223,6 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
   await stop();
   const workflows = [...observer.workflows.values()];
   const disturbed = [...trouble.kills, ...trouble.migrations];
-  const [before, during] = [load.latencies([calm], disturbed), load.latencies(workflows, disturbed)];
   return {
     ...(await load.audit()),
     rowsByShard,
@@ -244,16 +232,13 @@ export async function growthStory(test: Teardown, { nodes, megabytes, maxPause, 
     errors: [...trouble.errors, ...load.errorsOutside(trouble.kills)],
     errorsOfKills: load.errorsOutside([]).length - load.errorsOutside(trouble.kills).length,
     longestPauseMs: Math.max(...workflows.map(({ pause_ms }) => pause_ms ?? 0)),
-    before,
-    during,
-    duringEach: workflows.map((each) => load.latencies([each], disturbed)),
-    after: load.latencies([calmAfter], disturbed),
+    slowestMs: load.slowestMs(workflows, disturbed),
     status: await command(home, ["status"]),
   };
 }
 
 export function figuresOf(story: Awaited<ReturnType<typeof growthStory>>): string[] {
-  const { rows, copiedRows, before, during, after } = story;
+  const { rows, copiedRows } = story;
   const sentRows = copiedRows - story.wayBackRows;
   return [
     `rows by shard: ${story.rowsByShard.join(", ")}`,
@@ -263,9 +248,6 @@ export function figuresOf(story: Awaited<ReturnType<typeof growthStory>>): strin
     `splits cancelled by migrations: ${story.cancelled}`,
     `rows copied ÷ final rows: ${copiedRows} ÷ ${rows} = ${(copiedRows / rows).toFixed(2)} (${(copiedRows / story.rowsAtLastSplit).toFixed(2)} right after the last split)`,
     `  without the rows that a source keeps for the way back: ${sentRows} ÷ ${rows} = ${(sentRows / rows).toFixed(2)} (${(sentRows / story.rowsAtLastSplit).toFixed(2)} right after the last split)`,
-    `longest pause of a switch: ${story.longestPauseMs} ms; slowest request during a split: ${during.maxMs.toFixed(0)} ms`,
-    `p99 during a split ÷ before: ${during.p99Ms.toFixed(1)} ms ÷ ${before.p99Ms.toFixed(1)} ms = ${(during.p99Ms / before.p99Ms).toFixed(2)} (${during.count} and ${before.count} requests)`,
-    `  p99 during each workflow: ${story.duringEach.map(({ p99Ms }) => p99Ms.toFixed(1)).join(", ")} ms`,
-    `  p99 during a split ÷ on four shards without one: ${during.p99Ms.toFixed(1)} ms ÷ ${after.p99Ms.toFixed(1)} ms = ${(during.p99Ms / after.p99Ms).toFixed(2)}`,
+    `longest pause of a switch: ${story.longestPauseMs} ms; slowest request during a split: ${story.slowestMs.toFixed(0)} ms`,
   ];
 }

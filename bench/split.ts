@@ -28,7 +28,7 @@ type Options = {
 
 const given = new Command("npm run bench -- split")
   .description("the latency of a steady load before and during a split, with a CPU quota for each shard")
-  .option("--rows <count>", "of the table, which has two indexes", count, 600_000)
+  .option("--rows <count>", "of the table, which has two indexes", count, 800_000)
   .option("--rate <count>", "transactions a second", count, 200)
   .option("--quota <cores>", "of each shard", cores, 0.8)
   .option("--seconds <count>", "that the load is measured for before the split", count, 30)
@@ -109,9 +109,10 @@ function print(all: readonly Transaction[], marks: readonly Mark[], pauseMs: num
   for (const [at, mark] of marks.slice(1, -1).entries()) {
     row(`  ${mark.phase}`, figuresOf(all, mark, marks[at + 2] as Mark));
   }
-  console.log(
-    `p99 during the split ÷ before: ${(during["p99, ms"] / before["p99, ms"]).toFixed(2)} (aim: 2)`,
-  );
+  const ratioOf = (figures: typeof before): string => (figures["p99, ms"] / before["p99, ms"]).toFixed(2);
+  const switching = marks.find(({ phase }) => phase === "switching") as Mark;
+  console.log(`p99 during the whole split ÷ before: ${ratioOf(during)} (aim: 2)`);
+  console.log(`p99 until the switch ÷ before: ${ratioOf(figuresOf(all, start, switching))}`);
   console.log(`the pause of the switch: ${pauseMs} ms`);
 }
 
