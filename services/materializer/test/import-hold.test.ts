@@ -10,6 +10,7 @@ import {
 import tap, { type Test, test } from "tap";
 import { importMover } from "../src/import/mover.ts";
 import type { Turn } from "../src/mover.ts";
+import { unpaced } from "../src/pace.ts";
 import {
   importerPassword,
   makeRoles,
@@ -34,7 +35,12 @@ async function begin(t: Test, database: string, id: string) {
   const locks = importLocks(`'${database}'`);
   return {
     mover: importMover(specFor(old, database), { id, own, binDir: ours.build.bin, logger }),
-    turn: (number: number, signal = ended.signal): Turn => ({ number, signal, doing: () => undefined }),
+    turn: (number: number, signal = ended.signal): Turn => ({
+      number,
+      signal,
+      doing: () => undefined,
+      pacing: unpaced,
+    }),
     locks,
     setting: (name: "serves" | "oldServer") => ours.sql(`select ${importSettingSql(name, `'${database}'`)}`),
     isHeld: async () =>

@@ -10,6 +10,7 @@ import tap, { type Test, test } from "tap";
 import { watchHolders } from "../src/import/locks.ts";
 import { importMover } from "../src/import/mover.ts";
 import type { Turn } from "../src/mover.ts";
+import { unpaced } from "../src/pace.ts";
 import {
   makeRoles,
   makeShop,
@@ -47,7 +48,12 @@ async function begin(t: Test, database: string, changes: Partial<ImportSpec> = {
     { ...specFor(old, database), ...changes },
     { id, own, binDir: ours.build.bin, logger },
   );
-  const turn = (number: number, signal = ended.signal): Turn => ({ number, signal, doing: () => undefined });
+  const turn = (number: number, signal = ended.signal): Turn => ({
+    number,
+    signal,
+    doing: () => undefined,
+    pacing: unpaced,
+  });
   const session = async (side: "old" | "new"): Promise<pg.Client> => {
     const client = await sessionOf(await serverOf(side === "old" ? old : ours, database).address());
     t.teardown(() => client.end());

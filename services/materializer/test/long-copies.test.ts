@@ -4,6 +4,7 @@ import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { whileBuilding } from "../src/building.ts";
 import type { Mover } from "../src/mover.ts";
+import { unpaced } from "../src/pace.ts";
 import { shared } from "../src/server.ts";
 import { commitOverShards } from "../src/shards/commit.ts";
 import type { CopyLimits } from "../src/stream/copier.ts";
@@ -121,6 +122,7 @@ test("a long index build tells how far it is", async (t) => {
     number: 1,
     signal: new AbortController().signal,
     doing: (text: string) => void told.push(text),
+    pacing: unpaced,
   };
   const built = whileBuilding({ server: ownServer(leader, "postgres"), session }, "it", turn, () =>
     session.query("create index on indexed (held(k))"),

@@ -1,5 +1,4 @@
 /** A stream as one turn has it: its sessions, and its claims in the ledgers. */
-import type { Turn } from "../mover.ts";
 import { type Pacing, unpaced } from "../pace.ts";
 import { connect, type Server, type Session, shared } from "../server.ts";
 import { Ledger } from "./ledger.ts";
@@ -31,7 +30,7 @@ export async function openStream(
   plan: StreamPlan,
   claim: { readonly id: string; readonly stream: string; readonly turn: number },
   pumpOf: (target: Server) => LogPump,
-  { signal, pacing }: Pick<Turn, "signal" | "pacing">,
+  { signal, pacing }: { readonly signal: AbortSignal; readonly pacing: Pacing },
 ): Promise<Stream> {
   const openLane = async (lane: LanePlan): Promise<Lane> => {
     const writer = await Writer.connect(lane.target, signal);
