@@ -19,7 +19,9 @@ export type News = Message | { readonly kind: "passed"; readonly lsn: Lsn };
 /** Our own servers hang up after 5 s. */
 const reportMs = 1_000;
 const silenceMs = 180_000;
-const maxQueuedBytes = 4 << 20;
+export const maxQueuedBytes = 4 << 20;
+
+export const queuedBytesOf = (news: News): number => ("bytes" in news ? news.bytes + 64 : 64);
 
 export class Changes {
   #service: LogicalReplicationService | undefined;
@@ -68,7 +70,7 @@ export class Changes {
     const start = async (client: pg.Client): Promise<unknown> => {
       this.#socket = client.connection.stream as Socket;
       signal.throwIfAborted();
-      await client.query(sessionSettings);
+      await client.query(sessionSettings + (source.paceSql ?? ""));
       const names = pg.escapeLiteral(pg.escapeIdentifier(publication));
       return client.query(
         `START_REPLICATION SLOT ${slot} LOGICAL ${formatLsn(this.#confirmed)} (proto_version '1', publication_names ${names}, messages 'on')`,
@@ -88,7 +90,7 @@ export class Changes {
 
   #hear(news: News): void {
     this.#queue.push(news);
-    this.#queuedBytes += "bytes" in news ? news.bytes + 64 : 64;
+    this.#queuedBytes += queuedBytesOf(news);
     if (this.#queuedBytes > maxQueuedBytes) {
       this.#socket?.pause();
     }
