@@ -194,6 +194,7 @@ start_guarded(QueryDesc *query, int eflags)
 		shard_watch_far_action(query);
 	}
 	shard_await_parts_in_scans(query, eflags);
+	shard_exclude_later_commits(query, eflags);
 }
 
 /* The second step.  calls/functions.c enters here with the rest of a query that it has gathered. */
@@ -384,6 +385,8 @@ finish_on_shard(QueryDesc *query)
 
 	/* The AFTER triggers collect unique values, and queue relays and the work of far keys.  Or they are kept, to wait for other shards. */
 	next_finish(query);
+	if (writes)
+		shard_note_assigned_columns(query->estate);
 
 	/*
 	 * 1. Shipping comes first, because it adds to the relays and the probes.  The action of a

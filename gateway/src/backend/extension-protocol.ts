@@ -29,7 +29,7 @@ export const commitNotice = (text: string): Buffer =>
 export const noMoreQuestions = "committed";
 
 /** A shard may lack them, for example until its leader has updated the extension's SQL to version 1.2. */
-export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2 } as const;
+export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2, takesSince: 4 } as const;
 
 /** A step of a call, see extension/src/sharding/calls/call.c. */
 export type CallNotice = {

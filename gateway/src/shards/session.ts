@@ -466,6 +466,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       this.#context.transactions.current?.loosens(text);
       return;
     }
+    void (text === "overtaken" && this.#context.transactions.isOvertaken());
     void (text.startsWith("arrived ") && this.#context.transactions.current?.marks.add("hands over"));
     noteBuilt(this.#context, text);
     (this.calls.missed ?? this.#context.missed).hear(text);

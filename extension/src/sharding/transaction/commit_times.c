@@ -46,6 +46,7 @@ typedef struct Slot
 	slock_t		mutex;
 	TransactionId xid;			/* the last one that began to commit */
 	TransactionId top;			/* its whole transaction, whose slot has the time */
+	TimestampTz began_at;		/* its commit or its prepare */
 	TimestampTz visible_at;
 	TimestampTz others_by;		/* when the earlier ones were visible, at the latest */
 } Slot;
@@ -71,6 +72,7 @@ take_slot(TransactionId xid, TransactionId top, TimestampTz now)
 	slot->others_by = Max(slot->others_by, slot->visible_at == NOT_YET ? now : slot->visible_at);
 	slot->xid = xid;
 	slot->top = top;
+	slot->began_at = now;
 	slot->visible_at = NOT_YET;
 	SpinLockRelease(&slot->mutex);
 }
@@ -128,6 +130,21 @@ shard_commit_time(TransactionId xid)
 	return top != xid ? shard_commit_time(top) : Max(time, (TimestampTz) pg_atomic_read_u64(&times->leads_since));
 }
 
+/* The transaction or subtransaction has committed.  Returns true if it may have begun to do so on this leader after that time. */
+bool
+began_commit_after(TransactionId xid, TimestampTz time)
+{
+	Slot	   *slot = &times->slots[xid % SLOTS];
+	bool		has_slot;
+	TimestampTz latest;
+
+	SpinLockAcquire(&slot->mutex);
+	has_slot = slot->xid == xid;
+	latest = has_slot ? slot->began_at : slot->others_by;
+	SpinLockRelease(&slot->mutex);
+	return latest > time && (has_slot || earliest_proof(xid, latest, GetCurrentTimestamp()) > time);
+}
+
 /* When this server began to lead, or 0 on a follower */
 TimestampTz
 shard_leads_since(void)
@@ -153,6 +170,7 @@ shard_begin_commit_time(void)
 		take_slot(children[i - 1], top, now);
 	take_slot(top, top, now);
 	note_horizon(now);
+	mark_changes(now);
 	committing = top;
 }
 

@@ -333,6 +333,14 @@ is_seen_by_hooks(PlanState *scan)
 		(IsA(scan, BitmapHeapScanState) && !has_other_bitmap(outerPlanState(scan), NULL));
 }
 
+/* Does the node read a table, which is then its "ss_currentRelation"? */
+bool
+scans_table(PlanState *plan)
+{
+	return IsA(plan, SeqScanState) || IsA(plan, SampleScanState) || IsA(plan, TidScanState) || IsA(plan, TidRangeScanState) ||
+		IsA(plan, IndexScanState) || IsA(plan, IndexOnlyScanState) || IsA(plan, BitmapHeapScanState);
+}
+
 /* Parallel workers get a copy of the snapshot, so it must be complete before they start. */
 static bool
 watch_scans(PlanState *plan, Snapshot snapshot)
@@ -341,8 +349,7 @@ watch_scans(PlanState *plan, Snapshot snapshot)
 
 	if (awaited_by(snapshot) == NULL)
 		return true;
-	if (IsA(plan, SeqScanState) || IsA(plan, SampleScanState) || IsA(plan, TidScanState) || IsA(plan, TidRangeScanState) ||
-		IsA(plan, IndexScanState) || IsA(plan, IndexOnlyScanState) || IsA(plan, BitmapHeapScanState))
+	if (scans_table(plan))
 	{
 		Relation	table = ((ScanState *) plan)->ss_currentRelation;
 

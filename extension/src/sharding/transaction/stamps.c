@@ -28,6 +28,7 @@
  *	copy T		keep one for the next COPY TO
  *	open T		make it the snapshot of this REPEATABLE READ or SERIALIZABLE transaction
  *	keep T		check that the snapshot which that transaction has is as good
+ *	since N A	that transaction has had its first query on another shard, see later_commits.c
  *	decide B	this commit draws a stamp above B
  *
  * orders.c takes all orders, and passes each to its feature.
@@ -92,6 +93,7 @@ typedef enum SharingMode
 /* A second number in that notice has these bits.  Some abilities need version 1.2 of the extension's SQL. */
 #define CAN_KEEP_SNAPSHOT	1	/* it takes the orders "open" and "keep" after its first query, too */
 #define CHECKS_READS		2	/* it follows the rules of serializable.c */
+#define TAKES_SINCE			4	/* it is REPEATABLE READ on a leader, and takes the order "since" */
 
 /* Of the open transaction.  All zero between transactions. */
 static struct
@@ -110,6 +112,7 @@ static struct
 	SubTransactionId held_in;
 	bool		is_shared;
 	uint64		readers_before; /* see keep_snapshot_as_of() */
+	TimestampTz ordered_at;		/* when BEGIN or the last order for its snapshot came */
 	SharingMode told;
 	int			told_abilities;
 }			own;
@@ -151,6 +154,8 @@ shard_attach_stamps(void)
 	if (found)
 		return;
 	memset(stamps, 0, offsetof(Stamps, flights));
+	for (int i = 0; i < CHANGE_MARKS; i++)
+		pg_atomic_init_u64(&stamps->marked_at[i], 0);
 	stamps->lock = &GetNamedLWLockTranche(STAMPS_TRANCHE)->lock;
 	if (!pg_strong_random(&stamps->life, sizeof(stamps->life)))
 		elog(FATAL, "could not generate a random number");
@@ -680,6 +685,7 @@ share_as_of(int64 stamp, bool keeps)
 		GetTransactionSnapshot()->speculativeToken = TOKEN_SHARED;
 		own.is_shared = true;
 	}
+	own.ordered_at = GetCurrentTimestamp();
 	tell_snapshot(!is_in_time, clock, shard_repeats_for_part());
 }
 
@@ -771,6 +777,7 @@ shard_begin_copy_to(Oid relation)
 		UnregisterSnapshotFromOwner(held, TopTransactionResourceOwner);
 	}
 	shard_await_rows_of(GetActiveSnapshot(), relation);
+	check_no_later_commits(relation);
 	if (own.is_shared || (held != NULL && shard_snapshot != SHARD_SNAPSHOT_LOCAL))
 		shard_check_unchanged(GetActiveSnapshot(), relation);
 	return held != NULL;
@@ -807,6 +814,8 @@ shard_run_stamp_order(const char *order)
 		hold_as_of(begin_order(order + 5), order[0] == 'c');
 	else if (strncmp(order, "open ", 5) == 0 || strncmp(order, "keep ", 5) == 0)
 		share_as_of(begin_order(order + 5), order[0] == 'k');
+	else if (strncmp(order, "since ", 6) == 0)
+		watch_later_commits(order + 6, own.ordered_at);
 	else if (strncmp(order, "decide ", 7) == 0)
 	{
 		own.bound = begin_order(order + 7);
@@ -822,7 +831,7 @@ static int
 abilities_in(SharingMode mode)
 {
 	if (mode == SHARING_IF_NEEDED || (mode == SHARING_AT_ONCE && FirstSnapshotSet))
-		return CAN_KEEP_SNAPSHOT;
+		return RecoveryInProgress() ? CAN_KEEP_SNAPSHOT : CAN_KEEP_SNAPSHOT | TAKES_SINCE;
 	if (mode == SHARING_NEVER && can_borrow_snapshot())
 		return CAN_KEEP_SNAPSHOT;
 	if (mode != SHARING_NEVER || !IsolationIsSerializable() || !shard_has_serializable_rules())
@@ -853,6 +862,7 @@ tell_sharing_mode(void)
 	if (mode != SHARING_NONE && !FirstSnapshotSet)
 	{
 		own.readers_before = count_reading_branches();
+		own.ordered_at = quorate_request_time();
 		note_extensible_snapshot();
 	}
 	abilities = abilities_in(mode);

@@ -10,6 +10,8 @@
 
 #include "quorate.h"
 
+#include "nodes/execnodes.h"
+#include "port/atomics.h"
 #include "portability/instr_time.h"
 #include "storage/lock.h"
 #include "storage/lwlock.h"
@@ -29,6 +31,9 @@
 
 /* Databases whose OIDs are equal modulo this number share a counter of reading branches. */
 #define READER_COUNTERS		64
+
+/* So many times of the last change are kept for tables and columns, see later_commits.c. */
+#define CHANGE_MARKS		4096
 
 /* A reader waits so long for a transaction in doubt, which is enough for a change of the decider's leader. */
 #define LONGEST_WAIT_MS		30000
@@ -125,6 +130,7 @@ typedef struct Stamps
 	uint64		nreaders[READER_COUNTERS];	/* reads here on which a write on another shard may depend */
 	uint64		read_below[READER_COUNTERS];	/* writers' branches that have only read here saw no full ID from this on */
 	uint64		newest_checked_writer;	/* a full transaction ID.  SerializableXactHashLock protects this field. */
+	pg_atomic_uint64 marked_at[CHANGE_MARKS];	/* these need no lock */
 	SessionOrder order;
 	int			nflights;
 	Flight		flights[FLEXIBLE_ARRAY_MEMBER];
@@ -196,7 +202,16 @@ extern void wait_until_age(const Part *part, int age_ms);
 extern void allow_skipping(Oid table);
 extern void await_part(Snapshot snapshot, Part *part, Oid table);
 
+/* scans.c */
+extern bool scans_table(PlanState *plan);
+
+/* later_commits.c */
+extern void mark_changes(TimestampTz now);
+extern void watch_later_commits(const char *argument, TimestampTz answered_at);
+extern void check_no_later_commits(Oid table);
+
 /* commit_times.c */
+extern bool began_commit_after(TransactionId xid, TimestampTz time);
 extern Size commit_times_size(void);
 extern void attach_commit_times(void);
 

@@ -15,6 +15,7 @@
  *	snapshots.c		The reader's side of stamps: make a snapshot as of a stamp.
  *	awaited.c		Once a client has seen one part of a distributed commit, it sees all parts (S8).
  *	scans.c			Find out whether a statement meets rows of the parts that it awaits.
+ *	later_commits.c	A shard that a REPEATABLE READ transaction reaches late must not show it later commits.
  *	serializable.c	SERIALIZABLE transactions on several shards (S9).
  *	commit_times.c	Tell whether a row of another shard was committed after a snapshot.
  *	borrowed.c		A follower has no clock, so it borrows the snapshot as of a stamp from its leader.
@@ -146,6 +147,11 @@ extern TimestampTz shard_snapshot_time(void);
 extern void shard_await_rows_of(Snapshot snapshot, Oid relation);
 extern void shard_await_rows_by(Snapshot snapshot, Relation index);
 extern void shard_await_parts_in_scans(QueryDesc *query, int eflags);
+
+/* later_commits.c */
+extern void shard_note_assigned_columns(EState *state);
+extern bool shard_is_later_commit(TransactionId writer);
+extern void shard_exclude_later_commits(QueryDesc *query, int eflags);
 
 /* serializable.c */
 extern bool shard_has_serializable_rules(void);

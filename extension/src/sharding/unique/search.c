@@ -312,7 +312,7 @@ when_taken(Relation table, TupleTableSlot *row)
 		return position.phase == PHASE_NONE ? "seen" : psprintf("seen %d " INT64_FORMAT " %d", position.write, position.row, statement);
 	}
 	if (shard_shares_transaction_snapshot())
-		return table_tuple_satisfies_snapshot(table, row, GetTransactionSnapshot()) ? "seen" : "unseen";
+		return table_tuple_satisfies_snapshot(table, row, GetTransactionSnapshot()) && !shard_is_later_commit(writer) ? "seen" : "unseen";
 	visible_at = shard_commit_time(writer);
 	return psprintf("at " INT64_FORMAT " " INT64_FORMAT, visible_at, GetCurrentTimestamp());
 }

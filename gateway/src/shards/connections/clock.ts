@@ -18,3 +18,9 @@ export function heardClock(clock: bigint): void {
   const least = clock - monotonicUs();
   offsetUs = least > offsetUs ? least : offsetUs;
 }
+
+/** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
+export function nowUs(): bigint {
+  const [coarse, fine] = [Date.now(), performance.timeOrigin + performance.now()];
+  return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
+}

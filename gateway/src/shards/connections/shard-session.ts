@@ -192,6 +192,11 @@ export class ShardSession implements Link {
     return (this.#transaction.abilities & sharingAbilities.keepsSnapshot) !== 0;
   }
 
+  /** Its open transaction is REPEATABLE READ, and can exclude what was committed after the first query on another shard. */
+  get excludesLaterCommits(): boolean {
+    return (this.#transaction.abilities & sharingAbilities.takesSince) !== 0;
+  }
+
   /** Its open transaction is SERIALIZABLE, and its shard has the rules for several shards. */
   get checksReads(): boolean {
     return (this.#transaction.abilities & sharingAbilities.checksReads) !== 0;

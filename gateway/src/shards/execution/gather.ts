@@ -8,7 +8,7 @@ import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Node } from "libpg-query";
 import type { Route } from "../../transport/transport.ts";
-import { nextStamp } from "../connections/clock.ts";
+import { nextStamp, nowUs } from "../connections/clock.ts";
 import {
   bind,
   describe,
@@ -87,12 +87,6 @@ const gathererFirst = (gatherer: ShardName, { shards }: Gathering, { scope }: Ro
 /** A pool keeps a plan for each text. So the text says which pieces it has, about how large they are, and for which definitions. */
 const restOf = (text: string, { shape }: Outcome, bytes: number, { scope }: Routed): string =>
   `${text}\n/* quorate: the rest ${shape} ${(32 - Math.clz32(bytes)) >> 1} ${scope.map.version} */`;
-
-/** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
-function nowUs(): bigint {
-  const [coarse, fine] = [Date.now(), performance.timeOrigin + performance.now()];
-  return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
-}
 
 const stageOn = (
   reply: Reply,

@@ -1,13 +1,16 @@
 /**
  * A REPEATABLE READ or SERIALIZABLE transaction takes its snapshot on its first shard, and extends it when it reaches
- * another one. That fails with 40001 if a distributed transaction has used the first shard in between. On a busy database
- * the client's next attempt would fail in the same way. So we remember which shards such a transaction has needed, by its
- * first query, and take the snapshot on all of them together next time.
+ * another one. That fails with 40001 if a distributed transaction has used the first shard in between. In REPEATABLE READ
+ * a statement also fails if the new shard would show it a later commit. On a busy database the client's next attempt would
+ * fail in the same way. So we remember which shards such a transaction has needed, by its first query, and take the
+ * snapshot on all of them together next time.
  */
 
 import type { ShardName } from "@quorate/sharding";
+import { nowUs } from "../connections/clock.ts";
 import { failure, unsupported } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
+import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 
 export const sharingAdvice =
@@ -39,6 +42,18 @@ export function checkSnapshotOn(transaction: Transaction, shard: ShardName): voi
     const { readers } = transaction;
     requireLateSharing(readers.some((each) => each.shard === shard) ? [] : readers);
   }
+}
+
+/**
+ * These members have got their snapshot after the transaction's first query, see
+ * extension/src/sharding/transaction/later_commits.c. PEER(0.3): Such a shard shows the later commits.
+ */
+export async function excludeLaterCommits(
+  transaction: Transaction,
+  newcomers: readonly ShardSession[],
+): Promise<void> {
+  const order = `SET LOCAL quorate.stamp = 'since ${nowUs()} ${Math.round(transaction.snapshotAgeMs * 1000)}'`;
+  await allOf(newcomers.filter((each) => each.excludesLaterCommits).map((each) => each.ask(order)));
 }
 
 /**

@@ -8,6 +8,8 @@ import type { ShardSession } from "../connections/shard-session.ts";
 
 export type ReadCopies = { readonly rowTypes: string; readonly digest: string };
 
+export const readsNoTable = ({ rowTypes }: ReadCopies): boolean => rowTypes === "{}";
+
 export const copiesHaveChanged = failure({
   code: "40001",
   message: "could not serialize access: a reference table has changed since this transaction read it",

@@ -122,6 +122,8 @@ export class Transaction {
   readonly members = new Map<ShardSession, Member>();
   readonly marks = new Set<Mark>();
   #firstQuery: string | undefined;
+  #snapshotAtMs: number | undefined;
+  #hasLeftSnapshot = false;
   #lateShards: readonly ShardName[] | undefined;
   /** Most transactions of the fast path need neither. */
   #touched: Map<ShardSession, boolean> | undefined;
@@ -197,7 +199,24 @@ export class Transaction {
   /** Returns the text of the first one. */
   runsQuery(text: string): string {
     this.#firstQuery ??= text;
+    this.#snapshotAtMs ??= performance.now();
     return this.#firstQuery;
+  }
+
+  /** Of the query that has taken its snapshot. */
+  get snapshotAgeMs(): number {
+    return performance.now() - (this.#snapshotAtMs ?? performance.now());
+  }
+
+  /** The moment of its first query still counts, although no member has the snapshot of that query. */
+  get hasLeftSnapshot(): boolean {
+    return this.#hasLeftSnapshot;
+  }
+
+  /** It leaves its only shard, see resettle.ts. `beginsAgain`: its next query takes a new snapshot. */
+  leavesSnapshot(beginsAgain: boolean): void {
+    this.#hasLeftSnapshot = !beginsAgain;
+    this.#snapshotAtMs = beginsAgain ? undefined : this.#snapshotAtMs;
   }
 
   /** The shards that share its snapshot, if it has extended that after it had read. */

@@ -11,12 +11,13 @@ import { needsSharedSnapshot } from "./decisions.ts";
 import {
   checkSnapshotOn,
   EarlySnapshots,
+  excludeLaterCommits,
   missedInStatement,
   type NeededShards,
   requireLateSharing,
 } from "./late-snapshots.ts";
 import { NextKey } from "./next-key.ts";
-import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
+import { copiesHaveChanged, copiesReadOn, type ReadCopies, readsNoTable, requireSameCopies } from "./resettle.ts";
 import { type Arrival, RowOrder } from "./row-order.ts";
 import { spreadOf } from "./second-shard.ts";
 import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
@@ -308,7 +309,7 @@ export class Transactions {
     await (reads && this.#giveSnapshot(transaction, shardSessions));
     if (copies !== undefined) {
       transaction.touched.set(shardSession, true); // a second attempt wouldn't compare them
-      await requireSameCopies(shardSession, copies);
+      await (readsNoTable(copies) || requireSameCopies(shardSession, copies));
       transaction.marks.delete("uncompared");
     }
     if (!transaction.members.has(this.#shardSessions.last)) {
@@ -395,6 +396,7 @@ export class Transactions {
     const copies = mayLeave ? await copiesReadOn(shardSession) : undefined;
     if (copies !== undefined) {
       transaction.marks.add("uncompared");
+      transaction.leavesSnapshot(!readsNoTable(copies));
       await this.#leave(transaction, (each) => each === shardSession);
     }
     return copies;
@@ -449,6 +451,7 @@ export class Transactions {
       requireLateSharing(isPlanned ? [] : all);
       await this.#share(transaction, readers, newcomers);
     }
+    await ((readers.length > 0 || transaction.hasLeftSnapshot) && excludeLaterCommits(transaction, newcomers));
     for (const shardSession of shares ? all : newcomers) {
       memberOf(shardSession).snapshot = shares ? "shared" : "own";
     }
@@ -483,6 +486,17 @@ export class Transactions {
   missesSnapshot(shards: readonly ShardName[]): void {
     this.earlySnapshots.note(this.#current?.firstQuery ?? this.statement.text, shards);
     this.#missedBy = this.statement;
+  }
+
+  /** A shard is about to fail a statement that would see a later commit. Only a first query can begin again by itself. */
+  isOvertaken(): void {
+    const { readers = [], firstQuery = "" } = this.#current ?? {};
+    const shards = readers.map(({ shard }) => shard);
+    if (firstQuery === this.statement.text) {
+      this.missesSnapshot(shards);
+    } else {
+      this.earlySnapshots.note(firstQuery, shards);
+    }
   }
 
   /** Whether that is the reason for this error. A function may have passed it on, so the error itself doesn't tell. */
