@@ -51,8 +51,11 @@ test("transactions with one snapshot on three shards", async (t) => {
     [serializable, "s"],
   ] as const) {
     await t.test(`${begin}: only the shards that it needs join`, async (t) => {
+      // SERIALIZABLE may be ordered after a later commit. For REPEATABLE READ, see shard-late-snapshots.test.ts.
+      const change = () => two.query(`${add(b, 7)}; ${add(otherB, 0)}`);
+      await (begin === repeatable && change());
       t.equal(await run(one, `${begin}; select value from settings where name = 'limit'`), "5");
-      await two.query(`${add(b, 7)}; ${add(otherB, 0)}`);
+      await (begin === serializable && change());
       await two.query("insert into settings values (random()::text)");
       t.equal(await run(one, `savepoint s; ${add(c, 1)}; rollback to s; ${add(c, 2)}`), "ok");
       t.same(await openBranches(), [1, 0, 1]);

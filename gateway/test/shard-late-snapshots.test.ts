@@ -78,7 +78,11 @@ const unaffected: readonly Case[] = [
     "2",
   ],
   [bump, "update items set n = 5 where k = 2 and id = 2; select n from items where k = 2 and id = 2", "5"],
-  ["delete from items where k = 2", "insert into items values (3, 3); select n from stamped where k = 2", "1"],
+  [
+    "delete from items where k = 2",
+    "insert into items values (3, 3); select n from stamped where k = 2",
+    "1",
+  ],
   ["begin; delete from items where k = 2; rollback", read, "2"],
 ];
 
@@ -102,12 +106,15 @@ test("a shard that REPEATABLE READ reaches late", async (t) => {
   };
   const atHome = "select n as NAME from items where k = 1";
 
-  await t.test("fails where a later commit would show, and the next attempt gets one server's answer", async (t) => {
-    for (const each of affected) {
-      const attempt = attempts(atHome, each);
-      t.same([await attempt(), await attempt()], ["40001", each[2]], each.join(": "));
-    }
-  });
+  await t.test(
+    "fails where a later commit would show, and the next attempt gets one server's answer",
+    async (t) => {
+      for (const each of affected) {
+        const attempt = attempts(atHome, each);
+        t.same([await attempt(), await attempt()], ["40001", each[2]], each.join(": "));
+      }
+    },
+  );
 
   await t.test("answers at once where it wouldn't", async (t) => {
     for (const each of unaffected) {

@@ -330,9 +330,19 @@ test("queues over shards", async (t) => {
     ]);
     await same(t, ["begin; select loops(); select count(*) from pg_cursors where name <> ''; rollback"]);
 
-    await errorsOf(`begin; declare c cursor for ${next(9)}; delete from jobs where id = 5`);
+    await same(t, [
+      `begin; declare c cursor for ${next(9)}; delete from jobs where id = 5`,
+      "fetch 4 from c; fetch c; fetch all from c; rollback",
+    ]);
+    await errorsOf(
+      `begin; declare c cursor with hold for select * from (${next(9)}) s; delete from jobs where id = 5`,
+    );
     t.equal(await errorsOf("fetch 4 from c"), "");
-    t.match(await errorsOf("fetch c"), /0A000/, "with LIMIT, one server would lock another row instead");
+    t.match(
+      await errorsOf("fetch c"),
+      /0A000/,
+      "WITH HOLD has locked its rows, so none can replace that one",
+    );
     await errorsOf("rollback");
   });
 

@@ -124,7 +124,6 @@ roll_back_to_savepoint(SubTransactionId ending)
 	 *	ddl/late_checks.c		checks of constraints that were put off
 	 *	ddl/nested.c			the digest of a function's definitions
 	 *	ddl/relocation.c		tables whose rows must move
-	 *	executor/locks.c		open plans that lock rows
 	 *	far/children.c			lookups that may cross shards
 	 *	far/queue.c				the work of far keys
 	 *	locality/tries.c		the order for the next write

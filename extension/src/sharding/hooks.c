@@ -215,7 +215,10 @@ start_plan(QueryDesc *query, int eflags)
 	start_guarded(query, eflags);
 
 	if (staging != NULL)
+	{
 		shard_watch_rest(query, eflags, staging);
+		shard_lock_when_fetched(query);
+	}
 	else if (shard_known && query->operation == CMD_INSERT)
 		shard_watch_share(query, shard_keep_first_rows);
 	if (shard_known && query->operation == CMD_INSERT)
@@ -327,7 +330,7 @@ run_on_shard(RUN_PARAMETERS)
 	shard_start_postponed_call(query, count, start_chosen);
 	shard_before_fetch(query);
 	shard_expect_fetch(query, count);
-	has_pushed = shard_enter_rest(query);
+	has_pushed = shard_enter_rest(query, count);
 
 	(shard_known ? run_plan : next_run) (RUN_ARGUMENTS);
 

@@ -341,6 +341,11 @@ async function handleDescribe(context: Context, bytes: Buffer, request: Frontend
     await answerBy(context, await shardSessionOf(context, portal), bytes);
     return;
   }
+  if (portal.kind === "held") {
+    refuseIfFailed(context, undefined);
+    client.send(portal.description);
+    return;
+  }
   const { prepared, values } = portal.binding;
   const { rows, types } = await describeForClient(context, prepared);
   client.send(withFormats(rows, readValues(values, types).results));

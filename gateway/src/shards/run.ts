@@ -19,6 +19,7 @@ import {
   type ShardName,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node } from "libpg-query";
@@ -59,6 +60,7 @@ import {
 } from "./execution/commands.ts";
 import { runComputed } from "./execution/computed.ts";
 import type { Binding, Context, End, Work } from "./execution/context.ts";
+import { endClosedCursors, noteCursorOpened } from "./execution/cursor-locks.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
@@ -165,7 +167,8 @@ async function runToEnd(context: Context, work: Work): Promise<void> {
       context.checkCancel();
       await (retries.includes("repeat-in-transaction") && transactions.ensure());
       end = await attempt(new Reply(context, work));
-      await (work.binding?.limit && keepUnfetchedRows(context, work, end));
+      const staysOpen = end?.[0] === be.portalSuspended && (!work.last || transactions.current?.explicit);
+      await (staysOpen && work.binding?.portal === "" && keepUnfetchedRows(context, work.statement.node));
       await (transactions.current?.reports.relocating.length && relocate(context));
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       await (transactions.current?.hasFarWork && settleFarKeys(context));
@@ -225,6 +228,7 @@ async function attempt(reply: Reply): Promise<End> {
   if (isQuery(statement) || executedBy(node) !== undefined) {
     transactions.noteQuery(); // also if it fails before a shard hears of it
   }
+  await endClosedCursors(reply);
   if (executedBy(node) !== undefined) {
     return executes ? attemptExecute(reply) : keep(reply, binding);
   }
@@ -630,6 +634,7 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
     end = await openSpread(reply, found.shardSessions, found.text);
   } else {
     end = await runOne(reply, plan, found.shard, routed, { text: found.text });
+    noteCursorOpened(reply);
   }
   if (plan.runsCode) {
     context.transactions.current?.ranCode(context.shardSessions.last);

@@ -14,6 +14,7 @@
  *	stand_ins.c	Built-in functions whose state belongs to the session, or to home.
  *	last_values.c	currval() and lastval() of a session that draws on several shards.
  *	call.c		Make a call, and keep the other shards in step with EXCEPTION blocks.
+ *	cursor_locks.c	A cursor with FOR UPDATE locks its rows when they are fetched.
  *	serve.c		Run the gateway's requests that belong to a call.
  *	statement_end.c	Send the gateway what the client's statement has left for it.
  *	functions.c	A function's SELECT that needs the rows of all shards.
@@ -160,6 +161,9 @@ extern void shard_begin_exception_block(SubTransactionId own);
 extern void shard_end_exception_block(SubTransactionId own, bool is_kept);
 extern void shard_reset_exception_blocks(void);
 extern void shard_forget_written_by_call(void);
+
+/* cursor_locks.c */
+extern void shard_lock_when_fetched(QueryDesc *rest);
 
 /* serve.c */
 extern void shard_describe_caller(StringInfo into);

@@ -758,6 +758,9 @@ interrupt_statement(Request *request)
 		}
 	}
 	request->interrupted = swap_leftovers(own);
+	/* A write that has yet to begin here keeps the present command for itself, see shard_watch_rest(). */
+	if (request->interrupted.held.snapshot != NULL || request->interrupted.staging != NULL)
+		(void) GetCurrentCommandId(true);
 	current = request;
 	shard_begin_serving(&request->portal, request->is_signed);
 	capture_answers();

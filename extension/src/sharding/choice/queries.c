@@ -11,9 +11,9 @@
  * rows and its count then takes the place of the function's plan.  So FOUND, INTO,
  * cursors and SQL functions work without knowing of the call.
  *
- * A cursor that locks rows is the exception, because it must skip those that the
- * function changes between two fetches.  Its call declares a cursor through the
- * gateway, and each fetch is another call.
+ * A cursor that locks rows is the exception, because it must lock only those that are
+ * fetched, and skip those that the function changes between two fetches.  Its call
+ * declares a cursor through the gateway, and each fetch is another call.
  *
  * Runs in client backends of a shard.  No locks.
  *

@@ -7,7 +7,7 @@
  *	kept_plans.c	Keep the plans of pieces that only read, and that come again.
  *	output.c		Send the rows of a piece to the gateway.
  *	merge.c			Leave a simple rest to the gateway, so that a read needs no second statement.
- *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT.
+ *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT or in a cursor.
  *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
@@ -63,6 +63,15 @@ typedef struct Merge
 	List	   *keys;
 } Merge;
 
+/* The piece of a cursor that locks its rows when they are fetched, see calls/cursor_locks.c */
+typedef struct LateLocks
+{
+	int			cursor;			/* the gateway's number for it */
+	Tuplestorestate *rows;		/* where the rest reads them */
+	uint64		wanted;			/* by the present fetch.  0: all. */
+	bool		is_drained;
+} LateLocks;
+
 /* pieces.c */
 
 /* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items.  Release 0.3 ignores them. */
@@ -95,7 +104,6 @@ extern void shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *tex
 extern void shard_take_candidates(StringInfo chunk);
 extern void shard_follow_lock_order(StringInfo chunk);
 extern void shard_require_locks_taken(const char *shape);
-extern void shard_end_staging_after_locks(void);
 
 /* changed_rows.c */
 extern void shard_number_locked_rows(QueryDesc *query);
@@ -107,6 +115,9 @@ extern void shard_begin_staging(const char *text, const char *gatherer, Split sp
 extern Snapshot shard_go_on_staging(const char *text, Split split);
 extern void shard_watch_staged_rows(List *queries, bool may_change_context);
 extern struct EarlyRows *shard_take_early_rows(QueryDesc *rest);
+extern void shard_keep_staging_for(QueryDesc *piece);
+extern void shard_stage_when_fetched(int piece, int cursor);
+extern LateLocks *shard_late_locks_of(QueryDesc *rest);
 extern void shard_end_staging(void);
 extern void *shard_suspend_staging(void);
 extern void shard_resume_staging(void *suspended);
@@ -139,7 +150,7 @@ extern struct Staging *shard_prepare_rest(QueryDesc *query);
 extern void shard_watch_rest(QueryDesc *query, int eflags, struct Staging *staging);
 extern void shard_note_finishing_piece(QueryDesc *piece, int number);
 extern const Writes *shard_writes_around(QueryDesc *query, int *place);
-extern bool shard_enter_rest(QueryDesc *query);
+extern bool shard_enter_rest(QueryDesc *query, uint64 count);
 extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 
 /* filled.c */

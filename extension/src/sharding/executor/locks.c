@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * locks.c
- *	  Lock the first rows of all shards, for FOR UPDATE with LIMIT.
+ *	  Lock the first rows of all shards, for FOR UPDATE with LIMIT or in a cursor.
  *
  * PostgreSQL's plan for such a query is Limit over LockRows over a plan that
  * gives sorted rows.  Each shard starts that plan, and keeps it open while the
@@ -21,7 +21,13 @@
  *						by M: see Merged in gateway/src/shards/execution/locks.ts.
  *	"lock PIECE N"		tries the next N candidates.  Answered by the locked rows,
  *						as those of any piece, and by N: how many they are.
- *	"end PIECE"			closes the plan.
+ *	"end PIECE"			closes the plan, unless a rollback has done that.
+ *
+ * The piece of a cursor stays open over many statements, and takes its turns when the
+ * cursor is fetched from (calls/cursor_locks.c).  It sends L instead of its first
+ * candidates, and it answers "lock" for each candidate separately.
+ *
+ *	"keep PIECE CURSOR"	from now on, the orders name that piece by the number CURSOR.
  *
  * Runs in client backends of a shard.  Locks: those of the statement, and the
  * content lock of one page.
@@ -44,8 +50,8 @@
 #include "storage/procarray.h"
 #include "utils/datum.h"
 #include "utils/memutils.h"
+#include "utils/portal.h"
 #include "utils/rel.h"
-#include "utils/resowner.h"
 #include "utils/snapmgr.h"
 #include "utils/sortsupport.h"
 
@@ -57,6 +63,7 @@
 
 /* The first batch has so many candidates more than the query wants, because other workers may take some. */
 #define SPARE_ROWS		7
+#define CURSOR_ROWS		10		/* what a cursor is expected to want first */
 #define MAX_BATCH_ROWS	1024
 #define MAX_BATCH_BYTES	(1024 * 1024)
 
@@ -81,12 +88,12 @@ typedef struct Source
 typedef struct Locker
 {
 	PlanState	feed;			/* LockRows reads the candidates from this node.  It must be the first field. */
+	Portal		portal;			/* it owns the memory and the resources, so the plan ends where a cursor would */
 	MemoryContext memory;
-	ResourceOwner owner;
-	SubTransactionId made_in;
-	int			piece;
+	int			piece;			/* or the number of its cursor */
 	char	   *shape;
-	bool		ends_staging;
+	bool		is_late;		/* it locks its rows when they are fetched */
+	bool		is_kept;		/* and the gateway knows that */
 	QueryDesc  *query;
 	LockRowsState *lock_node;
 	ExecProcNodeMtd lock_rows;
@@ -94,13 +101,15 @@ typedef struct Locker
 	uint64		wanted;			/* LIMIT plus OFFSET */
 	bool		limit_varies;	/* the gatherer's number counts, and it may differ from ours */
 	TupleDesc	keys;
+	List	   *key_columns;	/* their numbers in a candidate */
 
 	MemoryContext batch_memory;
-	int			batch_rows;
+	int			batch_rows;		/* 0 before the first batch */
 	List	   *candidates;		/* as minimal tuples */
 	int			tried;
 	int			allowed;		/* the present turn ends when so many are tried */
 	TupleTableSlot *candidate;
+	TupleTableSlot *candidate_keys;
 	TupleTableSlot *changed;
 
 	/* Only the gatherer uses these. */
@@ -111,9 +120,9 @@ typedef struct Locker
 	SortKeys   *previous;		/* with_ties: the candidate that was merged last */
 } Locker;
 
-/* In TopTransactionContext.  An abort releases their memory and their resources. */
+/* In TopTransactionContext.  Each leaves the list when its portal fails or is dropped. */
 static List *lockers = NIL;
-SHORTENED_BY_ROLLBACK(lockers, Locker, NULL);
+ENDS_WITH_TRANSACTION(lockers);
 
 static Locker *
 locker_of_plan(PlanState *top)
@@ -127,14 +136,24 @@ locker_of_plan(PlanState *top)
 }
 
 static Locker *
-locker_of_piece(int piece)
+find_locker(int piece)
 {
 	for (int i = list_length(lockers) - 1; i >= 0; i--)
 	{
 		if (((Locker *) list_nth(lockers, i))->piece == piece)
 			return list_nth(lockers, i);
 	}
-	elog(ERROR, "piece %d is not locking rows", piece);
+	return NULL;
+}
+
+static Locker *
+locker_of_piece(int piece)
+{
+	Locker	   *locker = find_locker(piece);
+
+	if (locker == NULL)
+		elog(ERROR, "piece %d is not locking rows", piece);
+	return locker;
 }
 
 static bool
@@ -245,6 +264,21 @@ full_size_of(TupleTableSlot *row)
 	return bytes;
 }
 
+static TupleTableSlot *
+keys_of(Locker *locker, MinimalTuple row)
+{
+	TupleTableSlot *keys = ExecClearTuple(locker->candidate_keys);
+
+	ExecStoreMinimalTuple(row, locker->candidate, false);
+	foreach_int(column, locker->key_columns)
+	{
+		int			i = foreach_current_index(column);
+
+		keys->tts_values[i] = slot_getattr(locker->candidate, column, &keys->tts_isnull[i]);
+	}
+	return ExecStoreVirtualTuple(keys);
+}
+
 /* A step: replaces the batch, all of which has been tried, and sends the keys of the new one. */
 static TupleTableSlot *
 send_candidates(PlanState *top)
@@ -266,7 +300,8 @@ send_candidates(PlanState *top)
 
 		CHECK_FOR_INTERRUPTS();
 		is_last = TupIsNull(row);
-		if (is_last || is_skipped(locker, row))
+		/* A row may be free again by the time that a cursor gets there. */
+		if (is_last || (!locker->is_late && is_skipped(locker, row)))
 			continue;
 		old = MemoryContextSwitchTo(locker->batch_memory);
 		locker->candidates = lappend(locker->candidates, ExecCopySlotMinimalTuple(row));
@@ -283,7 +318,7 @@ send_candidates(PlanState *top)
 	pq_sendbytes(&message, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
 	pq_sendint32(&message, list_length(locker->candidates));
 	foreach_ptr(MinimalTupleData, row, locker->candidates)
-		shard_write_row(coder, ExecStoreMinimalTuple(row, locker->candidate, false), &message);
+		shard_write_row(coder, keys_of(locker, row), &message);
 	shard_send_value('C', &message);
 	MemoryContextSwitchTo(old);
 	return NULL;
@@ -303,7 +338,7 @@ send_first_candidates(PlanState *top)
 		if (!limit->noCount)
 			locker->wanted = limit->count == 0 ? 0 : (uint64) limit->count + (uint64) limit->offset;
 	}
-	locker->batch_rows = Min(locker->wanted, MAX_BATCH_ROWS - SPARE_ROWS) + SPARE_ROWS;
+	locker->batch_rows = Min(locker->wanted, locker->is_late ? CURSOR_ROWS : MAX_BATCH_ROWS - SPARE_ROWS) + SPARE_ROWS;
 	return send_candidates(top);
 }
 
@@ -321,7 +356,10 @@ next_candidate(PlanState *feed)
 	return ExecStoreMinimalTuple(list_nth(locker->candidates, locker->tried++), locker->candidate, false);
 }
 
-/* A step: gives the next row that could be locked.  If the row has changed, it gets the candidate's sort keys. */
+/*
+ * A step: gives the next row that could be locked.  If the row has changed, and the rest will sort it, it gets
+ * the candidate's sort keys, which are then the first columns.
+ */
 static TupleTableSlot *
 lock_candidate(PlanState *top)
 {
@@ -332,7 +370,7 @@ lock_candidate(PlanState *top)
 	outerPlanState(locker->lock_node) = &locker->feed;
 	row = locker->lock_rows(&locker->lock_node->ps);
 	outerPlanState(locker->lock_node) = sorted;
-	if (TupIsNull(row) || row == locker->candidate)
+	if (TupIsNull(row) || row == locker->candidate || locker->is_late)
 		return row;
 	slot_getallattrs(row);
 	slot_getallattrs(locker->candidate);
@@ -356,7 +394,7 @@ do_step(PlanState *top)
 static void
 enter_step(Locker *locker)
 {
-	override_variable(CurrentResourceOwner, locker->owner);
+	override_variable(CurrentResourceOwner, locker->portal->resowner);
 	override_variable(shard_executed_text, locker->query->sourceText);
 	if (locker->step != NULL)
 		ExecutorRun(locker->query, ForwardScanDirection, 0);
@@ -370,7 +408,7 @@ enter_step(Locker *locker)
 
 /* Goes through ExecutorRun(), so that the guards see the client's statement as in any piece.  NULL closes the plan. */
 static void
-run_step(Locker *locker, ExecProcNodeMtd step)
+run_plan(Locker *locker, ExecProcNodeMtd step)
 {
 	locker->step = step;
 	PushActiveSnapshot(locker->query->snapshot);
@@ -378,19 +416,43 @@ run_step(Locker *locker, ExecProcNodeMtd step)
 	PopActiveSnapshot();
 }
 
+/* After an error the plan must not run again, even if it is older than the savepoint to which the client goes back. */
+static void
+run_step(Locker *locker, ExecProcNodeMtd step)
+{
+	MarkPortalActive(locker->portal);
+	PG_TRY();
+	{
+		run_plan(locker, step);
+	}
+	PG_CATCH();
+	{
+		MarkPortalFailed(locker->portal);
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
+	locker->portal->status = PORTAL_READY;
+}
+
+/* For a cursor the gateway must know which candidates have given rows, because it restores their order. */
 static void
 take_turn(Locker *locker, int count)
 {
+	int			end = locker->tried + count;
 	StringInfoData message;
 
 	if (count <= 0 || count > list_length(locker->candidates) - locker->tried)
 		elog(ERROR, "cannot try %d of %d candidates", count, list_length(locker->candidates) - locker->tried);
-	locker->allowed = locker->tried + count;
 	pgstat_report_activity(STATE_RUNNING, locker->query->sourceText);
-	run_step(locker, lock_candidate);
 	initStringInfo(&message);
-	appendStringInfo(&message, UINT64_FORMAT, locker->query->estate->es_processed);
-	shard_send_value('N', &message);
+	while (locker->tried < end)
+	{
+		locker->allowed = locker->is_late ? locker->tried + 1 : end;
+		run_step(locker, lock_candidate);
+		resetStringInfo(&message);
+		appendStringInfo(&message, UINT64_FORMAT, locker->query->estate->es_processed);
+		shard_send_value('N', &message);
+	}
 }
 
 /*
@@ -529,7 +591,7 @@ shard_require_locks_taken(const char *shape)
 {
 	foreach_ptr(Locker, locker, lockers)
 	{
-		if (shape == NULL || strcmp(shape, locker->shape) == 0)
+		if (!locker->is_kept && (shape == NULL || strcmp(shape, locker->shape) == 0))
 			ereport(ERROR,
 					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 					 errmsg("this gateway cannot run FOR UPDATE or FOR SHARE with LIMIT over several shards"),
@@ -537,7 +599,6 @@ shard_require_locks_taken(const char *shape)
 	}
 }
 
-/* The piece's first columns are its sort keys. */
 static void
 prepare_keys(Locker *locker, Query *query)
 {
@@ -547,12 +608,14 @@ prepare_keys(Locker *locker, Query *query)
 	{
 		int			i = foreach_current_index(clause);
 
-		TupleDescCopyEntry(locker->keys, i + 1, locker->query->tupDesc, i + 1);
+		locker->key_columns = lappend_int(locker->key_columns, get_sortgroupclause_tle(clause, query->targetList)->resno);
+		TupleDescCopyEntry(locker->keys, i + 1, locker->query->tupDesc, llast_int(locker->key_columns));
 		locker->order[i].ssup_cxt = locker->memory;
 		locker->order[i].ssup_collation = TupleDescAttr(locker->keys, i)->attcollation;
 		locker->order[i].ssup_nulls_first = clause->nulls_first;
 		PrepareSortSupportFromOrderingOp(clause->sortop, &locker->order[i]);
 	}
+	locker->candidate_keys = ExecInitExtraTupleSlot(locker->query->estate, locker->keys, &TTSOpsVirtual);
 	locker->with_ties = query->limitOption == LIMIT_OPTION_WITH_TIES;
 
 	/*
@@ -581,30 +644,61 @@ take_over_plan(Locker *locker)
 	ExecSetExecProcNode(top, do_step);
 }
 
-/* Starts the plan with the active snapshot, and sends its first candidates.  "kind": of the chunks of locked rows. */
+/* Is called when the portal fails or is dropped.  The abort releases what a failed one has. */
+static void
+close_plan(Portal portal)
+{
+	foreach_ptr(Locker, locker, lockers)
+	{
+		if (locker->portal != portal)
+			continue;
+		lockers = list_delete_ptr(lockers, locker);
+		if (portal->status != PORTAL_FAILED)
+			run_plan(locker, NULL);
+		return;
+	}
+}
+
+static Portal
+make_portal(void)
+{
+	static uint64 count = 0;
+	Portal		portal = CreatePortal(psprintf("<quorate locks " UINT64_FORMAT ">", ++count), false, false);
+
+	portal->visible = false;
+	portal->cleanup = close_plan;
+	PortalDefineQuery(portal, NULL, "", CMDTAG_SELECT, NIL, NULL);
+	portal->status = PORTAL_READY;
+	return portal;
+}
+
+/* Starts the plan with the active snapshot, and sends C or L.  "kind": of the chunks of locked rows. */
 void
 shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
 				  const char *shape, int piece, char kind)
 {
 	Query	   *query = locking->query;
-	MemoryContext memory = AllocSetContextCreate(CurTransactionContext, "quorate row locks", ALLOCSET_DEFAULT_SIZES);
+	Portal		portal = make_portal();
+	MemoryContext memory = AllocSetContextCreate(portal->portalContext, "quorate row locks", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	ResourceOwner owner = CurrentResourceOwner;
 	Locker	   *locker = palloc0_object(Locker);
+	StringInfoData number;
 
+	locker->portal = portal;
 	locker->memory = memory;
 	locker->batch_memory = AllocSetContextCreate(memory, "quorate candidates", ALLOCSET_DEFAULT_SIZES);
-	locker->owner = ResourceOwnerCreate(CurTransactionResourceOwner, "quorate row locks");
-	locker->made_in = GetCurrentSubTransactionId();
+	locker->is_late = locking->locks_late;
 	locker->piece = piece;
 	locker->shape = pstrdup(shape);
 	locker->limit_varies = contain_volatile_functions(query->limitCount);
 
 	/* After an error the abort sets the owner back. */
-	CurrentResourceOwner = locker->owner;
+	CurrentResourceOwner = portal->resowner;
 	locker->query = CreateQueryDesc(copyObject(plan), pstrdup(text), GetActiveSnapshot(), InvalidSnapshot,
 									shard_piece_receiver(shape, piece, kind, NULL), copyParamList(params), staged, 0);
 	ExecutorStart(locker->query, 0);
+	shard_keep_staging_for(locker->query);
 	if (locking->numbers_rows)
 		shard_number_locked_rows(locker->query);
 	take_over_plan(locker);
@@ -613,32 +707,30 @@ shard_begin_locks(Piece *locking, PlannedStmt *plan, const char *text, ParamList
 	MemoryContextSwitchTo(TopTransactionContext);
 	lockers = lappend(lockers, locker);
 	MemoryContextSwitchTo(old);
-	run_step(locker, send_first_candidates);
+	if (!locker->is_late)
+	{
+		run_step(locker, send_first_candidates);
+		return;
+	}
+	initStringInfo(&number);
+	appendStringInfo(&number, "%d", piece);
+	shard_send_value('L', &number);
 }
 
-/* Another shard runs the rest.  But an open plan may still read the staged rows of earlier rounds. */
-void
-shard_end_staging_after_locks(void)
+static void
+keep_for_cursor(Locker *locker, int cursor)
 {
-	if (lockers == NIL)
-		shard_end_staging();
-	else
-		((Locker *) llast(lockers))->ends_staging = true;
+	shard_stage_when_fetched(locker->piece, cursor);
+	locker->piece = cursor;
+	locker->is_kept = true;
 }
 
 /* The locks on tables and indexes pass to the transaction. */
 static void
 end_locks(Locker *locker)
 {
-	lockers = list_delete_ptr(lockers, locker);
-	run_step(locker, NULL);
-	ResourceOwnerRelease(locker->owner, RESOURCE_RELEASE_BEFORE_LOCKS, true, false);
-	ResourceOwnerRelease(locker->owner, RESOURCE_RELEASE_LOCKS, true, false);
-	ResourceOwnerRelease(locker->owner, RESOURCE_RELEASE_AFTER_LOCKS, true, false);
-	ResourceOwnerDelete(locker->owner);
-	if (locker->ends_staging)
-		shard_end_staging();
-	MemoryContextDelete(locker->memory);
+	if (locker != NULL)
+		PortalDrop(locker->portal, false);
 }
 
 /* A value of the kind O */
@@ -650,13 +742,15 @@ shard_follow_lock_order(StringInfo chunk)
 	int			count;
 
 	if (sscanf(order, "more %d", &piece) == 1)
-		run_step(locker_of_piece(piece), send_candidates);
+		run_step(locker_of_piece(piece), locker_of_piece(piece)->batch_rows == 0 ? send_first_candidates : send_candidates);
 	else if (sscanf(order, "merge %d", &piece) == 1)
 		send_turns(locker_of_piece(piece));
 	else if (sscanf(order, "lock %d %d", &piece, &count) == 2)
 		take_turn(locker_of_piece(piece), count);
+	else if (sscanf(order, "keep %d %d", &piece, &count) == 2)
+		keep_for_cursor(locker_of_piece(piece), count);
 	else if (sscanf(order, "end %d", &piece) == 1)
-		end_locks(locker_of_piece(piece));
+		end_locks(find_locker(piece));
 	else
 		elog(ERROR, "unknown order \"%s\"", order);
 }

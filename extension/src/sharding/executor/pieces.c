@@ -24,6 +24,7 @@
  *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
  *	A	"staged": the same for all shards
  *	C	"staged": the first candidates of a piece that locks rows up to a LIMIT, see locks.c
+ *	L	"staged": the number of a piece that will lock its rows when they are fetched, see there
  *
  * Each round is a request of its own, after the rows of the last one were staged.
  *
@@ -85,6 +86,9 @@ PG_FUNCTION_INFO_V1(quorate_sql_pieces);
 /* A gateway adds this to a locking query if one of its shards can't number rows for changed_rows.c yet. */
 #define UPGRADE_MARK	"\n/* quorate: not all shards number rows */"
 
+/* A gateway adds this to a locking query if it and all shards can lock the rows of a cursor when they are fetched. */
+#define LATE_LOCKS_MARK	"\n/* quorate: may lock when fetched */"
+
 const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};
 
 typedef struct Request
@@ -97,6 +101,7 @@ typedef struct Request
 	bool		may_be_skipped;	/* only the shard of the rest will know */
 	bool		is_statement;	/* false: only the source of an INSERT is read */
 	bool		may_be_fetched;	/* it is DECLARE, or a SELECT that may be a portal's */
+	bool		keeps_rows;		/* it is DECLARE with HOLD or SCROLL */
 	bool		is_cursor;		/* it is DECLARE, or the query of a function's cursor */
 	Context    *fetcher;		/* the context in which its pieces run after they have started, or NULL */
 	const char *gatherer;
@@ -249,6 +254,7 @@ query_in(Request *request, Node *statement, QueryEnvironment *stand_ins)
 			request->runs &= !((CreateTableAsStmt *) statement)->into->skipData;
 			return query_in(request, ((CreateTableAsStmt *) statement)->query, stand_ins);
 		case T_DeclareCursorStmt:
+			request->keeps_rows = (((DeclareCursorStmt *) statement)->options & (CURSOR_OPT_HOLD | CURSOR_OPT_SCROLL)) != 0;
 			return query_in(request, ((DeclareCursorStmt *) statement)->query, stand_ins);
 		case T_CopyStmt:
 			return query_in(request, ((CopyStmt *) statement)->query, stand_ins);
@@ -475,7 +481,8 @@ plan_pieces(Request *request, bool explains)
 		if (is_due && request->round == 0 && !request->arguments[ARGUMENT_FORMATS].isnull && request->arguments[ARGUMENT_SETTINGS].isnull)
 			plans = lappend(plans, shard_plan_piece(piece->query, request->text, foreach_current_index(piece), request->params));
 		else
-			plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
+			plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, piece->locks_late ? CURSOR_OPT_FAST_PLAN : CURSOR_OPT_PARALLEL_OK,
+														  request->params) : NULL);
 	}
 	return plans;
 }
@@ -488,7 +495,7 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 	{
 		int			number = foreach_current_index(piece);
 		PlannedStmt *plan = list_nth(plans, number);
-		char		kind = request->split.kind == SPLIT_FINAL ? 'F' : piece->is_shared ? 'A' : gathers ? 0 : 'S';
+		char		kind = request->split.kind == SPLIT_FINAL ? 'F' : piece->is_shared ? 'A' : gathers && !piece->locks_late ? 0 : 'S';
 
 		if (plan != NULL && explains)
 			explain_piece(request, plan, number);
@@ -567,6 +574,16 @@ keep_held_snapshot(void)
 	(void) shard_swap_held_snapshot((HeldSnapshot) {held, stamp, false, GetCurrentSubTransactionId()});
 }
 
+/* Late locks take calls, which are impossible in the commit that fills a cursor WITH HOLD. */
+static Fetching
+fetching_of(Request *request, Query *query)
+{
+	if (!request->may_be_fetched || query->hasModifyingCTE || strstr(request->text, UPGRADE_MARK) != NULL)
+		return FETCH_AT_ONCE;
+	return strstr(request->text, LATE_LOCKS_MARK) != NULL && !request->keeps_rows && shard_gateway_has_calls() && standard_conforming_strings ?
+		FETCH_LOCKING : FETCH_LOCKED;
+}
+
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
 static void
 run_request(Request *request)
@@ -597,8 +614,7 @@ run_request(Request *request)
 	shard_inline_ctes(query);
 	(void) contains_node(query, check_rights, NULL);
 	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function,
-						 request->may_be_fetched && !has_formats && !in_function && !query->hasModifyingCTE &&
-						 strstr(request->text, UPGRADE_MARK) == NULL);
+						 has_formats || in_function ? FETCH_AT_ONCE : fetching_of(request, query));
 	takes_turns = !in_function && needs_turns(split);
 	if (is_alone && (split->rounds > 1 || may_write || may_ask || takes_turns || request->keeping != KEEP_NOT))
 	{
@@ -651,7 +667,7 @@ run_request(Request *request)
 	run_pieces(request, plans, gathers, explains);
 	UnregisterSnapshot(request->snapshot);
 	if (split->kind == SPLIT_STAGED && request->round == split->rounds - 1 && !gathers && !split->on_each)
-		shard_end_staging_after_locks();
+		shard_end_staging();
 }
 
 /* The caller undoes its overrides. */

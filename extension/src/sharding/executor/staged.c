@@ -74,7 +74,9 @@ typedef struct Staging
 	const char *shape;
 	SplitKind	kind;			/* SPLIT_FINAL: the statement stays whole */
 	bool		one_round;
-	bool		is_cursor;
+	Fetching	fetching;
+	LateLocks	late_locks;		/* it has no cursor unless a piece locks late */
+	int			open_pieces;	/* plans of locks.c, which may read the rows of earlier rounds */
 	bool		has_writes;		/* among its pieces */
 	Writes		writes;
 	QueryDesc  *piece;			/* the one whose AFTER triggers are due, or NULL */
@@ -97,11 +99,17 @@ ENDS_WITH_TRANSACTION(stagings);
 static Staging *waiting = NULL;
 ENDS_WITH_TRANSACTION(waiting);
 
+static bool
+is_in_use(Staging *staging)
+{
+	return staging == waiting || staging->is_suspended || staging->rest != NULL || staging->open_pieces > 0;
+}
+
 static void
 end_staging(Staging *staging)
 {
 	/* A running query still reads the tuplestores. */
-	Assert(staging->rest == NULL && list_member_ptr(stagings, staging));
+	Assert(!is_in_use(staging) && list_member_ptr(stagings, staging));
 	stagings = list_delete_ptr(stagings, staging);
 	shard_drop_owner(staging->owner);
 	MemoryContextDelete(staging->memory);
@@ -114,29 +122,69 @@ shard_end_staging(void)
 	waiting = NULL;
 	foreach_ptr(Staging, staging, list_copy(stagings))
 	{
-		if (staging->rest == NULL && !staging->is_suspended)
+		if (!is_in_use(staging))
 			end_staging(staging);
 	}
 }
 
 /*
- * Is called when the executor of the rest ends.  During an abort the Staging's
- * resource owner may already be gone, so we leave the cleanup to the end of the
- * transaction.
+ * Is called when the executor of the rest or of an open piece ends.  During an abort
+ * the Staging's resource owner may already be gone, so we leave the cleanup to the end
+ * of the transaction.
  */
 static void
-end_rest(void *number)
+end_reader(void *number, bool is_rest)
 {
 	foreach_ptr(Staging, staging, stagings)
 	{
 		if (staging->number == (uintptr_t) number)
 		{
-			staging->rest = NULL;
-			if (IsTransactionState())
+			if (is_rest)
+				staging->rest = NULL;
+			else
+				staging->open_pieces--;
+			if (IsTransactionState() && !is_in_use(staging))
 				end_staging(staging);
 			return;
 		}
 	}
+}
+
+static void
+end_rest(void *number)
+{
+	end_reader(number, true);
+}
+
+static void
+end_open_piece(void *number)
+{
+	end_reader(number, false);
+}
+
+static void
+call_at_end(QueryDesc *query, MemoryContextCallbackFunction function, Staging *staging)
+{
+	MemoryContextCallback *at_end = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(MemoryContextCallback));
+
+	*at_end = (MemoryContextCallback) {function, (void *) staging->number};
+	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
+}
+
+/* This piece of the waiting Staging has started, and stays open after its request. */
+void
+shard_keep_staging_for(QueryDesc *piece)
+{
+	call_at_end(piece, end_open_piece, waiting);
+	waiting->open_pieces++;
+}
+
+/* The rest will ask the gateway for the rows of this piece.  A shard that doesn't run the rest has nothing to note. */
+void
+shard_stage_when_fetched(int piece, int cursor)
+{
+	if (waiting != NULL)
+		waiting->late_locks = (LateLocks) {cursor, ((Store *) list_nth(waiting->stores, piece))->relation.reldata};
 }
 
 /* Before a commit: releases the staged rows.  A call that has failed never resumes its Staging. */
@@ -197,7 +245,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
 		.number = count, .subtransaction = GetCurrentSubTransactionId(),
 		.text = shard_text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
-		.kind = split.kind, .one_round = split.one_round, .is_cursor = split.is_cursor,
+		.kind = split.kind, .one_round = split.one_round, .fetching = split.fetching,
 		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
 	};
 	INSTR_TIME_SET_CURRENT(waiting->pieces_time);
@@ -455,7 +503,7 @@ shard_rewrite_rest(Query *query, const char *text, int options)
 		if (!is_awaited(text))
 			refuse_mark();
 		shard_inline_ctes(query);
-		split = shard_split(query, waiting->gatherer, waiting->kind == SPLIT_FINAL, true, waiting->one_round, waiting->is_cursor);
+		split = shard_split(query, waiting->gatherer, waiting->kind == SPLIT_FINAL, true, waiting->one_round, waiting->fetching);
 		if (split.kind != waiting->kind || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
 		if (!locks_rows && replaces_scrollable_scan(query, options))
@@ -518,14 +566,12 @@ shard_prepare_rest(QueryDesc *query)
 void
 shard_watch_rest(QueryDesc *query, int eflags, Staging *staging)
 {
-	MemoryContextCallback *at_end;
-
 	PopActiveSnapshot();
-	at_end = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(MemoryContextCallback));
-	at_end->func = end_rest;
-	at_end->arg = (void *) staging->number;
-	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
+	call_at_end(query, end_rest, staging);
 	staging->rest = query;
+	/* A trigger on an earlier shard may have changed a row here since.  PostgreSQL tells that by the write's command. */
+	if (query->operation != CMD_SELECT && query->operation != CMD_INSERT && !staging->has_writes)
+		query->estate->es_output_cid = query->snapshot->curcid;
 	shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
 	if (staging->early != NULL && staging->may_change_context && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		shard_watch_scans(query, check_context, staging);
@@ -540,6 +586,15 @@ staging_of(QueryDesc *query)
 			return staging;
 	}
 	return NULL;
+}
+
+/* Returns NULL unless a piece of this rest locks its rows when they are fetched. */
+LateLocks *
+shard_late_locks_of(QueryDesc *rest)
+{
+	Staging    *staging = staging_of(rest);
+
+	return staging != NULL && staging->late_locks.cursor != 0 ? &staging->late_locks : NULL;
 }
 
 /* This piece of the waiting Staging has written its rows.  NULL: it has ended. */
@@ -595,11 +650,11 @@ check_reader(Staging *staging)
 }
 
 /*
- * Before each run of a query.  Returns true if it has pushed the query's snapshot, which the caller
- * pops after the run.  Stable functions and parallel workers take the active snapshot.
+ * Before each run of a query, for so many rows.  Returns true if it has pushed the query's snapshot, which
+ * the caller pops after the run.  Stable functions and parallel workers take the active snapshot.
  */
 bool
-shard_enter_rest(QueryDesc *query)
+shard_enter_rest(QueryDesc *query, uint64 count)
 {
 	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
 	Staging    *staging = staging_of(query);
@@ -608,8 +663,11 @@ shard_enter_rest(QueryDesc *query)
 		check_reader(staging);
 	if (unlikely(staging != NULL) && shard_take_early_rows(query) != NULL)
 		check_context(staging);
-	if (unlikely(staging != NULL) && staging->is_cursor)
+	if (unlikely(staging != NULL) && staging->fetching != FETCH_AT_ONCE)
+	{
+		staging->late_locks.wanted = count;
 		shard_note_fetch();
+	}
 	if (pushes)
 		PushActiveSnapshot(query->snapshot);
 	if (unlikely(staging != NULL) && staging->has_writes)

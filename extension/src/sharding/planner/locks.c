@@ -16,7 +16,8 @@
  *
  * A piece runs to its end before anything reads its rows, whereas PostgreSQL
  * locks only the rows that the outer query asks for.  So we refuse the forms
- * whose purpose is to leave some of those rows unread.
+ * whose purpose is to leave some of those rows unread.  The exception is a cursor
+ * that only passes the locked rows on, whose piece locks them as they are fetched.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -472,6 +473,43 @@ shard_split_locks(Splitter *splitter, Query *query)
  * Cursors
  */
 
+/* Returns the piece from which the query reads all its rows, if that locks rows for the gatherer alone. */
+static Piece *
+locking_piece_of(Query *query, List *pieces)
+{
+	int			number = list_length(query->rtable) == 1 ? shard_piece_number(linitial(query->rtable)) : -1;
+	Piece	   *piece = number >= 0 ? list_nth(pieces, number) : NULL;
+
+	return piece != NULL && piece->query->rowMarks != NIL && !piece->is_shared ? piece : NULL;
+}
+
+/* Does the query make at most one row of each row of its only source, without reading ahead or stopping early? */
+static bool
+passes_rows_on(Query *query)
+{
+	return query != NULL && list_length(query->rtable) == 1 && !query->hasAggs && !query->hasWindowFuncs && !query->hasTargetSRFs &&
+		query->groupClause == NIL && query->groupingSets == NIL && query->havingQual == NULL && query->distinctClause == NIL &&
+		query->sortClause == NIL && query->limitCount == NULL;
+}
+
+/* If a cursor's rest only passes the rows of a locking piece on, that piece will lock them as they are fetched. */
+void
+shard_lock_late(Query *rest, List *pieces)
+{
+	List	   *queries = list_make1(rest);
+	Query	   *query = rest;
+	Piece	   *piece = NULL;
+
+	while (query != NULL && (piece = locking_piece_of(query, pieces)) == NULL)
+		query = passes_rows_on(query) ? source_of(linitial(query->rtable), &queries) : NULL;
+	if (piece == NULL)
+		return;
+	piece->takes_turns = piece->locks_late = true;
+	/* The rows come in their order, and a sort would ask for all of them. */
+	query->sortClause = NIL;
+	query->limitOption = LIMIT_OPTION_COUNT;
+}
+
 typedef struct Skipping
 {
 	List	   *pieces;
@@ -518,7 +556,6 @@ static bool
 skip_changed_rows(Node *node, Skipping *skipping)
 {
 	Query	   *query = (Query *) node;
-	int			number;
 	Piece	   *piece;
 	Var		   *row_number;
 
@@ -527,9 +564,8 @@ skip_changed_rows(Node *node, Skipping *skipping)
 	if (!IsA(node, Query))
 		return expression_tree_walker(node, skip_changed_rows, skipping);
 	(void) query_tree_walker(query, skip_changed_rows, skipping, 0);
-	number = list_length(query->rtable) == 1 ? shard_piece_number(linitial(query->rtable)) : -1;
-	piece = number >= 0 ? list_nth(skipping->pieces, number) : NULL;
-	if (piece == NULL || piece->query->rowMarks == NIL || piece->is_shared)
+	piece = locking_piece_of(query, skipping->pieces);
+	if (piece == NULL || piece->locks_late)
 		return false;
 	if (!piece->numbers_rows)
 	{
@@ -549,7 +585,7 @@ skip_changed_rows(Node *node, Skipping *skipping)
 	return false;
 }
 
-/* Makes a cursor's rest check each locked row when it gets there, see executor/changed_rows.c. */
+/* Makes a cursor's rest check each row that was locked in advance when it gets there, see executor/changed_rows.c. */
 void
 shard_skip_changed_rows(Query *rest, List *pieces)
 {

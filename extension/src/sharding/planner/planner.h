@@ -82,7 +82,8 @@ typedef struct Piece
 	RangeTblEntry *staged;		/* in its place in the rest */
 	bool		is_statement;	/* the rest only repeats its DISTINCT, ORDER BY and LIMIT */
 	bool		is_shared;		/* every shard gets its rows, not only the gatherer */
-	bool		takes_turns;	/* it locks rows up to a LIMIT, see executor/locks.c */
+	bool		takes_turns;	/* it locks only the rows that are needed, see executor/locks.c */
+	bool		locks_late;		/* it does so only when its cursor is fetched from */
 	bool		numbers_rows;	/* its last column is for executor/changed_rows.c */
 	int			round;			/* from 0 */
 } Piece;
@@ -104,6 +105,14 @@ typedef struct Writes
 	bool		has_source_order;	/* one is an INSERT or a MERGE, whose rows come in the order of a source */
 } Writes;
 
+/* Other statements may run between the fetches of a cursor or portal, so it matters when its rows are locked. */
+typedef enum Fetching
+{
+	FETCH_AT_ONCE,				/* it is no cursor, or must not be treated as one */
+	FETCH_LOCKED,				/* its rows are locked when it is opened */
+	FETCH_LOCKING,				/* they may be locked when they are fetched */
+} Fetching;
+
 typedef struct Split
 {
 	SplitKind	kind;
@@ -111,7 +120,7 @@ typedef struct Split
 	Writes		writes;
 	bool		on_each;		/* each shard runs the rest, for its own rows */
 	bool		one_round;		/* it may have no more */
-	bool		is_cursor;		/* other statements may run between its fetches */
+	Fetching	fetching;
 	int			rounds;
 	char		shape[SHAPE_LENGTH + 1];	/* the same on all shards, and for the rest */
 } Split;
@@ -158,7 +167,7 @@ extern bool shard_names_one_row(Query *query, int relation);
 extern bool shard_picks_rows(Query *query);
 
 /* split.c */
-extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, bool is_cursor);
+extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, Fetching fetching);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
 extern void shard_split_sources(Splitter *splitter, Query *query);
 extern bool shard_split_subqueries(Node *node, Splitter *splitter);
@@ -190,6 +199,7 @@ extern void shard_share_sources(Splitter *splitter, Query *query);
 extern bool shard_locks_sharded_rows(Query *query);
 extern bool shard_has_sharded_locks(Node *node, void *context);
 extern void shard_prepare_locks(Query *statement);
+extern void shard_lock_late(Query *rest, List *pieces);
 extern void shard_skip_changed_rows(Query *rest, List *pieces);
 extern void shard_split_locks(Splitter *splitter, Query *query);
 

@@ -854,10 +854,9 @@ note_write(Writes *writes, Query *query)
  * The query becomes the rest.  Its WITH queries must have been inlined.
  * "may_be_final": a piece's rows can go to the client as they are.
  * "is_statement": it isn't the source of an INSERT.
- * "is_cursor": see Split.
  */
 Split
-shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, bool is_cursor)
+shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round, Fetching fetching)
 {
 	Split		split = {.kind = SPLIT_STAGED, .on_each = shard_written_rows(query).kind == ROWS_SHARDED, .rounds = 1};
 	Splitter	splitter = {is_statement ? query : NULL, gatherer, one_round};
@@ -877,7 +876,9 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		return (Split) {.kind = SPLIT_APART, .rounds = 1};
 	if (shard_tests_staged_version((Node *) query, NIL))
 		shard_cannot_split("this comparison of xmin with the transaction's id, or its age()", "Name one key, or compare them in a condition on that table alone.");
-	if (is_cursor && split.kind == SPLIT_STAGED)
+	if (fetching == FETCH_LOCKING && split.kind == SPLIT_STAGED)
+		shard_lock_late(query, splitter.pieces);
+	if (fetching != FETCH_AT_ONCE && split.kind == SPLIT_STAGED)
 		shard_skip_changed_rows(query, splitter.pieces);
 	foreach_ptr(Piece, piece, splitter.pieces)
 	{
@@ -890,7 +891,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 	if (split.kind == SPLIT_STAGED)
 		note_write(&split.writes, query);
 	split.one_round = one_round;
-	split.is_cursor = is_cursor;
+	split.fetching = fetching;
 	split.pieces = splitter.pieces;
 	hash_shape(&splitter, query, split.shape);
 	return split;

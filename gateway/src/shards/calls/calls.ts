@@ -14,6 +14,7 @@ import type { CallListener, Wrapped } from "../connections/shard-session-owner.t
 import type { Wait } from "../connections/waiting.ts";
 import { Missed } from "../execution/by-id.ts";
 import type { Context, End } from "../execution/context.ts";
+import { lockForFetch } from "../execution/cursor-locks.ts";
 import { misunderstood, call as statementCall } from "../execution/pieces.ts";
 import { countOf } from "../execution/reply.ts";
 import { runCalled } from "../run.ts";
@@ -338,7 +339,9 @@ export class Calls implements CallListener {
           return undefined;
         }
         if (call.shard !== undefined && farFrom === undefined) {
-          return runAt(context, call.shard, call.text);
+          return call.text.startsWith("lock ")
+            ? lockForFetch(context, call.text)
+            : runAt(context, call.shard, call.text);
         }
         const end = farFrom === undefined ? await runCalled(context, await workOf(context, call)) : undefined;
         await settleFarKeys(context);

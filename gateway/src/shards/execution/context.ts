@@ -80,7 +80,7 @@ export type Portal =
   /** The gateway has the rest of its rows, the last one first. See unfetched-rows.ts. */
   | {
       readonly kind: "held";
-      readonly binding: Binding;
+      readonly description: Buffer;
       readonly transaction: Transaction;
       readonly rows: Buffer[];
       /** Its tag, without the count. */

@@ -27,8 +27,9 @@ import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
-import { marksParts, partComment } from "../transactions/waiting-triggers.ts";
+import { letTriggersWait, marksParts, partComment } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
+import { keepingCursorLocks, lateLocksMark } from "./cursor-locks.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
@@ -329,6 +330,8 @@ type Asked = {
   readonly mayStayWhole?: boolean;
   /** It calls no code of the user, and runs to its end. So its rest can go with its last rows, and keep its plan. */
   readonly isPlainRead?: boolean;
+  /** Its rest may become a cursor or a portal. */
+  readonly isFetched?: boolean;
   /** See `Question`. */
   readonly merges?: boolean;
 };
@@ -377,7 +380,10 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
   const { node } = reply.work.statement;
   const waits = writesInWith(node) && (await marksParts(reply.work, shardSessions));
-  const marked = `${asked.text}${mayBeFetched ? await markForLocks(shardSessions) : ""}${waits ? `\n${partComment}` : ""}`;
+  // PEER(0.3): Such a shard locks a cursor's rows when it is opened. The same releases lack waiting triggers.
+  const locksLate = mayBeFetched && asked.isFetched === true && (await letTriggersWait(shardSessions));
+  const forLocks = locksLate ? lateLocksMark : mayBeFetched ? await markForLocks(shardSessions) : "";
+  const marked = `${asked.text}${forLocks}${waits ? `\n${partComment}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const restWaits = waits ? kindOf(node) !== "SelectStmt" : await marksParts(reply.work, runners);
@@ -432,7 +438,11 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
         return { kind: "answered", end: await answerFrom(reply, round, outcome, formats ?? []) };
       }
       const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
-      const rows = withLockedRows(reply, shardSessions, round.rows());
+      const rows = withLockedRows(
+        reply,
+        shardSessions,
+        keepingCursorLocks(reply, shardSessions, round.rows()),
+      );
       const most = await stageMost(reply, [gatherer], gathererRows(rows, shared));
       const left = isLast && isPlainRead ? most.left.splice(0) : [];
       await stageAll(reply, [gatherer], [most.left]);
@@ -534,7 +544,7 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
   const when = whenToSpread(reply, way);
   return when === "if too large"
     ? stageOrSpread(reply, way, routed, { text, shards })
-    : runRounds(reply, way, routed, { text, shards, mayStayWhole: when === "at once" });
+    : runRounds(reply, way, routed, { text, shards, mayStayWhole: when === "at once", isFetched: true });
 }
 
 /** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */

@@ -13,7 +13,7 @@ import type { Reply } from "./reply.ts";
 /** One candidate: the index of its shard, and whether WITH TIES keeps it if it keeps the one before. */
 type Turn = readonly [shard: number, isTie: boolean];
 
-type Merged = {
+export type Merged = {
   /** The next candidates of all shards, in the query's order. */
   readonly turns: readonly Turn[];
   /** The shard that must send more candidates before the order can go on, or -1 if none has any left. */
@@ -25,12 +25,13 @@ type Merged = {
   readonly withTies: boolean;
 };
 
-const [candidatesKind, countKind] = ["C".charCodeAt(0), "N".charCodeAt(0)];
+const candidatesKind = "C".charCodeAt(0);
+export const countKind: number = "N".charCodeAt(0);
 
-const textOf = (row: Buffer | undefined): string => row?.toString("latin1", kindAt + 1) ?? "";
+export const textOf = (row: Buffer | undefined): string => row?.toString("latin1", kindAt + 1) ?? "";
 
 /** Returns the values that the shard answers with. `given`: values that it gets before the order. */
-async function order(
+export async function order(
   reply: Reply,
   shardSession: ShardSession,
   text: string,
@@ -52,7 +53,7 @@ async function order(
  * How many of the turns from `at` on can be taken at once. A query that waits must lock its rows in their order, as on one
  * server, or two such queries could deadlock. So it takes only turns of one shard at a time.
  */
-function countAt({ turns, wanted, waits }: Merged, at: number, locked: number): number {
+export function countAt({ turns, wanted, waits }: Merged, at: number, locked: number): number {
   const isDue = ([shard, isTie]: Turn, count: number): boolean =>
     (locked < wanted ? locked + count < wanted : isTie) && (!waits || shard === turns[at]?.[0]);
   let count = 0;

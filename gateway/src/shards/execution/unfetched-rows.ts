@@ -5,9 +5,10 @@
  */
 import { commandComplete, message, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
-import { execute, failure, tagOf } from "../connections/messages.ts";
+import type { Node } from "libpg-query";
+import { describe, execute, failure, noData, tagOf } from "../connections/messages.ts";
 import { kindOf, writesInWith } from "../routing/statements.ts";
-import { type Context, type End, type Portal, portalOf, type Work } from "./context.ts";
+import { type Context, type Portal, portalOf } from "./context.ts";
 
 const maxBytes = 32 * 1024 * 1024;
 
@@ -17,17 +18,13 @@ const tooLarge = failure({
   hint: "Give the portal a name, or execute it without a limit of rows.",
 });
 
-/** `end`: of the statement's first Execute. */
+/** The client's present statement has left its unnamed portal suspended, and a request of the gateway may follow. */
 export async function keepUnfetchedRows(
   context: Pick<Context, "transactions" | "portals">,
-  { statement: { node }, binding, last }: Work,
-  end: End,
+  node: Node,
 ): Promise<void> {
-  if (end?.[0] !== be.portalSuspended || binding?.portal !== "") {
-    return;
-  }
   const [portal, transaction] = [portalOf(context, ""), context.transactions.current];
-  if (portal?.kind !== "bound" || transaction === undefined || (last && !transaction.explicit)) {
+  if (portal?.kind !== "bound" || transaction === undefined) {
     return;
   }
   const { relocating, postponed } = transaction.reports;
@@ -36,17 +33,25 @@ export async function keepUnfetchedRows(
     return;
   }
   const rows: Buffer[] = [];
-  let bytes = 0;
+  let [bytes, description] = [0, noData];
   const hear = (each: Buffer): void => {
     bytes += each.length;
+    description = each[0] === be.rowDescription ? each : description;
     void (each[0] === be.dataRow && bytes <= maxBytes && rows.push(each));
   };
-  const answer = await portal.shardSession.request(Buffer.concat([execute("", 0), syncBytes]), { hear });
+  const request = Buffer.concat([describe("P", ""), execute("", 0), syncBytes]);
+  const answer = await portal.shardSession.request(request, { hear });
   if (answer.error !== undefined || bytes > maxBytes) {
     throw answer.error ?? tooLarge;
   }
   const verb = tagOf(answer.end).replace(/ \d+$/, "");
-  context.portals.set("", { kind: "held", binding, transaction, rows: rows.reverse(), verb });
+  context.portals.set("", { kind: "held", description, transaction, rows: rows.reverse(), verb });
+}
+
+/** The same for a statement of the fast path, which knows only its text. */
+export async function keepRowsOfFastPath(context: Context): Promise<void> {
+  const [statement] = (await context.texts.statementsOf(context.transactions.statement.text)) ?? [];
+  await (statement && keepUnfetchedRows(context, statement.node));
 }
 
 /** The message Execute. As in PostgreSQL, the tag counts only the rows of this fetch. */

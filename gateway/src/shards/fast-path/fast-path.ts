@@ -17,6 +17,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import { commitStatement } from "../connections/statement-meter.ts";
 import type { Context } from "../execution/context.ts";
 import { codeMayUnlock, holdsStateForCode } from "../execution/lock-holders.ts";
+import { keepRowsOfFastPath } from "../execution/unfetched-rows.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import type { FastPlanCache, StatementFastPlan } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
@@ -404,6 +405,8 @@ export class FastPath implements RoundTripOwner {
     if (shardSession.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
       client.giveBack();
+    } else if (hasErrands && trip.isSuspended) {
+      this.#await(keepRowsOfFastPath(this.context), () => this.#handOver(syncBytes));
     } else {
       this.#transport.began();
       queueMicrotask(() => this.#handOver(syncBytes)); // the session tells what has changed

@@ -50,6 +50,7 @@ export class RoundTrip implements Taker {
   #ends = 0;
   #committed = false;
   #heardStatus = false;
+  #isSuspended = false;
   #sought: Sought | undefined;
   /** The answer so far, while it is unknown whether the row is there. */
   #withheld: Buffer[] | undefined;
@@ -79,6 +80,11 @@ export class RoundTrip implements Taker {
 
   get heardStatus(): boolean {
     return this.#heardStatus;
+  }
+
+  /** Its last statement has rows that the client has yet to fetch. */
+  get isSuspended(): boolean {
+    return this.#isSuspended;
   }
 
   /** `mayBeElsewhere`: other shards have rows, too. */
@@ -134,6 +140,7 @@ export class RoundTrip implements Taker {
         run = next;
       } else if (type === be.commandComplete || type === be.portalSuspended) {
         this.#ends++;
+        this.#isSuspended = type === be.portalSuspended;
         shardSession.completed(bytes, at, next);
         if (
           transactions.current?.hasFarWork === true &&

@@ -17,7 +17,13 @@ import {
   requireLateSharing,
 } from "./late-snapshots.ts";
 import { NextKey } from "./next-key.ts";
-import { copiesHaveChanged, copiesReadOn, type ReadCopies, readsNoTable, requireSameCopies } from "./resettle.ts";
+import {
+  copiesHaveChanged,
+  copiesReadOn,
+  type ReadCopies,
+  readsNoTable,
+  requireSameCopies,
+} from "./resettle.ts";
 import { type Arrival, RowOrder } from "./row-order.ts";
 import { spreadOf } from "./second-shard.ts";
 import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
@@ -451,7 +457,8 @@ export class Transactions {
       requireLateSharing(isPlanned ? [] : all);
       await this.#share(transaction, readers, newcomers);
     }
-    await ((readers.length > 0 || transaction.hasLeftSnapshot) && excludeLaterCommits(transaction, newcomers));
+    await ((readers.length > 0 || transaction.hasLeftSnapshot) &&
+      excludeLaterCommits(transaction, newcomers));
     for (const shardSession of shares ? all : newcomers) {
       memberOf(shardSession).snapshot = shares ? "shared" : "own";
     }
