@@ -59,6 +59,7 @@ import {
   warnWithoutBlock,
 } from "./execution/commands.ts";
 import { runComputed } from "./execution/computed.ts";
+import { runWithConstants } from "./execution/constants.ts";
 import type { Binding, Context, End, Work } from "./execution/context.ts";
 import { endClosedCursors, noteCursorOpened } from "./execution/cursor-locks.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
@@ -693,6 +694,9 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
     case "computed":
       if (way.form === "parts") {
         return runInParts(reply, way, routed, runCalled);
+      }
+      if (way.form === "constants") {
+        return runWithConstants(reply, way, routed, runCalled);
       }
       return way.form === "changes"
         ? writeComputed(reply, way, routed)

@@ -33,6 +33,11 @@ function whereOf(route: Route, { shards, home }: LoadedMap): string[] {
       if (route.form === "parts") {
         return ["Runs as several statements, each on the shards that it needs, in one transaction"];
       }
+      if (route.form === "constants") {
+        return [
+          "Computes statement_timestamp() and the subqueries of VALUES, and then runs with their values",
+        ];
+      }
       if (route.form === "changes") {
         return [
           `Runs on ${route.at ?? home}, which gives its rows to the other shards, in one transaction`,

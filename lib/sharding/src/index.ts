@@ -67,6 +67,7 @@ export {
 export { type Gathering, type Route, route, rowHashOf, rowOf, soleKeyOf } from "./route.ts";
 export { type SoleKey, withKey } from "./sole-key.ts";
 export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
+export { constantsOf } from "./texts/constants.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
 export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";
 export { type PartRows, splitWith, temporaryQuery, type WithQuery, withRows } from "./texts/parts.ts";

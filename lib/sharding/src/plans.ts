@@ -86,11 +86,11 @@ export type Parts = {
 /**
  * INSERT in two steps. "values": the first one computes the keys of VALUES. "query": it computes whole rows.
  * "changes": one shard runs an UPDATE or DELETE of a reference table, and the others get its rows.
- * "parts": it runs as several statements.
+ * "parts": it runs as several statements. "constants": some expressions are computed first, and `source` is the plan without them.
  * `refusal`: what to say if a default can't be computed first. `isInWith`: the INSERT is the first WITH query of a SELECT.
  */
 export type Computed = { readonly kind: "computed"; readonly refusal: Refusal; readonly isInWith?: true } & (
-  | { readonly form: "values" | "query" | "changes" }
+  | { readonly form: "values" | "query" | "changes" | "constants" }
   | { readonly form: "parts"; readonly parts: Parts }
 );
 
@@ -216,6 +216,9 @@ export function describePlan({ byId, tried, ...plan }: ShardPlan): string {
     case "computed":
       if (plan.form === "parts") {
         return `in parts (${[...plan.parts.temporary, ...plan.parts.queries.map(({ name }) => name)].join(", ")})`;
+      }
+      if (plan.form === "constants") {
+        return `constants first, then (${describePlan(plan.source)})`;
       }
       return `${{ values: "keys", query: "rows", changes: "changes" }[plan.form]} from (${describePlan(plan.source)})`;
     case "filled":

@@ -149,7 +149,7 @@ function arrayOf(values: readonly (Buffer | null)[]): Buffer {
   return Buffer.from(`{${elements.join(",")}}`, "latin1");
 }
 
-async function rowsOf(
+export async function rowsOf(
   reply: Reply,
   run: RunPart,
   { head, body }: WithQuery,

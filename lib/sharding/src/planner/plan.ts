@@ -5,6 +5,7 @@ import { refused } from "../refusals.ts";
 import { withById, withTried } from "./by-id.ts";
 import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
 import { orComputed, orComputedInWith } from "./computed.ts";
+import { orWithConstants } from "./constants.ts";
 import { readExpressions } from "./expressions.ts";
 import { intoOf, planFilled } from "./filled.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
@@ -143,21 +144,26 @@ function orInParts(first: ShardPlan, node: Node, setting: Setting): ShardPlan {
     : { kind: "computed", form: "parts", parts, source, refusal: first.refusal };
 }
 
+function planAsWritten(statement: Node, setting: Setting): ShardPlan {
+  const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
+  const insert = as(statement, "InsertStmt");
+  return insert === undefined
+    ? (planFilled(statement, setting) ??
+        planSameCall(statement, setting) ??
+        orComputedInWith(
+          orInParts(planMain(statement, setting), statement, setting),
+          statement,
+          setting,
+          plan,
+        ))
+    : orInParts(planInsert(insert, setting, plan), statement, setting);
+}
+
 /** S5: a plan gives the answer of one PostgreSQL that has all rows, or it is a refusal. */
 export function planStatement(statement: Node, setting: Setting): ShardPlan {
   try {
-    const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
-    const insert = as(statement, "InsertStmt");
-    return insert === undefined
-      ? (planFilled(statement, setting) ??
-          planSameCall(statement, setting) ??
-          orComputedInWith(
-            orInParts(planMain(statement, setting), statement, setting),
-            statement,
-            setting,
-            plan,
-          ))
-      : orInParts(planInsert(insert, setting, plan), statement, setting);
+    const plan = (node: Node): ShardPlan => planAsWritten(node, setting);
+    return orWithConstants(plan(statement), statement, setting, plan);
   } catch (error) {
     if (error instanceof Refused) {
       return { kind: "refused", refusal: error.refusal };

@@ -1,0 +1,60 @@
+/** statement_timestamp() and the subqueries of VALUES have one value in a write over several shards. */
+import { test } from "tap";
+import { bound, startTwins } from "./lib/twins.ts";
+
+test("constants that are computed first", async (t) => {
+  const { same, errorsOf } = await startTwins(t);
+  await same(t, [
+    `create type mood as enum ('calm', 'busy');
+     create table notes (k int not null, n int, body text, mood mood, at timestamptz);
+     create table plans (id int primary key, at timestamptz);
+     create table counts (n int); insert into counts values (1), (2);
+     create function seen() returns bigint language sql as 'select count(*) from notes'`,
+  ]);
+  t.equal(await errorsOf("select quorate.shard_table('notes', 'k'), quorate.reference_table('plans')"), "");
+  const rows = "select k, n, body, mood from notes order by k, n, body";
+
+  await t.test("statement_timestamp()", async (t) => {
+    const times =
+      "select count(at), count(distinct at), bool_and(at between now() and clock_timestamp()) from notes";
+    await same(t, [
+      "begin",
+      "insert into notes (k, at) values (1, statement_timestamp()), (2, pg_catalog.statement_timestamp()), (4, null)",
+      times,
+      "update notes set at = STATEMENT_TIMESTAMP ( ), body = 'statement_timestamp()' /* statement_timestamp() */",
+      times,
+      bound(`update notes set n = $1, at = "statement_timestamp"() where at < statement_timestamp()`, "3"),
+      times,
+      rows,
+      "with w as (update notes set at = statement_timestamp() returning at, statement_timestamp()) select bool_and(at = statement_timestamp) from w",
+      "insert into plans values (1, statement_timestamp()), (2, statement_timestamp())",
+      "select count(distinct at) from plans",
+      "delete from notes where at < statement_timestamp()",
+      "commit",
+    ]);
+  });
+
+  await t.test("subqueries in VALUES", async (t) => {
+    const count = "(select count(*) from notes)";
+    await same(
+      t,
+      [
+        `insert into notes (k, n) values (4, (select max(n) from counts)), (2, ${count}::int), (1, ${count}) returning k, n`,
+        `insert into notes (k, body, mood) values ((select min(n) from counts), (select 'it''s, (' || n from counts where n = 1), (select 'busy'::mood)),
+           (2, (select null::text from counts limit 1), 'calm')`,
+        bound(
+          "insert into notes (k, n) values ($1, (select n from counts where n = $2)), (4, $3)",
+          "2",
+          "1",
+          "9",
+        ),
+        "insert into notes (k, n) values (1, (select n from counts)), (2, 0)",
+        rows,
+      ],
+      1,
+    );
+    const withCode =
+      "insert into notes (k, n) values (1, (select seen() from counts limit 1)), (2, (select seen()))";
+    t.match(await errorsOf(withCode), /C0A000/, "a function would see the earlier rows");
+  });
+});
