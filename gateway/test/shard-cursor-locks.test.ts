@@ -14,6 +14,8 @@ const schema = `
     end loop; return null; end $$;
   create function next_of(c refcursor) returns int language plpgsql as $$ declare n int; begin
     fetch c into n; return n; end $$;
+  create function opened() returns refcursor language plpgsql as $$ declare c refcursor = 'c'; begin
+    open c for select id from jobs order by id for update; return c; end $$;
   create function gives_up() returns int language plpgsql as $$
     declare c cursor for select id from jobs order by id for update; n int; begin
     open c; fetch c into n;
@@ -142,6 +144,8 @@ test("locks of cursors", async (t) => {
       [portal("p"), [wire.closePortal("p"), wire.sync()]],
       [portal("")],
       ["select take()"],
+      ["select opened(); fetch c", "close c"],
+      ["select opened(); fetch c", "close all"],
     ]) {
       await same(t, ["begin", ...steps, "truncate jobs", "rollback"]);
     }

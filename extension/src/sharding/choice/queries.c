@@ -179,7 +179,7 @@ close_cursor(const char *cursor)
 	Call		call = {.text = psprintf("CLOSE %s", cursor), .only_reads = true, .effect = EFFECT_READS, .is_optional = true};
 
 	if (IsTransactionState() && shard_may_call() && !shard_is_in_call &&
-		(ActivePortal == NULL || (ActivePortal->commandTag != CMDTAG_CLOSE_CURSOR && ActivePortal->commandTag != CMDTAG_CLOSE_CURSOR_ALL)))
+		(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_CLOSE_CURSOR_ALL))
 		(void) shard_call(&call);
 }
 

@@ -6,7 +6,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import { as } from "../routing/statements.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
-import type { Context } from "./context.ts";
+import type { Context, Portal } from "./context.ts";
 import { cursorName } from "./descriptions.ts";
 import { countAt, countKind, type Merged, order, textOf } from "./locks.ts";
 import { kindAt, misunderstood } from "./pieces.ts";
@@ -28,8 +28,9 @@ class CursorLocks {
   readonly opener: Reply;
   /** The first one is the gatherer. */
   readonly members: readonly ShardSession[];
-  isClosed: () => boolean = () => false;
   readonly #number: number;
+  /** Undefined until the statement has made it. */
+  #portal: { readonly name: string; readonly known: Portal | undefined } | undefined;
   #merged: Merged | undefined;
   /** The turns of `#merged` that have been taken. */
   #at = 0;
@@ -39,6 +40,15 @@ class CursorLocks {
     this.#number = number;
     this.opener = opener;
     this.members = members;
+  }
+
+  belongsTo(name: string): void {
+    this.#portal = { name, known: this.opener.context.portals.get(name) };
+  }
+
+  get isClosed(): boolean {
+    const portal = this.#portal;
+    return portal !== undefined && this.opener.context.portals.get(portal.name) !== portal.known;
   }
 
   /** Returns the order of the next candidates, or undefined if the cursor has all its rows. */
@@ -137,8 +147,7 @@ export function noteCursorOpened(reply: Reply): void {
   if (locks !== undefined) {
     const cursor = as(work.statement.node, "DeclareCursorStmt");
     const name = cursor === undefined ? (work.binding?.portal ?? "") : cursorName(cursor.portalname);
-    const portal = context.portals.get(name);
-    locks.isClosed = () => context.portals.get(name) !== portal;
+    locks.belongsTo(name);
   }
 }
 
@@ -148,7 +157,7 @@ export async function endClosedCursors(reply: Reply): Promise<void> {
   const open = transaction?.phase === "open" ? openCursors(reply.context) : undefined;
   for (const [number, locks] of open ?? []) {
     const members = locks.members.filter((member) => transaction?.members.has(member));
-    if (locks.isClosed() && !members.some(({ isBusy }) => isBusy)) {
+    if (locks.isClosed && !members.some(({ isBusy }) => isBusy)) {
       open?.delete(number);
       await allOf(members.map((member) => order(reply, member, `end ${number}`)));
     }

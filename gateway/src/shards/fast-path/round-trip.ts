@@ -50,7 +50,8 @@ export class RoundTrip implements Taker {
   #ends = 0;
   #committed = false;
   #heardStatus = false;
-  #isSuspended = false;
+  /** The type of the message that has ended its last statement. */
+  #lastEnd: number | undefined;
   #sought: Sought | undefined;
   /** The answer so far, while it is unknown whether the row is there. */
   #withheld: Buffer[] | undefined;
@@ -84,7 +85,7 @@ export class RoundTrip implements Taker {
 
   /** Its last statement has rows that the client has yet to fetch. */
   get isSuspended(): boolean {
-    return this.#isSuspended;
+    return this.#lastEnd === be.portalSuspended;
   }
 
   /** `mayBeElsewhere`: other shards have rows, too. */
@@ -140,7 +141,7 @@ export class RoundTrip implements Taker {
         run = next;
       } else if (type === be.commandComplete || type === be.portalSuspended) {
         this.#ends++;
-        this.#isSuspended = type === be.portalSuspended;
+        this.#lastEnd = type;
         shardSession.completed(bytes, at, next);
         if (
           transactions.current?.hasFarWork === true &&

@@ -123,7 +123,7 @@ export class Transaction {
   readonly marks = new Set<Mark>();
   #firstQuery: string | undefined;
   #snapshotAtMs: number | undefined;
-  #hasLeftSnapshot = false;
+  #firstSnapshot: "kept" | "left" = "kept";
   #lateShards: readonly ShardName[] | undefined;
   /** Most transactions of the fast path need neither. */
   #touched: Map<ShardSession, boolean> | undefined;
@@ -210,12 +210,12 @@ export class Transaction {
 
   /** The moment of its first query still counts, although no member has the snapshot of that query. */
   get hasLeftSnapshot(): boolean {
-    return this.#hasLeftSnapshot;
+    return this.#firstSnapshot === "left";
   }
 
   /** It leaves its only shard, see resettle.ts. `beginsAgain`: its next query takes a new snapshot. */
   leavesSnapshot(beginsAgain: boolean): void {
-    this.#hasLeftSnapshot = !beginsAgain;
+    this.#firstSnapshot = beginsAgain ? "kept" : "left";
     this.#snapshotAtMs = beginsAgain ? undefined : this.#snapshotAtMs;
   }
 
