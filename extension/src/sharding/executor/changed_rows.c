@@ -6,10 +6,11 @@
  * PostgreSQL locks a cursor's row when it is fetched, and skips it if the same
  * transaction has updated or deleted it by then.  Most of our cursors do the same
  * (calls/cursor_locks.c).  But the pieces lock all rows when the cursor is opened if
- * it has HOLD or SCROLL, if its rest joins, sorts or groups the locked rows, if calls
- * are off, or if a shard or the gateway is of release 0.3.  Then each shard remembers
- * where its locked rows are, and gives each of them a number, which is staged with the
- * row.  The rest calls quorate.is_unchanged() with that number just before it uses the row.
+ * it has HOLD or SCROLL, if it calls a user's VOLATILE function, if its rest joins, sorts
+ * or groups the locked rows, if calls are off, or if a shard or the gateway is of
+ * release 0.3.  Then each shard remembers where its locked rows are, and gives each of
+ * them a number, which is staged with the row.  The rest calls quorate.is_unchanged()
+ * with that number just before it uses the row.
  *
  * For a row of another shard, that function sends the probe "changed", and the
  * gateway calls quorate.changed_rows() there.  One answer covers many rows, and

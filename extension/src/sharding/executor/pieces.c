@@ -574,14 +574,17 @@ keep_held_snapshot(void)
 	(void) shard_swap_held_snapshot((HeldSnapshot) {held, stamp, false, GetCurrentSubTransactionId()});
 }
 
-/* Late locks take calls, which are impossible in the commit that fills a cursor WITH HOLD. */
+/*
+ * Late locks take calls, which are impossible in the commit that fills a cursor WITH HOLD.  And PostgreSQL computes a
+ * row's columns before it locks the row, so it skips one that a function there changes.  Only changed_rows.c does that, too.
+ */
 static Fetching
 fetching_of(Request *request, Query *query)
 {
 	if (!request->may_be_fetched || query->hasModifyingCTE || strstr(request->text, UPGRADE_MARK) != NULL)
 		return FETCH_AT_ONCE;
-	return strstr(request->text, LATE_LOCKS_MARK) != NULL && !request->keeps_rows && shard_gateway_has_calls() && standard_conforming_strings ?
-		FETCH_LOCKING : FETCH_LOCKED;
+	return strstr(request->text, LATE_LOCKS_MARK) != NULL && !request->keeps_rows && shard_gateway_has_calls() && standard_conforming_strings &&
+		!shard_calls_function(query, is_volatile_code, NULL) ? FETCH_LOCKING : FETCH_LOCKED;
 }
 
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
