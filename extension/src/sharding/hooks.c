@@ -194,6 +194,7 @@ start_guarded(QueryDesc *query, int eflags)
 		shard_watch_far_action(query);
 	}
 	shard_await_parts_in_scans(query, eflags);
+	shard_exclude_later_commits(query, eflags);
 }
 
 /* The second step.  calls/functions.c enters here with the rest of a query that it has gathered. */
@@ -214,7 +215,10 @@ start_plan(QueryDesc *query, int eflags)
 	start_guarded(query, eflags);
 
 	if (staging != NULL)
+	{
 		shard_watch_rest(query, eflags, staging);
+		shard_lock_when_fetched(query);
+	}
 	else if (shard_known && query->operation == CMD_INSERT)
 		shard_watch_share(query, shard_keep_first_rows);
 	if (shard_known && query->operation != CMD_SELECT)
@@ -326,7 +330,7 @@ run_on_shard(RUN_PARAMETERS)
 	shard_start_postponed_call(query, count, start_chosen);
 	shard_before_fetch(query);
 	shard_expect_fetch(query, count);
-	has_pushed = shard_enter_rest(query);
+	has_pushed = shard_enter_rest(query, count);
 
 	(shard_known ? run_plan : next_run) (RUN_ARGUMENTS);
 
@@ -384,6 +388,8 @@ finish_on_shard(QueryDesc *query)
 
 	/* The AFTER triggers collect unique values, and queue relays and the work of far keys.  Or they are kept, to wait for other shards. */
 	next_finish(query);
+	if (writes)
+		shard_note_assigned_columns(query->estate);
 
 	/*
 	 * 1. Shipping comes first, because it adds to the relays and the probes.  The action of a

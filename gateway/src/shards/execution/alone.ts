@@ -5,12 +5,6 @@ import type { Planned } from "../routing/statements.ts";
 import type { Context } from "./context.ts";
 import { needsNoRest, type Outcome, piecesCall, type Question } from "./pieces.ts";
 
-/** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
-export function nowUs(): bigint {
-  const [coarse, fine] = [Date.now(), performance.timeOrigin + performance.now()];
-  return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
-}
-
 /** Returns the request for one attempt, with a new stamp. The session's read has a name until `readsAloneAs` drops it. */
 export function callAlone(
   { transactions }: Pick<Context, "transactions">,

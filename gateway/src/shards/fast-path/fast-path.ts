@@ -19,6 +19,7 @@ import { commitStatement } from "../connections/statement-meter.ts";
 import { expectsNoRest } from "../execution/alone.ts";
 import type { Context } from "../execution/context.ts";
 import { codeMayUnlock, holdsStateForCode } from "../execution/lock-holders.ts";
+import { keepRowsOfFastPath } from "../execution/unfetched-rows.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import type { FastPlanCache, StatementFastPlan } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
@@ -463,6 +464,8 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     if (shardSession.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
       client.giveBack();
+    } else if (hasErrands && trip.isSuspended) {
+      this.#await(keepRowsOfFastPath(this.context), () => this.#handOver(syncBytes));
     } else {
       this.#transport.began();
       queueMicrotask(() => this.#handOver(syncBytes)); // the session tells what has changed
