@@ -237,6 +237,15 @@ test("a statement in several steps", async (t) => {
       stable("orders", "(select sum(v) from tenants)"),
       "with w as (update tenants set v = 1 returning 1) update orders set v = (select count(*) from w)",
     );
+    await same(t, [
+      "begin",
+      "alter table orders add constraint far foreign key (plan) references orders on delete cascade",
+    ]);
+    await same(t, [
+      stable("orders", "(select count(*) from tenants)"),
+      "delete from tenants where k = 1",
+      "rollback",
+    ]);
     await undone(t, stable("tenants", "(select count(*) from orders)"), "update tenants set v = 1");
     await refused(
       t,

@@ -96,6 +96,7 @@ extern void shard_settle_before_action(const ForeignKey *key, Duty duty);
 extern void shard_settle_if_urgent(void);
 
 /* steps.c */
+extern CommandId shard_start_of_far_action(void);
 extern Oid	shard_parent_of_far_action(void);
 extern bool shard_is_far_action(QueryDesc *query);
 extern int	shard_depth_of_waiting_action(QueryDesc *query);

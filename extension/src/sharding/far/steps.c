@@ -59,6 +59,7 @@ typedef struct Step
 	Oid			source;			/* the table whose values the rows have */
 	AttrNumber *columns;		/* and their columns there */
 	int			depth;			/* of the trigger that has queued them */
+	CommandId	start;			/* with which their statement has begun here, or InvalidCommandId */
 	bool		lets_triggers_wait;
 	List	   *rows;			/* of texts, as in a batch */
 } Step;
@@ -110,6 +111,7 @@ read_step(const char *subject, char *rows)
 	shard_compare_map_for(step.key->form->confrelid);
 	/* The depth 1 is left out.  PEER(0.3): Such a shard sends none at all. */
 	step.depth = *at != '\0' ? pg_strtoint32(read_value(&at)) : 1;
+	step.start = *at != '\0' ? (CommandId) strtou64(read_value(&at), NULL, 10) : InvalidCommandId;
 	step.source = is_of_children(step.duty) ? child : step.key->form->confrelid;
 	step.columns = is_of_children(step.duty) ? step.key->columns : step.key->referenced;
 	for (char *row = strtok_r(rows, ",", &rest); row != NULL; row = strtok_r(NULL, ",", &rest))
@@ -208,6 +210,13 @@ int
 shard_depth_of_waiting_action(QueryDesc *query)
 {
 	return shard_is_far_action(query) && acting.step->lets_triggers_wait ? acting.step->depth : 0;
+}
+
+/* The running action is a part of a statement that has written here before, or else the result is InvalidCommandId. */
+CommandId
+shard_start_of_far_action(void)
+{
+	return acting.step->start;
 }
 
 Oid

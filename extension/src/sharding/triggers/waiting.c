@@ -219,20 +219,36 @@ tables_for_stable_triggers(void)
 	return list_concat_copy(OidIsValid(level->copied) ? reach.tables : shard_tables_changed_by(level->state), level->other_tables);
 }
 
+/* Registers the snapshot of the level's own query.  The gateway tells the actions of far keys where their statement has begun on each shard. */
+static StatementStart
+own_start(void)
+{
+	StatementStart start = {NULL, tables_for_stable_triggers()};
+
+	if (start.tables == NIL)
+		return start;
+	PushCopiedSnapshot(OidIsValid(level->copied) ? GetActiveSnapshot() : level->state->es_snapshot);
+	if (level->is_of_action)
+		GetActiveSnapshot()->curcid = Min(GetActiveSnapshot()->curcid, shard_start_of_far_action());
+	start.snapshot = RegisterSnapshotOnOwner(GetActiveSnapshot(), TopTransactionResourceOwner);
+	PopActiveSnapshot();
+	shard_report(psprintf("start %d %u", level->depth, start.snapshot->curcid));
+	return start;
+}
+
 static WaitingBatch *
 new_batch(Duty duty, const char *order)
 {
 	uint64		number = shard_announce_far_batch(duty, level->place != 0 ? psprintf("%s write %d", order, level->place) : order);
-	Snapshot	snapshot = OidIsValid(level->copied) ? GetActiveSnapshot() : level->state->es_snapshot;
-	StatementStart start = level->start != NULL ? *level->start : (StatementStart) {snapshot, tables_for_stable_triggers()};
+	StatementStart start = level->start == NULL ? own_start() :
+		(StatementStart) {RegisterSnapshotOnOwner(level->start->snapshot, TopTransactionResourceOwner), level->start->tables};
 	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate waiting triggers", ALLOCSET_SMALL_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	WaitingBatch *batch = palloc_object(WaitingBatch);
 
 	*batch = (WaitingBatch) {GetCurrentSubTransactionId(), memory, number, level->depth, GetCurrentStatementStartTimestamp(),
 	shard_may_join_new_rows(),.write = level->part.write,.is_first_level = is_first_level()};
-	if (start.tables != NIL)
-		batch->start = (StatementStart) {RegisterSnapshotOnOwner(start.snapshot, TopTransactionResourceOwner), list_copy(start.tables)};
+	batch->start = (StatementStart) {start.snapshot, list_copy(start.tables)};
 	/* In a call, each run has a batch of its own. */
 	batch->events = (StringInfoData) {palloc0(4 * sizeof(Event)), 0, 4 * sizeof(Event)};
 	MemoryContextSwitchTo(TopTransactionContext);

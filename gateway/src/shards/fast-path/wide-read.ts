@@ -7,10 +7,10 @@
 import type { ShardName } from "@quorate/sharding";
 import { parseCompleteBytes } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
+import { nowUs } from "../connections/clock.ts";
 import { Failure, noTypes, readValues } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { callAlone, isDeadlock, needsBlockOnShards, noteOutcome } from "../execution/alone.ts";
-import { nowUs } from "../connections/clock.ts";
 import type { Context } from "../execution/context.ts";
 import { gathererFirst, gathererOf } from "../execution/gather.ts";
 import { judgeLoss, type Leader, leaderOf, noteLostRead } from "../execution/lost-reads.ts";

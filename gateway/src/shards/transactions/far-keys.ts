@@ -153,7 +153,9 @@ async function act(
   }
   for (const shard of writesCopies ? inOrder(names.map) : others) {
     await runErrandsFor(context, shard);
-    await ask(context, shard, batch.duty === "r" ? "children" : step, batch, writesCopies);
+    const subject =
+      step === "write" ? transaction.reports.starts.subjectFor(shard, batch.subject) : batch.subject;
+    await ask(context, shard, batch.duty === "r" ? "children" : step, { ...batch, subject }, writesCopies);
     transaction.ranCode(transaction.memberAt(shard) as ShardSession);
   }
 }
@@ -288,6 +290,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
   const transaction = context.transactions.current;
   const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
   const hasTriggers = ({ duty }: FarWork): boolean => "ate".includes(duty);
+  let depth = Number.POSITIVE_INFINITY;
   for (let round = 0; transaction?.phase === "open" && transaction.hasFarWork; round++) {
     if (round === maxRounds) {
       throw endless;
@@ -300,6 +303,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     const fire = firing(context, transaction, ofOwnRows);
     const unfired = Map.groupBy([...ofOwnRows, ...inOrderOfCopies(context, level)], groupOf);
     for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
+      depth = Math.min(depth, transaction.reports.starts.depthOf(work.once));
       // A shard without rows may have reported its statement triggers before another one those of its rows.
       const ofItsWrite = hasTriggers(work) ? unfired.get(groupOf(work)) : undefined;
       if (ofItsWrite !== undefined) {
@@ -327,6 +331,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
     await runErrands(context);
   }
   transaction?.reports.parentValues.clear();
+  transaction?.reports.starts.forgetFrom(depth);
 }
 
 /** The client hears that its statement is complete only if the foreign keys hold. */

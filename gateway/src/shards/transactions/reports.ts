@@ -3,6 +3,7 @@ import type { ShardName } from "@quorate/sharding";
 import type { BarrierStep } from "@quorate/sharding/feed.ts";
 import { failure } from "../connections/messages.ts";
 import { actAsOne, type Firing, readFiring } from "./firings.ts";
+import { StatementStarts } from "./statement-starts.ts";
 
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
 
@@ -162,6 +163,7 @@ export class Reports {
   #farWork: FarWork[] = [];
   /** The old and new values of parents that the present statement has changed, each with its shard (far-keys.ts). */
   #parentValues = new Map<string, ShardName>();
+  readonly starts: StatementStarts = new StatementStarts();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
   #reportedCopies = new Set<ShardName>();
@@ -212,6 +214,8 @@ export class Reports {
       this.farLater.add(from);
     } else if (kind === "far") {
       this.#farWork.push(this.#readFarWork(from, rest));
+    } else if (kind === "start") {
+      this.starts.hear(from, rest, this.#farWork.findLast((work) => work.from === from)?.once ?? {});
     } else if (kind === "queues") {
       this.#queues(from, rest);
     } else if (kind === "moves") {
@@ -463,6 +467,7 @@ export class Reports {
     this.loadedLinks.length = 0;
     this.relocating.length = 0;
     this.#fired.clear();
+    this.starts.forgetFrom(0);
     this.#parentValues.clear();
   }
 }
