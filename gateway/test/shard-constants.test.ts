@@ -55,6 +55,9 @@ test("constants that are computed first", async (t) => {
     );
     const withCode =
       "insert into notes (k, n) values (1, (select seen() from counts limit 1)), (2, (select seen()))";
+    const ofSession =
+      "insert into notes (k, body) values (1, (select current_setting('work_mem') from counts limit 1)), (2, '')";
+    t.match(await errorsOf(ofSession), /C0A000/, "a trigger of an earlier row could change the setting");
     t.match(await errorsOf(withCode), /C0A000/, "a function would see the earlier rows");
   });
 });

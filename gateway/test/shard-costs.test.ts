@@ -88,7 +88,7 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
     await run("BEGIN", add(1));
     trips();
     const joining = await promisesOf(add(2));
-    t.same(trips(), ["s1: SELECT", "s2: BEGIN; SET; SET; SET", "s2: UPDATE"]);
+    t.same(trips(), ["s1: SELECT", "s1: SET; SET; SET", "s2: BEGIN; SET; SET; SET", "s2: UPDATE"]);
     t.ok(joining <= 55, `${joining} promises to reach a second shard`);
     const committing = await promisesOf("COMMIT");
     t.same(trips(), ["s2: PREPARE", "s1: SET; SET; SELECT; COMMIT", "s2: COMMIT"]);

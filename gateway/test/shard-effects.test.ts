@@ -181,10 +181,10 @@ test("effects over shards", async (t) => {
     }
   });
 
-  await t.test("a statement trigger fires once, unless it is declared", async (t) => {
+  await t.test("a BEFORE statement trigger may not act on each shard, unless it is declared", async (t) => {
     await a.query(`create table counted (id int); select quorate.shard_table('counted', 'id');
       create function once() returns trigger language plpgsql as $$ begin perform pg_notify('counted', random()::text); return null; end $$;
-      create trigger once after insert or delete or truncate on counted execute function once()`);
+      create trigger once before insert or delete or truncate on counted execute function once()`);
     const wide = ["insert into counted values (1), (2)", "delete from counted", "truncate counted"];
     for (const text of wide) {
       t.equal(await outcome(a, text), "0A000", text);

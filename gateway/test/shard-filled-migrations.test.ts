@@ -226,13 +226,13 @@ await t.test("one statement writes reference and sharded tables", async (t) => {
     ],
     2,
   );
-  for (const sql of [
-    "with o as (insert into orgs default values returning id) insert into members select id, 12 from orgs where id > 14",
+  const reads =
+    "with o as (insert into orgs default values returning id) insert into members select id, 12 from orgs where id > 14";
+  t.match(await errorsOf(reads), "0A000", "the rest would see the write");
+  await same(t, [
     "with u as (delete from users where id = 12 returning id) select count(*) from members",
-  ]) {
-    t.match(await errorsOf(sql), "0A000", `the rest would see the write: ${sql}`);
-  }
-  await same(t, ["select count(*) from members"]);
+    "select count(*) from members",
+  ]);
 });
 
 await t.test("a write joins a temporary table", (t) =>

@@ -62,6 +62,7 @@ test("tables with ids", async (t) => {
         `/* first */ select count(*) from tasks where project = ${id} and hits > 0; -- last`,
         `select count(*) from tasks t join projects p on p.id = t.project where p.id = ${id} -- last`,
         `(select count(*) from tasks where project = ${id})`,
+        `select count(*) from tasks where project = ${id} for read only`,
         ...levels.flatMap((level) => [`begin isolation level ${level}`, bound(total, id), "commit"]),
       ]);
     }
@@ -369,7 +370,7 @@ test("a write of one key may make calls, although it doesn't name that key", asy
     await same(t, ["begin", "savepoint s"]);
     t.equal(await errorsOf(ofTwoKeys), "");
     await same(t, ["rollback to s", early]);
-    t.match(await errorsOf(ofTwoKeys), /QR011/, "control: rows of two keys");
+    t.match(await errorsOf(ofTwoKeys), /C0A000.*order of their rows/, "control: rows of two keys");
     await same(t, ["rollback"]);
   });
 

@@ -55,6 +55,12 @@ const affected: readonly Case[] = [
     "2",
   ],
   ["delete from items where k = 2 and id = 1", read, "2"],
+  ["delete from items where k = 2 and id = 1", `${only("indexscan")}; ${read} and id = 1`, "1"],
+  [
+    "delete from items where k = 2 and id = 2",
+    `${only("indexscan")}; select sum((select n from items where k = 2 and id = v)) from generate_series(1, 2) v`,
+    "2",
+  ],
   [bump, `${read} and n = 1`, "2"],
   [bump, `${read} and twice = 2`, "2"],
   ["update items set tag = 'new' where k = 2", "select count(*) from items where tag = 'old'", "14"],
@@ -84,6 +90,7 @@ const unaffected: readonly Case[] = [
     "1",
   ],
   ["begin; delete from items where k = 2; rollback", read, "2"],
+  ["delete from items where k = 3", `${only("indexscan")}; ${read} and id = 1`, "1"],
 ];
 
 test("a shard that REPEATABLE READ reaches late", async (t) => {

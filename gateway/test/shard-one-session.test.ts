@@ -4,6 +4,7 @@ import { builtInNamed } from "@quorate/sharding/internal/built-ins.ts";
 import t, { type Test } from "tap";
 import { failure } from "../src/shards/connections/messages.ts";
 import { backendAtHome } from "../src/shards/questions/backend.ts";
+import { readable, wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
 
 const twins = await startTwins(t);
@@ -371,16 +372,28 @@ await t.test("random() continues the series of setseed() on every shard", async 
     "select note from accounts where k = 2",
   ]);
   await briefly(t, ["select setseed(0.1) from accounts where k = 4", ...updates]);
-  const client = await twins.client();
-  const warnings: unknown[] = [];
-  client.on("notice", ({ message }) => warnings.push(message));
-  const write = "with u as (update accounts set total = random(1, 1) returning 1) select count(*) from u";
-  await client.query(write);
-  t.same(warnings, [], "another session has no seed");
-  await client.query("select setseed(0.5)");
-  await client.query(write);
-  t.match(warnings, [/random\(\) on shard "s\d" does not follow/], "a write in WITH can't make calls");
-  await client.end();
+  await briefly(t, [
+    "select setseed(0.5)",
+    "with u as (update accounts set total = random(1, 999) returning total) select sum(total) from u",
+  ]);
+  const client = await twins.raw();
+  const warningsOf = async (...messages: Buffer[]): Promise<string[]> => {
+    client.send(...messages);
+    return readable(await client.until(1)).filter((line) => /^[NE] /.test(line));
+  };
+  const copy = [wire.query("copy accounts (k, note) from stdin"), wire.copyData("2\t77\n"), wire.copyDone()];
+  await warningsOf(
+    wire.query("begin; alter table accounts alter total set default random(1, 1); savepoint s"),
+  );
+  t.same(await warningsOf(...copy), [], "another session has no seed");
+  await warningsOf(wire.query("rollback to s; select setseed(0.5)"));
+  t.match(
+    await warningsOf(...copy),
+    [/random\(\) on shard "s\d" does not follow/],
+    "a default of COPY can't make calls",
+  );
+  await warningsOf(wire.query("rollback"));
+  await client.close();
 });
 
 await t.test(

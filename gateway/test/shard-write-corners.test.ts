@@ -4,7 +4,7 @@ import { wire } from "./lib/raw-client.ts";
 import { type Step, startTwins } from "./lib/twins.ts";
 
 test("writes that need other shards", async (t) => {
-  const { same, errorsOf } = await startTwins(t);
+  const { same, errorsOf, updateEach } = await startTwins(t);
   await same(t, [
     `create table parents (k int not null, id int primary key, n int);
      create table children (k int not null, id int, parent int references parents)`,
@@ -25,6 +25,41 @@ test("writes that need other shards", async (t) => {
     ];
     // The fast path takes a statement only when it has seen it before.
     await same(t, [inParts, inParts, inParts, inParts].flat());
+  });
+
+  await t.test("the unnamed portal doesn't pass for drained after the gateway has replaced it", async (t) => {
+    const own = [
+      wire.parse("", "select id from children where k = 2"),
+      wire.bind("", ""),
+      wire.execute("", 1),
+      wire.sync(),
+    ];
+    const named = [
+      wire.parse("all", "select count(*) from parents"),
+      wire.bind("p", "all"),
+      wire.execute("p"),
+      wire.sync(),
+    ];
+    await same(t, ["begin", "update parents set n = n", own, named]);
+    t.match(await errorsOf([wire.execute(""), wire.sync()]), /C34000/);
+    await same(t, ["rollback"]);
+  });
+
+  await t.test("a role needs no right on set_config() to use several shards", async (t) => {
+    const on = "execute on function pg_catalog.set_config(text, text, boolean)";
+    await updateEach(
+      `create role clerk; grant clerk to app; grant all on public.parents to clerk; revoke ${on} from public; grant ${on} to app`,
+    );
+    const writes = ["update parents set n = n where k = 1", "update parents set n = n where k = 2"];
+    for (const sql of [
+      "begin; set local role clerk",
+      ...writes,
+      "select count(*) from parents",
+      "rollback",
+    ]) {
+      t.equal(await errorsOf(sql), "", sql);
+    }
+    await updateEach(`grant ${on} to public`);
   });
 
   await t.test("a BEFORE trigger changes a row that its statement has yet to write", async (t) => {

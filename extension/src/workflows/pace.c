@@ -9,7 +9,7 @@
  * wouldn't do: it doesn't keep a container from using up its quota, and the
  * kernel may then suspend a process that holds a lock which commits need.
  *
- * Sorts, index builds and logical decoding have no hook at which they could
+ * Sorts and index builds have no hook at which they could
  * rest, so a process rests in the handler of a timer's signal.  For the code
  * that is interrupted, that is the same as losing the processor.  It doesn't
  * rest while interrupts are held off, so it never holds an LWLock meanwhile.
@@ -17,7 +17,7 @@
  * A timer of processor time is silent while the process is idle, but is only as
  * exact as the kernel's tick.  So a busy process uses a timer of real time.
  *
- * Processes: backends, their parallel workers, and walsenders.  Locks: none.
+ * Processes: backends and their parallel workers.  Locks: none.
  *
  *-------------------------------------------------------------------------
  */

@@ -43,15 +43,34 @@ type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 
 export const ignore: Handler = async () => {};
 
+/**
+ * The gateway's own requests for another portal may replace the client's unnamed one on its shard. It is forgotten then,
+ * because its next Execute would find no rows instead of the rest.
+ */
+const watchingUnnamed =
+  (handle: Handler): Handler =>
+  (context, bytes, request) => {
+    const portal = context.portals.get("");
+    if (portal?.kind !== "bound" || portal.spread !== undefined) {
+      return handle(context, bytes, request);
+    }
+    const before = portal.shardSession.unnamedBinds;
+    return handle(context, bytes, request).finally(() => {
+      if (context.portals.get("") === portal && portal.shardSession.unnamedBinds !== before) {
+        context.portals.delete("");
+      }
+    });
+  };
+
 /** By type. They get only complete messages that are readable. */
 export const handlers: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [fe.query, handleQuery],
   [fe.functionCall, handleFunctionCall],
   [fe.parse, handleParse],
-  [fe.bind, handleBind],
+  [fe.bind, watchingUnnamed(handleBind)],
   [fe.describe, handleDescribe],
-  [fe.execute, handleExecute],
-  [fe.close, handleClose],
+  [fe.execute, watchingUnnamed(handleExecute)],
+  [fe.close, watchingUnnamed(handleClose)],
   [fe.sync, ignore],
   [fe.flush, async ({ client }) => client.flush()],
   // The rest of a COPY that has failed.

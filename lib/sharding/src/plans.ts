@@ -92,7 +92,8 @@ export type Parts = {
  * `refusal`: what to say if a default can't be computed first. `isInWith`: the INSERT is the first WITH query of a SELECT.
  */
 export type Computed = { readonly kind: "computed"; readonly refusal: Refusal; readonly isInWith?: true } & (
-  | { readonly form: "values" | "query" | "changes" | "constants" }
+  | { readonly form: "values" | "query" | "changes" }
+  | { readonly form: "constants"; readonly hasSubqueries?: true }
   | { readonly form: "parts"; readonly parts: Parts }
 );
 

@@ -103,7 +103,7 @@ class OneTurn {
       this.#doing = { doing: text, ...(kind === "waiting" && { isWaiting: true }) };
     };
     const fail = (error: unknown): void => this.#over.abort(error);
-    const pacing: Pacing = (server, work) => (this.#throttle.sparesSources ? paced(server, work) : server);
+    const pacing: Pacing = (server) => (this.#throttle.sparesSources ? paced(server) : server);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing, pacing };
     const untilWork = (serving: Serving): Promise<void> => this.#untilWork(serving);
     const { comparedStamp, sidesDiffer, lost, copiedAgain } = this.#stored;

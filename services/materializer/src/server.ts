@@ -13,7 +13,7 @@ export type Server = {
   readonly address: () => Promise<pg.ClientConfig>;
   /** Each session runs it after `sessionSettings`. */
   readonly sessionSql?: string;
-  /** Limits the processor time of each session, also of one that sends changes (pace.ts). */
+  /** Limits the processor time of each session (pace.ts). */
   readonly paceSql?: string;
   /** For a server that remembers its address: a connection to it has failed. */
   readonly unreached?: () => void;

@@ -12,7 +12,7 @@
  *	- A scan misses a row that one of them has deleted, or has changed so that it
  *	  no longer fits.  That row may be gone.  So each commit marks the tables from which
  *	  it has deleted, and the columns that it has assigned, and a scan fails if its
- *	  table or a column of its conditions has a mark.
+ *	  table or a column of its conditions has a mark, unless it finds the only row that it could.
  *
  * A commit counts from the moment at which it begins, or is prepared.  One that was
  * under way at the first query may already have been visible on another shard (S8).
@@ -189,7 +189,7 @@ fail_for(Oid table)
 			 errmsg("could not serialize access: the snapshot of this transaction is too old to be extended to another shard"),
 			 errdetail("Another transaction has changed \"%s\" on shard \"%s\" between the first query of this one and its first use of that shard.",
 					   get_rel_name(table), NameStr(this_shard.name)),
-			 errhint("Repeat the transaction. It will then take its snapshot on these shards together.")));
+			 errhint("Repeat the transaction. It will then take its snapshot on all shards together, as one that is READ ONLY always does.")));
 }
 
 /* Does the transaction's snapshot show this writer, although it has committed after the first query? */
@@ -240,6 +240,38 @@ next_earlier_row(PlanState *node)
 	if (TupIsNull(row))
 		return row;
 	if (IsA(scan, IndexOnlyScanState) ? leads_to_later_row((IndexOnlyScanState *) scan, wrapper->argument) : may_be_later(scan->ss_ScanTupleSlot))
+		fail_for(RelationGetRelid(scan->ss_currentRelation));
+	return row;
+}
+
+/* Does the scan look for one value of a unique index?  If it finds a row, it has missed none. */
+static bool
+seeks_one_row(ScanState *scan)
+{
+	IndexScanState *own = (IndexScanState *) scan;
+	Bitmapset  *columns = NULL;
+
+	if (!IsA(scan, IndexScanState) || !own->iss_RelationDesc->rd_index->indisunique || !own->iss_RelationDesc->rd_index->indimmediate)
+		return false;
+	for (int i = 0; i < own->iss_NumScanKeys; i++)
+	{
+		ScanKey		key = &own->iss_ScanKeys[i];
+
+		if (key->sk_strategy == BTEqualStrategyNumber && (key->sk_flags & (SK_ROW_HEADER | SK_SEARCHARRAY | SK_SEARCHNULL)) == 0)
+			columns = bms_add_member(columns, key->sk_attno);
+	}
+	return bms_num_members(columns) == IndexRelationGetNumberOfKeyAttributes(own->iss_RelationDesc);
+}
+
+/* The scan's slot has a row from when it is found until the scan ends or begins again. */
+static TupleTableSlot *
+next_sought_row(PlanState *node)
+{
+	ScanState  *scan = (ScanState *) node;
+	bool		has_found = !TupIsNull(scan->ss_ScanTupleSlot);
+	TupleTableSlot *row = shard_wrapper_of(node, next_sought_row)->inner(node);
+
+	if (TupIsNull(row) ? !has_found : may_be_later(scan->ss_ScanTupleSlot))
 		fail_for(RelationGetRelid(scan->ss_currentRelation));
 	return row;
 }
@@ -295,10 +327,12 @@ watch_node(PlanState *node, void *context)
 	}
 	else if (scans_table(node) && is_changed(RelationGetRelid(((ScanState *) node)->ss_currentRelation)))
 	{
+		bool		may_miss = may_miss_rows((ScanState *) node);
+
 		/* Parallel workers wouldn't look at their rows. */
-		if (node->state->es_plannedstmt->parallelModeNeeded || may_miss_rows((ScanState *) node))
+		if (node->state->es_plannedstmt->parallelModeNeeded || (may_miss && !seeks_one_row((ScanState *) node)))
 			fail_for(RelationGetRelid(((ScanState *) node)->ss_currentRelation));
-		shard_wrap_node(node, next_earlier_row, IsA(node, IndexOnlyScanState) ?
+		shard_wrap_node(node, may_miss ? next_sought_row : next_earlier_row, IsA(node, IndexOnlyScanState) ?
 						table_slot_create(((ScanState *) node)->ss_currentRelation, &node->state->es_tupleTable) : NULL);
 	}
 	return planstate_tree_walker(node, watch_node, context);

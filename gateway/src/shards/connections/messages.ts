@@ -230,3 +230,13 @@ export const aborted = failure({
   code: "25P02",
   message: "current transaction is aborted, commands ignored until end of transaction block",
 });
+
+/** Whether one of these messages is a Bind of the unnamed portal. */
+export function bindsUnnamed(bytes: Buffer): boolean {
+  for (let at = 0; at + 5 < bytes.length; at += 1 + Math.max(4, bytes.readInt32BE(at + 1))) {
+    if (bytes[at] === fe.bind && bytes[at + 5] === 0) {
+      return true;
+    }
+  }
+  return false;
+}

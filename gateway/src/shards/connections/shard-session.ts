@@ -22,7 +22,7 @@ import type { Session } from "../../session/session.ts";
 import { type LeadingOrder, type Link, queueHighBytes, type Route } from "../../transport/transport.ts";
 import { heardClock } from "./clock.ts";
 import { MessageQueue } from "./message-queue.ts";
-import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
+import { bindsUnnamed, changesRows, Failure, failure, forgetTables } from "./messages.ts";
 import { type Answer, failAnyway, type Hear, type Options, type Pending, type Taker } from "./pending.ts";
 import { misreading } from "./reading.ts";
 import { detachedFrom, type ShardSessionOwner, type Wrapped } from "./shard-session-owner.ts";
@@ -96,6 +96,7 @@ export class ShardSession implements Link {
   #orderedOn: object | undefined;
   #whenRoom: (() => void) | undefined;
   #told: Answer["told"];
+  #unnamedBinds = 0;
   /** See `putOff`. */
   #front: { readonly statements: readonly Buffer[]; readonly keepsParsing: boolean } | undefined;
 
@@ -158,6 +159,11 @@ export class ShardSession implements Link {
   /** The number of calls that its backend waits for. */
   get waits(): number {
     return this.#waits.length;
+  }
+
+  /** How many of its requests have replaced the server's unnamed portal. */
+  get unnamedBinds(): number {
+    return this.#unnamedBinds;
   }
 
   /** As in the answer to its last request. */
@@ -343,6 +349,7 @@ export class ShardSession implements Link {
   }
 
   #send(bytes: Buffer, options: Pending, wrapped?: Wrapped): Promise<Answer> {
+    this.#unnamedBinds += Number(wrapped !== undefined || bindsUnnamed(bytes));
     const kinds = { isWrapped: wrapped !== undefined, isWrittenQuery: bytes[0] === fe.query };
     const pending = this.#begin({ ...options, ...kinds }, () => {
       this.session.drained();

@@ -67,10 +67,10 @@ export class Missed {
 export const canTry = ({ work: { binding } }: Reply): boolean =>
   binding === undefined || (binding.portal === "" && binding.limit !== undefined);
 
-/** Undefined: the query may be in parentheses. The spaces keep the positions of errors. */
+/** Undefined: the query may be in parentheses, or end with FOR READ ONLY, which leaves no trace in its tree. The spaces keep the positions of errors. */
 function withHaving({ work: { statement, amongOthers } }: Reply): Instead | undefined {
   const text = `${" ".repeat(amongOthers ? 0 : statement.offset)}${statement.text}`;
-  return /^\s*select\b/i.test(text)
+  return /^\s*select\b/i.test(text) && !/\bonly\b/i.test(text)
     ? { text: asPart(`${text}\nHAVING pg_catalog.count(*) OPERATOR(pg_catalog.>) 0`) }
     : undefined;
 }

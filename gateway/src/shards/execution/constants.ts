@@ -10,7 +10,7 @@ import type { Routed } from "./spread.ts";
 
 export async function runWithConstants(
   reply: Reply,
-  { refusal }: { readonly refusal: Refusal },
+  { refusal, hasSubqueries }: { readonly refusal: Refusal; readonly hasSubqueries?: true },
   routed: Routed,
   run: RunPart,
 ): Promise<End> {
@@ -24,7 +24,7 @@ export async function runWithConstants(
   // What is wrong with the client's text might be right in ours. Bind has described it already.
   await (binding === undefined &&
     askDescription(await transactions.visit(shardSessions.home), text, noTypes));
-  const constants = constantsOf(statement);
+  const constants = constantsOf(statement, hasSubqueries === true);
   const row = await rowsOf(reply, run, { head: "", body: constants.sql }, [], routed);
   return runInstead(reply, run, constants.filled(row, routed.values?.parameters ?? []), routed);
 }

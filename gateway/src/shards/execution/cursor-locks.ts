@@ -75,14 +75,18 @@ class CursorLocks {
 
   /** Tries the next candidates, but at most `max`. Returns a chunk for each row that is locked, in the query's order. */
   async #takeTurns(reply: Reply, merged: Merged, max: number): Promise<Buffer[]> {
-    const count = Math.min(max, countAt(merged, this.#at, this.#locked));
-    const shards = merged.turns.slice(this.#at, this.#at + count).map(([shard]) => shard);
-    const answers = await allOf(
-      this.members.map(async (member, index) => {
-        const turns = shards.filter((each) => each === index).length;
-        return turns === 0 ? [] : order(reply, member, `lock ${this.#number} ${turns}`);
-      }),
+    // As a plain query without LIMIT does, a fetch of all rows locks shard by shard, which takes far fewer round trips.
+    const takesAll = max === Infinity && merged.wanted > Number.MAX_SAFE_INTEGER;
+    const count = Math.min(
+      max,
+      countAt({ ...merged, waits: merged.waits && !takesAll }, this.#at, this.#locked),
     );
+    const shards = merged.turns.slice(this.#at, this.#at + count).map(([shard]) => shard);
+    const answers: Buffer[][] = [];
+    for (const [index, member] of this.members.entries()) {
+      const turns = shards.filter((each) => each === index).length;
+      answers.push(turns === 0 ? [] : await order(reply, member, `lock ${this.#number} ${turns}`));
+    }
     // Each candidate is answered by its row, if that could be locked, and by a count.
     const rows = shards.flatMap((index) => {
       const answer = answers[index] as Buffer[];

@@ -25,7 +25,7 @@ import {
   requireSameCopies,
 } from "./resettle.ts";
 import { type Arrival, RowOrder } from "./row-order.ts";
-import { spreadOf, spreadWithGuards } from "./second-shard.ts";
+import { spreadOf } from "./second-shard.ts";
 import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
 import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
 
@@ -389,11 +389,11 @@ export class Transactions {
     await allOf(fresh.map((shard) => this.#joinLate(transaction, shard, {}, true)));
   }
 
-  /** For the fast path, if the transaction `mayWiden`: that shard joins, while workers get the guards that they lack. */
+  /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
   async widen(transaction: Transaction, shard: ShardName, guards: Guards): Promise<void> {
     const { workers } = transaction;
     if (transaction.spread === undefined) {
-      await this.#askForSpread(transaction, workers[0] as ShardSession);
+      this.#noteSpread(transaction, await spreadOf(workers[0] as ShardSession));
     }
     if (transaction.mayWiden) {
       const { spreadGuards } = transaction;
@@ -402,18 +402,6 @@ export class Transactions {
         this.#joinLate(transaction, shard, { ...spreadGuards, ...guards }),
       ]);
     }
-  }
-
-  async #askForSpread(transaction: Transaction, first: ShardSession): Promise<void> {
-    // What is set in a call counts as a change by the calling code.
-    if (this.#isInCall || first.waits > 0) {
-      this.#noteSpread(transaction, await spreadOf(first));
-      return;
-    }
-    const spread = await spreadWithGuards(first);
-    const member = transaction.members.get(first) as Member;
-    member.guards = { ...member.guards, ...spread.guards };
-    this.#noteSpread(transaction, spread);
   }
 
   #noteSpread(transaction: Transaction, spread: Spread): void {
@@ -434,7 +422,7 @@ export class Transactions {
   async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
     if (transaction.spread === undefined) {
       // Home may have joined the first worker to give it an id.
-      await this.#askForSpread(transaction, transaction.workers[0] ?? first);
+      this.#noteSpread(transaction, await spreadOf(transaction.workers[0] ?? first));
     }
     for (const worker of transaction.workers) {
       await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
@@ -543,8 +531,9 @@ export class Transactions {
 
   /** A shard is about to fail a statement that would see a later commit. Only a first query can begin again by itself. */
   isOvertaken(): void {
-    const { readers = [], firstQuery = "" } = this.#current ?? {};
-    const shards = readers.map(({ shard }) => shard);
+    const { firstQuery = "" } = this.#current ?? {};
+    // With only the shards so far, a transaction that visits one after the other would fail once for each.
+    const shards = this.#map().shards.map(({ name }) => name);
     if (firstQuery === this.statement.text) {
       this.missesSnapshot(shards);
     } else {

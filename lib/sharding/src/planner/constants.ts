@@ -3,11 +3,11 @@
  * is a whole value of VALUES. If only those keep it from running on several shards, they are computed first.
  * texts/constants.ts finds the same expressions in the text.
  */
-import type { Node } from "libpg-query";
+import type { FuncCall, Node } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { readExpressions } from "./expressions.ts";
 import { Needs, type Setting } from "./needs.ts";
-import { as, namesOf, tagOf } from "./tree.ts";
+import { as, namesOf, tagOf, walk } from "./tree.ts";
 import { rowsOf } from "./writes.ts";
 
 const withoutCasts = (node: Node): Node => {
@@ -15,15 +15,32 @@ const withoutCasts = (node: Node): Node => {
   return argument === undefined ? node : withoutCasts(argument);
 };
 
-/** Empty if they must run in their place: they may read WITH, lock rows, or call code that would see the earlier rows. */
+/** These may give another value after an earlier row's defaults and triggers. */
+function readsSession(tree: unknown): boolean {
+  let found = false;
+  walk(tree, (field, value) => {
+    const name = field === "FuncCall" ? namesOf((value as FuncCall).funcname).at(-1) : undefined;
+    found ||= /^((curr|last|next|set)val|current_setting|set_config)$/.test(name ?? "");
+    return true;
+  });
+  return found;
+}
+
+/** Empty if they must run in their place: they may read WITH or the session, lock rows, or call code that would see the earlier rows. */
 function subqueriesIn(statement: Node, setting: Setting): Node[] {
   const insert = as(statement, "InsertStmt");
   const cells = insert === undefined || insert.withClause !== undefined ? [] : (rowsOf(insert)?.flat() ?? []);
   const needs = new Needs(setting);
   readExpressions(needs, cells, { items: [], searchPath: setting.searchPath });
-  return needs.traits.has("own code") || needs.traits.has("declared code") || needs.traits.has("locks")
+  const { traits } = needs;
+  const subqueries = cells
+    .map(withoutCasts)
+    .filter((cell) => as(cell, "SubLink")?.subLinkType === "EXPR_SUBLINK");
+  // The text also takes a subquery with which a longer value begins, so only calls surely stay in their place.
+  const mayMove = cells.filter((cell) => as(withoutCasts(cell), "FuncCall") === undefined);
+  return traits.has("own code") || traits.has("declared code") || traits.has("locks") || readsSession(mayMove)
     ? []
-    : cells.map(withoutCasts).filter((cell) => as(cell, "SubLink")?.subLinkType === "EXPR_SUBLINK");
+    : subqueries;
 }
 
 const isStatementTime = (node: Node): boolean =>
@@ -58,8 +75,15 @@ export function orWithConstants(
   if (first.kind !== "refused" || !/^(Select|Insert|Update|Delete|Merge)Stmt$/.test(tagOf(statement))) {
     return first;
   }
-  const source = plan(withNulls(statement, new Set(subqueriesIn(statement, setting))) as Node);
+  const subqueries = new Set(subqueriesIn(statement, setting));
+  const source = plan(withNulls(statement, subqueries) as Node);
   return widest(source).kind === "refused"
     ? first
-    : { kind: "computed", form: "constants", source, refusal: first.refusal };
+    : {
+        kind: "computed",
+        form: "constants",
+        source,
+        refusal: first.refusal,
+        ...(subqueries.size > 0 && { hasSubqueries: true }),
+      };
 }

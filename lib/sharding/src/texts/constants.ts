@@ -40,10 +40,11 @@ export type Constants = {
   filled(row: PartRows, clients: readonly Parameter[]): { text: string; parameters: Parameter[] };
 };
 
-export function constantsOf(statement: Statement): Constants {
+/** `hasSubqueries`: the planner has found that those of VALUES may be computed first. */
+export function constantsOf(statement: Statement, hasSubqueries: boolean): Constants {
   const { text } = statement;
   const tokens = tokensOf(text);
-  const subqueries = subqueryStarts(tokens, statement);
+  const subqueries = hasSubqueries ? subqueryStarts(tokens, statement) : new Set<number>();
   const columns = ["pg_catalog.statement_timestamp()"];
   const places: { readonly start: number; readonly end: number; readonly column: number }[] = [];
   for (let at = 0; at < tokens.length; ) {

@@ -70,7 +70,7 @@ export class Changes {
     const start = async (client: pg.Client): Promise<unknown> => {
       this.#socket = client.connection.stream as Socket;
       signal.throwIfAborted();
-      await client.query(sessionSettings + (source.paceSql ?? ""));
+      await client.query(sessionSettings);
       const names = pg.escapeLiteral(pg.escapeIdentifier(publication));
       return client.query(
         `START_REPLICATION SLOT ${slot} LOGICAL ${formatLsn(this.#confirmed)} (proto_version '1', publication_names ${names}, messages 'on')`,

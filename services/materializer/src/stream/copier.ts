@@ -7,7 +7,7 @@
 import { sleep } from "@quorate/common";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import type pg from "pg";
-import { scoped, withSession } from "../server.ts";
+import { scoped } from "../server.ts";
 import { Brake } from "./brake.ts";
 import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
@@ -197,11 +197,9 @@ export class Copier {
 
   /** The stream stands still while chunks are copied. The result says whether it may do so for one more. */
   async #beginRound(signal: AbortSignal): Promise<() => Promise<boolean>> {
-    const { source, name, plan, pacing } = this.#stream;
+    const { source, name } = this.#stream;
     if (await holdsMore(source, name, maxHeldShare / 2)) {
-      await withSession(pacing(plan.source), signal, (reader) =>
-        releaseLog(reader, name, positionOf(this.#stream) as Lsn, signal),
-      );
+      await releaseLog(source, name, positionOf(this.#stream) as Lsn, signal);
     }
     const untilMs = performance.now() + this.#limits.snapshotMs;
     return async () => performance.now() <= untilMs && !(await holdsMore(source, name, maxHeldShare));

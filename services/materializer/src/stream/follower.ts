@@ -90,11 +90,10 @@ export class Follower {
         await this.#describe();
         await freeSlot(source, name, signal);
         this.#taken = from;
-        const sender = pacing(plan.source, "decoding");
-        this.#changes = new Changes({ ...plan, source: sender }, name, from, signal);
+        this.#changes = new Changes(plan, name, from, signal);
         await this.#follow(
           this.#changes,
-          sender.paceSql === undefined ? usualGatherMs : pacedGatherMs,
+          pacing(plan.source).paceSql === undefined ? usualGatherMs : pacedGatherMs,
           signal,
         );
       }
