@@ -24,6 +24,8 @@ import { type Step, startTwins } from "./lib/twins.ts";
 
 const firstSeed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
 const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 4);
+/** A program's definitions cost as much as twenty writes, so a long run has more writes for each. */
+const writes = programs > 20 ? 100 : 25;
 const shuffles = 60;
 
 type Ask = (step: Step) => Promise<string[]>;
@@ -59,7 +61,7 @@ function outcomeOf(answer: readonly string[]): readonly string[] {
 async function isPossible(
   plain: Ask,
   program: Program,
-  writes: readonly Write[],
+  all: readonly Write[],
   outcome: readonly string[],
 ): Promise<boolean> {
   for (let order = 0; order < shuffles; order++) {
@@ -68,8 +70,8 @@ async function isPossible(
       throw new Error(`the rows could not be shuffled: ${errors}`);
     }
     let answer: string[] = [];
-    for (const write of writes) {
-      answer = await run(plain, program, write, write === writes[0]);
+    for (const write of all) {
+      answer = await run(plain, program, write, write === all[0]);
     }
     if (isDeepStrictEqual(outcomeOf(answer), outcome)) {
       return true;
@@ -86,7 +88,7 @@ test("programs with triggers, policies, cascades and changes of keys", async (t)
   await same(t, [follower, firstRows, functions]);
   let [compared, refused, shuffled] = [0, 0, 0];
   for (let seed = firstSeed; seed < firstSeed + programs; seed++) {
-    const program = programOf(Random.stream(seed, "triggers"), 25);
+    const program = programOf(Random.stream(seed, "triggers"), writes);
     const { definitions, opening } = program;
     await same(t, [definitions.join(";"), `begin; ${opening}`]);
     const earlier: Write[] = [];
