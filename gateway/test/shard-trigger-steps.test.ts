@@ -335,7 +335,9 @@ test("a statement in several steps", async (t) => {
     const stably = (column: string): string => `update orders set ${column} = one() where k = 2`;
     const one = "create function one() returns int stable language plpgsql as 'begin return 1; end'";
     await undone(t, audits, one, stably("plan"), seen);
-    await refused(t, `${audits}; ${one}`, stably("v"), /0A000.*cannot use "orders" here/);
+    for (const column of ["v", "k"]) {
+      await refused(t, `${audits}; ${one}`, stably(column), /0A000.*cannot use "orders" here/);
+    }
     await refused(
       t,
       audits,

@@ -137,8 +137,13 @@ void
 shard_add_outdated(StringInfo parcel, RTEPermissionInfo *write)
 {
 	char	   *names = quote_qualified_identifier(get_namespace_name(get_rel_namespace(write->relid)), get_rel_name(write->relid));
+	Rows		rows = shard_rows_of(write->relid);
 
-	for (int bit = -1; (write->requiredPerms & (ACL_INSERT | ACL_DELETE)) == 0 && (bit = bms_next_member(write->updatedCols, bit)) >= 0;)
+	/* A row that gets another key or parent is missing while it moves, whichever of its columns are read. */
+	bool		keeps_rows = (write->requiredPerms & (ACL_INSERT | ACL_DELETE)) == 0 &&
+		!bms_is_member(Max(rows.key, rows.follows) - FirstLowInvalidHeapAttributeNumber, write->updatedCols);
+
+	for (int bit = -1; keeps_rows && (bit = bms_next_member(write->updatedCols, bit)) >= 0;)
 		names = psprintf("%s.%s", names, quote_identifier(get_attname(write->relid, bit + FirstLowInvalidHeapAttributeNumber, false)));
 	add_last_item(parcel, OUTDATED_NAME, names);
 }
