@@ -7,7 +7,7 @@ import type { FuncCall, Node } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { readExpressions } from "./expressions.ts";
 import { Needs, type Setting } from "./needs.ts";
-import { as, namesOf, tagOf, walk } from "./tree.ts";
+import { as, namesOf, tagOf } from "./tree.ts";
 import { rowsOf } from "./writes.ts";
 
 const withoutCasts = (node: Node): Node => {
@@ -15,30 +15,33 @@ const withoutCasts = (node: Node): Node => {
   return argument === undefined ? node : withoutCasts(argument);
 };
 
-/** These may give another value after an earlier row's defaults and triggers. */
-function readsSession(tree: unknown): boolean {
-  let found = false;
-  walk(tree, (field, value) => {
-    const name = field === "FuncCall" ? namesOf((value as FuncCall).funcname).at(-1) : undefined;
-    found ||= /^((curr|last|next|set)val|current_setting|set_config)$/.test(name ?? "");
-    return true;
-  });
-  return found;
+/** A query has at most 1664 columns, and the one that computes the constants needs one for the time. */
+const maxSubqueries = 1663;
+
+export const isWholeSubquery = (cell: Node | undefined): boolean =>
+  cell !== undefined && as(withoutCasts(cell), "SubLink")?.subLinkType === "EXPR_SUBLINK";
+
+function needsOf(expressions: Node[], setting: Setting): Needs {
+  const needs = new Needs(setting);
+  readExpressions(needs, expressions, { items: [], searchPath: setting.searchPath });
+  return needs;
 }
+
+/** These may give another value after an earlier row's defaults and triggers. */
+const readsSession = ({ funcname }: FuncCall): boolean =>
+  /^((curr|last|next|set)val|current_setting|set_config)$/.test(namesOf(funcname).at(-1) ?? "");
 
 /** Empty if they must run in their place: they may read WITH or the session, lock rows, or call code that would see the earlier rows. */
 function subqueriesIn(statement: Node, setting: Setting): Node[] {
   const insert = as(statement, "InsertStmt");
   const cells = insert === undefined || insert.withClause !== undefined ? [] : (rowsOf(insert)?.flat() ?? []);
-  const needs = new Needs(setting);
-  readExpressions(needs, cells, { items: [], searchPath: setting.searchPath });
-  const { traits } = needs;
-  const subqueries = cells
-    .map(withoutCasts)
-    .filter((cell) => as(cell, "SubLink")?.subLinkType === "EXPR_SUBLINK");
-  // The text also takes a subquery with which a longer value begins, so only calls surely stay in their place.
-  const mayMove = cells.filter((cell) => as(withoutCasts(cell), "FuncCall") === undefined);
-  return traits.has("own code") || traits.has("declared code") || traits.has("locks") || readsSession(mayMove)
+  const subqueries = cells.filter(isWholeSubquery).map(withoutCasts);
+  const { traits } = needsOf(cells, setting);
+  return traits.has("own code") ||
+    traits.has("declared code") ||
+    traits.has("locks") ||
+    subqueries.length > maxSubqueries ||
+    needsOf(subqueries, setting).calls.some(({ call }) => readsSession(call))
     ? []
     : subqueries;
 }

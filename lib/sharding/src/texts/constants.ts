@@ -1,21 +1,26 @@
 /** The texts of a statement whose constant expressions are computed first, see planner/constants.ts. */
 import type { Parameter } from "../key-values.ts";
+import { isWholeSubquery } from "../planner/constants.ts";
 import { as } from "../planner/tree.ts";
+import { rowsOf } from "../planner/writes.ts";
 import { layoutOf, rowStarts } from "./insert.ts";
 import type { PartRows } from "./parts.ts";
 import type { Statement } from "./statements.ts";
 import { behind, quotedName, type Token, tokensOf } from "./tokens.ts";
 
-/** The first tokens of the subqueries with which values of VALUES begin. */
+/** The first tokens of the subqueries that are values of VALUES. A part of a longer value would lose its collation. */
 function subqueryStarts(tokens: readonly Token[], { node }: Statement): Set<number> {
   const insert = as(node, "InsertStmt");
   const rows =
     insert?.selectStmt && !insert.withClause ? rowStarts(tokens, layoutOf(tokens, insert).override) : [];
   const starts = new Set<number>();
-  for (const row of rows) {
+  const values = (insert && rowsOf(insert)) ?? [];
+  for (const [number, row] of rows.entries()) {
+    let column = 0;
     for (let at = row + 1; tokens[at]?.value !== ")"; at = behind(tokens, at)) {
       const beginsValue = at === row + 1 || tokens[at - 1]?.value === ",";
-      if (beginsValue && tokens[at]?.value === "(" && /^(select|with)$/.test(tokens[at + 1]?.value ?? "")) {
+      const isWhole = beginsValue && isWholeSubquery(values[number]?.[column++]);
+      if (isWhole && tokens[at]?.value === "(" && /^(select|with)$/.test(tokens[at + 1]?.value ?? "")) {
         starts.add(at);
       }
     }
