@@ -1,5 +1,6 @@
 /** statement_timestamp() and the subqueries of VALUES have one value in a write over several shards. */
 import { test } from "tap";
+import { wire } from "./lib/raw-client.ts";
 import { bound, startTwins } from "./lib/twins.ts";
 
 test("constants that are computed first", async (t) => {
@@ -34,6 +35,38 @@ test("constants that are computed first", async (t) => {
     ]);
   });
 
+  await t.test("statement_timestamp() in defaults and triggers", async (t) => {
+    await same(t, [
+      `create table stamps (k int not null, at timestamptz default statement_timestamp(), began timestamptz default now());
+       create table seen (at timestamptz);
+       create function stamp() returns trigger language plpgsql as 'begin new.at = statement_timestamp(); return new; end';
+       create function note() returns trigger language plpgsql as
+         'begin insert into seen select statement_timestamp() from counts where n = 1; return null; end'`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('stamps', 'k')"), "");
+    const times = "select count(distinct at), bool_and(at = began) from stamps";
+    const all =
+      "select count(*), count(distinct at) from (select at from stamps union all table seen) each_time";
+    const copy = [wire.query("copy stamps (k) from stdin"), wire.copyData("4\n2\n1\n"), wire.copyDone()];
+    await same(t, [
+      ...["insert into stamps values (2), (4), (1)", times, "delete from stamps"],
+      ...["insert into stamps values (2, default), (4, statement_timestamp())", times, "delete from stamps"],
+      ...[copy, times],
+      `create trigger stamp before update on stamps for each row execute function stamp();
+       create trigger note after update on stamps for each row execute function note()`,
+      ...["update stamps set began = now()", times, all, "delete from seen"],
+      ...[
+        "begin",
+        "update stamps set began = now()",
+        times,
+        all,
+        "update stamps set began = now()",
+        all,
+        "commit",
+      ],
+    ]);
+  });
+
   await t.test("subqueries in VALUES", async (t) => {
     const count = "(select count(*) from notes)";
     await same(
@@ -58,6 +91,16 @@ test("constants that are computed first", async (t) => {
     const ofSession =
       "insert into notes (k, body) values (1, (select current_setting('work_mem') from counts limit 1)), (2, '')";
     t.match(await errorsOf(ofSession), /C0A000/, "a trigger of an earlier row could change the setting");
+    await same(t, [
+      `create view memory as select current_setting('work_mem') as amount;
+       create collation any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+       alter table plans add name text collate any_case; insert into plans (id, name) values (9, 'GOLD')`,
+      `insert into notes (k, n, body) values (2, (select max(n) from counts), (select name from plans where id = 9) = 'gold'),
+         (4, 0, null) returning body`,
+    ]);
+    const ofView =
+      "insert into notes (k, n, body) values (1, (select 1 from counts limit 1), ''), (2, 0, (select amount from memory))";
+    t.match(await errorsOf(ofView), /C0A000/, "also if a view reads it");
     t.match(await errorsOf(withCode), /C0A000/, "a function would see the earlier rows");
   });
 });

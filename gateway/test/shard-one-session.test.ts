@@ -300,11 +300,9 @@ await t.test(
       [],
       "what the extension replaces is carried",
     );
-    // A context has statement_timestamp().
     const known = [
       ...replaced,
       ...namedIn("calls/stand_ins", "calls/built_ins", "guards/guards", "catalog/queries"),
-      "statement_timestamp",
     ];
     t.same(
       namesOf(({ name }) => classOf(name) === "carried" && !known.includes(name)),

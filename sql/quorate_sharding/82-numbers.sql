@@ -15,6 +15,8 @@ CREATE FUNCTION quorate.shared_pg_current_snapshot() RETURNS pg_snapshot
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_substitute';
 CREATE FUNCTION quorate.shared_txid_current_snapshot() RETURNS txid_snapshot
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_substitute';
+CREATE FUNCTION quorate.shared_statement_timestamp() RETURNS timestamptz
+LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_substitute';
 CREATE FUNCTION quorate.shared_pg_xact_status(xid8) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_substitute';
 CREATE FUNCTION quorate.shared_txid_status(bigint) RETURNS text

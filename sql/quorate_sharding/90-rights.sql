@@ -34,7 +34,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.far_foreign_key, quorate.far_foreign_keys, quorate.far_step,
 	quorate.shared_pg_current_xact_id, quorate.shared_pg_current_xact_id_if_assigned,
 	quorate.shared_txid_current, quorate.shared_txid_current_if_assigned,
-	quorate.shared_pg_current_snapshot, quorate.shared_txid_current_snapshot,
+	quorate.shared_pg_current_snapshot, quorate.shared_txid_current_snapshot, quorate.shared_statement_timestamp,
 	quorate.shared_pg_xact_status, quorate.shared_txid_status, quorate.version_at_home, quorate.fetched_xid,
 	quorate.shared_pg_current_wal_lsn, quorate.shared_pg_current_wal_flush_lsn, quorate.shared_pg_current_wal_insert_lsn,
 	quorate.shared_pg_logical_emit_message(boolean, text, text, boolean), quorate.shared_pg_logical_emit_message(boolean, text, bytea, boolean),

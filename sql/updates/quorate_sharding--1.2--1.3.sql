@@ -949,6 +949,9 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION quorate.shared_statement_timestamp() RETURNS timestamptz
+LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_substitute';
+
 CREATE OR REPLACE FUNCTION quorate.read_own_ids(OUT below bigint, OUT is_exact boolean)
 LANGUAGE SQL STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC

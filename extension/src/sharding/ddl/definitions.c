@@ -109,10 +109,7 @@ run(void *utility)
 static void
 run_copy_from(void *utility)
 {
-	if (this_shard.is_home)
-		run(utility);
-	else
-		shard_copy_with_blocks(((Utility *) utility)->filled, run, utility);
+	shard_copy_with_blocks(((Utility *) utility)->filled, run, utility);
 }
 
 static void

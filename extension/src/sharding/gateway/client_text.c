@@ -1,11 +1,12 @@
 /*-------------------------------------------------------------------------
  *
  * client_text.c
- *	  current_query() in code that the gateway has started with another text.
+ *	  current_query() and statement_timestamp() in code that the gateway has started with another text.
  *
  * A shard often runs a call, a parcel, a piece or a part of the client's statement.
  * Sending the whole statement along with each of those would be costly, and few read it.
- * So current_query() asks the gateway, once for each request.
+ * So current_query() asks the gateway, once for each request.  So does statement_timestamp(),
+ * because each of those requests arrives at another time.
  *
  * The gateway passes short statements on without reading them.  So the shard that
  * has got such a statement tells its text before it gives work to other shards.
@@ -16,9 +17,11 @@
  */
 #include "quorate.h"
 
+#include "access/xact.h"
 #include "common/string.h"
 #include "mb/pg_wchar.h"
 #include "tcop/tcopprot.h"
+#include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/memutils.h"
 
@@ -40,7 +43,7 @@
 /* PEER(0.3): Later gateways always set it.  The name must stay accepted. */
 static bool gateway_has_texts = false;
 
-/* The gateway answers the questions "text" and "backend". */
+/* The gateway answers the questions "text", "began" and "backend". */
 bool
 shard_gateway_tells_session(void)
 {
@@ -103,6 +106,29 @@ shard_client_text(void)
 			pfree(last);
 	}
 	return asked;
+}
+
+/*
+ * The result of statement_timestamp().  A shard that has the client's own text uses its own time without
+ * asking, and the contexts of its calls carry that time.  So the gateway must not choose another one for those.
+ */
+TimestampTz
+shard_client_time(void)
+{
+	static TimestampTz answer = 0;
+	static TimestampTz asked_at = 0;
+	TimestampTz own = GetCurrentStatementStartTimestamp();
+
+	if (!gateway_has_texts || own_text() != NULL)
+		return own;
+	if (asked_at != quorate_request_time())
+	{
+		char	   *time = shard_ask_for_number("began", psprintf(INT64_FORMAT "%s", own, shard_request_time != 0 ? " carried" : ""));
+
+		answer = strcmp(time, "now") == 0 ? GetCurrentTransactionStartTimestamp() : pg_strtoint64(time);
+		asked_at = quorate_request_time();
+	}
+	return answer;
 }
 
 void

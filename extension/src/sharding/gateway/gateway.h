@@ -87,6 +87,7 @@ extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 extern bool shard_gateway_tells_session(void);
 extern void shard_tell_client_text(void);
 extern const char *shard_client_text(void);
+extern TimestampTz shard_client_time(void);
 extern void shard_define_client_text(void);
 
 #endif							/* QUORATE_SHARDING_GATEWAY_H */

@@ -284,7 +284,7 @@ quorate_sql_substitute(PG_FUNCTION_ARGS)
 
 	if (call == NULL)
 		call = fcinfo->flinfo->fn_extra = begin_call(fcinfo->flinfo);
-	if (call->substitute->purpose == FOR_SNAPSHOT || call->substitute->purpose == FOR_STATUS ?
+	if (call->substitute->purpose == FOR_SNAPSHOT || call->substitute->purpose == FOR_STATUS || call->substitute->purpose == FOR_TIME ?
 		!shard_can_ask_for_numbers() : !shard_speaks_for_database())
 		return call_original(call, fcinfo);
 	switch (call->substitute->purpose)
@@ -301,6 +301,8 @@ quorate_sql_substitute(PG_FUNCTION_ARGS)
 			return shared_message(call, fcinfo);
 		case FOR_SLOT:
 			return shared_slot(call, fcinfo);
+		case FOR_TIME:
+			PG_RETURN_TIMESTAMPTZ(shard_client_time());
 	}
 	pg_unreachable();
 }

@@ -143,7 +143,7 @@ typedef struct Substitute
 	const char *name;
 	enum
 	{
-		FOR_ID, FOR_SNAPSHOT, FOR_STATUS, FOR_POSITION, FOR_MESSAGE, FOR_SLOT
+		FOR_ID, FOR_SNAPSHOT, FOR_STATUS, FOR_POSITION, FOR_MESSAGE, FOR_SLOT, FOR_TIME
 	}			purpose;
 } Substitute;
 

@@ -47,6 +47,7 @@ static const Substitute substitutes[] = {
 	{F_PG_LOGICAL_EMIT_MESSAGE_BOOL_TEXT_BYTEA_BOOL, "pg_logical_emit_message", FOR_MESSAGE},
 	{F_PG_CREATE_LOGICAL_REPLICATION_SLOT, "pg_create_logical_replication_slot", FOR_SLOT},
 	{F_PG_DROP_REPLICATION_SLOT, "pg_drop_replication_slot", FOR_SLOT},
+	{F_STATEMENT_TIMESTAMP, "statement_timestamp", FOR_TIME},
 };
 
 typedef struct Walk
@@ -75,11 +76,11 @@ substitute_of(Oid function)
 static bool
 applies_here(const Substitute *substitute)
 {
-	return substitute->purpose == FOR_POSITION || substitute->function == F_PG_CURRENT_XACT_ID_IF_ASSIGNED ||
+	return substitute->purpose == FOR_POSITION || substitute->purpose == FOR_TIME || substitute->function == F_PG_CURRENT_XACT_ID_IF_ASSIGNED ||
 		substitute->function == F_TXID_CURRENT_IF_ASSIGNED || (substitute->purpose == FOR_SLOT) == this_shard.is_home;
 }
 
-/* InvalidOid: the extension's SQL is older than version 1.2. */
+/* InvalidOid: the extension's SQL is older than this substitute. */
 static Oid
 function_of(const Substitute *substitute)
 {

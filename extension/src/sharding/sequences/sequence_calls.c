@@ -204,7 +204,7 @@ redirect_again(Datum arg, Oid relation)
 		replace_defaults(copy->table, copy->stored, copy->redirected);
 }
 
-/* Away from home: runs a COPY into this table, which is locked. */
+/* Runs a COPY into this table, which is locked.  No planner sees its defaults, so we redirect their calls here. */
 void
 shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument)
 {

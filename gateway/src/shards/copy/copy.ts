@@ -11,7 +11,7 @@ import type { Guards } from "../connections/shard-sessions.ts";
 import type { End } from "../execution/context.ts";
 import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
-import { countOf, totalOf } from "../execution/reply.ts";
+import { asPart, countOf, totalOf } from "../execution/reply.ts";
 import { needsAllRows, type Routed, withPositions } from "../execution/spread.ts";
 import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
@@ -147,7 +147,8 @@ async function copyToAll(
   const home = shards.length > 1 ? transactions.current?.memberAt(context.shardSessions.home) : undefined;
   await (home && takeIdAtHome(transactions.current as Transaction, home));
   await dealer?.prepare(shardSessions[0] as ShardSession);
-  const mark = mayWait && (await marksParts(reply.work, shardSessions)) ? markFor(reply.work) : "";
+  const unwaiting = shards.length > 1 ? asPart("\n;") : "";
+  const mark = mayWait && (await marksParts(reply.work, shardSessions)) ? markFor(reply.work) : unwaiting;
   reply.opens();
   const text = (dealer?.textFor(reply.work.text) ?? reply.work.text) + mark;
   const streams: Stream[] = [];

@@ -26,7 +26,7 @@ import type { End } from "../execution/context.ts";
 import { hearCopies } from "../execution/reference-notices.ts";
 import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
-import { countOf, totalOf } from "../execution/reply.ts";
+import { asPart, countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
 import { draw, needsAllRows, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
@@ -236,7 +236,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
       const waits =
         isDealt && needsAllRows(reply, routed) && (await letWait(reply, inOrder(routed.scope.map), loading));
       const loadAll = () =>
-        load(reply, dealer, waits ? text + markFor(reply.work) : text, data, toAll, loading);
+        load(reply, dealer, waits ? text + markFor(reply.work) : asPart(text), data, toAll, loading);
       ends.push(...(await transactions.withRows(isDealt ? "by shard" : "in order", loadAll)));
       // The shards number the lines of the next batch from 1 again. Without runs, notifications would pile up.
       await ((loading.guards !== routed.guards || way.runsSql !== undefined) && runErrands(reply.context));
@@ -246,7 +246,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     for (const run of runsOf(filler, { rows, fillings }, shards)) {
       dealer.goOnWith((linesBefore) => new RowSplitter(statement, allAt(run.shard), told, linesBefore));
       await runErrandsFor(reply.context, run.shard);
-      const marked = runsWait ? text + markRun() : text;
+      const marked = runsWait ? text + markRun() : asPart(text);
       const loaded = await load(reply, dealer, marked, dataOf(filler, run), false, routed, [run.shard]);
       ends.splice(0, ends.length, totalOf([...ends, ...loaded]));
     }

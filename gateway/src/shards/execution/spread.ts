@@ -14,6 +14,7 @@ import {
   type Route,
   type ShardName,
 } from "@quorate/sharding";
+import { insertedTable } from "@quorate/sharding/internal/views.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
@@ -179,14 +180,11 @@ const returnsTooMuch = failure({
   hint: "Insert the rows in several statements, or return fewer columns.",
 });
 
-/** Whether the sharded table that an INSERT or a COPY names has this trait. */
+/** Whether the sharded table that an INSERT or a COPY fills, also through a view, has this trait. */
 function targetHas({ work }: Reply, { scope }: Routed, trait: "sortedOn" | "needsAllRows"): boolean {
   const { node } = work.statement;
-  const { schemaname, relname = "" } = (as(node, "InsertStmt") ?? as(node, "CopyStmt"))?.relation ?? {};
-  return (schemaname === undefined ? scope.searchPath : [schemaname]).some((schema) => {
-    const table = scope.map.schemas.get(schema)?.relations.get(relname);
-    return table?.kind === "sharded" && table[trait] !== undefined;
-  });
+  const { table } = insertedTable((as(node, "InsertStmt") ?? as(node, "CopyStmt"))?.relation, scope);
+  return table?.kind === "sharded" && table[trait] !== undefined;
 }
 
 /** Whether the AFTER triggers of new rows that don't come in runs must wait for all shards. */

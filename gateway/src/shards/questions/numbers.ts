@@ -175,6 +175,14 @@ async function commonTime({ transactions }: Context, _: ShardSession, own: strin
   return transactions.current?.reports.commonTime(own) ?? own;
 }
 
+/** As on one server, the statement that begins a transaction without BEGIN has the time of now(). */
+async function statementTime({ transactions }: Context, _: ShardSession, question: string): Promise<string> {
+  const [own = "", carried] = question.split(" ");
+  const { current, statement } = transactions;
+  const isFirst = current?.explicit === false && current.firstQuery === statement.text;
+  return transactions.statementTime(isFirst && carried === undefined ? "now" : own);
+}
+
 type TextAnswerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;
 
 /** The transaction's writes may depend on what this answer says about home's transactions. */
@@ -199,6 +207,7 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   changed: ({ transactions }, _, question) => changedRows(transactions.current, question),
   last: async ({ lastValues }, _, sequence) => lastValues.answer(sequence),
   time: commonTime,
+  began: statementTime,
   locks: locksAtHome,
   backend: backendAtHome,
   position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),

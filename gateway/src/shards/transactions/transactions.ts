@@ -84,6 +84,7 @@ export class Transactions {
   #statement: RunningStatement = { text: "", mayCommit: false };
   #statementMark = 0;
   #clientText: string | undefined;
+  #statementTime: string | undefined;
   #isRelaying = false;
   #missedBy: RunningStatement | undefined;
   /** The shards that a function's statement is about to enter one after the other. */
@@ -156,7 +157,14 @@ export class Transactions {
     this.#clientText ??= text;
   }
 
+  /** What statement_timestamp() gives in all parts of that statement: the first time that is offered. */
+  statementTime(offered: string): string {
+    this.#statementTime ??= offered;
+    return this.#statementTime;
+  }
+
   noteStatement(statement: RunningStatement, mark: number, clientText?: string): void {
+    this.#statementTime = undefined;
     this.#clientText = clientText;
     this.#statementMark = mark;
     this.#statement = statement;
