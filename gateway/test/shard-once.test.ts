@@ -81,58 +81,74 @@ test("a statement takes effect once", async (t) => {
     ]);
   });
 
-  await t.test("statement triggers that may fire on each shard do", async (t) => {
-    const sql = "create table counters (k int primary key, v int); create table history (k int, v int)";
-    await define(t, `${sql}; create table journal (k int, was int, v int)`, "counters", "history");
-    const on = (event: string, body: string): string =>
-      `drop function if exists fired cascade; ${trigger("fired", `${body}; return null`)};
+  await t.test(
+    "a statement trigger with large transition tables fires on each shard, if it may",
+    async (t) => {
+      const sql = "create table counters (k int primary key, v int); create table history (k int, v int)";
+      await define(t, `${sql}; create table journal (k int, was int, v int)`, "counters", "history");
+      const on = (event: string, body: string): string =>
+        `drop function if exists fired cascade; ${trigger("fired", `${body}; return null`)};
        create trigger fired after ${event} for each statement execute function fired()`;
-    const added = "insert on counters referencing new table as added";
-    const changed = "update on counters referencing old table as olds new table as added";
-    await same(t, [
-      on(
-        "insert or update on counters",
-        "if current_setting('app.frozen', true) = 'on' then raise 'frozen'; end if",
-      ),
-      "insert into counters values (1, 1), (2, 2), (4, 4)",
-      "update counters set v = v + 1",
-      on(changed, "insert into journal select k, o.v, a.v from olds o join added a using (k)"),
-      "update counters set v = v + 1",
-      "select * from journal order by k",
-      on("truncate on counters", "raise notice 'emptied'"),
-      "truncate counters",
-      on(added, "insert into history select k, v from added where v > 1"),
-      copy("counters from stdin", "1\t1\n2\t2\n4\t4\n"),
-      "select * from history order by k",
+      const added = "insert on counters referencing new table as added";
+      const changed = "update on counters referencing old table as olds new table as added";
+      await same(t, [
+        on(
+          "insert or update on counters",
+          "if current_setting('app.frozen', true) = 'on' then raise 'frozen'; end if",
+        ),
+        "insert into counters values (1, 1), (2, 2), (4, 4)",
+        "update counters set v = v + 1",
+        on(changed, "insert into journal select k, o.v, a.v from olds o join added a using (k)"),
+        "update counters set v = v + 1",
+        "select * from journal order by k",
+        on("truncate on counters", "raise notice 'emptied'"),
+        "truncate counters",
+        on(added, "insert into history select k, v from added where v > 1"),
+        copy("counters from stdin", "1\t1\n2\t2\n4\t4\n"),
+        "select * from history order by k",
+      ]);
+      const ofAllRows = [
+        "insert into journal values (0)",
+        "insert into journal select count(*) from added",
+        "insert into journal select k from added limit 1",
+        "insert into journal select k from added union all select 0",
+        "insert into journal select a.k from added a join added b using (v)",
+        "insert into journal select n from generate_series(1, 3) n left join added on k = n",
+        "insert into journal select (select max(k) from added) from added",
+        "if (select count(*) from added) > 20 then raise 'too many'; end if",
+        "perform pg_notify('counters', random()::text)",
+      ];
+      const pairs = [
+        "olds o join added a using (v)",
+        "olds o, added a",
+        "added a where not exists (select from olds where v = a.v)",
+      ];
+      const others = [
+        ...ofAllRows.map((body) => [
+          on(added, body),
+          "insert into counters select n, 1 from generate_series(11, 40) n",
+        ]),
+        ...pairs.map((rows) => [
+          on(changed, `insert into journal select a.k from ${rows}`),
+          "update counters set v = v * 2",
+        ]),
+      ] as [string, string][];
+      for (const [definition, write] of others) {
+        const fails = Number(definition.includes("too many"));
+        await same(t, ["begin", definition, write], fails);
+        await same(t, [...(fails ? [] : ["select count(*), max(k) > 0 from journal"]), "rollback"]);
+      }
+      await same(t, [
+      `alter table counters add filling text, alter filling set default repeat('x', 40000);
+       update counters set filling = repeat('x', 400000)`,
     ]);
-    for (const body of [
-      "insert into journal values (0)",
-      "insert into journal select count(*) from added",
-      "insert into journal select k from added limit 1",
-      "insert into journal select k from added union all select 0",
-      "insert into journal select a.k from added a join added b using (v)",
-      "insert into journal select n from generate_series(1, 3) n left join added on k = n",
-      "insert into journal select (select max(k) from added) from added",
-      "if (select count(*) from added) > 20 then raise 'too many'; end if",
-      "perform pg_notify('counters', random()::text)",
-    ]) {
-      await direct.query(on(added, body));
-      t.match(
-        await errorsOf("insert into counters select n, 1 from generate_series(11, 40) n"),
-        /0A000/,
-        body,
-      );
-    }
-    for (const rows of [
-      "olds o join added a using (v)",
-      "olds o, added a",
-      "added a where not exists (select from olds where v = a.v)",
-    ]) {
-      await direct.query(on(changed, `insert into journal select a.k from ${rows}`));
-      t.match(await errorsOf("update counters set v = v * 2"), /0A000/, rows);
-    }
-    await same(t, ["select count(*) from counters", "select count(*) from journal"]);
-  });
+      for (const [definition, write] of others) {
+        await direct.query(definition);
+        t.match(await errorsOf(write), /0A000/, `with large rows: ${definition}`);
+      }
+      await same(t, ["select count(*) from counters", "select count(*) from journal"]);
+    },
+  );
 
   await t.test("the action of a foreign key counts as a part of its statement", async (t) => {
     await define(
@@ -144,10 +160,11 @@ test("a statement takes effect once", async (t) => {
     const on = (event: string, body: string): string =>
       `drop function if exists tally cascade; ${trigger("tally", `${body}; return null`)};
        create trigger tally ${event} for each statement execute function tally()`;
+    // Two books are more than the gateway collects for a statement trigger.
     await same(t, [
       `create table books (k int not null, n int, id int, sequel int, primary key (k, id),
          foreign key (k, n) references shelves (k, n) on delete cascade on update cascade,
-         foreign key (k, sequel) references books on delete cascade);
+         foreign key (k, sequel) references books on delete cascade, filling text default repeat('x', 600000));
        create table tallies (n bigint)`,
       "insert into shelves select n, 0 from generate_series(1, 12) n",
       "insert into books select k, 0, id, nullif(id - 1, 0) from generate_series(1, 12) k, generate_series(1, 2) id",

@@ -311,26 +311,22 @@ test("the order of triggers", async (t) => {
     );
   });
 
-  await t.test(
-    "a trigger that needs its whole transition table may still not act on each shard",
-    async (t) => {
-      await same(t, [
-        "begin",
-        "create table kept (id int, p int not null references p on delete cascade); insert into kept values (1, 1), (2, 2)",
-        trigger("after update on p referencing old table as gone", note("(select count(*) from gone)")),
-        trigger("after delete on kept referencing old table as gone", note("(select count(*) from gone)")),
-        "savepoint s",
-      ]);
-      for (const write of ["update p set v = 1", "delete from p"].flatMap((sql) => [
-        sql,
-        `do 'begin ${sql}; end'`,
-      ])) {
-        t.match(await errorsOf(write), /0A000.*would fire more than once/, write);
-        await same(t, ["rollback to s"]);
-      }
-      await same(t, ["rollback"]);
-    },
-  );
+  await t.test("a statement trigger gets the rows of all shards in its transition table", async (t) => {
+    await same(t, [
+      "begin",
+      "create table kept (id int, p int not null references p on delete cascade); insert into kept values (1, 1), (2, 2)",
+      trigger("after update on p referencing old table as gone", note("(select count(*) from gone)")),
+      trigger("after delete on kept referencing old table as gone", note("(select count(*) from gone)")),
+      "savepoint s",
+    ]);
+    for (const write of ["update p set v = 1", "delete from p"].flatMap((sql) => [
+      sql,
+      `do 'begin ${sql}; end'`,
+    ])) {
+      await same(t, [write, logged, "rollback to s"]);
+    }
+    await same(t, ["rollback"]);
+  });
 
   /** Rows of `p` with ids from 101, whose shards alternate. */
   const many = (count: number): string =>

@@ -196,20 +196,20 @@ test("a statement in several steps", async (t) => {
     await same(t, ["rollback to s; release s", "delete from orders", "rollback"]);
   });
 
-  await t.test("a row trigger doesn't take one shard's rows for its transition table", async (t) => {
+  await t.test("a row trigger gets the rows of all shards in its transition table", async (t) => {
     const counts = (condition: string): string =>
       trigger(
         "after update on orders referencing new table as changed for each row",
         note(`(select count(*) from changed where ${condition})`),
       );
-    await refused(t, counts("true"), "update orders set v = 1", /0A000.*only one shard's rows in its/);
+    for (const condition of ["true", "k = 2 or v = 7", "id = new.id - 1", "v = new.v and k <> new.k"]) {
+      await undone(t, counts(condition), "update orders set v = 1", sorted);
+    }
     await undone(t, counts("true"), "update orders set v = 1 where v = 5 or id % 3 = 1", sorted);
-    await refused(
-      t,
-      counts("k = 2 or v = 7"),
-      "update orders set v = 1",
-      /0A000.*only one shard's rows in its/,
-    );
+    const when = (condition: string) =>
+      counts("true").replace("for each row", `for each row when (${condition})`);
+    await undone(t, when("new.v = 1"), "update orders set v = 1", sorted);
+    await refused(t, when("new.k = 2"), "update orders set v = 1", /0A000.*a row trigger with WHEN/);
     await undone(t, counts("k = new.k"), counts("v < 0"), "update orders set v = 1", sorted);
     await undone(
       t,
@@ -221,6 +221,53 @@ test("a statement in several steps", async (t) => {
       "update lines set id = id",
     );
   });
+
+  await t.test(
+    "a statement trigger fires once, with the rows of all shards in the client's order",
+    async (t) => {
+      const tables = `alter table orders add gone int, add price numeric[] default '{1.5}'; alter table orders drop gone;
+      create table totals (k int primary key references tenants, n bigint); insert into totals values (1, 0), (2, 0)`;
+      const added = (body: string) => trigger("after insert on orders referencing new table as added", body);
+      const copies = added("insert into log (what) select added::text from added");
+      const writes = [
+        "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
+        copy("orders (k, id)", "2,21 1,22 4,23 2,24"),
+      ];
+      const inRuns = trigger("before insert on orders for each row", note("new.id"));
+      await undone(t, tables, copies, ...writes, logged);
+      await undone(t, inRuns, copies, ...writes, logged);
+      await undone(
+        t,
+        tables,
+        added(
+          "insert into totals select k, count(*) from added group by k on conflict (k) do update set n = totals.n + excluded.n",
+        ),
+        added(
+          "update tenants set v = (select count(*) from added); insert into lines select id, id from added",
+        ),
+        added(note("(select count(*) from added join lines on parent = added.id)")),
+        ...writes,
+        "insert into orders select k, id + 100 from orders",
+        "create view recent as table orders",
+        "insert into recent values (2, 31), (4, 32)",
+        "with a as (update tenants set v = 0), b as (insert into orders values (2, 41)) insert into orders values (4, 42)",
+        ...[logged, "select * from totals order by k", "select * from tenants order by k"],
+      );
+    },
+  );
+
+  await t.test("a caught error doesn't leave its snapshot to the STABLE triggers of later statements", (t) =>
+    undone(
+      t,
+      "update orders set plan = id % 6 + 1; alter table orders add foreign key (plan) references orders on delete cascade",
+      trigger(
+        "after update or delete on orders for each row",
+        "if tg_op = 'UPDATE' then raise 'no'; end if; raise notice '%', (select sum(v) from tenants)",
+      ).replace("plpgsql", "plpgsql stable"),
+      `do $$ begin begin update orders set v = 1; exception when raise_exception then null; end;
+         update tenants set v = 9; delete from orders where id in (1, 2); end $$`,
+    ),
+  );
 
   await t.test("a STABLE trigger sees nothing of its statement, and lets the others wait", async (t) => {
     const stable = (table: string, seen: string): string =>

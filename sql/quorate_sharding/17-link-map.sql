@@ -37,7 +37,7 @@ END;
 
 -- What gateways must know of a sharded table's triggers.
 -- "statementTriggers": UPDATE or DELETE fires one even if it finds no row.
--- "needsAllRows": INSERT fires an AFTER trigger for the statement that has no transition table, or one for each row that has.
+-- "needsAllRows": INSERT fires an AFTER trigger for the statement, or one with a transition table.
 -- "orderedOn": a row trigger for "insert", or else for "update", may notify, change a setting, or use rows of another shard.
 -- Or the function of a column's default writes a table.  So the order of new rows decides the result, and gateways write them
 -- in runs (lib/sharding/src/texts/runs.ts).  A function that a trigger calls may be replaced without a new description, so each
@@ -104,7 +104,7 @@ BEGIN
 			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 3 = 2 AND g.tgtype & 20 <> 0)
 			THEN CASE WHEN default_writes THEN 'insert' ELSE runs_on END END,
 		'needsAllRows', nullif(EXISTS (
-			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 6 = 4 AND (g.tgtype & 1 = 0) = (g.tgnewtable IS NULL)), false),
+			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 6 = 4 AND (g.tgtype & 1 = 0 OR g.tgnewtable IS NOT NULL)), false),
 		'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END

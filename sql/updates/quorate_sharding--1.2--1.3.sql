@@ -75,7 +75,7 @@ BEGIN
 			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 3 = 2 AND g.tgtype & 20 <> 0)
 			THEN CASE WHEN default_writes THEN 'insert' ELSE runs_on END END,
 		'needsAllRows', nullif(EXISTS (
-			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 6 = 4 AND (g.tgtype & 1 = 0) = (g.tgnewtable IS NULL)), false),
+			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 6 = 4 AND (g.tgtype & 1 = 0 OR g.tgnewtable IS NOT NULL)), false),
 		'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END

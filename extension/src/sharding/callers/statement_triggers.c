@@ -4,8 +4,8 @@
  *	  Tell a gateway whether it matters that a statement trigger fires on each shard.
  *
  * One server fires such a trigger once, with all rows in its transition tables.
- * Here it fires on each shard that runs the statement, unless it waits and has no such
- * tables (triggers/waiting.c).  That gives the same result
+ * Here it fires on each shard that runs the statement, unless it waits (triggers/waiting.c) and
+ * those tables are small enough to be joined (triggers/transitions.c).  That gives the same result
  * if the trigger only reads settings or reference tables, or if it copies the rows
  * of a transition table one by one.  For an undeclared trigger the gateway gets
  *
@@ -13,7 +13,6 @@
  *	"waits" name	it doesn't fire for now, and will be announced again if it does
  *	"trigger" name	it has done something that may be right only once per statement
  *	"firing" ...	what one firing had and did
- *	"examines" ...	a row trigger has looked at the rows of any keys in a transition table
  *
  * and fails the statement if such a trigger fires more than once, unless its firings
  * together do what one would (gateway/src/shards/transactions/firings.ts).  The
@@ -43,7 +42,6 @@
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
-#include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -110,10 +108,6 @@ static TimestampTz announced_at = 0;
 /* The announced trigger whose code is running, or InvalidOid */
 static Oid	firing = InvalidOid;
 BELONGS_TO_FRAME(firing);
-
-/* The row trigger with transition tables that has waited for other shards and is firing, or NULL */
-static TriggerData *waited_for_row = NULL;
-BELONGS_TO_FRAME(waited_for_row);
 
 /*
  * An announced trigger has changed a setting in this transaction.  PL/pgSQL
@@ -261,39 +255,50 @@ shard_postpone_announced(Trigger *trigger)
 		shard_report(psprintf("waits %s", own->name));
 }
 
-/*
- * A waiting statement trigger without transition tables needn't fire on each shard.  Returns a number
- * that is the same on all shards for its events at this depth, or NULL for any other trigger.
- */
-char *
-shard_number_if_fires_once(TriggerData *event, int depth)
+/* Does the user expect one server's behaviour of this trigger, although several shards have queued it? */
+static bool
+acts_for_all_shards(TriggerData *event)
 {
-	Trigger    *trigger = event->tg_trigger;
-	Relation	table = event->tg_relation;
+	return shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_SHARDED &&
+		needs_announcement(event->tg_trigger->tgfoid) && !shard_is_of_first_version(event->tg_trigger->tgoid);
+}
+
+/* Must the transition tables of this waiting trigger get the rows of all shards? */
+bool
+shard_needs_joined_rows(TriggerData *event)
+{
+	return (event->tg_oldtable != NULL || event->tg_newtable != NULL) && acts_for_all_shards(event);
+}
+
+/* A number for the event's table and operation at this depth, which is the same on all shards */
+char *
+shard_name_of_event(TriggerData *event, int depth)
+{
 	uint64		hash = (uint64) depth << 8 | (event->tg_event & TRIGGER_EVENT_OPMASK);
 
-	if (TRIGGER_FOR_ROW(trigger->tgtype) || trigger->tgoldtable != NULL || trigger->tgnewtable != NULL ||
-		shard_rows_of(RelationGetRelid(table)).kind != ROWS_SHARDED || !needs_announcement(trigger->tgfoid) || shard_is_of_first_version(trigger->tgoid))
+	hash = with_text(hash, get_namespace_name(RelationGetNamespace(event->tg_relation)));
+	return psprintf(UINT64_FORMAT, with_text(hash, RelationGetRelationName(event->tg_relation)));
+}
+
+/* A waiting statement trigger needn't fire on each shard.  Returns its name on all shards, or NULL for any other trigger. */
+char *
+shard_name_if_fires_once(TriggerData *event, int depth)
+{
+	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) || !acts_for_all_shards(event))
 		return NULL;
-	hash = with_text(with_text(hash, get_namespace_name(RelationGetNamespace(table))), RelationGetRelationName(table));
-	return psprintf(UINT64_FORMAT, with_text(hash, trigger->tgname));
+	return psprintf("%st" UINT64_FORMAT, shard_name_of_event(event, depth), with_text(0, event->tg_trigger->tgname));
 }
 
 /*
- * A statement trigger, or one with transition tables, has waited and is about to fire.  The caller undoes the
- * overrides.  An upsert fires the same trigger for two operations, as on one server, so a request announces it once.
+ * A trigger has waited and is about to fire.  An upsert fires the same statement
+ * trigger for two operations, as on one server, so a request announces it once.
  */
 void
 shard_announce_waited(TriggerData *event)
 {
-	Trigger    *trigger = event->tg_trigger;
-
-	if (shard_rows_of(RelationGetRelid(event->tg_relation)).kind != ROWS_SHARDED || !needs_announcement(trigger->tgfoid))
-		return;
-	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event))
-		announce(trigger, event->tg_relation, WAITED_COMMAND);
-	else if (!shard_is_of_first_version(trigger->tgoid))
-		override_variable(waited_for_row, event);
+	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event) && shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_SHARDED &&
+		needs_announcement(event->tg_trigger->tgfoid))
+		announce(event->tg_trigger, event->tg_relation, WAITED_COMMAND);
 }
 
 static Announced *
@@ -595,12 +600,6 @@ is_test(PlannedStmt *plan)
 	return plan->commandType == CMD_SELECT && !plan->hasModifyingCTE && transition_tables(plan) != NIL && !shard_is_of_first_version(firing);
 }
 
-static bool
-is_in_waited_row_trigger(void)
-{
-	return unlikely(waited_for_row != NULL) && waited_for_row == shard_fired.event;
-}
-
 /* Before a query starts.  "query" is NULL if it runs on other shards. */
 void
 shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
@@ -608,8 +607,6 @@ shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
 	Walk		walk = {plan->rtable};
 	bool		writes_single = false;
 
-	if (is_in_waited_row_trigger() && query != NULL && transition_tables(plan) != NIL)
-		query->instrument_options |= INSTRUMENT_ROWS;
 	if (likely(running_trigger() == NULL))
 		return;
 	running_trigger()->has_tested |= is_test(plan);
@@ -681,46 +678,6 @@ judge_test(Announced *own, QueryDesc *query)
 	}
 }
 
-/* Does the plan scan a transition table without comparing its key, or the columns of a unique index, with a value? */
-static bool
-scans_all_keys(PlanState *plan, List *rtable)
-{
-	Bitmapset  *columns = NULL;
-
-	if (!IsA(plan, NamedTuplestoreScanState))
-		return planstate_tree_walker(plan, scans_all_keys, rtable);
-	foreach_ptr(OpExpr, condition, plan->plan->qual)
-	{
-		if (!IsA(condition, OpExpr) || list_length(condition->args) != 2 || !op_mergejoinable(condition->opno, exprType(linitial(condition->args))))
-			continue;
-		for (int side = 0; side < 2; side++)
-		{
-			Var		   *var = (Var *) shard_without_casts(list_nth(condition->args, side));
-
-			if (OidIsValid(transition_source(var, rtable)) && !contain_var_clause(list_nth(condition->args, 1 - side)))
-				columns = bms_add_member(columns, var->varattnosyn);
-		}
-	}
-	return !decides_key(rt_fetch(((Scan *) plan->plan)->scanrelid, rtable)->relid, columns);
-}
-
-/* Those of a row trigger have only this shard's rows, too.  That is right if no other shard has any, or if no row passes. */
-static void
-judge_query_of_row_trigger(QueryDesc *query)
-{
-	bool		is_first = find_announced(waited_for_row->tg_trigger->tgoid) == NULL;
-	bool		has_used;
-	Announced  *own;
-
-	if (!scans_all_keys(query->planstate, query->plannedstmt->rtable))
-		return;
-	has_used = has_used_a_row(query->planstate, NULL);
-	own = entry_for(waited_for_row->tg_trigger, waited_for_row->tg_relation);
-	if (is_first || (has_used && !own->is_reported))
-		shard_report(psprintf("examines %d %s", has_used, own->name));
-	own->is_reported |= has_used;
-}
-
 /* A query is about to end.  If it is a test in an announced trigger, judges its result. */
 void
 shard_judge_triggers_test(QueryDesc *query)
@@ -729,8 +686,6 @@ shard_judge_triggers_test(QueryDesc *query)
 
 	if (unlikely(own != NULL) && own->open_tests > 0 && is_test(query->plannedstmt))
 		judge_test(own, query);
-	if (is_in_waited_row_trigger())
-		judge_query_of_row_trigger(query);
 }
 
 /* Notes that an announced trigger calls set_config(). */

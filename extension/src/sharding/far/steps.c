@@ -11,6 +11,8 @@
  *	act			Runs ON DELETE or ON UPDATE for the children here.
  *	write		The same, but their AFTER triggers wait (triggers/waiting.c).
  *	fire		Fires waiting triggers of the batch that the subject names.
+ *	rows		Returns this shard's rows of the transition tables that the subject names (triggers/transitions.c).
+ *	join		Gives those tables the rows of all shards.
  *	convert		Makes the foreign key far.
  *
  * The queries take the owner, the locks and the snapshots that PostgreSQL's own would.
@@ -419,6 +421,13 @@ quorate_sql_far_step(PG_FUNCTION_ARGS)
 	}
 	if (strcmp(name, "fire") == 0)
 		PG_RETURN_TEXT_P(cstring_to_text(shard_fire_waiting(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)))));
+	if (strcmp(name, "rows") == 0)
+		PG_RETURN_TEXT_P(cstring_to_text(shard_take_transition(subject, pg_strtoint32(text_to_cstring(PG_GETARG_TEXT_PP(2))))));
+	if (strcmp(name, "join") == 0)
+	{
+		shard_join_transition(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)));
+		PG_RETURN_TEXT_P(cstring_to_text(""));
+	}
 	step = read_step(subject, text_to_cstring(PG_GETARG_TEXT_PP(2)));
 	step.lets_triggers_wait = strcmp(name, "write") == 0;
 	SPI_connect();

@@ -30,6 +30,7 @@
 
 typedef enum Form
 {
+	FORM_DROPPED,				/* another shard's table may lack this column */
 	FORM_DATUM,
 	FORM_BYTES,
 	FORM_BINARY,
@@ -116,13 +117,13 @@ shard_row_coder(TupleDesc columns, bool writes)
 	for (int i = 0; i < columns->natts; i++)
 	{
 		/* A domain's constraints aren't checked again: an outer join may have made it null. */
-		Oid			type = getBaseType(TupleDescAttr(columns, i)->atttypid);
+		Oid			type = TupleDescAttr(columns, i)->attisdropped ? InvalidOid : getBaseType(TupleDescAttr(columns, i)->atttypid);
 		ColumnCoder *column = &coder->columns[i];
 		Oid			function;
 		bool		is_varlena;
 
-		column->form = form_of(type);
-		if (column->form == FORM_DATUM || column->form == FORM_BYTES)
+		column->form = OidIsValid(type) ? form_of(type) : FORM_DROPPED;
+		if (column->form != FORM_BINARY && column->form != FORM_TEXT)
 			continue;
 		if (writes)
 			(column->form == FORM_BINARY ? getTypeBinaryOutputInfo : getTypeOutputInfo) (type, &function, &is_varlena);
@@ -149,6 +150,8 @@ shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into)
 		ColumnCoder *column = &coder->columns[i];
 		Datum		value = row->tts_values[i];
 
+		if (column->form == FORM_DROPPED)
+			continue;
 		if (row->tts_isnull[i])
 			pq_sendint32(into, -1);
 		else if (column->form == FORM_DATUM)
@@ -177,7 +180,7 @@ shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls)
 	for (int i = 0; i < coder->count; i++)
 	{
 		ColumnCoder *column = &coder->columns[i];
-		int			length = (int32) pq_getmsgint(from, 4);
+		int			length = column->form == FORM_DROPPED ? -1 : (int32) pq_getmsgint(from, 4);
 		StringInfoData bytes;
 
 		nulls[i] = length < 0;

@@ -90,6 +90,7 @@ typedef enum PinForm
 	FORM_UUID_TEXT,
 	FORM_PREMISE,				/* a condition that lets all rows pass if it is true */
 	FORM_ARRAY,
+	FORM_COPIED,				/* a column of a transition table that becomes the key of new rows */
 } PinForm;
 
 /* A plan keeps it as a list, which shard_add_pin() makes and shard_read_pin() reads. */

@@ -192,16 +192,27 @@ pin_new_rows(Scope *scope, List **values)
 	Query	   *query = scope->query;
 	Rows		rows = shard_rows_of(rt_fetch(query->resultRelation, query->rtable)->relid);
 	TargetEntry *target = get_tle_by_resno(query->targetList, rows.key != InvalidAttrNumber ? rows.key : rows.follows);
-	List	   *unneeded = NIL;
+	List	   *of_transition = NIL;
 	Id			id = {0};
 
 	if (target == NULL)
 		return shard_pin_new_value(scope, (Node *) makeNullConst(INT4OID, -1, InvalidOid), id, values);
 	if (placing_column(query, &id) == 0)
 		return false;
-	/* The copy of a row that has moved needs no call, because the table's guard ships it, too. */
-	return shard_pin_new_value(scope, (Node *) target->expr, id, values) ||
-		shard_is_pinned_column(scope, (Node *) target->expr, id, !OidIsValid(id.table) && query->returningList == NIL ? &unneeded : values);
+	if (shard_pin_new_value(scope, (Node *) target->expr, id, values))
+		return true;
+	if (!shard_is_pinned_column(scope, (Node *) target->expr, id, &of_transition))
+		return false;
+	foreach_node(List, each, of_transition)
+	{
+		Pin			pin = shard_read_pin(each);
+
+		/* The copy of a row that has moved needs no call, because the table's guard ships it, too. */
+		if (!OidIsValid(id.table) && query->returningList == NIL && query->onConflict == NULL)
+			pin.form = FORM_COPIED;
+		shard_add_pin(values, pin);
+	}
+	return true;
 }
 
 /* Returns false if these assignments give a row a place that no pin shows. */

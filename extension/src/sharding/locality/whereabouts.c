@@ -7,7 +7,7 @@
  *
  * Being on this shard shows that a row belongs here only as long as no key changes.  So
  * the row of a trigger and those of a transition table count only until the transaction
- * ships rows.  And if such a row has been deleted, its id may be in use on another shard.
+ * ships rows, or the table gets those of other shards.  And if such a row has been deleted, its id may be in use on another shard.
  *
  * A pin such as current_setting() may get another value while the query runs.  The
  * query can't go to another shard then, so it is refused.
@@ -230,7 +230,7 @@ locate_column(Pin *pin, QueryDesc *query, Whereabouts *found)
 	EphemeralNamedRelation table = get_ENR(query->queryEnv, strVal(linitial(place)));
 	TupleTableSlot *row;
 
-	if (!shard_has_shipped_rows() && !may_be_reused(pin->id))
+	if (!shard_reads_joined_rows && (pin->form == FORM_COPIED || (!shard_has_shipped_rows() && !may_be_reused(pin->id))))
 		return;
 	row = shard_read_transition_table(table);
 	while (!leads_away(found) && tuplestore_gettupleslot(table->reldata, true, false, row))
@@ -240,7 +240,7 @@ locate_column(Pin *pin, QueryDesc *query, Whereabouts *found)
 
 		CHECK_FOR_INTERRUPTS();
 		if (!is_null)
-			locate_value(pin, value, query->snapshot, true, found);
+			locate_value(pin, value, query->snapshot, !shard_reads_joined_rows, found);
 	}
 	ExecDropSingleTupleTableSlot(row);
 }

@@ -177,6 +177,7 @@ extern bool shard_is_in_definition(void);
 extern struct Definition *shard_definition;
 extern bool shard_is_proven_local(QueryDesc *query);
 extern QueryDesc *shard_proven_local;
+extern bool shard_reads_joined_rows;
 /* Have rows left this shard or arrived here in this transaction?  A declaration then no longer shows where a row is. */
 extern bool shard_has_shipped_rows(void);
 extern void shard_note_shipped_rows(void);

@@ -55,6 +55,10 @@ struct Definition *shard_definition = NULL;
 /* The starting query, if choice/choice.c has proven that it needs only this shard's rows */
 QueryDesc  *shard_proven_local = NULL;
 
+/* The transition tables of the running trigger have the rows of all shards (triggers/transitions.c). */
+bool		shard_reads_joined_rows = false;
+BELONGS_TO_FRAME(shard_reads_joined_rows);
+
 /* Rows have left or arrived in this transaction (shipping/). */
 static bool has_shipped_rows = false;
 ENDS_WITH_TRANSACTION(has_shipped_rows);

@@ -118,9 +118,13 @@ extern bool shard_copy_must_wait(Oid table, const char *text);
 
 /* transitions.c */
 extern Transition *shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action);
-extern void shard_fill_transition(Transition *own, TriggerData *event);
-extern bool shard_use_transition(Transition *own, uint64 kept_by, TriggerData *event);
+extern void shard_fill_transition(Transition *own, TriggerData *event, int64 run);
+extern bool shard_use_transition(Transition *own, uint64 kept_by, bool needs_joined_rows, TriggerData *event);
 extern void shard_release_transition(Transition *own);
+extern const char *shard_transition_to_join(Transition *own, bool fires);
+extern bool shard_is_transition_apart(Transition *own);
+extern char *shard_take_transition(const char *name, int limit);
+extern void shard_join_transition(const char *name, const char *rows);
 
 /* references.c */
 extern List *shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, MemoryContext memory);

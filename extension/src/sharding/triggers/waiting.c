@@ -17,7 +17,7 @@
  * alternate between the shards.  So each event keeps the number of its row (relays/row_order.c)
  * or of its run, and the gateway has a batch fired in turns, each up to some number.
  * The statement triggers must follow the rows of all shards, so they begin another batch.
- * Those without transition tables fire only in the batch that has queued them last, on any shard.
+ * They fire only in the batch that has queued them last, on any shard, unless their transition tables stay apart.
  * The events of reference tables have batches and numbers of their own (references.c).
  * If the statement has several writes, the gateway takes the batches of one after the other.
  *
@@ -74,7 +74,8 @@ typedef struct Kind
 	HeapTuple	rows[2];		/* only for a partitioned table, whose foreign keys act if a row changes its partition */
 	Transition *transition;		/* NULL for a row trigger without transition tables */
 	uint64		kept_by;		/* the number of the level */
-	char	   *once;			/* see shard_number_if_fires_once() */
+	char	   *once;			/* see shard_name_if_fires_once() */
+	bool		needs_joined_rows;
 	FmgrInfo   *function;
 	int64		function_turn;	/* the function lasts only for this turn of the batch */
 } Kind;
@@ -308,15 +309,16 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	bms_copy(event->tg_updatedcols)};
 	kind->rows[0] = copies_rows ? heap_copytuple(event->tg_trigtuple) : NULL;
 	kind->rows[1] = copies_rows ? heap_copytuple(event->tg_newtuple) : NULL;
-	kind->once = shard_number_if_fires_once(event, level->depth);
+	kind->once = shard_name_if_fires_once(event, level->depth);
+	kind->needs_joined_rows = shard_needs_joined_rows(event);
 	batch->kinds = lappend(batch->kinds, kind);
 	MemoryContextSwitchTo(old);
 	if (kind->once != NULL)
-		shard_report(psprintf("queues " UINT64_FORMAT " %s", batch->number, kind->once));
+		shard_report(psprintf("queues " UINT64_FORMAT " %s%s", batch->number, kind->once, level->is_past_rows ? " own" : ""));
 	kind->transition = shard_keep_transition(event, level, level->is_of_action || level->fires_own);
 	kind->kept_by = level->number;
 	if (kind->transition != NULL)
-		shard_fill_transition(kind->transition, event);
+		shard_fill_transition(kind->transition, event, level->part.run);
 	shard_postpone_announced(event->tg_trigger);
 	return count;
 }
@@ -571,12 +573,11 @@ fire_event(WaitingBatch *batch, Event *kept)
 		if (table->ri_TrigDesc->triggers[i].tgoid == kind->trigger)
 			event.tg_trigger = &table->ri_TrigDesc->triggers[i];
 	}
-	if (event.tg_trigger == NULL || (kind->transition != NULL && !shard_use_transition(kind->transition, kind->kept_by, &event)) ||
+	if (event.tg_trigger == NULL || (kind->transition != NULL && !shard_use_transition(kind->transition, kind->kept_by, kind->needs_joined_rows, &event)) ||
 		(shard_rows_of(kind->table).kind == ROWS_REFERENCE && !shard_enter_trigger_of_copies(event.tg_trigger)))
 		return;
 	event.tg_relation = table->ri_RelationDesc;
-	if (kind->transition != NULL)
-		shard_announce_waited(&event);
+	shard_announce_waited(&event);
 	if (TRIGGER_FIRED_FOR_ROW(kind->event))
 	{
 		event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
@@ -617,6 +618,7 @@ typedef struct Firing
 	bool		is_out_of_turn; /* the gateway sorts what the triggers send, by their rows */
 	const char *checks;
 	const char *once;			/* the statement triggers that no later batch has, each after a comma */
+	char	   *need;			/* what the gateway must do before the next event, or NULL */
 } Firing;
 
 /* NULL if all have fired */
@@ -655,15 +657,23 @@ fire_events(void *argument)
 	for (Event *event; (event = next_event(batch)) != NULL && event->row <= firing->last_row;)
 	{
 		Kind	   *kind = list_nth(batch->kinds, event->kind);
+		bool		fires = kind->once == NULL || strstr(firing->once, psprintf(",%s,", kind->once)) != NULL ||
+			(kind->needs_joined_rows && shard_is_transition_apart(kind->transition));
+		const char *lacking = kind->needs_joined_rows ? shard_transition_to_join(kind->transition, fires) : NULL;
 
 		/* The triggers that an action has queued must be kept first, because they may add to this one or cancel it. */
 		if (kind->transition != NULL && list_member_oid(level->acted_on, kind->table))
 			break;
+		if (lacking != NULL)
+		{
+			firing->need = MemoryContextStrdup(batch->memory, psprintf("%s %s", kind->once == NULL ? "row" : fires ? "statement" : "skip", lacking));
+			break;
+		}
 		CHECK_FOR_INTERRUPTS();
 		batch->events.cursor += sizeof(Event);
 		if (firing->is_out_of_turn)
 			shard_resume_position(event->row, level->state->es_query_cxt);
-		if (kind->once == NULL || strstr(firing->once, psprintf(",%s,", kind->once)) != NULL)
+		if (fires)
 			fire_event(batch, event);
 		shard_undo_overrides(overrides);
 		MemoryContextReset(memory);
@@ -720,6 +730,7 @@ context_for(WaitingBatch *batch)
  * The step "fire".  "turn" has the number of a batch, which may have been rolled back, and then the last row that is
  * due, or "rest" for all rows although other shards have earlier ones.  "checks": the further duties that far/moment.c
  * does at once, and then Firing's "once".  Returns the numbers of the first and the last row that are left, or an empty string.
+ * If the next trigger needs the rows of other shards first, it returns "row", "statement" or "skip", and their name.
  */
 char *
 shard_fire_waiting(const char *turn, const char *checks)
@@ -740,7 +751,9 @@ shard_fire_waiting(const char *turn, const char *checks)
 		{
 			context = context_for(batch);
 			undoing_overrides(shard_run_in_context(&context, fire_batch, &firing));
-		} while (next_event(batch) != NULL && next_event(batch)->row <= firing.last_row);
+		} while (firing.need == NULL && next_event(batch) != NULL && next_event(batch)->row <= firing.last_row);
+		if (firing.need != NULL)
+			return firing.need;
 		if (next_event(batch) != NULL)
 			return psprintf(INT64_FORMAT " " INT64_FORMAT, next_event(batch)->row, ((Event *) (batch->events.data + batch->events.len))[-1].row);
 		batches = list_delete_ptr(batches, batch);

@@ -45,21 +45,14 @@ export async function runErrandsFor(
 
 /** One server fires a statement trigger once, with all rows in its transition tables. */
 export function checkTriggers(transaction: Transaction | undefined): void {
-  const [trigger, ofRows] = [transaction?.reports.repeatedTrigger, transaction?.reports.misledTrigger];
-  if (ofRows !== undefined) {
-    throw failure({
-      code: "0A000",
-      message: `the row trigger ${ofRows} would see only one shard's rows in its transition table`,
-      hint: "Let its query compare the key or an id with that of its own row. Or write the rows of one key at a time.",
-    });
-  }
+  const trigger = transaction?.reports.repeatedTrigger;
   if (trigger !== undefined) {
     throw failure({
       code: "0A000",
       message: `the statement trigger ${trigger} would fire more than once, each time for a part of the rows`,
       detail:
         "It writes, sends different notifications or examines a transition table, so the result could differ from one server's.",
-      hint: "Use a row trigger, or let this one only copy the rows of its transition table, group them by the key, or test them with EXISTS. Or let the statement name one key or one id, and first change the rows that a foreign key would change.",
+      hint: "Make it an AFTER trigger, and write at most 1 MB of rows in one statement. Or let the statement name one key or one id.",
     });
   }
 }

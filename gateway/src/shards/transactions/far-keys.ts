@@ -17,6 +17,7 @@ import { probePostponed, runErrands, runErrandsFor } from "./errands.ts";
 import type { FarWork } from "./reports.ts";
 import type { Transaction } from "./transaction.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
+import { Transitions } from "./transitions.ts";
 import { allRows, type Fire, fireInOrder, letTriggersWait } from "./waiting-triggers.ts";
 
 type Context = Pick<TransactionContext, "client" | "transactions" | "names" | "shardSessions"> & {
@@ -45,12 +46,15 @@ export type Due = {
   readonly places: readonly ShardName[];
 };
 
-type Step = "take" | "parents" | "children" | "act" | "write" | "fire" | "convert";
+type Step = "take" | "parents" | "children" | "act" | "write" | "fire" | "rows" | "join" | "convert";
 
 /** The triggers of an action may cause further actions without end. */
 const maxRounds = 100_000;
 
 const lastWrite = Number.MAX_SAFE_INTEGER;
+
+const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
+const hasTriggers = ({ duty }: FarWork): boolean => "ate".includes(duty);
 
 const endless = failure({
   code: "54001",
@@ -164,7 +168,13 @@ async function act(
  * A check of a far key is due only for a statement's own rows, because one server orders the later levels by their causes.
  * NO ACTION also must not depend on which shard comes first.
  */
-function firing(context: Context, transaction: Transaction, ofOwnRows: readonly FarWork[]): Fire {
+function firing(
+  context: Context,
+  transaction: Transaction,
+  level: readonly FarWork[],
+  transitions: Transitions,
+): Fire {
+  const ofOwnRows = level.filter(({ duty }) => duty === "a");
   const isAlone = ofOwnRows.every(({ from }) => from === ofOwnRows[0]?.from);
   return async ({ from, number, duty, once }, upTo) => {
     const member = transaction.memberAt(from);
@@ -174,10 +184,27 @@ function firing(context: Context, transaction: Transaction, ofOwnRows: readonly 
     }
     context.checkCancel?.();
     const checks = duty !== "a" ? "" : isAlone ? "rn" : "r";
-    const turn = { duty, subject: `${number} ${upTo}`, rows: [checks, ...once].join() };
-    const left = await ask(context, from, "fire", turn, false, () => {
-      hasNoticed = true;
-    });
+    const fireOn = (): Promise<string> =>
+      ask(
+        context,
+        from,
+        "fire",
+        { duty, subject: `${number} ${upTo}`, rows: [checks, ...once].join() },
+        false,
+        () => {
+          hasNoticed = true;
+        },
+      );
+    let left = await fireOn();
+    for (; /^[a-z]/.test(left); left = await fireOn()) {
+      const waiting = [...level, ...transaction.reports.farWork].filter(hasTriggers).map((work) => work.from);
+      const shards = inOrder(context.names.map, [...new Set(waiting)]);
+      await transitions.supply(
+        from,
+        left,
+        shards.filter((shard) => transaction.memberAt(shard) !== undefined),
+      );
+    }
     context.shardSessions.used(member);
     transaction.ranOn(member);
     return { left: left === "" ? [] : left.split(" ").map(Number), hasNoticed };
@@ -282,56 +309,78 @@ const groupOf = ({ copies, write }: FarWork): unknown => copies ?? write;
 const inOrderOfCopies = ({ names }: Context, level: readonly FarWork[]): FarWork[] =>
   inOrder(names.map).flatMap((shard) => level.filter(({ from, copies }) => copies && from === shard));
 
+/** One level of triggers and actions, or else the checks. */
+async function settleRound(
+  context: Context,
+  transaction: Transaction,
+  level: readonly FarWork[],
+  transitions: Transitions,
+  hasPassed: boolean,
+): Promise<void> {
+  const ofOwnRows = level.filter(({ duty }) => duty === "a");
+  const fire = firing(context, transaction, level, transitions);
+  const unfired = Map.groupBy([...ofOwnRows, ...inOrderOfCopies(context, level)], groupOf);
+  for (const work of level) {
+    // A shard without rows may have reported its statement triggers before another one those of its rows.
+    const ofItsWrite = hasTriggers(work) ? unfired.get(groupOf(work)) : undefined;
+    if (ofItsWrite !== undefined) {
+      unfired.delete(groupOf(work));
+      await fireInOrder(context, transaction, ofItsWrite, fire);
+    }
+    if (work.duty === "t") {
+      await runErrandsFor(context, work.from);
+      await fire(work, allRows);
+    }
+    const batch = hasTriggers(work) ? undefined : await take(context, work);
+    if (batch !== undefined) {
+      checkNotReused(transaction.reports.parentValues, batch);
+      try {
+        await (isAction(batch) ? act(context, transaction, batch, "act") : check(context, batch));
+        await (batch.crosses && convert(context, transaction, batch, hasPassed));
+      } catch (error) {
+        // Another first crossing row may have locked the tables. The application's order of locks is not at fault.
+        const hasLostTurn = batch.crosses && error instanceof Failure && error.code === "40P01";
+        throw hasLostTurn ? lostTurn.with({ C: "40001" }) : error;
+      }
+    }
+  }
+}
+
 /**
  * Does all that the shards have queued. Each round has one level of triggers and actions. Checks come last, because those
  * or a relay may still bring or remove their rows.
  */
 export async function settleFarKeys(context: Context, hasPassed = false): Promise<void> {
   const transaction = context.transactions.current;
-  const isAction = ({ duty }: FarWork): boolean => "dur".includes(duty);
-  const hasTriggers = ({ duty }: FarWork): boolean => "ate".includes(duty);
-  let depth = Number.POSITIVE_INFINITY;
-  for (let round = 0; transaction?.phase === "open" && transaction.hasFarWork; round++) {
-    if (round === maxRounds) {
-      throw endless;
-    }
-    await runErrands(context);
-    const level = transaction.reports.takeFarWork((work) => isAction(work) || hasTriggers(work));
-    // The shards report in turn, each for all writes of a round.
-    level.sort((one, other) => (one.write ?? lastWrite) - (other.write ?? lastWrite));
-    const ofOwnRows = level.filter(({ duty }) => duty === "a");
-    const fire = firing(context, transaction, ofOwnRows);
-    const unfired = Map.groupBy([...ofOwnRows, ...inOrderOfCopies(context, level)], groupOf);
-    for (const work of level.length > 0 ? level : transaction.reports.takeFarWork(() => true)) {
-      depth = Math.min(depth, transaction.reports.starts.depthOf(work.once));
-      // A shard without rows may have reported its statement triggers before another one those of its rows.
-      const ofItsWrite = hasTriggers(work) ? unfired.get(groupOf(work)) : undefined;
-      if (ofItsWrite !== undefined) {
-        unfired.delete(groupOf(work));
-        await fireInOrder(context, transaction, ofItsWrite, fire);
-      }
-      if (work.duty === "t") {
-        await runErrandsFor(context, work.from);
-        await fire(work, allRows);
-      }
-      const batch = hasTriggers(work) ? undefined : await take(context, work);
-      if (batch !== undefined) {
-        checkNotReused(transaction.reports.parentValues, batch);
-        try {
-          await (isAction(batch) ? act(context, transaction, batch, "act") : check(context, batch));
-          await (batch.crosses && convert(context, transaction, batch, hasPassed));
-        } catch (error) {
-          // Another first crossing row may have locked the tables. The application's order of locks is not at fault.
-          const hasLostTurn = batch.crosses && error instanceof Failure && error.code === "40P01";
-          throw hasLostTurn ? lostTurn.with({ C: "40001" }) : error;
-        }
-      }
-    }
-    await probePostponed(context);
-    await runErrands(context);
+  if (transaction === undefined) {
+    return;
   }
-  transaction?.reports.parentValues.clear();
-  transaction?.reports.starts.forgetFrom(depth);
+  const { reports } = transaction;
+  const transitions = new Transitions(
+    (shard, step, subject, rows) => ask(context, shard, step, { duty: "t", subject, rows }),
+    transaction,
+  );
+  let depth = Number.POSITIVE_INFINITY;
+  try {
+    for (let round = 0; transaction.phase === "open" && transaction.hasFarWork; round++) {
+      if (round === maxRounds) {
+        throw endless;
+      }
+      await runErrands(context);
+      const level = reports.takeFarWork((work) => isAction(work) || hasTriggers(work));
+      // The shards report in turn, each for all writes of a round.
+      level.sort((one, other) => (one.write ?? lastWrite) - (other.write ?? lastWrite));
+      const works = level.length > 0 ? level : reports.takeFarWork(() => true);
+      depth = works.reduce((least, work) => Math.min(least, reports.starts.depthOf(work.once)), depth);
+      await settleRound(context, transaction, works, transitions, hasPassed);
+      await probePostponed(context);
+      await runErrands(context);
+    }
+    reports.parentValues.clear();
+  } finally {
+    // An EXCEPTION block may catch the error, and go on with other statements.
+    reports.starts.forgetFrom(depth);
+  }
 }
 
 /** The client hears that its statement is complete only if the foreign keys hold. */

@@ -64,8 +64,6 @@ type Fired = {
   readonly notices: Map<ShardName, number>;
   /** It has done something that may be right only once. */
   isDoubtful: boolean;
-  /** For a row trigger: the shards on which it has needed all rows of its transition tables. */
-  readonly examinedOn: Set<ShardName>;
 };
 
 /** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
@@ -163,12 +161,12 @@ export class Reports {
   #farWork: FarWork[] = [];
   /** The old and new values of parents that the present statement has changed, each with its shard (far-keys.ts). */
   #parentValues = new Map<string, ShardName>();
-  readonly starts: StatementStarts = new StatementStarts();
+  starts: StatementStarts = new StatementStarts();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
   #reportedCopies = new Set<ShardName>();
   /** For each such trigger, the `once` of its batch. */
-  #queuedLast = new Map<string, Set<string>>();
+  #queuedLast = new Map<string, FarWork>();
   #unsettled: Unsettled | undefined;
   /** What clock_timestamp() gives in the BEFORE triggers of the present write of a reference table. */
   #commonTime: string | undefined;
@@ -215,7 +213,7 @@ export class Reports {
     } else if (kind === "far") {
       this.#farWork.push(this.#readFarWork(from, rest));
     } else if (kind === "start") {
-      this.starts.hear(from, rest, this.#farWork.findLast((work) => work.from === from)?.once ?? {});
+      this.starts.hear(from, rest, this.#farWork.findLast((work) => work.from === from)?.once);
     } else if (kind === "queues") {
       this.#queues(from, rest);
     } else if (kind === "moves") {
@@ -235,10 +233,6 @@ export class Reports {
     } else if (kind === "waits") {
       const { announced } = this.#firedAs(rest);
       void (announced.includes(from) && announced.splice(announced.indexOf(from), 1));
-    } else if (kind === "examines") {
-      const fired = this.#firedAs(rest.slice(2));
-      fired.examinedOn.add(from);
-      fired.isDoubtful ||= rest.startsWith("1");
     } else if (kind === "trigger") {
       this.#firedAs(rest).isDoubtful = true;
     } else if (kind === "firing") {
@@ -265,14 +259,37 @@ export class Reports {
     };
   }
 
-  /** As in PostgreSQL, a statement trigger that is queued again loses its earlier place. */
+  /**
+   * As in PostgreSQL, a statement trigger that is queued again loses its earlier place. But those of a write's own table
+   * follow its rows on all shards anyway. They stay on the first shard, because home has most of what they may use.
+   */
   #queues(from: ShardName, text: string): void {
-    const [number, trigger = ""] = text.split(" ");
+    const [number, trigger = "", own] = text.split(" ");
     const work = this.#farWork.findLast((each) => each.from === from && each.number === Number(number));
-    if (work !== undefined) {
-      this.#queuedLast.get(trigger)?.delete(trigger);
-      this.#queuedLast.set(trigger, work.once.add(trigger));
+    const last = this.#queuedLast.get(trigger);
+    const stays =
+      own !== undefined &&
+      last !== undefined &&
+      last.from !== from &&
+      last.write === work?.write &&
+      this.#farWork.some(({ once }) => once === last.once);
+    if (work !== undefined && !stays) {
+      last?.once.delete(trigger);
+      work.once.add(trigger);
+      this.#queuedLast.set(trigger, work);
     }
+  }
+
+  /** A trigger has got these transition tables. An action that queues their statement triggers again then adds a firing. */
+  closesTransition(name: string): void {
+    for (const trigger of this.#queuedLast.keys()) {
+      void (trigger.startsWith(`${name}t`) && this.#queuedLast.delete(trigger));
+    }
+  }
+
+  /** Of the present statement, if its rows were dealt out. */
+  numbersOn(shard: ShardName): RowNumbers | undefined {
+    return this.#dealt.get(shard)?.numbers;
   }
 
   /** All shards report the same batches for reference tables, so one that reports again has begun the next. */
@@ -287,7 +304,6 @@ export class Reports {
       firings: [],
       notices: new Map(),
       isDoubtful: false,
-      examinedOn: new Set(),
     };
     this.#fired.set(name, fired);
     return fired;
@@ -406,11 +422,6 @@ export class Reports {
     )?.[0];
   }
 
-  /** A row trigger that has taken one shard's rows for all of its transition table. */
-  get misledTrigger(): string | undefined {
-    return [...this.#fired].find(([, { examinedOn, isDoubtful }]) => isDoubtful && examinedOn.size > 1)?.[0];
-  }
-
   /**
    * A called statement begins. Returns what puts back the reports of the calling one. `isOwn`: the call is for this work.
    * `isDue`: that work is a part of the calling statement.
@@ -422,6 +433,8 @@ export class Reports {
     const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] as const;
     this.#parentValues = isDue ? this.#parentValues : new Map();
     this.#fired = isDue ? this.#fired : new Map();
+    const { starts } = this;
+    this.starts = isOwn === undefined ? new StatementStarts() : starts;
     const queuedLast = this.#queuedLast;
     this.#queuedLast = isOwn === undefined ? new Map() : queuedLast;
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
@@ -432,6 +445,7 @@ export class Reports {
     return () => {
       [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] = own;
       this.#queuedLast = queuedLast;
+      this.starts = starts;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));

@@ -12,9 +12,9 @@ export class StatementStarts {
   readonly #depths = new WeakMap<object, number>();
 
   /** `text`: the report "start", without that word. `batch`: what stands for the one that it follows. */
-  hear(from: ShardName, text: string, batch: object): void {
+  hear(from: ShardName, text: string, batch: object | undefined): void {
     const [depth, command = ""] = text.split(" ");
-    this.#depths.set(batch, Number(depth));
+    void (batch && this.#depths.set(batch, Number(depth)));
     const known = this.#commands.get(Number(depth)) ?? new Map<ShardName, string>();
     this.#commands.set(Number(depth), known.set(from, known.get(from) ?? command));
   }
