@@ -13,8 +13,7 @@ export type Pacing = (server: Server) => Server;
 
 export const unpaced: Pacing = (server) => server;
 
-/** A server that lacks the setting works at full speed. */
-export const paced: Pacing = (server) => ({
-  ...server,
-  paceSql: `select set_config(name, '${share * availableParallelism()}', false) from pg_settings where name = 'quorate.background_cores';`,
-});
+const paceSql = `select set_config(name, '${share * availableParallelism()}', false) from pg_settings where name = 'quorate.background_cores';`;
+
+/** A server that lacks the setting works at full speed. So does a foreign one, where our role may not change it. */
+export const paced: Pacing = (server) => (server.isOurs ? { ...server, paceSql } : server);

@@ -103,11 +103,13 @@ class OneTurn {
       this.#doing = { doing: text, ...(kind === "waiting" && { isWaiting: true }) };
     };
     const fail = (error: unknown): void => this.#over.abort(error);
-    const pacing: Pacing = (server) => (this.#throttle.sparesSources ? paced(server) : server);
+    // A copy that has lost its slot was too slow for the source's writes, so the next one gets full speed.
+    const pacing: Pacing = (server) =>
+      this.#throttle.sparesSources && !steps.hasOverrun ? paced(server) : server;
     const turn = { number: this.#stored.turn, signal: this.#signal, doing, pacing };
     const untilWork = (serving: Serving): Promise<void> => this.#untilWork(serving);
     const { comparedStamp, sidesDiffer, lost, copiedAgain } = this.#stored;
-    const steps = new Steps({
+    const steps: Steps = new Steps({
       id,
       mover: this.#options.mover(),
       turn,

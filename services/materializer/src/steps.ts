@@ -262,6 +262,10 @@ export class Steps {
     return true;
   }
 
+  get hasOverrun(): boolean {
+    return this.#copiedAgain?.overruns !== undefined;
+  }
+
   /** Throws if one more copy would only load the servers. */
   async #countOverrun(why: string): Promise<CopiedAgain["overruns"]> {
     const keptBytes = await this.#opened().keptBytes();
