@@ -84,6 +84,13 @@ test("locks of cursors", async (t) => {
         [wire.execute(name, 0), wire.sync()],
       ]);
     }
+    await same(t, ["create table marks (n int primary key)"]);
+    t.equal(await errorsOf("select quorate.reference_table('marks')"), "");
+    await locksAlike(t, [
+      [wire.parse("", inOrder), wire.bind("p", ""), wire.execute("p", 2), wire.sync()],
+      "insert into marks values (1)",
+      [wire.execute("p", 3), wire.sync()],
+    ]);
     await locksAlike(t, ["select take()", "select take(), take()", "select gives_up()"]);
     await locksAlike(t, [
       `declare a cursor for ${inOrder}; declare b cursor for select id from jobs order by id desc for update`,

@@ -139,9 +139,9 @@ test("a statement takes effect once", async (t) => {
         await same(t, [...(fails ? [] : ["select count(*), max(k) > 0 from journal"]), "rollback"]);
       }
       await same(t, [
-      `alter table counters add filling text, alter filling set default repeat('x', 40000);
+        `alter table counters add filling text, alter filling set default repeat('x', 40000);
        update counters set filling = repeat('x', 400000)`,
-    ]);
+      ]);
       for (const [definition, write] of others) {
         await direct.query(definition);
         t.match(await errorsOf(write), /0A000/, `with large rows: ${definition}`);

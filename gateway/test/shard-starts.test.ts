@@ -102,6 +102,26 @@ await t.test("a call for one tenant takes one round trip", async (t) => {
   await same(t, [`select ${tenants.map((who) => `spend(1, ${who})`)}`, ...state]);
 });
 
+await t.test(
+  "a REPEATABLE READ transaction that begins with a call also has its snapshot at home",
+  async (t) => {
+    const [definition, write] = [
+      "create table flags (n int); insert into flags values (0)",
+      "update flags set n = n + 1",
+    ];
+    await same(t, [definition]);
+    for (let n = 0; n < 4; n++) {
+      await same(t, [
+        "begin isolation level repeatable read",
+        bound("select count(*) from notes_of($1)", `${away}`),
+      ]);
+      await client.query(write);
+      t.match(await twins.sharded("select 'is ' || n from flags"), [/^T/, new RegExp(`is ${n}`)]);
+      await same(t, ["commit"]);
+    }
+  },
+);
+
 await t.test("REST", async (t) => {
   const body = "begin raise log 'tells %', who; return (select tenant from accounts where tenant = who); end";
   await client.query(fn("tells(who int) returns int", body));

@@ -256,6 +256,35 @@ test("a statement in several steps", async (t) => {
     },
   );
 
+  await t.test("a trigger finds a row that has left its parent's shard", (t) =>
+    undone(
+      t,
+      `create table items (k int not null, id int primary key, parent int references orders);
+       insert into items values (2, 1, 2), (2, 2, 2)`,
+      trigger(
+        "after update on items for each row",
+        note("(select count(*) from items where parent = new.parent)"),
+      ),
+      "update items set k = 4 where id = 1",
+      logged,
+    ),
+  );
+
+  await t.test("a reference table's declared triggers keep their place among the others", async (t) => {
+    await same(t, [
+      "begin",
+      `create function counts_plans() returns trigger language plpgsql as 'begin update orders set v = v * 10 + (select count(*) from plans); return null; end'`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_function('counts_plans()', null)"), "");
+    await same(t, [
+      "create trigger a after update on tenants for each row execute function counts_plans()",
+      trigger("after update on tenants for each row", "insert into plans values (new.k + 100)"),
+      "update tenants set v = 1",
+      "select id, v from orders order by id",
+      "rollback",
+    ]);
+  });
+
   await t.test("a caught error doesn't leave its snapshot to the STABLE triggers of later statements", (t) =>
     undone(
       t,

@@ -37,7 +37,7 @@ import { fetchHeldRows } from "./execution/unfetched-rows.ts";
 import type { Prepared } from "./routing/statements.ts";
 import { as, type Description, kindOf, type Parsed } from "./routing/statements.ts";
 import { runStatement } from "./run.ts";
-import { guardsFor } from "./transactions/transactions.ts";
+import { guardsFor, notEverywhere } from "./transactions/transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 
@@ -297,9 +297,12 @@ async function shardSessionOf(
 ): Promise<ShardSession> {
   const { transactions, names } = context;
   refuseIfFailed(context, undefined);
-  return transaction === undefined
-    ? transactions.enter(shardSession.shard, guardsFor(names.map.version))
-    : shardSession;
+  if (transaction === undefined) {
+    return transactions.enter(shardSession.shard, guardsFor(names.map.version));
+  }
+  // After a statement for all shards, the portal could make no calls.
+  const isEverywhere = transaction.members.get(shardSession)?.guards["quorate.everywhere"] === "on";
+  return isEverywhere ? transactions.join(transaction, shardSession.shard, notEverywhere) : shardSession;
 }
 
 async function handleExecute(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {

@@ -396,6 +396,7 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
     }
     throw new PlannerRefusal(failure(errorOf(way.refusal)).bytes);
   }
+  void (plan.plan.startsAway && transactions.current?.expectsHome());
   if (isGatewaysCall(work.text)) {
     throw unsupported("this call", "Only a gateway makes it.");
   }

@@ -143,6 +143,8 @@ export type ShardPlan = KeyedPlan & {
   readonly byId?: ById;
   readonly tried?: Tried;
   readonly prefersHome?: true;
+  /** Its functions start on the shard of an argument, although nobody has declared them. */
+  readonly startsAway?: true;
 };
 
 type KeyedPlan =

@@ -3,7 +3,8 @@
  * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
  * ">~TABLE" can be deferred, and ">-TABLE" isn't validated.
  * "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
- * "definer", "deferred" or "statement". A policy is "policy NAME on TABLE: CONDITION". The word "counted" shows how many
+ * "definer", "deferred", "statement" or "opening",
+ * which fires before a statement. A policy is "policy NAME on TABLE: CONDITION". The word "counted" shows how many
  * tables can be sharded, and "explained" shows the statements that ask all shards.
  * `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
@@ -78,7 +79,7 @@ function factsOf(text: string): Facts {
   );
   const code = matches(
     text,
-    /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred|statement))?: (.*)/gm,
+    /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred|statement|opening))?: (.*)/gm,
   );
   const keys = new Map(matches(text, /^sharded (\w+) by (\w+)/gm) as [string, string][]);
   const policies = matches(text, /^policy (\w+) on (\w+): (.*)/gm).map(
@@ -113,8 +114,8 @@ function factsOf(text: string): Facts {
               name,
               table,
               function: `${name}()`,
-              isForRows: mark !== "statement",
-              isAfter: mark !== undefined,
+              isForRows: mark !== "statement" && mark !== "opening",
+              isAfter: mark !== undefined && mark !== "opening",
               isDeferrable: mark === "deferred",
             },
           ]

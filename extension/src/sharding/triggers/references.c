@@ -60,6 +60,7 @@ shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, Memo
 	CopiedEvent own = {list_length(events),.table = RelationGetRelid(event->tg_relation),.looks = looks_for_children(trigger),
 	.is_once = shard_fires_once(trigger)};
 
+	own.is_declared = !own.is_once && !trigger->tgisinternal;
 	own.is_visible = own.looks && shard_can_tell_order_of_action(trigger);
 	if (TRIGGER_FIRED_FOR_ROW(event->tg_event) && TRIGGER_FIRED_BY_DELETE(event->tg_event) && !has_order)
 		own.row = MemoryContextStrdup(memory, name_of_row(event->tg_relation, event->tg_trigslot));
@@ -85,11 +86,11 @@ static int64
 number_events(List *events)
 {
 	int64		turn = 0;
-	bool		is_full = false;	/* no further action may join the turn */
+	bool		is_full = false;	/* no further action or declared trigger may join the turn */
 
 	foreach_ptr(CopiedEvent, each, events)
 	{
-		if (turn == 0 || each->is_visible || (each->looks && is_full))
+		if (turn == 0 || each->is_visible || ((each->looks || each->is_declared) && is_full))
 		{
 			turn++;
 			is_full = false;

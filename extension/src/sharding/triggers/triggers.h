@@ -66,6 +66,7 @@ typedef struct CopiedEvent
 	bool		looks;			/* for the children of a parent */
 	bool		is_visible;		/* something can tell when it does that on each shard */
 	bool		is_once;		/* only the last shard fires it */
+	bool		is_declared;	/* a user's trigger that all shards fire */
 	int64		turn;
 } CopiedEvent;
 

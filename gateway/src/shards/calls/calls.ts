@@ -349,7 +349,9 @@ export class Calls implements CallListener {
         return end;
       };
       const end = await outer.names.inCall({ ...call, seesAll }, () => outer.lastValues.inCall(run));
-      return resultOf(countOf(end) || 0, settings, client.rows);
+      // The call may have parted rows from their parents. The caller would get that guard only with its next request.
+      const guards = transaction.marks.has("apart") ? [withoutIdsChange] : [];
+      return resultOf(countOf(end) || 0, [...settings, ...guards], client.rows);
     } catch (error) {
       const found = asFailure(error);
       if (frame.isRefused || !(isPostgresError(found) || found === cancelled)) {
@@ -382,6 +384,9 @@ export class Calls implements CallListener {
     }
   }
 }
+
+/** In the form of the notice "set". */
+const withoutIdsChange = Buffer.from("Lquorate_sharding.without_ids\0on\0");
 
 const dueIn = ({ shard, text }: Call): Due | undefined =>
   shard !== undefined && text.startsWith("due ") ? (JSON.parse(text.slice(4)) as Due) : undefined;

@@ -148,7 +148,8 @@ export async function runById(
   }
   try {
     const end = await everywhere();
-    if (end !== undefined && !isMiss(end, 0, end.length) && reply.rowsFrom !== undefined) {
+    // For a total, every shard sends a row.
+    if (end !== undefined && !byId.isTotal && !isMiss(end, 0, end.length) && reply.rowsFrom !== undefined) {
       catalog.rowShards.set(found.row, reply.rowsFrom);
     }
     return end;

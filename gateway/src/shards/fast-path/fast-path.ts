@@ -269,6 +269,7 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
       // Else the answer to BEGIN may decide how the statement runs, or BEGIN may go to a follower.
       if (
         byId !== undefined ||
+        (fastPlan.startsAway && begin.plainWith.get(shardSessions.settings) !== "read committed") ||
         this.#sharesEarly(fastPlan) ||
         session.routes ||
         !begin.plainWith.has(shardSessions.settings)
@@ -404,7 +405,8 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
       return false; // the shards that such a transaction has needed before must join first
     }
     // If the row is on another shard, a transaction with one snapshot has to begin again there.
-    return fastPlan.plan.byId === undefined || !shardSession.hasOneSnapshot;
+    // And one that begins with an undeclared function takes its snapshot at home, too.
+    return (fastPlan.plan.byId === undefined && !fastPlan.startsAway) || !shardSession.hasOneSnapshot;
   }
 
   #sharesEarly({ text }: StatementFastPlan): boolean {
@@ -443,7 +445,7 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     }
     if (purpose === "join") {
       transaction?.members.set(shardSession, newMember(trip.guards));
-      this.#learn(!needsSharedSnapshot(shardSession.sharing, false, false));
+      this.#learn(!needsSharedSnapshot(shardSession.sharing, false, false), shardSession.hasOneSnapshot);
       shardSessions.passed(shardSession);
       this.#joined = shardSession;
       return;
@@ -473,11 +475,14 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
   }
 
   /** Whether the BEGIN of this transaction can go with its first statement next time. */
-  #learn(isPlain: boolean): void {
+  #learn(isPlain: boolean, hasOneSnapshot = true): void {
     const { shardSessions, transactions } = this.context;
     const mode = transactions.current?.log[0];
-    if (mode?.kind === "mode") {
-      beginOf(mode).plainWith[isPlain ? "add" : "delete"](shardSessions.settings);
+    const known = mode?.kind === "mode" ? beginOf(mode).plainWith : undefined;
+    if (isPlain) {
+      known?.set(shardSessions.settings, hasOneSnapshot ? "one snapshot" : "read committed");
+    } else {
+      known?.delete(shardSessions.settings);
     }
   }
 

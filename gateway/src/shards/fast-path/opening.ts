@@ -105,7 +105,7 @@ type Begin = {
   readonly query: Buffer;
   readonly messages: Buffer;
   /** With these, a shard has answered it and hasn't wanted a snapshot on all shards at once. */
-  readonly plainWith: WeakSet<Settings>;
+  readonly plainWith: WeakMap<Settings, "one snapshot" | "read committed">;
 };
 
 const begins = new WeakMap<Mode, Begin>();
@@ -115,7 +115,7 @@ export function beginOf(mode: Mode): Begin {
   let begin = begins.get(mode);
   if (begin === undefined) {
     const messages = Buffer.concat([parse(mode.sql, noTypes), bind("", Buffer.alloc(6)), execute("", 0)]);
-    begin = { query: query(mode.sql), messages, plainWith: new WeakSet() };
+    begin = { query: query(mode.sql), messages, plainWith: new WeakMap() };
     begins.set(mode, begin);
   }
   return begin;

@@ -60,6 +60,8 @@ export type StatementFastPlan = {
   /** They are those that a shard session joins a transaction with. */
   readonly usual: boolean;
   readonly runsCode: boolean;
+  /** See `ShardPlan`. */
+  readonly startsAway: boolean;
   /** It neither writes nor calls anything that might. */
   readonly onlyReads: boolean;
   readonly hasRivals: boolean;
@@ -155,6 +157,7 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
   return {
     kind: "statement",
     plan: quick,
+    startsAway: plan.startsAway === true,
     wide: isWide ? { statement, planned: found, way: route(plan, []) as Gathering, scope } : undefined,
     key: namedKeyOf(plan, []),
     ...planGuards(scope, readers),

@@ -131,6 +131,7 @@ export class Transaction {
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;
+  #mayNeedHome = false;
   /** A row may lack its parent on its shard. That is no mark, because the fast path can go on. */
   #looseReport: "loose" | "apart" | undefined;
   #log: Entry[];
@@ -235,6 +236,18 @@ export class Transaction {
 
   needs(shards: readonly ShardName[]): void {
     this.#isWide ||= shards.length > 1;
+  }
+
+  get mayNeedHome(): boolean {
+    return this.#mayNeedHome;
+  }
+
+  /**
+   * Its statement would have started at home, had the gateway not read its functions. That choice must not make a later
+   * statement at home fail, so REPEATABLE READ still begins there, too.
+   */
+  expectsHome(): void {
+    this.#mayNeedHome = true;
   }
 
   get hasRead(): boolean {

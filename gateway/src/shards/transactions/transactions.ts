@@ -485,7 +485,10 @@ export class Transactions {
     const isPlanned = needsSharedSnapshot(first.sharing, readers.length > 0, transaction.isWide);
     if (readers.length === 0) {
       const firstQuery = transaction.runsQuery(this.statement.text);
-      const early = first.canShareLate ? this.earlySnapshots.take(firstQuery) : [];
+      const early = [
+        ...(first.canShareLate ? this.earlySnapshots.take(firstQuery) : []),
+        ...(transaction.mayNeedHome && first.sharing === "if needed" ? [this.#shardSessions.home] : []),
+      ];
       const others = this.#map()
         .shards.map(({ name }) => name)
         .filter(

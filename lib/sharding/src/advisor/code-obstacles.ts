@@ -117,7 +117,12 @@ function* ofTrigger(
   if (isOnEachCopy && (varies || (isAfter && uses.readsClock))) {
     yield found("would give each copy another value", "Use now(), or compute the value first.");
   } else if (isSharded(place) && !own.isDeclared && firesTooOften) {
-    yield found("would fire once on each shard that a statement writes", ifOfOneTenant);
+    yield isAfter
+      ? needsCalls(
+          "needs the rows of all shards that a statement writes",
+          `That fails for TRUNCATE, and if its transition tables have more than 1 MB. ${ifOfOneTenant}`,
+        )
+      : found("would fire once on each shard that a statement writes", ifOfOneTenant);
   } else if (isSharded(place) && !own.isDeclared && sharded !== "" && !onlyInserts) {
     yield needsCalls(`uses ${sharded}, which slows down inserts for several tenants`, ifOfOneTenant);
   }

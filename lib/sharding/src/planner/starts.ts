@@ -259,5 +259,5 @@ export function withStart(plan: ShardPlan, needs: Needs, statement: Node): Shard
   const keys = starts.addKeys(needs) ? inputsOf(needs.keys, needs.flows.limits()) : undefined;
   return keys === undefined || keys.length === 0
     ? plan
-    : { kind: "one", keys, at: undefined, otherwise: plan };
+    : { kind: "one", keys, at: undefined, otherwise: plan, startsAway: true };
 }
