@@ -256,6 +256,47 @@ test("a statement in several steps", async (t) => {
     },
   );
 
+  await t.test("a BEFORE statement trigger fires once, and all rows get what it has set", async (t) => {
+    const count = "coalesce(nullif(current_setting('app.batch', true), ''), '0')::int + 1";
+    const writes = [
+      "update orders set plan = 1",
+      "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
+      "insert into orders select k, id + 20 from orders",
+      "insert into orders select n % 2 * 2 + 2, n from generate_series(41, 44) n",
+      "insert into orders values (2, 2), (4, 51) on conflict (id) do update set plan = 2",
+      "with w as (update orders set plan = 3 where id > 10 returning 1) select count(*) from w",
+      "merge into orders o using (values (2, 2), (4, 61)) s (k, id) on o.k = s.k and o.id = s.id when matched then update set plan = 4 when not matched then insert values (s.k, s.id)",
+      "do $$ begin update orders set plan = 5 where id < 5; update orders set plan = 6 where id > 30; end $$",
+    ];
+    await undone(
+      t,
+      trigger(
+        "before insert or update on orders",
+        `raise notice '%', tg_op; perform set_config('app.batch', (${count})::text, true); ${note("tg_op")}`,
+      ),
+      trigger("before insert or update on orders for each row", "new.v = current_setting('app.batch')"),
+      ...writes.flatMap((write) => [write, "select id, v from orders order by id"]),
+      logged,
+    );
+  });
+
+  await t.test("the transition table of a single or a reference table can be joined with sharded ones", (t) =>
+    undone(
+      t,
+      trigger(
+        "after insert on audit referencing new table as added",
+        "insert into orders select seen, id from added",
+      ),
+      trigger(
+        "after update on tenants referencing new table as changed",
+        "update orders o set v = c.v from changed c where c.k = o.k",
+      ),
+      "insert into audit values (11, 2), (12, 4), (13, 1)",
+      "update tenants set v = 10 * k",
+      "select k, id, v from orders order by id",
+    ),
+  );
+
   await t.test("a trigger finds a row that has left its parent's shard", (t) =>
     undone(
       t,

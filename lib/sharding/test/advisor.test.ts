@@ -3,9 +3,8 @@
  * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
  * ">~TABLE" can be deferred, and ">-TABLE" isn't validated.
  * "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
- * "definer", "deferred", "statement" or "opening",
- * which fires before a statement. A policy is "policy NAME on TABLE: CONDITION". The word "counted" shows how many
- * tables can be sharded, and "explained" shows the statements that ask all shards.
+ * "definer", "deferred", "statement" or "opening", which fires before a statement. A policy is "policy NAME on TABLE: CONDITION".
+ * The word "counted" shows how many tables can be sharded, and "explained" shows the statements that ask all shards.
  * `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
 import { readFileSync, writeFileSync } from "node:fs";

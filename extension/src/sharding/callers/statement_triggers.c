@@ -4,8 +4,8 @@
  *	  Tell a gateway whether it matters that a statement trigger fires on each shard.
  *
  * One server fires such a trigger once, with all rows in its transition tables.
- * Here it fires on each shard that runs the statement, unless it waits (triggers/waiting.c) and
- * those tables are small enough to be joined (triggers/transitions.c).  That gives the same result
+ * Here it fires on each shard that runs the statement, unless an earlier part has fired it, or it waits
+ * (triggers/waiting.c) and those tables are small enough to be joined (triggers/transitions.c).  That gives the same result
  * if the trigger only reads settings or reference tables, or if it copies the rows
  * of a transition table one by one.  For an undeclared trigger the gateway gets
  *
@@ -299,6 +299,36 @@ shard_announce_waited(TriggerData *event)
 	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event) && shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_SHARDED &&
 		needs_announcement(event->tg_trigger->tgfoid))
 		announce(event->tg_trigger, event->tg_relation, WAITED_COMMAND);
+}
+
+/* Each execution has its own copy of a table's triggers. */
+static bool
+is_of_running_query(Trigger *trigger)
+{
+	foreach_ptr(ResultRelInfo, table, shard_running_query != NULL ? shard_running_query->estate->es_opened_result_relations : NIL)
+	{
+		for (int i = 0; table->ri_TrigDesc != NULL && i < table->ri_TrigDesc->numtriggers; i++)
+		{
+			if (&table->ri_TrigDesc->triggers[i] == trigger)
+				return true;
+		}
+	}
+	return false;
+}
+
+/*
+ * A trigger is about to run.  The parts of a write run one after the other, and pass their settings on.  So only
+ * the first one fires its BEFORE statement triggers.  The parts of a COPY run at the same time, and have no query.
+ */
+bool
+shard_has_fired_in_earlier_part(TriggerData *event)
+{
+	if (likely(TRIGGER_FIRED_FOR_ROW(event->tg_event)) || !TRIGGER_FIRED_BEFORE(event->tg_event) || find_announced(event->tg_trigger->tgoid) == NULL ||
+		!is_of_running_query(event->tg_trigger) || !shard_runs_part_of_statement() || !acts_for_all_shards(event) ||
+		strcmp(shard_ask_for_number("first", shard_name_if_fires_once(event, 0)), "yes") == 0)
+		return false;
+	shard_postpone_announced(event->tg_trigger);
+	return true;
 }
 
 static Announced *

@@ -452,8 +452,8 @@ describe_query(QueryDesc *query, Query *source, Call *call)
 		return false;
 	source = (Query *) number_variables((Node *) copyObject(source), &variables);
 	source->isReturn = false;
-	/* A trigger that has only this shard's rows is meant to work with them here, but it must follow those that have moved. */
-	if (query->queryEnv != NULL && (shard_has_shipped_rows() || shard_reads_joined_rows))
+	/* Transition tables may be large.  So a query that can do without its call stays here, unless they may have rows of other shards. */
+	if (query->queryEnv != NULL && (!call->is_optional || shard_has_shipped_rows() || shard_reads_joined_rows))
 		(void) contains_node(source, embed_transition_tables, query->queryEnv);
 	if (shard_prepare_for_call(source, &call->temporary) || shard_uses_local_ids(source) ||
 		(call->temporary != NIL && !this_shard.is_home))

@@ -43,7 +43,7 @@
 /* PEER(0.3): Later gateways always set it.  The name must stay accepted. */
 static bool gateway_has_texts = false;
 
-/* The gateway answers the questions "text", "began" and "backend". */
+/* The gateway answers the questions "text", "began", "first" and "backend". */
 bool
 shard_gateway_tells_session(void)
 {
@@ -64,6 +64,13 @@ own_text(void)
 	if (mark == NULL)
 		return text;
 	return strncmp(mark, POLICY_MARK, strlen(POLICY_MARK)) == 0 ? pnstrdup(text, mark - text) : NULL;
+}
+
+/* Might other shards get other parts of the client's statement, and can the gateway be asked about those? */
+bool
+shard_runs_part_of_statement(void)
+{
+	return gateway_has_texts && own_text() == NULL && shard_can_probe();
 }
 
 /* Comes before this backend gives work to other shards. */
@@ -119,7 +126,7 @@ shard_client_time(void)
 	static TimestampTz asked_at = 0;
 	TimestampTz own = GetCurrentStatementStartTimestamp();
 
-	if (!gateway_has_texts || own_text() != NULL)
+	if (!shard_runs_part_of_statement())
 		return own;
 	if (asked_at != quorate_request_time())
 	{

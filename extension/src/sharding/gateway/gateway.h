@@ -88,6 +88,7 @@ extern bool shard_gateway_tells_session(void);
 extern void shard_tell_client_text(void);
 extern const char *shard_client_text(void);
 extern TimestampTz shard_client_time(void);
+extern bool shard_runs_part_of_statement(void);
 extern void shard_define_client_text(void);
 
 #endif							/* QUORATE_SHARDING_GATEWAY_H */

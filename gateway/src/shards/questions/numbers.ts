@@ -208,6 +208,8 @@ const byPurpose: Readonly<Record<string, TextAnswerer>> = {
   last: async ({ lastValues }, _, sequence) => lastValues.answer(sequence),
   time: commonTime,
   began: statementTime,
+  first: async ({ transactions }, _, trigger) =>
+    transactions.current?.reports.firesFirst(trigger) === false ? "no" : "yes",
   locks: locksAtHome,
   backend: backendAtHome,
   position: ({ feeds }, asker, name) => feeds.currentPosition(asker, name),

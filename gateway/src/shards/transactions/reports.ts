@@ -280,6 +280,13 @@ export class Reports {
     }
   }
 
+  /** False if an earlier part of the statement has fired this BEFORE statement trigger. */
+  firesFirst(trigger: string): boolean {
+    const isFirst = !this.#fired.has(trigger);
+    this.#firedAs(trigger);
+    return isFirst;
+  }
+
   /** A trigger has got these transition tables. An action that queues their statement triggers again then adds a firing. */
   closesTransition(name: string): void {
     for (const trigger of this.#queuedLast.keys()) {
