@@ -297,6 +297,26 @@ test("a statement in several steps", async (t) => {
     ),
   );
 
+  await t.test(
+    "the functions of VALUES and of defaults have their effects in the order of the rows",
+    async (t) => {
+      const many = Array.from({ length: 20 }, (_, n) => `(${[4, 1, 2][n % 3]}, ${30 + n}, counts())`);
+      await undone(
+        t,
+        `create function counts() returns int language plpgsql as $$ begin
+         return set_config('app.n', (coalesce(nullif(current_setting('app.n', true), ''), '0')::int + 1)::text, true); end $$;
+       create function numbers() returns int language sql as 'insert into audit values (1) returning (select count(*)::int from audit)'`,
+        "insert into orders values (4, 11, counts()), (1, 12, counts()), (2, 13, counts()), (4, 14, 0)",
+        "insert into orders values (4, 15, numbers()), (1, 16, numbers()), (2, 17, numbers())",
+        `insert into orders values ${many}`,
+        "alter table orders alter v set default counts()",
+        "insert into orders values (4, 21), (1, 22), (2, 23)",
+        copy("orders (k, id)", "2,24 1,25 4,26 2,27"),
+        "select id, v from orders order by id",
+      );
+    },
+  );
+
   await t.test("a trigger finds a row that has left its parent's shard", (t) =>
     undone(
       t,

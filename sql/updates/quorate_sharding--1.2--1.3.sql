@@ -30,7 +30,8 @@ DECLARE
 				WHERE d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass OFFSET 0) d
 			JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace,
 			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
-		WHERE a.adrelid = target AND n.act IN ('insert', 'change'));
+		WHERE a.adrelid = target
+			AND (n.act IN ('insert', 'change') OR n.act = 'call' AND n.name ~ '(set_config|pg_notify)"?$'));
 BEGIN
 	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
 		RETURN '{}';

@@ -1,9 +1,9 @@
 /** INSERT … VALUES, cut into its rows, so that each shard can get its own. */
-import type { InsertStmt, Node } from "libpg-query";
+import type { FuncCall, InsertStmt, Node } from "libpg-query";
 import type { KeyType } from "../key-hash.ts";
 import type { Group, ShardedTable, TableColumn } from "../map.ts";
 import type { Setting } from "../planner/needs.ts";
-import { as, itemsOf } from "../planner/tree.ts";
+import { as, itemsOf, namesOf, walk } from "../planner/tree.ts";
 import { insertedTable } from "../planner/views.ts";
 import { isDefault } from "../planner/writes.ts";
 import { type RefusedPlan, refused } from "../refusals.ts";
@@ -124,6 +124,20 @@ function isFaulty(
   );
 }
 
+/** The names of the user's volatile functions that it may call. */
+function volatileCalls(insert: InsertStmt, { map }: Setting): string[] {
+  const names = new Set<string>();
+  walk(insert, (field, value) => {
+    void (field === "FuncCall" && names.add(namesOf((value as FuncCall).funcname).at(-1) ?? ""));
+    return field !== "A_Const";
+  });
+  return [...names].filter((name) =>
+    [...map.schemas].some(
+      ([schema, { routines }]) => schema !== "pg_catalog" && routines.get(name)?.volatile,
+    ),
+  );
+}
+
 /** For a statement whose route is "rows". The result doesn't depend on the parameters. */
 export function prepareInsert({ text, node }: Statement, setting: Setting): Insert | RefusedPlan {
   const insert = as(node, "InsertStmt");
@@ -185,7 +199,7 @@ export function prepareInsert({ text, node }: Statement, setting: Setting): Inse
     kind: "insert",
     group,
     draw: sql === undefined || count === 0 ? undefined : { count, sql },
-    runsSql: runsSql({ ...insert, relation: stored }, table),
+    runsSql: runsSql({ ...insert, relation: stored }, table, volatileCalls(insert, setting)),
     head: [...parts(0, layout.table), " ", ...columns, " ", ...override, " ", ...opening, " "],
     rows: first === undefined ? [["(", drawn, ")"]] : rows,
     tail: [" ", ...parts(end, tokens.length)],

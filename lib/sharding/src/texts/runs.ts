@@ -42,9 +42,25 @@ function computesParent({ onConflictClause }: InsertStmt, table: Relation): bool
   });
 }
 
-/** It gives a row for each reason why the INSERT needs runs: 1 for conflicts, or the table's id for its triggers. Undefined: there is none. */
-export function runsSql(insert: InsertStmt, table: Relation): string | undefined {
+/** Whether the function `p` of pg_proc may do something whose order shows. */
+export const hasEffectsSql =
+  "p.provolatile = 'v' AND COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* 'insert|update|delete|merge|set_config|notify'";
+
+const effectsSql = (names: readonly string[]): string =>
+  `SELECT 1 FROM pg_catalog.pg_proc p WHERE p.proname IN (${names.map(quotedText)}) AND p.oid >= 16384 AND ${hasEffectsSql}
+    AND pg_catalog.current_setting('quorate.calls') = 'on' LIMIT 1`;
+
+/**
+ * It gives a row for each reason why the INSERT needs runs: 1 for conflicts and effects, or the table's id for its triggers.
+ * Undefined: there is none. `functions`: the user's volatile ones that each row's shard calls.
+ */
+export function runsSql(
+  insert: InsertStmt,
+  table: Relation,
+  functions: readonly string[] = [],
+): string | undefined {
   const reasons = [
+    functions.length > 0 ? effectsSql(functions) : [],
     conflictsSql(insert, table) ?? [],
     computesParent(insert, table) ? "SELECT 1" : [],
     firesInOrder(table, insert.onConflictClause) ? firesSql(insert.relation, table) : [],

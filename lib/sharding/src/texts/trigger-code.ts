@@ -4,6 +4,7 @@
  * computes values, and perhaps sends one constant notification, which a transaction delivers once.
  */
 import { builtInNamed } from "../built-ins.ts";
+import { hasEffectsSql } from "./runs.ts";
 import { quotedText, type Token, tokensOf } from "./tokens.ts";
 
 /** Its name, language, volatility and text, and "t" if it is the function of a trigger that can be deferred. */
@@ -19,11 +20,10 @@ const defaultsSql = (table: number): string =>
     "false",
     `JOIN pg_catalog.pg_depend d ON d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid = p.oid
     JOIN pg_catalog.pg_attrdef a ON d.classid = 'pg_catalog.pg_attrdef'::pg_catalog.regclass AND d.objid = a.oid
-    WHERE a.adrelid = '${table}' AND p.provolatile = 'v'
-      AND COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* 'insert|update|delete|merge'`,
+    WHERE a.adrelid = '${table}' AND ${hasEffectsSql}`,
   );
 
-/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions, and those of its defaults that may write. */
+/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions, and those of its defaults that may have effects. */
 export const triggerFunctionsSql = (table: number): string =>
   functionsSql(
     "g.tgdeferrable",
