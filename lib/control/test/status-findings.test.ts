@@ -4,9 +4,11 @@ import { nodeId } from "@quorate/consensus/types.ts";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
-import { ranked } from "../src/insight/doctor.ts";
-import type { Finding } from "../src/insight/live-types.ts";
-import { shardFindings, statusFindings } from "../src/insight/status-findings.ts";
+import { ranked, reportOf } from "../src/insight/doctor.ts";
+import { extensionFindings } from "../src/insight/findings.ts";
+import type { Finding, Gap } from "../src/insight/live-types.ts";
+import { figuresOfFollower } from "../src/insight/relations.ts";
+import { gapsToldBy, shardFindings, statusFindings } from "../src/insight/status-findings.ts";
 import { pictureOf, withVerdicts } from "../src/status/cluster-status.ts";
 import { warningsOf } from "../src/status/versions.ts";
 
@@ -183,5 +185,70 @@ t.test("a silent sidecar whose PostgreSQL the quorum needs is one finding", asyn
   ]);
   const findings = shardFindings({ ...withVerdicts(picture), warnings: [] }, {});
   t.equal(findings.length, 2);
-  t.match(findings, [{ summary: /^NO ANSWER from n2\./ }, { summary: /^n3 doesn't follow/ }]);
+  t.match(findings, [{ summary: /^NO ANSWER from n2\./ }, { summary: /^n3 doesn't answer\.$/ }]);
+});
+
+/** n1 leads, each node is in its zone of `zones`, and the `silent` ones don't answer. */
+function machines(zones: readonly string[], silent: readonly string[] = [], host?: string) {
+  const cohort = zones.map((_, at) => `n${at + 1}`);
+  const rule = `${Math.floor(cohort.length / 2) + 1}(${cohort})`;
+  const leaders = Object.fromEntries(cohort.map((id) => [id, rule]));
+  const given = {
+    ruleset: { version: 1, text: JSON.stringify({ cohort: cohort.map((id) => ({ id })), leaders }) },
+  };
+  const sightings = cohort.map((id, at) => ({
+    id,
+    zone: zones[at] ?? id,
+    host: host ?? `10.0.1.${at + 1}`,
+    port: 5434,
+    ...(silent.includes(id)
+      ? { status: undefined, problem: "its sidecar doesn't answer" }
+      : { status: at === 0 ? leaderStatus(id, given) : followerStatus(id, "n1", given) }),
+  }));
+  const seen = { ...withVerdicts(pictureOf("main", sightings, true)), warnings: [] };
+  return seen as unknown as Parameters<typeof statusFindings>[0];
+}
+
+t.test("a machine that is down is one finding, with its effect and what to do", async (t) => {
+  const gaps: Gap[] = [
+    { kind: "node", name: "n3", reason: "its sidecar doesn't answer" },
+    { kind: "gateway", name: "n3", reason: "it isn't running" },
+    { kind: "node", name: "n1", reason: figuresOfFollower },
+  ];
+  const report = (seen: ReturnType<typeof machines>) =>
+    reportOf([
+      { findings: statusFindings(seen), told: gapsToldBy(seen) },
+      { findings: [], gaps },
+    ]);
+  const one = report(machines(["a", "b", "c"], ["n3"]));
+  t.same(one.gaps, gaps);
+  t.equal(one.findings.length, 1);
+  t.match(one.findings[0], {
+    severity: "warning",
+    check: "node",
+    summary: "n3 doesn't answer. Writes continue, but they stop if n1 or n2 fails too.",
+    cause: /^Check its machine.*"quorate node replace n3"/,
+  });
+  t.match(report(machines([..."abcde"], ["n3"])).findings, [{ summary: /answer\. Writes continue\.$/ }]);
+  t.same(
+    report(machines(["a", "b", "c"])).findings.map(({ check }) => check),
+    ["incomplete", "incomplete", "incomplete"],
+    "control: nothing else explains these gaps",
+  );
+});
+
+t.test("a zone whose loss stops writes is a notice", async (t) => {
+  t.match(statusFindings(machines(["a", "a", "b"])), [
+    { severity: "notice", check: "zones", summary: "Writes stop if zone a fails, because it has n1 and n2." },
+  ]);
+  for (const zones of ["abc", "aaa", "aabbc", "ab", "a"]) {
+    t.same(statusFindings(machines([...zones])), [], zones);
+  }
+  t.same(statusFindings(machines(["a", "a", "b"], [], "127.0.0.1")), [], "on one machine");
+});
+
+t.test("an extension's known fault is one notice, however many nodes report it", async (t) => {
+  const findings = extensionFindings(["pgvector has a fault.", "pgvector has a fault."]);
+  t.equal(findings.length, 1);
+  t.match(findings, [{ severity: "notice", check: "extensions", summary: "pgvector has a fault." }]);
 });

@@ -1,12 +1,14 @@
 /** quorate doctor */
 import { messageOf } from "@quorate/common";
+import { manage } from "@quorate/proto/management.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { describeAll } from "../deployment/observe.ts";
+import { describeAll, grpcAddress } from "../deployment/observe.ts";
 import { statusOfShards } from "../shards/status.ts";
 import { securityWarnings } from "../status/postgres-security.ts";
 import { status } from "../status/status.ts";
 import {
   connectionFindings,
+  extensionFindings,
   gapFinding,
   leakFindings,
   lockFindings,
@@ -16,17 +18,23 @@ import {
   vacuumFindings,
 } from "./findings.ts";
 import { joinSessions } from "./join-sessions.ts";
-import type { Coverage, DoctorResult, Finding } from "./live-types.ts";
+import type { Coverage, DoctorResult, Finding, Gap } from "./live-types.ts";
 import { locksOf } from "./locks.ts";
 import { queriesOf, tenantsOf } from "./queries.ts";
-import { readRelations } from "./relations.ts";
+import { figuresOfFollower, readRelations } from "./relations.ts";
 import { sessionsOf } from "./sessions.ts";
 import { homeOf, takeSnapshot } from "./snapshot.ts";
-import { statusFindings } from "./status-findings.ts";
+import { gapsToldBy, statusFindings } from "./status-findings.ts";
 import { fetchUsage } from "./usage.ts";
 import { vacuumOf } from "./vacuum.ts";
 
-type Examined = Partial<Coverage> & { readonly findings: readonly Finding[] };
+type Examined = Partial<Coverage> & {
+  readonly findings: readonly Finding[];
+  /** The gaps that these findings explain. */
+  readonly told?: readonly Pick<Gap, "kind" | "name">[];
+};
+
+const bundlesTimeoutMs = 3_000;
 
 const severities: readonly Finding["severity"][] = ["critical", "warning", "notice"];
 
@@ -59,7 +67,17 @@ async function examineStatus(home: Deployment): Promise<Examined> {
   // The fixed release of PostgreSQL may not be packaged yet, and a script must not page anybody until then.
   return {
     findings: statusFindings(seen, securityWarnings(described.map(({ versions }) => versions.postgres))),
+    told: gapsToldBy(seen),
   };
+}
+
+/** All shards have the same extensions. This gives only notices, so a node that can't tell is no gap. */
+async function examineExtensions({ file }: Deployment): Promise<Examined> {
+  const asked = await Promise.allSettled(
+    file.nodes.map(async (node) => manage(grpcAddress(node), "bundles", {}, bundlesTimeoutMs)),
+  );
+  const bundles = asked.flatMap((each) => (each.status === "fulfilled" ? each.value.bundles : []));
+  return { findings: extensionFindings(bundles.flatMap(({ contents }) => contents?.warnings ?? [])) };
 }
 
 /** A node that doesn't answer is a gap of the other checks, and one that has only restarted is no problem. */
@@ -94,6 +112,25 @@ export function ranked(found: readonly Finding[]): Finding[] {
     .sort((a, b) => rank(a) - rank(b));
 }
 
+/** A gap gets a finding of its own, unless another finding gives its cause. Pure. */
+export function reportOf(results: readonly Examined[]): DoctorResult {
+  const keyOf = ({ kind, name }: Pick<Gap, "kind" | "name">): string => `${kind} ${name}`;
+  const gaps = [
+    ...new Map(results.flatMap(({ gaps = [] }) => gaps).map((gap) => [keyOf(gap), gap])).values(),
+  ];
+  const found = results.flatMap(({ findings }) => findings);
+  const told = new Set(results.flatMap(({ told = [] }) => told).map(keyOf));
+  const lacksNode = found.some(({ check }) => check === "leader" || check === "node");
+  const untold = gaps.filter(
+    (gap) => !told.has(keyOf(gap)) && !(lacksNode && gap.reason === figuresOfFollower),
+  );
+  return {
+    gaps,
+    suspended: results.some(({ suspended }) => suspended === true),
+    findings: ranked([...found, ...untold.map(gapFinding)]),
+  };
+}
+
 /** It always covers all shards. A check that fails is a gap, and doesn't hide what the others have found. */
 export async function doctor(
   cluster: Deployment,
@@ -104,6 +141,7 @@ export async function doctor(
     status: examineStatus(home),
     sessions: examineInside(home, hideLiterals),
     queries: examineQueries(home, hideLiterals),
+    extensions: examineExtensions(home),
   };
   const results = await Promise.all(
     Object.entries(checks).map(([name, check]) =>
@@ -115,14 +153,5 @@ export async function doctor(
       ),
     ),
   );
-  const gaps = [
-    ...new Map(
-      results.flatMap(({ gaps = [] }) => gaps).map((gap) => [`${gap.kind} ${gap.name}`, gap]),
-    ).values(),
-  ];
-  return {
-    gaps,
-    suspended: results.some(({ suspended }) => suspended === true),
-    findings: ranked([...results.flatMap((each) => each.findings), ...gaps.map(gapFinding)]),
-  };
+  return reportOf(results);
 }

@@ -285,6 +285,16 @@ export function tenantFindings({ tenants }: TenantsResult): Finding[] {
   return hasPeers && (hasRisen || kind !== "client") ? [finding] : [];
 }
 
+/** `warnings`: what the nodes say about the added extensions, such as a known vulnerability. */
+export const extensionFindings = (warnings: readonly string[]): Finding[] =>
+  [...new Set(warnings)].map((summary) => ({
+    severity: "notice",
+    check: "extensions",
+    summary,
+    cause: null,
+    command: "quorate extension list",
+  }));
+
 export const gapFinding = ({ kind, name, reason }: Gap): Finding => ({
   severity: "warning",
   check: "incomplete",

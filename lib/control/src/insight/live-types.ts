@@ -271,6 +271,6 @@ export type Finding = {
 };
 
 export type DoctorResult = Coverage & {
-  /** The most urgent first. Each gap is among them, too. */
+  /** The most urgent first. Each gap is among them, too, unless another finding gives its cause. */
   readonly findings: readonly Finding[];
 };

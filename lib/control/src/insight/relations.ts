@@ -104,6 +104,10 @@ function indexOf(all: readonly Copy[], own: readonly Copy[], isComplete: boolean
   };
 }
 
+/** The reason of a gap that follows from another problem: the leader is missing, or has just changed. */
+export const figuresOfFollower =
+  "no leader answered at that moment, so the tables were read on this node, which as a follower knows no dead rows or writes";
+
 /** With `shard`, sizes and rows are that shard's. Scans are always those of all nodes. Pure. */
 export function mergeRelations(
   nodes: readonly NodeRelations[],
@@ -125,7 +129,7 @@ export function mergeRelations(
             {
               kind: "node",
               name: placeName(on),
-              reason: "it stands in for the leader, and doesn't count dead rows or writes",
+              reason: figuresOfFollower,
             },
           ]
         : [],

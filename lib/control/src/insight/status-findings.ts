@@ -1,7 +1,15 @@
 /** The problems that `status` knows, as findings of `doctor`. Pure. */
 import type { statusOfShards } from "../shards/status.ts";
 import { oldPointSeconds } from "../shards/view.ts";
-import { adviceOn, isLeaderUnknown, outageLines, reasonsForAbsence } from "../status/advice.ts";
+import {
+  adviceOn,
+  cannotWriteWithout,
+  isLeaderUnknown,
+  localHint,
+  marginOf,
+  outageLines,
+  reasonsForAbsence,
+} from "../status/advice.ts";
 import { type ClusterPicture, type NodePicture, noteOf } from "../status/cluster-status.ts";
 import { fullDisks, isFull, lowDisks } from "../status/disk-advice.ts";
 import { hangingSidecarLines } from "../status/disk-speed-advice.ts";
@@ -14,8 +22,9 @@ import {
   stuckWriterLines,
   warningLines,
 } from "../status/warning-advice.ts";
-import type { Finding } from "./live-types.ts";
+import type { Finding, Gap } from "./live-types.ts";
 import { briefTime, counted } from "./remedies.ts";
+import { placeName } from "./snapshot.ts";
 
 type OfShards = Awaited<ReturnType<typeof statusOfShards>>;
 type OfOne = Awaited<ReturnType<typeof status>>;
@@ -73,6 +82,32 @@ function whyAway(node: NodePicture): string | null {
     return "It was stopped by an operator, perhaps for maintenance.";
   }
   return node.problem ?? ([...new Set([noteOf(node), node.lastExit])].filter(Boolean).join("; ") || null);
+}
+
+/** Its sidecar doesn't answer, and the leader doesn't hear its Postgres either. */
+const isSilent = ({ problem, acknowledges }: NodePicture): boolean =>
+  problem !== null && acknowledges !== true;
+
+function absenceOf(picture: Picture, node: NodePicture): string {
+  const { id, role, problem } = node;
+  if (problem !== null && !isSilent(node)) {
+    return `The sidecar of ${id} doesn't answer, but its Postgres streams from the leader.`;
+  }
+  const state = isSilent(node)
+    ? `${id} doesn't answer.`
+    : `${id} doesn't follow the leader. Its role is ${role}.`;
+  // An alarm may be about something else that stops writes, such as a full disk.
+  return [state, picture.alarms.length === 0 ? marginOf(picture) : null].filter(Boolean).join(" ");
+}
+
+/** `shard` is the option that names the node's shard, or empty. */
+function silenceAdvice({ remote }: Picture, { id, problem }: NodePicture, shard: string): string[] {
+  return [
+    remote === true
+      ? `Check its machine, its service and the network. It catches up by itself when it is back. If the machine is gone for good, run "quorate node replace ${id}${shard}".`
+      : localHint,
+    `The error: ${problem}`,
+  ];
 }
 
 /** The nodes that don't follow the leader, except those whose reason an alarm gives already. */
@@ -173,14 +208,13 @@ export function shardFindings(
         ),
       ),
     ...away.map((node): Finding => {
-      const { id, role, problem, operatorStopped, acknowledges } = node;
+      const { id, problem, operatorStopped } = node;
       const found = finding(
         "warning",
         "node",
-        problem !== null && acknowledges === true
-          ? `The sidecar of ${id} doesn't answer, but its Postgres streams from the leader.`
-          : `${id} doesn't follow the leader. Its role is ${role}.`,
-        hangingAmong([node]).join(separator) || whyAway(node),
+        absenceOf(picture, node),
+        hangingAmong([node]).join(separator) ||
+          (isSilent(node) ? silenceAdvice(picture, node, shard).join(separator) : whyAway(node)),
         problem === null ? `quorate ${operatorStopped ? "node start" : "logs"} ${id}` : "quorate status",
       );
       return problem === null && operatorStopped ? { ...found, remedy: found.command } : found;
@@ -202,10 +236,45 @@ export function shardFindings(
   ];
 }
 
+/** Zones say nothing if there is only one, or if all nodes are on one machine. A node without `--zone` has its own. */
+function zoneFindings(picture: Picture, isShard: boolean): Finding[] {
+  const { cluster, nodes, ruleset } = picture;
+  const voters = nodes.filter(({ id }) => ruleset?.cohort.includes(id));
+  const zones = Map.groupBy(voters, ({ zone }) => zone);
+  if (zones.size < 2 || new Set(voters.map(({ host }) => host)).size < 2) {
+    return [];
+  }
+  return [...zones]
+    .map(([zone, inside]) => ({ zone, ids: inside.map(({ id }) => id) }))
+    .filter(({ ids }) => ids.length > 1 && cannotWriteWithout(picture, ids))
+    .map(({ zone, ids }) => ({
+      severity: "notice",
+      check: "zones",
+      summary: `${isShard ? `${cluster}: ` : ""}Writes stop if zone ${zone} fails, because it has ${ids.join(" and ")}.`,
+      cause:
+        'To survive the loss of any zone, use three zones or more. Add a machine in another zone with "quorate node add", and then remove one from this zone.',
+      command: `quorate policy explain${isShard ? ` --shard ${cluster}` : ""}`,
+    }));
+}
+
+/** The gaps that only repeat a finding of `statusFindings`: those of a node that is down, and of its gateway. */
+export function gapsToldBy(seen: OfOne | OfShards): Pick<Gap, "kind" | "name">[] {
+  const pictures: readonly Picture[] = "shards" in seen ? seen.shards : [seen];
+  return pictures.flatMap(({ cluster, leader, nodes }) =>
+    nodes
+      .filter(({ id, streaming }) => leader !== null && id !== leader && !streaming)
+      .filter((node) => (node.problem === null ? node.postgres !== "running" : isSilent(node)))
+      .flatMap(({ id, problem }) => [
+        { kind: "node" as const, name: placeName({ shard: "shards" in seen ? cluster : null, node: id }) },
+        ...(problem === null ? [] : [{ kind: "gateway" as const, name: id }]),
+      ]),
+  );
+}
+
 /** `minor`: those of its warnings that are only worth a notice. */
 export function statusFindings(seen: OfOne | OfShards, minor: readonly string[] = []): Finding[] {
   if (!("shards" in seen)) {
-    return shardFindings(seen, { minor });
+    return [...shardFindings(seen, { minor }), ...zoneFindings(seen, false)];
   }
   const { ageSeconds = 0, problem = null } = seen.restorePoint ?? {};
   const oldPoint: Finding = {
@@ -217,6 +286,7 @@ export function statusFindings(seen: OfOne | OfShards, minor: readonly string[] 
   };
   return [
     ...seen.shards.flatMap((each) => shardFindings(each, { isShard: true, minor })),
+    ...seen.shards.flatMap((each) => zoneFindings(each, true)),
     ...(ageSeconds > oldPointSeconds ? [oldPoint] : []),
   ];
 }

@@ -67,6 +67,21 @@ export function isNeeded(picture: ClusterPicture, id: string): boolean {
   );
 }
 
+/** Says whether the leader has its quorum, and which further loss would stop writes. Null: it has none. */
+export function marginOf(picture: ClusterPicture): string | null {
+  if (picture.leader === null || !canGoOn(picture)) {
+    return null;
+  }
+  const needed = picture.nodes.map(({ id }) => id).filter((id) => isNeeded(picture, id));
+  return `Writes continue${needed.length === 0 ? "" : `, but they stop if ${needed.join(" or ")} fails too`}.`;
+}
+
+/** True if no leader could write without these nodes, even while all others work. */
+export function cannotWriteWithout(picture: ClusterPicture, lost: readonly string[]): boolean {
+  const left = new Set(picture.ruleset?.cohort.filter((id) => !lost.includes(id)).map(nodeId));
+  return !rulesOf({ ...picture, leader: null }).some(({ id, rule }) => left.has(id) && canFulfil(rule, left));
+}
+
 /** Why nothing that was put aside may be removed now; null: the cluster has everything without it. */
 export function whyKeepAside(picture: ClusterPicture): string | null {
   const { leader } = picture;
