@@ -1,6 +1,7 @@
 // Inserts one order over JDBC, and retries after a failover (docs/connect.md).
 // In a server, take the connection from your DataSource instead of DriverManager.
 import java.sql.*;
+import java.util.Properties;
 import java.util.UUID;
 
 public class Order {
@@ -9,9 +10,12 @@ public class Order {
   }
 
   static void transaction(Work work) throws SQLException, InterruptedException {
+    // Without a timeout, a connection to a dead machine hangs. A gateway waits up to 30 s for a leader.
+    Properties timeouts = new Properties();
+    timeouts.setProperty("socketTimeout", "35");
     long deadline = System.currentTimeMillis() + 60_000;
     while (true) {
-      try (Connection connection = DriverManager.getConnection(System.getenv("DATABASE_URL"))) {
+      try (Connection connection = DriverManager.getConnection(System.getenv("DATABASE_URL"), timeouts)) {
         connection.setAutoCommit(false);
         work.run(connection);
         connection.commit();

@@ -31,7 +31,8 @@ export class Database {
 
   constructor(url: string) {
     this.#pools = oneUrlPerHost(url).map((connectionString) => {
-      // A gateway holds a request for up to 30 s while there is no leader, so wait longer than that.
+      // Without query_timeout, a query to a dead machine would hang. A gateway holds a request for up to 30 s while
+      // there is no leader, so wait longer than that.
       const pool = new pg.Pool({ connectionString, connectionTimeoutMillis: 5_000, query_timeout: 35_000 });
       // Without these listeners, a connection that breaks between two queries would end the process.
       pool.on("error", () => undefined);
