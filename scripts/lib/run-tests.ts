@@ -65,7 +65,8 @@ export async function runChecks(argv: readonly string[], site: Site): Promise<nu
     return 0;
   }
   if (plan.kind === "verdict") {
-    site.print(`${plan.verdict.text}\n`);
+    const file = plan.ofCandidate ? path.relative(site.root, verdictFile) : resultsPath;
+    site.print(`According to ${file}:\n${plan.verdict.text}\n`);
     return verdictCodes[plan.verdict.state];
   }
   const altering = alteringVariables(site.env);

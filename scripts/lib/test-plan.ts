@@ -57,7 +57,7 @@ export type TestPlan =
   | RunPlan
   | { readonly kind: "costs" }
   | { readonly kind: "list"; readonly checks: readonly Check[]; readonly notes: readonly string[] }
-  | { readonly kind: "verdict"; readonly verdict: Verdict };
+  | { readonly kind: "verdict"; readonly verdict: Verdict; readonly ofCandidate: boolean };
 
 type Options = {
   readonly suite?: string;
@@ -286,7 +286,7 @@ export function planTests(argv: readonly string[], project: Project): TestPlan {
     const { ledger, isCurrent: isOfTheseSources } = project.results(ofCandidate);
     const isCurrent = options.anyTree ? () => true : isOfTheseSources;
     if (options.verdict) {
-      return { kind: "verdict", verdict: verdictOn(chosen, ledger, isCurrent) };
+      return { kind: "verdict", verdict: verdictOn(chosen, ledger, isCurrent), ofCandidate };
     }
     const left = notPassed(chosen, ledger, isCurrent);
     stages = stagesOfEverything(left, costs, untilMs);

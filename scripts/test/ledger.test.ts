@@ -91,14 +91,17 @@ test("the verdict is complete only when every check has passed on these sources"
   t.match(await npmTest("--verdict"), {
     code: 1,
     output:
-      /^skipped java: needs java\nfailed {2}bad: it failed at .*\n1 passed, 1 failed, 0 stale, 1 skipped\n$/,
+      /^According to .*\nskipped java: needs java\nfailed {2}bad: it failed at .*\n1 passed, 1 failed, 0 stale, 1 skipped\n$/,
   });
   writeFileSync(at("bad"), "true\n");
   t.match((await npmTest("--verdict")).last, "1 failed", "a failure stays until the check has passed");
   t.has(await npmTest("--everything"), { code: 0, ran: "bad good" }, "a fix asks for the whole gate");
   t.match(await npmTest("--verdict"), { code: 3, last: "2 passed, 0 failed, 0 stale, 1 skipped" });
   t.has(await npmTest("--everything", { whyNot: async () => undefined }), { code: 0, ran: "java" });
-  t.has(await npmTest("--verdict"), { code: 0, output: "3 passed, 0 failed, 0 stale, 0 skipped\n" });
+  t.has(await npmTest("--verdict"), {
+    code: 0,
+    output: `According to ${verdictPath}:\n3 passed, 0 failed, 0 stale, 0 skipped\n`,
+  });
   t.has(await npmTest("--everything"), { code: 0, ran: "" });
 
   change("product.ts");

@@ -92,8 +92,8 @@ export async function addInstallation(
   await addSources(root, version);
   await addDependencies(root);
   await copy(path.join(repoRoot, "LICENSE"), path.join(root, "LICENSE"));
-  // Messages name the manual's pages, and its procedures need the other two.
-  for (const name of ["docs", "deploy/monitoring", "CHANGELOG.md"]) {
+  // Messages name the manual's pages, and its procedures and links need the others.
+  for (const name of ["docs", "examples", "deploy/monitoring", "CHANGELOG.md"]) {
     await copy(path.join(repoRoot, name), path.join(root, name), (file) => !file.endsWith(".test.yml"));
   }
   const { node } = process.versions;
