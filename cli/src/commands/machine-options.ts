@@ -168,7 +168,7 @@ async function checkAdoption(source: string, options: MachineOptions): Promise<v
 
 function invite({ node }: Welcome, tokens: readonly string[], { systemd }: MachineOptions): void {
   if (tokens.length > 0) {
-    say("Within an hour, run one of these on each other machine:");
+    say("Within an hour, run one of these on each other machine, and add its --zone:");
   }
   for (const token of tokens) {
     say(`  quorate node join ${formatAddress(node)} --token ${token}${systemd === true ? " --systemd" : ""}`);

@@ -289,7 +289,7 @@ export function addAccess(program: Command, certs: Command): void {
     "change a database's lc_ctype so that text search recognizes non-ASCII letters; this ends its sessions and rebuilds indexes",
     "quorate database fix-ctype app",
   )
-    .argument("<name>", "a database that was created by release 0.1")
+    .argument("<name>", "a database whose text search knows only ASCII letters, as status reports")
     .addOption(jsonOption())
     .action(actionFor("database fix-ctype", "name"));
   for (const [word, summary] of [

@@ -15,6 +15,10 @@ type Pattern = {
   readonly todo: string;
 };
 
+/** What pgBackRest says about a file that it has read with another key than the one it was written with. */
+export const ofOtherKey =
+  /key\/value found outside of section|unable to (?:decrypt|flush)|CryptoError|cipher (?:header|type)|invalid checksum, actual .* but expected/i;
+
 /** The first that matches counts. */
 const patterns: readonly Pattern[] = [
   {
@@ -29,12 +33,11 @@ const patterns: readonly Pattern[] = [
     match:
       /unable to verify certificate|certificate verify failed|unable to find hostname .* in certificate|access denied for client|TLS error.*(?:certificate|unknown ca)/i,
     says: "one side of a TLS connection doesn't accept the other's certificate",
-    todo: "for a bucket, check its endpoint, and name a private authority in the repository's caFile; between machines, check that both have certificates of one authority (backup.tls.caFile) and that backup.tls.clients contains the client's name",
+    todo: "for a bucket, check its endpoint, and give \"quorate backup set\" a private authority in STORAGE_CA_BUNDLE or in the repository's caFile; between machines, check that both have certificates of one authority (backup.tls.caFile) and that backup.tls.clients contains the client's name",
   },
   {
     code: "wrong_repository_key",
-    match:
-      /key\/value found outside of section|unable to (?:decrypt|flush)|CryptoError|cipher (?:header|type)|invalid checksum, actual .* but expected/i,
+    match: ofOtherKey,
     says: "the repository can't be read with this key",
     todo: "put the key that the repository was made with into backup.cipherKeyFile",
   },

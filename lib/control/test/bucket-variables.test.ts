@@ -1,9 +1,12 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { explainFailure } from "@quorate/backup/backup-failures.ts";
+import { BackupError } from "@quorate/backup/pgbackrest.ts";
 import t from "tap";
 import { readChange } from "../src/backups/backup-change.ts";
 import { backupOption, secondOption } from "../src/backups/backup-option.ts";
+import { whyRefused } from "../src/providers/machines/init.ts";
 import { linesTo, reportingTo } from "../src/report.ts";
 
 const repositoryOf = (place: string, env = {}) => backupOption(place, env).backup?.["repository"];
@@ -95,4 +98,20 @@ t.test("a file's name may end with .JSON", async (t) => {
   writeFileSync(file, '{"retention": {"full": 5}}');
   t.same(readChange(file, {}).settings, { retention: { full: 5 } });
   t.throws(() => secondOption(file, {}), /leave out --second/);
+});
+
+t.test("a bucket that a new cluster can't use is refused with advice for its first command", async (t) => {
+  t.throws(() => repositoryOf("s3://b", { AWS_ENDPOINT_URL: "http://h.test" }), /backups need HTTPS/);
+  const why = (output: string): string =>
+    whyRefused(new BackupError(explainFailure(99, output), "reading the repository"), "main", "s3");
+  const untrusted = why("[CryptoError] unable to verify certificate presented by 'h.test:443': [20]");
+  t.match(untrusted, /h\.test.*AWS_CA_BUNDLE$/);
+  t.notMatch(untrusted, /caFile|backup\.tls/);
+  t.equal(
+    why(
+      "[FormatError] unable to load info file:\nFormatError: key/value found outside of section at line 1: x",
+    ),
+    "another cluster named main has its backups in this place: choose another place or --cluster",
+  );
+  t.notMatch(why("HTTP request failed with 403 (Forbidden): InvalidAccessKeyId"), /another cluster/);
 });

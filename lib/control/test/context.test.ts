@@ -45,7 +45,11 @@ t.test("nor is that of a new node", async (t) => {
 t.test("a command for local clusters recognizes the directory of a machine's node", async (t) => {
   const dir = path.join(root, "node");
   mkdirSync(dir);
-  t.throws(() => openWhole(dir), /there is no cluster in/, "control");
+  t.throws(
+    () => openWhole(dir),
+    /there is no cluster in .*node init.*node join.*quorate up.*quorate context/,
+    "control",
+  );
   writeFileSync(path.join(dir, machineFiles.config), "{}");
   t.throws(() => openWhole(dir), { code: "no_cluster", message: /systemctl stop quorate/ });
 });

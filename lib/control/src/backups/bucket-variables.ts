@@ -16,7 +16,11 @@ function endpointIn(env: Variables, ...names: string[]): Endpoint | undefined {
   }
   const url = URL.parse(env[name] ?? "");
   if (url?.protocol !== "https:") {
-    throw bad(`${name}=${env[name]}: write it like https://storage.example.com:9000`);
+    throw bad(
+      url?.protocol === "http:"
+        ? `${name}=${env[name]}: backups need HTTPS, so switch on TLS at the storage, and name its https:// endpoint. If its certificate is from a private authority, name that authority's file in STORAGE_CA_BUNDLE`
+        : `${name}=${env[name]}: write it like https://storage.example.com:9000`,
+    );
   }
   return { name, url };
 }

@@ -336,5 +336,8 @@ export async function useContext(target: Target) {
   } else {
     say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
   }
+  if (saves && "cert" in context) {
+    say(`The context only points to ${context.cert}, so keep that file there.`);
+  }
   return { cluster: file.cluster, ...context };
 }

@@ -88,8 +88,9 @@ export function openCluster(dir: string): LocalShard {
       isNode(dir)
         ? `${dir} has a single node, but this command is for a cluster that "quorate up" has made. ` +
             'Start a node with "quorate node run", and stop it with Ctrl-C or "systemctl stop quorate"'
-        : `there is no cluster in ${dir} (no cluster.json): start one with "quorate up", ` +
-            "name its directory with --dir or QUORATE_DIR, or name a node with --at and --cert",
+        : `there is no cluster in ${dir} (no cluster.json). Make this machine a node with "quorate node init" or "quorate node join", ` +
+            'or start a local cluster with "quorate up". For a cluster that exists, name its directory with --dir or QUORATE_DIR, ' +
+            'or run "quorate context --at ADDRESS --cert FILE"',
     );
   }
   // The file names programs and secrets.

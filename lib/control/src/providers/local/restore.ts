@@ -1,8 +1,8 @@
 /** quorate restore into a new local cluster. The original is only read. */
-import { existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
+import { accessSync, constants, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
-import { needServers, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
+import { codeOf, needServers, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -127,6 +127,15 @@ export async function fillDirectory<T>(dir: string, work: () => Promise<T>): Pro
   const fresh = !existsSync(dir);
   try {
     mkdirSync(dir, { recursive: true, mode: 0o755 });
+    accessSync(dir, constants.W_OK);
+  } catch (error) {
+    throw ["EACCES", "EPERM", "EROFS"].includes(codeOf(error) ?? "")
+      ? bad(
+          `you may not write to ${dir}: choose another directory with --into, or have root create it for your user`,
+        )
+      : error;
+  }
+  try {
     await writeDurable(paths.restoring(dir), "");
     const made = await work();
     await removeDurable(paths.restoring(dir));
@@ -206,6 +215,7 @@ export async function restoreInto(
       `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
     );
     note(`  quorate up --dir ${shellWord(dir)}`);
+    note("A local copy has no TLS, and accepts connections only from this machine.");
   }
   if (shard !== undefined) {
     note(

@@ -79,6 +79,7 @@ export type UpRequest = UpOptions & {
 };
 
 const clusterName = "main";
+const lookAtSupervisorsMs = 500;
 const stopTimeoutMs = 120_000;
 const gatewayStartTimeoutMs = 20_000;
 const healthTimeoutMs = 2_000;
@@ -343,11 +344,26 @@ export async function up(request: UpRequest) {
     );
   } else {
     progress("Running until this process is stopped.");
-    // A signal handler alone doesn't keep Node running.
-    const awake = setInterval(() => undefined, 60_000);
-    await interrupted.finally(() => clearInterval(awake));
+    await untilStopped(shards, interrupted);
   }
   await stopSupervisors(clusterExists(cluster.dir) ? shardsOf(openCluster(cluster.dir)) : shards); // some may be new
+}
+
+/** Waits for a signal, or until something else, such as `quorate down`, has ended the supervisors. */
+export async function untilStopped(
+  shards: readonly { dir: string }[],
+  interrupted: Promise<unknown>,
+): Promise<void> {
+  let timer: NodeJS.Timeout | undefined;
+  const ended = new Promise<void>((resolve) => {
+    timer = setInterval(() => {
+      if (shards.every(({ dir }) => supervisorPid(dir) === undefined)) {
+        progress(`The cluster's supervisor has ended, for example because of "quorate down".`);
+        resolve();
+      }
+    }, lookAtSupervisorsMs);
+  });
+  await Promise.race([interrupted, ended]).finally(() => clearInterval(timer));
 }
 
 /** After an update of the installation, the processes are still those of before. */

@@ -5,8 +5,9 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { ofOtherKey } from "@quorate/backup/backup-failures.ts";
+import { BackupError } from "@quorate/backup/pgbackrest.ts";
 import {
-  codeOf,
   formats,
   isPassword,
   messageOf,
@@ -225,23 +226,38 @@ async function awaitOthers({ machine, tokens }: InitRequest, welcome: Welcome): 
   await poll(() => missing.size === 0, { what, timeoutMs: tokenLifeMs }).finally(close);
 }
 
+const placeTaken = (cluster: string): string =>
+  `another cluster named ${cluster} has its backups in this place: choose another place or --cluster`;
+
+/** A failure's own advice names settings of a running cluster, which a new one doesn't have yet. Pure. */
+export function whyRefused(error: unknown, cluster: string, repositoryType: string): string {
+  const failure = error instanceof BackupError ? error.failure : undefined;
+  // Another cluster's files can't be read with our key. The same code also stands for a refused access key.
+  if (failure?.code === "wrong_repository_key" && ofOtherKey.test(failure.message)) {
+    return placeTaken(cluster);
+  }
+  if (failure?.code === "certificate_refused" && repositoryType !== "posix") {
+    const variable = repositoryType === "s3" ? "AWS_CA_BUNDLE" : "STORAGE_CA_BUNDLE";
+    return `${failure.message}. Check the storage's endpoint. If its certificate is from a private authority, name that authority's file in ${variable}`;
+  }
+  const advice =
+    failure?.code === "version_mismatch"
+      ? `. If another cluster named ${cluster} uses this place, choose another place or --cluster`
+      : "";
+  return `${withoutRetryAdvice(messageOf(error))}${advice}`;
+}
+
 /** A wrong key or bucket shows now, and not as an alarm tonight. */
 export async function checkRepository({ backup, ...config }: SidecarConfig): Promise<void> {
   for (const section of [backup, backup && secondOf(backup)].filter((each) => each !== undefined)) {
     const what = section === backup ? "--backup" : "--backup, second repository";
     const refuse = (error: unknown): never => {
-      // Another cluster's files can't be read with our key.
-      const advice = ["wrong_repository_key", "version_mismatch"].includes(codeOf(error) ?? "")
-        ? `. If another cluster named ${config.cluster} uses this place, choose another place or --cluster`
-        : "";
-      throw bad(`${what}: ${withoutRetryAdvice(messageOf(error))}${advice}`);
+      throw bad(`${what}: ${whyRefused(error, config.cluster, section.repository.type)}`);
     };
     const place = { ...config, backup: section };
     const info = await withRepository(place, ({ pgbackrest }) => pgbackrest.info()).catch(refuse);
     if (info.kind !== "absent") {
-      throw bad(
-        `${what}: another cluster named ${config.cluster} uses this place: choose another place or --cluster`,
-      );
+      throw bad(`${what}: ${placeTaken(config.cluster)}`);
     }
     await tryBucket(place).catch(refuse);
   }

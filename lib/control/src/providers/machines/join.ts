@@ -234,6 +234,9 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
         ? `${id} joins the cluster ${cluster}, in zone ${zone}`
         : `This machine is node ${id} of the cluster ${cluster}: ${host}, zone ${zone}. ${next}.`,
     );
+    if (zone === id && options.isLocal !== true) {
+      say("Without --zone, a node is a zone of its own, as if no other machine could fail together with it.");
+    }
     return welcome;
   });
 }

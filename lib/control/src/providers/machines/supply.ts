@@ -42,7 +42,8 @@ export async function invite(
     return showSteps(steps);
   }
   const token = await manage(grpcAddress(leader), "invite", { wish, replaces });
-  say("Within an hour, run this on the new machine (with --systemd if it has the package):");
+  const zone = replaces === undefined && wish.zone === undefined ? "with its --zone, and " : "";
+  say(`Within an hour, run this on the new machine (${zone}with --systemd if it has the package):`);
   say(`  quorate node join ${formatAddress(leader)} --token ${token}`);
   say(`For a container, set QUORATE_JOIN=${formatAddress(leader)} and QUORATE_TOKEN to this token.`);
   addToResult({ address: formatAddress(leader), token });
