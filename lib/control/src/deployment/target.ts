@@ -337,7 +337,7 @@ export async function useContext(target: Target) {
     say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
   }
   if (saves && "cert" in context) {
-    say(`The context only points to ${context.cert}, so keep that file there.`);
+    say(`Keep the certificate where it is, because the context only points to ${context.cert}`);
   }
   return { cluster: file.cluster, ...context };
 }
