@@ -336,5 +336,8 @@ export async function useContext(target: Target) {
   } else {
     say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
   }
+  if (saves && "cert" in context) {
+    say(`Keep the certificate where it is, because the context only points to ${context.cert}`);
+  }
   return { cluster: file.cluster, ...context };
 }
