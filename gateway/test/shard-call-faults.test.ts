@@ -1,8 +1,10 @@
 /** Calls with other roles, full pools, timeouts, deadlocks and lost shards. */
+import { sleep } from "@quorate/common";
 import { gatewayKey, gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import { query } from "@quorate/wire/build.ts";
 import type pg from "pg";
 import t from "tap";
+import { Clients } from "../src/cluster/clients.ts";
 import { Pools } from "../src/cluster/pools.ts";
 import { envelopeOf } from "../src/shards/calls/envelope.ts";
 import { call } from "../src/shards/execution/pieces.ts";
@@ -145,6 +147,33 @@ await t.test("a deadlock over shards has one victim", async (t) => {
 });
 
 const waitsSql = "select count(*)::text from pg_stat_activity where wait_event_type = 'Lock'";
+
+await t.test("the cancel request for a call that was given up doesn't hit a later statement", async (t) => {
+  const [holder, payer] = [await connect(), await connect()];
+  const [home, other] = shards.servers;
+  const { sendCancel } = Clients.prototype;
+  const held = Promise.withResolvers<() => void>();
+  t.capture(
+    Clients.prototype,
+    "sendCancel",
+    function (this: Clients, ...given: Parameters<typeof sendCancel>) {
+      held.resolve(() => sendCancel.apply(this, given));
+    },
+  );
+  await holder.query(`begin; update accounts set balance = balance where tenant = ${away}`);
+  const first = outcome(payer, `select try_to_pay(${atHome}, ${away})`);
+  await other?.untilValue(waitsSql, "1");
+  await home?.sql(
+    "select pg_cancel_backend(pid) from pg_stat_activity where query like 'select try_to_pay%'",
+  );
+  const send = await held.promise;
+  // The call now ends by itself, while its cancel request is still on the way.
+  await holder.query("rollback");
+  const later = outcome(payer, `select 'done' from accounts, pg_sleep(1) where tenant = ${away}`);
+  await sleep(400);
+  send();
+  t.same([await first, await later], ["57014", "done"]);
+});
 
 await t.test("a cancel request ends a call, and no block can catch a lost shard", async (t) => {
   const [holder, payer] = [await connect(), await connect()];

@@ -6,6 +6,7 @@ export class Cancels {
   #reason: WireError | undefined;
   /** Why the request in flight is being cancelled, if no limit is the reason. */
   #purpose: "to repeat it" | "to end it" | undefined;
+  #isForRequest = false;
   #barred = false;
   #late = false;
   #isHeld = false;
@@ -41,6 +42,11 @@ export class Cancels {
 
   because(reason: WireError): void {
     this.#reason = reason;
+  }
+
+  /** The cancel request that follows is meant only for the request in flight, although it keeps the server's error. */
+  onlyForRequest(): void {
+    this.#isForRequest = true;
   }
 
   /** Its client, or a limit, wants the request in flight to end. So it must not be repeated. */
@@ -83,9 +89,10 @@ export class Cancels {
 
   /** `last`: no other request is on its way. */
   requestDone(last: boolean): void {
-    if (last && this.#reason !== undefined && this.#sent > 0) {
+    if (last && (this.#reason !== undefined || this.#isForRequest) && this.#sent > 0) {
       this.#barred = true; // ours may still come, and would hit the next request
     }
+    this.#isForRequest &&= !last;
     this.#reason = undefined;
     this.#purpose = undefined;
     this.#isHeld = false;

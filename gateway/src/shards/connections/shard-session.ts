@@ -414,8 +414,14 @@ export class ShardSession implements Link {
     if (this.#pending === undefined ? this.#waits.length === 0 : this.#pending.firm === true) {
       done();
     } else {
-      this.#clients.cancelSession(this.session, done);
+      this.#cancelRequest(done);
     }
+  }
+
+  /** The statement may fail on another shard first, and its client then goes on. So the next request must wait for this. */
+  #cancelRequest(done: () => void): void {
+    this.session.branch.server?.cancels.onlyForRequest();
+    this.#clients.cancelSession(this.session, done);
   }
 
   /** Its request waits for an answer that won't come. Even a COMMIT has done nothing yet. */
@@ -432,7 +438,7 @@ export class ShardSession implements Link {
     const isUnderWay = this.#waits.includes(wait) || this.#pending === wait.interrupted;
     if (wait.error === undefined && isUnderWay && this.#state === "open") {
       failAnyway(wait.interrupted, error);
-      this.#clients.cancelSession(this.session, () => {});
+      this.#cancelRequest(() => {});
     }
   }
 
