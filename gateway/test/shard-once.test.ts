@@ -354,8 +354,11 @@ test("a statement takes effect once", async (t) => {
         ${trigger("note_found", "insert into seen values (new.x); new.x := found::int; return new")};
         create trigger note_found before insert on marks for each row execute function note_found()`,
       "insert into marks values (1, 0), (1, 5), (2, 5)",
+      "insert into marks values (2, 0) returning x",
     ]);
-    t.match(await errorsOf("insert into marks values (2, 0)"), /0A000.*has skipped a row/);
+    const merge = `merge into marks m using (values (1, 5), (2, 0)) s (k, x) on m.k = s.k and false
+      when not matched then insert values (k, x)`;
+    t.match(await errorsOf(merge), /0A000.*has skipped a row/);
     await same(t, [
       `${trigger("note_found", "perform; new.x := -found::int; insert into seen values (new.x); return new")}`.replace(
         "create",

@@ -247,7 +247,7 @@ start_chosen(QueryDesc *query, int eflags, uint64 wanted)
 
 	shard_forward_write(query, eflags);
 	if (relay != 0)
-		shard_relay_insert(query, relay, shard_table_outdated_by_delay());
+		shard_relay_insert(query, relay, shard_insert_at_once);
 	shard_watch_choice(query, choice);
 }
 
@@ -270,10 +270,7 @@ static bool
 check_permissions(List *range_table, List *permissions, bool may_raise)
 {
 	if (unlikely(shard_known))
-	{
 		shard_note_ordered_write(permissions);
-		shard_note_prepared_writes(permissions);
-	}
 	return next_check_permissions == NULL || next_check_permissions(range_table, permissions, may_raise);
 }
 
@@ -431,18 +428,12 @@ finish_query(QueryDesc *query)
 static void
 end_query(QueryDesc *query)
 {
-	Oid			relayed_to = InvalidOid;
-
 	if (unlikely(shard_possible))
 	{
 		shard_judge_triggers_test(query);
 		shard_note_late_id();
-		relayed_to = shard_table_of_relayed_rows(query);
 	}
 	next_end(query);
-	/* Only now, because the query's own STABLE functions can't run any more. */
-	if (unlikely(OidIsValid(relayed_to)))
-		shard_avoid_delay(relayed_to);
 }
 
 static void
@@ -557,10 +548,7 @@ access_object(ObjectAccessType access, Oid catalog, Oid object, int part, void *
 	if (unlikely(shard_known) || (access == OAT_FUNCTION_EXECUTE && is_shard()))
 		shard_note_access(access, catalog, object, part, argument);
 	if (unlikely(shard_known) && access == OAT_FUNCTION_EXECUTE)
-	{
 		shard_check_number_call(object, is_original);
-		shard_note_prepared_function(object);
-	}
 	shard_note_twins_object(access, catalog, object, part);
 }
 

@@ -117,13 +117,14 @@ shard_announce_caller(const char *ticket, bool needs_signature)
 }
 
 /*
- * A STABLE function must not see what its statement has written.  The other shards
- * can hide that only if they have kept a snapshot from before the call.
+ * A STABLE function must not see what its statement has written.  The other shards can hide this shard's
+ * calls from a gathered query (session/commands.c), but not those of other shards' triggers.
  */
 void
-shard_check_not_behind_call(QueryDesc *query)
+shard_check_not_behind_call(QueryDesc *query, bool is_gathered)
 {
-	bool		is_behind = has_written && query->snapshot->curcid <= written_by;
+	bool		is_behind = has_written && query->snapshot->curcid <= written_by &&
+		!(is_gathered && statement.tables == NIL && shard_all_hide_commands());
 
 	foreach_oid(table, query->snapshot->curcid <= statement.command ? statement.tables : NIL)
 		is_behind |= shard_plan_uses(query->plannedstmt, table);
@@ -415,7 +416,6 @@ shard_call(Call *call)
 	waiting->memory = CurrentMemoryContext;
 	saved_blocks = list_length(blocks);
 	undoing_overrides(await_or_abandon(number, message, waiting, has_reports));
-	call->has_come_back = waiting->has_run_statement;
 
 	kind = pq_getmsgbyte(message);
 	if (kind == DELIVERED_DECLINE)
@@ -434,9 +434,27 @@ shard_call(Call *call)
 	{
 		has_written = true;
 		written_by = GetCurrentCommandId(true);
-		CommandCounterIncrement();
 	}
+	CommandCounterIncrement();
 	return true;
+}
+
+/*
+ * Before a query is gathered.  It must see the earlier inserts into its single tables, and the gateway delivers those
+ * before any call.  It may also hold some that the triggers of other shards have made before this request.
+ */
+void
+shard_deliver_relays_for(PlannedStmt *plan)
+{
+	static TimestampTz delivered_at = 0;
+	Call		call = {"SELECT", NameStr(this_shard.name),.only_reads = true,.effect = EFFECT_READS,.is_optional = true,.needs_idle_shards = true};
+	bool		uses_single = false;
+
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+		uses_single |= shard_rows_of(table->relid).kind == ROWS_SINGLE;
+	if (uses_single && statement.tables == NIL && shard_may_call() && !shard_is_in_call && shard_all_hide_commands() &&
+		((shard_is_in_sharded_trigger() && shard_is_spread() && shard_is_first_in_request(&delivered_at)) || shard_has_relays()))
+		(void) shard_call(&call);
 }
 
 /* Only a plan that was made while calls were on has what a call needs, and pooled sessions share their plans. */

@@ -57,7 +57,6 @@ typedef struct Call
 
 	uint64		count;			/* the answer: the number in the statement's command tag */
 	StringInfoData rows;		/* and its DataRow messages */
-	bool		has_come_back;	/* it has run a statement in this backend */
 } Call;
 
 /* The savepoints that a gateway has made in a backend while that waits for one call */
@@ -154,7 +153,8 @@ extern void shard_define_calls(void);
 extern bool shard_may_call(void);
 extern bool shard_is_in_exception_block(void);
 extern bool shard_call(Call *call);
-extern void shard_check_not_behind_call(QueryDesc *query);
+extern void shard_deliver_relays_for(PlannedStmt *plan);
+extern void shard_check_not_behind_call(QueryDesc *query, bool is_gathered);
 extern void shard_note_written_since(Snapshot snapshot, List *tables);
 extern void shard_announce_caller(const char *ticket, bool needs_signature);
 extern void shard_begin_own_savepoint(void);

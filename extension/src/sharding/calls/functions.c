@@ -225,14 +225,14 @@ add_text(ArrayBuildState *texts, const char *text)
 
 /* The value of ARGUMENT_SETTINGS: the user, and then names and values. */
 static Datum
-own_settings(Keeping keeping, List *fetcher)
+own_settings(Keeping keeping, Snapshot snapshot, List *fetcher)
 {
 	ArrayBuildState *texts = initArrayResult(TEXTOID, CurrentMemoryContext, false);
 
 	add_text(texts, GetUserNameFromId(GetUserId(), false));
 	add_text(texts, KEEPING_NAME);
 	add_text(texts, psprintf("%d", keeping));
-	foreach_ptr(ContextItem, item, list_concat(own_items(), fetcher))
+	foreach_ptr(ContextItem, item, list_concat(shard_add_snapshot_command(own_items(), snapshot), fetcher))
 	{
 		add_text(texts, item->name);
 		add_text(texts, item->value);
@@ -271,7 +271,7 @@ parameters_for(QueryDesc *query, const char *text, Keeping keeping, List *fetche
 	set_parameter(&arguments[ARGUMENT_TEXT], TEXTOID, CStringGetTextDatum(text), false);
 	set_parameter(&arguments[ARGUMENT_GATHERER], TEXTOID, CStringGetTextDatum(NameStr(this_shard.name)), false);
 	set_parameter(&arguments[ARGUMENT_NOW], INT8OID, Int64GetDatum(GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US), false);
-	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(keeping, fetcher), false);
+	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(keeping, query->snapshot, fetcher), false);
 	return all;
 }
 
@@ -428,7 +428,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		{
 			share_snapshot(GetActiveSnapshot());
 			keeping = shard_keeping_for(GetActiveSnapshot(), &kept_stamp);
-			arguments[ARGUMENT_SETTINGS].value = own_settings(keeping, NIL);
+			arguments[ARGUMENT_SETTINGS].value = own_settings(keeping, GetActiveSnapshot(), NIL);
 		}
 	}
 	ereport(ERROR,
@@ -481,7 +481,7 @@ start_gathered(QueryDesc *query, int eflags, StartPlan start, const char *text, 
 	List	   *queries;
 
 	if (keeping != KEEP_AGAIN && !is_planning)
-		shard_check_not_behind_call(query);
+		shard_check_not_behind_call(query, true);
 	for (int i = 0; i < params->numParams; i++)
 		types[i] = params->params[i].ptype;
 	/* Above READ COMMITTED, all shards are branches of the transaction. */
@@ -531,6 +531,8 @@ gather(QueryDesc *query, int eflags, StartPlan start, const char *text, bool is_
 	QueryDesc	own = *query;
 	Opened	   *opened;
 
+	if (!is_planning)
+		shard_deliver_relays_for(query->plannedstmt);
 	if (!gather_for(query, eflags, start, text, is_guess, NIL))
 		return false;
 	/* A portal's query has no receiver until it is fetched from. */
@@ -548,7 +550,7 @@ static void
 share_snapshot(Snapshot snapshot)
 {
 	PushActiveSnapshot(snapshot);
-	(void) stage_all(parameters_for(&(QueryDesc) {0}, SHARING_QUERY, KEEP_FIRST, NIL), KEEP_FIRST, 0, true);
+	(void) stage_all(parameters_for(&(QueryDesc) {.snapshot = snapshot}, SHARING_QUERY, KEEP_FIRST, NIL), KEEP_FIRST, 0, true);
 	shard_end_staging();
 	PopActiveSnapshot();
 }

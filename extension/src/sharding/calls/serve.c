@@ -535,7 +535,7 @@ shard_describe_caller(StringInfo into)
 	pq_sendbytes(into, NameStr(this_shard.name), strlen(NameStr(this_shard.name)) + 1);
 	pq_sendint32(into, shard_trigger_depth());
 	shard_describe_cascades(into);
-	foreach_ptr(ContextItem, item, shard_add_stack(shard_own_context().items))
+	foreach_ptr(ContextItem, item, shard_add_causes(shard_add_stack(shard_own_context().items)))
 	{
 		if (!is_about_one_statement(item->name))
 			appendStringInfo(into, "%c%s%c%s%c", item->is_authorized, item->name, '\0', item->value, '\0');

@@ -459,7 +459,7 @@ start_with_others(QueryDesc *query, int eflags, StartPlan start, Query *source, 
 		return !facts->gathering_has_failed;
 	}
 	if (facts->is_plain_read && !facts->has_own_snapshot)
-		shard_check_not_behind_call(query);
+		shard_check_not_behind_call(query, false);
 	facts->call_has_failed = !start_called(query, eflags, source, is_optional, wanted);
 	if (!facts->call_has_failed)
 		shard_note_called_query(own);

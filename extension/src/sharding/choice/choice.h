@@ -6,7 +6,7 @@
  *	choice.c		Choose where a function's query runs.
  *	queries.c		Turn a query into a call, and the call's answer into the query's result.
  *	effects.c		Find out what a called statement does besides returning rows.
- *	delay.c			Have a relayed insert delivered at once if the triggers of its table could notice the delay.
+ *	delay.c			Make a relayed insert a call if the triggers of its table could notice the delay.
  *
  *-------------------------------------------------------------------------
  */
@@ -37,10 +37,7 @@ extern void shard_forget_postponed_call(void);
 extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
 
 /* delay.c */
-extern void shard_note_prepared_function(Oid function);
-extern void shard_note_prepared_writes(List *permissions);
-extern RTEPermissionInfo *shard_table_outdated_by_delay(void);
-extern void shard_avoid_delay(Oid relation);
+extern bool shard_insert_at_once(Oid table, StringInfo parcel, bool needs_count, uint64 *count);
 
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);

@@ -1,151 +1,122 @@
 /*-------------------------------------------------------------------------
  *
  * delay.c
- *	  Have a relayed insert delivered at once if the triggers of its table could notice the delay.
+ *	  Make a relayed insert a call if the triggers of its table could notice the delay.
  *
- * Those triggers would see what the inserting shard has done meanwhile.  The gateway
- * delivers all relays before it runs a call, so a call that does nothing is enough.
+ * The values are computed here in any case, because the gateway refuses some statements
+ * whose values a shard can compute.  The call only inserts them.
  *
- * But other shards can't hide the row from a STABLE function whose statement has begun
- * before it, whereas a relay otherwise arrives only after that statement.  So it waits
- * while such a function may still run.  The executor asks for the right to execute each
- * function that it prepares, and to write each table, which is how we hear of them.
- * If it waits in the middle of a write, its triggers must not use the written table.
+ * The delay can't be noticed if the triggers use nothing but their row and plain tables of
+ * their own shard, because the gateway delivers all relays before this shard uses that one.
  *
- * Runs in client backends of a shard.  No locks.
+ * Runs in client backends of a shard.  Locks: AccessShareLock for a moment on the table's
+ * partitions, and on the tables that its triggers name.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "access/relation.h"
 #include "access/xact.h"
-#include "catalog/pg_language.h"
-#include "catalog/pg_proc.h"
-#include "nodes/nodeFuncs.h"
-#include "storage/proc.h"
+#include "catalog/pg_inherits.h"
+#include "catalog/pg_trigger.h"
+#include "optimizer/optimizer.h"
 #include "tcop/tcopprot.h"
-#include "utils/lsyscache.h"
+#include "utils/builtins.h"
+#include "utils/hsearch.h"
 #include "utils/rel.h"
-#include "utils/syscache.h"
 
-#include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/choice/choice.h"
-#include "sharding/far/far.h"
 #include "sharding/relays/relays.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
-/* A transaction lets its relays wait again if the triggers of so many inserts have used nothing of this shard. */
-#define MAX_NEEDLESS_CALLS	64
-
-static struct
+typedef struct Verdict
 {
-	int			count;
-	bool		are_needed;
-}			calls;
-ENDS_WITH_TRANSACTION(calls);
+	Oid			table;
+	int64		version;		/* of the map and the definitions */
+	bool		may_notice;
+} Verdict;
 
-/* Something that may read with its statement's snapshot.  It lasts as long as the memory of its plan or expression. */
-typedef struct Reader
-{
-	Oid			table;			/* whose triggers may be STABLE, or InvalidOid for a function that is */
-	LocalTransactionId made_in; /* a cache may keep an expression beyond its transaction */
-	dlist_node	link;
-	MemoryContextCallback at_end;
-} Reader;
-
-/* The newest comes first. */
-static dlist_head readers = DLIST_STATIC_INIT(readers);
-
-static void
-forget_reader(void *reader)
-{
-	dlist_delete(&((Reader *) reader)->link);
-}
-
-static void
-add_reader(Oid table)
-{
-	Reader	   *reader = palloc_object(Reader);
-
-	*reader = (Reader) {table, MyProc->vxid.lxid,.at_end = {forget_reader, reader}};
-	dlist_push_head(&readers, &reader->link);
-	MemoryContextRegisterResetCallback(CurrentMemoryContext, &reader->at_end);
-}
-
+/* Nothing but the statement itself writes such a table, or any other because of it. */
 static bool
-reads_with_snapshot(Oid function, void *unused)
+is_plain_neighbour(Oid relation, Oid target)
 {
-	Oid			language;
+	Rows		rows = shard_rows_of(relation);
+	Rows		own = shard_rows_of(target);
+	Relation	table = try_relation_open(relation, AccessShareLock);
+	bool		is_plain;
 
-	if (function < FirstNormalObjectId || func_volatile(function) == PROVOLATILE_VOLATILE || get_func_namespace(function) == this_shard.schema)
+	if (table == NULL)
 		return false;
-	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
-	return language != ClanguageId && language != INTERNALlanguageId;
+	is_plain = rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(own.place)) == 0 &&
+		table->trigdesc == NULL && table->rd_rules == NULL && !table->rd_rel->relhassubclass;
+	relation_close(table, AccessShareLock);
+	return is_plain;
 }
 
-/* The executor is preparing a call of this function, in the present memory context. */
-void
-shard_note_prepared_function(Oid function)
+static bool
+read_triggers(Oid target)
 {
-	if (reads_with_snapshot(function, NULL))
-		add_reader(InvalidOid);
-}
+	List	   *functions = NIL;
+	List	   *relations;
+	bool		may_notice = false;
 
-/* The same for a plan or a COPY with these permissions */
-void
-shard_note_prepared_writes(List *permissions)
-{
-	foreach_node(RTEPermissionInfo, table, permissions)
+	foreach_oid(member, find_all_inheritors(target, NoLock, NULL))
 	{
-		if (shard_is_written(table))
-			add_reader(table->relid);
+		Relation	table = try_relation_open(member, AccessShareLock);
+		TriggerDesc *all = table != NULL ? CopyTriggerDesc(table->trigdesc) : NULL;
+
+		/* An upsert fires those for UPDATE, too. */
+		for (int i = 0; all != NULL && i < all->numtriggers; i++)
+		{
+			Trigger    *trigger = &all->triggers[i];
+
+			if (trigger->tgisinternal || !(TRIGGER_FOR_INSERT(trigger->tgtype) || TRIGGER_FOR_UPDATE(trigger->tgtype)))
+				continue;
+			functions = list_append_unique_oid(functions, trigger->tgfoid);
+			may_notice |= !TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgqual != NULL && contain_mutable_functions(stringToNode(trigger->tgqual)));
+		}
+		if (table != NULL)
+			relation_close(table, AccessShareLock);
 	}
+	if (may_notice || !shard_only_uses_relations(functions, &relations))
+		return true;
+	foreach_oid(relation, relations)
+		may_notice |= !is_plain_neighbour(relation, target);
+	return may_notice;
 }
 
+/* A transaction raises the version only once, however many definitions it changes. */
 static bool
-calls_reader(Node *node, void *unused)
+may_notice_delay(Oid table)
 {
-	return node != NULL && (check_functions_in_node(node, reads_with_snapshot, NULL) || expression_tree_walker(node, calls_reader, NULL));
+	static HTAB *verdicts = NULL;
+	Verdict		own = {table, this_shard.version + this_shard.schema_version};
+	Verdict    *known;
+
+	if (shard_has_changed_definitions())
+		return read_triggers(table);
+	if (verdicts == NULL)
+		verdicts = hash_create("quorate audit tables", 16, &(HASHCTL) {.keysize = sizeof(Oid),.entrysize = sizeof(Verdict)},
+							   HASH_ELEM | HASH_BLOBS);
+	known = hash_search(verdicts, &table, HASH_FIND, NULL);
+	if (known != NULL && known->version == own.version)
+		return known->may_notice;
+	own.may_notice = read_triggers(table);
+	*(Verdict *) hash_search(verdicts, &table, HASH_ENTER, NULL) = own;
+	return own.may_notice;
 }
 
-/* The executor prepares CHECK constraints and the conditions of triggers only when the first row gets to them. */
+/* The shards that have yet to run the statement couldn't hide the row from such a trigger. */
 static bool
-has_reader_in_condition(Oid relation)
+is_part_with_stable_trigger(void)
 {
-	Relation	table = RelationIdGetRelation(relation);
-	TupleConstr *constraints;
-	bool		found = false;
-
-	/* A function may have copied into the table, and then have dropped it. */
-	if (!RelationIsValid(table))
-		return false;
-	constraints = RelationGetDescr(table)->constr;
-	for (int i = 0; constraints != NULL && i < constraints->num_check; i++)
-		found |= calls_reader(stringToNode(constraints->check[i].ccbin), NULL);
-	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
-		found |= table->trigdesc->triggers[i].tgqual != NULL && calls_reader(stringToNode(table->trigdesc->triggers[i].tgqual), NULL);
-	RelationClose(table);
-	return found;
-}
-
-static bool
-has_snapshot_readers(void)
-{
-	dlist_iter	each;
-
-	dlist_foreach(each, &readers)
-	{
-		Reader	   *reader = dlist_container(Reader, link, each.cur);
-
-		if (reader->made_in != MyProc->vxid.lxid)
-			break;
-		if (!OidIsValid(reader->table) || shard_may_fire_stable_trigger(reader->table) || has_reader_in_condition(reader->table))
-			return true;
-	}
-	return false;
+	return shard_running_query != NULL && shard_part_in(debug_query_string).is_marked &&
+		shard_reach_of(shard_running_query->plannedstmt).has_stable_trigger;
 }
 
 /*
@@ -153,22 +124,18 @@ has_snapshot_readers(void)
  * numbered rows.  Under a cascade from a reference table, the other shards are ahead anyway.
  */
 static bool
-may_deliver_now(void)
+may_call_now(void)
 {
 	return shard_may_call() && !shard_is_in_call && !shard_writes_numbered_rows() &&
 		(shard_written_tables.count == 0 || !shard_part_in(debug_query_string).is_marked) &&
-		shard_turn.cascaded == NULL && shard_cascades_of_callers() == NIL;
+		shard_turn.cascaded == NULL && shard_cascades_of_callers() == NIL && !is_part_with_stable_trigger();
 }
 
-/* An insert is about to be relayed.  If it can't be delivered at once, returns the table that the client's statement is writing. */
-RTEPermissionInfo *
-shard_table_outdated_by_delay(void)
+/* The sharded table that the client's statement is writing, or NULL */
+static RTEPermissionInfo *
+table_being_written(void)
 {
-	PlannedStmt *plan = shard_running_query != NULL ? shard_running_query->plannedstmt : NULL;
-
-	if (plan == NULL || plan->resultRelations == NIL || !shard_can_keep_triggers() || (may_deliver_now() && !has_snapshot_readers()))
-		return NULL;
-	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	foreach_node(RTEPermissionInfo, table, shard_running_query != NULL ? shard_running_query->plannedstmt->permInfos : NIL)
 	{
 		if (shard_is_written(table) && shard_rows_of(table->relid).kind == ROWS_SHARDED)
 			return table;
@@ -176,21 +143,26 @@ shard_table_outdated_by_delay(void)
 	return NULL;
 }
 
-/* A query that has relayed rows to this table has ended. */
-void
-shard_avoid_delay(Oid relation)
+/* An InsertAtOnce */
+bool
+shard_insert_at_once(Oid table, StringInfo parcel, bool needs_count, uint64 *count)
 {
-	Relation	table = RelationIdGetRelation(relation);
-	bool		has_triggers = shard_has_insert_triggers(table);
-	Rows		rows = shard_rows_of(relation);
-	Call		call = {"SELECT", NameStr(rows.place),.only_reads = true,.effect = EFFECT_WRITES,.is_optional = true,
+	Rows		rows = shard_rows_of(table);
+	Call		call = {.shard = NameStr(rows.place),.only_reads = true,.effect = EFFECT_WRITES,.is_optional = true,
 	.needs_idle_shards = shard_written_tables.count > 0 || !shard_written_tables.has_any_order};
 
-	RelationClose(table);
-	if (!has_triggers || (calls.count >= MAX_NEEDLESS_CALLS && !calls.are_needed) || !may_deliver_now() || has_snapshot_readers())
-		return;
-	if (shard_call(&call))
-		CommandCounterIncrement();
-	calls.count = Min(calls.count + 1, MAX_NEEDLESS_CALLS);
-	calls.are_needed |= call.has_come_back;
+	if (!shard_reach_of_copy(table).has_user_code || !shard_can_keep_triggers() || !(needs_count || may_notice_delay(table)))
+		return false;
+	if (may_call_now())
+	{
+		call.text = shard_text_of_insert(parcel->data);
+		if (shard_call(&call))
+		{
+			*count = call.count;
+			return true;
+		}
+	}
+	if (table_being_written() != NULL)
+		shard_add_outdated(parcel, table_being_written());
+	return false;
 }

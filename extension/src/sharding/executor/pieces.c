@@ -465,6 +465,8 @@ take_snapshot(Request *request)
 	 */
 	if (taken != NULL && (request->keeping > KEEP_FIRST || stamp->isnull) && request->ask == NULL)
 		command = taken->curcid;
+	if (request->ask == NULL)
+		command = shard_command_of_asker(command);
 	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
 	GetActiveSnapshot()->curcid = command;
 	own = RegisterSnapshot(GetActiveSnapshot());

@@ -15,6 +15,7 @@
 
 #include "access/htup_details.h"
 #include "access/relation.h"
+#include "access/xact.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
@@ -30,6 +31,7 @@
 #include "sharding/gateway/gateway.h"
 #include "sharding/guards/guards.h"
 #include "sharding/relays/relays.h"
+#include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
@@ -144,6 +146,9 @@ fire(FunctionCallInfo fcinfo, TriggerData *event, RowsKind kind, bool fires_once
 		report_skipped_row(event);
 	else if (event != NULL && fired.on == ROWS_SHARDED)
 		shard_check_chosen_key(event, (HeapTuple) DatumGetPointer(result));
+	if (event != NULL && fired.on == ROWS_SHARDED && TRIGGER_FIRED_BEFORE(event->tg_event) && event->tg_newtuple != NULL &&
+		DatumGetPointer(result) != NULL && (HeapTuple) DatumGetPointer(result) != event->tg_newtuple && IsTransactionBlock() && shard_is_spread())
+		shard_note_changed_columns(event, (HeapTuple) DatumGetPointer(result));
 	if (event != NULL)
 		shard_report_firing(event);
 	return result;

@@ -26,7 +26,6 @@
  */
 #include "quorate.h"
 
-#include "access/sysattr.h"
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "commands/async.h"
@@ -37,7 +36,6 @@
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
-#include "utils/regproc.h"
 #include "utils/snapmgr.h"
 
 #include "sharding/callers/callers.h"
@@ -50,7 +48,6 @@
 /* These travel among the items of a parcel's context. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
 #define DEPTH_NAME		"quorate_parcel.depth"
-#define OUTDATED_NAME	"quorate_parcel.outdated"
 
 /* A parcel that is being opened */
 typedef struct Parcel
@@ -60,13 +57,17 @@ typedef struct Parcel
 	ReceiveRows receive;
 	bool		needs_all_rows; /* the sender has called shard_require_all_rows() */
 	int			trigger_depth;
-	List	   *outdated;
 } Parcel;
 
-static bool is_in_statement = false;
+typedef struct Insert
+{
+	const char *table;
+	int			rows;
+	bool		updates;
+	char	   *text;
+} Insert;
 
-/* While an insert is delivered late: the schema and the table that have changed meanwhile, and the columns unless rows have come or gone */
-static List *outdated = NIL;
+static bool is_in_statement = false;
 
 /* The settings that the triggers of parcels were the first to change in this transaction.  Later parcels must see them. */
 static List *set_by_parcels = NIL;
@@ -100,7 +101,7 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	initStringInfo(parcel);
 	appendStringInfoChar(parcel, kind);
 	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
-	foreach_ptr(ContextItem, item, kind != PARCEL_NOTIFY ? shard_own_context().items : NIL)
+	foreach_ptr(ContextItem, item, kind != PARCEL_NOTIFY ? shard_add_causes(shard_own_context().items) : NIL)
 	{
 		shard_add_field(parcel, item->name);
 		shard_add_field(parcel, item->value);
@@ -108,68 +109,34 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	shard_end_list(parcel);
 }
 
-static void
-add_last_item(StringInfo parcel, const char *name, const char *value)
+/* Adds an item to the context of an insert.  The first field is the user. */
+void
+shard_add_to_parcel(StringInfo parcel, const char *name, const char *value)
 {
-	Assert(parcel->data[0] == PARCEL_INSERT && parcel->data[parcel->len - 1] == ';');
-	parcel->data[--parcel->len] = '\0';
+	char	   *colon;
+	long		length = strtol(parcel->data + 1, &colon, 10);
+	char	   *rest = pstrdup(colon + 1 + length);
+
+	Assert(parcel->data[0] == PARCEL_INSERT);
+	parcel->len -= strlen(rest);
 	shard_add_field(parcel, name);
 	shard_add_field(parcel, value);
-	shard_end_list(parcel);
+	appendStringInfoString(parcel, rest);
+	pfree(rest);
 }
 
-/* Right after shard_begin_parcel(): the function that inserts has been told that all of its rows were stored. */
+/* The function that inserts has been told that all of its rows were stored. */
 void
 shard_require_all_rows(StringInfo parcel)
 {
-	add_last_item(parcel, ALL_ROWS_NAME, "on");
+	shard_add_to_parcel(parcel, ALL_ROWS_NAME, "on");
 }
 
-/* At the same moment: the table has triggers, which must count those that are running here. */
+/* The table has triggers, which must count those that are running here. */
 void
 shard_add_trigger_depth(StringInfo parcel)
 {
-	add_last_item(parcel, DEPTH_NAME, psprintf("%d", shard_trigger_depth()));
-}
-
-/* Also then: those triggers must not read what this write will have changed by the time they fire. */
-void
-shard_add_outdated(StringInfo parcel, RTEPermissionInfo *write)
-{
-	char	   *names = quote_qualified_identifier(get_namespace_name(get_rel_namespace(write->relid)), get_rel_name(write->relid));
-	Rows		rows = shard_rows_of(write->relid);
-
-	/* A row that gets another key or parent is missing while it moves, whichever of its columns are read. */
-	bool		keeps_rows = (write->requiredPerms & (ACL_INSERT | ACL_DELETE)) == 0 &&
-		!bms_is_member(Max(rows.key, rows.follows) - FirstLowInvalidHeapAttributeNumber, write->updatedCols);
-
-	for (int bit = -1; keeps_rows && (bit = bms_next_member(write->updatedCols, bit)) >= 0;)
-		names = psprintf("%s.%s", names, quote_identifier(get_attname(write->relid, bit + FirstLowInvalidHeapAttributeNumber, false)));
-	add_last_item(parcel, OUTDATED_NAME, names);
-}
-
-/* Before a query starts */
-void
-shard_check_outdated(PlannedStmt *plan)
-{
-	Oid			table;
-
-	if (likely(outdated == NIL) || shard_in_own_code)
-		return;
-	table = get_relname_relid(strVal(lsecond(outdated)), get_namespace_oid(strVal(linitial(outdated)), true));
-	foreach_node(RTEPermissionInfo, use, plan->permInfos)
-	{
-		bool		can_tell = list_length(outdated) == 2 || shard_is_written(use) ||
-			bms_is_member(InvalidAttrNumber - FirstLowInvalidHeapAttributeNumber, use->selectedCols);
-
-		for (int i = 2; i < list_length(outdated); i++)
-			can_tell |= bms_is_member(get_attnum(table, strVal(list_nth(outdated, i))) - FirstLowInvalidHeapAttributeNumber, use->selectedCols);
-		if (use->relid == table && can_tell)
-			shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
-						 errmsg("the trigger of a single table cannot use \"%s\" here, because it fires only after the statement has written that table",
-								get_rel_name(table)),
-						 errhint("Insert into the single table from an AFTER trigger, or pass the values in the inserted row."));
-	}
+	shard_add_to_parcel(parcel, DEPTH_NAME, psprintf("%d", shard_trigger_depth()));
 }
 
 static bool
@@ -207,8 +174,6 @@ take_items(Parcel *parcel)
 			parcel->needs_all_rows = true;
 		else if (strcmp(name, DEPTH_NAME) == 0)
 			parcel->trigger_depth = pg_strtoint32(value);
-		else if (strcmp(name, OUTDATED_NAME) == 0)
-			parcel->outdated = stringToQualifiedNameList(value, NULL);
 		else
 			items = shard_add_item(items, name, value, true);
 	}
@@ -231,22 +196,21 @@ execute(const char *sql)
 	return count;
 }
 
-/* See relayed_conflicts.c */
-static void
+/* See relayed_conflicts.c.  Returns whether the clause updates. */
+static bool
 take_conflicts(const char **at, StringInfo sql, Oid table)
 {
 	char	   *arbiter = skip_char(at, '-') ? NULL : take_field(at);
 	char	   *update = skip_char(at, '-') ? NULL : take_field(at);
 
-	if (update != NULL)
-		check_can_set_role(GetSessionUserId(), GetUserId());
 	if (arbiter != NULL)
 		appendStringInfo(sql, " ON CONFLICT %s DO %s %s", arbiter[0] != '\0' ? shard_conflict_target(table, arbiter) : "",
 						 update != NULL ? "UPDATE" : "NOTHING", update != NULL ? update : "");
+	return update != NULL;
 }
 
-static void
-insert_rows(const char **at, bool needs_all_rows)
+static Insert
+take_insert(const char **at)
 {
 	char	   *schema = take_field(at);
 	char	   *name = take_field(at);
@@ -254,6 +218,7 @@ insert_rows(const char **at, bool needs_all_rows)
 	StringInfoData sql;
 	int			columns = 0;
 	int			rows = 0;
+	bool		updates;
 
 	if (shard_rows_of(table).kind != ROWS_SINGLE)
 		ereport(ERROR,
@@ -264,19 +229,48 @@ insert_rows(const char **at, bool needs_all_rows)
 	appendStringInfo(&sql, "INSERT INTO %s AS t", quote_qualified_identifier(schema, name));
 	while (!skip_char(at, ';'))
 		appendStringInfo(&sql, "%s%s", columns++ == 0 ? " (" : ",", quote_identifier(take_field(at)));
-	appendStringInfoString(&sql, columns > 0 ? ") OVERRIDING SYSTEM VALUE VALUES " : " VALUES ");
+	appendStringInfoString(&sql, columns > 0 ? ") OVERRIDING SYSTEM VALUE " : " ");
+	/* Statement triggers also fire without rows. */
+	if (**at == '.')
+	{
+		appendStringInfoString(&sql, "SELECT ");
+		for (int i = 0; i < columns; i++)
+			appendStringInfoString(&sql, i == 0 ? "NULL" : ",NULL");
+		appendStringInfoString(&sql, " WHERE false");
+	}
 	while (!skip_char(at, '.'))
 	{
-		appendStringInfoString(&sql, rows++ == 0 ? "(" : ",(");
+		appendStringInfoString(&sql, rows++ == 0 ? "VALUES (" : ",(");
 		for (int i = 0; !skip_char(at, ';'); i++)
 			appendStringInfo(&sql, "%s%s", i == 0 ? "" : ",", skip_char(at, '-') ? "NULL" : quote_literal_cstr(take_field(at)));
 		appendStringInfoString(&sql, columns > 0 ? ")" : "DEFAULT)");
 	}
-	take_conflicts(at, &sql, table);
-	if (execute(sql.data) != rows && needs_all_rows)
+	updates = take_conflicts(at, &sql, table);
+	return (Insert) {name, rows, updates, sql.data};
+}
+
+/* The statement that would run where this parcel is opened */
+char *
+shard_text_of_insert(const char *parcel)
+{
+	const char *at = parcel + 1;
+
+	(void) take_field(&at);
+	(void) take_items(&(Parcel) {PARCEL_INSERT, &at});
+	return take_insert(&at).text;
+}
+
+static void
+insert_rows(const char **at, bool needs_all_rows)
+{
+	Insert		insert = take_insert(at);
+
+	if (insert.updates)
+		check_can_set_role(GetSessionUserId(), GetUserId());
+	if (execute(insert.text) != insert.rows && needs_all_rows)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("a trigger of \"%s\" has skipped a row that a function on another shard has counted", name),
+				 errmsg("a trigger of \"%s\" has skipped a row that a function on another shard has counted", insert.table),
 				 errdetail("That function reads FOUND or ROW_COUNT after its INSERT, but the row is inserted only when the client's statement ends."),
 				 errhint("Let the function decide itself whether to insert the row, or shard that table by the same key.")));
 }
@@ -314,7 +308,7 @@ run_parcel(void *argument)
 	Parcel	   *parcel = argument;
 
 	if (parcel->kind == PARCEL_INSERT)
-		with_override(outdated, parcel->outdated, insert_rows(parcel->at, parcel->needs_all_rows));
+		insert_rows(parcel->at, parcel->needs_all_rows);
 	else if (parcel->kind == PARCEL_ROWS)
 		receive_rows(parcel->at, parcel->receive);
 	else

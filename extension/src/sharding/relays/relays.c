@@ -57,8 +57,8 @@
 /* Parcels are joined up to this length. */
 #define MESSAGE_BYTES	65536
 
-/* Of each parcel, for the time and the role in its context.  See gateway/src/shards/transactions/reports.ts. */
-#define UNCOUNTED_BYTES	80
+/* Of each parcel, for the time, the command and the role in its context.  See gateway/src/shards/transactions/reports.ts. */
+#define UNCOUNTED_BYTES	120
 
 /* An insert that is held has no limit, but a parcel must fit into memory.  So it is cut at this length. */
 #define HELD_PARCEL_BYTES	(4 * 1024 * 1024)
@@ -96,7 +96,7 @@ static SubTransactionId owed_in = InvalidSubTransactionId;
 static bool is_starting = false;
 
 /* See shard_relay_insert() */
-static RTEPermissionInfo *outdated_table = NULL;
+static InsertAtOnce insert_at_once = NULL;
 
 /* Identifies the executor's memory of such an insert. */
 static const char relay_mark[] = "quorate relay";
@@ -395,8 +395,8 @@ is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
 }
 
 /* Those that only a partition has aren't counted. */
-bool
-shard_has_insert_triggers(Relation table)
+static bool
+has_insert_triggers(Relation table)
 {
 	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 	{
@@ -518,18 +518,18 @@ relay_rows(PlanState *node)
 	Relation	table = ((ModifyTableState *) node)->resultRelInfo->ri_RelationDesc;
 	Rows		rows = shard_rows_of(target->relid);
 	List	   *given = NIL;
+	bool		needs_count = may_skip_rows(table) && shard_may_use_count(node->state->es_sourceText);
+	uint64		count = 0;
 	int			head;
 	StringInfoData parcel;
 
 	for (int number = 1; number <= RelationGetNumberOfAttributes(table); number++)
 		given = is_given(target, number) ? lappend_int(given, number) : given;
 	shard_begin_parcel(&parcel, PARCEL_INSERT);
-	if (may_skip_rows(table) && shard_may_use_count(node->state->es_sourceText))
+	if (needs_count)
 		shard_require_all_rows(&parcel);
-	if (shard_has_insert_triggers(table))
+	if (has_insert_triggers(table))
 		shard_add_trigger_depth(&parcel);
-	if (shard_has_insert_triggers(table) && outdated_table != NULL)
-		shard_add_outdated(&parcel, outdated_table);
 	shard_add_field(&parcel, get_namespace_name(RelationGetNamespace(table)));
 	shard_add_field(&parcel, RelationGetRelationName(table));
 	foreach_int(number, given)
@@ -547,7 +547,7 @@ relay_rows(PlanState *node)
 		shard_end_list(&parcel);
 		MemoryContextSwitchTo(old);
 		ResetPerTupleExprContext(node->state);
-		node->state->es_processed++;
+		count++;
 		if (!is_held(&rows.place))
 			check_size(parcel.len);
 		else if (parcel.len >= HELD_PARCEL_BYTES)
@@ -556,13 +556,16 @@ relay_rows(PlanState *node)
 			shard_hold_parcel(parcel.data, shard_position());
 			parcel.len = head;
 			parcel.data[head] = '\0';
+			node->state->es_processed += count;
+			count = 0;
 		}
 	}
-	if (parcel.len > head)
-	{
-		end_rows(&parcel, node->state);
+	if (count == 0 && node->state->es_processed > 0)
+		return NULL;
+	end_rows(&parcel, node->state);
+	if (!insert_at_once(target->relid, &parcel, needs_count, &count) && count > 0)
 		add_relay(&rows.place, &parcel);
-	}
+	node->state->es_processed += count;
 	return NULL;
 }
 
@@ -584,14 +587,11 @@ shard_prepare_relay(QueryDesc *query)
 	return way;
 }
 
-/*
- * Makes the started insert relay its rows, or only count them, unless they belong here.  "outdated": the
- * table that the client's statement goes on to write before they are delivered, or NULL.
- */
+/* Makes the started insert relay its rows, or only count them, unless they belong here.  "at_once" is tried first. */
 void
-shard_relay_insert(QueryDesc *query, int way, RTEPermissionInfo *outdated)
+shard_relay_insert(QueryDesc *query, int way, InsertAtOnce at_once)
 {
-	outdated_table = outdated;
+	insert_at_once = at_once;
 	restore_variable(is_starting);
 	MemoryContextSetIdentifier(query->estate->es_query_cxt, relay_mark);
 	if (way_of_insert(query) != way)
@@ -599,15 +599,6 @@ shard_relay_insert(QueryDesc *query, int way, RTEPermissionInfo *outdated)
 					 errmsg("shard \"%s\" has got another map", NameStr(this_shard.name)));
 	if (way != WAY_DIRECT)
 		ExecSetExecProcNode(query->planstate, way == WAY_RELAYED ? relay_rows : count_rows);
-}
-
-/* The table to which this query has relayed rows, or InvalidOid */
-Oid
-shard_table_of_relayed_rows(QueryDesc *query)
-{
-	bool		has_relayed = query->estate->es_query_cxt->ident == relay_mark && query->estate->es_processed > 0 && way_of_insert(query) == WAY_RELAYED;
-
-	return has_relayed ? target_of(query->plannedstmt)->relid : InvalidOid;
 }
 
 /* Once, when the library is loaded. */

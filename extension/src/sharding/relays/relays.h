@@ -6,6 +6,7 @@
  *	relays.c		Let code on any shard notify, and insert into a single table.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
  *	parcels.c		Serialize work (a "parcel") on one shard, and run it on another.
+ *	outdated.c		Keep the triggers of a late insert from reading what its statement has written meanwhile.
  *	held_parcels.c	Keep the parcels that a shard makes for itself until their turn comes.
  *	row_order.c		Give the effects of row triggers the order of a write's source.
  *	written_rows.c	Find out where a write has stored each of its rows.
@@ -62,10 +63,12 @@ typedef struct WrittenBlock
 } WrittenBlock;
 
 /* relays.c */
+
+/* Returns true if it has inserted the parcel's rows, and then sets "count".  Otherwise it may have added to the parcel's context. */
+typedef bool (*InsertAtOnce) (Oid table, StringInfo parcel, bool needs_count, uint64 *count);
+
 extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
-extern Oid	shard_table_of_relayed_rows(QueryDesc *query);
-extern bool shard_has_insert_triggers(Relation table);
 extern bool shard_is_starting_relay(void);
 extern void shard_check_original(FmgrInfo *call, Oid original);
 extern void shard_relay_last(Name place, const char *parcel);
@@ -78,7 +81,7 @@ extern void shard_require_relays_done(void);
 extern void shard_reset_relays(void);
 extern void shard_undo_relays(SubTransactionId ending);
 extern int	shard_prepare_relay(QueryDesc *query);
-extern void shard_relay_insert(QueryDesc *query, int way, RTEPermissionInfo *outdated);
+extern void shard_relay_insert(QueryDesc *query, int way, InsertAtOnce at_once);
 extern void shard_define_relays(void);
 
 /* relayed_conflicts.c */
@@ -93,13 +96,18 @@ typedef void (*ReceiveRows) (const char *source, int offset, int length, const c
 extern void shard_begin_parcel(StringInfo parcel, char kind);
 extern void shard_require_all_rows(StringInfo parcel);
 extern void shard_add_trigger_depth(StringInfo parcel);
-extern void shard_add_outdated(StringInfo parcel, RTEPermissionInfo *write);
-extern void shard_check_outdated(PlannedStmt *plan);
+extern void shard_add_to_parcel(StringInfo parcel, const char *name, const char *value);
+extern char *shard_text_of_insert(const char *parcel);
 extern void shard_add_field(StringInfo parcel, const char *text);
 extern void shard_end_list(StringInfo parcel);
 extern void shard_end_parcel(StringInfo parcel);
 extern void shard_open_parcels(const char *parcels, ReceiveRows receive);
 extern bool shard_runs_parcel(void);
+
+/* outdated.c */
+extern void shard_add_outdated(StringInfo parcel, RTEPermissionInfo *write);
+extern void shard_note_changed_columns(TriggerData *event, HeapTuple result);
+extern void shard_check_outdated(PlannedStmt *plan);
 
 /* held_parcels.c */
 extern void shard_hold_parcel(const char *parcel, Position position);

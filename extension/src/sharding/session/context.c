@@ -35,7 +35,6 @@
 #include "sharding/state/state.h"
 
 /* Each relayed row carries the first of these, so the names are short.  The others are left out if they have their default. */
-#define STATE_PREFIX		"quorate_ctx."
 #define STATE_TIME			STATE_PREFIX "at"
 #define STATE_SESSION_USER	STATE_PREFIX "user"
 #define STATE_ROLE			STATE_PREFIX "role"
@@ -45,6 +44,10 @@
 
 /* A stack has the whole text of each enclosing statement, and each call carries it. */
 #define LONGEST_STACK_BYTES	4096
+
+/* Those of the context that the running code has got from another shard */
+static List *callers_items = NIL;
+BELONGS_TO_FRAME(callers_items);
 
 /* PostgreSQL's function for this asserts that a parallel worker calls it, so we pose as one for a moment. */
 void
@@ -97,6 +100,13 @@ state_in(List *items, const char *name)
 	return value != NULL && value[0] != '\0' ? value : NULL;
 }
 
+/* Returns NULL if the running code has got no such item. */
+const char *
+shard_item_of_caller(const char *name)
+{
+	return state_in(callers_items, name);
+}
+
 /* Can this setting be given to another shard by its name?  Code must not be able to make up the items for the state. */
 bool
 shard_is_plain_setting(struct config_generic *setting)
@@ -128,6 +138,8 @@ shard_state_items(void)
 		items = shard_add_item(items, STATE_DEFINER, "on", false);
 	if (XactReadOnly)
 		items = shard_add_item(items, STATE_READ_ONLY, "on", false);
+	if (shard_item_of_caller(STATE_OUTDATED) != NULL)
+		items = shard_add_item(items, STATE_OUTDATED, shard_item_of_caller(STATE_OUTDATED), false);
 	return items;
 }
 
@@ -319,6 +331,10 @@ enter(Context *context, int security)
 		security |= SECURITY_LOCAL_USERID_CHANGE;
 	SetUserIdAndSecContext(context->user, security);
 	take_settings(context);
+	/* Any other is an earlier context of this backend, whose callers are the same. */
+	if (state_in(context->items, STATE_CAUSES) != NULL || state_in(context->items, STATE_BEFORE) != NULL)
+		callers_items = context->items;
+	shard_note_causes(context->items);
 }
 
 /* Where the code in a context has been called from */
@@ -353,6 +369,7 @@ shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 {
 	TimestampTz statement_time = GetCurrentStatementStartTimestamp();
 	TimestampTz outer_request_time = shard_request_time;
+	List	   *outer_items = callers_items;
 	bool		was_read_only = XactReadOnly;
 	int			level = NewGUCNestLevel();
 	volatile bool has_changed_read_only = false;
@@ -385,6 +402,7 @@ shard_run_in_context(Context *context, void (*run) (void *), void *argument)
 			XactReadOnly = was_read_only;
 		shard_set_start_times(GetCurrentTransactionStartTimestamp(), statement_time);
 		shard_request_time = outer_request_time;
+		callers_items = outer_items;
 	}
 	PG_END_TRY();
 }

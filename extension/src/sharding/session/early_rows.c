@@ -58,6 +58,7 @@ struct EarlyRows
 	int			sees;			/* the set of ContextChange that the other expressions may see */
 	List	   *functions;		/* the application's functions in those, whose bodies may see more */
 	List	   *relations;		/* the tables and views that those bodies name */
+	bool		acts;			/* the bodies may do more than use those, or in a way that their words don't show */
 };
 
 /* In the memory of its query */
@@ -341,6 +342,7 @@ note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 		return;
 	}
 	early->sees |= seen_by_keyword(word);
+	early->acts |= strstr(" execute raise assert notify set reset lock ", psprintf(" %s ", word)) != NULL && strncmp(rest, " search_path TO ", 16) != 0;
 	note_types(word, uses_path, early);
 	if (rest[strspn(rest, "\" \t\r\n")] != '(')
 		return;
@@ -350,6 +352,8 @@ note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 		Form_pg_proc function = (Form_pg_proc) GETSTRUCT(&functions->members[i]->tuple);
 
 		(void) note_function(function->oid, early);
+		early->acts |= function->oid < FirstNormalObjectId && function->provolatile == PROVOLATILE_VOLATILE &&
+			strstr(" clock_timestamp gen_random_uuid uuidv4 uuidv7 ", psprintf(" %s ", word)) == NULL;
 		if (get_typtype(function->prorettype) != TYPTYPE_PSEUDO && has_format(function->prorettype))
 			early->sees |= CHANGE_FORMATS;
 	}
@@ -372,6 +376,7 @@ note_text(const char *text, bool uses_path, EarlyRows *early)
 			continue;
 		word = before == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
 		truncate_identifier(word, length, false);
+		early->acts |= before == '"' && at[length] != '"';
 		note_word(word, at + length, uses_path && before != '.', early);
 	}
 }
@@ -391,8 +396,19 @@ with_bodies(EarlyRows *noted, int changes)
 			early->sees = CHANGE_ANY;
 		else
 			note_text(text, strstr(text, "\n SET search_path ") == NULL, early);
+		early->acts |= text == NULL;
 	}
 	return early;
+}
+
+/* Do these functions surely do nothing but compute values, and use the relations that this lists? */
+bool
+shard_only_uses_relations(List *functions, List **relations)
+{
+	EarlyRows  *early = with_bodies(&(EarlyRows) {.functions = functions}, CHANGE_NONE);
+
+	*relations = early->relations;
+	return !early->acts;
 }
 
 /*

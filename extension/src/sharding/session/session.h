@@ -6,6 +6,7 @@
  *	settings.c	What a gateway tells a shard.
  *	session.c	Help a gateway to keep one session on all shards.
  *	context.c	Give code the context in which it would run on one server.
+ *	commands.c	Hide from a snapshot what its transaction has since written on other shards.
  *	errands.c	Tell a gateway what only a shard can see of a statement.
  *	setvals.c	Count the calls of setval() on this server.
  *	direct.c	Keep direct connections from mistaking one shard's rows for the whole table.
@@ -84,6 +85,12 @@ extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
 /* context.c */
+#define STATE_PREFIX		"quorate_ctx."
+#define STATE_CAUSES		STATE_PREFIX "by"	/* see commands.c */
+#define STATE_BEFORE		STATE_PREFIX "before"	/* the same */
+#define STATE_OUTDATED		STATE_PREFIX "outdated" /* see relays/outdated.c */
+
+extern const char *shard_item_of_caller(const char *name);
 extern void shard_set_start_times(TimestampTz transaction, TimestampTz statement);
 extern List *shard_add_item(List *items, const char *name, const char *value, bool is_authorized);
 extern const char *shard_item_value(List *items, const char *name);
@@ -97,6 +104,13 @@ extern List *shard_initial_settings(void);
 extern int	shard_changes_since(Context *earlier);
 extern void shard_run_in_context(Context *context, void (*run) (void *), void *argument);
 extern void shard_search_temporary_last(void);
+
+/* commands.c */
+extern bool shard_all_hide_commands(void);
+extern List *shard_add_causes(List *items);
+extern void shard_note_causes(List *items);
+extern List *shard_add_snapshot_command(List *items, Snapshot snapshot);
+extern CommandId shard_command_of_asker(CommandId present);
 
 /* errands.c */
 
@@ -135,6 +149,7 @@ typedef struct EarlyRows EarlyRows;
 typedef void (*ScanCheck) (void *argument);
 extern bool shard_may_change_context(Query *query);
 extern EarlyRows *shard_note_early_rows(List *queries);
+extern bool shard_only_uses_relations(List *functions, List **relations);
 extern bool shard_are_rows_outdated(EarlyRows *early, ParamListInfo params);
 extern void shard_run_as_early(EarlyRows *early, void (*run) (void *), void *argument);
 pg_noreturn extern void shard_refuse_outdated_rows(void);

@@ -17,7 +17,6 @@
 
 #include "access/xact.h"
 #include "common/string.h"
-#include "utils/lsyscache.h"
 #include "utils/memutils.h"
 
 #include "sharding/calls/calls.h"
@@ -25,6 +24,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/relays/relays.h"
+#include "sharding/session/session.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
@@ -48,8 +48,7 @@ SHORTENED_BY_ROLLBACK(writes, Write, NULL);
 bool
 shard_can_keep_triggers(void)
 {
-	return IsTransactionBlock() && shard_gateway_has_calls() && shard_gateway_tells_session() &&
-		OidIsValid(get_relname_relid("far_keys", this_shard.schema));
+	return IsTransactionBlock() && shard_gateway_has_calls() && shard_all_hide_commands();
 }
 
 WritePart

@@ -164,13 +164,6 @@ shard_reach_of_copy(Oid table)
 	return *reach_of_table(table, TRIGGER_TYPE_INSERT);
 }
 
-/* Under any write of this table */
-bool
-shard_may_fire_stable_trigger(Oid table)
-{
-	return reach_of_table(table, ROW_EVENTS)->has_stable_trigger;
-}
-
 /* Of a foreign key's trigger on the parent.  An action that updates may send rows to a shard that has yet to run an earlier one. */
 bool
 shard_can_tell_order_of_action(const Trigger *trigger)

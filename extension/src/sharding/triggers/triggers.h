@@ -104,7 +104,6 @@ typedef struct TriggerLevel
 extern TriggerReach shard_reach_of_tables(List *tables);
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
-extern bool shard_may_fire_stable_trigger(Oid table);
 extern List *shard_tables_changed_by(EState *writer);
 extern bool shard_can_tell_order_of_action(const Trigger *trigger);
 

@@ -124,9 +124,9 @@ function withHeld(relays: readonly Relay[], holders: ReadonlyMap<ShardName, Hold
 /** Of the errands of one statement. */
 const maxCharacters = 32 * 1024 * 1024;
 
-/** Each parcel has the time and the role of its context, which take none of that room. See UNCOUNTED_BYTES in relays.c. */
+/** Each parcel has a time, a command and a role, which take none of that room. See UNCOUNTED_BYTES in relays.c. */
 const countedLength = (parcels: string): number =>
-  Math.max(parcels.length / 4, parcels.length - 80 * (parcels.split(":quorate_ctx.at").length - 1));
+  Math.max(parcels.length / 4, parcels.length - 120 * (parcels.split(":quorate_ctx.at").length - 1));
 
 const locksTooMuch = failure({
   code: "54000",

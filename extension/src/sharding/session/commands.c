@@ -1,0 +1,175 @@
+/*-------------------------------------------------------------------------
+ *
+ * commands.c
+ *	  Hide from a snapshot what its transaction has since written on other shards.
+ *
+ * A STABLE function must not see what its statement has written.  One server tells that by
+ * command ids, but each shard counts its own.  So whatever a shard hands to another one, as
+ * a call or as a parcel, names the command that has caused it, and those of its callers.
+ * The receiver notes its own command at that moment.  A gathered query names the command
+ * of its snapshot, and each shard reads with the first one that it has noted for that or a later one.
+ *
+ * In a context, a command is the name of its origin, a space, its number and another space.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "storage/proc.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/gateway/gateway.h"
+#include "sharding/session/session.h"
+#include "sharding/state/state.h"
+
+typedef struct Command
+{
+	char	   *origin;
+	uint64		number;
+} Command;
+
+/* The work of an origin's commands after the previous Arrival and up to "number" has begun here with "own". */
+typedef struct Arrival
+{
+	uint64		number;
+	CommandId	own;
+} Arrival;
+
+typedef struct Origin
+{
+	char	   *name;
+	List	   *arrivals;		/* by rising numbers */
+} Origin;
+
+static List *origins = NIL;
+ENDS_WITH_TRANSACTION(origins);
+
+/* PEER(0.3): Such a shard ignores these items.  None is left once the extension's SQL has version 1.3. */
+bool
+shard_all_hide_commands(void)
+{
+	return shard_gateway_tells_session() && OidIsValid(get_relname_relid("far_keys", this_shard.schema));
+}
+
+/* A shard may leave the transaction and join it again, and then counts from the start. */
+static char *
+own_origin(void)
+{
+	return psprintf("%s/%x", NameStr(this_shard.name), MyProc->vxid.lxid);
+}
+
+static List *
+read_commands(const char *text)
+{
+	List	   *commands = NIL;
+	const char *space;
+
+	while (text != NULL && (space = strchr(text, ' ')) != NULL)
+	{
+		char	   *end;
+
+		append_copy(CurrentMemoryContext, commands, (Command) {pnstrdup(text, space - text), strtou64(space, &end, 10)});
+		text = *end == ' ' ? end + 1 : NULL;
+	}
+	return commands;
+}
+
+static char *
+with_command(const char *text, const char *origin, uint64 number)
+{
+	return psprintf("%s%s " UINT64_FORMAT " ", text, origin, number);
+}
+
+static Origin *
+find_origin(const char *name)
+{
+	foreach_ptr(Origin, origin, origins)
+	{
+		if (strcmp(origin->name, name) == 0)
+			return origin;
+	}
+	return NULL;
+}
+
+/* Returns NULL if no work of this command or of a later one has come. */
+static Arrival *
+find_arrival(Command *command)
+{
+	Origin	   *origin = find_origin(command->origin);
+	List	   *arrivals = origin != NULL ? origin->arrivals : NIL;
+	int			low = 0;
+	int			high = list_length(arrivals);
+
+	while (low < high)
+	{
+		int			middle = (low + high) / 2;
+
+		if (((Arrival *) list_nth(arrivals, middle))->number < command->number)
+			low = middle + 1;
+		else
+			high = middle;
+	}
+	return low < list_length(arrivals) ? list_nth(arrivals, low) : NULL;
+}
+
+static void
+note_arrival(Command *command)
+{
+	Origin	   *origin = find_origin(command->origin);
+
+	if (find_arrival(command) != NULL)
+		return;
+	if (origin == NULL)
+	{
+		append_copy(TopTransactionContext, origins, (Origin) {MemoryContextStrdup(TopTransactionContext, command->origin)});
+		origin = llast(origins);
+	}
+	CommandCounterIncrement();
+	append_copy(TopTransactionContext, origin->arrivals, (Arrival) {command->number, GetCurrentCommandId(false)});
+}
+
+/* This shard begins to work in a context with these items. */
+void
+shard_note_causes(List *items)
+{
+	foreach_ptr(Command, command, read_commands(shard_item_value(items, STATE_CAUSES)))
+		note_arrival(command);
+}
+
+/* For work that this shard hands to another one.  The present command counts as used, so that later snapshots have a higher one. */
+List *
+shard_add_causes(List *items)
+{
+	char	   *own = own_origin();
+	char	   *text = with_command("", own, GetCurrentCommandId(true));
+
+	foreach_ptr(Command, command, read_commands(shard_item_of_caller(STATE_CAUSES)))
+		text = strcmp(command->origin, own) != 0 ? with_command(text, command->origin, command->number) : text;
+	return shard_add_item(items, STATE_CAUSES, text, false);
+}
+
+/* For a query that the other shards run with this snapshot */
+List *
+shard_add_snapshot_command(List *items, Snapshot snapshot)
+{
+	return shard_add_item(items, STATE_BEFORE, with_command("", own_origin(), snapshot->curcid), false);
+}
+
+/* On those shards: the command with which that query reads.  It is at most "present". */
+CommandId
+shard_command_of_asker(CommandId present)
+{
+	foreach_ptr(Command, command, read_commands(shard_item_of_caller(STATE_BEFORE)))
+	{
+		Arrival    *arrival = find_arrival(command);
+
+		present = arrival != NULL ? Min(present, arrival->own) : present;
+	}
+	return present;
+}
