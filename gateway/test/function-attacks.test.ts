@@ -103,10 +103,8 @@ test("functions that read several shards", async (t) => {
 
   await t.test("a gateway doesn't keep all that a function says while other shards are slow", async (t) => {
     await same(t, [
-      // After an error of this class, a function doesn't wait for the other shards.
-      `create function exceeds(int) returns int immutable language plpgsql as 'begin raise program_limit_exceeded; end';
-       create function floods() returns setof text language plpgsql as $$ begin
-         begin perform max(exceeds(customer::int)) from orders; exception when program_limit_exceeded then null; end;
+      `create function floods() returns setof text language plpgsql as $$ begin
+         begin perform max(1 / (customer - customer)) from orders; exception when division_by_zero then null; end;
          return query select repeat('x', 100000) from generate_series(1, 200); end $$`,
     ]);
     const holders = await Promise.all(servers.slice(1).map((each) => each.connect("", "app")));

@@ -144,44 +144,6 @@ await t.test("an EXCEPTION block takes back what other shards have done", (t) =>
   ]),
 );
 
-await t.test("an EXCEPTION block catches the error of a query over shards", async (t) => {
-  const body = `declare n int; detail text; begin
-      begin execute sql into n; exception when data_exception or raise_exception or cardinality_violation then
-        get stacked diagnostics detail = pg_exception_detail; raise notice '% % %', sqlstate, sqlerrm, detail; end;
-      return coalesce(n, -1) || ' ' || (select sum(balance) from accounts); end`;
-  await same(t, [
-    fn("tries(sql text) returns text", body),
-    fn("tries_stably(sql text) returns text", body, "stable"),
-    fn(
-      "picky(a int, b int) returns bool",
-      "begin if a = b then raise 'not %', a using detail = 'why'; end if; return true; end",
-      "immutable",
-    ),
-    fn("slow(a int) returns int", "begin perform pg_sleep(0.02); return a; end", "immutable"),
-  ]);
-  const queries = [1, 2, 4].flatMap((n) => [
-    `select sum(100 / (tenant - ${n})) from accounts`,
-    `select count(*) from accounts where picky(tenant, ${n})`,
-  ]);
-  const tries = queries.flatMap((sql) => [`select tries('${sql}')`, `select tries_stably('${sql}')`]);
-  await same(t, tries);
-  for (const level of ["read committed", "repeatable read"]) {
-    await same(t, [
-      `begin isolation level ${level}`,
-      "update accounts set balance = balance + 1",
-      ...tries,
-      // The other shards are still at work when home fails.
-      "select tries('select sum(slow(1 / (tenant - 1))) from accounts')",
-      `do $$ begin update accounts set balance = 0 where tenant = 2; perform sum(1 / balance) from accounts;
-         exception when division_by_zero then null; end $$`,
-      `do $$ begin update accounts set balance = length(tries('${queries[0]}')) where tenant = 4; end $$`,
-      ...state,
-      "rollback",
-    ]);
-  }
-  await same(t, ["drop function tries, tries_stably, picky, slow"]);
-});
-
 await t.test("calls come back to a shard that waits", async (t) => {
   await same(t, ["create table chain (tenant int primary key, hits int not null, depth int)"]);
   t.equal(await errorsOf("select quorate.shard_table('chain', 'tenant')"), "");

@@ -169,6 +169,7 @@ extern void shard_lock_when_fetched(QueryDesc *rest);
 /* serve.c */
 extern void shard_describe_caller(StringInfo into);
 extern void shard_take_changed_settings(StringInfo from);
+extern void shard_write_error(StringInfo into, ErrorData *error);
 extern void shard_serve(StringInfo envelope, Waiting *waiting);
 extern void shard_take_served_answer(StringInfo into);
 extern void shard_stop_waiting(Waiting *waiting);

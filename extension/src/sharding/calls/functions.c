@@ -35,7 +35,6 @@
 #include "lib/ilist.h"
 #include "libpq/libpq.h"
 #include "libpq/pqformat.h"
-#include "libpq/pqmq.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parser.h"
@@ -83,7 +82,6 @@ typedef struct Question
 	Delivery	delivery;
 	ParamListInfo params;
 	Keeping		keeping;
-	bool		is_asked;
 } Question;
 
 /* A gathered cursor that hasn't been fetched from.  In the memory of its executor. */
@@ -317,7 +315,6 @@ ask_gateway(const char *shape, void *context)
 	AtEOXact_GUC(true, level);
 	ereport_on_channel(INFO, CHANNEL_QUERY, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text.data), errhidecontext(true)));
 	pq_flush();
-	question->is_asked = true;
 }
 
 /*
@@ -384,55 +381,6 @@ is_declined(StringInfo error)
 	return strncmp(code, "QR012", 5) == 0 || strncmp(code, "0A000", 5) == 0;
 }
 
-/* Raises the first error among the other shards' rows.  Their transactions go on, so the function may catch it. */
-static void
-raise_error_of_rows(StringInfoData chunks)
-{
-	while (chunks.cursor < chunks.len)
-	{
-		int			length = pq_getmsgint(&chunks, 4);
-		StringInfoData chunk;
-		ErrorData	error;
-
-		initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(&chunks, length)), length);
-		if (pq_getmsgbyte(&chunk) != 'E')
-			continue;
-		(void) pq_getmsgbytes(&chunk, 5);	/* the type and the length of its message */
-		pq_parse_errornotice(&chunk, &error);
-		ThrowErrorData(&error);
-	}
-}
-
-/* If our own rows raise an error, the other shards must finish first.  Otherwise the gateway would cancel them, and so fail their transactions. */
-static char *
-run_own_pieces(Question *question, int64 *least)
-{
-	MemoryContext memory = CurrentMemoryContext;
-	char	   *volatile rest = NULL;
-
-	PG_TRY();
-	{
-		rest = shard_run_own_pieces(question->params, question->keeping, ask_gateway, question, least);
-	}
-	PG_CATCH();
-	{
-		StringInfoData answer;
-		ErrorData  *error;
-
-		MemoryContextSwitchTo(memory);
-		error = CopyErrorData();
-		if (!question->is_asked || !shard_is_error_of_rows(error))
-			PG_RE_THROW();
-		FlushErrorState();
-		answer = shard_await_delivery(&question->delivery);
-		if (pq_getmsgbyte(&answer) == 'E')
-			raise_other_error(&answer, false);
-		ReThrowError(error);
-	}
-	PG_END_TRY();
-	return rest;
-}
-
 /*
  * Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error.
  * "is_guess": the other shards may not be needed after all.  If the gateway declines that, the result is NULL.
@@ -454,7 +402,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		if (!IsolationUsesXactSnapshot())
 			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
 		shard_open_delivery(&question.delivery);
-		rest = run_own_pieces(&question, &least);
+		rest = shard_run_own_pieces(params, keeping, ask_gateway, &question, &least);
 		if (rest != NULL)
 		{
 			StringInfoData answer = shard_await_delivery(&question.delivery);
@@ -465,10 +413,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 			if (kind == 'L')
 				least = pq_getmsgint64(&answer);
 			else if (kind == 'R')
-			{
-				raise_error_of_rows(answer);
 				shard_stage_chunks(&answer, NULL);
-			}
 		}
 		dsm_detach(question.delivery.segment);
 		if (kind == 'R')

@@ -176,6 +176,33 @@ shard_take_served_answer(StringInfo into)
 	answer.len = 0;
 }
 
+/* Appends an ErrorResponse.  It has no position, because that would be one in a text that the client has never seen. */
+void
+shard_write_error(StringInfo into, ErrorData *error)
+{
+	int			start = into->len;
+	uint32		length;
+
+	pq_sendbyte(into, PqMsg_ErrorResponse);
+	pq_sendint32(into, 0);
+	shard_send_field(into, PG_DIAG_SEVERITY, "ERROR");
+	shard_send_field(into, PG_DIAG_SEVERITY_NONLOCALIZED, "ERROR");
+	shard_send_field(into, PG_DIAG_SQLSTATE, unpack_sql_state(error->sqlerrcode));
+	shard_send_field(into, PG_DIAG_MESSAGE_PRIMARY, error->message);
+	shard_send_field(into, PG_DIAG_MESSAGE_DETAIL, error->detail);
+	shard_send_field(into, PG_DIAG_MESSAGE_HINT, error->hint);
+	shard_send_field(into, PG_DIAG_CONTEXT, error->context);
+	shard_send_field(into, PG_DIAG_SCHEMA_NAME, error->schema_name);
+	shard_send_field(into, PG_DIAG_TABLE_NAME, error->table_name);
+	shard_send_field(into, PG_DIAG_COLUMN_NAME, error->column_name);
+	shard_send_field(into, PG_DIAG_DATATYPE_NAME, error->datatype_name);
+	shard_send_field(into, PG_DIAG_CONSTRAINT_NAME, error->constraint_name);
+	shard_send_field(into, PG_DIAG_SOURCE_FUNCTION, error->funcname);
+	pq_sendbyte(into, '\0');
+	length = pg_hton32(into->len - start - 1);
+	memcpy(into->data + start + 1, &length, sizeof(length));
+}
+
 /*
  * Savepoints
  */

@@ -25,7 +25,6 @@
  *	A	"staged": the same for all shards
  *	C	"staged": the first candidates of a piece that locks rows up to a LIMIT, see locks.c
  *	L	"staged": the number of a piece that will lock its rows when they are fetched, see there
- *	E	only for a function's query: an ErrorResponse, which ends the rows
  *
  * Each round is a request of its own, after the rows of the last one were staged.
  *
@@ -114,7 +113,6 @@ typedef struct Request
 	int64		clock;
 	Keeping		keeping;
 	bool		is_wide;
-	bool		has_told_outcome;
 	char	   *key;			/* for kept_reads.c.  NULL: it isn't to be kept. */
 	List	   *relations;		/* the tables and views that it names */
 	bool		has_generic_plan;
@@ -494,7 +492,6 @@ tell_outcome(Request *request, const char *outcome)
 	if (request->merge != NULL)
 		appendStringInfo(&text, " %s", request->merge->rule);
 	shard_send_value('H', &text);
-	request->has_told_outcome = true;
 }
 
 /* The pieces will run. */
@@ -829,60 +826,13 @@ shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void 
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
 }
 
-/* Would one server raise it, too?  The other classes may stem from the shards' own limits, waits and refusals. */
-bool
-shard_is_error_of_rows(ErrorData *error)
-{
-	return !shard_has_refusal() && strstr(" 08 0A 25 40 53 54 55 57 58 QR XX ", psprintf(" %.2s ", unpack_sql_state(error->sqlerrcode))) == NULL;
-}
-
-/* The function may catch an error of the rows.  So that is sent as a value, and this shard's transaction goes on. */
-static void
-answer_or_send_error(Request *request)
-{
-	MemoryContext memory = CurrentMemoryContext;
-	ResourceOwner owner = CurrentResourceOwner;
-
-	BeginInternalSubTransaction(NULL);
-	MemoryContextSwitchTo(memory);
-	PG_TRY();
-	{
-		with_staging_aside(answer(request));
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		StringInfoData message;
-		ErrorData  *error;
-
-		MemoryContextSwitchTo(memory);
-		error = CopyErrorData();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		MemoryContextSwitchTo(memory);
-		CurrentResourceOwner = owner;
-		if (!request->has_told_outcome || !shard_is_error_of_rows(error))
-			ReThrowError(error);
-		initStringInfo(&message);
-		shard_write_error(&message, error);
-		shard_send_value('E', &message);
-	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(memory);
-	CurrentResourceOwner = owner;
-}
-
 /* The function may be that of a policy, whose statement has already staged rows here. */
 static void
 answer_function(void *request)
 {
 	if (shard_is_serving())
 		shard_search_temporary_last();
-	/* PEER(0.3): Such a shard sends no such item, and can't read the value. */
-	if (shard_item_of_caller(STATE_BEFORE) != NULL)
-		answer_or_send_error(request);
-	else
-		with_staging_aside(answer(request));
+	with_staging_aside(answer(request));
 	shard_note_function_read();
 }
 

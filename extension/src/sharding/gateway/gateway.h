@@ -59,7 +59,6 @@ extern bool shard_deliver_text(char *text);
 /* reports.c */
 extern void shard_report(const char *text);
 extern void shard_tell_gateway(const char *what);
-extern void shard_write_error(StringInfo into, ErrorData *error);
 extern void shard_send_field(StringInfo message, char field, const char *text);
 extern void shard_tell_caller(const char *word, const char *bytes, int length);
 extern void shard_tell_with_answer(const char *text);
