@@ -380,19 +380,21 @@ BEGIN ATOMIC
 END;
 
 -- Whether this is a statement trigger that gives one server's result if it fires on each shard: it has no effect, except that it
--- may copy the rows of a transition table one by one.  See extension/src/sharding/callers/statement_triggers.c.
+-- may notify, copy the rows of a transition table one by one, or raise an error if it finds certain rows there.
+-- See extension/src/sharding/callers/statement_triggers.c.
 CREATE FUNCTION quorate.may_fire_on_each(g pg_trigger) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN g.tgtype & 1 = 0 AND EXISTS (SELECT FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid = g.tgfoid AND l.lanname = 'plpgsql')
 	AND NOT EXISTS (
 		SELECT FROM quorate.uses_of(g.tgfoid) u
-		WHERE u.act IN ('home', 'unknown') OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = u.callee AND p.provolatile = 'v'))
+		WHERE u.act = 'unknown' OR (u.act = 'home' AND u.name IS DISTINCT FROM 'pg_notify') OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = u.callee AND p.provolatile = 'v'))
 	AND NOT EXISTS (
 		SELECT FROM string_to_table((
 			SELECT string_agg(CASE WHEN u.word ~ '^[eE]?''' THEN '?' WHEN btrim(u.word, '"') IN (g.tgoldtable, g.tgnewtable) THEN '<rows>' ELSE u.word END, ' ' ORDER BY u.n)
 			FROM pg_proc p, unnest(quorate.words_of(p.prosrc)) WITH ORDINALITY u (word, n) WHERE p.oid = g.tgfoid) COLLATE "C", ';') s (line)
 		WHERE s.line ~ ' (<rows>|insert|update|delete|merge|truncate) ' AND NOT (
-			s.line ~ ' insert into \S+ (\( [^()]+ \) )?select .*from <rows> (as )?(\S+ )?(where .*)?$'
+			(s.line ~ ' insert into \S+ (\( [^()]+ \) )?select .*from <rows> (as )?(\S+ )?(where .*)?$'
+				OR s.line ~ ' if exists \( select .*from <rows> (as )?(\S+ )?(where .*)?\) then raise ')
 			AND s.line !~ '<rows>.*<rows>| select .* select | (distinct|group|having|over|limit|offset|fetch|union|intersect|except|with|conflict|returning) '
 			AND NOT EXISTS (SELECT FROM regexp_matches(s.line, '(\w+) \(', 'g') m JOIN pg_proc a ON a.proname = m[1]::name WHERE a.prokind = 'a')));
 
@@ -535,7 +537,9 @@ BEGIN ATOMIC
 				SELECT FROM pg_attrdef d, quorate.ids_in(d.adbin::text, 'funcid') f JOIN pg_proc p ON p.oid = f
 				WHERE (d.adrelid, d.adnum) = (a.attrelid, a.attnum) AND quorate.varies(p.provolatile, p.pronamespace, p.proname)))
 		UNION ALL
-		SELECT format('trigger "%s" on %s', g.tgname, t.relation), g.tgfoid, NULL, NULL, NULL, 'statement'
+		SELECT format('trigger "%s" on %s', g.tgname, t.relation), g.tgfoid, NULL, NULL, NULL,
+			-- With calls it fires once, except for TRUNCATE.  The mask has the bits of INSERT, DELETE and UPDATE.
+			CASE WHEN current_setting('quorate.calls', true) = 'on' AND g.tgtype & 28 <> 0 THEN 'once' ELSE 'statement' END
 		FROM quorate.tables t JOIN pg_trigger g ON g.tgrelid = t.relation JOIN pg_proc p ON p.oid = g.tgfoid
 		WHERE t.kind = 'sharded' AND keys_at IS NULL AND g.tgtype & 1 = 0 AND g.tgenabled IN ('O', 'A') AND p.oid <> ALL (despite)
 			AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_') AND NOT EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid)
@@ -546,13 +550,17 @@ BEGIN ATOMIC
 		CASE WHEN c.is_cost THEN 'Each statement that does takes a few round trips.' ELSE format(w.hint, v.function::regprocedure)
 			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --skip-check %L.', v.function::regprocedure) END END
 	FROM verdicts v CROSS JOIN LATERAL (
-		SELECT coalesce(current_setting('quorate.calls', true) = 'on', false)
+		SELECT v.verdict = 'once' OR coalesce(current_setting('quorate.calls', true) = 'on', false)
 			AND (v.verdict IN ('unknown', 'lock', 'truncate', 'elsewhere', 'copies', 'keyless', 'other key', 'undeclared',
 				'no key in helper', 'no arguments', 'no argument', 'lastval', 'set', 'assign')
 				OR (v.verdict IN ('home', 'sequence') AND v.name ~ 'advisory|^(pg_notify|currval)$'))
 			AND EXISTS (
 				SELECT FROM entries e
-				WHERE e.what = v.what AND e.role IN ('trigger', 'function') AND e.kind <> 'reference'
+				WHERE e.what = v.what AND e.kind <> 'reference'
+					-- A policy's function may ask other shards if it gets nothing from the row, and names its tables.
+					AND (e.role IN ('trigger', 'function') OR (e.role, e.function, v.verdict) = ('policy', v.function, 'keyless')
+						AND (SELECT p.pronargs FROM pg_proc p WHERE p.oid = e.function) = 0
+						AND NOT EXISTS (SELECT FROM reached r WHERE r.id = e.id AND r.act = 'unknown'))
 					AND NOT (e.is_declared AND e.kind = 'sharded' AND (v.verdict IN ('other key', 'unknown') OR e.role = 'trigger' AND NOT e.relays))
 					-- No row can leave its shard in a deferred trigger.
 					AND (v.verdict <> 'set' OR e.relays)
@@ -570,7 +578,8 @@ BEGIN ATOMIC
 		('assign', 'would set the key "%3$s" after the shard of the row is chosen', 'Let the application or a default give the key.'),
 		('set', 'would update the key %3$s of %1$s, but cannot move a row to another shard', 'Let the application update the key in a statement of its own.'),
 		('statement', 'would fire once on each shard that a statement writes, but is not declared',
-			'If it may run for the rows of each shard by themselves, add --declare %L.'),
+			'If it may fire on each shard, with only that shard''s rows, add --declare %L.'),
+		('once', 'fires once for all shards, which fails for TRUNCATE, before COPY or a cascade, and with transition tables of more than 1 MB', ''),
 		('lock', 'would lock rows of the reference table %1$s away from home', 'Use FOR SHARE, or lock them in a statement of its own.'),
 		('truncate', 'would truncate the reference table %1$s', 'Use DELETE, or let the application do that in a statement of its own.'),
 		('default', 'would leave it to each copy of %1$s to compute the default of "%3$s"', 'Compute the value first, and pass it as an argument.'),

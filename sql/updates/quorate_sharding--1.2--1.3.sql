@@ -836,6 +836,221 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION quorate.may_fire_on_each(g pg_trigger) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN g.tgtype & 1 = 0 AND EXISTS (SELECT FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid = g.tgfoid AND l.lanname = 'plpgsql')
+	AND NOT EXISTS (
+		SELECT FROM quorate.uses_of(g.tgfoid) u
+		WHERE u.act = 'unknown' OR (u.act = 'home' AND u.name IS DISTINCT FROM 'pg_notify') OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = u.callee AND p.provolatile = 'v'))
+	AND NOT EXISTS (
+		SELECT FROM string_to_table((
+			SELECT string_agg(CASE WHEN u.word ~ '^[eE]?''' THEN '?' WHEN btrim(u.word, '"') IN (g.tgoldtable, g.tgnewtable) THEN '<rows>' ELSE u.word END, ' ' ORDER BY u.n)
+			FROM pg_proc p, unnest(quorate.words_of(p.prosrc)) WITH ORDINALITY u (word, n) WHERE p.oid = g.tgfoid) COLLATE "C", ';') s (line)
+		WHERE s.line ~ ' (<rows>|insert|update|delete|merge|truncate) ' AND NOT (
+			(s.line ~ ' insert into \S+ (\( [^()]+ \) )?select .*from <rows> (as )?(\S+ )?(where .*)?$'
+				OR s.line ~ ' if exists \( select .*from <rows> (as )?(\S+ )?(where .*)?\) then raise ')
+			AND s.line !~ '<rows>.*<rows>| select .* select | (distinct|group|having|over|limit|offset|fetch|union|intersect|except|with|conflict|returning) '
+			AND NOT EXISTS (SELECT FROM regexp_matches(s.line, '(\w+) \(', 'g') m JOIN pg_proc a ON a.proname = m[1]::name WHERE a.prokind = 'a')));
+
+CREATE OR REPLACE FUNCTION quorate.code_obstacles(keys_at name, rekeyed oid[], redeclared oid[], despite oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE SET jit = off
+BEGIN ATOMIC
+	WITH RECURSIVE entries AS MATERIALIZED (
+		SELECT row_number() OVER () AS id, e.*, EXISTS (SELECT FROM quorate.functions f WHERE f.function = e.function) AS is_declared,
+			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at,
+			-- Its notifications and its inserts into single tables reach their shard.
+			(e.role = 'trigger' OR (e.role = 'function' AND e.kind <> 'reference'))
+				AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND g.tgdeferrable) AS relays
+		FROM (
+			-- An undeclared AFTER trigger of a reference table fires on one shard, which needn't be home.
+			SELECT c.what, c.role, c.function, c.relation, c.expression, c.source, c.owner,
+				CASE WHEN o.fires_once THEN 'single' ELSE c.kind END, CASE WHEN NOT o.fires_once THEN c.place END, c.key_type, c.key_name
+			FROM quorate.code_entries() c, LATERAL (
+				SELECT (c.role, c.kind) = ('trigger', 'reference') AND NOT EXISTS (SELECT FROM quorate.functions f WHERE f.function = c.function)
+					AND (SELECT p.provolatile <> 'i' FROM pg_proc p WHERE p.oid = c.function)
+					AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.owner AND g.tgfoid = c.function AND g.tgtype & 2 <> 0)) o (fires_once)
+		) e (what, role, function, relation, expression, source, owner, kind, place, key_type, key_name)),
+	-- A view uses what its query does, and so does the refresh of a materialized one.
+	uses AS MATERIALIZED (
+		SELECT f.function AS caller, u.* FROM (SELECT DISTINCT e.function FROM entries e) f, quorate.uses_of(f.function) u
+		WHERE f.function <> ALL (despite)
+		UNION
+		SELECT e.expression, u.* FROM entries e, quorate.uses_in(e.source, true, '{}', 0) u
+		WHERE e.source IS NOT NULL AND u.callee IS NULL AND (u.relation IS NULL OR u.act IN ('sequence', 'draw') OR e.role = 'rule')
+		UNION
+		SELECT e.owner, 'call', NULL, e.expression, NULL FROM entries e WHERE e.role = 'view'
+		UNION
+		-- A type calls what its constraints do.  A table's row has mostly passed them already.
+		SELECT c.type, 'call', NULL, d.refobjid, NULL
+		FROM quorate.domain_checks() c JOIN pg_type y ON y.oid = c.type
+		JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = ('pg_constraint'::regclass, c.id, 'pg_proc'::regclass)
+		WHERE NOT EXISTS (SELECT FROM pg_class r WHERE r.oid = y.typrelid AND r.relkind <> 'c')
+		UNION
+		SELECT w.ev_class, CASE WHEN d.refclassid = 'pg_proc'::regclass THEN 'call' WHEN v.relkind = 'm' THEN 'read here' END,
+			CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END, NULL
+		FROM quorate.user_relations v JOIN pg_rewrite w ON w.ev_class = v.oid AND w.ev_type = '1'
+		JOIN pg_depend d ON (d.classid, d.objid) = ('pg_rewrite'::regclass, w.oid)
+		WHERE d.refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass) AND d.refobjid <> v.oid),
+	-- "is_local": it cannot ask other shards.  "holder": the function that has a scan.
+	reached (id, act, relation, callee, name, is_local, holder) AS (
+		SELECT e.id, CASE WHEN e.relation IS NULL THEN 'call' ELSE 'read' END COLLATE "C", e.relation, coalesce(e.function, e.expression),
+			NULL::text COLLATE "C", e.role IN ('stored', 'event'), NULL::oid
+		FROM entries e
+		-- A function that only helps others runs where they do.
+		WHERE e.role <> 'function' OR e.is_declared OR e.function NOT IN (SELECT u.callee FROM uses u WHERE u.callee <> u.caller AND u.caller IN (SELECT x.function FROM entries x))
+		UNION
+		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, CASE WHEN r.act IN ('set', 'scan') THEN coalesce(u.name, r.name) ELSE u.name END COLLATE "C",
+			r.is_local OR u.caller IN (SELECT x.caller FROM uses x WHERE x.act = 'role'),
+			CASE WHEN u.act = 'scan' THEN u.caller WHEN u.act IS NULL THEN r.holder END
+		FROM reached r JOIN uses u ON u.caller = coalesce(r.callee, r.relation)
+		WHERE r.act = 'refresh' OR u.caller NOT IN (SELECT c.oid FROM pg_class c WHERE c.relkind = 'm')),
+	-- The sequences of what is not single at home.  "is_drawn": other shards take blocks of it.
+	sequences AS MATERIALIZED (
+		SELECT c.oid::regclass AS sequence, c.relpersistence, bool_or(s.drawn_at IS DISTINCT FROM h.home) AS is_drawn
+		FROM quorate.shard h, pg_class c JOIN (
+			SELECT x.id, coalesce(t.place, keys_at) FROM quorate.shard h, quorate.tables t, LATERAL (
+				SELECT d.objid FROM pg_depend d
+				WHERE (d.classid, d.refclassid, d.refobjid) = ('pg_class'::regclass, 'pg_class'::regclass, t.relation)
+				UNION ALL
+				SELECT d.refobjid FROM pg_attrdef a JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = (a.tableoid, a.oid, 'pg_class'::regclass)
+				WHERE a.adrelid = t.relation) x (id)
+			WHERE t.kind = 'sharded' OR t.place <> h.home
+			UNION ALL
+			SELECT r.relation, e.runs_at FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id
+			WHERE r.act = 'draw' AND e.kind <> 'reference' AND e.runs_at IS DISTINCT FROM h.home) s (id, drawn_at) ON s.id = c.oid
+		WHERE c.relkind = 'S' GROUP BY c.oid, c.relpersistence),
+	verdicts AS (
+		SELECT e.what, e.function, coalesce(r.holder::regprocedure::text COLLATE "C", r.name) AS name, t.oid::regclass AS relation, t.place, CASE
+			WHEN r.act = 'scan' THEN CASE WHEN e.is_declared AND (e.kind, t.kind) = ('sharded', 'sharded') AND keys_at IS NULL
+				AND e.key_type = t.key_type AND strpos(' ' || r.name || ' ', ' ' || t.key_name || ' ') = 0 THEN CASE
+					WHEN r.holder IS NULL OR r.holder NOT IN (SELECT f.function FROM quorate.functions f) THEN CASE WHEN NOT EXISTS (
+						-- A helper may also look up an id.  See extension/src/sharding/guards/helpers.c.
+						SELECT FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname::text = ANY (string_to_array(r.name, ' ')) AND (
+							EXISTS (SELECT FROM pg_index x WHERE x.indrelid = t.oid AND x.indisunique AND a.attnum = ANY (x.indkey[:x.indnkeyatts - 1]))
+							OR EXISTS (
+								SELECT FROM pg_constraint c JOIN quorate.tables y ON y.relation = c.confrelid AND y.kind = 'sharded'
+								WHERE c.conrelid = t.oid AND a.attnum = ANY (c.conkey)))) THEN 'no key in helper' END
+					-- A trigger gets from its row to others by foreign keys, whose ends have equal keys.
+					WHEN e.role <> 'trigger' OR NOT EXISTS (
+						SELECT FROM pg_constraint c JOIN quorate.tables x ON x.relation = c.conrelid JOIN quorate.tables y ON y.relation = c.confrelid,
+							LATERAL (VALUES (c.conrelid, c.conkey), (c.confrelid, c.confkey)) s (relation, columns)
+						WHERE (x.kind, y.kind) = ('sharded', 'sharded') AND s.relation = t.oid AND s.columns <@ ARRAY(
+							SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname::text = ANY (string_to_array(r.name, ' '))))
+					THEN 'no key' END END
+			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
+			WHEN e.relays AND ((r.act, r.name) = ('home', 'pg_notify') OR (r.act, t.kind) = ('insert', 'single')) THEN NULL
+			WHEN r.act = 'awaits' AND t.kind <> 'single' THEN NULL
+			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
+			WHEN (r.act, r.name, e.role) = ('varies', 'clock_timestamp', 'trigger') AND current_setting('quorate.calls', true) = 'on'
+				AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND g.tgtype & 2 = 0) THEN NULL
+			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' AND e.role <> 'event' THEN 'varies' END
+			WHEN r.act = 'set' THEN CASE WHEN keys_at IS NULL AND r.name IN (t.key_name, format('"%s"', t.key_name)) THEN 'set' END
+			-- It must ask the gateway everywhere.  It is this change's obstacle in code that has to do with other shards.
+			WHEN r.act = 'lastval' THEN CASE WHEN (e.kind, e.place) IS DISTINCT FROM ('single', h.home) OR e.id IN (
+				SELECT x.id FROM quorate.shard s, reached x JOIN quorate.tables y ON y.relation = x.relation WHERE y.place IS DISTINCT FROM s.home) THEN 'lastval' END
+			WHEN r.act = 'temporary' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home THEN 'temporary' END
+			WHEN r.act = 'alone' THEN CASE WHEN (e.role, e.kind) = ('function', 'reference') THEN 'alone' END
+			WHEN r.act = 'assign' THEN CASE WHEN e.role = 'trigger' AND r.name = e.key_name AND keys_at IS NULL THEN 'assign' END
+			WHEN r.act IN ('sequence', 'draw') THEN NULL
+			WHEN t.kind = 'single' THEN CASE WHEN t.place IS DISTINCT FROM e.runs_at THEN 'elsewhere' END
+			WHEN t.kind = 'reference' THEN CASE
+				WHEN r.act = 'truncate' THEN 'truncate'
+				WHEN r.act = 'read locked' THEN CASE WHEN e.kind <> 'reference' AND e.runs_at IS DISTINCT FROM h.home THEN 'lock' END
+				WHEN r.act NOT LIKE 'read%' AND (e.role, e.kind) <> ('function', 'reference') THEN 'copies' END
+			WHEN t.kind IS DISTINCT FROM 'sharded' OR e.function IS NULL THEN NULL
+			WHEN r.act = 'truncate' OR (e.role, e.kind) = ('function', 'reference') OR e.role = 'policy' THEN 'keyless'
+			WHEN e.kind = 'sharded' AND keys_at IS NULL AND e.key_type <> t.key_type AND (e.is_declared OR r.act = 'insert') THEN 'other key'
+			WHEN e.is_declared AND e.kind = 'sharded' THEN CASE
+				WHEN rekeyed && ARRAY[t.oid, e.owner] AND e.function <> ALL (redeclared) THEN 'old key' END
+			WHEN r.act = 'insert' AND e.runs_at = keys_at THEN NULL
+			WHEN r.act = 'insert' AND e.kind = 'sharded' THEN CASE WHEN NOT EXISTS (
+				SELECT FROM pg_proc p, unnest(quorate.words_of(p.prosrc)) w
+				WHERE p.oid = e.function AND (lower(translate(w, '"', '')) IN ('new.' || lower(e.key_name), 'old.' || lower(e.key_name))
+					OR translate(split_part(w, '.', -1), '"', '') IN (e.key_name, '*') AND EXISTS (
+						SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND quorate.may_fire_on_each(g)))) THEN 'undeclared' END
+			WHEN e.role = 'trigger' THEN CASE
+				WHEN e.kind = 'single' OR r.act = 'insert' THEN 'keyless' WHEN NOT e.is_declared THEN 'undeclared' END
+			WHEN r.act <> 'read' OR r.is_local THEN CASE WHEN e.role <> 'function' THEN 'keyless'
+				WHEN (SELECT p.pronargs FROM pg_proc p WHERE p.oid = e.function) = 0 THEN 'no arguments' ELSE 'no argument' END END AS verdict
+		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id LEFT JOIN quorate.user_relations t ON t.oid = r.relation
+		UNION ALL
+		SELECT e.what, e.function, r.name, s.sequence, NULL, 'sequence'
+		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id JOIN sequences s ON s.sequence = coalesce(r.relation, s.sequence)
+		WHERE r.act = 'sequence' AND e.runs_at = h.home AND (s.is_drawn OR r.name = 'currval')
+		UNION ALL
+		SELECT format('sequence %s', s.sequence), NULL, NULL, NULL, NULL, 'unlogged' FROM sequences s WHERE s.is_drawn AND s.relpersistence = 'u'
+		UNION ALL
+		SELECT e.what, e.function, a.attname, t.relation, NULL, 'default'
+		FROM reached r JOIN entries e ON e.id = r.id JOIN quorate.tables t ON t.relation = r.relation JOIN pg_attribute a ON a.attrelid = t.relation
+		WHERE (r.act, e.role, e.kind, t.kind) = ('insert', 'function', 'reference', 'reference') AND NOT a.attisdropped
+			AND NOT string_to_array(r.name, ' ') && ARRAY[a.attname::text, format('"%s"', a.attname)]
+			AND (a.attidentity <> '' OR EXISTS (
+				SELECT FROM pg_attrdef d, quorate.ids_in(d.adbin::text, 'funcid') f JOIN pg_proc p ON p.oid = f
+				WHERE (d.adrelid, d.adnum) = (a.attrelid, a.attnum) AND quorate.varies(p.provolatile, p.pronamespace, p.proname)))
+		UNION ALL
+		SELECT format('trigger "%s" on %s', g.tgname, t.relation), g.tgfoid, NULL, NULL, NULL,
+			-- With calls it fires once, except for TRUNCATE.  The mask has the bits of INSERT, DELETE and UPDATE.
+			CASE WHEN current_setting('quorate.calls', true) = 'on' AND g.tgtype & 28 <> 0 THEN 'once' ELSE 'statement' END
+		FROM quorate.tables t JOIN pg_trigger g ON g.tgrelid = t.relation JOIN pg_proc p ON p.oid = g.tgfoid
+		WHERE t.kind = 'sharded' AND keys_at IS NULL AND g.tgtype & 1 = 0 AND g.tgenabled IN ('O', 'A') AND p.oid <> ALL (despite)
+			AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_') AND NOT EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid)
+			AND NOT quorate.may_fire_on_each(g))
+	SELECT DISTINCT CASE WHEN c.is_cost THEN '01Q01' ELSE '0A000' END,
+		v.what || ' ' || CASE WHEN NOT c.is_cost OR v.relation IS NULL THEN format(w.message, v.relation, v.place, v.name)
+			ELSE format('may need other shards for %s', v.relation) END, NULL::text,
+		CASE WHEN c.is_cost THEN 'Each statement that does takes a few round trips.' ELSE format(w.hint, v.function::regprocedure)
+			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --skip-check %L.', v.function::regprocedure) END END
+	FROM verdicts v CROSS JOIN LATERAL (
+		SELECT v.verdict = 'once' OR coalesce(current_setting('quorate.calls', true) = 'on', false)
+			AND (v.verdict IN ('unknown', 'lock', 'truncate', 'elsewhere', 'copies', 'keyless', 'other key', 'undeclared',
+				'no key in helper', 'no arguments', 'no argument', 'lastval', 'set', 'assign')
+				OR (v.verdict IN ('home', 'sequence') AND v.name ~ 'advisory|^(pg_notify|currval)$'))
+			AND EXISTS (
+				SELECT FROM entries e
+				WHERE e.what = v.what AND e.kind <> 'reference'
+					-- A policy's function may ask other shards if it gets nothing from the row, and names its tables.
+					AND (e.role IN ('trigger', 'function') OR (e.role, e.function, v.verdict) = ('policy', v.function, 'keyless')
+						AND (SELECT p.pronargs FROM pg_proc p WHERE p.oid = e.function) = 0
+						AND NOT EXISTS (SELECT FROM reached r WHERE r.id = e.id AND r.act = 'unknown'))
+					AND NOT (e.is_declared AND e.kind = 'sharded' AND (v.verdict IN ('other key', 'unknown') OR e.role = 'trigger' AND NOT e.relays))
+					-- No row can leave its shard in a deferred trigger.
+					AND (v.verdict <> 'set' OR e.relays)
+					AND NOT EXISTS (SELECT FROM reached r WHERE r.id = e.id AND r.act = 'refresh'))) c (is_cost)
+	JOIN (VALUES
+		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
+		('home', 'would call %3$s away from home', 'Let the application do that in a statement of its own.'),
+		('varies', 'would call %3$s, which gives each copy of a reference table another value', 'Use now(), or compute the value first.'),
+		('lastval', 'would call lastval, whose value only the gateway knows', 'Use INSERT ... RETURNING.'),
+		('sequence', 'would call %3$s for %1$s, which other shards draw from',
+			'Use INSERT ... RETURNING instead of currval(). Instead of setval(), let the application run ALTER SEQUENCE ... RESTART WITH.'),
+		('unlogged', 'is unlogged, so other shards could not draw from it', 'Use ALTER SEQUENCE ... SET LOGGED.'),
+		('temporary', 'would make a temporary table or view away from home', 'Give a table ON COMMIT DROP.'),
+		('alone', 'would use %3$s, but runs on all shards', 'Let the application do that in a statement of its own.'),
+		('assign', 'would set the key "%3$s" after the shard of the row is chosen', 'Let the application or a default give the key.'),
+		('set', 'would update the key %3$s of %1$s, but cannot move a row to another shard', 'Let the application update the key in a statement of its own.'),
+		('statement', 'would fire once on each shard that a statement writes, but is not declared',
+			'If it may fire on each shard, with only that shard''s rows, add --declare %L.'),
+		('once', 'fires once for all shards, which fails for TRUNCATE, before COPY or a cascade, and with transition tables of more than 1 MB', ''),
+		('lock', 'would lock rows of the reference table %1$s away from home', 'Use FOR SHARE, or lock them in a statement of its own.'),
+		('truncate', 'would truncate the reference table %1$s', 'Use DELETE, or let the application do that in a statement of its own.'),
+		('default', 'would leave it to each copy of %1$s to compute the default of "%3$s"', 'Compute the value first, and pass it as an argument.'),
+		('elsewhere', 'would use %1$s, which is only on shard %2$s', 'Move that table, too: by the same key, or as a reference table if it is only read.'),
+		('copies', 'would write the reference table %1$s on only one shard',
+			'Write it in a statement of its own, or in a function that is declared to do the same on all shards.'),
+		('keyless', 'would use the sharded table %1$s without a key', 'Shard both tables by the same key, or let the application do that.'),
+		('other key', 'would use %1$s, which has another kind of key', 'Shard the tables by the same key.'),
+		('old key', 'is declared for an old key, and could miss rows of %1$s', 'If it needs only rows with one value of the new key, say so with --declare.'),
+		('undeclared', 'would use the sharded table %1$s, but is not declared', 'If it needs only rows with the key of its own row, add --declare %L.'),
+		('no key', 'would see only one shard''s rows of %1$s: a statement in %3$s names no key', 'Compare the key with one value there.'),
+		('no key in helper', 'would be refused the rows of %1$s: a statement in the undeclared function %3$s names no key',
+			'Pass it the key, or let the application call it in a statement of its own.'),
+		('no arguments', 'would use the sharded table %1$s, but has no argument for a key',
+			'Give it one, and declare it for that. Or let the application run its statements.'),
+		('no argument', 'would use the sharded table %1$s, but is not declared',
+			'If it needs only rows with one key, name that argument: --declare ''%s=ARGUMENT''.')) w (verdict, message, hint) USING (verdict)
+	ORDER BY 2;
+END;
+
 CREATE OR REPLACE FUNCTION quorate.differs_from_key(relation regclass, "column" name) RETURNS boolean
 LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_differs_from_key';
 

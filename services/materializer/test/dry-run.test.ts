@@ -132,10 +132,11 @@ test("it knows the other refusals of a trigger", async (t) => {
     ["if current_setting('app.frozen', true) = 'on' then raise 'no insert'; end if", true],
     ["insert into copied (k) select abs(a.k) from added a where a.k > 0", true],
     ["insert into history select k from added", true],
+    ["if exists (select from added where k < 0) then raise 'negative'; end if", true],
+    ["notify probed", true],
     ["insert into copied select count(*) from added", false],
-    ["if exists (select from added) then raise notice 'some'; end if", false],
+    ["if exists (select from added) then insert into copied values (1); end if", false],
     ["insert into copied values (1)", false],
-    ["notify probed", false],
   ] as const) {
     await app.query(`drop function probe cascade; create function probe() ${code(body)};
       create trigger probe after insert on items referencing new table as added execute function probe();
@@ -143,12 +144,11 @@ test("it knows the other refusals of a trigger", async (t) => {
     const obstacles = await dryRun({ items: { key: "k" } });
     t.same([await outcome(wide), obstacles.length], works ? ["ok", 0] : ["0A000", 1], body, { obstacles });
   }
-  await app.query("drop table copied, history");
   t.match(await dryRun({ items: { key: "k" } }), [/"probe" on public.items would fire once .* --declare/]);
   t.same(await dryRun({ items: { key: "k", declare: { probe: null } } }), []);
   t.same(await dryRun({ items: { key: "k", despite: ["probe"] } }), []);
   t.same(await dryRun({ items: { to: "s2" } }), []);
-  await app.query("drop function probe cascade");
+  await app.query("drop function probe cascade; drop table copied, history");
 });
 
 test("it knows the refusals of functions, defaults, rules and sequences", async (t) => {
@@ -447,6 +447,36 @@ test("with calls, code that needs other shards is only a cost", async (t) => {
   await app.query(
     "drop table boards, signups; drop function counts_boards, clears_boards, welcomes, locks_board",
   );
+});
+
+test("with calls, so are statement triggers and a policy's function that gets nothing from the row", async (t) => {
+  await app.query(`create table notes (k int not null);
+    create function noted() ${code("insert into settings values (1)")};
+    create trigger opened before update on notes execute function noted();
+    create trigger closed after insert or truncate on notes execute function noted();
+    create function mine() returns setof int language sql stable as 'select k from notes';
+    create function has(n int) returns boolean language sql stable as 'select count(*) > n from notes';
+    create policy own on notes using (k in (select mine()))`);
+  const tables = { notes: { key: "k" } };
+  t.equal((await dryRun(tables)).length, 3, "control");
+  const costs: (string | undefined)[] = [];
+  home.on("notice", ({ code, message }) => code === "01Q01" && costs.push(message));
+  await home.query("set quorate.calls = on");
+  t.same(await dryRun(tables), []);
+  t.match(costs, [
+    /policy "own" on public.notes may need other shards/,
+    /"closed" on public.notes fires once for all shards, which fails for TRUNCATE/,
+    /"opened" on public.notes fires once for all shards/,
+  ]);
+  await app.query(`create trigger emptied after truncate on notes execute function noted();
+    alter policy own on notes using (k in (select mine()) and has(k))`);
+  t.match(await dryRun(tables), {
+    length: 2,
+    0: /policy "own" .* --skip-check 'public.has\(integer\)'/,
+    1: /"emptied" on public.notes would fire once on each shard/,
+  });
+  await home.query("reset quorate.calls");
+  await app.query("drop table notes; drop function noted, mine, has");
 });
 
 test("a table with triggers becomes a reference table, and single again", async (t) => {
