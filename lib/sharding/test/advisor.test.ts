@@ -3,7 +3,9 @@
  * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
  * ">~TABLE" can be deferred, and ">-TABLE" isn't validated.
  * "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
- * "definer", "deferred", "statement" or "opening", which fires before a statement. A policy is "policy NAME on TABLE: CONDITION".
+ * "definer", "deferred", "statement", "truncate" or "opening", which fires before a statement.
+ * A policy is "policy NAME on TABLE: CONDITION".
+ * The word "advised" shows how to fix each obstacle.
  * The word "counted" shows how many tables can be sharded, and "explained" shows the statements that ask all shards.
  * `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
@@ -78,7 +80,7 @@ function factsOf(text: string): Facts {
   );
   const code = matches(
     text,
-    /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred|statement|opening))?: (.*)/gm,
+    /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred|statement|opening|truncate))?: (.*)/gm,
   );
   const keys = new Map(matches(text, /^sharded (\w+) by (\w+)/gm) as [string, string][]);
   const policies = matches(text, /^policy (\w+) on (\w+): (.*)/gm).map(
@@ -97,7 +99,12 @@ function factsOf(text: string): Facts {
     foreignKeys: tables.flatMap(([, keys]) => keys),
     functions: code.map(
       ([relname = "", table, mark, source = ""]): FunctionFacts => ({
-        ...{ name: `${relname}()`, schema: "public", relname, source },
+        ...{
+          name: `${relname}(${source.includes("$1") ? "integer" : ""})`,
+          schema: "public",
+          relname,
+          source,
+        },
         ...{
           volatility: "volatile",
           isTrigger: table !== undefined,
@@ -113,7 +120,8 @@ function factsOf(text: string): Facts {
               name,
               table,
               function: `${name}()`,
-              isForRows: mark !== "statement" && mark !== "opening",
+              isForRows: !/^(statement|opening|truncate)$/.test(mark ?? ""),
+              isOnlyForTruncate: mark === "truncate",
               isAfter: mark !== undefined && mark !== "opening",
               isDeferrable: mark === "deferred",
             },
@@ -137,7 +145,7 @@ function advised(text: string): string {
     calls: Number(calls),
     text: sql,
   }));
-  const { verdict, reasons, details, obstacles, declare, calls, tenantTables } = adviceOf(
+  const { verdict, reasons, details, obstacles, declare, despite, calls, tenantTables } = adviceOf(
     catalog,
     { candidates, placement, answers: [], statements },
     (sql) => parseSync(sql).stmts,
@@ -149,8 +157,9 @@ function advised(text: string): string {
     ...details.map(({ table, place }) => `${table} ${place}`),
     ...obstacles
       .filter(({ topic, text }) => topic !== "reference_table" || text.endsWith("of all writes"))
-      .map(({ level, text }) => `${level}: ${text}`),
+      .map((each) => `${each.level}: ${each.text}${text.includes("advised") ? `\n  ${each.mend}` : ""}`),
     ...Object.keys(declare).map((name) => `declares ${name}`),
+    ...despite.map((name) => `skips the check of ${name}`),
     ...shares.map(([way, share]) => `${way} ${percent(share)}`),
     ...("statements" in calls && text.includes("explained") ? calls.statements : []).map(
       ({ summary, why }) => `${summary}\n  ${why}`,

@@ -117,7 +117,7 @@ const functionsSql = (isSharded: boolean, version: number): string => `
 
 const triggersSql = `${family}
   select distinct g.tgname as name, f.name as table, ${shortName("g.tgfoid::regprocedure")} as function, g.tgtype & 1 = 1 as "isForRows",
-    g.tgtype & 2 = 0 as "isAfter", g.tgdeferrable as "isDeferrable"
+    g.tgtype & 2 = 0 as "isAfter", g.tgtype & 28 = 0 as "isOnlyForTruncate", g.tgdeferrable as "isDeferrable"
   from pg_trigger g join family f on f.id = g.tgrelid where not g.tgisinternal and g.tgenabled in ('O', 'A') order by 2, 1`;
 
 const hiddenQueriesSql = `${family}

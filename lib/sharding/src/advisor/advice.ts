@@ -13,7 +13,7 @@ import {
   type Placement,
   type Tenant,
 } from "./placement.ts";
-import { functionsForKeys, policiesOf } from "./policies.ts";
+import { functionsToSkip, policiesOf } from "./policies.ts";
 import { type Answer, crossingsOf, largestTenantOf, sqlName } from "./samples.ts";
 import { type SequenceAdvice, sequencesOf } from "./sequences.ts";
 
@@ -183,7 +183,7 @@ export function adviceOf(
     reasons,
     tables: Object.fromEntries(specs),
     declare: Object.fromEntries(sameEverywhere.map((name) => [name, null])),
-    despite: functionsForKeys(policies),
+    despite: functionsToSkip(policies),
     far: [...placement.far].map(
       ({ table, partition, name }) =>
         `${partition === null ? table : sqlName(partition)}.${quotedName(name)}`,

@@ -1,6 +1,6 @@
 /** What shards would refuse in triggers and functions, and what would need calls. The rules are those of quorate.code_obstacles(), for fewer cases. */
 import { codeReader, type Uses } from "./code.ts";
-import { type FunctionFacts, someOf, type TriggerFacts } from "./facts.ts";
+import { type FunctionFacts, hasArguments, someOf, type TriggerFacts } from "./facts.ts";
 import { blocks, costs, type Found, type Obstacle, type Setting } from "./obstacle.ts";
 import { isSharded, type Placement } from "./placement.ts";
 
@@ -19,7 +19,7 @@ const rekeyed = ({ places }: Placement, { tables, set }: Uses): string[] =>
 
 function* ofTrigger(
   placement: Placement,
-  { name, table, isForRows, isAfter, isDeferrable }: TriggerFacts,
+  { name, table, isForRows, isAfter, isOnlyForTruncate, isDeferrable }: TriggerFacts,
   own: FunctionFacts,
   uses: Uses,
 ): Found {
@@ -59,7 +59,7 @@ function* ofTrigger(
     (isForRows ? uses.ofRow.has(key) : [key, "*"].some((word) => uses.copied?.has(word))) &&
     place?.kind === "keyed" &&
     named((kind, act) => (kind === "keyed" || kind === "follower") && act !== "insert") === "";
-  const firesTooOften = !isForRows && (uses.needsWholeStatement === true || uses.notifies || isOpaque);
+  const mustFireOnce = !isForRows && (uses.needsWholeStatement === true || isOpaque);
   if (copies !== "") {
     yield needsCalls(
       `writes the reference table ${copies}`,
@@ -113,16 +113,19 @@ function* ofTrigger(
     const text = "runs statements that can't be checked";
     yield cannotCall || own.isDeclared ? found(text, mend) : needsCalls(text, "They may need other shards.");
   }
-  const ifOfOneTenant = `If it needs only the rows of one tenant at a time, ${declaring(own)}.`;
+  const ifOfOneTenant = isForRows
+    ? `If it needs only the rows of one tenant at a time, ${declaring(own)}.`
+    : `A declared statement trigger fires on each shard, with only that shard's rows, so an audit trigger would write one row for each shard. If that is acceptable, ${declaring(own)}.`;
   if (isOnEachCopy && (varies || (isAfter && uses.readsClock))) {
     yield found("would give each copy another value", "Use now(), or compute the value first.");
-  } else if (isSharded(place) && !own.isDeclared && firesTooOften) {
-    yield isAfter
-      ? needsCalls(
-          "needs the rows of all shards that a statement writes",
-          `That fails for TRUNCATE, and if its transition tables have more than 1 MB. ${ifOfOneTenant}`,
-        )
-      : found("would fire once on each shard that a statement writes", ifOfOneTenant);
+  } else if (isSharded(place) && !own.isDeclared && mustFireOnce) {
+    const limit = isAfter ? "if its transition tables have more than 1 MB" : "for COPY and cascades";
+    yield isOnlyForTruncate
+      ? found("would fire once on each shard that a statement writes", ifOfOneTenant)
+      : needsCalls(
+          "must fire once for all shards",
+          `That fails for TRUNCATE, and ${limit}. ${ifOfOneTenant}`,
+        );
   } else if (isSharded(place) && !own.isDeclared && sharded !== "" && !onlyInserts) {
     yield needsCalls(`uses ${sharded}, which slows down inserts for several tenants`, ifOfOneTenant);
   }
@@ -165,16 +168,19 @@ export function ofCode({ catalog: { facts }, placement }: Setting): Code {
     }));
     const written = used.filter(({ act, place }) => act !== "read" && place?.kind !== "single");
     const read = used.filter(({ place }) => isSharded(place));
+    const whereItStarts = hasArguments(own)
+      ? `If it uses only the rows of the tenant in one of its arguments, it usually starts on that tenant's shard, and then costs nothing. If EXPLAIN (SHARDS) shows that such a call starts at home, ${declaring(own, '"ARGUMENT"')}.`
+      : "It has no argument that could name a tenant.";
+    const mendOfSharded = `Each of its statements that needs another shard takes a few round trips. ${whereItStarts}`;
     if (written.length > 0) {
       const text = `the function ${own.name} writes ${someOf(written.map(({ name }) => name))}`;
       const mend = written.some(({ place }) => isSharded(place))
-        ? `If the function starts at home, each write for a tenant of another shard takes a few round trips. If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`
+        ? mendOfSharded
         : "Each such write takes a few round trips, and its transaction commits on all shards.";
       obstacles.push(costs("function", null, text, mend));
     } else if (read.length > 0) {
-      const text = `the function ${own.name} asks all shards for ${someOf(read.map(({ name }) => name))}`;
-      const mend = `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`;
-      obstacles.push(costs("function", null, text, mend));
+      const text = `the function ${own.name} may need other shards for ${someOf(read.map(({ name }) => name))}`;
+      obstacles.push(costs("function", null, text, mendOfSharded));
     }
   }
   return { obstacles, sameEverywhere: [...harmless].filter((name) => !doubtful.has(name)) };

@@ -73,12 +73,15 @@ export type FunctionFacts = RelationName & {
   readonly changesRole: boolean;
 };
 
+export const hasArguments = ({ name }: Pick<FunctionFacts, "name">): boolean => !name.endsWith("()");
+
 export type TriggerFacts = {
   readonly name: string;
   readonly table: string;
   readonly function: string;
   readonly isForRows: boolean;
   readonly isAfter: boolean;
+  readonly isOnlyForTruncate: boolean;
   readonly isDeferrable: boolean;
 };
 

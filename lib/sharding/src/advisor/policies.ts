@@ -8,7 +8,7 @@ import { planStatement } from "../planner/plan.ts";
 import { as, namesOf, walk } from "../planner/tree.ts";
 import { tokensOf } from "../texts/tokens.ts";
 import { mapAfter } from "./calls.ts";
-import { type PolicyFacts, someOf, type TableFacts } from "./facts.ts";
+import { hasArguments, type PolicyFacts, someOf, type TableFacts } from "./facts.ts";
 import { blocks, costs, type Found, note, type Setting } from "./obstacle.ts";
 import { isSharded } from "./placement.ts";
 
@@ -20,12 +20,16 @@ export type Policies = {
   readonly calls: readonly PolicyCall[];
 };
 
-/** A policy calls this function, which reads these sharded tables. `isForKey`: it gets the row's key, and compares theirs. */
+/** A policy calls this function, which reads these sharded tables. */
 type PolicyCall = {
   readonly policy: PolicyFacts;
   readonly function: string;
   readonly tables: readonly string[];
-  readonly isForKey: boolean;
+  /**
+   * "own shard": it gets the row's key, and compares theirs. "other shards": it gets nothing from the row, so it can ask them.
+   * "unreachable": it may need other shards, but can't ask them.
+   */
+  readonly needs: "own shard" | "other shards" | "unreachable";
 };
 
 function conditionOf(text: string | null, parse: Parser): Node | undefined {
@@ -96,15 +100,20 @@ function callsOf({ catalog, placement: { places } }: Setting, parse: Parser): Po
         calls.every(({ args = [] }) =>
           args.some((each) => isKeyOf(policy.table, namesOf(as(each, "ColumnRef")?.fields).at(-1))),
         ) && tables.every((table) => words.some((word, at) => isKeyOf(table, word) && words[at + 1] === "="));
-      return calls.length > 0 && tables.length > 0 ? [{ policy, function: own.name, tables, isForKey }] : [];
+      const canAsk =
+        calls.every(({ args = [] }) => args.every(isOfSession)) &&
+        !words.includes("execute") &&
+        places.get(policy.table)?.kind !== "reference";
+      const needs = isForKey ? "own shard" : canAsk ? "other shards" : "unreachable";
+      return calls.length > 0 && tables.length > 0 ? [{ policy, function: own.name, tables, needs }] : [];
     });
   });
 }
 
-/** The functions that `move` would refuse, although each policy calls them only for the key of its own row. */
-export const functionsForKeys = ({ calls }: Policies): string[] =>
+/** The functions that work in all policies, but that `move` would refuse because it doesn't see their arguments. */
+export const functionsToSkip = ({ calls }: Policies): string[] =>
   [...Map.groupBy(calls, (each) => each.function)]
-    .filter(([, own]) => own.every(({ isForKey }) => isForKey))
+    .filter(([name, own]) => hasArguments({ name }) && own.every(({ needs }) => needs !== "unreachable"))
     .map(([name]) => name);
 
 export function policiesOf({ catalog, placement }: Setting, parse: Parser): Policies {
@@ -164,7 +173,7 @@ export function policiesOf({ catalog, placement }: Setting, parse: Parser): Poli
 
 export function* obstaclesOfPolicies({ catalog, placement }: Setting, policies: Policies): Found {
   const { pinned, calls } = policies;
-  for (const { policy, function: name, tables } of calls.filter(({ isForKey }) => !isForKey)) {
+  for (const { policy, function: name, tables } of calls.filter(({ needs }) => needs === "unreachable")) {
     yield blocks(
       "policy",
       policy.table,
@@ -172,7 +181,19 @@ export function* obstaclesOfPolicies({ catalog, placement }: Setting, policies: 
       "Give the function the key of the policy's row, and let it read only rows with that key. Or make those tables reference tables.",
     );
   }
-  for (const name of functionsForKeys(policies)) {
+  const asking = Map.groupBy(
+    calls.filter(({ needs }) => needs === "other shards"),
+    (each) => each.function,
+  );
+  for (const [name, own] of asking) {
+    yield costs(
+      "policy",
+      null,
+      `the policies of ${someOf([...new Set(own.map(({ policy }) => policy.table))])} call ${name}, which may ask other shards in each statement`,
+      "Some statements over several shards then get QR012: see docs/shard-sql.md#policies-that-read-other-tables. A subquery in the policy that joins by the key has neither cost.",
+    );
+  }
+  for (const name of functionsToSkip(policies).filter((each) => !asking.has(each))) {
     yield note(
       "policy",
       null,
