@@ -5,7 +5,9 @@ import path from "node:path";
 import { isAlive, parseMoment } from "@quorate/common";
 import { Coverage, newAnswer, Tally, uncomparedReason } from "@quorate/sharding/internal/replay.ts";
 import t, { type Test } from "tap";
+import { cliErrors } from "../src/error-codes.ts";
 import { TemporaryClusters } from "../src/providers/local/temporary.ts";
+import { shardCopy } from "../src/replay/copies.ts";
 import { describeResult, resultOf } from "../src/replay/result.ts";
 import { entriesOf, openWorkload, survey } from "../src/replay/workload.ts";
 
@@ -16,6 +18,19 @@ const fileWith = (t: Test, content: string | Buffer): string =>
 
 const surveyOf = async (t: Test, content: string | Buffer, role?: string) =>
   survey(await openWorkload(fileWith(t, content)), { ...choice, role }, new AbortController().signal);
+
+t.test("an obstacle of the move says how the plan's file gives the options that it names", async (t) => {
+  const refusal = cliErrors.error("refused", "If it does no harm, add --skip-check 'public.audit()'.");
+  const workshop = {
+    placeOf: () => ({ url: undefined, shards: [] }),
+    perform: (_: string, { name }: { name: string }) =>
+      name === "move" ? Promise.reject(refusal) : Promise.resolve(),
+  };
+  await t.rejects(shardCopy(workshop, { database: "shop", plan: { tables: {} } }), {
+    code: refusal.code,
+    message: /public\.audit\(\)'\.\n.*write "despite": \["f\(\)"\]/,
+  });
+});
 
 t.test("SQL as editors and PowerShell save it", async (t) => {
   // It is longer than one chunk, so some chunk ends inside a character.

@@ -1,7 +1,8 @@
 /** Makes the three copies of a replay: two without shards, and one that is sharded by the user's plan. */
 import { randomBytes } from "node:crypto";
+import { codeOf, messageOf } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import { type CopyName, copyNames } from "@quorate/sharding/internal/replay.ts";
+import type { CopyName } from "@quorate/sharding/internal/replay.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { PlanFile } from "../advisor/plan-file.ts";
@@ -114,12 +115,39 @@ async function prepare({ url, shards }: CopyPlace, { database, moment }: CopyReq
   return waysOut;
 }
 
+/** The check's hints name options of `quorate move`, which a replay takes only from its plan. */
+const optionsInPlan = `A replay takes these options from the plan's file. For --skip-check 'f()', write "despite": ["f()"] there. For --declare 'f()', write "declare": {"f()": null}, or the argument's name instead of null.`;
+
+export async function shardCopy(
+  workshop: Pick<Workshop, "perform" | "placeOf">,
+  { database, plan }: Pick<CopyRequest, "database" | "plan">,
+): Promise<void> {
+  const onSharded = (call: UncheckedCall, stdin?: string): Promise<void> =>
+    workshop.perform("sharded", call, stdin);
+  if (workshop.placeOf("sharded").shards.length === 1) {
+    await onSharded({ name: "shard add", input: { acceptLimits: true } });
+  }
+  await onSharded({ name: "database shard", input: { name: database, acceptLimits: true } });
+  const name = "replay";
+  const move = { tables: [], plan: "-", database, name, throttle: "off" };
+  await onSharded({ name: "move", input: move }, JSON.stringify(plan)).catch((error: unknown) => {
+    throw codeOf(error) === "refused"
+      ? cliErrors.error("refused", `${messageOf(error)}\n  ${optionsInPlan}`)
+      : error;
+  });
+  await onSharded({ name: "workflow switch", input: { name, mostPause: 600_000 } });
+  await onSharded({ name: "workflow complete", input: { name } });
+}
+
+/** The sharded copy comes as early as it can, because an obstacle in the plan ends the replay. */
+const orderOfCopies: readonly CopyName[] = ["plain", "sharded", "control"];
+
 export async function makeCopies(workshop: Workshop, request: CopyRequest): Promise<void> {
-  const { database, plan, hasShards } = request;
+  const { hasShards } = request;
   // A cluster with shards is copied from its backups, which a temporary copy doesn't have.
   const moment = request.moment ?? (hasShards ? new Date().toISOString() : undefined);
-  for (const [at, name] of copyNames.entries()) {
-    say(`making copy ${at + 1} of ${copyNames.length}${at === 0 ? `, in ${workshop.dir}` : ""}`);
+  for (const [at, name] of orderOfCopies.entries()) {
+    say(`making copy ${at + 1} of ${orderOfCopies.length}${at === 0 ? `, in ${workshop.dir}` : ""}`);
     const isFromOriginal = at === 0 || workshop.placeOf("plain").shards.length > 1;
     await (isFromOriginal
       ? workshop.branch(name, undefined, moment)
@@ -130,19 +158,11 @@ export async function makeCopies(workshop: Workshop, request: CopyRequest): Prom
         `warning: the copies lack the ${dropped.join(" and the ")}, so that no statement reaches another server. What uses them isn't checked.`,
       );
     }
+    if (name === "sharded") {
+      say("sharding this copy by the plan");
+      await shardCopy(workshop, request);
+    }
   }
-  const onSharded = (call: UncheckedCall, stdin?: string): Promise<void> =>
-    workshop.perform("sharded", call, stdin);
-  say("sharding the last copy by the plan");
-  if (workshop.placeOf("sharded").shards.length === 1) {
-    await onSharded({ name: "shard add", input: { acceptLimits: true } });
-  }
-  await onSharded({ name: "database shard", input: { name: database, acceptLimits: true } });
-  const name = "replay";
-  const move = { tables: [], plan: "-", database, name, throttle: "off" };
-  await onSharded({ name: "move", input: move }, JSON.stringify(plan));
-  await onSharded({ name: "workflow switch", input: { name, mostPause: 600_000 } });
-  await onSharded({ name: "workflow complete", input: { name } });
 }
 
 /** A branch has no passwords, so each of these roles gets one. */
