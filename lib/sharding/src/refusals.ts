@@ -7,6 +7,10 @@ const refusals = {
     message: (name) => `this statement needs rows of ${name} from several shards`,
     hint: "Compare the key of each sharded table with one value. Or read the rows in a statement of their own.",
   },
+  compares_ctid: {
+    message: (name) => `this statement needs rows of ${name} from several shards, but compares their ctid`,
+    hint: "Each shard has its own values of ctid. Write ctid IN (SELECT ctid …) instead of =, compare the primary key, or name one key.",
+  },
   several_places: {
     message: (name) => `${name} is on another shard than the rest of this statement`,
     hint: "Use it in a statement of its own. A small table can become a reference table.",

@@ -193,6 +193,12 @@ function refusalOf({ keys, places, traits, written }: Needs, limits: Limits): Re
   return (unknown ?? (keys[0] as KeyNeed)).otherwise;
 }
 
+/** The rows of several shards could have been brought together, if the statement didn't compare their ctid. */
+const namingCtid = ({ traits }: Needs, refusal: Refusal): Refusal =>
+  refusal.id === "several_shards" && traits.has("compares ctid")
+    ? { ...refusal, id: "compares_ctid" }
+    : refusal;
+
 function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan {
   if (keys.length > 0) {
     return refused("reference_from_shards", name);
@@ -263,7 +269,7 @@ function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
       ? wider
       : (gatherPlan(needs, spread, limits) ?? {
           kind: "refused",
-          refusal: wider?.otherwise ?? refusalOf(needs, limits),
+          refusal: namingCtid(needs, wider?.otherwise ?? refusalOf(needs, limits)),
         });
   const inputs = inputsOf(keys, limits);
   const nested = traits.has("declared code") && !traits.has("own code");
