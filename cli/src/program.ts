@@ -468,7 +468,7 @@ function addBackups(program: Command): void {
     backup,
     "config",
     "print a pgbackrest.conf with the backups' keys, with which pgBackRest and stock PostgreSQL restore them",
-    "quorate backup config > pgbackrest.conf",
+    "(umask 077; set -C; quorate backup config > pgbackrest.conf)",
   )
     .option("--from-backup <file>", 'use the saved output of "quorate secret backup" instead of the cluster')
     .addOption(repositoryOption())

@@ -44,7 +44,9 @@ function helpOf(command: Command): string {
 const program = buildProgram(() => undefined);
 const { verbs, groups } = verbsOf(program);
 const examples = verbs.flatMap(({ command }) =>
-  [...helpOf(command).matchAll(/^ {2}\$ quorate (.+)$/gm)].map(([, line = ""]) => line),
+  [...helpOf(command).matchAll(/^ {2}\$ (?:\(umask 077; set -C; )?quorate (.+)$/gm)].map(
+    ([, line = ""]) => line,
+  ),
 );
 
 t.ok(verbs.length >= 29, `${verbs.length} verbs were found`);
@@ -53,7 +55,11 @@ for (const { words, command } of [...verbs, ...groups]) {
   t.test(`quorate ${words} explains itself`, (t) => {
     const help = helpOf(command);
     t.ok(command.description().length > 10, "what it does");
-    t.match(help, new RegExp(`\\nExample:\\n {2}\\$ quorate ${words}\\b`), "an example");
+    t.match(
+      help,
+      new RegExp(`\\nExample:\\n {2}\\$ (\\(umask 077; set -C; )?quorate ${words}\\b`),
+      "an example",
+    );
     for (const option of command.options) {
       t.ok(option.description, `${option.flags} is explained`);
     }
@@ -76,6 +82,13 @@ for (const { words, command } of verbs) {
     t.end();
   });
 }
+
+t.test("no example saves a key in a way that could empty an earlier file", async (t) => {
+  const saving = verbs.flatMap(
+    ({ command }) => helpOf(command).match(/\$ .*(secret backup|backup config) >/g) ?? [],
+  );
+  t.match(saving, { length: 2, 0: "(umask 077; set -C; ", 1: "(umask 077; set -C; " });
+});
 
 t.test("what the examples show exists", (t) => {
   for (const line of examples) {

@@ -214,7 +214,7 @@ export function addAccess(program: Command, certs: Command): void {
     program,
     "secret",
     "print a password, the monitoring token, the CA certificate, or the credentials for the backups",
-    "quorate secret backup > backup.json",
+    "(umask 077; set -C; quorate secret backup > backup.json)",
   )
     .addArgument(
       new Argument(
