@@ -6,6 +6,7 @@
  *	call_stack.c	Track which functions are running, so that the guards know whose query they check.
  *	callers.c		Refuse code on every shard if it would work only for the keys of some shards.
  *	statement_triggers.c	Tell a gateway whether it matters that a statement trigger fires on each shard.
+ *	copiers.c		Recognize a statement trigger that is better off with each shard's own rows.
  *	depth.c			Run code at the trigger depth that it would have on one server.
  *
  *-------------------------------------------------------------------------
@@ -83,6 +84,11 @@ extern bool shard_leads_block(void);
 extern LedBlock *shard_block;
 extern bool shard_acts_for_home(void);
 
+/* copiers.c */
+extern bool shard_prefers_own_rows(Oid function, Oid table);
+extern bool shard_names_sharded_table(Oid function);
+extern bool shard_reads_row_counts(Oid function);
+
 /* statement_triggers.c */
 extern void shard_announce_triggers(Oid relation, int events, List **told);
 extern void shard_announce_cascade(PlannedStmt *plan);
@@ -91,7 +97,7 @@ extern bool shard_needs_joined_rows(struct TriggerData *event);
 extern char *shard_name_of_event(struct TriggerData *event, int depth);
 extern char *shard_name_if_fires_once(struct TriggerData *event, int depth);
 extern bool shard_has_fired_in_earlier_part(struct TriggerData *event);
-extern void shard_announce_waited(struct TriggerData *event);
+extern void shard_announce_waited(struct TriggerData *event, bool is_alone);
 extern void shard_resume_finishing_command(void);
 extern void shard_enter_trigger(struct TriggerData *event);
 extern void shard_report_firing(struct TriggerData *event);

@@ -43,6 +43,7 @@
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "parser/parsetree.h"
+#include "utils/datum.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -75,6 +76,8 @@ typedef struct Announced
 	List	   *commands;		/* the ids of the statements that have announced it */
 	bool		is_reported;
 	Need		need;
+	bool		has_copied;		/* it has inserted the rows of a transition table */
+	Bitmapset  *paired_by;		/* the columns by which it has joined the old rows with the new ones */
 	bool		has_tested;		/* it has run a SELECT of a transition table */
 	int			open_tests;		/* queries of transition tables whose results we haven't seen */
 	uint64		answers;		/* a hash of those that we have seen */
@@ -255,12 +258,15 @@ shard_postpone_announced(Trigger *trigger)
 		shard_report(psprintf("waits %s", own->name));
 }
 
-/* Does the user expect one server's behaviour of this trigger, although several shards have queued it? */
+/* Is this trigger to fire as on one server, although several shards have queued it? */
 static bool
 acts_for_all_shards(TriggerData *event)
 {
-	return shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_SHARDED &&
-		needs_announcement(event->tg_trigger->tgfoid) && !shard_is_of_first_version(event->tg_trigger->tgoid);
+	Oid			table = RelationGetRelid(event->tg_relation);
+	Trigger    *trigger = event->tg_trigger;
+
+	return shard_rows_of(table).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid) && !shard_is_of_first_version(trigger->tgoid) &&
+		(TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgoldtable == NULL && trigger->tgnewtable == NULL) || !shard_prefers_own_rows(trigger->tgfoid, table));
 }
 
 /* Must the transition tables of this waiting trigger get the rows of all shards? */
@@ -290,13 +296,15 @@ shard_name_if_fires_once(TriggerData *event, int depth)
 }
 
 /*
- * A trigger has waited and is about to fire.  An upsert fires the same statement
- * trigger for two operations, as on one server, so a request announces it once.
+ * A trigger has waited and is about to fire.  "is_alone": no other shard fires it for these rows.  An upsert fires the same
+ * statement trigger for two operations, as on one server.  So a request announces it once, and not at all for an INSERT
+ * if it is alone, because no cascade can fire that again.
  */
 void
-shard_announce_waited(TriggerData *event)
+shard_announce_waited(TriggerData *event, bool is_alone)
 {
-	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event) && shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_SHARDED &&
+	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event) && !(is_alone && TRIGGER_FIRED_BY_INSERT(event->tg_event)) &&
+		shard_rows_of(RelationGetRelid(event->tg_relation)).kind == ROWS_SHARDED &&
 		needs_announcement(event->tg_trigger->tgfoid))
 		announce(event->tg_trigger, event->tg_relation, WAITED_COMMAND);
 }
@@ -415,6 +423,39 @@ has_leaving_rows(Tuplestorestate *rows, Relation table)
 	return found;
 }
 
+/* If so, a row's new values may be the old ones of a row on another shard.  Both tables have their rows in the same order. */
+static bool
+has_changed(Bitmapset *columns, TriggerData *event)
+{
+	TupleDesc	all = RelationGetDescr(event->tg_relation);
+	Tuplestorestate *tables[2] = {event->tg_oldtable, event->tg_newtable};
+	TupleTableSlot *rows[2];
+	bool		found = false;
+
+	for (int side = 0; side < 2; side++)
+	{
+		rows[side] = MakeSingleTupleTableSlot(all, &TTSOpsMinimalTuple);
+		tuplestore_select_read_pointer(tables[side], tuplestore_alloc_read_pointer(tables[side], EXEC_FLAG_REWIND));
+		tuplestore_rescan(tables[side]);
+	}
+	while (!found && tuplestore_gettupleslot(tables[0], true, false, rows[0]) && tuplestore_gettupleslot(tables[1], true, false, rows[1]))
+	{
+		CHECK_FOR_INTERRUPTS();
+		for (int number = -1; (number = bms_next_member(columns, number)) >= 0;)
+		{
+			Form_pg_attribute column = TupleDescAttr(all, number - 1);
+			bool		nulls[2];
+			Datum		old = slot_getattr(rows[0], number, &nulls[0]);
+			Datum		new = slot_getattr(rows[1], number, &nulls[1]);
+
+			found |= nulls[0] != nulls[1] || (!nulls[0] && !datum_image_eq(old, new, column->attbyval, column->attlen));
+		}
+	}
+	for (int side = 0; side < 2; side++)
+		ExecDropSingleTupleTableSlot(rows[side]);
+	return found;
+}
+
 /* A trigger has returned.  One without transition tables can't know that it has no rows. */
 void
 shard_report_firing(TriggerData *event)
@@ -430,6 +471,10 @@ shard_report_firing(TriggerData *event)
 		(old != NULL && tuplestore_tuple_count(old) > 0) || (new != NULL && tuplestore_tuple_count(new) > 0);
 	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
 		own->need = Max(own->need, NEEDS_WHOLE);
+	if (!shard_is_of_first_version(own->trigger) &&
+		((own->has_copied && shard_reads_row_counts(event->tg_trigger->tgfoid)) ||
+		 (own->paired_by != NULL && old != NULL && new != NULL && has_changed(own->paired_by, event))))
+		(void) note_need(NEEDS_WHOLE);
 	/* The value may come from this shard's rows, or from their absence, and any shard's value may become that of all. */
 	if (own->has_tested && has_set)
 		own->need = NEEDS_ONCE;
@@ -491,6 +536,7 @@ pairs_within_key(Join *join, List *rtable)
 	List	   *own = IsA(join, HashJoin) ? ((HashJoin *) join)->hashclauses : IsA(join, MergeJoin) ? ((MergeJoin *) join)->mergeclauses : NIL;
 	Bitmapset  *columns = NULL;
 	Oid			table = InvalidOid;
+	MemoryContext old;
 
 	foreach_ptr(OpExpr, condition, list_concat_copy(own, join->joinqual))
 	{
@@ -509,7 +555,12 @@ pairs_within_key(Join *join, List *rtable)
 			columns = bms_add_member(columns, left->varattnosyn);
 		}
 	}
-	return columns != NULL && decides_key(table, columns);
+	if (columns == NULL || !decides_key(table, columns))
+		return false;
+	old = MemoryContextSwitchTo(memory);
+	running_trigger()->paired_by = bms_add_members(running_trigger()->paired_by, columns);
+	MemoryContextSwitchTo(old);
+	return true;
 }
 
 static Reading
@@ -654,8 +705,12 @@ shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
 	if (!writes_single && shard_is_of_first_version(firing))
 		return;
 	if (!copies_each_row(plan, writes_single, &walk))
+	{
 		shard_note_effect();
-	else if (walk.has_groups)
+		return;
+	}
+	running_trigger()->has_copied = true;
+	if (walk.has_groups)
 		(void) note_need(NEEDS_KEYS);
 }
 

@@ -19,12 +19,17 @@
 #include "access/relation.h"
 #include "access/xact.h"
 #include "catalog/pg_inherits.h"
+#include "catalog/pg_language.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
+#include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "tcop/tcopprot.h"
 #include "utils/builtins.h"
 #include "utils/hsearch.h"
+#include "utils/lsyscache.h"
 #include "utils/rel.h"
+#include "utils/syscache.h"
 
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
@@ -41,6 +46,37 @@ typedef struct Verdict
 	bool		may_notice;
 } Verdict;
 
+static bool
+note_function(Oid function, void *functions)
+{
+	if (function >= FirstNormalObjectId && get_func_namespace(function) != this_shard.schema && func_volatile(function) != PROVOLATILE_IMMUTABLE &&
+		GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function)) != ClanguageId)
+		*(List **) functions = list_append_unique_oid(*(List **) functions, function);
+	return false;
+}
+
+static bool
+note_calls(Node *node, void *functions)
+{
+	return check_functions_in_node(node, note_function, functions);
+}
+
+/* Adds the user's functions that the table's defaults and CHECK constraints call. */
+static List *
+with_stored_calls(List *functions, Relation table)
+{
+	TupleConstr *constraints = RelationGetDescr(table)->constr;
+	List	   *expressions = NIL;
+
+	/* The look-ups may rebuild the table's description. */
+	for (int i = 0; constraints != NULL && i < constraints->num_defval; i++)
+		expressions = lappend(expressions, stringToNode(constraints->defval[i].adbin));
+	for (int i = 0; constraints != NULL && i < constraints->num_check; i++)
+		expressions = lappend(expressions, stringToNode(constraints->check[i].ccbin));
+	(void) contains_node(expressions, note_calls, &functions);
+	return functions;
+}
+
 /* Nothing but the statement itself writes such a table, or any other because of it. */
 static bool
 is_plain_neighbour(Oid relation, Oid target)
@@ -53,7 +89,7 @@ is_plain_neighbour(Oid relation, Oid target)
 	if (table == NULL)
 		return false;
 	is_plain = rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(own.place)) == 0 &&
-		table->trigdesc == NULL && table->rd_rules == NULL && !table->rd_rel->relhassubclass;
+		table->trigdesc == NULL && table->rd_rules == NULL && !table->rd_rel->relhassubclass && with_stored_calls(NIL, table) == NIL;
 	relation_close(table, AccessShareLock);
 	return is_plain;
 }
@@ -80,8 +116,10 @@ read_triggers(Oid target)
 			functions = list_append_unique_oid(functions, trigger->tgfoid);
 			may_notice |= !TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgqual != NULL && contain_mutable_functions(stringToNode(trigger->tgqual)));
 		}
-		if (table != NULL)
-			relation_close(table, AccessShareLock);
+		if (table == NULL)
+			continue;
+		functions = with_stored_calls(functions, table);
+		relation_close(table, AccessShareLock);
 	}
 	if (may_notice || !shard_only_uses_relations(functions, &relations))
 		return true;
@@ -135,6 +173,14 @@ may_call_now(void)
 static RTEPermissionInfo *
 table_being_written(void)
 {
+	if (shard_running_query == NULL && shard_reading_copy() != NULL && shard_written_tables.count > 0)
+	{
+		RTEPermissionInfo *copied = makeNode(RTEPermissionInfo);
+
+		copied->relid = shard_written_tables.tables[0];
+		copied->requiredPerms = ACL_INSERT;
+		return copied;
+	}
 	foreach_node(RTEPermissionInfo, table, shard_running_query != NULL ? shard_running_query->plannedstmt->permInfos : NIL)
 	{
 		if (shard_is_written(table) && shard_rows_of(table->relid).kind == ROWS_SHARDED)
@@ -151,7 +197,7 @@ shard_insert_at_once(Oid table, StringInfo parcel, bool needs_count, uint64 *cou
 	Call		call = {.shard = NameStr(rows.place),.only_reads = true,.effect = EFFECT_WRITES,.is_optional = true,
 	.needs_idle_shards = shard_written_tables.count > 0 || !shard_written_tables.has_any_order};
 
-	if (!shard_reach_of_copy(table).has_user_code || !shard_can_keep_triggers() || !(needs_count || may_notice_delay(table)))
+	if (!shard_can_keep_triggers() || !((needs_count && shard_reach_of_copy(table).has_user_code) || may_notice_delay(table)))
 		return false;
 	if (may_call_now())
 	{

@@ -397,6 +397,9 @@ describe_parameters(List *variables, ParamListInfo params)
 	return json.data;
 }
 
+/* A notice has at most 16 MB, and holds the text as JSON in hex. */
+#define LONGEST_TEXT	(4 * 1024 * 1024)
+
 /* Replaces each transition table by unnest() of an array with its rows. */
 static bool
 embed_transition_tables(Node *node, QueryEnvironment *environment)
@@ -462,6 +465,10 @@ describe_query(QueryDesc *query, Query *source, Call *call)
 	call->text = pg_get_querydef(source, false);
 	call->parameters = describe_parameters(variables, query->params);
 	AtEOXact_GUC(true, level);
+	if (query->queryEnv != NULL && strlen(call->text) > LONGEST_TEXT)
+		shard_refuse(ERRCODE_PROGRAM_LIMIT_EXCEEDED,
+					 errmsg("the transition tables of a query that needs other shards can take at most 4 MB as text"),
+					 errhint("Write the rows in several statements."));
 	return true;
 }
 

@@ -30,7 +30,9 @@
 #include "commands/trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "nodes/miscnodes.h"
+#include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -222,6 +224,38 @@ leads_away(Whereabouts *found)
 	return found->key_is_elsewhere || found->id_is_missing;
 }
 
+static bool
+needs_more_than_row(Node *node, void *context)
+{
+	return node != NULL && (IsA(node, SubPlan) || (IsA(node, Param) && ((Param *) node)->paramkind != PARAM_EXTERN) ||
+							expression_tree_walker(node, needs_more_than_row, context));
+}
+
+/*
+ * Those of the query's only scan of a transition table, as far as we can test them.  A row trigger
+ * usually picks its own row, and so needs no other shard.
+ */
+static Expr *
+conditions_on_transition(QueryDesc *query, const char *name)
+{
+	Plan	   *scan = query->plannedstmt->planTree;
+	List	   *conditions = NIL;
+	int			count = 0;
+
+	foreach_node(RangeTblEntry, entry, query->plannedstmt->rtable)
+		count += entry->rtekind == RTE_NAMEDTUPLESTORE && strcmp(entry->enrname, name) == 0;
+	while (scan != NULL && !(IsA(scan, NamedTuplestoreScan) && strcmp(((NamedTuplestoreScan *) scan)->enrname, name) == 0))
+		scan = outerPlan(scan);
+	foreach_ptr(Node, condition, count == 1 && scan != NULL ? scan->qual : NIL)
+	{
+		/* A later condition may be safe only after this one. */
+		if (needs_more_than_row(condition, NULL) || contain_mutable_functions(condition))
+			break;
+		conditions = lappend(conditions, condition);
+	}
+	return make_ands_explicit(conditions);
+}
+
 /* The pin has the name of a transition table and the number of its column. */
 static void
 locate_column(Pin *pin, QueryDesc *query, Whereabouts *found)
@@ -229,19 +263,26 @@ locate_column(Pin *pin, QueryDesc *query, Whereabouts *found)
 	List	   *place = (List *) pin->value;
 	EphemeralNamedRelation table = get_ENR(query->queryEnv, strVal(linitial(place)));
 	TupleTableSlot *row;
+	ExprContext *context;
+	ExprState  *passes;
 
 	if (!shard_reads_joined_rows && (pin->form == FORM_COPIED || (!shard_has_shipped_rows() && !may_be_reused(pin->id))))
 		return;
-	row = shard_read_transition_table(table);
+	context = CreateStandaloneExprContext();
+	context->ecxt_param_list_info = query->params;
+	context->ecxt_scantuple = row = shard_read_transition_table(table);
+	passes = ExecInitExprWithParams(conditions_on_transition(query, strVal(linitial(place))), query->params);
 	while (!leads_away(found) && tuplestore_gettupleslot(table->reldata, true, false, row))
 	{
 		bool		is_null;
 		Datum		value = slot_getattr(row, intVal(lsecond(place)), &is_null);
 
 		CHECK_FOR_INTERRUPTS();
-		if (!is_null)
+		if (!is_null && DatumGetBool(ExecEvalExprSwitchContext(passes, context, &is_null)) && !is_null)
 			locate_value(pin, value, query->snapshot, !shard_reads_joined_rows, found);
+		ResetExprContext(context);
 	}
+	FreeExprContext(context, true);
 	ExecDropSingleTupleTableSlot(row);
 }
 

@@ -15,7 +15,7 @@
  * them.  ALTER TABLE evaluates the expressions of its own text, so we change the
  * calls there.
  *
- * Runs in backends of a shard other than home.  Locks: those tables, briefly.
+ * Runs in backends of a shard.  Locks: those tables, briefly.
  *
  *-------------------------------------------------------------------------
  */
@@ -118,7 +118,7 @@ redirect_text(char **text)
 static void
 redirect_stored_calls(void)
 {
-	if (definitions > 0 || !is_shard() || this_shard.is_home)
+	if (definitions > 0 || !is_shard())
 		return;
 	list_tables();
 	foreach_oid(each, tables)
@@ -203,13 +203,13 @@ list_domains(void)
 	MemoryContextSwitchTo(old);
 }
 
-/* Away from home, puts the substitutes into this backend's cached constraints of domains. */
+/* Puts the substitutes into this backend's cached constraints of domains. */
 void
 shard_redirect_domain_calls(void)
 {
 	MemoryContext memory;
 
-	if (likely(!shard_known) || this_shard.is_home || !IsTransactionState())
+	if (likely(!shard_known) || !IsTransactionState())
 		return;
 	if (!has_listed_domains)
 		list_domains();
@@ -419,8 +419,7 @@ shard_redirect_utility_calls(PlannedStmt *statement)
 
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->is_from)
 		redirect_stored_calls();
-	else if (IsA(node, CallStmt) && is_shard() && !this_shard.is_home &&
-			 shard_may_have_call(nodeToString(((CallStmt *) node)->funcexpr), false))
+	else if (IsA(node, CallStmt) && is_shard() && shard_may_have_call(nodeToString(((CallStmt *) node)->funcexpr), false))
 	{
 		statement = copyObject(statement);
 		(void) shard_substitute_calls((Node *) castNode(CallStmt, statement->utilityStmt)->funcexpr);

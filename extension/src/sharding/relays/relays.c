@@ -408,6 +408,13 @@ has_insert_triggers(Relation table)
 	return false;
 }
 
+/* They fire even if there are no rows. */
+static bool
+has_statement_triggers(Relation table)
+{
+	return table->trigdesc != NULL && (table->trigdesc->trig_insert_before_statement || table->trigdesc->trig_insert_after_statement);
+}
+
 /*
  * Decides how an INSERT gets to its table.  One with RETURNING can't be relayed,
  * because the function would have to wait for the result.
@@ -552,18 +559,23 @@ relay_rows(PlanState *node)
 			check_size(parcel.len);
 		else if (parcel.len >= HELD_PARCEL_BYTES)
 		{
+			StringInfo	full = makeStringInfo();
+
 			end_rows(&parcel, node->state);
-			shard_hold_parcel(parcel.data, shard_position());
+			appendStringInfoString(full, parcel.data);
+			if (!insert_at_once(target->relid, full, needs_count, &count))
+				shard_hold_parcel(full->data, shard_position());
+			destroyStringInfo(full);
 			parcel.len = head;
 			parcel.data[head] = '\0';
 			node->state->es_processed += count;
 			count = 0;
 		}
 	}
-	if (count == 0 && node->state->es_processed > 0)
+	if (count == 0 && (node->state->es_processed > 0 || !has_statement_triggers(table) || !shard_all_hide_commands()))
 		return NULL;
 	end_rows(&parcel, node->state);
-	if (!insert_at_once(target->relid, &parcel, needs_count, &count) && count > 0)
+	if (!insert_at_once(target->relid, &parcel, needs_count, &count))
 		add_relay(&rows.place, &parcel);
 	node->state->es_processed += count;
 	return NULL;

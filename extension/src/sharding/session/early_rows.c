@@ -342,7 +342,6 @@ note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 		return;
 	}
 	early->sees |= seen_by_keyword(word);
-	early->acts |= strstr(" execute raise assert notify set reset lock ", psprintf(" %s ", word)) != NULL && strncmp(rest, " search_path TO ", 16) != 0;
 	note_types(word, uses_path, early);
 	if (rest[strspn(rest, "\" \t\r\n")] != '(')
 		return;
@@ -360,9 +359,21 @@ note_word(const char *word, const char *rest, bool uses_path, EarlyRows *early)
 	ReleaseSysCacheList(functions);
 }
 
+/* "last": the previous word, or a semicolon.  An exception ends the statement, so its moment doesn't matter. */
+static bool
+has_effect(const char *word, const char *last)
+{
+	char	   *spaced = psprintf(" %s ", word);
+
+	return strstr(" execute notify ", spaced) != NULL ||
+		(strcmp(last, "raise") == 0 && strstr(" debug log info notice warning ", spaced) != NULL) ||
+		(strstr(" set reset lock ", spaced) != NULL && strstr(" ; begin then else loop function ", psprintf(" %s ", last)) != NULL);
+}
+
 static void
 note_text(const char *text, bool uses_path, EarlyRows *early)
 {
+	const char *last = "";
 	size_t		length;
 
 	check_stack_depth();
@@ -372,11 +383,13 @@ note_text(const char *text, bool uses_path, EarlyRows *early)
 		char	   *word;
 
 		CHECK_FOR_INTERRUPTS();
+		last = *at == ';' ? ";" : last;
 		if ((length = word_length(at)) == 0)
 			continue;
 		word = before == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
 		truncate_identifier(word, length, false);
-		early->acts |= before == '"' && at[length] != '"';
+		early->acts |= (before == '"' && at[length] != '"') || has_effect(word, last);
+		last = word;
 		note_word(word, at + length, uses_path && before != '.', early);
 	}
 }

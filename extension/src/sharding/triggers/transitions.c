@@ -12,7 +12,7 @@
  * and end sooner, so it is enough to compare the trigger depth.
  *
  * Each shard has only its own rows of a sharded table.  So before an undeclared trigger gets them, its
- * batch stops, and the gateway collects the rows of all shards and gives them to those that need them
+ * batch stops, and the gateway collects the rows of all shards and gives them to each one
  * (gateway/src/shards/transactions/transitions.ts).  A statement trigger then fires only once.
  * If there are too many rows, the gateway leaves them apart, and the trigger fires on each shard
  * under the checks of callers/statement_triggers.c.
@@ -43,6 +43,7 @@ typedef enum Sharing
 	SHARING_TAKEN,				/* the gateway has them */
 	SHARING_JOINED,				/* it has got the rows of all shards */
 	SHARING_APART,				/* it keeps only its own */
+	SHARING_ELSEWHERE,			/* it has none, and the only shard that has some keeps those */
 } Sharing;
 
 /* So many rows of a side have come from one level. */
@@ -71,6 +72,7 @@ struct Transition
 	TupleDesc	columns;
 	Sharing		sharing;
 	bool		has_row_trigger;
+	bool		may_travel;		/* the queries of a trigger may have to carry its rows to other shards */
 	bool		has_condition;	/* such a trigger has WHEN, so a shard with rows may have no event */
 	List	   *portions[2];
 	Tuplestorestate *joined[2];	/* the rows of all shards.  A declared trigger still gets only this one's. */
@@ -163,6 +165,7 @@ shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action
 			own->name = shard_name_of_event(event, level->depth);
 			own->columns = CreateTupleDescCopyConstr(RelationGetDescr(event->tg_relation));
 		}
+		own->may_travel = own->may_travel || shard_names_sharded_table(event->tg_trigger->tgfoid);
 		own->has_row_trigger |= TRIGGER_FIRED_FOR_ROW(event->tg_event);
 		own->has_condition |= TRIGGER_FIRED_FOR_ROW(event->tg_event) && event->tg_trigger->tgqual != NULL;
 		MemoryContextSwitchTo(old);
@@ -197,8 +200,6 @@ shard_use_transition(Transition *own, uint64 kept_by, bool needs_joined_rows, Tr
 
 	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event) && kept_by != own->last_level)
 		return false;
-	if (is_joined && rows[0] == NULL)
-		elog(ERROR, "the gateway has given the rows for trigger \"%s\" to another shard", event->tg_trigger->tgname);
 	event->tg_oldtable = event->tg_trigger->tgoldtable != NULL ? rows[0] : NULL;
 	event->tg_newtable = event->tg_trigger->tgnewtable != NULL ? rows[1] : NULL;
 	own->is_closed |= event->tg_oldtable != NULL || event->tg_newtable != NULL;
@@ -224,12 +225,21 @@ shard_release_transition(Transition *own)
 
 /*
  * A trigger for which shard_needs_joined_rows() holds is next.  "fires": no other batch has taken its place.  Returns the
- * name of its transition tables if the gateway must act first, or else NULL.
+ * name of its transition tables if the gateway must act first, perhaps with the word "travels", or else NULL.
  */
 const char *
 shard_transition_to_join(Transition *own, bool fires)
 {
-	return own->sharing == SHARING_OPEN || (own->sharing == SHARING_TAKEN && fires) ? own->name : NULL;
+	if (own->sharing != SHARING_OPEN && !(own->sharing == SHARING_TAKEN && fires))
+		return NULL;
+	return own->may_travel ? psprintf("%s travels", own->name) : own->name;
+}
+
+/* Does a statement trigger with these tables fire here?  "is_last": no other batch has queued it since. */
+bool
+shard_fires_with_transition(Transition *own, bool is_last)
+{
+	return own->sharing == SHARING_APART || (is_last && own->sharing != SHARING_ELSEWHERE);
 }
 
 bool
@@ -319,10 +329,7 @@ read_joined_rows(Transition *own, const char *all)
 	}
 }
 
-/*
- * The step "join".  "rows" is "apart", or "all" and then the rows of all shards, or "elsewhere" if only another shard needs
- * them.  After the last two, actions begin new transition tables.
- */
+/* The step "join".  "rows" is "apart", "elsewhere", or "all" and then the rows of all shards. */
 void
 shard_join_transition(const char *name, const char *rows)
 {
@@ -333,9 +340,9 @@ shard_join_transition(const char *name, const char *rows)
 	{
 		if (!awaits_gateway(own, name))
 			continue;
-		own->sharing = strcmp(rows, "apart") == 0 ? SHARING_APART : SHARING_JOINED;
-		own->is_closed |= own->sharing == SHARING_JOINED;
-		if (strncmp(rows, "all", 3) == 0)
+		own->sharing = strcmp(rows, "apart") == 0 ? SHARING_APART : strcmp(rows, "elsewhere") == 0 ? SHARING_ELSEWHERE : SHARING_JOINED;
+		own->is_closed |= own->sharing != SHARING_APART;
+		if (own->sharing == SHARING_JOINED)
 			read_joined_rows(own, rows);
 	}
 	AtEOXact_GUC(true, settings);

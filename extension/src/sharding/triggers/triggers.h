@@ -122,6 +122,7 @@ extern void shard_fill_transition(Transition *own, TriggerData *event, int64 run
 extern bool shard_use_transition(Transition *own, uint64 kept_by, bool needs_joined_rows, TriggerData *event);
 extern void shard_release_transition(Transition *own);
 extern const char *shard_transition_to_join(Transition *own, bool fires);
+extern bool shard_fires_with_transition(Transition *own, bool is_last);
 extern bool shard_is_transition_apart(Transition *own);
 extern char *shard_take_transition(const char *name, int limit);
 extern void shard_join_transition(const char *name, const char *rows);

@@ -413,11 +413,29 @@ place_stand_ins(Oid relation)
 	}
 }
 
+/* PostgreSQL shows the transition tables only to a trigger that fires.  So with WHEN, we may not get this shard's rows. */
+static bool
+has_conditional_transition(Relation table)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+
+		if (TRIGGER_FOR_ROW(trigger->tgtype) && trigger->tgqual != NULL && (trigger->tgoldtable != NULL || trigger->tgnewtable != NULL))
+			return true;
+	}
+	return false;
+}
+
 static void
 let_rows_wait(EState *writer)
 {
 	foreach_ptr(ResultRelInfo, table, list_concat_copy(writer->es_opened_result_relations, writer->es_tuple_routing_result_relations))
 	{
+		/* The count of a COPY, and of a write in WITH, isn't known here. */
+		if (has_conditional_transition(table->ri_RelationDesc) &&
+			(writer->es_processed > 0 || writer->es_plannedstmt == NULL || writer->es_plannedstmt->hasModifyingCTE))
+			shard_report("conditional");
 		place_stand_ins(RelationGetRelid(table->ri_RelationDesc));
 		if (table->ri_RootResultRelInfo != NULL)
 			place_stand_ins(RelationGetRelid(table->ri_RootResultRelInfo->ri_RelationDesc));
@@ -577,7 +595,7 @@ fire_event(WaitingBatch *batch, Event *kept)
 		(shard_rows_of(kind->table).kind == ROWS_REFERENCE && !shard_enter_trigger_of_copies(event.tg_trigger)))
 		return;
 	event.tg_relation = table->ri_RelationDesc;
-	shard_announce_waited(&event);
+	shard_announce_waited(&event, kind->once != NULL && !(kind->needs_joined_rows && shard_is_transition_apart(kind->transition)));
 	if (TRIGGER_FIRED_FOR_ROW(kind->event))
 	{
 		event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
@@ -618,6 +636,7 @@ typedef struct Firing
 	bool		is_out_of_turn; /* the gateway sorts what the triggers send, by their rows */
 	const char *checks;
 	const char *once;			/* the statement triggers that no later batch has, each after a comma */
+	bool		has_fired_row;	/* its action may have queued those again on another shard */
 	char	   *need;			/* what the gateway must do before the next event, or NULL */
 } Firing;
 
@@ -657,13 +676,18 @@ fire_events(void *argument)
 	for (Event *event; (event = next_event(batch)) != NULL && event->row <= firing->last_row;)
 	{
 		Kind	   *kind = list_nth(batch->kinds, event->kind);
-		bool		fires = kind->once == NULL || strstr(firing->once, psprintf(",%s,", kind->once)) != NULL ||
-			(kind->needs_joined_rows && shard_is_transition_apart(kind->transition));
+		bool		is_last = kind->once == NULL || strstr(firing->once, psprintf(",%s,", kind->once)) != NULL;
+		bool		fires = kind->once != NULL && kind->needs_joined_rows ? shard_fires_with_transition(kind->transition, is_last) : is_last;
 		const char *lacking = kind->needs_joined_rows ? shard_transition_to_join(kind->transition, fires) : NULL;
 
 		/* The triggers that an action has queued must be kept first, because they may add to this one or cancel it. */
 		if (kind->transition != NULL && list_member_oid(level->acted_on, kind->table))
 			break;
+		if (kind->once != NULL && firing->has_fired_row)
+		{
+			firing->need = "again";
+			break;
+		}
 		if (lacking != NULL)
 		{
 			firing->need = MemoryContextStrdup(batch->memory, psprintf("%s %s", kind->once == NULL ? "row" : fires ? "statement" : "skip", lacking));
@@ -673,6 +697,7 @@ fire_events(void *argument)
 		batch->events.cursor += sizeof(Event);
 		if (firing->is_out_of_turn)
 			shard_resume_position(event->row, level->state->es_query_cxt);
+		firing->has_fired_row |= TRIGGER_FIRED_FOR_ROW(kind->event);
 		if (fires)
 			fire_event(batch, event);
 		shard_undo_overrides(overrides);
@@ -731,6 +756,7 @@ context_for(WaitingBatch *batch)
  * due, or "rest" for all rows although other shards have earlier ones.  "checks": the further duties that far/moment.c
  * does at once, and then Firing's "once".  Returns the numbers of the first and the last row that are left, or an empty string.
  * If the next trigger needs the rows of other shards first, it returns "row", "statement" or "skip", and their name.
+ * It returns "again" if "once" may be outdated.
  */
 char *
 shard_fire_waiting(const char *turn, const char *checks)

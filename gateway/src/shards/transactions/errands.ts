@@ -52,7 +52,7 @@ export function checkTriggers(transaction: Transaction | undefined): void {
       message: `the statement trigger ${trigger} would fire more than once, each time for a part of the rows`,
       detail:
         "It writes, sends different notifications or examines a transition table, so the result could differ from one server's.",
-      hint: "Make it an AFTER trigger, and write at most 1 MB of rows in one statement. Or let the statement name one key or one id.",
+      hint: "Write fewer rows in one statement, or those of one key at a time. A VOLATILE trigger that fires AFTER a write gets the rows of all shards, up to a limit.",
     });
   }
 }

@@ -197,10 +197,12 @@ function firing(
       );
     let left = await fireOn();
     for (; /^[a-z]/.test(left); left = await fireOn()) {
+      if (left === "again") {
+        continue;
+      }
       const waiting = [...level, ...transaction.reports.farWork].filter(hasTriggers).map((work) => work.from);
       const shards = inOrder(context.names.map, [...new Set(waiting)]);
       await transitions.supply(
-        from,
         left,
         shards.filter((shard) => transaction.memberAt(shard) !== undefined),
       );
@@ -358,7 +360,7 @@ export async function settleFarKeys(context: Context, hasPassed = false): Promis
   const { reports } = transaction;
   const transitions = new Transitions(
     (shard, step, subject, rows) => ask(context, shard, step, { duty: "t", subject, rows }),
-    transaction,
+    reports,
   );
   let depth = Number.POSITIVE_INFINITY;
   try {

@@ -161,6 +161,8 @@ export class Reports {
   #farWork: FarWork[] = [];
   /** The old and new values of parents that the present statement has changed, each with its shard (far-keys.ts). */
   #parentValues = new Map<string, ShardName>();
+  /** The shards that have written rows of a table whose row trigger has both WHEN and a transition table. */
+  readonly conditionalOn = new Set<ShardName>();
   starts: StatementStarts = new StatementStarts();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
@@ -230,6 +232,8 @@ export class Reports {
       const fired = this.#firedAs(rest);
       fired.announced.push(from);
       fired.notices.set(from, notices);
+    } else if (kind === "conditional") {
+      this.conditionalOn.add(from);
     } else if (kind === "waits") {
       const { announced } = this.#firedAs(rest);
       void (announced.includes(from) && announced.splice(announced.indexOf(from), 1));
@@ -267,12 +271,9 @@ export class Reports {
     const [number, trigger = "", own] = text.split(" ");
     const work = this.#farWork.findLast((each) => each.from === from && each.number === Number(number));
     const last = this.#queuedLast.get(trigger);
-    const stays =
-      own !== undefined &&
-      last !== undefined &&
-      last.from !== from &&
-      last.write === work?.write &&
-      this.#farWork.some(({ once }) => once === last.once);
+    // Its batch may have been replaced by a copy, which has the same set.
+    const kept = last && this.#farWork.find(({ once }) => once === last.once);
+    const stays = own !== undefined && kept !== undefined && kept.from !== from && kept.write === work?.write;
     if (work !== undefined && !stays) {
       last?.once.delete(trigger);
       work.once.add(trigger);
@@ -488,6 +489,7 @@ export class Reports {
     this.loadedLinks.length = 0;
     this.relocating.length = 0;
     this.#fired.clear();
+    this.conditionalOn.clear();
     this.starts.forgetFrom(0);
     this.#parentValues.clear();
   }

@@ -5,18 +5,17 @@
 import type { ShardName } from "@quorate/sharding";
 import { failure } from "../connections/messages.ts";
 import { placeOf, type Reports } from "./reports.ts";
-import type { Transaction } from "./transaction.ts";
 
 /** Runs a step of `quorate.far_step()` on that shard. */
 export type Ask = (shard: ShardName, step: "rows" | "join", name: string, rows: string) => Promise<string>;
 
 const hexPerMegabyte = 2 * 1024 * 1024;
 
-/**
- * Above this, a statement trigger fires on each shard, and is refused if that could change its result. Most such triggers
- * only copy their rows, which is much faster on the shard of those rows.
- */
-const usualLimit = hexPerMegabyte;
+/** Above this, a statement trigger fires on each shard, and is refused if that could change its result. */
+const usualLimit = 8 * hexPerMegabyte;
+
+/** The same if the trigger uses sharded tables, because each of its calls may have to carry all rows as text. */
+const travelLimit = hexPerMegabyte;
 
 /** It applies where there is no such way out: to row triggers, and once a shard has left out a statement trigger. */
 const hardLimit = 32 * hexPerMegabyte;
@@ -64,25 +63,25 @@ const lengthOf = (rows: readonly string[]): number => rows.reduce((sum, { length
 /** Of one statement. */
 export class Transitions {
   readonly #ask: Ask;
-  readonly #transaction: Transaction;
+  readonly #reports: Reports;
   /** By their names: the rows so far of those that no trigger has got yet. */
   readonly #collected = new Map<string, readonly string[]>();
   readonly #apart = new Set<string>();
 
-  constructor(ask: Ask, transaction: Transaction) {
+  constructor(ask: Ask, reports: Reports) {
     this.#ask = ask;
-    this.#transaction = transaction;
+    this.#reports = reports;
   }
 
-  /** `need`: the answer of the step "fire" on `asker`. `shards`: those that have triggers waiting. */
-  async supply(asker: ShardName, need: string, shards: readonly ShardName[]): Promise<void> {
-    const [trigger, name = ""] = need.split(" ");
+  /** `need`: the answer of the step "fire". `shards`: those that have triggers waiting. */
+  async supply(need: string, shards: readonly ShardName[]): Promise<void> {
+    const [trigger, name = "", travels] = need.split(" ");
     const earlier = this.#collected.get(name);
     const mayStayApart = earlier === undefined && trigger !== "row";
-    const limit = this.#apart.has(name) ? 0 : mayStayApart ? usualLimit : hardLimit;
+    const limit = this.#apart.has(name) ? 0 : !mayStayApart ? hardLimit : travels ? travelLimit : usualLimit;
     const all = await this.#take(shards, name, limit - lengthOf(earlier ?? []));
-    const passed = all.filter(({ hasCondition }) => hasCondition).length;
-    if (passed > 0 && passed < Math.max(all.length, this.#transaction.touched.size)) {
+    const passed = all.filter(({ hasCondition }) => hasCondition).map(({ shard }) => shard);
+    if (passed.length > 0 && [...this.#reports.conditionalOn].some((shard) => !passed.includes(shard))) {
       throw hidesRows;
     }
     if (this.#apart.has(name) || all.some(({ isLarge }) => isLarge)) {
@@ -92,19 +91,22 @@ export class Transitions {
         throw tooLarge;
       }
       this.#apart.add(name);
-      await this.#give(all, name, () => "apart");
+      // If one shard has all rows, its firing is the only one.
+      const idle = lacksRows ? [] : shards.filter((shard) => shard !== holders[0]?.shard);
+      await this.#give(idle, name, "elsewhere");
+      await this.#give(
+        shards.filter((shard) => !idle.includes(shard)),
+        name,
+        "apart",
+      );
       return;
     }
-    const rows = [...(earlier ?? []), ...inOrderOfRows(all, this.#transaction.reports)];
+    const rows = [...(earlier ?? []), ...inOrderOfRows(all, this.#reports)];
     this.#collected.set(name, rows);
     if (trigger !== "skip") {
       this.#collected.delete(name);
-      this.#transaction.reports.closesTransition(name);
-      const text = ["all", ...rows].join();
-      // After a row trigger, any shard may be the one that fires the statement triggers.
-      await this.#give(all, name, (each) =>
-        trigger === "row" || each.shard === asker || each.hasRowTrigger ? text : "elsewhere",
-      );
+      this.#reports.closesTransition(name);
+      await this.#give(shards, name, ["all", ...rows].join());
     }
   }
 
@@ -127,9 +129,9 @@ export class Transitions {
     return all;
   }
 
-  async #give(all: readonly Taken[], name: string, rowsFor: (taken: Taken) => string): Promise<void> {
-    for (const each of all) {
-      await this.#ask(each.shard, "join", name, rowsFor(each));
+  async #give(shards: readonly ShardName[], name: string, rows: string): Promise<void> {
+    for (const shard of shards) {
+      await this.#ask(shard, "join", name, rows);
     }
   }
 }

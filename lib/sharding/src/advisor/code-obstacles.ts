@@ -120,7 +120,7 @@ function* ofTrigger(
     yield isAfter
       ? needsCalls(
           "needs the rows of all shards that a statement writes",
-          `That fails for TRUNCATE, and if its transition tables have more than 1 MB. ${ifOfOneTenant}`,
+          `That fails for TRUNCATE, and if its transition tables are very large. ${ifOfOneTenant}`,
         )
       : found("would fire once on each shard that a statement writes", ifOfOneTenant);
   } else if (isSharded(place) && !own.isDeclared && sharded !== "" && !onlyInserts) {
