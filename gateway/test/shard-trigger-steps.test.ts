@@ -564,6 +564,26 @@ test("a statement in several steps", async (t) => {
       for (const level of ["read committed", "repeatable read"]) {
         await same(t, [`begin isolation level ${level}`, functions, audits, ...calls, "rollback"]);
       }
+      const best = `create function best() returns int stable language plpgsql as
+      'begin return (select k from orders order by v desc, id limit 1); end'`;
+      const writes = [
+        "update orders set v = v - 1 where k = best()",
+        "do 'begin update orders set v = v - 1 where k = best(); update orders set v = v - 1 where k = best(); end'",
+        "update orders set v = v + id, k = best() where length(seen()) > 0 and id > 3",
+        "update orders set plan = split_part(seen(), ' ', 1)::int + split_part(seen(), ' ', 3)::int, v = v + 1",
+        "delete from orders where k <> best()",
+      ].flatMap((write) => [write, "select * from orders order by id"]);
+      const early = trigger("before update on orders for each row", "insert into audit values (new.id)");
+      for (const level of ["read committed", "repeatable read"]) {
+        await same(t, [`begin isolation level ${level}`, functions, best, ...writes, "rollback"]);
+        await same(t, [`begin isolation level ${level}`, functions, best, early, ...writes, "rollback"]);
+      }
+      await refused(
+        t,
+        `${functions}; create function now_seen() returns text language plpgsql as 'begin return seen(); end'`,
+        "update orders set v = length(now_seen())",
+        /QR012.*while its statement writes several/,
+      );
       const counts = (when: string): string =>
         trigger(
           `${when} update on orders for each row`,

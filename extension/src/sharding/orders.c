@@ -60,6 +60,15 @@ fire_deferred(bool may_call)
 	shard_tell_copies();
 }
 
+/* The order "begin": the STABLE functions of a write on several shards may ask for the rows from before it. */
+static void
+begin_write(uint64 number)
+{
+	shard_note_begun_write(number);
+	if (shard_keeps_snapshots())
+		shard_keep_held_snapshot();
+}
+
 /* Runs the order that a top-level SET has put into "quorate.stamp".  The setting's check has made sure that a gateway has sent it. */
 void
 shard_run_order(const char *order)
@@ -84,6 +93,8 @@ shard_run_order(const char *order)
 		fire_deferred(number == 1);
 	else if (strncmp(order, "relayed ", 8) == 0)
 		shard_confirm_relays(number);
+	else if (strncmp(order, "begin ", 6) == 0)
+		begin_write(number);
 	else if (strncmp(order, "lead ", 5) == 0)
 		shard_lead_next_write();
 	else if (strncmp(order, "turn ", 5) == 0 && number <= TURN_LAST)

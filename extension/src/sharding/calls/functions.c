@@ -82,6 +82,7 @@ typedef struct Question
 	Delivery	delivery;
 	ParamListInfo params;
 	Keeping		keeping;
+	bool		is_before_write;
 } Question;
 
 /* A gathered cursor that hasn't been fetched from.  In the memory of its executor. */
@@ -296,7 +297,8 @@ ask_gateway(const char *shape, void *context)
 	/* The others read the parameters before they have our settings. */
 	RestrictSearchPath();
 	initStringInfo(&text);
-	appendStringInfo(&text, "%s %s ", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction");
+	appendStringInfo(&text, "%s %s%s ", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction",
+					 question->is_before_write ? "+before" : "");
 	appendStringInfoString(&text, ticket.data);
 	for (int i = 0; i < params->numParams; i++)
 	{
@@ -399,6 +401,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		char		kind = 'L';
 		char	   *rest;
 
+		question.is_before_write = shard_is_before_write(is_planning && shard_running_query == NULL ? NULL : GetActiveSnapshot());
 		if (!IsolationUsesXactSnapshot())
 			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
 		shard_open_delivery(&question.delivery);

@@ -96,6 +96,7 @@ typedef struct LateLocks
 extern bool shard_pieces_may_ask;
 extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
+extern void shard_keep_held_snapshot(void);
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
 extern void shard_stage_chunks(StringInfo all, void (*relocate) (StringInfo order));
 extern Asker shard_read_asker(Datum settings, bool is_own);

@@ -448,7 +448,7 @@ take_snapshot(Request *request)
 				 shard_has_serializable_rules() ? errcondition_needs_block() : 0,
 				 errhint("Name one key, or use REPEATABLE READ.")));
 	if (stamp->isnull)
-		taken = shard_take_held_snapshot();
+		taken = request->arguments[ARGUMENT_SETTINGS].isnull ? shard_take_held_snapshot() : NULL;
 	/* A function keeps no snapshot only while the planner calls it for an estimate, which needs no order of commits. */
 	else if (request->keeping == KEEP_NOT)
 		taken = shard_snapshot_as_of(DatumGetInt64(stamp->value), request->arguments[ARGUMENT_SETTINGS].isnull, &request->clock);
@@ -606,8 +606,8 @@ needs_turns(Split *split)
 }
 
 /* The functions of earlier shards will ask for the held snapshot before this shard has its turn. */
-static void
-keep_held_snapshot(void)
+void
+shard_keep_held_snapshot(void)
 {
 	int64		stamp = shard_held_stamp();
 	Snapshot	held = shard_take_held_snapshot();
@@ -746,7 +746,7 @@ run_request(Request *request)
 	if (takes_turns && strstr(request->text, TURNS_MARK) == NULL)
 	{
 		if (request->keeping == KEEP_FIRST)
-			keep_held_snapshot();
+			shard_keep_held_snapshot();
 		tell_outcome(request, "turns");
 		return;
 	}

@@ -9,6 +9,9 @@
  * The receiver notes its own command at that moment.  A gathered query names the command
  * of its snapshot, and each shard reads with the first one that it has noted for that or a later one.
  *
+ * A write on several shards that calls functions counts as a command of the gateway.  Its shards note
+ * that before the first part runs, and each part has its number in its text.
+ *
  * In a context, a command is the name of its origin, a space, its number and another space.
  *
  * Runs in client backends of a shard.  No locks.
@@ -19,6 +22,7 @@
 
 #include "access/xact.h"
 #include "storage/proc.h"
+#include "tcop/tcopprot.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
@@ -27,6 +31,10 @@
 #include "sharding/gateway/gateway.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
+
+/* See beginWrite() in gateway/src/shards/transactions/waiting-triggers.ts. */
+#define WRITE_MARK		"\n/* quorate: begun as "
+#define GATEWAY_ORIGIN	"w"
 
 typedef struct Command
 {
@@ -134,6 +142,39 @@ note_arrival(Command *command)
 	append_copy(TopTransactionContext, origin->arrivals, (Arrival) {command->number, GetCurrentCommandId(false)});
 }
 
+/* The order "begin" */
+void
+shard_note_begun_write(uint64 number)
+{
+	note_arrival(&(Command) {GATEWAY_ORIGIN, number});
+}
+
+/* Where the write has begun whose part this backend is running, or NULL */
+static Arrival *
+running_write(void)
+{
+	const char *line = debug_query_string != NULL && origins != NIL ? strrchr(debug_query_string, '\n') : NULL;
+
+	if (likely(line == NULL || strncmp(line, WRITE_MARK, strlen(WRITE_MARK)) != 0))
+		return NULL;
+	return find_arrival(&(Command) {GATEWAY_ORIGIN, strtou64(line + strlen(WRITE_MARK), NULL, 10)});
+}
+
+/* Is it that write's own snapshot, from which all shards can hide the write?  NULL stands for the one that plans it. */
+bool
+shard_is_before_write(Snapshot snapshot)
+{
+	Arrival    *write = running_write();
+
+	return write != NULL && (snapshot == NULL || snapshot->curcid <= write->own);
+}
+
+static char *
+text_of_write(bool is_wanted)
+{
+	return is_wanted && running_write() != NULL ? with_command("", GATEWAY_ORIGIN, running_write()->number) : "";
+}
+
 /* This shard begins to work in a context with these items. */
 void
 shard_note_causes(List *items)
@@ -147,7 +188,7 @@ List *
 shard_add_causes(List *items)
 {
 	char	   *own = own_origin();
-	char	   *text = with_command("", own, GetCurrentCommandId(true));
+	char	   *text = with_command(text_of_write(true), own, GetCurrentCommandId(true));
 
 	foreach_ptr(Command, command, read_commands(shard_item_of_caller(STATE_CAUSES)))
 		text = strcmp(command->origin, own) != 0 ? with_command(text, command->origin, command->number) : text;
@@ -158,7 +199,7 @@ shard_add_causes(List *items)
 List *
 shard_add_snapshot_command(List *items, Snapshot snapshot)
 {
-	return shard_add_item(items, STATE_BEFORE, with_command("", own_origin(), snapshot->curcid), false);
+	return shard_add_item(items, STATE_BEFORE, with_command(text_of_write(shard_is_before_write(snapshot)), own_origin(), snapshot->curcid), false);
 }
 
 /* On those shards: the command with which that query reads.  It is at most "present". */

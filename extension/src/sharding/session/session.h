@@ -108,6 +108,8 @@ extern void shard_search_temporary_last(void);
 /* commands.c */
 extern bool shard_all_hide_commands(void);
 extern List *shard_add_causes(List *items);
+extern void shard_note_begun_write(uint64 number);
+extern bool shard_is_before_write(Snapshot snapshot);
 extern void shard_note_causes(List *items);
 extern List *shard_add_snapshot_command(List *items, Snapshot snapshot);
 extern CommandId shard_command_of_asker(CommandId present);

@@ -26,7 +26,13 @@ import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
-import { letTriggersWait, markerOfRuns, markFor, marksParts } from "../transactions/waiting-triggers.ts";
+import {
+  beginWrite,
+  letTriggersWait,
+  markerOfRuns,
+  markFor,
+  marksParts,
+} from "../transactions/waiting-triggers.ts";
 import type { Context, End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
@@ -48,7 +54,11 @@ export async function runEach(
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
   const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
-  const mark = (await marksParts(reply.work, members)) ? markFor(reply.work) : "";
+  const { work } = reply;
+  const isMarked = await marksParts(work, members);
+  // The parts of a statement with WITH would see each other.
+  const mayAsk = isMarked && work.isPart !== true && planned(work.statement, scope).runsCode;
+  const mark = mayAsk ? await beginWrite(work, members) : isMarked ? markFor(work) : "";
   const request = reply.request(false, { text: reply.work.text + mark });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {

@@ -119,17 +119,18 @@ function requireSnapshotOnAll(
 async function answerTo(
   context: Context,
   asker: ShardSession,
-  [shape, snapshot, handle, secret]: readonly string[],
+  [shape, taken = "", handle, secret]: readonly string[],
   parameters: readonly Parameter[],
   failed: Promise<void>,
 ): Promise<Buffer> {
   const transaction = context.transactions.current;
+  const [snapshot, moment] = taken.split("+");
   const { calls } = asker.whole;
   const caller = calls?.takeAnnounced(`${handle} ${secret}`);
   if (transaction !== undefined && transaction.phase !== "open") {
     throw inCommit;
   }
-  if (context.transactions.isHalfDone) {
+  if (context.transactions.isHalfDone && moment !== "before") {
     throw inWrite;
   }
   if ([...(transaction?.members.keys() ?? [])].some((member) => member !== asker && member.isBusy)) {

@@ -6,6 +6,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { TransactionContext } from "./context.ts";
 import { runErrands, runErrandsFor } from "./errands.ts";
 import { type FarWork, lastBefore, placeOf } from "./reports.ts";
+import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 
 /** For each connection to a server. */
@@ -43,6 +44,16 @@ export const markFor = (work: Marked): string => `\n;\n${commentFor(work)}`;
 let runs = 0;
 
 export const numberOfWhole = (): number => ++runs;
+
+/**
+ * For a write that calls functions. Its members note where it begins, so that they can hide it from a STABLE one, see
+ * extension/src/sharding/session/commands.c. Returns the mark for its parts.
+ */
+export async function beginWrite(work: Marked, members: readonly ShardSession[]): Promise<string> {
+  const write = ++runs;
+  await allOf(members.map((member) => member.ask(`SET LOCAL quorate.stamp = 'begin ${write}'`)));
+  return `\n;\n/* quorate: begun as ${write}${amongOf(work)} a part of a write */`;
+}
 
 /** Returns what gives the mark for each run of one write, in their order. */
 export function markerOfRuns(work: Marked): () => string {
