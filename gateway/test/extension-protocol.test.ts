@@ -91,7 +91,7 @@ const places: Record<Group, { heading: string; shard: RegExp; gateway: readonly 
     heading: "Orders",
     shard: /strncmp\(order, |#define AFTER_ORDER/,
     gateway: [
-      "shards/transactions/{commit,deferred,late-snapshots,relays,snapshots}.ts",
+      "shards/transactions/{commit,deferred,late-snapshots,relays,snapshots,waiting-triggers}.ts",
       "shards/{connections/earlier-commits,ddl/blocks,execution/references,execution/tries}.ts",
     ],
   },
