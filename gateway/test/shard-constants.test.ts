@@ -52,6 +52,8 @@ test("constants that are computed first", async (t) => {
       ...["insert into stamps values (2), (4), (1)", times, "delete from stamps"],
       ...["insert into stamps values (2, default), (4, statement_timestamp())", times, "delete from stamps"],
       ...[copy, times],
+      "begin; alter table stamps add check (at = statement_timestamp()) not valid",
+      ...["insert into stamps values (2), (1)", "rollback"],
       `create trigger stamp before update on stamps for each row execute function stamp();
        create trigger note after update on stamps for each row execute function note()`,
       ...["update stamps set began = now()", times, all, "delete from seen"],

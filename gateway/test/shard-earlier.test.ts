@@ -193,7 +193,7 @@ async function databaseOfFirstRelease(t: Test, versions: readonly string[]): Pro
   await checkNewRules();
 
   await client.query(`drop trigger positive on counters;
-    alter table counters add filling text, alter filling set default repeat('x', 1100000);
+    alter table counters add filling text, alter filling set default repeat('x', 4300000);
     create trigger positive after insert on counters referencing new table as added execute function positive()`);
   t.equal(
     await outcome(client, "insert into counters values (1, 1), (2, 2)"),

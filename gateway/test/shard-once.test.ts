@@ -143,7 +143,8 @@ test("a statement takes effect once", async (t) => {
        update counters set filling = repeat('x', 400000)`,
       ]);
       for (const [definition, write] of others) {
-        await direct.query(definition);
+        // With the name of a sharded table, a trigger gets fewer rows.
+        await direct.query(definition.replace(" begin ", " declare unused history; begin "));
         t.match(await errorsOf(write), /0A000/, `with large rows: ${definition}`);
       }
       await same(t, ["select count(*) from counters", "select count(*) from journal"]);
@@ -160,7 +161,7 @@ test("a statement takes effect once", async (t) => {
     const on = (event: string, body: string): string =>
       `drop function if exists tally cascade; ${trigger("tally", `${body}; return null`)};
        create trigger tally ${event} for each statement execute function tally()`;
-    // Two books are more than the gateway collects for a statement trigger.
+    // All books together are more than the gateway collects for a statement trigger.
     await same(t, [
       `create table books (k int not null, n int, id int, sequel int, primary key (k, id),
          foreign key (k, n) references shelves (k, n) on delete cascade on update cascade,
@@ -234,11 +235,14 @@ test("a statement takes effect once", async (t) => {
       [on(deleted, "if exists (select from gone where id = 2) then raise 'held'; end if"), ofOneKey],
       1,
     );
+    for (const body of ["insert into tallies select count(*) from gone", counts]) {
+      await same(t, [on(deleted, body), ...undone(ofOneKey)]);
+    }
     for (const [event, body, text] of [
-      [deleted, "insert into tallies select count(*) from gone", ofOneKey],
-      [deleted, counts, ofOneKey],
-      [deleted, "if not exists (select from gone) then notify books; end if", ofOneKey],
-      [deleted, "perform pg_notify('books', count(*)::text) from gone", ofOneKey],
+      [deleted, "insert into tallies select count(*) from gone", ofAll],
+      [deleted, counts, ofAll],
+      [deleted, "if not exists (select from gone where k = 2) then notify books; end if", ofAll],
+      [deleted, "perform pg_notify('books', sum(k)::text) from gone", ofAll],
       [deleted, "insert into tallies select count(*) from gone group by id", ofAll],
       [
         deleted,

@@ -1,0 +1,242 @@
+/** Statement triggers and transition tables in writes over several shards. One plain server is the oracle. */
+import { test } from "tap";
+import { Tally } from "../src/stats/tally.ts";
+import { logged, note, trigger } from "./lib/logging-triggers.ts";
+import { copy, sorted, startTriggerTwins } from "./lib/trigger-twins.ts";
+
+test("statement triggers", async (t) => {
+  const { same, errorsOf, undone, refused } = await startTriggerTwins(t);
+
+  await t.test("the actions of a statement fire a statement trigger once", async (t) => {
+    const merge = `merge into orders o using (values (1, 1), (2, 2), (1, 4)) s (k, id) on o.k = s.k and o.id = s.id
+      when matched and s.k = 1 then delete when matched then update set v = 1`;
+    await undone(
+      t,
+      trigger("after update or delete on orders for each row", note("old.id, (select sum(v) from orders)")),
+      trigger(
+        "after delete on lines referencing old table as gone",
+        "insert into log (what) select 'gone ' || id from gone order by id",
+      ),
+      trigger(
+        "after delete on lines referencing old table as gone for each row",
+        note("old.id, (select count(*) from gone)"),
+      ),
+      merge,
+      logged,
+    );
+  });
+
+  await t.test("a statement trigger without transition tables fires on only one shard", (t) =>
+    undone(
+      t,
+      ...["orders", "lines"].map((table) =>
+        trigger(
+          `after insert or update or delete on ${table}`,
+          `raise notice 'once'; ${note("tg_op, (select count(*) from orders), (select count(*) from lines)")}`,
+        ),
+      ),
+      "insert into orders values (2, 7), (1, 8), (4, 9)",
+      copy("orders", "4,10,0, 1,11,0,"),
+      copy("lines", "7,1 8,2"),
+      "update orders set v = 1",
+      "update orders set v = 1 where v = 7",
+      "do 'begin delete from orders where id < 4; end'",
+      "with w as (update tenants set v = 1 returning 1) insert into orders values (2, 5) on conflict (id) do update set v = 3",
+      "delete from tenants",
+      logged,
+    ),
+  );
+
+  await t.test("a transition table that could not be kept leaves nothing behind", async (t) => {
+    await same(t, [
+      "begin; insert into lines select n, 1 from generate_series(100, 20000) n",
+      trigger("after delete on lines referencing old table as gone", "perform from gone where id < 0"),
+      "savepoint s",
+    ]);
+    const limited = "set local work_mem = '64kB'; set local temp_file_limit = '450kB'; delete from lines";
+    t.match(await errorsOf(limited), /C53400/);
+    await same(t, ["rollback to s; release s", "delete from orders", "rollback"]);
+  });
+
+  await t.test("a row trigger gets the rows of all shards in its transition table", async (t) => {
+    const counts = (condition: string): string =>
+      trigger(
+        "after update on orders referencing new table as changed for each row",
+        note(`(select count(*) from changed where ${condition})`),
+      );
+    for (const condition of ["true", "k = 2 or v = 7", "id = new.id - 1", "v = new.v and k <> new.k"]) {
+      await undone(t, counts(condition), "update orders set v = 1", sorted);
+    }
+    await undone(t, counts("true"), "update orders set v = 1 where v = 5 or id % 3 = 1", sorted);
+    const when = (condition: string) =>
+      counts("true").replace("for each row", `for each row when (${condition})`);
+    await undone(t, when("new.v = 1"), "update orders set v = 1", sorted);
+    await refused(t, when("new.k = 2"), "update orders set v = 1", /0A000.*a row trigger with WHEN/);
+    await undone(t, counts("k = new.k"), counts("v < 0"), "update orders set v = 1", sorted);
+    await undone(
+      t,
+      trigger(
+        "after update on orders referencing new table as changed for each row",
+        "perform count(*) from changed",
+      ),
+      trigger("after update on lines for each row", "update orders set v = 1 where id = new.parent"),
+      "update lines set id = id",
+    );
+  });
+
+  await t.test(
+    "a statement trigger fires once, with the rows of all shards in the client's order",
+    async (t) => {
+      const tables = `alter table orders add gone int, add price numeric[] default '{1.5}'; alter table orders drop gone;
+      create table totals (k int primary key references tenants, n bigint); insert into totals values (1, 0), (2, 0)`;
+      const added = (body: string) => trigger("after insert on orders referencing new table as added", body);
+      const copies = added("insert into log (what) select added::text from added");
+      const writes = [
+        "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
+        copy("orders (k, id)", "2,21 1,22 4,23 2,24"),
+      ];
+      const inRuns = trigger("before insert on orders for each row", note("new.id"));
+      await undone(t, tables, copies, ...writes, logged);
+      await undone(t, inRuns, copies, ...writes, logged);
+      await undone(
+        t,
+        tables,
+        added(
+          "insert into totals select k, count(*) from added group by k on conflict (k) do update set n = totals.n + excluded.n",
+        ),
+        added(
+          "update tenants set v = (select count(*) from added); insert into lines select id, id from added",
+        ),
+        added(note("(select count(*) from added join lines on parent = added.id)")),
+        ...writes,
+        "insert into orders select k, id + 100 from orders",
+        "create view recent as table orders",
+        "insert into recent values (2, 31), (4, 32)",
+        "with a as (update tenants set v = 0), b as (insert into orders values (2, 41)) insert into orders values (4, 42)",
+        ...[logged, "select * from totals order by k", "select * from tenants order by k"],
+      );
+    },
+  );
+
+  await t.test("a BEFORE statement trigger fires once, and all rows get what it has set", async (t) => {
+    const count = "coalesce(nullif(current_setting('app.batch', true), ''), '0')::int + 1";
+    const writes = [
+      "update orders set plan = 1",
+      "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
+      "insert into orders select k, id + 20 from orders",
+      "insert into orders select n % 2 * 2 + 2, n from generate_series(41, 44) n",
+      "insert into orders values (2, 2), (4, 51) on conflict (id) do update set plan = 2",
+      "with w as (update orders set plan = 3 where id > 10 returning 1) select count(*) from w",
+      "merge into orders o using (values (2, 2), (4, 61)) s (k, id) on o.k = s.k and o.id = s.id when matched then update set plan = 4 when not matched then insert values (s.k, s.id)",
+      "do $$ begin update orders set plan = 5 where id < 5; update orders set plan = 6 where id > 30; end $$",
+    ];
+    await undone(
+      t,
+      trigger(
+        "before insert or update on orders",
+        `raise notice '%', tg_op; perform set_config('app.batch', (${count})::text, true); ${note("tg_op")}`,
+      ),
+      trigger("before insert or update on orders for each row", "new.v = current_setting('app.batch')"),
+      ...writes.flatMap((write) => [write, "select id, v from orders order by id"]),
+      logged,
+    );
+  });
+
+  await t.test("the transition table of a single or a reference table can be joined with sharded ones", (t) =>
+    undone(
+      t,
+      trigger(
+        "after insert on audit referencing new table as added",
+        "insert into orders select seen, id from added",
+      ),
+      trigger(
+        "after update on tenants referencing new table as changed",
+        "update orders o set v = c.v from changed c where c.k = o.k",
+      ),
+      "insert into audit values (11, 2), (12, 4), (13, 1)",
+      "update tenants set v = 10 * k",
+      "select k, id, v from orders order by id",
+    ),
+  );
+
+  await t.test(
+    "a trigger that only copies its rows makes no calls, and neither does one that picks its own row",
+    async (t) => {
+      for (const [each, condition] of [
+        ["statement", "true"],
+        ["row", "id = new.id"],
+      ]) {
+        await same(t, [
+          "begin; create table history (k int not null, id int, parent int not null references orders)",
+          trigger(
+            `after update on orders referencing new table as changed for each ${each}`,
+            `insert into history select k, v, id from changed where ${condition}`,
+          ),
+        ]);
+        const calls = t.capture(Tally.prototype, "functionCalled");
+        await same(t, ["update orders set v = id", "select * from history order by id", "rollback"]);
+        t.equal(calls().length, 0, each);
+        calls.restore();
+      }
+    },
+  );
+
+  await t.test(
+    "one that fires on each shard is refused if it counts its copies, or pairs rows by a changed id",
+    async (t) => {
+      const large = `create table history (k int not null, id int, parent int not null references orders on update cascade);
+      delete from lines; alter table orders add filling text; update orders set filling = repeat('x', 200000)`;
+      const changed = (body: string): string =>
+        `${large}; ${trigger("after update on orders referencing old table as olds new table as changed", body)}`;
+      const pairs = changed(
+        "insert into history select n.k, o.v, n.id from olds o join changed n using (id)",
+      );
+      const twice = /0A000.*would fire more than once/;
+      await undone(t, pairs, "update orders set v = 1", "select * from history order by parent");
+      await refused(t, pairs, "update orders set id = id + 10", twice);
+      const found = changed(
+        "insert into history select k, v, id from changed where id = 1; if not found then raise notice 'none'; end if",
+      );
+      await refused(t, found.replace("raise notice 'none'", "return null"), "update orders set v = 1", twice);
+      const counts = changed(`${note("(select count(*) from changed)")}; perform from lines`);
+      await undone(
+        t,
+        counts,
+        "update orders set filling = filling || filling || filling where id % 3 = 1",
+        logged,
+      );
+    },
+  );
+
+  await t.test("a trigger that a cascade queues again fires once, and that of an upsert twice", async (t) => {
+    await undone(
+      t,
+      "update orders set plan = nullif(id - 1, 0); alter table orders add foreign key (plan) references orders on delete cascade",
+      trigger(
+        "after delete on orders referencing old table as gone",
+        note("(select string_agg(id::text, ',' order by id) from gone)"),
+      ),
+      "delete from orders where plan is null",
+      logged,
+    );
+    await undone(
+      t,
+      trigger("after insert or update on orders", note("tg_op")),
+      trigger("after insert on orders referencing new table as added", note("(select count(*) from added)")),
+      "insert into orders values (1, 1), (2, 2), (4, 13) on conflict (id) do update set v = 1",
+      logged,
+    );
+  });
+
+  await t.test("WHEN is no obstacle if only one shard has rows", (t) =>
+    undone(
+      t,
+      trigger(
+        "after update on orders referencing new table as changed for each row when (new.id = 2)",
+        note("(select count(*) from changed)"),
+      ),
+      "update orders set v = 1 where id % 3 = 2",
+      logged,
+    ),
+  );
+});
