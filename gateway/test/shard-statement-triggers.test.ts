@@ -208,6 +208,32 @@ test("statement triggers", async (t) => {
     },
   );
 
+  await t.test("a copying trigger that reads its copies, or writes another row, fires once", async (t) => {
+    const copies = "insert into history select k, v, id from changed c";
+    for (const body of [
+      `${copies} where not exists (select from history h where h.id = c.v)`,
+      `${copies}; insert into history values (1, 0, 1)`,
+      `${copies} where not exists (select from olds o where o.id = c.id and o.v = c.v)`,
+    ]) {
+      await undone(
+        t,
+        "create table history (k int not null, id int, parent int not null references orders)",
+        trigger("after update on orders referencing old table as olds new table as changed", body),
+        "update orders set v = 5",
+        "select * from history order by parent, id",
+      );
+    }
+  });
+
+  await t.test("a BEFORE statement trigger can defer constraints for all parts", (t) =>
+    undone(
+      t,
+      "alter table orders add unique (k, plan) deferrable",
+      trigger("before update on orders", "set constraints all deferred"),
+      "update orders set plan = 1",
+    ),
+  );
+
   await t.test("a trigger that a cascade queues again fires once, and that of an upsert twice", async (t) => {
     await undone(
       t,

@@ -126,6 +126,16 @@ test("a statement in several steps", async (t) => {
     },
   );
 
+  await t.test("the planner of a later part can't fold a function that would see the earlier parts", (t) =>
+    refused(
+      t,
+      `create function total() returns int immutable language plpgsql as 'begin return (select sum(v) + 1 from orders); end';
+       ${trigger("before update on orders for each row", "insert into lines values (100 + new.id, 2)")}`,
+      "update orders set v = total()",
+      /QR012/,
+    ),
+  );
+
   await t.test("a trigger finds a row that has left its parent's shard", (t) =>
     undone(
       t,

@@ -85,7 +85,8 @@ extern LedBlock *shard_block;
 extern bool shard_acts_for_home(void);
 
 /* copiers.c */
-extern bool shard_prefers_own_rows(Oid function, Oid table);
+extern bool shard_prefers_own_rows(const struct Trigger *trigger, Oid table);
+extern bool shard_prepares_each_shard(Oid function);
 extern bool shard_names_sharded_table(Oid function);
 extern bool shard_reads_row_counts(Oid function);
 

@@ -6,7 +6,7 @@
  * Most triggers with transition tables only copy those rows into a sharded table.  On each
  * shard that takes no round trip, and has no limit, whereas joined rows (triggers/transitions.c)
  * would have to travel back as the text of a call.  We judge by the function's words.
- * A wrong guess can't change a result, because statement_triggers.c checks what the trigger then does.
+ * After a wrong guess, statement_triggers.c refuses what the trigger then does.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -17,6 +17,7 @@
 #include "access/htup_details.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_proc.h"
+#include "commands/trigger.h"
 #include "parser/scansup.h"
 #include "utils/builtins.h"
 #include "utils/catcache.h"
@@ -52,7 +53,7 @@ words_in(const char *text)
 			words = lappend(words, pnstrdup(at + 1, end - at - 1));
 		if (closer != NULL)
 			end += strlen(closer);
-		else if (*at == '.' || *at == '(')
+		else if (*at == '.' || *at == '(' || *at == ';')
 			words = lappend(words, pnstrdup(at, 1));
 		else if (is_word_character(*at))
 		{
@@ -91,9 +92,22 @@ is_aggregate(const char *name)
 	return found;
 }
 
+/* Does the statement that has the word at this place go on to name a transition table? */
+static bool
+reads_transition(List *words, int place, const Trigger *trigger)
+{
+	for (; place < list_length(words) && strcmp(word_at(words, place), ";") != 0; place++)
+	{
+		if ((trigger->tgoldtable != NULL && strcmp(word_at(words, place), trigger->tgoldtable) == 0) ||
+			(trigger->tgnewtable != NULL && strcmp(word_at(words, place), trigger->tgnewtable) == 0))
+			return true;
+	}
+	return false;
+}
+
 /* "key": the name of the key column of the trigger's table, or an empty string.  Groups by that are on one shard. */
 static bool
-only_copies(List *words, const char *key)
+only_copies(List *words, const Trigger *trigger, const char *key)
 {
 	bool		inserts = false;
 	bool		has_aggregate = false;
@@ -108,7 +122,10 @@ only_copies(List *words, const char *key)
 		if (strstr(OTHER_WORDS, psprintf(" %s ", word)) != NULL && !is_comparison)
 			return false;
 		if ((strcmp(word, "update") == 0 && strcmp(before, "do") != 0) ||
-			(strcmp(word, "into") == 0 && (strcmp(before, "insert") != 0 || !names_sharded_table(words, place + 1))))
+			(strcmp(word, "into") == 0 && (strcmp(before, "insert") != 0 || !names_sharded_table(words, place + 1) || !reads_transition(words, place, trigger))))
+			return false;
+		/* It might read what it has copied on another shard. */
+		if ((strcmp(before, "from") == 0 || strcmp(before, "join") == 0) && names_sharded_table(words, place))
 			return false;
 		if (strcmp(word, "by") == 0 && strcmp(before, "group") == 0)
 		{
@@ -132,12 +149,13 @@ words_of(Oid function)
 
 /* A function that isn't VOLATILE counts too, because its queries can't take transition tables to other shards. */
 bool
-shard_prefers_own_rows(Oid function, Oid table)
+shard_prefers_own_rows(const Trigger *trigger, Oid table)
 {
+	Oid			function = trigger->tgfoid;
 	AttrNumber	key = shard_rows_of(table).key;
 
 	return func_volatile(function) != PROVOLATILE_VOLATILE ||
-		only_copies(words_of(function), key != InvalidAttrNumber ? get_attname(table, key, false) : "");
+		only_copies(words_of(function), trigger, key != InvalidAttrNumber ? get_attname(table, key, false) : "");
 }
 
 /* If not, its queries will hardly have to carry its transition tables, so those may be larger. */
@@ -154,13 +172,28 @@ shard_names_sharded_table(Oid function)
 	return false;
 }
 
-/* Can it tell how many rows one of its writes has had?  A function that it calls can't read its transition tables. */
+/* Can it tell how many rows one of its inserts has had?  A function that it calls can't read its transition tables. */
 bool
 shard_reads_row_counts(Oid function)
 {
+	bool		may_have_inserted = false;
+
 	foreach_ptr(char, word, words_of(function))
 	{
-		if (strcmp(word, "found") == 0 || strcmp(word, "row_count") == 0)
+		may_have_inserted |= strcmp(word, "insert") == 0 || strcmp(word, "execute") == 0 || strcmp(word, "loop") == 0;
+		if (may_have_inserted && (strcmp(word, "found") == 0 || strcmp(word, "row_count") == 0))
+			return true;
+	}
+	return false;
+}
+
+/* The other shards get SET CONSTRAINTS and LOCK only when the statement ends, so each part must run those itself. */
+bool
+shard_prepares_each_shard(Oid function)
+{
+	foreach_ptr(char, word, words_of(function))
+	{
+		if (strcmp(word, "constraints") == 0 || strcmp(word, "lock") == 0)
 			return true;
 	}
 	return false;

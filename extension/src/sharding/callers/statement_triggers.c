@@ -77,7 +77,8 @@ typedef struct Announced
 	bool		is_reported;
 	Need		need;
 	bool		has_copied;		/* it has inserted the rows of a transition table */
-	Bitmapset  *paired_by;		/* the columns by which it has joined the old rows with the new ones */
+	bool		has_read_others;	/* it has read sharded rows on other shards, which may be its own copies */
+	List	   *paired_by;		/* for each join of the old rows with the new ones, a Bitmapset of its columns */
 	bool		has_tested;		/* it has run a SELECT of a transition table */
 	int			open_tests;		/* queries of transition tables whose results we haven't seen */
 	uint64		answers;		/* a hash of those that we have seen */
@@ -266,7 +267,7 @@ acts_for_all_shards(TriggerData *event)
 	Trigger    *trigger = event->tg_trigger;
 
 	return shard_rows_of(table).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid) && !shard_is_of_first_version(trigger->tgoid) &&
-		(TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgoldtable == NULL && trigger->tgnewtable == NULL) || !shard_prefers_own_rows(trigger->tgfoid, table));
+		(TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgoldtable == NULL && trigger->tgnewtable == NULL) || !shard_prefers_own_rows(trigger, table));
 }
 
 /* Must the transition tables of this waiting trigger get the rows of all shards? */
@@ -333,6 +334,7 @@ shard_has_fired_in_earlier_part(TriggerData *event)
 {
 	if (likely(TRIGGER_FIRED_FOR_ROW(event->tg_event)) || !TRIGGER_FIRED_BEFORE(event->tg_event) || find_announced(event->tg_trigger->tgoid) == NULL ||
 		!is_of_running_query(event->tg_trigger) || !shard_runs_part_of_statement() || !acts_for_all_shards(event) ||
+		shard_prepares_each_shard(event->tg_trigger->tgfoid) ||
 		strcmp(shard_ask_for_number("first", shard_name_if_fires_once(event, 0)), "yes") == 0)
 		return false;
 	shard_postpone_announced(event->tg_trigger);
@@ -423,22 +425,22 @@ has_leaving_rows(Tuplestorestate *rows, Relation table)
 	return found;
 }
 
-/* If so, a row's new values may be the old ones of a row on another shard.  Both tables have their rows in the same order. */
-static bool
-has_changed(Bitmapset *columns, TriggerData *event)
+/* Those of these columns that no row has changed.  Both tables have their rows in the same order. */
+static Bitmapset *
+unchanged(Bitmapset *columns, TriggerData *event)
 {
 	TupleDesc	all = RelationGetDescr(event->tg_relation);
 	Tuplestorestate *tables[2] = {event->tg_oldtable, event->tg_newtable};
 	TupleTableSlot *rows[2];
-	bool		found = false;
 
+	columns = bms_copy(columns);
 	for (int side = 0; side < 2; side++)
 	{
 		rows[side] = MakeSingleTupleTableSlot(all, &TTSOpsMinimalTuple);
 		tuplestore_select_read_pointer(tables[side], tuplestore_alloc_read_pointer(tables[side], EXEC_FLAG_REWIND));
 		tuplestore_rescan(tables[side]);
 	}
-	while (!found && tuplestore_gettupleslot(tables[0], true, false, rows[0]) && tuplestore_gettupleslot(tables[1], true, false, rows[1]))
+	while (tuplestore_gettupleslot(tables[0], true, false, rows[0]) && tuplestore_gettupleslot(tables[1], true, false, rows[1]))
 	{
 		CHECK_FOR_INTERRUPTS();
 		for (int number = -1; (number = bms_next_member(columns, number)) >= 0;)
@@ -448,12 +450,27 @@ has_changed(Bitmapset *columns, TriggerData *event)
 			Datum		old = slot_getattr(rows[0], number, &nulls[0]);
 			Datum		new = slot_getattr(rows[1], number, &nulls[1]);
 
-			found |= nulls[0] != nulls[1] || (!nulls[0] && !datum_image_eq(old, new, column->attbyval, column->attlen));
+			if (nulls[0] != nulls[1] || (!nulls[0] && !datum_image_eq(old, new, column->attbyval, column->attlen)))
+				columns = bms_del_member(columns, number);
 		}
 	}
 	for (int side = 0; side < 2; side++)
 		ExecDropSingleTupleTableSlot(rows[side]);
-	return found;
+	return columns;
+}
+
+static bool decides_key(Oid relation, Bitmapset *columns);
+
+/* The new value of a changed column may be the old one of a row on another shard. */
+static bool
+may_pair_across_shards(List *joins, TriggerData *event)
+{
+	foreach_ptr(Bitmapset, columns, joins)
+	{
+		if (!decides_key(RelationGetRelid(event->tg_relation), unchanged(columns, event)))
+			return true;
+	}
+	return false;
 }
 
 /* A trigger has returned.  One without transition tables can't know that it has no rows. */
@@ -472,8 +489,8 @@ shard_report_firing(TriggerData *event)
 	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
 		own->need = Max(own->need, NEEDS_WHOLE);
 	if (!shard_is_of_first_version(own->trigger) &&
-		((own->has_copied && shard_reads_row_counts(event->tg_trigger->tgfoid)) ||
-		 (own->paired_by != NULL && old != NULL && new != NULL && has_changed(own->paired_by, event))))
+		((own->has_copied && ((own->has_read_others && !shard_has_shipped_rows()) || shard_reads_row_counts(event->tg_trigger->tgfoid))) ||
+		 (old != NULL && new != NULL && may_pair_across_shards(own->paired_by, event))))
 		(void) note_need(NEEDS_WHOLE);
 	/* The value may come from this shard's rows, or from their absence, and any shard's value may become that of all. */
 	if (own->has_tested && has_set)
@@ -558,7 +575,7 @@ pairs_within_key(Join *join, List *rtable)
 	if (columns == NULL || !decides_key(table, columns))
 		return false;
 	old = MemoryContextSwitchTo(memory);
-	running_trigger()->paired_by = bms_add_members(running_trigger()->paired_by, columns);
+	running_trigger()->paired_by = list_append_unique(running_trigger()->paired_by, bms_copy(columns));
 	MemoryContextSwitchTo(old);
 	return true;
 }
@@ -690,6 +707,8 @@ shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
 
 	if (likely(running_trigger() == NULL))
 		return;
+	foreach_node(RTEPermissionInfo, table, query == NULL ? plan->permInfos : NIL)
+		running_trigger()->has_read_others |= shard_rows_of(table->relid).kind == ROWS_SHARDED && table->requiredPerms == ACL_SELECT;
 	running_trigger()->has_tested |= is_test(plan);
 	if (is_test(plan) && query != NULL)
 	{

@@ -401,7 +401,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 		char		kind = 'L';
 		char	   *rest;
 
-		question.is_before_write = shard_is_before_write(is_planning && shard_running_query == NULL ? NULL : GetActiveSnapshot());
+		question.is_before_write = !is_guess && shard_is_before_write(GetActiveSnapshot());
 		if (!IsolationUsesXactSnapshot())
 			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
 		shard_open_delivery(&question.delivery);

@@ -160,13 +160,13 @@ running_write(void)
 	return find_arrival(&(Command) {GATEWAY_ORIGIN, strtou64(line + strlen(WRITE_MARK), NULL, 10)});
 }
 
-/* Is it that write's own snapshot, from which all shards can hide the write?  NULL stands for the one that plans it. */
+/* Is it that write's own snapshot, from which all shards can hide the write? */
 bool
 shard_is_before_write(Snapshot snapshot)
 {
 	Arrival    *write = running_write();
 
-	return write != NULL && (snapshot == NULL || snapshot->curcid <= write->own);
+	return write != NULL && snapshot->curcid <= write->own;
 }
 
 static char *

@@ -98,11 +98,13 @@ export async function needsRuns(
     return false;
   }
   const home = await context.transactions.visit(context.shardSessions.home);
-  const [reason, other] = (await home.ask(sql)).map(([each]) => Number(each));
-  if (reason === undefined || reason === 1 || other !== undefined) {
-    return reason !== undefined;
+  const reasons = (await home.ask(sql)).map(([each]) => Number(each));
+  if (reasons.includes(1) || (reasons.includes(2) && (await allLetTriggersWait(context)))) {
+    return true;
   }
+  const reason = reasons.find((each) => each !== 2);
   return (
+    reason !== undefined &&
     (rows < manyRows || (await triggersNeedOrder(home, Math.abs(reason)))) &&
     (reason > 0 || (await allLetTriggersWait(context)))
   );

@@ -44,14 +44,14 @@ function computesParent({ onConflictClause }: InsertStmt, table: Relation): bool
 
 /** Whether the function `p` of pg_proc may do something whose order shows. */
 export const hasEffectsSql =
-  "p.provolatile = 'v' AND COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* 'insert|update|delete|merge|set_config|notify'";
+  "p.provolatile = 'v' AND COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* '[[:<:]](insert|update|delete|merge|set_config|(pg_)?notify)[[:>:]]'";
 
 const effectsSql = (names: readonly string[]): string =>
-  `SELECT 1 FROM pg_catalog.pg_proc p WHERE p.proname IN (${names.map(quotedText)}) AND p.oid >= 16384 AND ${hasEffectsSql}
+  `SELECT 2 FROM pg_catalog.pg_proc p WHERE p.proname IN (${names.map(quotedText)}) AND p.oid >= 16384 AND ${hasEffectsSql}
     AND pg_catalog.current_setting('quorate.calls') = 'on' LIMIT 1`;
 
 /**
- * It gives a row for each reason why the INSERT needs runs: 1 for conflicts and effects, or the table's id for its triggers.
+ * It gives a row for each reason why the INSERT needs runs: 1 for conflicts, 2 for effects, or the table's id for its triggers.
  * Undefined: there is none. `functions`: the user's volatile ones that each row's shard calls.
  */
 export function runsSql(
