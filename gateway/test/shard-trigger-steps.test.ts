@@ -1,49 +1,10 @@
 /** Triggers can't tell that shards run one statement in several steps: on copies, in parts, in runs and in turns. One plain server is the oracle. */
-import { type Test, test } from "tap";
+import { test } from "tap";
 import { logged, note, trigger } from "./lib/logging-triggers.ts";
-import { wire } from "./lib/raw-client.ts";
-import { type Step, startTwins } from "./lib/twins.ts";
+import { copy, sorted, startTriggerTwins } from "./lib/trigger-twins.ts";
 
-const copy = (table: string, lines: string): Step => [
-  wire.query(`copy ${table} from stdin csv`),
-  wire.copyData(`${lines.replaceAll(" ", "\n")}\n`),
-  wire.copyDone(),
-];
-
-const sorted = "select what from log order by what";
-
-// The keys 1, 2 and 4 are on s1, s2 and s3.
 test("a statement in several steps", async (t) => {
-  const { same, errorsOf, sharded, servers, updateEach } = await startTwins(t);
-  await Promise.all(
-    servers.map((each) => each.sql("grant set on parameter temp_file_limit, quorate.calls to app")),
-  );
-  await same(t, [
-    `create table log (id serial, what text); create table audit (id int, seen int);
-     create table tenants (k int primary key, v int default 0);
-     create table plans (id int primary key, k int references tenants on delete cascade on update cascade);
-     create table billing (k int references tenants on delete cascade on update cascade);
-     create table orders (k int not null, id int primary key, v int default 0, plan int)`,
-  ]);
-  t.equal(
-    await errorsOf(
-      "select quorate.reference_table('tenants'), quorate.reference_table('plans'), quorate.shard_table('orders', 'k')",
-    ),
-    "",
-  );
-  await same(t, [
-    `alter table orders add constraint of_tenant foreign key (k) references tenants on delete cascade on update cascade;
-     create table lines (id int primary key, parent int not null references orders on delete cascade);
-     insert into tenants values (1), (2), (4); insert into plans values (1, 1), (2, 1), (3, 2); insert into billing values (1), (2);
-     insert into orders values (1, 1, 0, 3), (2, 2, 0, 1), (4, 3, 0, 2), (1, 4, 0, null), (2, 5, 0, null), (4, 6, 0, null);
-     insert into lines select n, n from generate_series(1, 6) n`,
-  ]);
-  const undone = (t: Test, ...steps: Step[]) => same(t, ["begin", ...steps, "rollback"]);
-  const refused = async (t: Test, definitions: string, sql: string, message: RegExp) => {
-    await same(t, ["begin", definitions]);
-    t.match(await errorsOf(sql), message);
-    await same(t, ["rollback"]);
-  };
+  const { same, errorsOf, updateEach, undone, refused } = await startTriggerTwins(t);
   const ofTenants = trigger(
     "after delete on tenants for each row",
     note("old.k, (select count(*) from orders)"),
@@ -145,158 +106,6 @@ test("a statement in several steps", async (t) => {
     );
   });
 
-  await t.test("the actions of a statement fire a statement trigger once", async (t) => {
-    const merge = `merge into orders o using (values (1, 1), (2, 2), (1, 4)) s (k, id) on o.k = s.k and o.id = s.id
-      when matched and s.k = 1 then delete when matched then update set v = 1`;
-    await undone(
-      t,
-      trigger("after update or delete on orders for each row", note("old.id, (select sum(v) from orders)")),
-      trigger(
-        "after delete on lines referencing old table as gone",
-        "insert into log (what) select 'gone ' || id from gone order by id",
-      ),
-      trigger(
-        "after delete on lines referencing old table as gone for each row",
-        note("old.id, (select count(*) from gone)"),
-      ),
-      merge,
-      logged,
-    );
-  });
-
-  await t.test("a statement trigger without transition tables fires on only one shard", (t) =>
-    undone(
-      t,
-      ...["orders", "lines"].map((table) =>
-        trigger(
-          `after insert or update or delete on ${table}`,
-          `raise notice 'once'; ${note("tg_op, (select count(*) from orders), (select count(*) from lines)")}`,
-        ),
-      ),
-      "insert into orders values (2, 7), (1, 8), (4, 9)",
-      copy("orders", "4,10,0, 1,11,0,"),
-      copy("lines", "7,1 8,2"),
-      "update orders set v = 1",
-      "update orders set v = 1 where v = 7",
-      "do 'begin delete from orders where id < 4; end'",
-      "with w as (update tenants set v = 1 returning 1) insert into orders values (2, 5) on conflict (id) do update set v = 3",
-      "delete from tenants",
-      logged,
-    ),
-  );
-
-  await t.test("a transition table that could not be kept leaves nothing behind", async (t) => {
-    await same(t, [
-      "begin; insert into lines select n, 1 from generate_series(100, 20000) n",
-      trigger("after delete on lines referencing old table as gone", "perform from gone where id < 0"),
-      "savepoint s",
-    ]);
-    const limited = "set local work_mem = '64kB'; set local temp_file_limit = '450kB'; delete from lines";
-    t.match(await errorsOf(limited), /C53400/);
-    await same(t, ["rollback to s; release s", "delete from orders", "rollback"]);
-  });
-
-  await t.test("a row trigger gets the rows of all shards in its transition table", async (t) => {
-    const counts = (condition: string): string =>
-      trigger(
-        "after update on orders referencing new table as changed for each row",
-        note(`(select count(*) from changed where ${condition})`),
-      );
-    for (const condition of ["true", "k = 2 or v = 7", "id = new.id - 1", "v = new.v and k <> new.k"]) {
-      await undone(t, counts(condition), "update orders set v = 1", sorted);
-    }
-    await undone(t, counts("true"), "update orders set v = 1 where v = 5 or id % 3 = 1", sorted);
-    const when = (condition: string) =>
-      counts("true").replace("for each row", `for each row when (${condition})`);
-    await undone(t, when("new.v = 1"), "update orders set v = 1", sorted);
-    await refused(t, when("new.k = 2"), "update orders set v = 1", /0A000.*a row trigger with WHEN/);
-    await undone(t, counts("k = new.k"), counts("v < 0"), "update orders set v = 1", sorted);
-    await undone(
-      t,
-      trigger(
-        "after update on orders referencing new table as changed for each row",
-        "perform count(*) from changed",
-      ),
-      trigger("after update on lines for each row", "update orders set v = 1 where id = new.parent"),
-      "update lines set id = id",
-    );
-  });
-
-  await t.test(
-    "a statement trigger fires once, with the rows of all shards in the client's order",
-    async (t) => {
-      const tables = `alter table orders add gone int, add price numeric[] default '{1.5}'; alter table orders drop gone;
-      create table totals (k int primary key references tenants, n bigint); insert into totals values (1, 0), (2, 0)`;
-      const added = (body: string) => trigger("after insert on orders referencing new table as added", body);
-      const copies = added("insert into log (what) select added::text from added");
-      const writes = [
-        "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
-        copy("orders (k, id)", "2,21 1,22 4,23 2,24"),
-      ];
-      const inRuns = trigger("before insert on orders for each row", note("new.id"));
-      await undone(t, tables, copies, ...writes, logged);
-      await undone(t, inRuns, copies, ...writes, logged);
-      await undone(
-        t,
-        tables,
-        added(
-          "insert into totals select k, count(*) from added group by k on conflict (k) do update set n = totals.n + excluded.n",
-        ),
-        added(
-          "update tenants set v = (select count(*) from added); insert into lines select id, id from added",
-        ),
-        added(note("(select count(*) from added join lines on parent = added.id)")),
-        ...writes,
-        "insert into orders select k, id + 100 from orders",
-        "create view recent as table orders",
-        "insert into recent values (2, 31), (4, 32)",
-        "with a as (update tenants set v = 0), b as (insert into orders values (2, 41)) insert into orders values (4, 42)",
-        ...[logged, "select * from totals order by k", "select * from tenants order by k"],
-      );
-    },
-  );
-
-  await t.test("a BEFORE statement trigger fires once, and all rows get what it has set", async (t) => {
-    const count = "coalesce(nullif(current_setting('app.batch', true), ''), '0')::int + 1";
-    const writes = [
-      "update orders set plan = 1",
-      "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
-      "insert into orders select k, id + 20 from orders",
-      "insert into orders select n % 2 * 2 + 2, n from generate_series(41, 44) n",
-      "insert into orders values (2, 2), (4, 51) on conflict (id) do update set plan = 2",
-      "with w as (update orders set plan = 3 where id > 10 returning 1) select count(*) from w",
-      "merge into orders o using (values (2, 2), (4, 61)) s (k, id) on o.k = s.k and o.id = s.id when matched then update set plan = 4 when not matched then insert values (s.k, s.id)",
-      "do $$ begin update orders set plan = 5 where id < 5; update orders set plan = 6 where id > 30; end $$",
-    ];
-    await undone(
-      t,
-      trigger(
-        "before insert or update on orders",
-        `raise notice '%', tg_op; perform set_config('app.batch', (${count})::text, true); ${note("tg_op")}`,
-      ),
-      trigger("before insert or update on orders for each row", "new.v = current_setting('app.batch')"),
-      ...writes.flatMap((write) => [write, "select id, v from orders order by id"]),
-      logged,
-    );
-  });
-
-  await t.test("the transition table of a single or a reference table can be joined with sharded ones", (t) =>
-    undone(
-      t,
-      trigger(
-        "after insert on audit referencing new table as added",
-        "insert into orders select seen, id from added",
-      ),
-      trigger(
-        "after update on tenants referencing new table as changed",
-        "update orders o set v = c.v from changed c where c.k = o.k",
-      ),
-      "insert into audit values (11, 2), (12, 4), (13, 1)",
-      "update tenants set v = 10 * k",
-      "select k, id, v from orders order by id",
-    ),
-  );
-
   await t.test(
     "the functions of VALUES and of defaults have their effects in the order of the rows",
     async (t) => {
@@ -315,6 +124,16 @@ test("a statement in several steps", async (t) => {
         "select id, v from orders order by id",
       );
     },
+  );
+
+  await t.test("the planner of a later part can't fold a function that would see the earlier parts", (t) =>
+    refused(
+      t,
+      `create function total() returns int immutable language plpgsql as 'begin return (select sum(v) + 1 from orders); end';
+       ${trigger("before update on orders for each row", "insert into lines values (100 + new.id, 2)")}`,
+      "update orders set v = total()",
+      /QR012/,
+    ),
   );
 
   await t.test("a trigger finds a row that has left its parent's shard", (t) =>
@@ -459,127 +278,5 @@ test("a statement in several steps", async (t) => {
       "with w as (insert into orders select * from (values (2, 7), (3, 8)) s (k, id) order by id returning 1) select count(*) from w",
       "select * from tenants order by k",
     ),
-  );
-
-  await t.test("the trigger of an audit table sees the row as its sender did, or is refused", async (t) => {
-    const audits = [
-      trigger("before insert or update on orders for each row", "insert into audit values (new.id)"),
-      trigger("before insert on audit for each row", "new.seen := (select v from orders where id = new.id)"),
-    ].join(";");
-    const seen = "select * from audit order by id";
-    await undone(t, audits, "with w as (update orders set v = 1 returning 1) select count(*) from w", seen);
-    await undone(t, audits, "insert into orders values (2, 7), (1, 8), (2, 9)", seen);
-    const stably = (column: string): string => `update orders set ${column} = one() where k = 2`;
-    const one = "create function one() returns int stable language plpgsql as 'begin return 1; end'";
-    for (const column of ["plan", "v", "k"]) {
-      await undone(t, audits, one, stably(column), seen);
-    }
-    const merge = (column: string): string =>
-      `merge into orders o using (values (2, 2), (4, 3)) s (k, id) on o.k = s.k and o.id = s.id
-       when matched then update set ${column} = 1`;
-    const changes = (column: string): string =>
-      `${audits}; ${trigger("before update on orders for each row", `new.${column} := 1`)}`;
-    await undone(t, changes("plan"), merge("plan"), seen);
-    await refused(t, audits, merge("v"), /0A000.*cannot use "orders" here/);
-    for (const column of ["v", "k"]) {
-      await refused(t, changes(column), merge("plan"), /0A000.*cannot use "orders" here/);
-    }
-  });
-
-  await t.test("the trigger of an audit table may write back", async (t) => {
-    const definitions = (when: string, body: string): string[] => [
-      trigger(
-        "before insert or update on orders for each row",
-        `insert into audit select new.id where new.id <> 5;
-         new.v := (select count(*) from lines where parent = new.id)`,
-      ),
-      trigger(when, body),
-    ];
-    const writes = [
-      "update orders set plan = 1 where k = 2 and id = 2",
-      "update orders set plan = 2 where id > 0",
-      "do 'begin update orders set plan = 3 where id = 3; end'",
-      "select * from orders order by id",
-      "select * from lines order by id",
-    ];
-    const removes = "delete from lines where parent = new.id";
-    await undone(t, ...definitions("after insert on audit for each row", removes), ...writes);
-    await undone(
-      t,
-      ...definitions("after insert on audit", "update tenants set v = v + 1"),
-      ...writes,
-      "select * from tenants order by k",
-    );
-    await undone(
-      t,
-      "drop table audit; create table audit (id int) partition by list (id); create table rest partition of audit default",
-      ...definitions("before insert on rest for each row", removes),
-      ...writes,
-    );
-    await undone(
-      t,
-      "insert into orders select 2, generate_series(101, 170); insert into lines values (170, 170)",
-      ...definitions("after insert on audit for each row", `if new.id = 170 then ${removes}; end if`),
-      "update orders set plan = 1 where k = 2 and id > 100",
-      "select sum(v) from orders",
-    );
-  });
-
-  await t.test("an audit row is a call only if its triggers could tell", async (t) => {
-    const bodies = [
-      ["new.seen := length(current_user || clock_timestamp()::text)", false],
-      [note("new.id"), false],
-      ["raise notice 'seen'", true],
-      ["perform set_config('app.n', '1', true)", true],
-      ["execute 'select'", true],
-    ] as const;
-    for (const [body, calls] of bodies) {
-      await same(t, [
-        "begin",
-        trigger("before update on orders for each row", "insert into audit values (new.id)"),
-        trigger("before insert on audit for each row", body),
-      ]);
-      const lines = await sharded("explain analyze update orders set v = 1 where k = 2");
-      t.equal(/Shard Calls/.test(lines.join()), calls, body);
-      t.notMatch(lines.join("\n"), /^E /m);
-      await same(t, ["rollback"]);
-    }
-  });
-
-  await t.test(
-    "a STABLE function sees what was written before its statement, and nothing later",
-    async (t) => {
-      const functions = `create function seen() returns text stable language plpgsql as $$ begin
-        return (select sum(v * k) || ' ' || count(*) from orders) || ' ' || (select count(*) from audit); end $$;
-      create function changes(sql text) returns int language plpgsql as 'begin execute sql; return 1; end';
-      create function around(sql text) returns text stable language plpgsql as
-        'begin perform changes(sql); return seen(); end'`;
-      const calls = [
-        "update orders set v = v + 1 where k = 2",
-        "update orders set v = v + 1",
-        "update orders set k = 4 where id = 2",
-        "delete from orders where id = 3",
-      ].flatMap((sql) => [`select around('${sql}'), changes('${sql}'), seen()`, "select seen()"]);
-      const audits = trigger("after update on orders for each row", "insert into audit values (new.id)");
-      for (const level of ["read committed", "repeatable read"]) {
-        await same(t, [`begin isolation level ${level}`, functions, audits, ...calls, "rollback"]);
-      }
-      const counts = (when: string): string =>
-        trigger(
-          `${when} update on orders for each row`,
-          "insert into audit values (new.id); raise notice '%', seen()",
-        );
-      await undone(t, functions, counts("before"), "update orders set v = 1 where k = 2 returning seen()");
-      await undone(t, functions, counts("after"), "update orders set v = 1 where id > 0");
-      await undone(
-        t,
-        functions,
-        trigger(
-          "after update on orders for each row",
-          "raise notice '%', seen(); insert into audit values (new.id)",
-        ),
-        "update orders set v = 1 where id > 0",
-      );
-    },
   );
 });

@@ -1030,7 +1030,7 @@ BEGIN ATOMIC
 		('set', 'would update the key %3$s of %1$s, but cannot move a row to another shard', 'Let the application update the key in a statement of its own.'),
 		('statement', 'would fire once on each shard that a statement writes, but is not declared',
 			'If it may fire on each shard, with only that shard''s rows, add --declare %L.'),
-		('once', 'fires once for all shards, which fails for TRUNCATE, before COPY or a cascade, and with transition tables of more than 1 MB', ''),
+		('once', 'fires once for all shards, which fails for TRUNCATE, before COPY or a cascade, and with very large transition tables', ''),
 		('lock', 'would lock rows of the reference table %1$s away from home', 'Use FOR SHARE, or lock them in a statement of its own.'),
 		('truncate', 'would truncate the reference table %1$s', 'Use DELETE, or let the application do that in a statement of its own.'),
 		('default', 'would leave it to each copy of %1$s to compute the default of "%3$s"', 'Compute the value first, and pass it as an argument.'),

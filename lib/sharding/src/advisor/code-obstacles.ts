@@ -119,7 +119,7 @@ function* ofTrigger(
   if (isOnEachCopy && (varies || (isAfter && uses.readsClock))) {
     yield found("would give each copy another value", "Use now(), or compute the value first.");
   } else if (isSharded(place) && !own.isDeclared && mustFireOnce) {
-    const limit = isAfter ? "if its transition tables have more than 1 MB" : "for COPY and cascades";
+    const limit = isAfter ? "if its transition tables are very large" : "for COPY and cascades";
     yield isOnlyForTruncate
       ? found("would fire once on each shard that a statement writes", ifOfOneTenant)
       : needsCalls(
