@@ -31,6 +31,19 @@ test("audit tables and STABLE functions", async (t) => {
     }
   });
 
+  await t.test("a policy's function reads all shards while its statement writes several", async (t) => {
+    await undone(
+      t,
+      `create function shown() returns setof int stable language plpgsql as
+         'begin return query select distinct id from lines where id <> 3; end';
+       alter table orders enable row level security, force row level security;
+       create policy own on orders using (id in (select shown()))`,
+      "update orders set v = v + 1 where id in (1, 2, 3)",
+      "delete from orders where v = 1",
+      "select id, v from orders order by id",
+    );
+  });
+
   await t.test("the trigger of an audit table may write back", async (t) => {
     const definitions = (when: string, body: string): string[] => [
       trigger(

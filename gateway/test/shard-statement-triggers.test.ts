@@ -165,7 +165,7 @@ test("statement triggers", async (t) => {
       for (const [each, condition] of [
         ["statement", "true"],
         ["row", "id = new.id"],
-      ]) {
+      ] as const) {
         await same(t, [
           "begin; create table history (k int not null, id int, parent int not null references orders)",
           trigger(

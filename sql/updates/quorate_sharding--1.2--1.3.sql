@@ -1201,4 +1201,4 @@ BEGIN
 	END LOOP;
 END
 $$;
-GRANT EXECUTE ON FUNCTION quorate.read_own_ids, quorate.skip_ids TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.read_own_ids, quorate.skip_ids, quorate.shared_statement_timestamp TO PUBLIC;

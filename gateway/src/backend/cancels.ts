@@ -6,8 +6,8 @@ export class Cancels {
   #reason: WireError | undefined;
   /** Why the request in flight is being cancelled, if no limit is the reason. */
   #purpose: "to repeat it" | "to end it" | undefined;
-  #isForRequest = false;
-  #barred = false;
+  /** "soon": it is barred if the request in flight ends before its cancel request arrives. */
+  #bar: "none" | "soon" | "barred" = "none";
   #late = false;
   #isHeld = false;
 
@@ -46,7 +46,7 @@ export class Cancels {
 
   /** The cancel request that follows is meant only for the request in flight, although it keeps the server's error. */
   onlyForRequest(): void {
-    this.#isForRequest = true;
+    this.#bar = this.barred ? "barred" : "soon";
   }
 
   /** Its client, or a limit, wants the request in flight to end. So it must not be repeated. */
@@ -70,7 +70,7 @@ export class Cancels {
 
   takeBack(): void {
     this.#purpose = "to repeat it";
-    this.#barred = true;
+    this.#bar = "barred";
   }
 
   /** The client cancels it. */
@@ -80,19 +80,20 @@ export class Cancels {
 
   /** One of ours may still come: the server gets nothing that could be hit instead. */
   get barred(): boolean {
-    return this.#barred;
+    return this.#bar === "barred";
   }
 
   unbar(): void {
-    this.#barred = false;
+    this.#bar = "none";
   }
 
   /** `last`: no other request is on its way. */
   requestDone(last: boolean): void {
-    if (last && (this.#reason !== undefined || this.#isForRequest) && this.#sent > 0) {
-      this.#barred = true; // ours may still come, and would hit the next request
+    if (last && (this.#reason !== undefined || this.#bar === "soon") && this.#sent > 0) {
+      this.#bar = "barred"; // ours may still come, and would hit the next request
+    } else if (last && this.#bar === "soon") {
+      this.#bar = "none";
     }
-    this.#isForRequest &&= !last;
     this.#reason = undefined;
     this.#purpose = undefined;
     this.#isHeld = false;

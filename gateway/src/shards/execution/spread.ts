@@ -57,7 +57,8 @@ export async function runEach(
   const { work } = reply;
   const isMarked = await marksParts(work, members);
   // The parts of a statement with WITH would see each other.
-  const mayAsk = isMarked && work.isPart !== true && planned(work.statement, scope).runsCode;
+  const { runsCode, policies } = planned(work.statement, scope);
+  const mayAsk = isMarked && work.isPart !== true && (runsCode || policies !== undefined);
   const mark = mayAsk ? await beginWrite(work, members) : isMarked ? markFor(work) : "";
   const request = reply.request(false, { text: reply.work.text + mark });
   const ends: End[] = [];

@@ -163,7 +163,7 @@ export class Reports {
   #parentValues = new Map<string, ShardName>();
   /** The shards that have written rows of a table whose row trigger has both WHEN and a transition table. */
   readonly conditionalOn = new Set<ShardName>();
-  starts: StatementStarts = new StatementStarts();
+  #starts = new StatementStarts();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
   #reportedCopies = new Set<ShardName>();
@@ -279,6 +279,10 @@ export class Reports {
       work.once.add(trigger);
       this.#queuedLast.set(trigger, work);
     }
+  }
+
+  get starts(): StatementStarts {
+    return this.#starts;
   }
 
   /** False if an earlier part of the statement has fired this BEFORE statement trigger. */
@@ -441,8 +445,8 @@ export class Reports {
     const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] as const;
     this.#parentValues = isDue ? this.#parentValues : new Map();
     this.#fired = isDue ? this.#fired : new Map();
-    const { starts } = this;
-    this.starts = isOwn === undefined ? new StatementStarts() : starts;
+    const starts = this.#starts;
+    this.#starts = isOwn === undefined ? new StatementStarts() : starts;
     const queuedLast = this.#queuedLast;
     this.#queuedLast = isOwn === undefined ? new Map() : queuedLast;
     const [links, postponed] = [this.loadedLinks.splice(0), [...this.postponed]];
@@ -453,7 +457,7 @@ export class Reports {
     return () => {
       [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] = own;
       this.#queuedLast = queuedLast;
-      this.starts = starts;
+      this.#starts = starts;
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));

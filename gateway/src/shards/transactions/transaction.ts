@@ -130,8 +130,8 @@ export class Transaction {
   #reports: Reports | undefined;
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
-  #isWide = false;
-  #mayNeedHome = false;
+  /** What its statements have said about the shards that it needs. */
+  #reach: "one shard" | "home too" | "several" = "one shard";
   /** A row may lack its parent on its shard. That is no mark, because the fast path can go on. */
   #looseReport: "loose" | "apart" | undefined;
   #log: Entry[];
@@ -231,15 +231,15 @@ export class Transaction {
 
   /** A statement has said that it needs several shards. */
   get isWide(): boolean {
-    return this.#isWide;
+    return this.#reach === "several";
   }
 
   needs(shards: readonly ShardName[]): void {
-    this.#isWide ||= shards.length > 1;
+    this.#reach = shards.length > 1 ? "several" : this.#reach;
   }
 
   get mayNeedHome(): boolean {
-    return this.#mayNeedHome;
+    return this.#reach === "home too";
   }
 
   /**
@@ -247,7 +247,7 @@ export class Transaction {
    * statement at home fail, so REPEATABLE READ still begins there, too.
    */
   expectsHome(): void {
-    this.#mayNeedHome = true;
+    this.#reach = this.isWide ? "several" : "home too";
   }
 
   get hasRead(): boolean {
