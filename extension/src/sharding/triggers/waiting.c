@@ -314,7 +314,7 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	batch->kinds = lappend(batch->kinds, kind);
 	MemoryContextSwitchTo(old);
 	if (kind->once != NULL)
-		shard_report(psprintf("queues " UINT64_FORMAT " %s%s", batch->number, kind->once, level->is_past_rows ? " own" : ""));
+		shard_report(psprintf("queues " UINT64_FORMAT " %s%s", batch->number, kind->once, !level->is_past_rows ? "" : this_shard.is_home ? " home" : " own"));
 	kind->transition = shard_keep_transition(event, level, level->is_of_action || level->fires_own);
 	kind->kept_by = level->number;
 	if (kind->transition != NULL)

@@ -265,7 +265,7 @@ export class Reports {
 
   /**
    * As in PostgreSQL, a statement trigger that is queued again loses its earlier place. But those of a write's own table
-   * follow its rows on all shards anyway. They stay on the first shard, because home has most of what they may use.
+   * follow its rows on all shards anyway. They stay on the first shard, or go home, which has most of what they may use.
    */
   #queues(from: ShardName, text: string): void {
     const [number, trigger = "", own] = text.split(" ");
@@ -273,7 +273,7 @@ export class Reports {
     const last = this.#queuedLast.get(trigger);
     // Its batch may have been replaced by a copy, which has the same set.
     const kept = last && this.#farWork.find(({ once }) => once === last.once);
-    const stays = own !== undefined && kept !== undefined && kept.from !== from && kept.write === work?.write;
+    const stays = own === "own" && kept !== undefined && kept.from !== from && kept.write === work?.write;
     if (work !== undefined && !stays) {
       last?.once.delete(trigger);
       work.once.add(trigger);
