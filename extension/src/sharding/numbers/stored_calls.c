@@ -37,6 +37,7 @@
 #include "parser/parse_func.h"
 #include "parser/parse_type.h"
 #include "parser/parser.h"
+#include "parser/parsetree.h"
 #include "rewrite/rewriteHandler.h"
 #include "storage/lmgr.h"
 #include "utils/builtins.h"
@@ -239,12 +240,45 @@ shard_redirect_domain_calls(void)
 	MemoryContextDelete(memory);
 }
 
+/* A row of a partition may go to any other one, so that counts, too. */
+static bool
+has_stored_expressions(Relation table)
+{
+	if (table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE || table->rd_rel->relispartition || table->rd_rel->relchecks > 0)
+		return true;
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		if (table->trigdesc->triggers[i].tgqual != NULL)
+			return true;
+	}
+	return false;
+}
+
+/*
+ * After a schema change, the list of tables costs a scan of two catalogs.  So we ask for it only
+ * if a written table can need it.  The extension's own tables, which each change writes, never do.
+ */
+static bool
+may_evaluate_stored_calls(PlannedStmt *statement)
+{
+	foreach_int(index, statement->resultRelations)
+	{
+		Relation	table = relation_open(rt_fetch(index, statement->rtable)->relid, NoLock);
+		bool		may = RelationGetNamespace(table) != this_shard.schema && has_stored_expressions(table);
+
+		relation_close(table, NoLock);
+		if (may)
+			return true;
+	}
+	return false;
+}
+
 /* Before a query starts, puts the substitutes into the cached constraints and triggers that it may evaluate. */
 void
 shard_redirect_stored_calls(QueryDesc *query)
 {
 	shard_redirect_domain_calls();
-	if (shard_known && (query->operation != CMD_SELECT || query->plannedstmt->hasModifyingCTE))
+	if (shard_known && may_evaluate_stored_calls(query->plannedstmt))
 		redirect_stored_calls();
 }
 
