@@ -77,6 +77,7 @@ const scenes: Record<string, readonly Step[]> = {
     ],
     ...["select total()", "insert into orders select 9, above(1)", "select total()", "rollback"],
   ],
+  "in a write": ["begin", "update orders set total = total()", "select total()", "rollback"],
   "rights and settings": [
     ...[
       "set role clerk",
@@ -125,7 +126,7 @@ test("functions that read several shards", async (t) => {
 
   await t.test("refusals", async (t) => {
     for (const [sql, code] of [
-      ["update orders set total = total()", "QR012"],
+      ["update orders set total = (select max(t.total) from top(1) t)", "QR012"],
       ["set local quorate.gather_in_functions = off; select total()", "QR012"],
       ["begin isolation level serializable read only deferrable; select total()", "0A000"],
       ["select swallows(2)", "22012"],

@@ -719,10 +719,9 @@ await t.test("a statement trigger doesn't set a value from a part of its rows", 
     "if not exists (select from gone) then set local app.n = 0; end if",
   ]) {
     const counts = trigger(event, `begin ${body}; return null; end`);
-    await onShards(t, `begin; ${counts}`);
-    t.match(await errorsOf("delete from notes where id < 3"), /C0A000/, body);
-    await onShards(t, "rollback");
-    await briefly(t, [counts, "set local app.n = 9", "delete from notes where k = 1", "show app.n"]);
+    for (const rows of ["id < 3", "id < 4", "id = 3", "id = 4", "k = 1"]) {
+      await briefly(t, [counts, "set local app.n = 9", `delete from notes where ${rows}`, "show app.n"]);
+    }
   }
   await briefly(t, [
     trigger(event, "begin perform set_config('app.n', '7', true); return null; end"),

@@ -1,5 +1,5 @@
 /** What a statement does on one shard holds on the others as it would on one server, or the statement fails. */
-import { codeOf } from "@quorate/common";
+import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
@@ -181,14 +181,21 @@ test("effects over shards", async (t) => {
     }
   });
 
-  await t.test("a BEFORE statement trigger may not act on each shard, unless it is declared", async (t) => {
+  await t.test("a BEFORE statement trigger acts once, or on each shard if it is declared", async (t) => {
     await a.query(`create table counted (id int); select quorate.shard_table('counted', 'id');
       create function once() returns trigger language plpgsql as $$ begin perform pg_notify('counted', random()::text); return null; end $$;
       create trigger once before insert or delete or truncate on counted execute function once()`);
     const wide = ["insert into counted values (1), (2)", "delete from counted", "truncate counted"];
+    const heard: unknown[] = [];
+    b.on("notification", (message) => heard.push(message.channel));
+    await b.query("listen counted; listen over");
     for (const text of wide) {
-      t.equal(await outcome(a, text), "0A000", text);
+      t.equal(await outcome(a, text), text.startsWith("truncate") ? "0A000" : "ok", text);
     }
+    await a.query("notify over");
+    await poll(() => heard.includes("over"), { what: "the last notification" });
+    t.same(heard, ["counted", "counted", "over"]);
+    await b.query("unlisten *");
     t.equal(await value(a, "select count(*)::int from counted"), 0);
     const narrow = "begin; insert into counted values (1); insert into counted values (2); commit";
     t.equal(await outcome(a, narrow), "ok");

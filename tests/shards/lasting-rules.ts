@@ -118,7 +118,8 @@ test("two shards with followers", async (t) => {
   await t.test(
     "a new shard knows the triggers of release 0.1, and the parents that its rows await",
     async (t) => {
-      await cluster.sql(`create function positive() returns trigger language plpgsql as
+      // A STABLE function fires on each shard, which only a trigger of release 0.1 may do if it counts.
+      await cluster.sql(`create function positive() returns trigger stable language plpgsql as
         $$ begin if (select min(k) from added) < 0 then raise check_violation; end if; return null; end $$;
       create trigger positive after insert on items referencing new table as added execute function positive()`);
       const load = [
