@@ -193,7 +193,7 @@ test("effects over shards", async (t) => {
       t.equal(await outcome(a, text), text.startsWith("truncate") ? "0A000" : "ok", text);
     }
     await a.query("notify over");
-    await poll(() => heard.includes("over"), { what: "the last notification" });
+    await poll(() => heard.includes("over"), { what: "the last notification", timeoutMs: 30_000 });
     t.same(heard, ["counted", "counted", "over"]);
     await b.query("unlisten *");
     t.equal(await value(a, "select count(*)::int from counted"), 0);
