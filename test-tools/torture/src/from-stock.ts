@@ -43,9 +43,9 @@ export async function judgeWithStock(test: Teardown, check: StockCheck): Promise
     throw new Error(printed.stderr || printed.stdout);
   }
   const conf: StockRestore["conf"] = JSON.parse(printed.stdout);
-  const restored = async (...options: string[]): Promise<StockServer> => {
+  const restored = async (how: Omit<StockRestore, "conf">): Promise<StockServer> => {
     const server = await StockServer.prepare(test, bin);
-    await server.restore({ conf, options });
+    await server.restore({ conf, ...how });
     await server.start(
       "fsync=off",
       ...(preload === undefined ? [] : [`shared_preload_libraries=${preload}`]),
@@ -54,7 +54,8 @@ export async function judgeWithStock(test: Teardown, check: StockCheck): Promise
     return server;
   };
 
-  const whole = await restored();
+  // A scheduled backup may have begun after the last commit. From that one, no commit would be replayed to give the moment.
+  const whole = await restored({ skipsNewest: true });
   const atEnd = await finalOf("stock PostgreSQL at the archive's end", whole.superuser());
   const other = (await amcheck(whole.superuser())).map((problem) => `${atEnd.node}: ${problem}`);
   await check.examine?.(atEnd.node, whole.superuser());
@@ -64,7 +65,9 @@ export async function judgeWithStock(test: Teardown, check: StockCheck): Promise
   say(summary(atEnd, whole));
   await whole.remove();
 
-  const earlier = await restored("--type=time", `--target=${moment}`, "--target-action=promote");
+  const earlier = await restored({
+    options: ["--type=time", `--target=${moment}`, "--target-action=promote"],
+  });
   const atMoment = await finalOf(`stock PostgreSQL at ${moment}`, earlier.superuser());
   const stoppedAt = /recovery stopping before \w+ of transaction \d+, time (.*)/.exec(earlier.log)?.[1];
   say(summary(atMoment, earlier));

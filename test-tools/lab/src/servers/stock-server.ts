@@ -17,6 +17,8 @@ export type StockRestore = {
   readonly options?: readonly string[];
   /** Leave out --target-timeline, as somebody would who hasn't read the manual. */
   readonly usesLatest?: boolean;
+  /** Begin with the backup before the newest one, if there are several. */
+  readonly skipsNewest?: boolean;
 };
 
 export class StockServer {
@@ -107,21 +109,27 @@ export class StockServer {
   }
 
   /** Restores the files. The server replays the archive when it starts. */
-  async restore({ conf, options = [], usesLatest = false }: StockRestore): Promise<void> {
+  async restore({
+    conf,
+    options = [],
+    usesLatest = false,
+    skipsNewest = false,
+  }: StockRestore): Promise<void> {
     const file = path.join(this.dir, "pgbackrest.conf");
     await writeFile(file, conf.text, { mode: 0o644 });
     const { command } = await ensurePgbackrest();
     const pgbackrest = (...args: string[]) =>
       this.run(command, `--config=${file}`, `--stanza=${conf.stanza}`, ...args);
-    const last = [...(await pgbackrest("info")).matchAll(/wal archive min\/max.*\/([0-9A-F]{8})/g)].at(
-      -1,
-    )?.[1];
+    const info = await pgbackrest("info");
+    const last = [...info.matchAll(/wal archive min\/max.*\/([0-9A-F]{8})/g)].at(-1)?.[1];
+    const previous = [...info.matchAll(/^ +(?:full|diff|incr) backup: (\S+)/gm)].at(-2)?.[1];
     const timeline = usesLatest ? [] : [`--target-timeline=0x${last}`];
     // Other tests restore stanzas of the same name at the same time.
     await pgbackrest(
       `--pg1-path=${this.data}`,
       `--lock-path=${this.dir}/lock`,
       ...timeline,
+      ...(skipsNewest && previous !== undefined ? [`--set=${previous}`] : []),
       ...options,
       "restore",
     );
