@@ -27,11 +27,11 @@ async function everywhere({ servers }: Cluster, rows: number): Promise<void> {
   }
 }
 
-const commitMany = (cluster: Cluster): Promise<unknown> =>
+const commitMany = (cluster: Cluster, pauseMs = 0): Promise<unknown> =>
   cluster
     .node("n1")
     .sql(
-      `do $$ begin for i in 1..${commits} loop insert into t values (i); commit; end loop; end $$`,
+      `do $$ begin for i in 1..${commits} loop insert into t values (i); commit; perform pg_sleep(${pauseMs / 1000}); end loop; end $$`,
       120_000,
     );
 
@@ -46,7 +46,8 @@ async function messagesPerCommit(t: Test, setup: Setup): Promise<number> {
   const cluster = await start(t, setup);
   const writes = (): number => writesOf(cluster.node("n2")) + writesOf(cluster.node("n3"));
   const before = writes();
-  await commitMany(cluster);
+  // Without a pause, a walsender that waits for a processor sends several commits at once. A slow flush is such a pause.
+  await commitMany(cluster, setup.flush === undefined ? 2 : 0);
   await everywhere(cluster, commits);
   return (writes() - before) / commits;
 }
