@@ -17,7 +17,7 @@ const usualLimit = 8 * hexPerMegabyte;
 /** The same if the trigger uses sharded tables, because each of its calls may have to carry all rows as text. */
 const travelLimit = hexPerMegabyte;
 
-/** It applies where there is no such way out: to row triggers, and once a shard has left out a statement trigger. */
+/** The limit where firing on each shard isn't possible: for row triggers, and after a shard has skipped a statement trigger. */
 const hardLimit = 32 * hexPerMegabyte;
 
 const tooLarge = failure({
@@ -38,7 +38,7 @@ type Taken = {
   readonly hasRowTrigger: boolean;
   readonly hasCondition: boolean;
   readonly isLarge: boolean;
-  /** Each is "SIDE RUN=HEX" without the space. */
+  /** Each has 0 for an old row or 1 for a new one, then the number of its run, "=" and its bytes in hex. */
   readonly rows: readonly string[];
 };
 
