@@ -155,7 +155,7 @@ export class LiveLook {
     };
     // The caller says what is still missing.
     await poll(lookAgain, { what: "all fields", timeoutMs: 120_000, intervalMs: 2_000 }).catch(
-      () => undefined,
+      (error: unknown) => this.complaints.push(String(error)),
     );
     await this.#json("down");
     this.#add("exit status, after down", [String((await this.#quorate("status")).code)]);

@@ -6,14 +6,13 @@ import type { IncomingMessage, RequestListener, ServerResponse } from "node:http
 import * as https from "node:https";
 import type { AddressInfo, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
-import { hostPort } from "./addresses.ts";
 import { messageOf } from "./errors.ts";
 import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
 import { TrustedConnections } from "./trusted-connections.ts";
 
 // An import would also load Node's whole HTTP client, at the start of every program.
-const { createServer } = process.getBuiltinModule("node:http");
+const { createServer, get: plainGet } = process.getBuiltinModule("node:http");
 
 export type HttpAnswer = {
   readonly code?: number;
@@ -277,29 +276,26 @@ export type HttpRequest = {
   readonly timeoutMs: number;
 };
 
-/** GET as one of the cluster. */
+/** GET as one of the cluster. It doesn't use fetch(), which refuses the ports that browsers block, such as 10080. */
 export async function guardedGet(
   asked: HttpRequest,
 ): Promise<{ readonly code: number; readonly body: string }> {
   const { host, port, path, serverName, tls, token, timeoutMs } = asked;
   const headers = token === undefined ? {} : { authorization: `Bearer ${token}` };
   const signal = AbortSignal.timeout(timeoutMs);
-  if (tls === undefined) {
-    const response = await fetch(`http://${hostPort(host, port)}${path}`, { headers, signal });
-    return { code: response.status, body: await response.text() };
-  }
-  const identity = { ...readTlsFiles(tls), ...(serverName === undefined ? {} : { servername: serverName }) };
+  const identity = tls && {
+    ...readTlsFiles(tls),
+    ...(serverName !== undefined && { servername: serverName }),
+  };
+  const get = tls === undefined ? plainGet : https.get;
   return await new Promise((resolve, reject) => {
-    const request = https.get(
-      { host, port, path, headers, signal, agent: false, ...identity },
-      (response) => {
-        let body = "";
-        response.setEncoding("utf8");
-        response.on("data", (chunk: string) => (body += chunk));
-        response.on("end", () => resolve({ code: response.statusCode ?? 0, body }));
-        response.on("error", reject);
-      },
-    );
+    const request = get({ host, port, path, headers, signal, agent: false, ...identity }, (response) => {
+      let body = "";
+      response.setEncoding("utf8");
+      response.on("data", (chunk: string) => (body += chunk));
+      response.on("end", () => resolve({ code: response.statusCode ?? 0, body }));
+      response.on("error", reject);
+    });
     request.on("error", reject);
   });
 }

@@ -5,7 +5,8 @@
 import { createServer, type Server } from "node:net";
 import { commonErrors } from "./error-codes.ts";
 
-const firstRange = 10_000;
+/** Browsers and fetch() refuse to connect to some ports, of which 10080 is the highest. */
+const firstRange = 10_120;
 /** Ranges come from below, single ports from above: they can't take each other's. */
 const firstSingle = 22_000;
 const end = 32_768;

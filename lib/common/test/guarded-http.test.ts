@@ -91,6 +91,12 @@ t.test("neither token nor certificates: everybody", async (t) => {
   t.equal((await guardedGet({ host, port: server.port, path: "/status", timeoutMs: 5_000 })).code, 200);
 });
 
+t.test("a port that browsers and fetch() refuse to use", async (t) => {
+  const server = await startGuardedHttp({ host, port: 10_080, routes });
+  t.teardown(() => server.close());
+  t.equal((await guardedGet({ host, port: server.port, path: "/status", timeoutMs: 5_000 })).code, 200);
+});
+
 t.test("who connects and says nothing is soon gone", async (t) => {
   const server = await startGuardedHttp({ host, port: 0, routes });
   t.teardown(() => server.close());
