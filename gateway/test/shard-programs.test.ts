@@ -24,8 +24,8 @@ import { type Step, startTwins } from "./lib/twins.ts";
 
 const firstSeed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
 const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 4);
-/** A program's definitions cost as much as twenty writes, so a long run has more writes for each. */
-const writes = programs > 20 ? 100 : 25;
+/** A program's definitions cost as much as twenty writes, so a run with chosen seeds has more writes for each. */
+const writes = programs > 20 || firstSeed > 1 ? 100 : 25;
 const shuffles = 60;
 
 type Ask = (step: Step) => Promise<string[]>;
