@@ -208,6 +208,84 @@ test("corners of far foreign keys", async (t) => {
     t.same(await areFar(), [true, true, true]);
   });
 
+  await t.test(
+    "a new child is checked before its triggers, and before a later write's cascade",
+    async (t) => {
+      const refuse =
+        "create function refuse() returns trigger language plpgsql as $$ begin perform from stars; raise 'mine'; end $$";
+      const rewrite = "begin; update stars set project = project + 1";
+      await same(t, [
+        `create table stars (org int not null, project int references projects on delete cascade, v int); ${refuse};
+       create function pass() returns trigger language plpgsql as $$ begin return null; end $$`,
+      ]);
+      t.equal(
+        await errorsOf(
+          "select quorate.shard_table('stars', 'org'), quorate.far_foreign_key('stars', 'stars_project_fkey')",
+        ),
+        "",
+      );
+      await same(
+        t,
+        [
+          "insert into stars values (1, 11), (2, 11), (4, 11)",
+          ...[1, 2, 4].flatMap((org) => [
+            rewrite,
+            `with gone as (delete from projects where id = 12) update stars set v = 1 where org = ${org}`,
+            "rollback",
+          ]),
+          "create trigger refuse after insert on stars for each row when (new.v = 1) execute function refuse()",
+          "insert into stars values (1, 0, 0), (1, 1, 1)",
+          "insert into stars values (1, 3, 0), (2, 0, 0), (4, 1, 1)",
+          "drop trigger refuse on stars; create trigger refuse after insert on stars execute function refuse()",
+          "insert into stars values (1, 3, 0), (1, 0, 0)",
+          "insert into stars select n, (40 - n) * 9 from generate_series(1, 40) n",
+          "drop trigger refuse on stars; create trigger pass after insert on stars for each row execute function pass()",
+          "insert into stars select n % 2, 2000 - n from generate_series(1, 999) n",
+          "insert into stars select 1, (1000 - n) * 9 from generate_series(1, 1000) n",
+          "drop table stars",
+        ],
+        8,
+      );
+    },
+  );
+
+  await t.test("a row that has only followed its parent isn't checked again", async (t) => {
+    const both = "with gone as (delete from boards) update cards set v = 1";
+    await same(t, ["create table boards (org int not null, id int primary key)"]);
+    t.equal(await errorsOf("select quorate.shard_table('boards', 'org')"), "");
+    await same(
+      t,
+      [
+        "create table cards (board int not null references boards on delete cascade, v int)",
+        "insert into boards values (1, 1), (2, 2); insert into cards values (1), (2)",
+        ...["begin; update boards set org = 4; update boards set org = 2", both, "table cards; rollback"],
+        ...["begin; update cards set v = 2 where board = 1; update boards set org = 4", both, "rollback"],
+      ],
+      1,
+    );
+  });
+
+  await t.test("under a cascade, row security isn't forced on the owner on any shard", async (t) => {
+    await same(t, [
+      `create table teams (org int not null, id int primary key); create table secrets (org int not null);
+       create table players (org int not null, team int references teams on delete cascade)`,
+    ]);
+    const tables = ["teams", "secrets", "players"].map((table) => `quorate.shard_table('${table}', 'org')`);
+    t.equal(await errorsOf(`select ${tables}`), "");
+    await same(t, [
+      `insert into teams values (1, 1), (2, 2); insert into players values (1, 1), (2, 2);
+       insert into secrets values (1), (2), (4); alter table secrets enable row level security, force row level security;
+       create function tell() returns trigger language plpgsql as $$ declare n int; begin
+         execute 'update secrets set org = org where org = 4'; get diagnostics n = row_count;
+         raise notice '% % %', tg_when, n, (select count(*) from secrets); return old; end $$;
+       create trigger early before delete on players for each row execute function tell();
+       create trigger late after delete on players for each row execute function tell()`,
+      "delete from teams where org = 1",
+      "delete from teams where org = 2",
+      "select count(*) from secrets",
+    ]);
+  });
+
   await t.test("more rows than one batch holds", (t) =>
     same(t, [
       "insert into seats select 1, n from generate_series(100, 12000) n",

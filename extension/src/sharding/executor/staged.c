@@ -255,6 +255,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	MemoryContextSwitchTo(memory);
 	waiting->writes = split.writes;
 	waiting->writes.tables = copyObject(split.writes.tables);
+	waiting->writes.unread = bms_copy(split.writes.unread);
 	foreach_ptr(Piece, piece, split.pieces)
 	{
 		waiting->stores = lappend(waiting->stores, make_store(piece));
@@ -607,7 +608,8 @@ shard_note_finishing_piece(QueryDesc *piece, int number)
 
 /*
  * If the query is one of several writes of a statement, returns them all, and sets "place" to its own place in their
- * order: a number from 1, or LAST_POSITION for the rest.  Otherwise returns NULL.
+ * order, which begins with 1.  Otherwise returns NULL.  As ExecPostprocessPlan() does, we put the writes that
+ * nothing reads after the main one, and the last of them first.
  */
 const Writes *
 shard_writes_around(QueryDesc *query, int *place)
@@ -616,7 +618,8 @@ shard_writes_around(QueryDesc *query, int *place)
 	{
 		if (staging->writes.count > 1 && (staging->rest == query || (staging == waiting && staging->piece == query)))
 		{
-			*place = staging->rest == query ? LAST_POSITION : staging->piece_number + 1;
+			*place = staging->rest == query ? LAST_POSITION / 2 :
+				bms_is_member(staging->piece_number, staging->writes.unread) ? LAST_POSITION - staging->piece_number : staging->piece_number + 1;
 			return &staging->writes;
 		}
 	}

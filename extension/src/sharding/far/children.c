@@ -162,21 +162,28 @@ bool
 shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found)
 {
 	bool		may_miss = false;
-	Form_pg_constraint form;
+	ForeignKey *key;
+	uint64		batch;
 
 	if (take_note(constraint, row, &may_miss) && found && !shard_is_far(constraint))
 		check_late_parent(constraint, table, row);
 	if (found || !(may_miss || shard_is_far(constraint)))
 		return false;
-	form = shard_read_foreign_key(constraint)->form;
-	if (shard_has_all_rows(form->confrelid) || has_period(form))
+	key = shard_read_foreign_key(constraint);
+	if (shard_has_all_rows(key->form->confrelid) || has_period(key->form))
 		return false;
-	shard_queue_child(constraint, row);
+	batch = shard_queue_row(constraint, DUTY_NEW_CHILD, row);
+	/* The first crossing row changes the schema, which must wait until its statement has ended. */
+	if (batch != 0 && shard_is_far(constraint))
+	{
+		shard_note_due(key, DUTY_NEW_CHILD, batch);
+		shard_settle_if_urgent();
+	}
 	return true;
 }
 
-/* Queues the values of a child, unless it refers to nothing. */
-void
+/* Queues the values of a child, unless it refers to nothing.  Returns the number of their batch, or 0. */
+uint64
 shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row)
 {
 	ForeignKey *key = shard_read_foreign_key(constraint);
@@ -187,14 +194,14 @@ shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row)
 	{
 		values[i] = slot_getattr(row, key->columns[i], &is_null);
 		if (is_null)
-			return;
+			return 0;
 	}
-	(void) shard_queue_far(key, duty, values, NULL);
+	return shard_queue_far(key, duty, values, NULL);
 }
 
 /* The other shards will be asked for the parent of this new or changed row. */
 void
 shard_queue_child(Oid constraint, TupleTableSlot *row)
 {
-	shard_queue_row(constraint, DUTY_NEW_CHILD, row);
+	(void) shard_queue_row(constraint, DUTY_NEW_CHILD, row);
 }

@@ -72,7 +72,7 @@ extern bool shard_may_cross(TriggerData *event);
 extern void shard_expect_crossing(TriggerData *event);
 extern bool shard_must_await_turn(TriggerData *event, Trigger *check);
 extern bool shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found);
-extern void shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row);
+extern uint64 shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row);
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
 
 /* queue.c */

@@ -7,6 +7,8 @@
  * another foreign key of the same child, would then find children that one server has
  * already removed.  So in such a statement the work is "due": a call has it done before
  * the next thing that could tell.  Until then, further parents join the same batch.
+ * The same goes for the check of a new child, which such code could overtake with its own
+ * error, or by removing the violation.
  *
  * The other shards only write their children.  The AFTER triggers of those belong to the
  * next level, so they wait (triggers/waiting.c), and from the first call on this shard's do too.
@@ -21,6 +23,7 @@
 #include "quorate.h"
 
 #include "access/sysattr.h"
+#include "access/xact.h"
 #include "miscadmin.h"
 #include "utils/json.h"
 #include "utils/memutils.h"
@@ -31,6 +34,9 @@
 #include "sharding/shipping/shipping.h"
 #include "sharding/triggers/triggers.h"
 
+/* A load must not need a round trip for each row, so its further children are checked when it ends. */
+#define MAX_EARLY_CHECKS	64
+
 typedef struct Due
 {
 	MemoryContext memory;
@@ -39,7 +45,8 @@ typedef struct Due
 	List	   *places;			/* of the single tables that they need */
 	bool		needs_keys;		/* they need the shards that have keys */
 	bool		has_action;
-	bool		has_restrict;
+	bool		has_check;		/* of RESTRICT, or of a new child */
+	bool		only_children;	/* their checks pass or fail in any order of the shards */
 	bool		is_urgent;		/* it can't wait for anything after PostgreSQL's query */
 } Due;
 
@@ -51,14 +58,34 @@ static const char *
 duties_of(TriggerLevel *level)
 {
 	static const char all[] = {DUTY_NO_ACTION, DUTY_RESTRICT, DUTY_ON_DELETE, DUTY_ON_UPDATE, '\0'};
+	PlannedStmt *plan = level->state->es_plannedstmt;
 	TriggerReach reach;
+	const char *duties;
 
 	if (!shard_may_call() || !shard_can_keep_triggers())
 		return "";
-	reach = shard_reach_of(level->state->es_plannedstmt);
-	if (reach.cannot_wait || !(reach.has_second_path || reach.has_user_code))
+	reach = shard_reach_of(plan);
+	if (reach.cannot_wait)
 		return "";
-	return strchr(all, level->is_of_action ? DUTY_ON_DELETE : reach.has_second_path ? DUTY_NO_ACTION : DUTY_RESTRICT);
+	duties = !(reach.has_second_path || reach.has_user_code) ? "" :
+		strchr(all, level->is_of_action ? DUTY_ON_DELETE : reach.has_second_path ? DUTY_NO_ACTION : DUTY_RESTRICT);
+	if (level->is_of_action || !(reach.fires_after || (plan->hasModifyingCTE && list_length(plan->resultRelations) > 1)))
+		return duties;
+	return MemoryContextStrdup(level->state->es_query_cxt, psprintf("%s%c", duties, DUTY_NEW_CHILD));
+}
+
+/* Counts the calls that a statement of the client makes on this shard for its new children. */
+static bool
+may_check_early(void)
+{
+	static TimestampTz statement = 0;
+	static int	count = 0;
+
+	if (statement != GetCurrentStatementStartTimestamp())
+		count = 0;
+	statement = GetCurrentStatementStartTimestamp();
+	count = Min(count, MAX_EARLY_CHECKS) + 1;
+	return count <= MAX_EARLY_CHECKS;
 }
 
 static void
@@ -110,16 +137,18 @@ shard_note_due(const ForeignKey *key, Duty duty, uint64 batch)
 
 		level->due = MemoryContextAllocZero(memory, sizeof(Due));
 		level->due->memory = memory;
+		level->due->only_children = true;
 	}
 	due = level->due;
 	old = MemoryContextSwitchTo(due->memory);
 	due->batches = list_append_unique_int(due->batches, batch - level->first_batch);
 	due->checked = is_action(duty) ? due->checked : list_append_unique_oid(due->checked, key->form->conrelid);
 	note_place(due, key->form->conrelid);
-	if (duty == DUTY_NO_ACTION)
+	if (duty == DUTY_NO_ACTION || duty == DUTY_NEW_CHILD)
 		note_place(due, key->form->confrelid);
 	due->has_action |= is_action(duty);
-	due->has_restrict |= duty == DUTY_RESTRICT;
+	due->has_check |= duty == DUTY_RESTRICT || duty == DUTY_NEW_CHILD;
+	due->only_children &= duty == DUTY_NEW_CHILD;
 	due->is_urgent |= is_urgent;
 	MemoryContextSwitchTo(old);
 }
@@ -158,9 +187,16 @@ shard_settle_due(TriggerLevel *level)
 	if (likely(due == NULL))
 		return;
 	level->due = NULL;
+	if (due->only_children && !may_check_early())
+	{
+		MemoryContextDelete(due->memory);
+		return;
+	}
 	old = MemoryContextSwitchTo(due->memory);
 	call.text = describe_due(level, due);
 	call.only_reads = !due->has_action;
+	if (due->only_children)
+		call.effect = EFFECT_READS;
 	GetUserIdAndSecContext(&user, &security);
 	SetUserIdAndSecContext(level->user, level->security);
 	/* An error of the other shards isn't one of the query that is running here. */
@@ -182,7 +218,7 @@ shard_settle_due(TriggerLevel *level)
 void
 shard_settle_before_code(TriggerLevel *level)
 {
-	if (level->due != NULL && (level->due->has_action || level->due->has_restrict))
+	if (level->due != NULL && (level->due->has_action || level->due->has_check))
 		shard_settle_due(level);
 }
 

@@ -235,7 +235,7 @@ after_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found)
 		return shard_excuse_lookup(constraint, table, row, found);
 	if (found || !may_have_strays(shard_read_foreign_key(constraint)))
 		return false;
-	shard_queue_row(constraint, DUTY_VALIDATE, row);
+	(void) shard_queue_row(constraint, DUTY_VALIDATE, row);
 	return true;
 }
 

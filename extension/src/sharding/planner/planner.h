@@ -85,6 +85,7 @@ typedef struct Piece
 	bool		takes_turns;	/* it locks only the rows that are needed, see executor/locks.c */
 	bool		locks_late;		/* it does so only when its cursor is fetched from */
 	bool		numbers_rows;	/* its last column is for executor/changed_rows.c */
+	bool		is_unread;		/* it is a write in WITH that nothing refers to */
 	int			round;			/* from 0 */
 } Piece;
 
@@ -102,6 +103,7 @@ typedef struct Writes
 {
 	int			count;
 	List	   *tables;			/* RTEPermissionInfo of those that they write */
+	Bitmapset  *unread;			/* the numbers of the pieces that are unread */
 } Writes;
 
 /* Other statements may run between the fetches of a cursor or portal, so it matters when its rows are locked. */

@@ -671,6 +671,8 @@ shard_split_statement(Splitter *splitter, Query *query)
 			inliner.piece = piece_for_cte(splitter, (Query *) inliner.cte->ctequery,
 										  query->commandType != CMD_SELECT || query->cteList != NIL ||
 										  shard_has_sharded_locks((Node *) query, NULL));
+			if (inliner.piece != NULL)
+				inliner.piece->is_unread = inliner.cte->cterefcount == 0;
 			(void) inline_cte((Node *) query, &inliner);
 		}
 		query->hasModifyingCTE = false;

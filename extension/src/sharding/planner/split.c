@@ -886,6 +886,8 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		piece->round = splitter.round;
 		split.rounds = Max(split.rounds, piece->round + 1);
 		note_write(&split.writes, piece->query);
+		if (piece->is_unread)
+			split.writes.unread = bms_add_member(split.writes.unread, foreach_current_index(piece));
 	}
 	if (split.kind == SPLIT_STAGED)
 		note_write(&split.writes, query);

@@ -40,6 +40,7 @@
 #define STATE_ROLE			STATE_PREFIX "role"
 #define STATE_DEFINER		STATE_PREFIX "definer"
 #define STATE_READ_ONLY		STATE_PREFIX "read_only"
+#define STATE_IN_ACTION		STATE_PREFIX "in_action"
 #define STATE_STACK			STATE_PREFIX "stack"
 
 /* A stack has the whole text of each enclosing statement, and each call carries it. */
@@ -136,6 +137,9 @@ shard_state_items(void)
 	/* Otherwise the current user shows it. */
 	if (InLocalUserIdChange() && GetUserId() == GetOuterUserId())
 		items = shard_add_item(items, STATE_DEFINER, "on", false);
+	/* Under the action of a foreign key, PostgreSQL doesn't force row security on a table's owner. */
+	if (InNoForceRLSOperation())
+		items = shard_add_item(items, STATE_IN_ACTION, "on", false);
 	if (XactReadOnly)
 		items = shard_add_item(items, STATE_READ_ONLY, "on", false);
 	if (shard_item_of_caller(STATE_OUTDATED) != NULL)
@@ -320,9 +324,11 @@ enter(Context *context, int security)
 	if (time != NULL)
 	{
 		/* This backend may be waiting inside a SECURITY DEFINER function, where PostgreSQL forbids a new role. */
-		security &= ~SECURITY_LOCAL_USERID_CHANGE;
+		security &= ~(SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS);
 		SetUserIdAndSecContext(GetOuterUserId(), security);
 		take_roles(context->items);
+		if (state_in(context->items, STATE_IN_ACTION) != NULL)
+			security |= SECURITY_NOFORCE_RLS;
 		shard_request_time = quorate_request_time();
 		shard_set_start_times(GetCurrentTransactionStartTimestamp(), pg_strtoint64(time));
 		XactReadOnly = state_in(context->items, STATE_READ_ONLY) != NULL || (XactReadOnly && !context->is_earlier);

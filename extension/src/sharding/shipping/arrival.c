@@ -82,6 +82,7 @@ typedef struct Section
 	List	   *unvalidated;	/* the NOT VALID foreign keys to reference tables */
 	AttrNumber *numbers;		/* of the packed columns */
 	TupleDesc	columns;
+	bool		only_follows;	/* the statement hasn't changed these rows */
 } Section;
 
 /* The parcels that have come from one shard so far */
@@ -364,6 +365,8 @@ insert_rows(Section *section, StringInfo from, EState *state, List **linked, Mem
 		check_place(table, rows, row);
 		check_policies(section, row, flags);
 		table_tuple_insert(table, row, GetCurrentCommandId(true), 0, NULL);
+		if (section->only_follows && (flags & ROW_IS_OLD) != 0)
+			shard_note_carried(table, row);
 		if (section->table.ri_NumIndices > 0)
 			rechecked = ExecInsertIndexTuples(&section->table, row, state, false, false, NULL, NIL, false);
 		switch_links(section, row, flags, changed);
@@ -383,7 +386,7 @@ insert_section(StringInfo from, EState *state, List **linked, bool is_from_here)
 	MemoryContext outer = CurrentMemoryContext;
 	Relation	table = table_open(read_table(from, RowExclusiveLock), NoLock);
 	const char *role = pq_getmsgrawstring(from);
-	Section		section = {.policies_of = read_table(from, AccessShareLock)};
+	Section		section = {.policies_of = read_table(from, AccessShareLock),.only_follows = role[0] == '\0'};
 	bool		also_for_select = pq_getmsgbyte(from);
 	Oid			user;
 	int			security;

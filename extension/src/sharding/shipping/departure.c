@@ -208,6 +208,7 @@ write_section(StringInfo into, Relation table, List *rows, const ChangedRows *ch
 	foreach_ptr(ChangedRow, row, rows)
 	{
 		MemoryContext outer = MemoryContextSwitchTo(memory);
+		TupleTableSlot *before;
 
 		CHECK_FOR_INTERRUPTS();
 		fetch_version(table, &row->place, stored);
@@ -216,7 +217,8 @@ write_section(StringInfo into, Relation table, List *rows, const ChangedRows *ch
 		for (int i = 0; i < columns->natts; i++)
 			packed->tts_values[i] = slot_getattr(stored, numbers[i], &packed->tts_isnull[i]);
 		ExecStoreVirtualTuple(packed);
-		pq_sendbyte(into, row->flags | (is_of_earlier_transaction(changed != NULL ? old : stored) ? ROW_IS_OLD : 0));
+		before = changed != NULL ? old : stored;
+		pq_sendbyte(into, row->flags | (is_of_earlier_transaction(before) || shard_is_carried(table, before) ? ROW_IS_OLD : 0));
 		write_changed_columns(into, referring, numbers, packed, old);
 		shard_write_row(coder, packed, into);
 		shard_check_shipment_size(into);

@@ -12,6 +12,7 @@
  *	children.c		Find and lock the rows that refer to departing rows.
  *	outbox.c		Send the packed rows, and ask other shards for parents.
  *	arrival.c		Insert the packed rows, and check their constraints and policies.
+ *	carried.c		Remember the rows that have only moved along with their parents.
  *	parted.c		Let a linked row and its parent get their new key one after the other.
  *
  * docs/internals/decisions/0054-keys-change.md has the reasons.
@@ -114,6 +115,11 @@ extern void shard_undo_outbox(SubTransactionId ending);
 /* arrival.c */
 extern List *shard_insert_shipment(StringInfo shipment, EState *state);
 extern void shard_free_arrival_state(EState *state);
+
+/* carried.c */
+extern void shard_note_carried(Relation table, TupleTableSlot *row);
+extern bool shard_is_carried(Relation table, TupleTableSlot *row);
+extern bool shard_is_needless_check(TriggerData *event);
 
 /* parted.c */
 

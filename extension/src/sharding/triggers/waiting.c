@@ -147,6 +147,8 @@ call_trigger(TriggerData *event, FmgrInfo *function)
 	PgStat_FunctionCallUsage usage;
 	Datum		result;
 
+	if (shard_is_needless_check(event))
+		return PointerGetDatum(NULL);
 	if (!event->tg_trigger->tgisinternal)
 		shard_settle_before_code(level);
 	if (!OidIsValid(function->fn_oid))

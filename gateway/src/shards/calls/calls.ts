@@ -264,7 +264,8 @@ export class Calls implements CallListener {
     if (due !== undefined && !(await canSettleDue(context, transaction, asker, due))) {
       return declined;
     }
-    transaction.reports.noteAsked();
+    // The check of a new child can't tell the order of the triggers, so a load needn't keep its turns for it.
+    void ((due === undefined || call.effect !== "reads") && transaction.reports.noteAsked());
     tally.functionCalled();
     context.meter.called();
     joinsForGood(transaction, member);

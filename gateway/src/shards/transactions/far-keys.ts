@@ -183,7 +183,7 @@ function firing(
       return { left: [], hasNoticed };
     }
     context.checkCancel?.();
-    const checks = duty !== "a" ? "" : isAlone ? "rn" : "r";
+    const checks = duty !== "a" ? "" : isAlone ? "crn" : "cr";
     const fireOn = (): Promise<string> =>
       ask(
         context,
@@ -267,7 +267,7 @@ export async function canSettleDue(
   // An action that was left in the queue may remove the children that a check would find.
   if (
     farWork.some((work) => "du".includes(work.duty) && !isDue(work)) &&
-    farWork.some((work) => "rn".includes(work.duty) && isDue(work))
+    farWork.some((work) => "crn".includes(work.duty) && isDue(work))
   ) {
     return false;
   }
@@ -296,7 +296,7 @@ export async function settleDue(
     const batch = await take(context, work);
     if (batch !== undefined) {
       checkNotReused(reports.parentValues, batch);
-      await (batch.duty === "n" ? check(context, batch) : act(context, transaction, batch, "write"));
+      await (isAction(batch) ? act(context, transaction, batch, "write") : check(context, batch));
     }
   }
   await probePostponed(context);
