@@ -1,45 +1,12 @@
 /** Functions and triggers that use rows of other shards, without declarations, compared with one server. */
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
-import t, { type Test } from "tap";
+import t from "tap";
+import { fn, mixIn, startAccounts, state, tenants } from "./lib/accounts.ts";
 import { wire } from "./lib/raw-client.ts";
-import { startShards } from "./lib/shards.ts";
-import { bound, type Step, startTwins } from "./lib/twins.ts";
+import { bound, type Step } from "./lib/twins.ts";
 
-const twins = await startTwins(t, { asSuperuser: true });
-const { same, errorsOf } = twins;
-
-const fn = (head: string, body: string, options = ""): string =>
-  `create function ${head} language plpgsql ${options} as $$ ${body} $$`;
-
-await t.test("the schema", async (t) => {
-  await same(t, [
-    "create table accounts (tenant int primary key, balance int not null check (balance >= 0))",
-    "create table notes (tenant int, id int, body text, primary key (tenant, id))",
-    "create table totals (name text primary key, total int not null)",
-    "create table plans (name text primary key, uses int not null)",
-  ]);
-  for (const sql of [
-    "select quorate.shard_table('accounts', 'tenant')",
-    "select quorate.shard_table('notes', 'tenant')",
-    "select quorate.reference_table('plans')",
-  ]) {
-    t.equal(await errorsOf(sql), "");
-  }
-  await same(t, [
-    "insert into accounts select n, 100 from generate_series(1, 12) n",
-    "insert into totals values ('notes', 0)",
-    "insert into plans values ('free', 0)",
-  ]);
-});
-
-const state = [
-  "select * from accounts order by 1",
-  "select * from notes order by 1, 2",
-  "select * from totals order by 1",
-  "select * from plans order by 1",
-];
-const tenants = [1, 2, 3, 4, 5, 6];
+const { twins, same, errorsOf, sharded } = await startAccounts(t);
 
 await t.test("a function writes any rows, with counts, RETURNING and FOUND", (t) =>
   same(
@@ -296,10 +263,7 @@ await t.test("a SERIALIZABLE transaction makes calls", (t) =>
 );
 
 await t.test("the effects of a called INSERT keep the order of its rows", async (t) => {
-  await same(t, [
-    "create table events (tenant int primary key)",
-    "create table audit (id serial, tenant int)",
-  ]);
+  await same(t, ["create table events (tenant int primary key)"]);
   t.equal(await errorsOf("select quorate.shard_table('events', 'tenant')"), "");
   const rows = (from: number): string => tenants.map((n) => `(${from + n})`).join();
   await same(t, [
@@ -330,12 +294,6 @@ await t.test("the calls of triggers keep the order of an INSERT's rows", (t) =>
   ]),
 );
 
-/** Creates a table on both sides, and shards it by its tenant. */
-async function sharded(t: Test, name: string, columns: string): Promise<void> {
-  await same(t, [`create table ${name} (tenant int not null, ${columns})`]);
-  t.equal(await errorsOf(`select quorate.shard_table('${name}', 'tenant')`), "");
-}
-
 const trigger = (name: string, when: string, body: string): string[] => [
   fn(`${name}() returns trigger`, `declare n int; begin ${body}; return new; end`),
   `create trigger ${name} ${when} for each row execute function ${name}()`,
@@ -347,8 +305,6 @@ const copy = (target: string, ...parts: string[]): Step => [
   message(fe.copyDone),
 ];
 
-/** Its result shows the order of the rows. */
-const mixIn = "update totals set total = (total * 7 + new.tenant) % 100003 where name = 'notes'";
 const mixedTenants = [6, 1, 5, 2, 2, 4, 3, 1];
 
 await t.test("a trigger that only updates keeps the order of the rows, also under COPY", async (t) => {
@@ -531,97 +487,6 @@ await t.test("DO blocks write any rows", (t) =>
   ]),
 );
 
-await t.test("deferred triggers use other shards", async (t) => {
-  await sharded(t, "shares", "part int");
-  const deferred = (name: string, body: string): string[] => [
-    fn(`${name}() returns trigger`, `begin ${body}; return null; end`),
-    `create constraint trigger ${name} after insert or update on shares initially deferred
-       for each row execute function ${name}()`,
-  ];
-  const add = (tenant: number, part: number): string => `insert into shares values (${tenant}, ${part})`;
-  await same(
-    t,
-    [
-      ...deferred("sums_up", "if (select sum(part) from shares) <> 0 then raise 'no balance'; end if"),
-      ...["begin", add(1, 5), "savepoint s", add(2, -2), add(4, -2), add(1, -1), "commit"],
-      ...["begin", add(2, 5), "commit"],
-      ...["begin", add(2, 5), add(4, -5), "set constraints all immediate", "commit"],
-      ...["begin", add(2, 5), add(4, -4), "set constraints all immediate", "rollback"],
-      ...[add(2, 0), add(4, 1)],
-      "drop function sums_up cascade",
-      ...deferred("mixes_late", `${mixIn}; insert into audit (tenant) values (new.tenant)`),
-      ...tenants.map((n) => bound("insert into shares values ($1, 1)", String(n))),
-      ...["begin", add(2, 1), add(2, 2), add(1, 3), "commit"],
-      ...["begin", bound("insert into shares values ($1, 1)", "2"), "commit"],
-      "select tenant from audit order by id",
-      "select * from shares order by 1, 2",
-      ...state,
-    ],
-    3,
-  );
-  const mixed = `begin; ${[2, 1, 2].map((n) => add(n, 1)).join(";")}; commit`;
-  t.match(await errorsOf(mixed), /C0A000.*order of their rows/);
-  await same(t, state);
-});
-
-await t.test("SET CONSTRAINTS fires the deferred triggers of all shards at once", async (t) => {
-  await sharded(t, "dues", "amount int");
-  const add = (tenant: number, amount: number): string => `insert into dues values (${tenant}, ${amount})`;
-  const immediate = "set constraints all immediate";
-  const round = `set constraints all deferred; ${add(4, 1)}; ${add(2, 2)}; ${add(1, 3)}; ${immediate}`;
-  await same(t, [
-    "create table fired (id serial, what text)",
-    fn(
-      "notes_due() returns trigger",
-      `begin if new.amount < 0 then raise check_violation; end if; raise notice 'due of %', new.tenant;
-        if new.amount = 9 then update totals set total = total * 2; end if;
-        insert into fired (what) values (new.amount); return null; end`,
-    ),
-    "create constraint trigger notes_due after insert on dues initially deferred for each row execute function notes_due()",
-    fn(
-      "tries(sql text) returns text",
-      `begin execute sql; ${immediate}; return (select string_agg(what, ',' order by id) from fired);
-        exception when check_violation then return 'caught'; end`,
-    ),
-    ...[1, 2, 4].flatMap((tenant) => [-1, 1].map((amount) => `select tries('${add(tenant, amount)}')`)),
-    ...["begin", add(2, 7), "select tries('select')", "commit"],
-    `select tries('${round}; ${round}')`,
-    ...["begin", round, round, "commit"],
-    "select what from fired order by id",
-    "select * from dues order by 1, 2",
-  ]);
-  const mixed = `begin; ${add(2, 9)}; ${add(1, 9)}; ${add(2, 9)}`;
-  for (const sql of [immediate, "select tries('select')"]) {
-    t.match(await errorsOf(`${mixed}; ${sql}`), /C0A000.*order of their rows/, sql);
-    await errorsOf("rollback");
-  }
-});
-
-await t.test("a function's SET CONSTRAINTS works as its other statements do", async (t) => {
-  await sharded(t, "chores", "id int, mode text");
-  await same(t, [
-    fn(
-      "does_chore() returns trigger",
-      `begin update chores set mode = current_setting('app.mode', true), tenant = case id when 7 then 4 else tenant end
-        where tenant = new.tenant and id = new.id; return null; end`,
-    ),
-    "create constraint trigger does_chore after insert on chores initially deferred for each row execute function does_chore()",
-    fn(
-      "checks() returns int",
-      "begin SET CONSTRAINTS does_chore IMMEDIATE; return 0; end",
-      "set app.mode = 'checking'",
-    ),
-    fn("top_balance() returns int", "begin return (select max(balance) from accounts); end", "stable"),
-    ...[
-      "begin",
-      "insert into chores values (4, 1)",
-      "insert into chores values (2, 2)",
-      "insert into chores values (1, 7)",
-    ],
-    ...["select checks()", "select checks(), top_balance()", "commit", "select * from chores order by id"],
-  ]);
-});
-
 await t.test("a function's query gives the notices of all shards", async (t) => {
   await same(t, [
     fn("loud(n int) returns int", "begin raise notice 'seen'; return n; end", "immutable"),
@@ -749,193 +614,6 @@ await t.test("calls that race with each other are repeated like a client's state
   );
 });
 
-await t.test("currval() and lastval() follow the session from shard to shard", async (t) => {
-  await same(t, [
-    "create table tickets (tenant int not null, id serial primary key, parent bigint)",
-    "create table hits (id int generated always as identity, n int)",
-    "create function new_visit() returns bigint return nextval('hits_id_seq')",
-    "discard sequences",
-  ]);
-  t.equal(await errorsOf("select quorate.shard_table('tickets', 'tenant')"), "");
-  t.equal(await errorsOf("select quorate.order_sequence('tickets_id_seq')"), "");
-  await same(
-    t,
-    [
-      "select lastval()",
-      "select currval('tickets_id_seq')",
-      ...tenants.flatMap((n) => [
-        bound("insert into tickets (tenant) values ($1)", String(n)),
-        "select lastval(), currval('tickets_id_seq')",
-        n % 2 === 0 ? "insert into hits (n) values (1)" : "select new_visit()",
-        "select lastval(), currval('tickets_id_seq'), currval('hits_id_seq')",
-      ]),
-      fn(
-        "reply_to() returns trigger",
-        "begin new.parent = currval('tickets_id_seq') + lastval(); return new; end",
-      ),
-      "create trigger replies before insert on tickets for each row execute function reply_to()",
-      ...tenants.map((n) => `insert into tickets (tenant) values (${n}) returning parent`),
-      "drop trigger replies on tickets",
-      ...tenants.map((n) => `insert into tickets values (${n}, ${100 + n}, currval('tickets_id_seq'))`),
-      "select setval('tickets_id_seq', max(id)) from tickets",
-      "select currval('tickets_id_seq')",
-      ...tenants.map((n) => `insert into tickets (tenant) values (${n}) returning id`),
-      "select setval('tickets_id_seq', 500, false)",
-      ...tenants.map((n) => `insert into tickets (tenant) values (${n}) returning id`),
-      "select * from tickets order by id",
-      "discard sequences",
-      "select lastval()",
-    ],
-    3,
-  );
-});
-
-await t.test("currval() and lastval() are right or refused where shards draw in another order", async (t) => {
-  await same(t, [
-    "create table essays (tenant int not null, before bigint, id serial)",
-    "create table journal (id serial, what text)",
-    fn("log_it(k int) returns bigint", "begin insert into journal (what) values (k); return lastval(); end"),
-    fn("count_post() returns trigger", "begin update totals set total = total + 1; return null; end"),
-    "create trigger counts after insert on essays for each row execute function count_post()",
-    "create procedure take(n bigint) language sql as 'select'",
-  ]);
-  for (const call of [
-    "shard_table('essays', 'tenant')",
-    "order_sequence('essays_id_seq')",
-    "shard_function('log_it(int)', 'k')",
-  ]) {
-    t.equal(await errorsOf(`select quorate.${call}`), "");
-  }
-  await same(t, [
-    // The insert into the journal waits to be relayed.
-    ...tenants.map((n) => `select log_it(${n})`),
-    "select nextval(case when random() < 2 then 'journal_id_seq' end::regclass)",
-    "select * from lastval()",
-  ]);
-  const all = tenants.map((n) => `(${n})`).join();
-  const refused = async (...texts: string[]) => {
-    for (const text of texts.slice(0, -1)) {
-      t.equal(await errorsOf(text), "", text);
-    }
-    return errorsOf(texts.at(-1) as string);
-  };
-  const client = await twins.client();
-  const value = async (text: string) => (await client.query({ text, rowMode: "array" })).rows[0]?.[0];
-  const last = await value("select nextval('journal_id_seq')");
-  t.equal(
-    await value("insert into essays (tenant, before) values (2, currval('journal_id_seq')) returning before"),
-    last,
-  );
-  // Its first attempt draws, and then finds that it needs a transaction.
-  await client.query(
-    fn(
-      "then_write() returns bigint",
-      "declare n bigint = lastval(); begin perform nextval('journal_id_seq'); update accounts set balance = balance; return n; end",
-    ),
-  );
-  const drawn = await value("select nextval('journal_id_seq')");
-  t.equal(await value("select then_write()"), drawn, "a repeated statement doesn't see its first attempt");
-  await client.end();
-  t.match(
-    await refused(`insert into tickets (tenant) values ${all}`, "select currval('tickets_id_seq')"),
-    /0A000/,
-  );
-  t.match(
-    await refused(
-      "insert into tickets (tenant) values (1)",
-      "insert into tickets (tenant) values (currval('tickets_id_seq'))",
-    ),
-    /0A000/,
-  );
-  // On one server this is the row's own id.
-  t.match(
-    await errorsOf("insert into tickets (tenant, parent) values (2, currval('tickets_id_seq'))"),
-    /0A000/,
-  );
-  t.match(await refused("call take(nextval('journal_id_seq'))", "select lastval()"), /55000/);
-  t.match(await refused("begin", "select setval('tickets_id_seq', 1)"), /0A000/, "a rollback would undo it");
-  await errorsOf("rollback");
-});
-
-await t.test("code on any shard takes its advisory locks at home", async (t) => {
-  const rival = await twins.client();
-  await same(t, [
-    "create table seats (tenant int primary key, is_mine bool)",
-    fn(
-      "claim() returns trigger",
-      "begin new.is_mine = pg_try_advisory_xact_lock(-7, new.tenant); perform * from pg_advisory_xact_lock(new.tenant); return new; end",
-    ),
-    "create trigger claims before insert on seats for each row execute function claim()",
-  ]);
-  t.equal(await errorsOf("select quorate.shard_table('seats', 'tenant')"), "");
-  const isFree = async (key: number) =>
-    (await rival.query("select pg_try_advisory_xact_lock($1::bigint) as is_free", [key])).rows[0].is_free;
-  for (const n of tenants) {
-    await same(t, ["begin", `insert into seats values (${n}) returning is_mine`]);
-    t.equal(await isFree(n), false, "the transaction holds it");
-    await same(t, ["commit"]);
-    t.equal(await isFree(n), true, "the commit has released it");
-    await rival.query("select pg_advisory_lock(-7, $1)", [n + 10]);
-    t.equal(await errorsOf(`insert into seats values (${n + 10})`), "");
-  }
-  t.same((await rival.query("select distinct is_mine from seats where tenant > 10")).rows, [
-    { is_mine: false },
-  ]);
-  await rival.end();
-});
-
-await t.test("whoever gets such a lock sees what its last holder has written", async (t) => {
-  await same(t, [
-    "create table invoices (tenant int not null, number int)",
-    fn(
-      "number_it() returns trigger",
-      `begin perform pg_advisory_xact_lock(new.tenant); insert into journal (what) values ('invoice');
-        new.number = (select count(*) + 1 from invoices where tenant = new.tenant); return new; end`,
-    ),
-    "create trigger numbers before insert on invoices for each row execute function number_it()",
-  ]);
-  t.equal(await errorsOf("select quorate.shard_table('invoices', 'tenant')"), "");
-  const clients = await Promise.all([1, 2, 3].map(() => twins.client()));
-  await Promise.all(
-    clients.map(async (client) => {
-      for (const n of [...tenants, ...tenants, ...tenants]) {
-        await client.query(`insert into invoices values (${n})`);
-      }
-    }),
-  );
-  const counted = await clients[0]?.query("select count(distinct (tenant, number))::int as n from invoices");
-  t.same(counted?.rows, [{ n: 9 * tenants.length }]);
-  await Promise.all(clients.map((client) => client.end()));
-});
-
-await t.test("a deferred trigger notifies", async (t) => {
-  const listener = await twins.client();
-  const heard: string[] = [];
-  const { promise: hasAll, resolve } = Promise.withResolvers<void>();
-  listener.on(
-    "notification",
-    ({ payload = "" }) => void (heard.push(payload) === tenants.length && resolve()),
-  );
-  await listener.query("listen seats");
-  await same(t, [
-    fn(
-      "tell_seat() returns trigger",
-      "begin perform pg_notify('seats', 'it''s ' || new.tenant); return null; end",
-    ),
-    "create constraint trigger tells after update on seats deferrable initially deferred for each row execute function tell_seat()",
-    "begin",
-    "update seats set is_mine = null where tenant in (5, 6)",
-    "rollback",
-    ...tenants.map((n) => `update seats set is_mine = null where tenant = ${n}`),
-  ]);
-  await hasAll;
-  t.same(
-    heard,
-    tenants.map((n) => `it's ${n}`),
-  );
-  await listener.end();
-});
-
 await t.test("a BEFORE trigger gives all copies of a reference table one clock_timestamp()", async (t) => {
   await same(t, ["create table prices (id int primary key, cents int, changed_at timestamptz)"]);
   t.equal(await errorsOf("select quorate.reference_table('prices')"), "");
@@ -955,70 +633,4 @@ await t.test("a BEFORE trigger gives all copies of a reference table one clock_t
     "update prices set cents = (random() * 0)::int",
     "select id, cents from prices order by id",
   ]);
-});
-
-await t.test("a login trigger that would need a call is refused when it is defined", async (t) => {
-  const greet = (body: string): string =>
-    `create or replace function greet() returns event_trigger language plpgsql as $$ begin ${body}; end $$`;
-  const create = "create event trigger greet on login execute function greet()";
-  const records = greet("insert into public.arrivals values (session_user)");
-  t.equal(await errorsOf(`create table arrivals (who name); ${records}`), "");
-  t.match(await errorsOf(create), /0A000.*"greet" uses "arrivals"/);
-  t.equal(await errorsOf(`${greet("perform from public.plans")}; ${create}`), "");
-  t.match(await errorsOf(records), /0A000.*"greet" uses "arrivals"/);
-  t.equal(await errorsOf(greet("if false then delete from arrivals; end if")), "");
-  const note = (body: string): string =>
-    `create or replace function note_arrival() returns void language sql as '${body}'`;
-  const hides = note("insert into arrivals values (session_user)");
-  const isRefused = async (sql: string): Promise<void> => {
-    t.match(await errorsOf(`begin; ${sql}`), /0A000.*"greet" uses/, sql);
-    await errorsOf("rollback");
-  };
-  const logIn = async (): Promise<void> => {
-    const client = await twins.client({ options: "-c quorate.pool=session" });
-    await client.query("table accounts").finally(() => client.end());
-  };
-  await isRefused(greet("perform from accounts"));
-  await isRefused(`${hides}; ${greet("perform note_arrival()")}`);
-  await isRefused(`${note("")}; ${greet("perform note_arrival()")}; ${hides}`);
-  for (const body of [
-    "create temp table arrivals (who name); insert into arrivals values (session_user)",
-    "perform note_arrival() where session_user = 'guest'",
-  ]) {
-    t.equal(await errorsOf(`${hides}; ${greet(body)}`), "", body);
-    await t.resolves(logIn());
-  }
-
-  const switchTriggers = async (state: string): Promise<void> => {
-    for (const server of twins.servers) {
-      await server.sql(`alter system set event_triggers = ${state}`);
-      await server.sql("select pg_reload_conf()");
-      await server.untilValue("show event_triggers", state);
-    }
-  };
-  for (const body of ["perform from accounts", "perform note_arrival()"]) {
-    t.equal(await errorsOf(`${hides}; ${greet(`if true then ${body}; end if`)}`), "");
-    await t.rejects(logIn(), /shard/, "a condition hides it from the check");
-    await switchTriggers("off");
-    const rescuer = await twins.client();
-    await t.resolves(rescuer.query(greet("null")).finally(() => rescuer.end()));
-    await switchTriggers("on");
-  }
-  t.equal(await errorsOf("drop event trigger greet"), "");
-});
-
-await t.test("such a trigger keeps a database from getting its second shard", async (t) => {
-  const { client, servers } = await startShards(t, { shards: 1 });
-  await servers[0]?.sql("alter role app superuser");
-  const admin = await client();
-  await admin.query(`create table arrivals (who name);
-    ${fn("greet() returns event_trigger", "begin insert into public.arrivals values (session_user); end")};
-    create event trigger greet on login execute function greet()`);
-  const direct = await (servers[0] as (typeof servers)[0]).connect("", "app");
-  const add = "begin; set local quorate.everywhere = on; select quorate.add_shard('second', '1'); rollback";
-  await t.rejects(direct.query(add), /"greet" uses "arrivals"/);
-  await direct.query("rollback");
-  await admin.query("alter event trigger greet disable");
-  await t.resolves(direct.query(add));
-  await Promise.all([admin.end(), direct.end()]);
 });

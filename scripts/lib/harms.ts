@@ -25,6 +25,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     "tests/shards/differential.ts",
     "gateway/test/shard-guards.ts",
     ...gateway("gathering", "shard-hidden", "shard-queues", "shard-calls", "shard-filled-migrations"),
+    ...gateway("shard-deferred-calls", "shard-session-state"),
     ...gateway("shard-numbers", "feed-consumers"),
     ...gateway("shard-bounds", "shard-orphans"),
     ...gateway("shard-policies"),

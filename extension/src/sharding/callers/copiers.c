@@ -30,10 +30,15 @@
 /* These do something else, look at the result of a copy, or combine rows that may have different keys. */
 #define OTHER_WORDS	" call delete distinct except execute fetch for found intersect limit merge notify over perform raise returning row_count truncate union "
 
-static bool
-is_word_character(char character)
+/* Of the name, keyword or number with which the text begins */
+size_t
+shard_word_length(const char *text)
 {
-	return isalnum((unsigned char) character) || character == '_' || IS_HIGHBIT_SET(character);
+	size_t		length = 0;
+
+	while (isalnum((unsigned char) text[length]) || text[length] == '_' || IS_HIGHBIT_SET(text[length]))
+		length++;
+	return length;
 }
 
 /* Leaves out strings and comments.  A name with a schema has "." between its two words. */
@@ -55,10 +60,9 @@ words_in(const char *text)
 			end += strlen(closer);
 		else if (*at == '.' || *at == '(' || *at == ';')
 			words = lappend(words, pnstrdup(at, 1));
-		else if (is_word_character(*at))
+		else if (shard_word_length(at) > 0)
 		{
-			while (is_word_character(*end))
-				end++;
+			end = at + shard_word_length(at);
 			words = lappend(words, downcase_identifier(at, end - at, false, true));
 		}
 	}

@@ -47,6 +47,7 @@
 #include "utils/ruleutils.h"
 #include "utils/syscache.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/session/session.h"
 #include "sharding/state/state.h"
@@ -228,16 +229,6 @@ definition_of(Oid function)
 	return TextDatumGetCString(DirectFunctionCall1(pg_get_functiondef, ObjectIdGetDatum(function)));
 }
 
-static size_t
-word_length(const char *text)
-{
-	size_t		length = 0;
-
-	while (isalnum((unsigned char) text[length]) || text[length] == '_' || IS_HIGHBIT_SET(text[length]))
-		length++;
-	return length;
-}
-
 static Const *
 make_text(const char *text)
 {
@@ -384,7 +375,7 @@ note_text(const char *text, bool uses_path, EarlyRows *early)
 
 		CHECK_FOR_INTERRUPTS();
 		last = *at == ';' ? ";" : last;
-		if ((length = word_length(at)) == 0)
+		if ((length = shard_word_length(at)) == 0)
 			continue;
 		word = before == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
 		truncate_identifier(word, length, false);
