@@ -87,12 +87,34 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
     await warm("BEGIN", add(1), add(2), "COMMIT");
     await run("BEGIN", add(1));
     trips();
+    const parses = t.capture(JSON, "parse", JSON.parse);
     const joining = await promisesOf(add(2));
-    t.same(trips(), ["s1: SELECT", "s1: SET; SET; SET", "s2: BEGIN; SET; SET; SET", "s2: UPDATE"]);
-    t.ok(joining <= 55, `${joining} promises to reach a second shard`);
+    t.same(trips(), ["s2: BEGIN; SET; SET; SET; UPDATE"]);
+    t.ok(joining <= 5, `${joining} promises to reach a second shard`);
     const committing = await promisesOf("COMMIT");
-    t.same(trips(), ["s2: PREPARE", "s1: SET; SET; SELECT; COMMIT", "s2: COMMIT"]);
+    t.same(trips(), ["s2: PREPARE", "s1: SET; SET; SET; SET; SELECT; COMMIT", "s2: COMMIT"]);
     t.ok(committing <= 45, `${committing} promises to commit on two`);
+    parses.restore();
+    t.notMatch(
+      parses()
+        .map(({ args }) => args[0])
+        .join(),
+      /"quorate\.(branch|now)"/,
+      "its name needs no parser",
+    );
+
+    await run("BEGIN", add(1), add(2));
+    trips();
+    t.equal(await run(add(1), add(1)), "UPDATE T UPDATE T");
+    t.same(trips(), ["s1: SET; SET; UPDATE", "s1: UPDATE"], "the first shard gets its guards once");
+    await run("COMMIT");
+
+    // PEER(0.3): Its shards don't send the notice "begun".
+    shards.tellsBegun = false;
+    await run("BEGIN", add(1));
+    trips();
+    await run(add(2));
+    t.same(trips(), ["s1: SELECT", "s1: SET; SET; SET", "s2: BEGIN; SET; SET; SET", "s2: UPDATE"]);
   });
 
   test(`BEGIN with its first statement, in the ${name} protocol`, async (t) => {
@@ -182,7 +204,7 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
   });
 
   test(`a second shard that fails, in the ${name} protocol`, async (t) => {
-    const { run, trips, warm, once } = await start(t, messagesOf);
+    const { shards, run, trips, warm, once } = await start(t, messagesOf);
     const steps = ["BEGIN", add(1), add(2), "COMMIT"];
     const after = async (beginning: string, what: Interference): Promise<string> => {
       await warm(...steps);
@@ -193,12 +215,18 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
       t.notMatch(trips().join(), /!/);
       return answers;
     };
-    t.equal(await after("SELECT", "57014"), "57014 E ROLLBACK I");
     t.equal(await after("SET", "57014"), "57014 E ROLLBACK I");
     t.equal(await after("BEGIN", "57014"), "57014 E ROLLBACK I");
     t.equal(await after("UPDATE", "QR010"), "UPDATE T COMMIT I", "it had done nothing there");
     t.equal(await after("PREPARE", "53200"), "UPDATE T 53200 I");
     t.equal(await after("SELECT quorate.decide", "23505"), "UPDATE T 40001 I");
+    t.equal(await after("BEGIN", "lost"), "UPDATE T COMMIT I", "a server that was gone");
+    t.equal(await after("UPDATE", "23514"), "23514 E ROLLBACK I");
+    await run("BEGIN", add(1), add(2));
+    once("SET", "57014");
+    t.equal(await run(add(1), "COMMIT"), "57014 E ROLLBACK I", "the guards of the first shard");
+    shards.tellsBegun = false;
+    t.equal(await after("SELECT", "57014"), "57014 E ROLLBACK I");
   });
 }
 

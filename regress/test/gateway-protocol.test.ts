@@ -106,6 +106,11 @@ test("a shard sends the vectors", async (t) => {
       varies: /^lacks \d+ \d+ \d+$/,
       overtaken: true,
     },
+    begun: {
+      text: "begin isolation level repeatable read; set local lock_timeout = '2s'; select 1",
+      varies: /^begun 1 2000 0 \d{10}\.\d{6} on s2: \d+$/,
+      options: `${asGateway} -c quorate_sharding.texts=on`,
+    },
     changed: {
       text: "select quorate.is_unchanged('0 s1', false)",
       varies: /^probe changed \d+:\S+ \S+ \S+ 3020353030207331 $/,

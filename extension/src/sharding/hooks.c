@@ -290,6 +290,7 @@ report_to_gateway(QueryDesc *query)
 	shard_keep_session_locks(query->sourceText);
 	/* It sends the last values of sequences, the changes to reference tables, the relays, and then the errands. */
 	shard_send_errands(query->sourceText);
+	shard_tell_opening(query->sourceText);
 }
 
 /* The executor's run, with the notes that hold only during it */

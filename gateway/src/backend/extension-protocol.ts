@@ -50,6 +50,8 @@ export type ShardNotice =
   | { readonly kind: "sharing"; readonly mode: number; readonly abilities?: number }
   /** See extension/src/sharding/transaction/session_order.c. The gateway passes the text on to other shards. */
   | { readonly kind: "wrote" | "lacks"; readonly text: string }
+  /** See extension/src/sharding/transaction/opening.c. The text is read only if the transaction reaches a second shard. */
+  | { readonly kind: "begun"; readonly text: string }
   | { readonly kind: "clock"; readonly clock: bigint; readonly late: boolean; readonly repeats: number };
 
 /** Returns undefined for a notice that is meant for the client. */
@@ -71,7 +73,7 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
     return { kind: channel === channels.report ? "report" : "session", text };
   }
   const [word, number = "", more] = text.split(" ");
-  if (word === "wrote" || word === "lacks") {
+  if (word === "wrote" || word === "lacks" || word === "begun") {
     return { kind: word, text: text.slice(word.length + 1) };
   }
   return word === "wish"
@@ -81,15 +83,16 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
 
 const frequentHeads = [
   ["wrote", `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0Mwrote `],
+  ["begun", `SINFO\0VINFO\0C${forGateway}\0R${channels.clock}\0Mbegun `],
   ["drew", `SINFO\0VINFO\0C${forGateway}\0R${channels.call}\0Mdrew `],
 ] as const;
 
-/** A shortcut for the notices that most writes send. Undefined: the one at `start` is another one, or incomplete. */
+/** A shortcut for the notices that most writes or transactions send. Undefined: the one at `start` is another one, or incomplete. */
 export function readFrequentNotice(
   bytes: Buffer,
   start: number,
   end: number,
-): { readonly word: "wrote" | "drew"; readonly text: string } | undefined {
+): { readonly word: (typeof frequentHeads)[number][0]; readonly text: string } | undefined {
   const next = end - start > 5 ? start + 1 + bytes.readInt32BE(start + 1) : Number.POSITIVE_INFINITY;
   const body = next <= end ? bytes.toString("latin1", start + 5, next - 2) : "";
   const found = frequentHeads.find(([, head]) => body.startsWith(head));

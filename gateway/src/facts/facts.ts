@@ -27,7 +27,11 @@ export const longestAnalysed = 4 * 1024 * 1024;
 
 /** What the gateway sends to shards in a transaction on several. Each has other strings, which change no fact. */
 const ownStatement =
-  /^(BEGIN|COMMIT|SET LOCAL [\w.]+ = '[\w .]*'|(PREPARE TRANSACTION|COMMIT PREPARED) '[\w:]*'|SELECT quorate\.decide\('\w*', \d+, '\{[\w",-]*\}', '\w*'\))$/;
+  /^(BEGIN|COMMIT|SET LOCAL [\w.]+ = '[\w .:-]*'|(PREPARE TRANSACTION|COMMIT PREPARED) '[\w:]*'|SELECT quorate\.decide\('\w*', \d+, '\{[\w",-]*\}', '\w*'\))$/;
+
+/** Two of those also come by themselves in a Parse, for which no patterns are kept. */
+const withoutGuard = (text: string): string =>
+  text.replace(/^(SET LOCAL quorate\.(?:branch|now) = )'[\w .:-]*'$/, "$1''");
 
 export class Facts {
   readonly #safe = new WordSet();
@@ -111,7 +115,7 @@ export class Facts {
     if (shape !== undefined) {
       this.#holdsFor = "all numbers"; // a string can be a statement that sets something
     }
-    const key = shape === undefined ? withoutIds(bytes.latin1Slice(start, end)) : `\0${shape}`;
+    const key = shape === undefined ? withoutGuard(withoutIds(bytes.latin1Slice(start, end))) : `\0${shape}`;
     const known = this.#cache.get(key);
     if (known !== undefined) {
       this.#hits++;

@@ -17,6 +17,7 @@ import {
 } from "@quorate/wire/build.ts";
 import { be, fe, int32, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
+import { commitNotice } from "../../src/backend/extension-protocol.ts";
 import { bindComplete, noData } from "../../src/shards/connections/messages.ts";
 
 /** A code fails the statement with it. A notice comes before its answer. */
@@ -27,6 +28,7 @@ export type FakeShard = {
   /** The statements that came together. Each has "!" in front if it ran outside of a transaction block. */
   heard(statements: readonly string[]): void;
   interfere(sql: string): Interference;
+  tellsBegun(): boolean;
 };
 
 export const notice = (routine: string, text: string): Buffer =>
@@ -43,6 +45,8 @@ const reported = {
 
 const int8 = 20;
 
+let transactions = 0;
+
 export class FakeServer {
   readonly #shard: FakeShard;
   readonly #statements = new Map<string, string>();
@@ -50,6 +54,7 @@ export class FakeServer {
   #status: number = txIdle;
   #portal = "";
   #skips = false;
+  #hasTold = false;
   #ran: string[] = [];
   #out: Buffer[] = [];
 
@@ -129,6 +134,15 @@ export class FakeServer {
     ) {
       this.#out.push(notice("tell_stamps", "clock 5"));
     }
+    if (
+      /^(SELECT|UPDATE)$/.test(tag) &&
+      this.#status === txOpen &&
+      !this.#hasTold &&
+      this.#shard.tellsBegun()
+    ) {
+      this.#out.push(commitNotice(`begun 0 0 0 ${++transactions}.000001 on s1: 7`));
+    }
+    this.#hasTold = tag !== "BEGIN";
     if (tag === "SELECT") {
       const rows = this.#rowsOf(sql);
       this.#out.push(...(describes ? [rowDescription(["n"])] : []), ...rows.map(dataRow));

@@ -41,6 +41,8 @@ export type FakeShards = {
   readonly trips: string[];
   /** "lost": the connection ends in the place of all answers. "ended": it ends after that of BEGIN. */
   interfere: (sql: string, shard: string) => Interference;
+  /** False: as in release 0.3, the gateway has to ask for a transaction's time and level. */
+  tellsBegun: boolean;
   login(database: "sharded" | "plain"): Promise<FakeClient>;
   close(): void;
 };
@@ -74,6 +76,7 @@ export async function startFakeShards(
     const server = new FakeServer({
       map,
       heard: (statements) => void shards.trips.push(`${shard}: ${statements.join("; ")}`),
+      tellsBegun: () => shards.tellsBegun,
       interfere(sql) {
         const found = shards.interfere(sql, shard);
         loss ??= found === "lost" || found === "ended" ? found : undefined;
@@ -141,6 +144,7 @@ export async function startFakeShards(
     map,
     trips: [],
     interfere: () => undefined,
+    tellsBegun: true,
     login,
     close: () => worker.close(),
   };

@@ -36,6 +36,7 @@
 #include "nodes/nodeFuncs.h"
 #include "nodes/parsenodes.h"
 #include "nodes/pg_list.h"
+#include "storage/procnumber.h"
 #include "utils/usercontext.h"
 
 #define MAP_VERSION_LEN		48
@@ -330,6 +331,7 @@ extern void shard_check_parsed_locks(Query *query);
 
 /* gate.c */
 extern void shard_enter(void);
+extern bool shard_has_entered(ProcNumber backend, TimestampTz *begun);
 extern bool shard_is_preparation(QueryDesc *query);
 extern void shard_enter_block(const char *text, QueryDesc *query);
 extern Size shard_gates_size(void);

@@ -173,6 +173,19 @@ shard_enter(void)
 	entered = MyProc->vxid.lxid;
 }
 
+/* Is this backend's open transaction a gateway's that has passed the gate?  If so, sets "begun" to its start. */
+bool
+shard_has_entered(ProcNumber backend, TimestampTz *begun)
+{
+	LocalTransactionId lxid;
+
+	if (backend < 0 || backend >= MaxBackends)
+		return false;
+	lxid = pg_atomic_read_membarrier_u32(&gates->slots[backend].entered);
+	*begun = (TimestampTz) pg_atomic_read_u64(&gates->slots[backend].begun);
+	return lxid != InvalidLocalTransactionId && ((volatile PGPROC *) GetPGProcByNumber(backend))->vxid.lxid == lxid;
+}
+
 /*
  * Is this one of the gateway's own queries?  Those pass a closed gate, because the
  * gateway sends them before it has named their transaction, or at a point where it
@@ -255,13 +268,12 @@ list_entered(FunctionCallInfo fcinfo, bool only_with_snapshot)
 	for (int i = 0; i < MaxBackends; i++)
 	{
 		volatile PGPROC *process = GetPGProcByNumber(i);
-		LocalTransactionId lxid = pg_atomic_read_membarrier_u32(&gates->slots[i].entered);
-		Datum		values[2] = {Int32GetDatum(process->pid), TimestampTzGetDatum(pg_atomic_read_u64(&gates->slots[i].begun))};
-		bool		nulls[2] = {false, false};
+		TimestampTz begun;
 
-		if (lxid != InvalidLocalTransactionId && process->vxid.lxid == lxid && process->databaseId == MyDatabaseId &&
+		if (shard_has_entered(i, &begun) && process->databaseId == MyDatabaseId &&
 			(!only_with_snapshot || pg_atomic_read_u32(&gates->slots[i].keeps_snapshot)))
-			tuplestore_putvalues(set->setResult, set->setDesc, values, nulls);
+			tuplestore_putvalues(set->setResult, set->setDesc, (Datum[]) {Int32GetDatum(process->pid), TimestampTzGetDatum(begun)},
+								 (bool[]) {false, false});
 	}
 	return (Datum) 0;
 }

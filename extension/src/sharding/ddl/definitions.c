@@ -789,5 +789,6 @@ shard_run_utility(ProcessUtility_hook_type next, CopyStages copy, PlannedStmt *p
 	{
 		shard_raise_caught_refusal();
 		shard_send_errands(text);
+		shard_tell_opening(text);
 	}
 }

@@ -92,6 +92,11 @@ extern void shard_undo_held_snapshot(SubTransactionId ending);
 extern int64 shard_parse_stamp(const char *text);
 extern bool shard_run_stamp_order(const char *order);
 
+/* opening.c */
+extern char *shard_local_name(TimestampTz begun, int pid);
+extern char *shard_name_of_holder(int pid);
+extern void shard_tell_opening(const char *text);
+
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
 

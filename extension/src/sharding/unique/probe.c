@@ -254,7 +254,7 @@ shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row)
 	return found;
 }
 
-/* Returns that backend's "quorate.branch", or else the name that it has while it waits in a probe, or NULL. */
+/* Returns that backend's "quorate.branch", or else the name that it has while it waits in a probe or holds locks, or NULL. */
 char *
 shard_name_of_backend(int pid)
 {
@@ -263,7 +263,7 @@ shard_name_of_backend(int pid)
 
 	if (branch != NULL)
 		return branch;
-	return find_waiter(pid, &waiter) && waiter.since != 0 ? pstrdup(NameStr(waiter.name)) : NULL;
+	return find_waiter(pid, &waiter) && waiter.since != 0 ? pstrdup(NameStr(waiter.name)) : shard_name_of_holder(pid);
 }
 
 Datum
@@ -276,14 +276,12 @@ quorate_sql_branch_of(PG_FUNCTION_ARGS)
 	PG_RETURN_TEXT_P(cstring_to_text(name));
 }
 
-/* A name begins with the transaction's start, see gateway/src/shards/transactions/deadlocks.ts. */
 static void
 note_wait(const char *holder, TimestampTz since)
 {
 	NameData	names[2];
 
-	namestrcpy(&names[0], psprintf("%.6f on %s: %d", (GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US) / 1e6,
-								   NameStr(this_shard.name), MyProcPid));
+	namestrcpy(&names[0], shard_local_name(GetCurrentTransactionStartTimestamp(), MyProcPid));
 	namestrcpy(&names[1], holder);
 	SpinLockAcquire(&own_waiter->mutex);
 	own_waiter->name = names[0];

@@ -240,3 +240,7 @@ export function bindsUnnamed(bytes: Buffer): boolean {
   }
   return false;
 }
+
+/** Runs a statement without parameters in the extended protocol, and has no Sync. */
+export const runOf = (sql: string): Buffer =>
+  Buffer.concat([parse(sql, noTypes), bind("", Buffer.alloc(6)), execute("", 0)]);

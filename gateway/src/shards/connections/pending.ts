@@ -19,6 +19,8 @@ export type Options = {
   readonly hear?: Hear | undefined;
   /** The client can't cancel it. */
   readonly firm?: boolean;
+  /** It is a simple query that the gateway has written, so further statements can be put in front of its text. */
+  readonly isOwn?: boolean;
   /** See `Link.settlesLosses`. */
   readonly settlesLosses?: boolean;
   /** See `Link.keepsParsing`. */

@@ -22,7 +22,7 @@ import type { Session } from "../../session/session.ts";
 import { type LeadingOrder, type Link, queueHighBytes, type Route } from "../../transport/transport.ts";
 import { heardClock } from "./clock.ts";
 import { MessageQueue } from "./message-queue.ts";
-import { bindsUnnamed, changesRows, Failure, failure, forgetTables } from "./messages.ts";
+import { bindsUnnamed, changesRows, Failure, failure, forgetTables, runOf } from "./messages.ts";
 import { type Answer, failAnyway, type Hear, type Options, type Pending, type Taker } from "./pending.ts";
 import { misreading } from "./reading.ts";
 import { detachedFrom, type ShardSessionOwner, type Wrapped } from "./shard-session-owner.ts";
@@ -97,6 +97,10 @@ export class ShardSession implements Link {
   #whenRoom: (() => void) | undefined;
   #told: Answer["told"];
   #unnamedBinds = 0;
+  /** The last notice "begun" of its open transaction. */
+  #begun: string | undefined;
+  /** See `setLater`. */
+  #unset: readonly string[] | undefined;
   /** See `putOff`. */
   #front: { readonly statements: readonly Buffer[]; readonly keepsParsing: boolean } | undefined;
 
@@ -191,6 +195,11 @@ export class ShardSession implements Link {
     return this.#transaction.notices;
   }
 
+  /** What its shard has said of the open transaction. Undefined also while a statement runs, which may change that. */
+  get begun(): string | undefined {
+    return this.#pending === undefined && this.#waits.length === 0 ? this.#begun : undefined;
+  }
+
   /** Of its open transaction. */
   get sharing(): (typeof sharings)[number] {
     return sharings[this.#transaction.wish] ?? "never";
@@ -240,7 +249,8 @@ export class ShardSession implements Link {
       this.#transaction = nothingYet();
       this.#lacks = undefined;
       this.#consulted = undefined;
-      this.#front = undefined;
+      this.#begun = undefined;
+      this.dropPutOff();
     }
   }
 
@@ -305,6 +315,17 @@ export class ShardSession implements Link {
       return Promise.resolve({ end: undefined, error });
     }
     const wrapped = this.whole.calls?.wrap(this, bytes, this.#waits.at(-1));
+    const unset = this.#takeUnset();
+    if (unset !== undefined) {
+      if (options.isOwn === true && (wrapped ?? this.#front) === undefined) {
+        return this.#send(
+          query(`${unset.join("; ")}; ${bytes.toString("utf8", 5, bytes.length - 1)}`),
+          options,
+        );
+      }
+      const { statements = [], keepsParsing = false } = this.#front ?? {};
+      this.#front = { statements: [...unset.map(runOf), ...statements], keepsParsing };
+    }
     if (this.#front === undefined) {
       return this.#send(bytes, options, wrapped);
     }
@@ -325,6 +346,22 @@ export class ShardSession implements Link {
     this.#front = { statements: [...(this.#front?.statements ?? []), statement], keepsParsing };
   }
 
+  /** These SET LOCAL statements go with its next request, which gets their error. */
+  setLater(statements: readonly string[]): void {
+    this.#unset = [...(this.#unset ?? []), ...statements];
+  }
+
+  /** How many of those are left. */
+  get setsLeft(): number {
+    return this.#unset?.length ?? 0;
+  }
+
+  #takeUnset(): readonly string[] | undefined {
+    const unset = this.#unset;
+    this.#unset = undefined;
+    return unset;
+  }
+
   /** Runs what has been put off, and throws its error. */
   async catchUp(): Promise<void> {
     const error = this.#front && (await this.#sendWithFront(syncBytes, {})).error;
@@ -336,6 +373,7 @@ export class ShardSession implements Link {
   /** The statement that has put something off is being rolled back. */
   dropPutOff(): void {
     this.#front = undefined;
+    this.#unset = undefined;
   }
 
   #sendWithFront(bytes: Buffer, options: Options): Promise<Answer> {
@@ -372,6 +410,12 @@ export class ShardSession implements Link {
     void (onlyReads || this.#mayWrite());
     this.#pending = { taker, firm: taker.firm, keepsParsing: taker.keepsParsing, isFull: taker.isFull };
     this.session.drained();
+    const unset = this.#takeUnset();
+    if (unset !== undefined) {
+      const front = Buffer.concat(unset.map(runOf));
+      this.#pending.unheard = unset.length;
+      this.session.data(front, 0, front.length);
+    }
     void (before && this.session.data(before, 0, before.length));
     this.session.data(bytes, start, end);
   }
@@ -383,7 +427,7 @@ export class ShardSession implements Link {
     const rows: Row[] = [];
     const hear: Hear = (message) => void (message[0] === be.dataRow && rows.push(readRow(message, 0)));
     const text = sql.startsWith("SELECT") ? `${sql}\n/* gateway */` : sql;
-    const { error } = await this.request(query(text), { hear, firm });
+    const { error } = await this.request(query(text), { hear, firm, isOwn: true });
     if (error !== undefined) {
       throw error;
     }
@@ -577,6 +621,8 @@ export class ShardSession implements Link {
       this.#transaction.abilities = notice.abilities ?? 0;
     } else if (notice.kind === "wrote") {
       this.whole.earlierCommits?.add(this.shard, notice.text);
+    } else if (notice.kind === "begun") {
+      this.#begun = notice.text;
     } else if (notice.kind === "lacks") {
       this.#lacks = notice.text;
     } else if (notice.kind === "clock" && this.#pending !== undefined) {
@@ -662,7 +708,12 @@ export class ShardSession implements Link {
   send(bytes: Uint8Array, start: number, end: number): void {
     const pending = this.#pending;
     let at = start;
-    if (pending?.taker !== undefined && this.#queue.size === 0 && this.#asking === undefined) {
+    if (
+      pending?.taker !== undefined &&
+      !pending.unheard &&
+      this.#queue.size === 0 &&
+      this.#asking === undefined
+    ) {
       at = this.#skim(pending.taker, bytes as Buffer, start, end);
       if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#transaction.hasAsked) {
         this.#ready(bytes[at + 5] as number);
@@ -687,6 +738,8 @@ export class ShardSession implements Link {
       }
       if (told.word === "drew") {
         this.whole.calls?.drew(this, told.text);
+      } else if (told.word === "begun") {
+        this.#begun = told.text;
       } else {
         this.whole.earlierCommits?.add(this.shard, told.text);
       }

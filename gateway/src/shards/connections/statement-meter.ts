@@ -42,6 +42,7 @@ export class StatementMeter implements Meter {
   #named: TenantSettings | undefined;
   #state: State = "idle";
   #passedTo = "";
+  #own = 0;
   #statement: Statement | undefined;
   #fingerprint = 0;
   #sinceMs = 0;
@@ -102,8 +103,9 @@ export class StatementMeter implements Meter {
     this.#state = "widening";
   }
 
-  /** The fast path sends a request to this shard. */
-  passes(shard: string, mayMiss: boolean): void {
+  /** The fast path sends a request to this shard. `own`: the number of the gateway's statements in front of it. */
+  passes(shard: string, mayMiss: boolean, own = 0): void {
+    this.#own = own;
     this.#state = mayMiss ? "sought" : "passed";
     this.#passedTo = shard;
   }
@@ -180,7 +182,7 @@ export class StatementMeter implements Meter {
 
   ran(shard: string, fingerprint: number, ms: number, { rows, bytes }: ResultSize, failed: boolean): void {
     const state = this.#state;
-    if (state === "widening") {
+    if (state === "widening" || (state !== "idle" && shard === this.#passedTo && this.#own-- > 0)) {
       return;
     }
     this.#noteShard(shard);

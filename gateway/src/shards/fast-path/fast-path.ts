@@ -6,6 +6,7 @@
  * gets all other requests, and finishes those that meet an error.
  */
 
+import type { ShardName } from "@quorate/sharding";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Reported } from "../../backend/settings.ts";
@@ -29,6 +30,7 @@ import { needsSharedSnapshot, retryFor } from "../transactions/decisions.ts";
 import { causeOf } from "../transactions/failure-causes.ts";
 import { wantsTransaction } from "../transactions/relays.ts";
 import type { Member, Transaction } from "../transactions/transaction.ts";
+import { setLocal } from "../transactions/transactions.ts";
 import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
 import { beginOf, type Ending, mayHaveActedOutside, Opening } from "./opening.ts";
 import {
@@ -178,7 +180,7 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
         meter.begins(commitStatement);
         this.#await(commit(this.context), () => this.#committed());
       } else {
-        meter.passes(shardSession.shard, false);
+        meter.passes(shardSession.shard, false, shardSession.setsLeft);
         transaction?.to("ending");
         shardSession.pass(commitQuery, 0, commitQuery.length, new RoundTrip(this, shardSession, "commit"));
       }
@@ -211,7 +213,31 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
       });
   }
 
-  /** The transaction reaches a further shard. The request is read again once that has joined. */
+  /** Whether a further shard can get BEGIN and its guards together with the statement. If so, the transaction has spread. */
+  #mayOpenFurther(
+    transaction: Transaction,
+    shard: ShardName | undefined,
+    fastPlan: StatementFastPlan,
+  ): boolean {
+    const { shardSessions, transactions } = this.context;
+    const [mode] = transaction.log;
+    return (
+      shard !== undefined &&
+      transaction.memberAt(shard) === undefined &&
+      transaction.log.length === 1 &&
+      mode?.kind === "mode" &&
+      beginOf(mode).plainWith.get(shardSessions.settings) === "read committed" &&
+      !shardSessions.last.session.routes &&
+      mayJoinLate(this.context, transaction, shard, fastPlan) &&
+      transactions.spreadsAtOnce(transaction) &&
+      // Spreading may have shown that it has one snapshot, or that its rows may be apart.
+      transaction.mayWiden &&
+      transaction.marks.size === 0 &&
+      transaction.isNamedEverywhere
+    );
+  }
+
+  /** The same for a shard that needs more. The request is read again once that has joined. */
   #widen(
     transaction: Transaction,
     { shard, fastPlan, end }: Statements,
@@ -239,9 +265,11 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     if (transaction !== undefined && parsed.length > 1 && this.context.catalog.map?.hasFarKeys === true) {
       return false; // each statement must see what the far foreign keys of the previous one have done
     }
-    const joins = transaction?.members.size === 0;
     const { byId } = fastPlan.plan;
     const shard = byId ? likeliestShard(this.context, byId.group, reading.row, reading.shard) : reading.shard;
+    const isFirst = transaction?.members.size === 0;
+    const joins =
+      isFirst || (transaction !== undefined && this.#mayOpenFurther(transaction, shard, fastPlan));
     const shardSession =
       transaction === undefined || joins
         ? shardSessions.readyNow(shard ?? transactions.atHand, fastPlan.guards)
@@ -250,8 +278,8 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
       return transaction !== undefined && this.#widen(transaction, reading, bytes, start);
     }
     let member = transaction?.members.get(shardSession);
-    const mode = joins && transaction.log.length === 1 ? transaction.log[0] : undefined;
-    if (joins && (mode?.kind !== "mode" || !fastPlan.usual || transaction.spread !== undefined)) {
+    const mode = joins && transaction?.log.length === 1 ? transaction.log[0] : undefined;
+    if (isFirst && (mode?.kind !== "mode" || !fastPlan.usual || transaction.spread !== undefined)) {
       return false; // the shard would need more than BEGIN before the statement, such as a SET or other guards
     }
     if (!this.#canRunAtOnce(fastPlan, shardSession, member)) {
@@ -264,22 +292,27 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     client.lend();
     const begin = mode?.kind === "mode" ? beginOf(mode) : undefined;
     let opening: Opening | undefined;
+    let own = shardSession.setsLeft;
     if (transaction !== undefined && begin !== undefined) {
       const { session } = shardSession;
       // Else the answer to BEGIN may decide how the statement runs, or BEGIN may go to a follower.
       if (
-        byId !== undefined ||
-        (fastPlan.startsAway && begin.plainWith.get(shardSessions.settings) !== "read committed") ||
-        this.#sharesEarly(fastPlan) ||
-        session.routes ||
-        !begin.plainWith.has(shardSessions.settings)
+        isFirst &&
+        (byId !== undefined ||
+          (fastPlan.startsAway && begin.plainWith.get(shardSessions.settings) !== "read committed") ||
+          this.#sharesEarly(fastPlan) ||
+          session.routes ||
+          !begin.plainWith.has(shardSessions.settings))
       ) {
         const trip = new RoundTrip(this, shardSession, "join", undefined, fastPlan.ofMember);
         shardSession.pass(begin.query, 0, begin.query.length, trip);
         return true;
       }
-      member = newMember(fastPlan.ofMember);
-      opening = new Opening(shardSession, { transaction, member });
+      const guards = transaction.spread?.guards;
+      member = newMember(guards === undefined ? fastPlan.ofMember : { ...guards, ...fastPlan.ofMember });
+      const sets = guards === undefined ? [] : setLocal(guards, {});
+      opening = new Opening(shardSession, { transaction, member }, begin, sets);
+      own = isFirst ? 0 : 1 + sets.length;
     }
     if (parsed.length === 0) {
       prepared.delete("");
@@ -313,14 +346,14 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     if (transaction === undefined) {
       this.context.meter.forgetTenant();
     }
-    this.context.meter.passes(shardSession.shard, byId !== undefined);
+    this.context.meter.passes(shardSession.shard, byId !== undefined, own);
     this.#reader.noteKey(reading, bytes, this.context.meter);
     shardSession.session.statements.areParsedWith(this.context.catalog.steadyDefinitions);
     const onlyReads = transaction === undefined && fastPlan.onlyReads && parsed.length <= 1;
     if (reading.length === 0) {
-      shardSession.pass(bytes, start, end, trip, begin?.messages, onlyReads);
+      shardSession.pass(bytes, start, end, trip, opening?.messages, onlyReads);
     } else {
-      shardSession.pass(rewritten, 0, reading.length, trip, begin?.messages, onlyReads);
+      shardSession.pass(rewritten, 0, reading.length, trip, opening?.messages, onlyReads);
     }
     return true;
   }
@@ -518,7 +551,10 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     if (repeats) {
       this.#learn(false);
     }
-    if (transactions.current?.members.size === 0) {
+    if (
+      transactions.current?.members.size === 0 ||
+      (ending && !transactions.current?.members.has(shardSession))
+    ) {
       await rollBack(shardSession); // its BEGIN has failed
     } else {
       shardSessions.used(shardSession);
@@ -556,7 +592,7 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
         await catalog.refresh(pool).catch(() => {});
       }
       if (isRepeated && ending?.wasInterrupted === true) {
-        isRepeated = !(await mayHaveActedOutside(shardSession, transaction?.firstQuery ?? ""));
+        isRepeated = !(await mayHaveActedOutside(shardSession, transactions.statement.text));
       }
       if (isRepeated && !this.#cancelled) {
         this.context.lastValues.takeBack();

@@ -1,6 +1,7 @@
 /**
- * BEGIN, sent together with the first statement of its transaction. It goes in the extended protocol, without a Sync. If
- * it fails, the server ignores all up to the next Sync, so the statement can't commit by itself.
+ * BEGIN, sent together with the first statement of its transaction on a shard, and with the guards that a further shard
+ * needs. They go in the extended protocol, without a Sync. If one fails, the server ignores all up to the next Sync, so the
+ * statement can't commit by itself.
  */
 
 import { query } from "@quorate/wire/build.ts";
@@ -9,7 +10,7 @@ import type { InternalResult } from "../../backend/holder.ts";
 import { Job } from "../../backend/job.ts";
 import { mayActOutside, namesOutsideEffect, outsideEffectsQuery } from "../../backend/outside-effects.ts";
 import type { Settings } from "../../backend/settings.ts";
-import { bind, execute, type Failure, noTypes, parse } from "../connections/messages.ts";
+import { type Failure, runOf } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { rolledBack } from "../transactions/commit.ts";
 import { needsSharedSnapshot } from "../transactions/decisions.ts";
@@ -24,12 +25,18 @@ export type FirstWork = {
 export class Opening {
   readonly #shardSession: ShardSession;
   readonly #work: FirstWork;
+  /** They go in front of the statement. */
+  readonly messages: Buffer;
+  #unanswered: number;
   /** "void": the server's defaults have changed, and the transaction needed a snapshot on all shards first. */
   #state: "sent" | "open" | "void" = "sent";
 
-  constructor(shardSession: ShardSession, work: FirstWork) {
+  /** `sets`: the statements that follow BEGIN. */
+  constructor(shardSession: ShardSession, work: FirstWork, begin: Begin, sets: readonly string[]) {
     this.#shardSession = shardSession;
     this.#work = work;
+    this.messages = sets.length === 0 ? begin.messages : Buffer.concat([begin.messages, ...sets.map(runOf)]);
+    this.#unanswered = 1 + sets.length;
   }
 
   /** What comes now is the statement's answer, and the client's. */
@@ -46,7 +53,7 @@ export class Opening {
       if (next > end || !answers.has(type)) {
         break;
       }
-      if (type === be.commandComplete && this.#state === "sent") {
+      if (type === be.commandComplete && --this.#unanswered === 0) {
         this.#begun();
       }
       at = next;
@@ -114,8 +121,7 @@ const begins = new WeakMap<Mode, Begin>();
 export function beginOf(mode: Mode): Begin {
   let begin = begins.get(mode);
   if (begin === undefined) {
-    const messages = Buffer.concat([parse(mode.sql, noTypes), bind("", Buffer.alloc(6)), execute("", 0)]);
-    begin = { query: query(mode.sql), messages, plainWith: new WeakMap() };
+    begin = { query: query(mode.sql), messages: runOf(mode.sql), plainWith: new WeakMap() };
     begins.set(mode, begin);
   }
   return begin;

@@ -119,6 +119,7 @@ const send = (
 ): Promise<Answer> =>
   shardSession.request(query(sql), {
     ...options,
+    isOwn: true,
     hear: (each) => void (each[0] === be.notice && client.send(each)),
   });
 

@@ -1,15 +1,15 @@
-/** What a transaction asks its first shard when it reaches a second one, and the guards that follow for all members. */
+/** What a transaction learns from its first shard when it reaches a second one, and the guards that follow for all members. */
 import { randomUUID } from "node:crypto";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { bind, execute, noTypes, parse } from "../connections/messages.ts";
+import { runOf } from "../connections/messages.ts";
 import type { Row, ShardSession } from "../connections/shard-session.ts";
 import { idleTimeout, type Spread } from "./transaction.ts";
 
 /**
  * For deadlocks that deadlocks.ts can't see: those through a prepared transaction, or through a question of the gateway.
- * Up to half of it is added at random, so that only one gives up.
+ * Up to half of it is added at random, so that only one gives up. That is whole seconds, because pools prepare each text.
  */
 const lockTimeoutMs = 30_000;
 
@@ -20,16 +20,40 @@ const spreadSql =
   "pg_catalog.current_setting('quorate.snapshot'), " +
   `pg_catalog.current_setting('${idleTimeout}')\n/* gateway */`;
 
-const runOf = (sql: string): Buffer =>
-  Buffer.concat([parse(sql, noTypes), bind("", Buffer.alloc(6)), execute("", 0)]);
-
 /** In the extended protocol a pool prepares it, so a server plans it once. */
 const question = Buffer.concat([runOf(spreadSql), syncBytes]);
 
 /** As SHOW writes them. */
 const unitsMs: Readonly<Record<string, number>> = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5 };
 
-/** `begin`: the BEGIN that the shard session has yet to run. The request only reads, so a new leader can get it again. */
+/** A name begins with the transaction's start, in seconds with six decimals. */
+function spreadWith(name: string, oneSnapshot: boolean, hasLockTimeout: boolean, idleMs: number): Spread {
+  const timeoutMs = lockTimeoutMs + 1000 * Math.round((Math.random() * lockTimeoutMs) / 2000);
+  return {
+    oneSnapshot,
+    idleMs,
+    guards: {
+      "quorate.branch": name,
+      "quorate.now": name.slice(0, name.indexOf(" ")).replace(".", ""),
+      ...(!hasLockTimeout && { lock_timeout: String(timeoutMs) }),
+      ...(idleMs > 0 && { [idleTimeout]: "0" }),
+    },
+  };
+}
+
+/** From the notice of extension/src/sharding/transaction/opening.c. That shard already knows the transaction by this name. */
+export function toldSpread({ begun }: ShardSession): Spread | undefined {
+  if (begun === undefined) {
+    return undefined;
+  }
+  const [oneSnapshot, lockMs, idleMs, ...name] = begun.split(" ");
+  return spreadWith(name.join(" "), oneSnapshot === "1", lockMs !== "0", Number(idleMs));
+}
+
+/**
+ * Asks a shard that hasn't told, because no query has ended there yet, or because it is of release 0.3. `begin`: the BEGIN
+ * that the shard session has yet to run. The request only reads, so a new leader can get it again.
+ */
 export async function spreadOf(first: ShardSession, begin?: string): Promise<Spread> {
   let row: Row = [];
   const request = begin === undefined ? question : Buffer.concat([runOf(begin), question]);
@@ -44,18 +68,10 @@ export async function spreadOf(first: ShardSession, begin?: string): Promise<Spr
   }
   const [isolation, timeout, epoch, onlyReads, snapshot, idle] = row;
   const [, count = "0", unit = ""] = /^(\d+)([a-z]+)$/.exec(idle ?? "") ?? [];
-  const idleMs = Number(count) * (unitsMs[unit] ?? 0);
-  const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
-  return {
-    oneSnapshot:
-      /^(repeatable read|serializable)$/.test(isolation ?? "") &&
-      !(onlyReads === "on" && snapshot === "local"),
-    idleMs,
-    guards: {
-      "quorate.branch": `${epoch} ${randomUUID().slice(-12)}`,
-      "quorate.now": (epoch ?? "").replace(".", ""), // it has six decimals
-      ...(timeout === "0" && { lock_timeout: String(timeoutMs) }),
-      ...(idleMs > 0 && { [idleTimeout]: "0" }),
-    },
-  };
+  return spreadWith(
+    `${epoch} ${randomUUID().slice(-12)}`,
+    /^(repeatable read|serializable)$/.test(isolation ?? "") && !(onlyReads === "on" && snapshot === "local"),
+    timeout !== "0",
+    Number(count) * (unitsMs[unit] ?? 0),
+  );
 }

@@ -389,15 +389,27 @@ export class Transaction {
     if (spread === undefined) {
       return this.members.size === 1;
     }
-    for (const [each, { worked, guards }] of this.members) {
-      if ((!worked && each !== shardSession) || guards["quorate.branch"] === undefined) {
+    for (const [each, { worked }] of this.members) {
+      if (!worked && each !== shardSession) {
         return false;
       }
     }
     const snapshot = this.members.get(shardSession)?.snapshot;
     return (
-      mayUseAnotherShard(spread.oneSnapshot, snapshot) && (this.#setter ?? shardSession) === shardSession
+      this.isNamedEverywhere &&
+      mayUseAnotherShard(spread.oneSnapshot, snapshot) &&
+      (this.#setter ?? shardSession) === shardSession
     );
+  }
+
+  /** All members have the guards of `spread`, or get them with their next request. */
+  get isNamedEverywhere(): boolean {
+    for (const { guards } of this.members.values()) {
+      if (guards["quorate.branch"] === undefined) {
+        return false;
+      }
+    }
+    return true;
   }
 
   /** All members have worked, and have the same settings. */

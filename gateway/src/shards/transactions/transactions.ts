@@ -25,7 +25,7 @@ import {
   requireSameCopies,
 } from "./resettle.ts";
 import { type Arrival, RowOrder } from "./row-order.ts";
-import { spreadOf } from "./second-shard.ts";
+import { spreadOf, toldSpread } from "./second-shard.ts";
 import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
 import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
 
@@ -59,7 +59,7 @@ const withoutIds: Guards = { "quorate_sharding.without_ids": "on" };
 export const countsRows: Guards = { "quorate_sharding.counts_rows": "on" };
 const countsNoRows: Guards = { "quorate_sharding.counts_rows": "off" };
 
-const setLocal = (wanted: Guards, given: Guards): string[] =>
+export const setLocal = (wanted: Guards, given: Guards): string[] =>
   Object.entries(wanted)
     .filter(([name, value]) => given[name] !== value)
     .map(([name, value]) => `SET LOCAL ${name} = ${literal(value)}`);
@@ -400,7 +400,7 @@ export class Transactions {
   /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
   async widen(transaction: Transaction, shard: ShardName, guards: Guards): Promise<void> {
     const { workers } = transaction;
-    if (transaction.spread === undefined) {
+    if (!this.spreadsAtOnce(transaction)) {
       this.#noteSpread(transaction, await spreadOf(workers[0] as ShardSession));
     }
     if (transaction.mayWiden) {
@@ -410,6 +410,28 @@ export class Transactions {
         this.#joinLate(transaction, shard, { ...spreadGuards, ...guards }),
       ]);
     }
+  }
+
+  /** It is about to use another shard than that of its first worker. False: that shard has to be asked first. */
+  spreadsAtOnce(transaction: Transaction): boolean {
+    if (transaction.spread !== undefined) {
+      return true;
+    }
+    // Home may have joined the first worker to give it an id.
+    const [first] = transaction.workers;
+    const spread = first && toldSpread(first);
+    if (first === undefined || spread === undefined) {
+      return false;
+    }
+    this.#noteSpread(transaction, spread);
+    // Until its next request, the guards matter only if they keep it from being ended for being idle.
+    if (spread.idleMs === 0) {
+      const member = transaction.members.get(first) as Member;
+      const { "quorate.now": _, ...lacking } = spread.guards;
+      first.setLater(setLocal(lacking, member.guards));
+      member.guards = { ...member.guards, ...spread.guards };
+    }
+    return true;
   }
 
   #noteSpread(transaction: Transaction, spread: Spread): void {
@@ -428,8 +450,7 @@ export class Transactions {
 
   /** It is about to use another shard than that of this worker. */
   async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
-    if (transaction.spread === undefined) {
-      // Home may have joined the first worker to give it an id.
+    if (!this.spreadsAtOnce(transaction)) {
       this.#noteSpread(transaction, await spreadOf(transaction.workers[0] ?? first));
     }
     for (const worker of transaction.workers) {
