@@ -120,6 +120,34 @@ test("a superuser's write to the catalogs shows after the next definition", asyn
   t.equal(await admin.value(outdatedSql), null);
 });
 
+test("a check runs only if the changed tables have something of its kind", async (t) => {
+  await s1.run(
+    forAll(`create table bare (k int primary key); create table bound (k int primary key references bare);
+    create table apart (k int primary key); create view of_apart as select k from apart;
+    select quorate.shard_table('bare', 'k'), quorate.shard_table('bound', 'k'), quorate.shard_table('apart', 'k')`),
+  );
+  const optional = `array['check_foreign_keys', 'check_hidden_queries', 'check_links', 'check_login_triggers', 'check_premises',
+    'check_resharded_tables', 'review_declarations', 'update_links', 'update_views']::name[]`;
+  const callsSql = `select proname, sum(coalesce(pg_stat_get_xact_function_calls(oid), 0)) from pg_proc
+    where proname = any (${optional}) group by 1 order by 1`;
+  const checksOf = async (step: string): Promise<string[]> => {
+    await admin.run("begin; set local search_path = public; set local track_functions = 'all'");
+    const before = await admin.run(callsSql);
+    await admin.run(forAll(step));
+    const after = await admin.run(callsSql);
+    await admin.run("rollback");
+    return after.flatMap(([name = "", count], at) => (count === before[at]?.[1] ? [] : [name]));
+  };
+  t.same(await checksOf("alter table apart set (fillfactor = 50)"), []);
+  t.same(await checksOf("alter table apart rename k to j"), ["update_views"]);
+  t.same(await checksOf("alter table bound add v int"), [
+    "check_foreign_keys",
+    "check_links",
+    "update_links",
+  ]);
+  t.same(await checksOf("create policy p on apart using (k > 0)"), ["check_foreign_keys"]);
+});
+
 test("the rows that a definition reads don't grow with the tables", async (t) => {
   await s1.run(`set quorate.shard_by = 'k'`);
   await s1.run(

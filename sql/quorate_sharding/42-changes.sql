@@ -138,6 +138,7 @@ DECLARE
 	placed oid[];
 	must_wait boolean := false;
 	r record;
+	has record;
 BEGIN
 	IF touched IS NULL OR NOT EXISTS (SELECT FROM quorate.described_sums) THEN
 		PERFORM quorate.reset_described();
@@ -158,7 +159,9 @@ BEGIN
 			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
 		END LOOP;
 		pending := ARRAY(SELECT DISTINCT unnest(pending || quorate.update_far_keys(pending)));
-		PERFORM quorate.update_views(pending);
+		IF EXISTS (SELECT FROM pg_rewrite w WHERE w.ev_class = ANY (pending) UNION ALL SELECT FROM quorate.views v WHERE v.view = ANY (pending)) THEN
+			PERFORM quorate.update_views(pending);
+		END IF;
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
 		EXIT WHEN r.changed IS NULL;
@@ -168,19 +171,47 @@ BEGIN
 			EXCEPT SELECT unnest(pending));
 		EXIT WHEN pending = '{}';
 	END LOOP;
-	PERFORM quorate.review_declarations(objects);
-	PERFORM quorate.check_login_triggers(objects) WHERE (SELECT count(*) FROM quorate.shards) > 1;
+
+	-- To start a check's queries costs more than to run them.  So a check runs only if there is something of its kind.
+	SELECT
+		EXISTS (SELECT FROM quorate.functions f WHERE f.function = ANY (objects)) AS declarations,
+		EXISTS (SELECT FROM pg_event_trigger) AS event_triggers,
+		EXISTS (SELECT FROM quorate.moves UNION ALL SELECT FROM quorate.held) AS moves,
+		EXISTS (SELECT FROM pg_policy p WHERE p.polrelid = ANY (scope)) AS policies,
+		EXISTS (SELECT FROM pg_rewrite w WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
+			UNION ALL SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal) AS rules_or_triggers,
+		-- Foreign keys in either direction, unique constraints without the key, and the triggers that either has left.
+		EXISTS (
+			SELECT FROM pg_constraint c WHERE c.conrelid = ANY (scope) AND (c.contype = 'f' OR c.contype IN ('p', 'u')
+				AND (SELECT coalesce(t.key, 0) <> ALL (c.conkey) FROM quorate.tables t WHERE t.relation = c.conrelid AND t.kind = 'sharded'))
+			UNION ALL SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (scope) AND g.tgisinternal AND g.tgname <> 'Quorate_ConstraintTrigger_here'
+			UNION ALL SELECT FROM quorate.tables t WHERE t.relation = ANY (scope) AND t.follows IS NOT NULL
+			UNION ALL SELECT FROM quorate.tables t WHERE t.parent = ANY (scope)
+			UNION ALL SELECT FROM quorate.far_keys) AS links
+	INTO has;
+	IF has.declarations THEN
+		PERFORM quorate.review_declarations(objects);
+	END IF;
+	IF has.event_triggers THEN
+		PERFORM quorate.check_login_triggers(objects) WHERE (SELECT count(*) FROM quorate.shards) > 1;
+	END IF;
 	PERFORM quorate.check_keys(scope);
 	PERFORM quorate.update_probes(scope);
 	PERFORM quorate.check_guards(scope);
-	PERFORM quorate.check_hidden_queries(scope);
-	PERFORM quorate.check_resharded_tables(scope);
-	PERFORM quorate.check_premises();
-	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
-	PERFORM quorate.check_links(quorate.with_followers(scope));
+	IF has.rules_or_triggers THEN
+		PERFORM quorate.check_hidden_queries(scope);
+	END IF;
+	IF has.moves THEN
+		PERFORM quorate.check_resharded_tables(scope);
+		PERFORM quorate.check_premises();
+	END IF;
+	IF has.links THEN
+		PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
+		PERFORM quorate.check_links(quorate.with_followers(scope));
+	END IF;
 	IF must_wait THEN
 		PERFORM quorate.postpone_foreign_keys();
-	ELSIF with_foreign_keys THEN
+	ELSIF with_foreign_keys AND (has.links OR has.policies) THEN
 		PERFORM quorate.check_foreign_keys(scope);
 	END IF;
 END
@@ -210,7 +241,8 @@ BEGIN
 END
 $$;
 
--- It covers the same lines as quorate.definitions_digest(), but reads no relation.  Null: ask that one.
+-- It covers the same lines as quorate.definitions_digest(), but reads no relation, and none of the types and functions that
+-- all servers have from the start.  Null: ask that one.
 CREATE FUNCTION quorate.quick_digest() RETURNS text
 LANGUAGE plpgsql STABLE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off SET enable_seqscan = off
@@ -218,7 +250,7 @@ AS $$
 BEGIN
 	RETURN (
 		SELECT encode(sha256(varbit_send(s.lines_hash) ||
-			(SELECT textsend(string_agg(line, ' ' ORDER BY line COLLATE "C")) FROM quorate.other_definitions() line)), 'hex')
+			(SELECT textsend(string_agg(line, ' ' ORDER BY line COLLATE "C")) FROM quorate.other_definitions_from(16384) line)), 'hex')
 		FROM quorate.described_sums s);
 END
 $$;

@@ -741,7 +741,7 @@ BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard;
 END;
 
-CREATE OR REPLACE FUNCTION quorate.other_definitions() RETURNS SETOF text
+CREATE OR REPLACE FUNCTION quorate.other_definitions_from(lowest oid) RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT quorate.version_lines()
@@ -751,7 +751,7 @@ BEGIN ATOMIC
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
 	UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
-		FROM (SELECT * FROM pg_type WHERE typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
+		FROM (SELECT * FROM pg_type WHERE oid >= lowest AND typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
 		JOIN quorate.user_schemas n ON n.oid = e.typnamespace,
 			LATERAL (SELECT * FROM pg_type t WHERE t.oid = ANY (ARRAY[e.oid, e.typarray]) OFFSET 0) t
 	UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
@@ -759,7 +759,13 @@ BEGIN ATOMIC
 	UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
 		FROM (SELECT * FROM pg_constraint WHERE conrelid = 0 OFFSET 0) c JOIN quorate.user_schemas n ON n.oid = c.connamespace
 	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
-		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
+		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace WHERE p.oid >= lowest;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.other_definitions() RETURNS SETOF text
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT * FROM quorate.other_definitions_from(0);
 END;
 
 CREATE OR REPLACE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
@@ -773,6 +779,7 @@ DECLARE
 	placed oid[];
 	must_wait boolean := false;
 	r record;
+	has record;
 BEGIN
 	IF touched IS NULL OR NOT EXISTS (SELECT FROM quorate.described_sums) THEN
 		PERFORM quorate.reset_described();
@@ -793,7 +800,9 @@ BEGIN
 			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
 		END LOOP;
 		pending := ARRAY(SELECT DISTINCT unnest(pending || quorate.update_far_keys(pending)));
-		PERFORM quorate.update_views(pending);
+		IF EXISTS (SELECT FROM pg_rewrite w WHERE w.ev_class = ANY (pending) UNION ALL SELECT FROM quorate.views v WHERE v.view = ANY (pending)) THEN
+			PERFORM quorate.update_views(pending);
+		END IF;
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
 		EXIT WHEN r.changed IS NULL;
@@ -803,19 +812,47 @@ BEGIN
 			EXCEPT SELECT unnest(pending));
 		EXIT WHEN pending = '{}';
 	END LOOP;
-	PERFORM quorate.review_declarations(objects);
-	PERFORM quorate.check_login_triggers(objects) WHERE (SELECT count(*) FROM quorate.shards) > 1;
+
+	-- To start a check's queries costs more than to run them.  So a check runs only if there is something of its kind.
+	SELECT
+		EXISTS (SELECT FROM quorate.functions f WHERE f.function = ANY (objects)) AS declarations,
+		EXISTS (SELECT FROM pg_event_trigger) AS event_triggers,
+		EXISTS (SELECT FROM quorate.moves UNION ALL SELECT FROM quorate.held) AS moves,
+		EXISTS (SELECT FROM pg_policy p WHERE p.polrelid = ANY (scope)) AS policies,
+		EXISTS (SELECT FROM pg_rewrite w WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
+			UNION ALL SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal) AS rules_or_triggers,
+		-- Foreign keys in either direction, unique constraints without the key, and the triggers that either has left.
+		EXISTS (
+			SELECT FROM pg_constraint c WHERE c.conrelid = ANY (scope) AND (c.contype = 'f' OR c.contype IN ('p', 'u')
+				AND (SELECT coalesce(t.key, 0) <> ALL (c.conkey) FROM quorate.tables t WHERE t.relation = c.conrelid AND t.kind = 'sharded'))
+			UNION ALL SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (scope) AND g.tgisinternal AND g.tgname <> 'Quorate_ConstraintTrigger_here'
+			UNION ALL SELECT FROM quorate.tables t WHERE t.relation = ANY (scope) AND t.follows IS NOT NULL
+			UNION ALL SELECT FROM quorate.tables t WHERE t.parent = ANY (scope)
+			UNION ALL SELECT FROM quorate.far_keys) AS links
+	INTO has;
+	IF has.declarations THEN
+		PERFORM quorate.review_declarations(objects);
+	END IF;
+	IF has.event_triggers THEN
+		PERFORM quorate.check_login_triggers(objects) WHERE (SELECT count(*) FROM quorate.shards) > 1;
+	END IF;
 	PERFORM quorate.check_keys(scope);
 	PERFORM quorate.update_probes(scope);
 	PERFORM quorate.check_guards(scope);
-	PERFORM quorate.check_hidden_queries(scope);
-	PERFORM quorate.check_resharded_tables(scope);
-	PERFORM quorate.check_premises();
-	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
-	PERFORM quorate.check_links(quorate.with_followers(scope));
+	IF has.rules_or_triggers THEN
+		PERFORM quorate.check_hidden_queries(scope);
+	END IF;
+	IF has.moves THEN
+		PERFORM quorate.check_resharded_tables(scope);
+		PERFORM quorate.check_premises();
+	END IF;
+	IF has.links THEN
+		PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
+		PERFORM quorate.check_links(quorate.with_followers(scope));
+	END IF;
 	IF must_wait THEN
 		PERFORM quorate.postpone_foreign_keys();
-	ELSIF with_foreign_keys THEN
+	ELSIF with_foreign_keys AND (has.links OR has.policies) THEN
 		PERFORM quorate.check_foreign_keys(scope);
 	END IF;
 END
@@ -833,6 +870,18 @@ SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SE
 AS $$
 BEGIN
 	PERFORM quorate.check_foreign_keys(quorate.changed_relations());
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.quick_digest() RETURNS text
+LANGUAGE plpgsql STABLE SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off SET enable_seqscan = off
+AS $$
+BEGIN
+	RETURN (
+		SELECT encode(sha256(varbit_send(s.lines_hash) ||
+			(SELECT textsend(string_agg(line, ' ' ORDER BY line COLLATE "C")) FROM quorate.other_definitions_from(16384) line)), 'hex')
+		FROM quorate.described_sums s);
 END
 $$;
 
@@ -1191,7 +1240,7 @@ BEGIN
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('read_own_ids', 'skip_ids', 'stays_unlogged', 'differs_from_key',
 				'describe_versions', 'version_lines',
 				'is_with_parents', 'tables_below', 'take_along', 'declared_for', 'column_without_parent', 'forget_keys', 'place_again',
-				'without_key', 'place_parentless', 'place_parentless_at_commit', 'changed_relations')
+				'without_key', 'place_parentless', 'place_parentless_at_commit', 'changed_relations', 'other_definitions_from')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c WHERE c.oid = 'quorate.own_ids'::regclass) o (name, rights),
 			aclexplode(o.rights) a
