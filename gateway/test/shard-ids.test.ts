@@ -3,6 +3,7 @@
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { ShardSession } from "../src/shards/connections/shard-session.ts";
+import { RowShards } from "../src/shards/routing/row-shards.ts";
 import { randomJoin } from "./lib/random-joins.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, startTwins } from "./lib/twins.ts";
@@ -72,6 +73,13 @@ test("tables with ids", async (t) => {
     await same(t, [bound(total, "1"), bound(total, "2"), bound(total, "3")]);
     requests.restore();
     t.equal(requests().length, 3, "one request for each, once its shard is known");
+
+    // A miss asks all shards, and each sends a row. The first of those says nothing about the id's shard.
+    const hints = t.capture(RowShards.prototype, "set", RowShards.prototype.set);
+    await same(t, [bound(total, "98")]);
+    t.same(hints(), [], "no shard is remembered for an id without rows");
+    await same(t, [bound(total, "2")]);
+    t.equal(hints().length, 1, "control");
   });
 
   await t.test("a reference to another key fails alike on the same shard and on another", async (t) => {

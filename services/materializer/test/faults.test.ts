@@ -2,6 +2,7 @@
 import { createLoggerTo, poll, sleep } from "@quorate/common";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
+import { paced } from "../src/pace.ts";
 import { connect } from "../src/server.ts";
 import { Ledger } from "../src/stream/ledger.ts";
 import { tablesMover } from "./lib/tables-mover.ts";
@@ -130,6 +131,18 @@ test("an automatic throttle times commits at the source, and paces the copy", as
     timeoutMs: 60_000,
   });
   t.match(await bench.untilFollowing(name), { compared: "equal", spares_sources: true });
+});
+
+test("a foreign server isn't paced, because our role may lack the right to that setting", async (t) => {
+  const over = new AbortController();
+  t.teardown(() => over.abort());
+  const coresOn = async (isOurs: boolean): Promise<number> => {
+    const session = await connect(paced({ ...ownServer(leader, "postgres"), isOurs }), over.signal);
+    return (await session.query("select current_setting('quorate.background_cores')::float8 as cores"))
+      .rows[0].cores;
+  };
+  t.equal(await coresOn(false), 0);
+  t.ok((await coresOn(true)) > 0, "control");
 });
 
 test("paced sessions share their limit of processor time", async (t) => {

@@ -4,7 +4,7 @@ import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { whileBuilding } from "../src/building.ts";
 import type { Mover } from "../src/mover.ts";
-import { unpaced } from "../src/pace.ts";
+import { type Pacing, unpaced } from "../src/pace.ts";
 import { shared } from "../src/server.ts";
 import { commitOverShards } from "../src/shards/commit.ts";
 import type { CopyLimits } from "../src/stream/copier.ts";
@@ -148,12 +148,20 @@ test("a copy that writes more WAL than its source keeps doesn't lose its slot", 
   await bench.order("large", "cancel");
 });
 
+const isPaced = (pacing: Pacing): boolean => pacing(ownServer(leader, "postgres")).paceSql !== undefined;
+
 test("after a lost slot the indexes come first, and the third loss waits for a higher limit", async (t) => {
   const calls: string[] = [];
   const limits = { chunkBytes: 1 << 20, snapshotMs: 60_000, sessions: 1 };
+  const wasPaced: boolean[] = [];
   const { source, bench } = await moving(t, "lost", "k int primary key", limits, {
     indexEmpty: async () => void calls.push("empty"),
-    async finishCopy(_, catchUp) {
+    async finishCopy({ pacing }, catchUp) {
+      if (wasPaced.length === 0) {
+        await leader.sql("select quorate.throttle_workflow('lost', 'auto')");
+        await poll(() => isPaced(pacing), { what: "the throttle", timeoutMs: 60_000 });
+      }
+      wasPaced.push(isPaced(pacing));
       const isKept = "select from pg_replication_slots where wal_status <> 'lost' and not temporary";
       while (calls.length < 5 && (await source.query(isKept)).rowCount === 1) {
         await source.query(
@@ -168,6 +176,7 @@ test("after a lost slot the indexes come first, and the third loss waits for a h
   await bench.start("lost", "tables", {});
   await bench.until("lost", "to give up", ({ problem }) => /ended 3 copies in a row/.test(problem));
   t.same(calls, ["full", "empty", "full", "empty", "full"]);
+  t.same(wasPaced, [true, false, false], "a copy that follows a loss gets full speed");
   await keepWal("1GB");
   const seen = await bench.untilFollowing("lost");
   t.match(seen, { compared: "equal", copied_again: { why: /max_slot_wal_keep_size/ } });
