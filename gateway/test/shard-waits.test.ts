@@ -23,6 +23,48 @@ test("waits over shards", async (t) => {
     await a.query("update t set n = 0");
   });
 
+  await t.test("both shards have one time and name, and keep the client's timeout", async (t) => {
+    const guardsOn = async (id: number): Promise<string[]> => {
+      const text = `select extract(epoch from now())::text, current_setting('quorate.branch'), current_setting('lock_timeout')
+        from t where id = ${id}`;
+      return (await a.query({ text, rowMode: "array" })).rows[0] ?? [];
+    };
+    const after = async (...steps: string[]): Promise<string[][]> => {
+      for (const step of ["begin", add(1), ...steps]) {
+        await a.query(step);
+      }
+      const both = [await guardsOn(2), await guardsOn(1)];
+      await a.query("commit");
+      return both;
+    };
+    for (const round of ["the general path", "", "", "the fast path"]) {
+      const [second = [], first] = await after();
+      t.same(first, second, round);
+      t.match(second, [/^\d+\.\d{6}$/, `${second[0]} on s1: `, /^[34]\ds$/], round);
+    }
+    const sets = "select set_config('lock_timeout', n + 6 || 's', true) from t where id = 1";
+    t.match(await after("update t set n = 1 where id = 1", sets), [{ 2: "7s" }, { 2: "7s" }]);
+    const undone = ["savepoint s", "set local lock_timeout = '7s'", "rollback to s"];
+    t.match(await after(...undone), [{ 2: /^[34]\ds$/ }, { 2: /^[34]\ds$/ }]);
+  });
+
+  await t.test("a deadlock is found through shards that haven't been told the names", async (t) => {
+    await a.query("insert into u values (1)");
+    await a.query(`begin; ${add(1)}`);
+    await b.query(`begin; ${add(2)}`);
+    // The youngest stays on one shard, so no gateway would end it.
+    await reader.query("begin; delete from u where id = 1");
+    const local = outcome(reader.query(add(1)));
+    await untilWaiting(0);
+    const older = outcome(a.query(add(2)));
+    await untilWaiting(1);
+    t.equal(await outcome(b.query("delete from u where id = 1")), "40P01");
+    t.equal(await older, "ok");
+    await a.query("rollback");
+    t.equal(await local, "ok");
+    await reader.query("commit");
+  });
+
   await t.test(
     "the cancel request for a deadlock that has ended doesn't hit the next statement",
     async (t) => {

@@ -192,6 +192,7 @@ on_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId par
 			break;
 		case SUBXACT_EVENT_ABORT_SUB:
 			roll_back_to_savepoint(own);
+			shard_retract_opening(own);
 			break;
 	}
 }

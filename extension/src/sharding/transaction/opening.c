@@ -38,6 +38,9 @@ typedef struct Opening
 	int			idle_timeout;
 } Opening;
 
+static Opening told = {InvalidLocalTransactionId};
+static SubTransactionId told_in = InvalidSubTransactionId;
+
 /* A name begins with the transaction's start, see gateway/src/shards/transactions/deadlocks.ts. */
 char *
 shard_local_name(TimestampTz begun, int pid)
@@ -71,7 +74,6 @@ shard_name_of_holder(int pid)
 void
 shard_tell_opening(const char *text)
 {
-	static Opening told = {InvalidLocalTransactionId};
 	Opening		now = {
 		MyProc->vxid.lxid, IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL),
 		LockTimeout, IdleInTransactionSessionTimeout
@@ -84,6 +86,18 @@ shard_tell_opening(const char *text)
 		!shard_has_entered(MyProcNumber, &begun))
 		return;
 	told = now;
+	told_in = GetCurrentSubTransactionId();
 	shard_tell_with_answer(psprintf("begun %d %d %d %s", now.has_one_snapshot, now.lock_timeout, now.idle_timeout,
 									shard_local_name(begun, MyProcPid)));
+}
+
+/* This subtransaction is being rolled back.  Its settings are restored only later, so we can't tell the new values yet. */
+void
+shard_retract_opening(SubTransactionId aborted)
+{
+	if (told.transaction != MyProc->vxid.lxid || told_in < aborted)
+		return;
+	told.transaction = InvalidLocalTransactionId;
+	told_in = InvalidSubTransactionId;
+	shard_tell_with_answer("begun");
 }

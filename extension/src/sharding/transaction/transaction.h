@@ -96,6 +96,7 @@ extern bool shard_run_stamp_order(const char *order);
 extern char *shard_local_name(TimestampTz begun, int pid);
 extern char *shard_name_of_holder(int pid);
 extern void shard_tell_opening(const char *text);
+extern void shard_retract_opening(SubTransactionId aborted);
 
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);

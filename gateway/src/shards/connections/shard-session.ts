@@ -622,7 +622,7 @@ export class ShardSession implements Link {
     } else if (notice.kind === "wrote") {
       this.whole.earlierCommits?.add(this.shard, notice.text);
     } else if (notice.kind === "begun") {
-      this.#begun = notice.text;
+      this.#begun = notice.text === "" ? undefined : notice.text;
     } else if (notice.kind === "lacks") {
       this.#lacks = notice.text;
     } else if (notice.kind === "clock" && this.#pending !== undefined) {
