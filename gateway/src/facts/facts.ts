@@ -29,9 +29,9 @@ export const longestAnalysed = 4 * 1024 * 1024;
 const ownStatement =
   /^(BEGIN|COMMIT|SET LOCAL [\w.]+ = '[\w .:-]*'|(PREPARE TRANSACTION|COMMIT PREPARED) '[\w:]*'|SELECT quorate\.decide\('\w*', \d+, '\{[\w",-]*\}', '\w*'\))$/;
 
-/** Two of those also come by themselves in a Parse, for which no patterns are kept. */
+/** Two of those also come in a Parse, for which no patterns are kept, or in front of other queries. */
 const withoutGuard = (text: string): string =>
-  text.replace(/^(SET LOCAL quorate\.(?:branch|now) = )'[\w .:-]*'$/, "$1''");
+  text.replace(/^(SET LOCAL quorate\.(?:branch|now) = )'[\w .:-]*'(?=;|$)/, "$1''");
 
 export class Facts {
   readonly #safe = new WordSet();
