@@ -29,9 +29,8 @@ BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard;
 END;
 
--- Those that belong to no relation.  An array's type goes with its element's.  Types and functions count from
--- the id "lowest" on.
-CREATE FUNCTION quorate.other_definitions_from(lowest oid) RETURNS SETOF text
+-- Those that belong to no relation.  An array's type goes with its element's.
+CREATE FUNCTION quorate.other_definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT quorate.version_lines()
@@ -41,7 +40,7 @@ BEGIN ATOMIC
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
 	UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
-		FROM (SELECT * FROM pg_type WHERE oid >= lowest AND typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
+		FROM (SELECT * FROM pg_type WHERE typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
 		JOIN quorate.user_schemas n ON n.oid = e.typnamespace,
 			LATERAL (SELECT * FROM pg_type t WHERE t.oid = ANY (ARRAY[e.oid, e.typarray]) OFFSET 0) t
 	UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
@@ -49,13 +48,7 @@ BEGIN ATOMIC
 	UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
 		FROM (SELECT * FROM pg_constraint WHERE conrelid = 0 OFFSET 0) c JOIN quorate.user_schemas n ON n.oid = c.connamespace
 	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
-		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace WHERE p.oid >= lowest;
-END;
-
-CREATE FUNCTION quorate.other_definitions() RETURNS SETOF text
-LANGUAGE SQL STABLE
-BEGIN ATOMIC
-	SELECT * FROM quorate.other_definitions_from(0);
+		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
 END;
 
 -- Equal on all shards, also if some have version 1.0.

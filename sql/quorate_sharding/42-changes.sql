@@ -241,8 +241,7 @@ BEGIN
 END
 $$;
 
--- It covers the same lines as quorate.definitions_digest(), but reads no relation, and none of the types and functions that
--- all servers have from the start.  Null: ask that one.
+-- It covers the same lines as quorate.definitions_digest(), but reads no relation.  Null: ask that one.
 CREATE FUNCTION quorate.quick_digest() RETURNS text
 LANGUAGE plpgsql STABLE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off SET enable_seqscan = off
@@ -250,7 +249,7 @@ AS $$
 BEGIN
 	RETURN (
 		SELECT encode(sha256(varbit_send(s.lines_hash) ||
-			(SELECT textsend(string_agg(line, ' ' ORDER BY line COLLATE "C")) FROM quorate.other_definitions_from(16384) line)), 'hex')
+			(SELECT textsend(string_agg(line, ' ' ORDER BY line COLLATE "C")) FROM quorate.other_definitions() line)), 'hex')
 		FROM quorate.described_sums s);
 END
 $$;

@@ -741,7 +741,7 @@ BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard;
 END;
 
-CREATE OR REPLACE FUNCTION quorate.other_definitions_from(lowest oid) RETURNS SETOF text
+CREATE OR REPLACE FUNCTION quorate.other_definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT quorate.version_lines()
@@ -751,7 +751,7 @@ BEGIN ATOMIC
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
 	UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
-		FROM (SELECT * FROM pg_type WHERE oid >= lowest AND typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
+		FROM (SELECT * FROM pg_type WHERE typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
 		JOIN quorate.user_schemas n ON n.oid = e.typnamespace,
 			LATERAL (SELECT * FROM pg_type t WHERE t.oid = ANY (ARRAY[e.oid, e.typarray]) OFFSET 0) t
 	UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
@@ -759,13 +759,7 @@ BEGIN ATOMIC
 	UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
 		FROM (SELECT * FROM pg_constraint WHERE conrelid = 0 OFFSET 0) c JOIN quorate.user_schemas n ON n.oid = c.connamespace
 	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
-		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace WHERE p.oid >= lowest;
-END;
-
-CREATE OR REPLACE FUNCTION quorate.other_definitions() RETURNS SETOF text
-LANGUAGE SQL STABLE
-BEGIN ATOMIC
-	SELECT * FROM quorate.other_definitions_from(0);
+		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
 END;
 
 CREATE OR REPLACE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
@@ -870,18 +864,6 @@ SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SE
 AS $$
 BEGIN
 	PERFORM quorate.check_foreign_keys(quorate.changed_relations());
-END
-$$;
-
-CREATE OR REPLACE FUNCTION quorate.quick_digest() RETURNS text
-LANGUAGE plpgsql STABLE SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off SET enable_seqscan = off
-AS $$
-BEGIN
-	RETURN (
-		SELECT encode(sha256(varbit_send(s.lines_hash) ||
-			(SELECT textsend(string_agg(line, ' ' ORDER BY line COLLATE "C")) FROM quorate.other_definitions_from(16384) line)), 'hex')
-		FROM quorate.described_sums s);
 END
 $$;
 
@@ -1240,7 +1222,7 @@ BEGIN
 			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('read_own_ids', 'skip_ids', 'stays_unlogged', 'differs_from_key',
 				'describe_versions', 'version_lines',
 				'is_with_parents', 'tables_below', 'take_along', 'declared_for', 'column_without_parent', 'forget_keys', 'place_again',
-				'without_key', 'place_parentless', 'place_parentless_at_commit', 'changed_relations', 'other_definitions_from')
+				'without_key', 'place_parentless', 'place_parentless_at_commit', 'changed_relations')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c WHERE c.oid = 'quorate.own_ids'::regclass) o (name, rights),
 			aclexplode(o.rights) a

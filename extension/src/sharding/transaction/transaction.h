@@ -5,6 +5,7 @@
  *
  *	stamps.c		One snapshot over all shards (S4).
  *	clock.c			The clock that gives distributed transactions their stamps.
+ *	opening.c		Tell the gateway what it must know when a transaction reaches a second shard.
  *	causes.c		Order a write after what its transaction has learned on other shards.
  *	session_order.c	Order a session's commit after its earlier commits on other shards.
  *	decisions.c		Record the decision of a distributed transaction, without SQL.
