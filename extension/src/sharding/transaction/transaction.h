@@ -5,6 +5,7 @@
  *
  *	stamps.c		One snapshot over all shards (S4).
  *	clock.c			The clock that gives distributed transactions their stamps.
+ *	opening.c		Tell the gateway what it must know when a transaction reaches a second shard.
  *	causes.c		Order a write after what its transaction has learned on other shards.
  *	session_order.c	Order a session's commit after its earlier commits on other shards.
  *	decisions.c		Record the decision of a distributed transaction, without SQL.
@@ -91,6 +92,12 @@ extern void shard_end_stamp(XactEvent event);
 extern void shard_undo_held_snapshot(SubTransactionId ending);
 extern int64 shard_parse_stamp(const char *text);
 extern bool shard_run_stamp_order(const char *order);
+
+/* opening.c */
+extern char *shard_local_name(TimestampTz begun, int pid);
+extern char *shard_name_of_holder(int pid);
+extern void shard_tell_opening(const char *text);
+extern void shard_retract_opening(SubTransactionId aborted);
 
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
