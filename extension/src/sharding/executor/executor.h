@@ -28,10 +28,10 @@
 #include "sharding/transaction/transaction.h"
 
 /* A gateway adds this to a statement whose shards run their pieces one after the other, see pieces.c. */
-/* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
-#define PART_MARK	" a part of a write */"
-
 #define TURNS_MARK		"\n/* quorate: in turn */"
+
+/* Added to the number of a piece in a chunk: each row follows its number in the source of an INSERT, in 32 bits. */
+#define NUMBERED_ROWS	0x40000000
 
 /* The last parameters of a request for pieces */
 typedef enum Argument
@@ -112,6 +112,7 @@ extern void shard_keep_read(const char *key, const KeptRead *read, List *queries
 extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats);
 extern void shard_send_for_merge(DestReceiver *receiver, const Merge *merge);
+extern void shard_send_with_numbers(DestReceiver *receiver, EState *insert);
 extern void shard_describe_final_rows(List *targets, bytea *formats);
 
 /* merge.c */
@@ -162,7 +163,7 @@ extern void shard_resume_staging(void *suspended);
 extern char *shard_text_of_rest(const char *text, Split split);
 extern QueryEnvironment *shard_staged_for(Query *query);
 extern void shard_describe_piece(int piece, const char *plan, double rows);
-extern void shard_stage_own_row(int piece, TupleTableSlot *row);
+extern void shard_stage_own_row(int piece, TupleTableSlot *row, int64 number);
 extern void shard_stage_rows(StringInfo chunk);
 extern void shard_check_files(Snapshot snapshot, List *relations);
 extern void shard_release_stagings(void);

@@ -24,6 +24,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/gateway/gateway.h"
+#include "sharding/relays/relays.h"
 
 #define CHUNK_BYTES		(32 * 1024)
 
@@ -34,6 +35,7 @@ typedef struct Receiver
 	int			piece;
 	char		kind;			/* of its chunks.  0: this shard keeps the rows. */
 	RowCoder   *coder;
+	EState	   *insert;			/* whose rows have numbers, or NULL */
 	bytea	   *formats;		/* these four are only for the kind F */
 	FmgrInfo   *outputs;
 	int			count;			/* of the client's columns */
@@ -171,7 +173,7 @@ send_chunk(DestReceiver *self)
 	if (receiver->outputs == NULL)
 	{
 		pq_sendbytes(&head, receiver->shape, SHAPE_LENGTH);
-		pq_sendint32(&head, receiver->piece);
+		pq_sendint32(&head, receiver->piece + (receiver->insert != NULL ? NUMBERED_ROWS : 0));
 	}
 	pq_sendint32(&head, receiver->rows);
 	send_value(receiver->kind, &head, &receiver->chunk);
@@ -214,11 +216,14 @@ receive_row(TupleTableSlot *row, DestReceiver *self)
 {
 	Receiver   *receiver = (Receiver *) self;
 	MemoryContext old = MemoryContextSwitchTo(receiver->row_memory);
+	int64		number = receiver->insert != NULL ? shard_number_of_new_row(receiver->insert) : 0;
 
 	if (receiver->kind == 0)
-		shard_stage_own_row(receiver->piece, row);
+		shard_stage_own_row(receiver->piece, row, number);
 	else
 	{
+		if (receiver->insert != NULL)
+			pq_sendint32(&receiver->chunk, number);
 		if (receiver->outputs != NULL)
 			write_final_row(receiver, row);
 		else
@@ -243,6 +248,13 @@ shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats)
 	*receiver = (Receiver) {{receive_row, begin_rows, send_chunk, NULL, DestNone},.piece = piece,.kind = kind,.formats = formats};
 	strlcpy(receiver->shape, shape, SHAPE_LENGTH + 1);
 	return &receiver->functions;
+}
+
+/* Makes a receiver of another kind than F pass on the number that relays/row_outcomes.c gives each row of this INSERT. */
+void
+shard_send_with_numbers(DestReceiver *receiver, EState *insert)
+{
+	((Receiver *) receiver)->insert = insert;
 }
 
 /* Makes a receiver of the kind F send its rows as merge.c describes.  NULL changes nothing. */

@@ -404,6 +404,8 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
 	shard_watch_order(query, piece, true, shard_keep_first_rows);
+	if (kind != 'F' && shard_watch_outcomes_of_staged(query, false))
+		shard_send_with_numbers(query->dest, query->estate);
 	if (request->fetcher != NULL)
 	{
 		request->fetcher->initial = shard_initial_settings();

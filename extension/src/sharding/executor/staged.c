@@ -22,6 +22,7 @@
 #include "access/detoast.h"
 #include "access/htup_details.h"
 #include "access/xact.h"
+#include "catalog/pg_type.h"
 #include "commands/explain.h"
 #include "executor/executor.h"
 #include "libpq/pqformat.h"
@@ -35,7 +36,9 @@
 #include "utils/queryenvironment.h"
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
+#include "utils/tuplesort.h"
 #include "utils/tuplestore.h"
+#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
@@ -60,6 +63,7 @@ typedef struct Store
 	const char *plan;			/* for EXPLAIN */
 	double		guessed_rows;	/* if the piece hasn't run */
 	int64		bytes;
+	List	   *numbers;		/* of the rows that an INSERT has returned, until they are sorted */
 } Store;
 
 typedef struct Staging
@@ -327,8 +331,9 @@ refuse_more(void)
 					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
 }
 
+/* "number": in the source of an INSERT, or 0 */
 static void
-keep_row(Store *store, Datum *values, bool *nulls)
+keep_row(Store *store, Datum *values, bool *nulls, int number)
 {
 	TupleDesc	columns = store->relation.md.tupdesc;
 	int64		bytes = MAXALIGN(SizeofMinimalTupleHeader) + heap_compute_data_size(columns, values, nulls);
@@ -339,11 +344,68 @@ keep_row(Store *store, Datum *values, bool *nulls)
 	if (waiting->bytes > shard_staged_limit_kb * INT64CONST(1024))
 		refuse_more();
 	tuplestore_putvalues(store->relation.reldata, columns, values, nulls);
+	if (number > 0)
+	{
+		MemoryContext old = MemoryContextSwitchTo(waiting->memory);
+
+		store->numbers = lappend_int(store->numbers, number);
+		MemoryContextSwitchTo(old);
+	}
+}
+
+/* The rows of an INSERT have come shard by shard.  We sort them as strings of bytes that begin with their numbers. */
+static void
+sort_by_numbers(Store *store)
+{
+	Tuplestorestate *rows = store->relation.reldata;
+	TupleTableSlot *row = MakeSingleTupleTableSlot(store->relation.md.tupdesc, &TTSOpsMinimalTuple);
+	Tuplesortstate *sort = tuplesort_begin_datum(BYTEAOID, lookup_type_cache(BYTEAOID, TYPECACHE_LT_OPR)->lt_opr, InvalidOid, false,
+												 work_mem, NULL, TUPLESORT_NONE);
+	StringInfoData bytes;
+	Datum		value;
+	bool		is_null;
+
+	for (int i = 0; tuplestore_gettupleslot(rows, true, false, row); i++)
+	{
+		MinimalTuple tuple = ((MinimalTupleTableSlot *) row)->mintuple;
+
+		CHECK_FOR_INTERRUPTS();
+		pq_begintypsend(&bytes);
+		pq_sendint32(&bytes, list_nth_int(store->numbers, i));
+		pq_sendbytes(&bytes, tuple, tuple->t_len);
+		tuplesort_putdatum(sort, PointerGetDatum(pq_endtypsend(&bytes)), false);
+		pfree(bytes.data);
+	}
+	ExecClearTuple(row);
+	tuplestore_clear(rows);
+	tuplesort_performsort(sort);
+	while (tuplesort_getdatum(sort, true, false, &value, &is_null, NULL))
+	{
+		Size		length = VARSIZE(DatumGetPointer(value)) - VARHDRSZ - sizeof(int32);
+
+		CHECK_FOR_INTERRUPTS();
+		ExecStoreMinimalTuple(memcpy(palloc(length), VARDATA(DatumGetPointer(value)) + sizeof(int32), length), row, true);
+		tuplestore_puttupleslot(rows, row);
+	}
+	tuplesort_end(sort);
+	ExecDropSingleTupleTableSlot(row);
+}
+
+/* A round is over, so its pieces have all their rows, and nothing has read them yet. */
+static void
+sort_new_rows(void)
+{
+	foreach_ptr(Store, store, waiting->stores)
+	{
+		if (list_length(store->numbers) > 1 && list_length(store->numbers) == tuplestore_tuple_count(store->relation.reldata))
+			sort_by_numbers(store);
+		store->numbers = NIL;
+	}
 }
 
 /* Large values are fetched now: a cursor doesn't keep their table from being truncated. */
 void
-shard_stage_own_row(int piece, TupleTableSlot *row)
+shard_stage_own_row(int piece, TupleTableSlot *row, int64 number)
 {
 	Store	   *store = list_nth(waiting->stores, piece);
 	TupleDesc	columns = store->relation.md.tupdesc;
@@ -357,7 +419,7 @@ shard_stage_own_row(int piece, TupleTableSlot *row)
 			VARATT_IS_EXTERNAL(DatumGetPointer(values[i])))
 			values[i] = PointerGetDatum(detoast_external_attr((struct varlena *) DatumGetPointer(values[i])));
 	}
-	keep_row(store, values, row->tts_isnull);
+	keep_row(store, values, row->tts_isnull, number);
 }
 
 pg_noreturn static void
@@ -379,6 +441,7 @@ shard_go_on_staging(const char *text, Split split)
 	if (waiting == NULL || strcmp(shard_text_of_rest(text, split), waiting->text) != 0)
 		refuse_other_shape();
 	shard_require_locks_taken(waiting->shape);
+	sort_new_rows();
 	return waiting->snapshot;
 }
 
@@ -406,7 +469,8 @@ void
 shard_stage_rows(StringInfo chunk)
 {
 	const char *shape = pq_getmsgbytes(chunk, SHAPE_LENGTH);
-	uint32		piece = pq_getmsgint(chunk, 4);
+	uint32		given = pq_getmsgint(chunk, 4);
+	uint32		piece = given & ~NUMBERED_ROWS;
 	uint32		rows = pq_getmsgint(chunk, 4);
 	MemoryContext old = CurrentMemoryContext;
 	Store	   *store;
@@ -424,9 +488,11 @@ shard_stage_rows(StringInfo chunk)
 	MemoryContextSwitchTo(waiting->row_memory);
 	for (; rows > 0; rows--)
 	{
+		int			number = given != piece ? pq_getmsgint(chunk, 4) : 0;
+
 		CHECK_FOR_INTERRUPTS();
 		shard_read_row(store->coder, chunk, values, nulls);
-		keep_row(store, values, nulls);
+		keep_row(store, values, nulls, number);
 		MemoryContextReset(waiting->row_memory);
 	}
 	MemoryContextSwitchTo(old);
@@ -550,6 +616,7 @@ shard_prepare_rest(QueryDesc *query)
 	if (held == NULL && query->queryEnv != NULL)
 		refuse_mark();
 	shard_require_locks_taken(staging->shape);
+	sort_new_rows();
 	INSTR_TIME_SET_CURRENT(now);
 	INSTR_TIME_SUBTRACT(now, staging->pieces_time);
 	staging->pieces_time = now;
@@ -573,6 +640,7 @@ shard_watch_rest(QueryDesc *query, int eflags, Staging *staging)
 	if (query->operation != CMD_SELECT && query->operation != CMD_INSERT && !staging->has_writes)
 		query->estate->es_output_cid = query->snapshot->curcid;
 	shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
+	(void) shard_watch_outcomes_of_staged(query, true);
 	if (staging->early != NULL && staging->may_change_context && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		shard_watch_scans(query, check_context, staging);
 }

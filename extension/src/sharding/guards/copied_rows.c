@@ -14,6 +14,7 @@
  */
 #include "quorate.h"
 
+#include "access/relation.h"
 #include "access/xact.h"
 #include "commands/copyfrom_internal.h"
 #include "executor/executor.h"
@@ -36,6 +37,7 @@ typedef struct Copy
 	Oid			table;
 	HTAB	   *rows;			/* of WrittenBlock.  The rows are numbered by their lines.  NULL: nobody needs them. */
 	bool		keeps_order;
+	bool		has_transition;	/* its new rows must be sorted with those of other shards */
 	TriggerLevel *waiting;		/* NULL unless its AFTER triggers wait for other shards */
 	ModifyTableState *write;	/* these three are of the row that is being written */
 	TupleTableSlot *slot;
@@ -51,8 +53,8 @@ end_copied_row(void *copy)
 {
 	if (copy != copying || !IsTransactionState())
 		return;
-	if (copying->rows != NULL)
-		shard_remember_written_row(copying->rows, copying->write, copying->slot, copying->line);
+	if (copying->rows != NULL && shard_remember_written_row(copying->rows, copying->write, copying->slot, copying->line) && copying->has_transition)
+		shard_note_copied_outcome(copying->write->ps.state, copying->line);
 	if (copying->waiting != NULL)
 		shard_let_copied_row_wait(copying->waiting, copying->write->ps.state);
 }
@@ -88,6 +90,16 @@ can_watch_copies(void)
 	return OidIsValid(shard_own_function("watch_copied_row", NULL, 0));
 }
 
+static bool
+has_new_table(Oid relation)
+{
+	Relation	table = relation_open(relation, NoLock);
+	bool		found = table->trigdesc != NULL && table->trigdesc->trig_insert_new_table;
+
+	relation_close(table, NoLock);
+	return found;
+}
+
 static PlannedStmt *
 with_watch(PlannedStmt *given)
 {
@@ -117,7 +129,8 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	}
 	*statement = with_watch(*statement);
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
-	own.rows = own.keeps_order || checks_links ? shard_new_written_rows(memory) : NULL;
+	own.has_transition = waits && has_new_table(table);
+	own.rows = own.keeps_order || own.has_transition || checks_links ? shard_new_written_rows(memory) : NULL;
 	own.waiting = waits ? shard_begin_level_of_copy(table, text) : NULL;
 	override_variable(copying, &own);
 	PG_TRY();

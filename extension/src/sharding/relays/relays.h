@@ -9,6 +9,7 @@
  *	outdated.c		Keep the triggers of a late insert from reading what its statement has written meanwhile.
  *	held_parcels.c	Keep the parcels that a shard makes for itself until their turn comes.
  *	row_order.c		Give the effects of row triggers the order of a write's source.
+ *	row_outcomes.c	Note which rows of its source an INSERT or a COPY has written.
  *	written_rows.c	Find out where a write has stored each of its rows.
  *
  *-------------------------------------------------------------------------
@@ -135,10 +136,18 @@ extern void shard_forget_inserted_rows(void);
 extern Position shard_position_of_inserted(Oid table, ItemPointer place, int *statement);
 extern Position shard_position_in_insert(ModifyTableState *insert);
 
+/* row_outcomes.c */
+extern Instrumentation *shard_count_staged_source(ModifyTableState *write);
+extern void shard_watch_outcomes_of_share(QueryDesc *query);
+extern bool shard_watch_outcomes_of_staged(QueryDesc *query, bool is_rest);
+extern int64 shard_number_of_new_row(EState *state);
+extern void shard_note_copied_outcome(EState *state, int64 line);
+extern List *shard_numbers_in_transition(EState *state, TriggerEvent event);
+
 /* written_rows.c */
 extern HTAB *shard_new_written_rows(MemoryContext memory);
 extern bool shard_find_written_row(HTAB *rows, Oid table, ItemPointer place, int64 *number);
-extern void shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number);
+extern bool shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number);
 extern struct CopyFromStateData *shard_reading_copy(void);
 
 #endif							/* QUORATE_SHARDING_RELAYS_H */

@@ -240,7 +240,7 @@ next_row(PlanState *plan)
 	bool		is_null;
 
 	if (watch->position.row > 0)
-		shard_remember_written_row(watch->numbers, watch->write, watch->last, watch->position.row);
+		(void) shard_remember_written_row(watch->numbers, watch->write, watch->last, watch->position.row);
 	row = watch->last = watch->next_row(plan);
 	if (TupIsNull(row))
 		watch->position = (Position) {PHASE_AFTER, watch->position.write, 0};
@@ -338,14 +338,7 @@ shard_watch_order(QueryDesc *query, int number, bool among_others, KeepFirstRows
 	watch->skips_conflicts = skips;
 	if (skips)
 		keep_first(write);
-	for (PlanState *plan = outerPlanState(write); write->operation == CMD_INSERT && plan != NULL; plan = outerPlanState(plan))
-	{
-		if (!IsA(plan, NamedTuplestoreScanState))
-			continue;
-		if (plan->instrument == NULL)
-			plan->instrument = MemoryContextAllocZero(memory, sizeof(Instrumentation));
-		watch->scan = plan->instrument;
-	}
+	watch->scan = shard_count_staged_source(write);
 	ExecSetExecProcNode(outerPlanState(write), next_row);
 }
 
@@ -364,6 +357,7 @@ shard_watch_share(QueryDesc *query, KeepFirstRows keep_first)
 {
 	if (counts_rows(query->sourceText))
 		shard_watch_order(query, LAST_POSITION, true, keep_first);
+	shard_watch_outcomes_of_share(query);
 }
 
 bool

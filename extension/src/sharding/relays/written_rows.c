@@ -58,8 +58,8 @@ shard_find_written_row(HTAB *rows, Oid table, ItemPointer place, int64 *number)
 	return block != NULL && find_in_block(block, ItemPointerGetOffsetNumber(place), number);
 }
 
-/* A slot that the last row hasn't used still has an earlier row, which keeps its number. */
-static void
+/* A slot that the last row hasn't used still has an earlier row, which keeps its number.  Returns false for that. */
+static bool
 remember_slot(HTAB *rows, TupleTableSlot *slot, int64 number)
 {
 	WrittenBlock key;
@@ -70,7 +70,7 @@ remember_slot(HTAB *rows, TupleTableSlot *slot, int64 number)
 	bool		is_known;
 
 	if (slot == NULL || !ItemPointerIsValid(&slot->tts_tid))
-		return;
+		return false;
 	key = (WrittenBlock) {slot->tts_tableOid, ItemPointerGetBlockNumber(&slot->tts_tid)};
 	offset = ItemPointerGetOffsetNumber(&slot->tts_tid);
 	block = hash_search(rows, &key, HASH_ENTER, &is_known);
@@ -80,7 +80,7 @@ remember_slot(HTAB *rows, TupleTableSlot *slot, int64 number)
 		block->runs = MemoryContextAlloc(GetMemoryChunkContext(rows), sizeof(WrittenRun));
 	}
 	if (find_in_block(block, offset, &known_number))
-		return;
+		return false;
 	last = block->count > 0 ? &block->runs[block->count - 1] : NULL;
 	if (last != NULL && offset == last->offset + last->count && number == last->number + last->count)
 		last->count++;
@@ -89,31 +89,37 @@ remember_slot(HTAB *rows, TupleTableSlot *slot, int64 number)
 		block->runs = repalloc_array(block->runs, WrittenRun, pg_nextpower2_32(block->count + 1));
 		block->runs[block->count++] = (WrittenRun) {offset, 1, number};
 	}
+	return true;
 }
 
-static void
+static bool
 remember_slots(HTAB *rows, List *tables, int64 number)
 {
+	bool		found = false;
+
 	foreach_ptr(ResultRelInfo, table, tables)
 	{
-		remember_slot(rows, table->ri_newTupleSlot, number);
-		remember_slot(rows, table->ri_oldTupleSlot, number);
-		remember_slot(rows, table->ri_PartitionTupleSlot, number);
-		remember_slot(rows, table->ri_onConflict != NULL ? table->ri_onConflict->oc_ProjSlot : NULL, number);
+		found |= remember_slot(rows, table->ri_newTupleSlot, number);
+		found |= remember_slot(rows, table->ri_oldTupleSlot, number);
+		found |= remember_slot(rows, table->ri_PartitionTupleSlot, number);
+		found |= remember_slot(rows, table->ri_onConflict != NULL ? table->ri_onConflict->oc_ProjSlot : NULL, number);
 	}
+	return found;
 }
 
 /*
  * Adds the row that was just written.  Which slot has it depends on the action and the
  * partition.  An INSERT may have stored the very slot that its source has "given" it.
+ * Returns false if the row was skipped.
  */
-void
+bool
 shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number)
 {
-	remember_slot(rows, write->operation == CMD_INSERT ? given : NULL, number);
-	remember_slots(rows, write->ps.state->es_opened_result_relations, number);
-	remember_slots(rows, write->ps.state->es_tuple_routing_result_relations, number);
-	remember_slot(rows, write->mt_root_tuple_slot, number);
+	bool		found = remember_slot(rows, write->operation == CMD_INSERT ? given : NULL, number);
+
+	found |= remember_slots(rows, write->ps.state->es_opened_result_relations, number);
+	found |= remember_slots(rows, write->ps.state->es_tuple_routing_result_relations, number);
+	return remember_slot(rows, write->mt_root_tuple_slot, number) || found;
 }
 
 /* The innermost COPY that is reading its rows, or NULL.  Its AFTER triggers fire when it has read all of them. */

@@ -32,6 +32,9 @@
 /* How the comment begins that marks the rest of a statement, see gateway/src/shards/execution/gather.ts */
 #define REST_MARK	"\n/* quorate: the rest "
 
+/* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
+#define PART_MARK	" a part of a write */"
+
 /* See ask() in gateway/src/shards/connections/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 

@@ -34,6 +34,7 @@
 
 #include "sharding/callers/callers.h"
 #include "sharding/gateway/gateway.h"
+#include "sharding/relays/relays.h"
 #include "sharding/state/state.h"
 #include "sharding/triggers/triggers.h"
 
@@ -51,6 +52,8 @@ typedef struct Portion
 {
 	int64		run;			/* of an INSERT, or 0 */
 	int64		rows;
+	int			place;			/* of its write among those of the statement, or 0 */
+	List	   *numbers;		/* of its first rows, see relays/row_outcomes.c */
 } Portion;
 
 struct Transition
@@ -175,7 +178,7 @@ shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action
 
 /* PostgreSQL frees the transition tables with its queue, so we copy them, once for each level. */
 void
-shard_fill_transition(Transition *own, TriggerData *event, int64 run)
+shard_fill_transition(Transition *own, TriggerData *event, TriggerLevel *level)
 {
 	Tuplestorestate *given[2] = {event->tg_oldtable, event->tg_newtable};
 
@@ -183,9 +186,13 @@ shard_fill_transition(Transition *own, TriggerData *event, int64 run)
 	{
 		if (given[side] != NULL && own->filled_by[side] != own->last_level)
 		{
+			MemoryContext old = MemoryContextSwitchTo(own->memory);
+			List	   *numbers = list_copy(shard_numbers_in_transition(level->state, event->tg_event));
+
+			MemoryContextSwitchTo(old);
 			add_rows(own, side, given[side], event->tg_relation);
 			own->filled_by[side] = own->last_level;
-			append_copy(own->memory, own->portions[side], (Portion) {run, tuplestore_tuple_count(given[side])});
+			append_copy(own->memory, own->portions[side], (Portion) {level->part.run, tuplestore_tuple_count(given[side]), level->place, numbers});
 			own->sharing = own->sharing == SHARING_TAKEN ? SHARING_OPEN : own->sharing;
 		}
 	}
@@ -254,7 +261,10 @@ awaits_gateway(Transition *own, const char *name)
 	return own->name != NULL && own->sharing <= SHARING_TAKEN && strcmp(own->name, name) == 0;
 }
 
-/* Appends ",SIDE RUN=HEX" without the space for each new row.  Returns false as soon as "into" is longer than the limit. */
+/*
+ * Appends ",SIDE RUN/NUMBER/PLACE=HEX" without the space for each new row, and leaves out what is 0 after the run.
+ * Returns false as soon as "into" is longer than the limit.
+ */
 static bool
 write_new_rows(Transition *own, int side, int limit, StringInfo into)
 {
@@ -272,7 +282,12 @@ write_new_rows(Transition *own, int side, int limit, StringInfo into)
 				continue;
 			resetStringInfo(bytes);
 			shard_write_row(coder, row, bytes);
-			appendStringInfo(into, ",%d" INT64_FORMAT "=", side, portion->run);
+			appendStringInfo(into, ",%d" INT64_FORMAT, side, portion->run);
+			if (i < list_length(portion->numbers) || portion->place != 0)
+				appendStringInfo(into, "/%d", i < list_length(portion->numbers) ? list_nth_int(portion->numbers, i) : 0);
+			if (portion->place != 0)
+				appendStringInfo(into, "/%d", portion->place);
+			appendStringInfoChar(into, '=');
 			/* One value may be too long for a hexadecimal text. */
 			shard_append_hex(into, bytes->data, Min(bytes->len, limit));
 		}

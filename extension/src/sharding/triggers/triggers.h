@@ -118,7 +118,7 @@ extern bool shard_copy_must_wait(Oid table, const char *text);
 
 /* transitions.c */
 extern Transition *shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action);
-extern void shard_fill_transition(Transition *own, TriggerData *event, int64 run);
+extern void shard_fill_transition(Transition *own, TriggerData *event, TriggerLevel *level);
 extern bool shard_use_transition(Transition *own, uint64 kept_by, bool needs_joined_rows, TriggerData *event);
 extern void shard_release_transition(Transition *own);
 extern const char *shard_transition_to_join(Transition *own, bool fires);

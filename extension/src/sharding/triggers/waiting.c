@@ -318,7 +318,7 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	kind->transition = shard_keep_transition(event, level, level->is_of_action || level->fires_own);
 	kind->kept_by = level->number;
 	if (kind->transition != NULL)
-		shard_fill_transition(kind->transition, event, level->part.run);
+		shard_fill_transition(kind->transition, event, level);
 	shard_postpone_announced(event->tg_trigger);
 	return count;
 }

@@ -48,6 +48,7 @@ import {
 } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
+import { ReturnedRows } from "./returned-rows.ts";
 import type { Routed } from "./spread.ts";
 import { whenToSpread } from "./spread-portals.ts";
 import { mayKeepRest, stageLater, stageNow } from "./staging.ts";
@@ -516,7 +517,8 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
 /** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */
 export async function writeGathered(reply: Reply, way: Gathering, routed: Routed): Promise<End> {
   const { context, work } = reply;
-  const explains = onlyExplains(work.statement.node);
+  const { node } = work.statement;
+  const explains = onlyExplains(node);
   const shards = inOrder(routed.scope.map, way.shards).slice(0, explains ? 1 : undefined);
   const writers = explains ? shards : inOrder(routed.scope.map, way.rest);
   const found = await runRounds(reply, way, routed, { text: work.text, shards, writers });
@@ -524,9 +526,11 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
     return undefined;
   }
   const ends: End[] = [];
+  const returned = new ReturnedRows(reply, kindOf(node) === "InsertStmt" && writesInWith(node));
   for (const shard of writers) {
     const shardSession = await context.transactions.enter(shard, routed.guards);
-    ends.push(await reply.run(shardSession, reply.request(false, { text: found.text })));
+    ends.push(await returned.run(shardSession, reply.request(false, { text: found.text })));
   }
+  returned.send();
   return explains ? ends[0] : totalOf(ends);
 }

@@ -236,6 +236,7 @@ export function runPieces(
 async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, routed: Routed): Promise<End> {
   const shards = deal.pieces.map(({ shard }) => shard);
   const returned = shards.map((): Buffer[] => []);
+  const numbers: (readonly number[] | undefined)[] = [];
   const ends: End[] = [];
   let bytes = 0;
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
@@ -271,11 +272,12 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
     const shardSession = await reply.context.transactions.enter(shard, guards);
     reply.context.transactions.current?.reports.getsRows(shard, (row) => (rowsOf(at)[row - 1] ?? row) + 1);
     ends.push(await reply.run(shardSession, requestFor(at, mark), hear));
+    numbers[at] = reply.context.transactions.current?.reports.takeReturned(shard);
     if (bytes > maxReturnedBytes) {
       throw returnsTooMuch;
     }
   }
-  for (const row of bytes === 0 ? [] : inOrderOfValues(deal, returned)) {
+  for (const row of bytes === 0 ? [] : inOrderOfValues(deal, returned, numbers)) {
     reply.hear(row);
   }
   return totalOf(ends);

@@ -178,6 +178,7 @@ export class Reports {
   readonly #positions = new Map<ShardName, number[]>();
   /** Of a dealt INSERT or COPY: where each shard's present rows are among the client's. */
   #dealt = new Map<ShardName, Dealt>();
+  #returned = new Map<ShardName, readonly number[]>();
   #asked = 0;
   #holders = new Map<ShardName, Holder>();
   #worded: string | undefined;
@@ -203,6 +204,8 @@ export class Reports {
       this.#positions.set(from, [phase, write, placeOf(this.#dealt.get(from)?.numbers, row)]);
     } else if (kind === "held") {
       this.#holders.set(from, { numbers: this.#dealt.get(from)?.numbers, lastRow: Number(rest) });
+    } else if (kind === "returned") {
+      this.#returned.set(from, rest.split(" ").map(Number));
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "arrived") {
@@ -302,6 +305,16 @@ export class Reports {
   /** Of the present statement, if its rows were dealt out. */
   numbersOn(shard: ShardName): RowNumbers | undefined {
     return this.#dealt.get(shard)?.numbers;
+  }
+
+  /**
+   * The numbers of the rows that the shard's last INSERT has returned. Undefined: they begin with 1 and have no gap. See
+   * extension/src/sharding/relays/row_outcomes.c.
+   */
+  takeReturned(shard: ShardName): readonly number[] | undefined {
+    const numbers = this.#returned.get(shard);
+    this.#returned.delete(shard);
+    return numbers;
   }
 
   /** All shards report the same batches for reference tables, so one that reports again has begun the next. */
@@ -445,7 +458,8 @@ export class Reports {
     const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] as const;
     this.#parentValues = isDue ? this.#parentValues : new Map();
     this.#fired = isDue ? this.#fired : new Map();
-    const starts = this.#starts;
+    const [starts, returned] = [this.#starts, this.#returned];
+    this.#returned = new Map();
     this.#starts = isOwn === undefined ? new StatementStarts() : starts;
     const queuedLast = this.#queuedLast;
     this.#queuedLast = isOwn === undefined ? new Map() : queuedLast;
@@ -457,7 +471,7 @@ export class Reports {
     return () => {
       [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] = own;
       this.#queuedLast = queuedLast;
-      this.#starts = starts;
+      [this.#starts, this.#returned] = [starts, returned];
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));
@@ -489,6 +503,7 @@ export class Reports {
     this.#commonTime = undefined;
     this.changes.clear();
     this.#dealt.clear();
+    this.#returned.clear();
     this.#worded = undefined;
     this.loadedLinks.length = 0;
     this.relocating.length = 0;

@@ -38,24 +38,23 @@ type Taken = {
   readonly hasRowTrigger: boolean;
   readonly hasCondition: boolean;
   readonly isLarge: boolean;
-  /** Each has 0 for an old row or 1 for a new one, then the number of its run, "=" and its bytes in hex. */
+  /** Each has 0 for an old row or 1 for a new one, then its place (see `inOrderOfRows`), "=" and its bytes in hex. */
   readonly rows: readonly string[];
 };
 
-/** The rows of an INSERT get the client's order, if they were dealt out or written in runs. Old and new rows stay in step. */
+/**
+ * The rows of an INSERT get the client's order. Each has the number of its run, and perhaps its own number and that of its
+ * write. Old and new rows stay in step.
+ */
 function inOrderOfRows(all: readonly Taken[], reports: Reports): string[] {
   const placed = all.flatMap(({ shard, rows }) => {
     const numbers = reports.numbersOn(shard);
-    const counts = { old: 0, new: 0 };
     return rows.map((row) => {
-      const number = row.startsWith("0") ? ++counts.old : ++counts.new;
-      return {
-        row,
-        place: Number(row.slice(1, row.indexOf("="))) || (numbers ? placeOf(numbers, number) : 0),
-      };
+      const [run = 0, number = 0, write = 0] = row.slice(1, row.indexOf("=")).split("/").map(Number);
+      return { row, write, place: run || placeOf(numbers, number) };
     });
   });
-  return placed.sort((one, other) => one.place - other.place).map(({ row }) => row);
+  return placed.sort((one, other) => one.write - other.write || one.place - other.place).map(({ row }) => row);
 }
 
 const lengthOf = (rows: readonly string[]): number => rows.reduce((sum, { length }) => sum + length + 1, 0);

@@ -111,18 +111,20 @@ export function dealRows(
 }
 
 /**
- * `returned`: the rows of RETURNING, for each piece. If a shard has skipped rows (ON CONFLICT, a trigger), nothing says
- * which. Its other rows then take its first places.
+ * `returned`: the rows of RETURNING, for each piece. `numbers`: which of the piece's rows those are, from 1, if it has
+ * skipped some (ON CONFLICT, a trigger). PEER(0.3): Such a shard doesn't say that, so its rows take its first places.
  */
 export function inOrderOfValues<Returned>(
   { order }: Deal,
   returned: readonly (readonly Returned[])[],
+  numbers: readonly (readonly number[] | undefined)[] = [],
 ): Returned[] {
-  const taken = returned.map(() => 0);
+  const [passed, taken] = [returned.map(() => 0), returned.map(() => 0)];
   const rows = order.flatMap((piece) => {
-    const at = taken[piece] ?? 0;
-    taken[piece] = at + 1;
-    return returned[piece]?.slice(at, at + 1) ?? [];
+    const [number, at] = [(passed[piece] ?? 0) + 1, taken[piece] ?? 0];
+    const isReturned = (numbers[piece]?.[at] ?? number) === number;
+    [passed[piece], taken[piece]] = [number, at + Number(isReturned)];
+    return isReturned ? (returned[piece]?.slice(at, at + 1) ?? []) : [];
   });
   return rows.concat(returned.flatMap((own, piece) => own.slice(taken[piece])));
 }
