@@ -168,6 +168,61 @@ test("the rows of a write on several shards", async (t) => {
     ]);
   });
 
+  await t.test("BEFORE triggers see the earlier rows of a MERGE, and of an INSERT in WITH", async (t) => {
+    await define(t, {
+      counted: "(k int not null, x int, seen text, up int, primary key (k, x), foreign key (k, up) references counted)",
+    });
+    await same(t, [
+      `create function count_rows() returns trigger language plpgsql as $$ begin
+          perform set_config('app.n', current_setting('app.n') || ' ' || coalesce(new.x, old.x), true);
+          if tg_op = 'DELETE' then return old; end if;
+          new.seen := (select count(*) from counted) || ':' || current_setting('app.n');
+          insert into trail (what) values (new.seen);
+          return case when 100 / (new.x - 99) is not null and new.x <> 3 then new end; end $$;
+        create function starts() returns trigger language plpgsql as $$ begin
+          insert into trail (what) values (concat_ws(' ', tg_when, tg_op, current_setting('app.n'))); return null; end $$;
+        insert into counted values (2, 5), (1, 7);
+        create trigger first before insert or update or delete on counted for each row execute function count_rows();
+        create trigger last after insert on counted for each row execute function note()`,
+    ]);
+    const values = "values (4, 1), (1, 2), (2, 3), (2, 4), (2, 5), (4, 6), (1, 7), (1, 8)";
+    const insert = `insert into counted ${values} on conflict do nothing returning x, seen`;
+    const upsert = `insert into counted ${values} on conflict (k, x) do update set up = 0 * null returning x, seen`;
+    const merge = `merge into counted c using (${values}) s (k, x) on c.k = s.k and c.x = s.x
+      when matched and s.x = 5 then delete when matched then update set seen = ''
+      when not matched then insert values (s.k, s.x) returning merge_action(), s.x, c.seen`;
+    const fromJson = `with i as (insert into counted (k, x) select k, x from json_to_recordset($1) r (k int, x int) returning *)
+      select json_agg(i), (select count(*) from counted) from i`;
+    const writes = [
+      insert,
+      `with i as (${insert}) select * from i`,
+      `with i as (${upsert}) select * from i`,
+      bound(fromJson, JSON.stringify([2, 1, 4, 1].map((k, at) => ({ k, x: 20 + at })))),
+      `with i as (${insert}), j as (insert into second values (2, 30) returning x), d as (delete from merged returning 1)
+        select (select count(*) from i), (table j), (select count(*) from d)`,
+      `with d as (delete from merged) ${insert}`,
+      `do $$ declare n text; begin with i as (${insert}) select max(seen) into n from i; raise notice '%', n; end $$`,
+      merge,
+      bound(merge),
+      `with m as (${merge}) select * from m`,
+    ];
+    const opening = "begin; set local app.n = 0; set local enable_hashjoin = off; set local enable_mergejoin = off";
+    const all = writes.flatMap((write) => [opening, write, shown, "rollback"]);
+    await same(t, all);
+    const failing = "with i as (insert into counted values (2, 41), (1, 42), (4, 99), (2, 43)) select";
+    await same(t, [opening, "savepoint a", failing, "rollback to a", writes[1] as Step, shown, "rollback"], 1);
+    await same(t, [
+      `create trigger starts before insert on counted execute function starts();
+        create trigger ends after insert on counted execute function starts()`,
+      ...all,
+      "drop trigger starts on counted; create trigger starts before insert on counted execute function nothing()",
+      opening,
+      copy("counted (k, x) from stdin csv", "4,1\n1,2\n2,3\n4,4\n1,6\n"),
+      shown,
+      "rollback",
+    ]);
+  });
+
   await t.test("RETURNING and transition tables keep the order of new rows if some are skipped", async (t) => {
     await define(t, { gaps: "(k int not null, x int, primary key (k, x))" });
     await same(t, [

@@ -71,10 +71,7 @@ BEGIN
 				FROM pg_class c WHERE c.relname = u.name AND c.oid >= 16384 AND c.relpersistence <> 't'), u.act LIKE 'read%'));
 	RETURN jsonb_strip_nulls(jsonb_build_object(CASE WHEN needs_whole THEN 'sortedOn' ELSE 'orderedOn' END,
 		CASE WHEN default_writes THEN 'insert' ELSE ordered_on END,
-		-- A BEFORE trigger for the statement would fire for each run.
-		'runsOn', CASE WHEN needs_whole AND NOT EXISTS (
-			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 3 = 2 AND g.tgtype & 20 <> 0)
-			THEN CASE WHEN default_writes THEN 'insert' ELSE runs_on END END,
+		'runsOn', CASE WHEN needs_whole THEN CASE WHEN default_writes THEN 'insert' ELSE runs_on END END,
 		'needsAllRows', nullif(EXISTS (
 			SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 6 = 4 AND (g.tgtype & 1 = 0 OR g.tgnewtable IS NOT NULL)), false),
 		'statementTriggers', nullif(EXISTS (

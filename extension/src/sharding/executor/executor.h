@@ -11,6 +11,7 @@
  *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT or in a cursor.
  *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
+ *	runs.c			Write the rows of a MERGE, or of an INSERT in or beside WITH, in the order of their source.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
  *	filled.c		Tables and materialized views that a query fills.
  *
@@ -132,6 +133,12 @@ extern void shard_require_locks_taken(const char *shape);
 extern void shard_number_locked_rows(QueryDesc *query);
 extern void shard_note_fetch(void);
 
+/* runs.c */
+extern void shard_skip_statement_triggers(ModifyTableState *write, bool before);
+extern bool shard_put_off_piece(PlannedStmt *plan, ParamListInfo params, int piece, char kind);
+extern bool shard_keep_rows_for_runs(QueryDesc *query, int piece, char kind);
+extern bool shard_write_next_run(const char *text, bytea *formats);
+
 /* staged.c */
 extern bool shard_is_after_writes;
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
@@ -173,6 +180,12 @@ extern struct Staging *shard_prepare_rest(QueryDesc *query);
 extern void shard_watch_rest(QueryDesc *query, int eflags, struct Staging *staging);
 extern void shard_note_finishing_piece(QueryDesc *piece, int number);
 extern const Writes *shard_writes_around(QueryDesc *query, int *place);
+extern struct Staging *shard_staging_of_write(QueryDesc *query);
+extern List **shard_writes_put_off(struct Staging *staging);
+extern MemoryContext shard_memory_of_staging(struct Staging *staging);
+extern Tuplestorestate *shard_new_rows_of_staging(struct Staging *staging);
+extern void shard_go_on_waiting(struct Staging *staging);
+extern Snapshot shard_enter_run(struct Staging *staging, int piece, QueryEnvironment **staged, const char **shape);
 extern bool shard_enter_rest(QueryDesc *query, uint64 count);
 extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 

@@ -25,6 +25,7 @@
  *	A	"staged": the same for all shards
  *	C	"staged": the first candidates of a piece that locks rows up to a LIMIT, see locks.c
  *	L	"staged": the number of a piece that will lock its rows when they are fetched, see there
+ *	N	the number of rows that a run has written.  The request for a run has no H, see runs.c.
  *
  * Each round is a request of its own, after the rows of the last one were staged.
  *
@@ -403,9 +404,12 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	shard_send_for_merge(query->dest, request->merge);
 	if (((Piece *) list_nth(request->split.pieces, piece))->numbers_rows)
 		shard_number_locked_rows(query);
-	shard_watch_order(query, piece, true, shard_keep_first_rows);
-	if (kind != 'F' && shard_watch_outcomes_of_staged(query, false))
-		shard_send_with_numbers(query->dest, query->estate);
+	if (!is_staged || !shard_keep_rows_for_runs(query, piece, kind))
+	{
+		shard_watch_order(query, piece, true, shard_keep_first_rows);
+		if (is_staged && shard_watch_outcomes_of_staged(query, false))
+			shard_send_with_numbers(query->dest, query->estate);
+	}
 	if (request->fetcher != NULL)
 	{
 		request->fetcher->initial = shard_initial_settings();
@@ -550,7 +554,7 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 		shard_check_files(request->snapshot, plan->rtable);
 		if (piece->takes_turns)
 			shard_begin_locks(piece, plan, request->text, request->params, request->staged, request->split.shape, number, kind);
-		else
+		else if (kind == 'F' || !shard_put_off_piece(plan, request->params, number, kind))
 			run_piece(request, plan, number, kind);
 	}
 	PopActiveSnapshot();
@@ -786,7 +790,8 @@ run_request(Request *request)
 
 	run_pieces(request, plans, gathers, explains);
 	UnregisterSnapshot(request->snapshot);
-	if (split->kind == SPLIT_STAGED && request->round == split->rounds - 1 && !gathers && !split->on_each)
+	if (split->kind == SPLIT_STAGED && request->round == split->rounds - 1 && !gathers && !split->on_each &&
+		*shard_writes_put_off(shard_staging_of_write(NULL)) == NIL)
 		shard_end_staging();
 }
 
@@ -805,7 +810,8 @@ answer(Request *request)
 	override_variable(shard_is_in_call, true);
 	override_variable(shard_pieces_may_ask, false);
 	override_variable(shard_executed_text, request->text);
-	if (run_kept_read(request))
+	if (shard_write_next_run(request->text, arguments[ARGUMENT_FORMATS].isnull ? NULL : DatumGetByteaPP(arguments[ARGUMENT_FORMATS].value)) ||
+		run_kept_read(request))
 		return;
 	run_request(request);
 	if (!is_in_piece)

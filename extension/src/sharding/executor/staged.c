@@ -84,7 +84,8 @@ typedef struct Staging
 	bool		has_writes;		/* among its pieces */
 	Writes		writes;
 	QueryDesc  *piece;			/* the one whose AFTER triggers are due, or NULL */
-	int			piece_number;
+	int			piece_number;	/* LAST_POSITION for a run of the rest */
+	List	   *put_off;		/* the writes that await their runs, see runs.c */
 	bool		is_suspended;	/* it will be waiting again */
 	Snapshot	snapshot;
 	List	   *stores;
@@ -214,7 +215,6 @@ make_store(Piece *piece)
 {
 	RangeTblEntry *staged = piece->staged;
 	Store	   *store = palloc0_object(Store);
-	ResourceOwner owner = CurrentResourceOwner;
 
 	store->relation.md.name = pstrdup(staged->enrname);
 	store->relation.md.enrtype = ENR_NAMED_TUPLESTORE;
@@ -222,9 +222,7 @@ make_store(Piece *piece)
 													staged->coltypmods, staged->colcollations);
 	store->table = pstrdup(piece->table != NULL ? piece->table : staged->enrname);
 	store->shard = piece->shard != NULL ? pstrdup(piece->shard) : NULL;
-	CurrentResourceOwner = waiting->owner;
-	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
-	CurrentResourceOwner = owner;
+	store->relation.reldata = shard_new_rows_of_staging(waiting);
 	return store;
 }
 
@@ -639,8 +637,11 @@ shard_watch_rest(QueryDesc *query, int eflags, Staging *staging)
 	/* A trigger on an earlier shard may have changed a row here since.  PostgreSQL tells that by the write's command. */
 	if (query->operation != CMD_SELECT && query->operation != CMD_INSERT && !staging->has_writes)
 		query->estate->es_output_cid = query->snapshot->curcid;
-	shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
-	(void) shard_watch_outcomes_of_staged(query, true);
+	if (!shard_keep_rows_for_runs(query, LAST_POSITION, 'F'))
+	{
+		shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
+		(void) shard_watch_outcomes_of_staged(query, true);
+	}
 	if (staging->early != NULL && staging->may_change_context && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		shard_watch_scans(query, check_context, staging);
 }
@@ -684,12 +685,74 @@ shard_writes_around(QueryDesc *query, int *place)
 	{
 		if (staging->writes.count > 1 && (staging->rest == query || (staging == waiting && staging->piece == query)))
 		{
-			*place = staging->rest == query ? LAST_POSITION : staging->piece_number + 1;
+			*place = staging->rest == query || staging->piece_number == LAST_POSITION ? LAST_POSITION : staging->piece_number + 1;
 			return &staging->writes;
 		}
 	}
 	return NULL;
 }
+
+/*
+ * For runs.c
+ */
+
+/* That of a rest.  For a piece or for NULL it is the waiting one, which may be NULL. */
+Staging *
+shard_staging_of_write(QueryDesc *query)
+{
+	Staging    *own = query != NULL ? staging_of(query) : NULL;
+
+	return own != NULL ? own : waiting;
+}
+
+List	  **
+shard_writes_put_off(Staging *staging)
+{
+	return &staging->put_off;
+}
+
+MemoryContext
+shard_memory_of_staging(Staging *staging)
+{
+	return staging->memory;
+}
+
+/* The tuplestore ends with the Staging. */
+Tuplestorestate *
+shard_new_rows_of_staging(Staging *staging)
+{
+	MemoryContext old = MemoryContextSwitchTo(staging->memory);
+	ResourceOwner owner = CurrentResourceOwner;
+	Tuplestorestate *rows;
+
+	CurrentResourceOwner = staging->owner;
+	rows = tuplestore_begin_heap(false, false, work_mem);
+	CurrentResourceOwner = owner;
+	MemoryContextSwitchTo(old);
+	return rows;
+}
+
+/* Runs will follow, so the Staging must outlast its rest. */
+void
+shard_go_on_waiting(Staging *staging)
+{
+	waiting = staging;
+}
+
+/* A run of this piece begins, and lasts until the overrides are undone.  Returns the snapshot of the statement. */
+Snapshot
+shard_enter_run(Staging *staging, int piece, QueryEnvironment **staged, const char **shape)
+{
+	if (piece == LAST_POSITION && staging->has_writes)
+		override_variable(shard_is_after_writes, true);
+	*staged = staging->by_name;
+	*shape = staging->shape;
+	return staging->snapshot;
+}
+
+/*
+ * While the rest runs
+ */
 
 /* Whoever takes them before the first fetch must deal with rows that are outdated.  Returns NULL if none can be. */
 EarlyRows *

@@ -23,6 +23,7 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 
+#include "sharding/callers/callers.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/orphans/orphans.h"
@@ -37,6 +38,7 @@ typedef struct Copy
 	Oid			table;
 	HTAB	   *rows;			/* of WrittenBlock.  The rows are numbered by their lines.  NULL: nobody needs them. */
 	bool		keeps_order;
+	bool		has_begun;		/* an earlier run has fired its BEFORE statement triggers */
 	bool		has_transition;	/* its new rows must be sorted with those of other shards */
 	TriggerLevel *waiting;		/* NULL unless its AFTER triggers wait for other shards */
 	ModifyTableState *write;	/* these three are of the row that is being written */
@@ -90,14 +92,26 @@ can_watch_copies(void)
 	return OidIsValid(shard_own_function("watch_copied_row", NULL, 0));
 }
 
-static bool
-has_new_table(Oid relation)
+/* Only its flags may be used. */
+static TriggerDesc
+triggers_of(Oid relation)
 {
 	Relation	table = relation_open(relation, NoLock);
-	bool		found = table->trigdesc != NULL && table->trigdesc->trig_insert_new_table;
+	TriggerDesc found = table->trigdesc != NULL ? *table->trigdesc : (TriggerDesc) {0};
 
 	relation_close(table, NoLock);
 	return found;
+}
+
+/* A trigger is about to run.  Returns true if it is a BEFORE statement trigger of a COPY that has had it in an earlier run. */
+bool
+shard_has_fired_in_earlier_copy(TriggerData *event)
+{
+	if (likely(copying == NULL) || !copying->has_begun || copying->write != NULL || shard_reading_copy() != NULL ||
+		TRIGGER_FIRED_FOR_ROW(event->tg_event) || !TRIGGER_FIRED_BEFORE(event->tg_event) || RelationGetRelid(event->tg_relation) != copying->table)
+		return false;
+	shard_postpone_announced(event->tg_trigger);
+	return true;
 }
 
 static PlannedStmt *
@@ -122,14 +136,15 @@ shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*ru
 	int			overrides = shard_count_overrides();
 	MemoryContext memory;
 
-	if ((!own.keeps_order && !checks_links && !waits) || !can_watch_copies())
+	own.has_begun = shard_continues_copy(text) && triggers_of(table).trig_insert_before_statement;
+	if ((!own.keeps_order && !own.has_begun && !checks_links && !waits) || !can_watch_copies())
 	{
 		run(argument);
 		return;
 	}
 	*statement = with_watch(*statement);
 	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate copied rows", ALLOCSET_DEFAULT_SIZES);
-	own.has_transition = waits && has_new_table(table);
+	own.has_transition = waits && triggers_of(table).trig_insert_new_table;
 	own.rows = own.keeps_order || own.has_transition || checks_links ? shard_new_written_rows(memory) : NULL;
 	own.waiting = waits ? shard_begin_level_of_copy(table, text) : NULL;
 	override_variable(copying, &own);

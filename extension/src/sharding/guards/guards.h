@@ -32,6 +32,7 @@ extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, 
 extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
 
 /* copied_rows.c */
+extern bool shard_has_fired_in_earlier_copy(struct TriggerData *event);
 extern void shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument);
 
 #endif							/* QUORATE_SHARDING_GUARDS_H */

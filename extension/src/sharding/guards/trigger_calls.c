@@ -163,7 +163,8 @@ run_trigger(PG_FUNCTION_ARGS)
 	volatile Datum result = (Datum) 0;
 
 	fcinfo->flinfo->fn_addr = trigger_code;
-	if (event != NULL && (shard_keep_trigger_of_empty_copy(event) || shard_ship_before_trigger(event) || shard_has_fired_in_earlier_part(event)))
+	if (event != NULL && (shard_keep_trigger_of_empty_copy(event) || shard_ship_before_trigger(event) ||
+						  shard_has_fired_in_earlier_copy(event) || shard_has_fired_in_earlier_part(event)))
 		return PointerGetDatum(NULL);
 	if (fires_once && (shard_turn.kind == TURN_USUAL ? !shard_is_last() : shard_turn.kind == TURN_EARLY))
 		return PointerGetDatum(NULL);

@@ -122,6 +122,8 @@ struct TriggerData;
 typedef void (*KeepFirstRows) (ModifyTableState *insert);
 
 extern void shard_number_source(Query *write);
+extern AttrNumber shard_number_column(Plan *write);
+extern bool shard_may_have_before_triggers(Relation table);
 extern void shard_watch_order(QueryDesc *query, int number, bool among_others, KeepFirstRows keep_first);
 extern void shard_watch_share(QueryDesc *query, KeepFirstRows keep_first);
 extern void shard_note_position(struct TriggerData *event);

@@ -4,7 +4,8 @@
  *	  Give the effects of row triggers the order of a write's source.
  *
  * For MERGE and for a write in WITH, every shard has all rows of the source, and
- * writes its own.  The shards do so one after the other.  What their triggers send
+ * writes its own.  Unless BEFORE triggers need runs (executor/runs.c), the shards do so
+ * one after the other.  What their triggers send
  * to single tables and to listeners (relays.c) must still arrive in the order of
  * the source, because the last row wins an upsert, and audit rows get rising ids.
  *
@@ -111,6 +112,16 @@ may_have_row_triggers(Relation table)
 
 	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 		found |= fires_for_rows(&table->trigdesc->triggers[i]);
+	return found && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED;
+}
+
+bool
+shard_may_have_before_triggers(Relation table)
+{
+	bool		found = table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE;
+
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+		found |= fires_for_rows(&table->trigdesc->triggers[i]) && TRIGGER_FOR_BEFORE(table->trigdesc->triggers[i].tgtype);
 	return found && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED;
 }
 
@@ -231,6 +242,13 @@ shard_number_source(Query *write)
  * Its execution
  */
 
+/* The column of the write's source that has those numbers, or InvalidAttrNumber */
+AttrNumber
+shard_number_column(Plan *write)
+{
+	return ExecFindJunkAttributeInTlist(outerPlan(write)->targetlist, NUMBER_COLUMN);
+}
+
 /* In the place of the node that gives the write its rows */
 static TupleTableSlot *
 next_row(PlanState *plan)
@@ -326,7 +344,7 @@ shard_watch_order(QueryDesc *query, int number, bool among_others, KeepFirstRows
 	if (!IsA(write, ModifyTableState) || watch != NULL || (query->estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 ||
 		!IsTransactionBlock() || !shard_can_probe())
 		return;
-	column = ExecFindJunkAttributeInTlist(outerPlanState(write)->plan->targetlist, NUMBER_COLUMN);
+	column = shard_number_column(write->ps.plan);
 	skips = skips_staged_rows(write);
 	if (!skips && ((column == InvalidAttrNumber && !among_others) || !may_have_row_triggers(write->rootResultRelInfo->ri_RelationDesc)))
 		return;

@@ -7,7 +7,8 @@
  * an INSERT may come in many runs of rows, whose comments have numbers for the run and for
  * the write.  The later runs take the command of the first, so a STABLE function sees none
  * of the statement's rows, and an upsert can't change one twice.  The same holds for the
- * writes of a statement that the gateway runs one after the other.
+ * writes of a statement that the gateway runs one after the other.  Only a shard's first run
+ * has BEFORE statement triggers.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -38,11 +39,16 @@ typedef struct Write
 	SubTransactionId made_in;
 	uint64		number;
 	CommandId	command;
+	uint64		in_runs;		/* its last write that has come in runs, or 0 */
 } Write;
 
 /* The statements whose first part has come, by rising numbers.  A call may run further ones between the runs of another. */
 static List *writes = NIL;
 SHORTENED_BY_ROLLBACK(writes, Write, NULL);
+
+/* The number of the last COPY, if it has come in runs */
+static uint64 last_copy = 0;
+ENDS_WITH_TRANSACTION(last_copy);
 
 /* Will the gateway fire the triggers that wait?  PEER(0.3): Such a gateway doesn't.  And it needs quorate.far_step(). */
 bool
@@ -86,7 +92,12 @@ shard_continue_command(QueryDesc *query)
 		writes = list_delete_last(writes);
 	if (writes != NIL && ((Write *) llast(writes))->number == number)
 	{
-		query->estate->es_snapshot->curcid = query->estate->es_output_cid = ((Write *) llast(writes))->command;
+		Write	   *own = llast(writes);
+
+		query->estate->es_snapshot->curcid = query->estate->es_output_cid = own->command;
+		if (part.write != 0 && own->in_runs == part.write && IsA(query->planstate, ModifyTableState) && query->queryEnv == NULL)
+			shard_skip_statement_triggers((ModifyTableState *) query->planstate, true);
+		own->in_runs = part.write;
 		/* Otherwise a call of an earlier run would keep this one's STABLE functions from reading other shards. */
 		if (part.run > 0)
 			shard_forget_written_by_call();
@@ -94,7 +105,7 @@ shard_continue_command(QueryDesc *query)
 	}
 	old = MemoryContextSwitchTo(TopTransactionContext);
 	writes = lappend(writes, palloc_object(Write));
-	*(Write *) llast(writes) = (Write) {GetCurrentSubTransactionId(), number, query->estate->es_output_cid};
+	*(Write *) llast(writes) = (Write) {GetCurrentSubTransactionId(), number, query->estate->es_output_cid, part.write};
 	MemoryContextSwitchTo(old);
 }
 
@@ -131,6 +142,16 @@ shard_part_has_any_order(QueryDesc *query)
 {
 	return (query->operation == CMD_UPDATE || query->operation == CMD_DELETE || shard_part_in(query->sourceText).run > 0) &&
 		shard_part_must_wait(query);
+}
+
+/* A COPY FROM begins.  Has this shard had an earlier run of it? */
+bool
+shard_continues_copy(const char *text)
+{
+	uint64		earlier = last_copy;
+
+	last_copy = shard_part_in(text).write;
+	return last_copy != 0 && last_copy == earlier;
 }
 
 /* The same as shard_part_must_wait() for a COPY FROM.  Waiting slows it down, so the checks of other tables' keys are no reason. */

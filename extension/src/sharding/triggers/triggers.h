@@ -114,6 +114,7 @@ extern WritePart shard_part_in(const char *text);
 extern void shard_continue_command(QueryDesc *query);
 extern bool shard_part_must_wait(QueryDesc *query);
 extern bool shard_part_has_any_order(QueryDesc *query);
+extern bool shard_continues_copy(const char *text);
 extern bool shard_copy_must_wait(Oid table, const char *text);
 
 /* transitions.c */

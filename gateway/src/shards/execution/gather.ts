@@ -24,6 +24,7 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
+import { messagesIn } from "../connections/waiting.ts";
 import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
@@ -34,7 +35,7 @@ import { keepingCursorLocks, lateLocksMark } from "./cursor-locks.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
-import { answerFrom } from "./merge.ts";
+import { answerFrom, firstRowAt } from "./merge.ts";
 import {
   call,
   kindAt,
@@ -49,6 +50,7 @@ import {
 import type { Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
 import { ReturnedRows } from "./returned-rows.ts";
+import { markForRuns, writeKeptRows } from "./runs.ts";
 import type { Routed } from "./spread.ts";
 import { whenToSpread } from "./spread-portals.ts";
 import { mayKeepRest, stageLater, stageNow } from "./staging.ts";
@@ -263,6 +265,13 @@ async function* gathererRows(all: Rows, shared: Buffer[]): AsyncGenerator<readon
   }
 }
 
+async function* withRuns(reply: Reply, round: Round, routed: Routed): AsyncGenerator<readonly Buffer[]> {
+  yield* round.rows();
+  for await (const { chunks } of writeKeptRows(reply, routed)) {
+    yield chunks;
+  }
+}
+
 async function stageAll(
   reply: Reply,
   shardSessions: readonly ShardSession[],
@@ -343,7 +352,8 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
   // PEER(0.3): Such a shard locks a cursor's rows when it is opened. The same releases lack waiting triggers.
   const locksLate = mayBeFetched && asked.isFetched === true && (await letTriggersWait(shardSessions));
   const forLocks = locksLate ? lateLocksMark : mayBeFetched ? await markForLocks(shardSessions) : "";
-  const marked = `${asked.text}${forLocks}${waits ? `\n${commentFor(reply.work)}` : ""}`;
+  const forRuns = waits || writers !== undefined ? await markForRuns(reply, shardSessions, routed) : "";
+  const marked = `${asked.text}${forLocks}${forRuns}${waits ? `\n${commentFor(reply.work)}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const restWaits = waits ? kindOf(node) !== "SelectStmt" : await marksParts(reply.work, runners);
@@ -403,7 +413,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
       const rows = withLockedRows(
         reply,
         shardSessions,
-        keepingCursorLocks(reply, shardSessions, round.rows()),
+        keepingCursorLocks(reply, shardSessions, withRuns(reply, round, routed)),
         keepsParsing,
       );
       const most = await stageMost(reply, [gatherer], gathererRows(rows, shared));
@@ -532,5 +542,9 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
     ends.push(await returned.run(shardSession, reply.request(false, { text: found.text })));
   }
   returned.send();
+  for await (const { count, chunks } of writeKeptRows(reply, routed)) {
+    chunks.forEach((chunk) => [...messagesIn(chunk.subarray(firstRowAt))].forEach((row) => void reply.hear(row)));
+    ends.splice(0, ends.length, totalOf([...ends, commandComplete(String(count))]));
+  }
   return explains ? ends[0] : totalOf(ends);
 }

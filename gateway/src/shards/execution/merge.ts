@@ -12,7 +12,7 @@ import type { Reply } from "./reply.ts";
 type Steps<Result> = Generator<number, Result, Buffer[]>;
 
 /** The first row of a chunk comes after the kind and a count. */
-const firstRowAt = kindAt + 5;
+export const firstRowAt = kindAt + 5;
 
 /** The rows of one shard, of which one is at hand. */
 class Cursor {

@@ -14,6 +14,7 @@ import {
   type Route,
   type ShardName,
 } from "@quorate/sharding";
+import { triggerFunctionsSql } from "@quorate/sharding/internal/trigger-code.ts";
 import { insertedTable } from "@quorate/sharding/internal/views.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
@@ -106,7 +107,7 @@ export async function needsRuns(
   const reason = reasons.find((each) => each !== 2);
   return (
     reason !== undefined &&
-    (rows < manyRows || (await triggersNeedOrder(home, Math.abs(reason)))) &&
+    (rows < manyRows || (await triggersNeedOrder(home, triggerFunctionsSql(Math.abs(reason))))) &&
     (reason > 0 || (await allLetTriggersWait(context)))
   );
 }

@@ -1,13 +1,14 @@
 /** Whether the present code of a table's triggers needs the order of the rows, see lib/sharding/src/texts/trigger-code.ts. */
-import { namedFunctionsSql, readCode, triggerFunctionsSql } from "@quorate/sharding/internal/trigger-code.ts";
+import { namedFunctionsSql, readCode } from "@quorate/sharding/internal/trigger-code.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 
 /** Of functions that call each other. Code that goes deeper keeps the order. */
 const maxDepth = 8;
 
-export async function triggersNeedOrder(home: ShardSession, table: number): Promise<boolean> {
+/** `first`: the query for the functions of the triggers. */
+export async function triggersNeedOrder(home: ShardSession, first: string): Promise<boolean> {
   const [seen, notifications] = [new Set<string>(), new Set<string>()];
-  let sql = triggerFunctionsSql(table);
+  let sql = first;
   for (let depth = 0; depth < maxDepth; depth++) {
     const called = new Set<string>();
     for (const code of (await home.ask(sql)).map(readCode)) {

@@ -32,6 +32,9 @@ export type FarWork = {
   readonly cause?: Pick<FarWork, "from" | "number">;
 };
 
+/** The numbers of the rows that a shard has kept for the runs of a write, see execution/runs.ts. */
+export type KeptRows = { readonly from: ShardName; readonly write: number; readonly numbers: readonly number[] };
+
 /** A request of the fast path whose statements have ended while such work was left. */
 type Unsettled = {
   /** The last CommandComplete, which is due when that work is done. */
@@ -179,6 +182,7 @@ export class Reports {
   /** Of a dealt INSERT or COPY: where each shard's present rows are among the client's. */
   #dealt = new Map<ShardName, Dealt>();
   #returned = new Map<ShardName, readonly number[]>();
+  #keptRows: KeptRows[] = [];
   #asked = 0;
   #holders = new Map<ShardName, Holder>();
   #worded: string | undefined;
@@ -204,6 +208,9 @@ export class Reports {
       this.#positions.set(from, [phase, write, placeOf(this.#dealt.get(from)?.numbers, row)]);
     } else if (kind === "held") {
       this.#holders.set(from, { numbers: this.#dealt.get(from)?.numbers, lastRow: Number(rest) });
+    } else if (kind === "runs") {
+      const numbers = rest.split(" ").map(Number);
+      this.#keptRows.push({ from, write: numbers.shift() ?? 0, numbers });
     } else if (kind === "returned") {
       this.#returned.set(from, rest.split(" ").map(Number));
     } else if (kind === "changes" || kind === "count") {
@@ -315,6 +322,10 @@ export class Reports {
     const numbers = this.#returned.get(shard);
     this.#returned.delete(shard);
     return numbers;
+  }
+
+  takeKeptRows(): KeptRows[] {
+    return this.#keptRows.splice(0);
   }
 
   /** All shards report the same batches for reference tables, so one that reports again has begun the next. */
@@ -458,8 +469,8 @@ export class Reports {
     const own = [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] as const;
     this.#parentValues = isDue ? this.#parentValues : new Map();
     this.#fired = isDue ? this.#fired : new Map();
-    const [starts, returned] = [this.#starts, this.#returned];
-    this.#returned = new Map();
+    const [starts, returned, keptRows] = [this.#starts, this.#returned, this.#keptRows];
+    [this.#returned, this.#keptRows] = [new Map(), []];
     this.#starts = isOwn === undefined ? new StatementStarts() : starts;
     const queuedLast = this.#queuedLast;
     this.#queuedLast = isOwn === undefined ? new Map() : queuedLast;
@@ -471,7 +482,7 @@ export class Reports {
     return () => {
       [this.#dealt, this.#worded, this.#fired, this.#parentValues, this.#reportedCopies] = own;
       this.#queuedLast = queuedLast;
-      [this.#starts, this.#returned] = [starts, returned];
+      [this.#starts, this.#returned, this.#keptRows] = [starts, returned, keptRows];
       this.loadedLinks.splice(0, this.loadedLinks.length, ...links);
       this.relocating.splice(0, this.relocating.length, ...relocating);
       this.#farWork.splice(0).forEach((work) => void farWork.push(work));
@@ -504,6 +515,7 @@ export class Reports {
     this.changes.clear();
     this.#dealt.clear();
     this.#returned.clear();
+    this.#keptRows = [];
     this.#worded = undefined;
     this.loadedLinks.length = 0;
     this.relocating.length = 0;

@@ -3,8 +3,12 @@
  * functions that they call. Before a large write, the gateway reads that code. The order doesn't matter if the code only
  * computes values, and perhaps sends one constant notification, which a transaction delivers once.
  */
+import type { Node, WithClause } from "libpg-query";
 import { builtInNamed } from "../built-ins.ts";
-import { hasEffectsSql } from "./runs.ts";
+import type { Setting } from "../planner/needs.ts";
+import { as } from "../planner/tree.ts";
+import { insertedTable } from "../planner/views.ts";
+import { firesInOrder, hasEffectsSql, idOf } from "./runs.ts";
 import { quotedText, type Token, tokensOf } from "./tokens.ts";
 
 /** Its name, language, volatility and text, and "t" if it is the function of a trigger that can be deferred. */
@@ -23,14 +27,42 @@ const defaultsSql = (table: number): string =>
     WHERE a.adrelid = '${table}' AND ${hasEffectsSql}`,
   );
 
-/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions, and those of its defaults that may have effects. */
-export const triggerFunctionsSql = (table: number): string =>
+const triggersSql = (id: string, condition: string): string =>
   functionsSql(
     "g.tgdeferrable",
-    `JOIN pg_catalog.pg_trigger g ON g.tgfoid = p.oid WHERE NOT g.tgisinternal AND g.tgtype & 20 <> 0 AND (g.tgrelid = '${table}'
-      OR g.tgrelid IN (SELECT relid::pg_catalog.oid FROM pg_catalog.pg_partition_tree('${table}'::pg_catalog.oid)))
-    UNION ALL ${defaultsSql(table)}`,
+    `JOIN pg_catalog.pg_trigger g ON g.tgfoid = p.oid WHERE NOT g.tgisinternal AND ${condition} AND (g.tgrelid = ${id}
+      OR g.tgrelid IN (SELECT relid::pg_catalog.oid FROM pg_catalog.pg_partition_tree(${id})))`,
   );
+
+/** The functions of the triggers that INSERT or UPDATE fires on the table with this id, or on its partitions, and those of its defaults that may have effects. */
+export const triggerFunctionsSql = (table: number): string =>
+  `${triggersSql(`'${table}'::pg_catalog.oid`, "g.tgtype & 20 <> 0")} UNION ALL ${defaultsSql(table)}`;
+
+/**
+ * For each INSERT or MERGE of the statement whose table may need the order of its rows: a query for the functions of the
+ * table's BEFORE row triggers. The map says nothing about those of DELETE.
+ */
+export function beforeTriggersSql(node: Node, setting: Setting): string[] {
+  const { withClause } = Object.values(node)[0] as { readonly withClause?: WithClause };
+  const inWith = withClause?.ctes?.map((each) => as(each, "CommonTableExpr")?.ctequery) ?? [];
+  return [...inWith, node].flatMap((write) => {
+    const [insert, merge] = [as(write, "InsertStmt"), as(write, "MergeStmt")];
+    const relation = (withClause === undefined ? merge : (insert ?? merge))?.relation;
+    if (relation === undefined) {
+      return [];
+    }
+    const { table, name } = insertedTable(relation, setting);
+    const does = (command: string): boolean =>
+      merge?.mergeWhenClauses?.some((each) => as(each, "MergeWhenClause")?.commandType === command) === true;
+    const updates = does("CMD_UPDATE") || insert?.onConflictClause?.action === "ONCONFLICT_UPDATE";
+    const isOrdered = firesInOrder(table, updates ? { action: "ONCONFLICT_UPDATE" } : undefined);
+    // These are the bits of pg_trigger.tgtype. A row that changes its partition is deleted and inserted.
+    const events = updates || does("CMD_DELETE") ? 28 : 4;
+    return isOrdered || (table?.kind === "sharded" && does("CMD_DELETE"))
+      ? triggersSql(`${idOf(name)}::pg_catalog.oid`, `g.tgtype & 3 = 3 AND g.tgtype & ${events} <> 0`)
+      : [];
+  });
+}
 
 /** All functions with these names. */
 export const namedFunctionsSql = (names: readonly string[]): string =>
