@@ -11,6 +11,7 @@
  *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT or in a cursor.
  *	changed_rows.c	A cursor with FOR UPDATE skips the rows that its own transaction has changed.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
+ *	runs.c			Write the rows of a MERGE, or of an INSERT in or beside WITH, in the order of their source.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
  *	filled.c		Tables and materialized views that a query fills.
  *
@@ -28,10 +29,10 @@
 #include "sharding/transaction/transaction.h"
 
 /* A gateway adds this to a statement whose shards run their pieces one after the other, see pieces.c. */
-/* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
-#define PART_MARK	" a part of a write */"
-
 #define TURNS_MARK		"\n/* quorate: in turn */"
+
+/* Added to the number of a piece in a chunk: each row follows its number in the source of an INSERT, in 32 bits. */
+#define NUMBERED_ROWS	0x40000000
 
 /* The last parameters of a request for pieces */
 typedef enum Argument
@@ -112,6 +113,7 @@ extern void shard_keep_read(const char *key, const KeptRead *read, List *queries
 extern void shard_send_value(char kind, StringInfo value);
 extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind, bytea *formats);
 extern void shard_send_for_merge(DestReceiver *receiver, const Merge *merge);
+extern void shard_send_with_numbers(DestReceiver *receiver, EState *insert);
 extern void shard_describe_final_rows(List *targets, bytea *formats);
 
 /* merge.c */
@@ -130,6 +132,12 @@ extern void shard_require_locks_taken(const char *shape);
 /* changed_rows.c */
 extern void shard_number_locked_rows(QueryDesc *query);
 extern void shard_note_fetch(void);
+
+/* runs.c */
+extern void shard_skip_statement_triggers(ModifyTableState *write, bool before);
+extern bool shard_put_off_piece(PlannedStmt *plan, ParamListInfo params, int piece, char kind);
+extern bool shard_keep_rows_for_runs(QueryDesc *query, int piece, char kind);
+extern bool shard_write_next_run(const char *text, bytea *formats);
 
 /* staged.c */
 extern bool shard_is_after_writes;
@@ -162,7 +170,7 @@ extern void shard_resume_staging(void *suspended);
 extern char *shard_text_of_rest(const char *text, Split split);
 extern QueryEnvironment *shard_staged_for(Query *query);
 extern void shard_describe_piece(int piece, const char *plan, double rows);
-extern void shard_stage_own_row(int piece, TupleTableSlot *row);
+extern void shard_stage_own_row(int piece, TupleTableSlot *row, int64 number);
 extern void shard_stage_rows(StringInfo chunk);
 extern void shard_check_files(Snapshot snapshot, List *relations);
 extern void shard_release_stagings(void);
@@ -172,6 +180,12 @@ extern struct Staging *shard_prepare_rest(QueryDesc *query);
 extern void shard_watch_rest(QueryDesc *query, int eflags, struct Staging *staging);
 extern void shard_note_finishing_piece(QueryDesc *piece, int number);
 extern const Writes *shard_writes_around(QueryDesc *query, int *place);
+extern struct Staging *shard_staging_of_write(QueryDesc *query);
+extern List **shard_writes_put_off(struct Staging *staging);
+extern MemoryContext shard_memory_of_staging(struct Staging *staging);
+extern Tuplestorestate *shard_new_rows_of_staging(struct Staging *staging);
+extern void shard_go_on_waiting(struct Staging *staging);
+extern Snapshot shard_enter_run(struct Staging *staging, int piece, QueryEnvironment **staged, const char **shape);
 extern bool shard_enter_rest(QueryDesc *query, uint64 count);
 extern void shard_explain_pieces(PlannedStmt *plan, struct ExplainState *state);
 

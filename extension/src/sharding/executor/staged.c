@@ -22,6 +22,7 @@
 #include "access/detoast.h"
 #include "access/htup_details.h"
 #include "access/xact.h"
+#include "catalog/pg_type.h"
 #include "commands/explain.h"
 #include "executor/executor.h"
 #include "libpq/pqformat.h"
@@ -35,7 +36,9 @@
 #include "utils/queryenvironment.h"
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
+#include "utils/tuplesort.h"
 #include "utils/tuplestore.h"
+#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
@@ -60,6 +63,7 @@ typedef struct Store
 	const char *plan;			/* for EXPLAIN */
 	double		guessed_rows;	/* if the piece hasn't run */
 	int64		bytes;
+	List	   *numbers;		/* of the rows that an INSERT has returned, until they are sorted */
 } Store;
 
 typedef struct Staging
@@ -80,7 +84,8 @@ typedef struct Staging
 	bool		has_writes;		/* among its pieces */
 	Writes		writes;
 	QueryDesc  *piece;			/* the one whose AFTER triggers are due, or NULL */
-	int			piece_number;
+	int			piece_number;	/* LAST_POSITION for a run of the rest */
+	List	   *put_off;		/* the writes that await their runs, see runs.c */
 	bool		is_suspended;	/* it will be waiting again */
 	Snapshot	snapshot;
 	List	   *stores;
@@ -210,7 +215,6 @@ make_store(Piece *piece)
 {
 	RangeTblEntry *staged = piece->staged;
 	Store	   *store = palloc0_object(Store);
-	ResourceOwner owner = CurrentResourceOwner;
 
 	store->relation.md.name = pstrdup(staged->enrname);
 	store->relation.md.enrtype = ENR_NAMED_TUPLESTORE;
@@ -218,9 +222,7 @@ make_store(Piece *piece)
 													staged->coltypmods, staged->colcollations);
 	store->table = pstrdup(piece->table != NULL ? piece->table : staged->enrname);
 	store->shard = piece->shard != NULL ? pstrdup(piece->shard) : NULL;
-	CurrentResourceOwner = waiting->owner;
-	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
-	CurrentResourceOwner = owner;
+	store->relation.reldata = shard_new_rows_of_staging(waiting);
 	return store;
 }
 
@@ -328,8 +330,9 @@ refuse_more(void)
 					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
 }
 
+/* "number": in the source of an INSERT, or 0 */
 static void
-keep_row(Store *store, Datum *values, bool *nulls)
+keep_row(Store *store, Datum *values, bool *nulls, int number)
 {
 	TupleDesc	columns = store->relation.md.tupdesc;
 	int64		bytes = MAXALIGN(SizeofMinimalTupleHeader) + heap_compute_data_size(columns, values, nulls);
@@ -340,11 +343,68 @@ keep_row(Store *store, Datum *values, bool *nulls)
 	if (waiting->bytes > shard_staged_limit_kb * INT64CONST(1024))
 		refuse_more();
 	tuplestore_putvalues(store->relation.reldata, columns, values, nulls);
+	if (number > 0)
+	{
+		MemoryContext old = MemoryContextSwitchTo(waiting->memory);
+
+		store->numbers = lappend_int(store->numbers, number);
+		MemoryContextSwitchTo(old);
+	}
+}
+
+/* The rows of an INSERT have come shard by shard.  We sort them as strings of bytes that begin with their numbers. */
+static void
+sort_by_numbers(Store *store)
+{
+	Tuplestorestate *rows = store->relation.reldata;
+	TupleTableSlot *row = MakeSingleTupleTableSlot(store->relation.md.tupdesc, &TTSOpsMinimalTuple);
+	Tuplesortstate *sort = tuplesort_begin_datum(BYTEAOID, lookup_type_cache(BYTEAOID, TYPECACHE_LT_OPR)->lt_opr, InvalidOid, false,
+												 work_mem, NULL, TUPLESORT_NONE);
+	StringInfoData bytes;
+	Datum		value;
+	bool		is_null;
+
+	for (int i = 0; tuplestore_gettupleslot(rows, true, false, row); i++)
+	{
+		MinimalTuple tuple = ((MinimalTupleTableSlot *) row)->mintuple;
+
+		CHECK_FOR_INTERRUPTS();
+		pq_begintypsend(&bytes);
+		pq_sendint32(&bytes, list_nth_int(store->numbers, i));
+		pq_sendbytes(&bytes, tuple, tuple->t_len);
+		tuplesort_putdatum(sort, PointerGetDatum(pq_endtypsend(&bytes)), false);
+		pfree(bytes.data);
+	}
+	ExecClearTuple(row);
+	tuplestore_clear(rows);
+	tuplesort_performsort(sort);
+	while (tuplesort_getdatum(sort, true, false, &value, &is_null, NULL))
+	{
+		Size		length = VARSIZE(DatumGetPointer(value)) - VARHDRSZ - sizeof(int32);
+
+		CHECK_FOR_INTERRUPTS();
+		ExecStoreMinimalTuple(memcpy(palloc(length), VARDATA(DatumGetPointer(value)) + sizeof(int32), length), row, true);
+		tuplestore_puttupleslot(rows, row);
+	}
+	tuplesort_end(sort);
+	ExecDropSingleTupleTableSlot(row);
+}
+
+/* A round is over, so its pieces have all their rows, and nothing has read them yet. */
+static void
+sort_new_rows(void)
+{
+	foreach_ptr(Store, store, waiting->stores)
+	{
+		if (list_length(store->numbers) > 1 && list_length(store->numbers) == tuplestore_tuple_count(store->relation.reldata))
+			sort_by_numbers(store);
+		store->numbers = NIL;
+	}
 }
 
 /* Large values are fetched now: a cursor doesn't keep their table from being truncated. */
 void
-shard_stage_own_row(int piece, TupleTableSlot *row)
+shard_stage_own_row(int piece, TupleTableSlot *row, int64 number)
 {
 	Store	   *store = list_nth(waiting->stores, piece);
 	TupleDesc	columns = store->relation.md.tupdesc;
@@ -358,7 +418,7 @@ shard_stage_own_row(int piece, TupleTableSlot *row)
 			VARATT_IS_EXTERNAL(DatumGetPointer(values[i])))
 			values[i] = PointerGetDatum(detoast_external_attr((struct varlena *) DatumGetPointer(values[i])));
 	}
-	keep_row(store, values, row->tts_isnull);
+	keep_row(store, values, row->tts_isnull, number);
 }
 
 pg_noreturn static void
@@ -380,6 +440,7 @@ shard_go_on_staging(const char *text, Split split)
 	if (waiting == NULL || strcmp(shard_text_of_rest(text, split), waiting->text) != 0)
 		refuse_other_shape();
 	shard_require_locks_taken(waiting->shape);
+	sort_new_rows();
 	return waiting->snapshot;
 }
 
@@ -407,7 +468,8 @@ void
 shard_stage_rows(StringInfo chunk)
 {
 	const char *shape = pq_getmsgbytes(chunk, SHAPE_LENGTH);
-	uint32		piece = pq_getmsgint(chunk, 4);
+	uint32		given = pq_getmsgint(chunk, 4);
+	uint32		piece = given & ~NUMBERED_ROWS;
 	uint32		rows = pq_getmsgint(chunk, 4);
 	MemoryContext old = CurrentMemoryContext;
 	Store	   *store;
@@ -425,9 +487,11 @@ shard_stage_rows(StringInfo chunk)
 	MemoryContextSwitchTo(waiting->row_memory);
 	for (; rows > 0; rows--)
 	{
+		int			number = given != piece ? pq_getmsgint(chunk, 4) : 0;
+
 		CHECK_FOR_INTERRUPTS();
 		shard_read_row(store->coder, chunk, values, nulls);
-		keep_row(store, values, nulls);
+		keep_row(store, values, nulls, number);
 		MemoryContextReset(waiting->row_memory);
 	}
 	MemoryContextSwitchTo(old);
@@ -551,6 +615,7 @@ shard_prepare_rest(QueryDesc *query)
 	if (held == NULL && query->queryEnv != NULL)
 		refuse_mark();
 	shard_require_locks_taken(staging->shape);
+	sort_new_rows();
 	INSTR_TIME_SET_CURRENT(now);
 	INSTR_TIME_SUBTRACT(now, staging->pieces_time);
 	staging->pieces_time = now;
@@ -573,7 +638,11 @@ shard_watch_rest(QueryDesc *query, int eflags, Staging *staging)
 	/* A trigger on an earlier shard may have changed a row here since.  PostgreSQL tells that by the write's command. */
 	if (query->operation != CMD_SELECT && query->operation != CMD_INSERT && !staging->has_writes)
 		query->estate->es_output_cid = query->snapshot->curcid;
-	shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
+	if (!shard_keep_rows_for_runs(query, LAST_POSITION, 'F'))
+	{
+		shard_watch_order(query, LAST_POSITION, staging->has_writes, shard_keep_first_rows);
+		(void) shard_watch_outcomes_of_staged(query, true);
+	}
 	if (staging->early != NULL && staging->may_change_context && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		shard_watch_scans(query, check_context, staging);
 }
@@ -618,13 +687,75 @@ shard_writes_around(QueryDesc *query, int *place)
 	{
 		if (staging->writes.count > 1 && (staging->rest == query || (staging == waiting && staging->piece == query)))
 		{
-			*place = staging->rest == query ? LAST_POSITION / 2 :
+			*place = staging->rest == query || staging->piece_number == LAST_POSITION ? LAST_POSITION / 2 :
 				bms_is_member(staging->piece_number, staging->writes.unread) ? LAST_POSITION - staging->piece_number : staging->piece_number + 1;
 			return &staging->writes;
 		}
 	}
 	return NULL;
 }
+
+/*
+ * For runs.c
+ */
+
+/* That of a rest.  For a piece or for NULL it is the waiting one, which may be NULL. */
+Staging *
+shard_staging_of_write(QueryDesc *query)
+{
+	Staging    *own = query != NULL ? staging_of(query) : NULL;
+
+	return own != NULL ? own : waiting;
+}
+
+List	  **
+shard_writes_put_off(Staging *staging)
+{
+	return &staging->put_off;
+}
+
+MemoryContext
+shard_memory_of_staging(Staging *staging)
+{
+	return staging->memory;
+}
+
+/* The tuplestore ends with the Staging. */
+Tuplestorestate *
+shard_new_rows_of_staging(Staging *staging)
+{
+	MemoryContext old = MemoryContextSwitchTo(staging->memory);
+	ResourceOwner owner = CurrentResourceOwner;
+	Tuplestorestate *rows;
+
+	CurrentResourceOwner = staging->owner;
+	rows = tuplestore_begin_heap(false, false, work_mem);
+	CurrentResourceOwner = owner;
+	MemoryContextSwitchTo(old);
+	return rows;
+}
+
+/* Runs will follow, so the Staging must outlast its rest. */
+void
+shard_go_on_waiting(Staging *staging)
+{
+	waiting = staging;
+}
+
+/* A run of this piece begins, and lasts until the overrides are undone.  Returns the snapshot of the statement. */
+Snapshot
+shard_enter_run(Staging *staging, int piece, QueryEnvironment **staged, const char **shape)
+{
+	if (piece == LAST_POSITION && staging->has_writes)
+		override_variable(shard_is_after_writes, true);
+	*staged = staging->by_name;
+	*shape = staging->shape;
+	return staging->snapshot;
+}
+
+/*
+ * While the rest runs
+ */
 
 /* Whoever takes them before the first fetch must deal with rows that are outdated.  Returns NULL if none can be. */
 EarlyRows *

@@ -14,6 +14,7 @@ import {
   type Route,
   type ShardName,
 } from "@quorate/sharding";
+import { triggerFunctionsSql } from "@quorate/sharding/internal/trigger-code.ts";
 import { insertedTable } from "@quorate/sharding/internal/views.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
@@ -106,7 +107,7 @@ export async function needsRuns(
   const reason = reasons.find((each) => each !== 2);
   return (
     reason !== undefined &&
-    (rows < manyRows || (await triggersNeedOrder(home, Math.abs(reason)))) &&
+    (rows < manyRows || (await triggersNeedOrder(home, triggerFunctionsSql(Math.abs(reason))))) &&
     (reason > 0 || (await allLetTriggersWait(context)))
   );
 }
@@ -236,6 +237,7 @@ export function runPieces(
 async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, routed: Routed): Promise<End> {
   const shards = deal.pieces.map(({ shard }) => shard);
   const returned = shards.map((): Buffer[] => []);
+  const numbers: (readonly number[] | undefined)[] = [];
   const ends: End[] = [];
   let bytes = 0;
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
@@ -271,11 +273,12 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
     const shardSession = await reply.context.transactions.enter(shard, guards);
     reply.context.transactions.current?.reports.getsRows(shard, (row) => (rowsOf(at)[row - 1] ?? row) + 1);
     ends.push(await reply.run(shardSession, requestFor(at, mark), hear));
+    numbers[at] = reply.context.transactions.current?.reports.takeReturned(shard);
     if (bytes > maxReturnedBytes) {
       throw returnsTooMuch;
     }
   }
-  for (const row of bytes === 0 ? [] : inOrderOfValues(deal, returned)) {
+  for (const row of bytes === 0 ? [] : inOrderOfValues(deal, returned, numbers)) {
     reply.hear(row);
   }
   return totalOf(ends);
