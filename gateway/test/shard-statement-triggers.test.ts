@@ -68,10 +68,6 @@ test("statement triggers", async (t) => {
       await undone(t, counts(condition), "update orders set v = 1", sorted);
     }
     await undone(t, counts("true"), "update orders set v = 1 where v = 5 or id % 3 = 1", sorted);
-    const when = (condition: string) =>
-      counts("true").replace("for each row", `for each row when (${condition})`);
-    await undone(t, when("new.v = 1"), "update orders set v = 1", sorted);
-    await refused(t, when("new.k = 2"), "update orders set v = 1", /0A000.*a row trigger with WHEN/);
     await undone(t, counts("k = new.k"), counts("v < 0"), "update orders set v = 1", sorted);
     await undone(
       t,
@@ -82,6 +78,52 @@ test("statement triggers", async (t) => {
       trigger("after update on lines for each row", "update orders set v = 1 where id = new.parent"),
       "update lines set id = id",
     );
+  });
+
+  await t.test("it also gets the rows of shards where its WHEN is never true", async (t) => {
+    const when = (write: string, table: string, condition: string): string => {
+      const side = write === "delete" ? "old" : "new";
+      return trigger(
+        `after ${write} on ${table} referencing ${side} table as changed for each row when (${side}.${condition})`,
+        note(`tg_op, ${side}.id, (select array_agg(id order by id) from changed)`),
+      );
+    };
+    const once = trigger("after insert or update or delete on orders", note("tg_op"));
+    const writes = [
+      "update orders set v = 1",
+      "insert into orders values (4, 11), (1, 12), (2, 13), (4, 14)",
+      copy("orders (k, id)", "2,21 1,22 4,23"),
+      "insert into orders values (1, 1), (2, 2), (4, 3), (4, 31), (2, 32) on conflict (id) do update set v = 2",
+      `merge into orders o using (values (1, 1), (2, 2), (4, 3), (2, 5), (1, 41), (2, 42)) s (k, id) on o.k = s.k and o.id = s.id
+        when matched and s.id > 2 then delete when matched then update set v = 3 when not matched then insert values (s.k, s.id)`,
+      "with d as (delete from orders where id > 20 returning id) select count(*) from d",
+      "delete from tenants",
+      sorted,
+    ];
+    for (const key of [1, 2, 4, 9]) {
+      const all = ["insert", "update", "delete"].map((write) => when(write, "orders", `k = ${key}`));
+      await undone(t, ...all, ...writes);
+      await undone(t, ...all, once, when("delete", "lines", `id = ${key}`), ...writes);
+    }
+  });
+
+  await t.test("the far cascade of a write for one key fills the same transition tables", async (t) => {
+    const tree = `create table tree (k int not null references tenants, id int primary key, up int references tree on delete cascade)`;
+    await same(t, [tree]);
+    await same(t, [
+      "insert into tree values (1, 1, null), (2, 2, 1), (4, 3, 2), (2, 4, 1), (1, 5, 1), (2, 6, null), (1, 7, 6), (2, 8, 6)",
+    ]);
+    const gone = note("old.id, (select array_agg(id order by id) from gone)");
+    for (const level of ["statement", "row", "row when (old.id in (2, 7))"]) {
+      await undone(
+        t,
+        trigger(`after delete on tree referencing old table as gone for each ${level}`, gone),
+        "delete from tree where k = 1 and id = 1",
+        "do $$ begin delete from tree where k = 2 and id = 6; insert into log (what) select count(*) from log; end $$",
+        sorted,
+      );
+    }
+    await same(t, ["drop table tree"]);
   });
 
   await t.test(

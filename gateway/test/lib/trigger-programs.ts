@@ -167,6 +167,7 @@ function triggerOf(random: Random, number: number): string {
 /** A trigger that needs its whole statement. */
 function wholeTriggerOf(random: Random): string {
   const event = random.pick(["insert", "update", "delete"]);
+  const side = event === "delete" ? "old" : "new";
   const [each, body] = random.pick([
     ["statement", "insert into log (what) select 'changed ' || id from changed"],
     [
@@ -181,11 +182,10 @@ function wholeTriggerOf(random: Random): string {
     ],
     ["statement", "raise notice 'once'; update tenants set v = v + 1 where k = 5 and pg_trigger_depth() = 1"],
     ["row", "insert into log (what) select 'rows ' || count(*) from changed"],
+    [`row when (${side}.id % 3 = 1)`, "insert into log (what) select 'rows ' || count(*) from changed"],
     ["row", "insert into log (what) select 'row ' || v from changed where id = coalesce(new.id, old.id)"],
   ]);
-  const referencing = body?.includes("from changed")
-    ? `referencing ${event === "delete" ? "old" : "new"} table as changed`
-    : "";
+  const referencing = body?.includes("from changed") ? `referencing ${side} table as changed` : "";
   return `create function whole() returns trigger language plpgsql as $$ begin ${body}; return null; end $$;
     create trigger whole after ${event} on ${random.pick(["parents", "parents", "parents", "tenants", ...children])}
     ${referencing} for each ${each} execute function whole()`;

@@ -114,6 +114,8 @@ visit(Oid table, int events, bool is_direct, TriggerReach *reach, List **keys)
 			if ((trigger->tgtype & own_events) == 0 || trigger->tgenabled == TRIGGER_DISABLED)
 				continue;
 			reach->fires_after |= is_direct && trigger->tgconstrrelid == table;
+			reach->has_later_transition |= !is_direct && !trigger->tgisinternal &&
+				!(heap_attisnull(row, Anum_pg_trigger_tgoldtable, NULL) && heap_attisnull(row, Anum_pg_trigger_tgnewtable, NULL));
 			if (!trigger->tgisinternal)
 				note_user_trigger(trigger, is_direct, reach);
 			else if (RI_FKey_trigger_type(trigger->tgfoid) == RI_TRIGGER_PK)
@@ -194,6 +196,7 @@ shard_reach_of_tables(List *tables)
 		all.fires_after |= own->fires_after;
 		all.has_second_path |= own->has_second_path;
 		all.has_stable_trigger |= own->has_stable_trigger;
+		all.has_later_transition |= own->has_later_transition;
 		all.cannot_wait |= own->cannot_wait;
 		all.tables = list_concat(all.tables, own->tables);
 	}
@@ -210,6 +213,20 @@ may_cause_actions(EState *writer)
 	foreach_ptr(ResultRelInfo, table, writer->es_opened_result_relations)
 		may |= bms_overlap(ExecGetUpdatedCols(table, writer), RelationGetIndexAttrBitmap(table->ri_RelationDesc, INDEX_ATTR_BITMAP_KEY));
 	return may;
+}
+
+/* May the actions of the running write fill transition tables on other shards, by way of a far key? */
+bool
+shard_may_fill_transition_elsewhere(EState *writer)
+{
+	TriggerReach reach = shard_reach_of(writer->es_plannedstmt);
+
+	foreach_oid(table, reach.has_later_transition && !reach.cannot_wait && may_cause_actions(writer) ? reach.tables : NIL)
+	{
+		if (shard_is_in_far_key(table))
+			return true;
+	}
+	return false;
 }
 
 /* By the running write, and by the actions of its foreign keys */

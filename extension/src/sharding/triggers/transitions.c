@@ -24,6 +24,7 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "catalog/pg_trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "utils/guc.h"
@@ -76,7 +77,6 @@ struct Transition
 	Sharing		sharing;
 	bool		has_row_trigger;
 	bool		may_travel;		/* the queries of a trigger may have to carry its rows to other shards */
-	bool		has_condition;	/* such a trigger has WHEN, so a shard with rows may have no event */
 	List	   *portions[2];
 	Tuplestorestate *joined[2];	/* the rows of all shards.  A declared trigger still gets only this one's. */
 	int64		taken[2];		/* how many of the first rows the gateway has */
@@ -169,8 +169,7 @@ shard_keep_transition(TriggerData *event, TriggerLevel *level, bool is_of_action
 			own->columns = CreateTupleDescCopyConstr(RelationGetDescr(event->tg_relation));
 		}
 		own->may_travel = own->may_travel || shard_names_sharded_table(event->tg_trigger->tgfoid);
-		own->has_row_trigger |= TRIGGER_FIRED_FOR_ROW(event->tg_event);
-		own->has_condition |= TRIGGER_FIRED_FOR_ROW(event->tg_event) && event->tg_trigger->tgqual != NULL;
+		own->has_row_trigger |= TRIGGER_FOR_ROW(event->tg_trigger->tgtype) != 0;
 		MemoryContextSwitchTo(old);
 	}
 	return own;
@@ -298,16 +297,14 @@ write_new_rows(Transition *own, int side, int limit, StringInfo into)
 }
 
 /*
- * The step "rows".  The result begins with "row" if a row trigger needs these transition tables, with "when" if that
- * has a condition, and otherwise with "statement".  The rows that the gateway hasn't got follow, or ",large"
- * if they take more characters than the limit.
+ * The step "rows".  The result begins with "row" if a row trigger needs these transition tables, and otherwise with
+ * "statement".  The rows that the gateway hasn't got follow, or ",large" if they take more characters than the limit.
  */
 char *
 shard_take_transition(const char *name, int limit)
 {
 	StringInfo	rows = makeStringInfo();
 	bool		has_row_trigger = false;
-	bool		has_condition = false;
 	bool		fits = true;
 	int			settings = shard_write_exactly();
 
@@ -318,11 +315,10 @@ shard_take_transition(const char *name, int limit)
 		for (int side = 0; side < 2; side++)
 			fits = fits && (own->rows[side] == NULL || write_new_rows(own, side, limit, rows));
 		has_row_trigger |= own->has_row_trigger;
-		has_condition |= own->has_condition;
 		own->sharing = SHARING_TAKEN;
 	}
 	AtEOXact_GUC(true, settings);
-	return psprintf("%s%s", has_condition ? "when" : has_row_trigger ? "row" : "statement", fits ? rows->data : ",large");
+	return psprintf("%s%s", has_row_trigger ? "row" : "statement", fits ? rows->data : ",large");
 }
 
 static void

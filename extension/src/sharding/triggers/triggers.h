@@ -12,6 +12,7 @@
  *	parts.c		Recognize a part of a write, and give all parts one command.
  *	waiting.c	Keep AFTER triggers until the gateway has them fired.
  *	transitions.c	Join what several steps of one statement have done to a table.
+ *	holders.c	Get a shard's transition tables for a row trigger that fires only on other shards.
  *	references.c	Let the waiting triggers of a reference table fire on all its copies in step.
  *
  * docs/internals/decisions/0071-triggers-wait.md has the reasons.
@@ -34,6 +35,7 @@ typedef struct TriggerReach
 	bool		fires_after;	/* it has a user's AFTER trigger, or a foreign key to itself */
 	bool		has_second_path;	/* an action and another foreign key lead to one table */
 	bool		has_stable_trigger; /* it reads with the snapshot of the write */
+	bool		has_later_transition;	/* an action may fill the transition tables of a trigger */
 	bool		cannot_wait;	/* a foreign table has a trigger, whose rows can't be fetched again */
 	List	   *tables;			/* those that it may write */
 } TriggerReach;
@@ -106,6 +108,7 @@ extern TriggerReach shard_reach_of_tables(List *tables);
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
 extern List *shard_tables_changed_by(EState *writer);
+extern bool shard_may_fill_transition_elsewhere(EState *writer);
 extern bool shard_can_tell_order_of_action(const Trigger *trigger);
 
 /* parts.c */
@@ -127,6 +130,11 @@ extern bool shard_fires_with_transition(Transition *own, bool is_last);
 extern bool shard_is_transition_apart(Transition *own);
 extern char *shard_take_transition(const char *name, int limit);
 extern void shard_join_transition(const char *name, const char *rows);
+
+/* holders.c */
+extern bool shard_is_holder(TriggerData *event);
+extern bool shard_add_holders(EState *writer, ResultRelInfo *table);
+extern void shard_queue_holders(QueryDesc *query);
 
 /* references.c */
 extern List *shard_add_event_of_copies(List *events, TriggerData *event, bool has_order, MemoryContext memory);

@@ -76,6 +76,7 @@ typedef struct Kind
 	uint64		kept_by;		/* the number of the level */
 	char	   *once;			/* see shard_name_if_fires_once() */
 	bool		needs_joined_rows;
+	bool		is_holder;		/* see holders.c */
 	FmgrInfo   *function;
 	int64		function_turn;	/* the function lasts only for this turn of the batch */
 } Kind;
@@ -101,6 +102,7 @@ typedef struct WaitingBatch
 	bool		is_first_level;
 	int64		turns;
 	StatementStart start;
+	List	   *fired_alone;	/* the statement triggers that have fired here for all shards */
 	List	   *of_copies;		/* a CopiedEvent for each event, if those are of reference tables */
 } WaitingBatch;
 
@@ -311,7 +313,8 @@ kind_of(TriggerData *event, WaitingBatch *batch, StandIn *own)
 	bms_copy(event->tg_updatedcols)};
 	kind->rows[0] = copies_rows ? heap_copytuple(event->tg_trigtuple) : NULL;
 	kind->rows[1] = copies_rows ? heap_copytuple(event->tg_newtuple) : NULL;
-	kind->once = shard_name_if_fires_once(event, level->depth);
+	kind->is_holder = shard_is_holder(event);
+	kind->once = kind->is_holder ? NULL : shard_name_if_fires_once(event, level->depth);
 	kind->needs_joined_rows = shard_needs_joined_rows(event);
 	batch->kinds = lappend(batch->kinds, kind);
 	MemoryContextSwitchTo(old);
@@ -377,7 +380,7 @@ stand_in(PG_FUNCTION_ARGS)
 	TriggerData *event = (TriggerData *) fcinfo->context;
 	StandIn    *own = fcinfo->flinfo->fn_extra;
 
-	if (level->fires_own && (TRIGGER_FIRED_FOR_ROW(event->tg_event) ? is_of_own_row(event) : is_of_own_table(event)))
+	if (level->fires_own && !shard_is_holder(event) && (TRIGGER_FIRED_FOR_ROW(event->tg_event) ? is_of_own_row(event) : is_of_own_table(event)))
 		return call_trigger(event, &own->original);
 	keep(event, own);
 	return PointerGetDatum(NULL);
@@ -415,29 +418,11 @@ place_stand_ins(Oid relation)
 	}
 }
 
-/* PostgreSQL shows the transition tables only to a trigger that fires.  So with WHEN, we may not get this shard's rows. */
-static bool
-has_conditional_transition(Relation table)
-{
-	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
-	{
-		Trigger    *trigger = &table->trigdesc->triggers[i];
-
-		if (TRIGGER_FOR_ROW(trigger->tgtype) && trigger->tgqual != NULL && (trigger->tgoldtable != NULL || trigger->tgnewtable != NULL))
-			return true;
-	}
-	return false;
-}
-
 static void
 let_rows_wait(EState *writer)
 {
 	foreach_ptr(ResultRelInfo, table, list_concat_copy(writer->es_opened_result_relations, writer->es_tuple_routing_result_relations))
 	{
-		/* The count of a COPY, and of a write in WITH, isn't known here. */
-		if (has_conditional_transition(table->ri_RelationDesc) &&
-			(writer->es_processed > 0 || writer->es_plannedstmt == NULL || writer->es_plannedstmt->hasModifyingCTE))
-			shard_report("conditional");
 		place_stand_ins(RelationGetRelid(table->ri_RelationDesc));
 		if (table->ri_RootResultRelInfo != NULL)
 			place_stand_ins(RelationGetRelid(table->ri_RootResultRelInfo->ri_RelationDesc));
@@ -466,6 +451,7 @@ shard_note_action(QueryDesc *query)
 	if (likely(shard_own_level() == NULL) || !level->is_waiting)
 		return;
 	let_rows_wait(query->estate);
+	shard_queue_holders(query);
 	old = MemoryContextSwitchTo(level->state->es_query_cxt);
 	foreach_node(RTEPermissionInfo, table, query->plannedstmt->permInfos)
 		level->acted_on = list_append_unique_oid(level->acted_on, table->relid);
@@ -496,6 +482,9 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 		override_variable(level, NULL);
 		return;
 	}
+
+	/* Otherwise PostgreSQL would close the transition tables before the other shards have added their rows. */
+	waits = waits || (shard_may_fill_transition_elsewhere(query->estate) && shard_may_call() && shard_can_keep_triggers());
 	override_variable(level, new_level(query->estate, action_depth > 0 ? action_depth : shard_trigger_depth() + 1, first_batch));
 	level->is_waiting = waits;
 	level->fires_own = !waits;
@@ -508,6 +497,7 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 		if (all != NULL || level->is_of_action)
 			level->other_tables = all != NULL ? shard_reach_of_tables(all->tables).tables : list_make1_oid(shard_parent_of_far_action());
 		let_rows_wait(query->estate);
+		shard_queue_holders(query);
 	}
 }
 
@@ -534,6 +524,7 @@ shard_let_copied_row_wait(TriggerLevel *own, EState *state)
 	{
 		own->state = state;
 		let_rows_wait(state);
+		(void) shard_add_holders(state, linitial(state->es_opened_result_relations));
 	}
 	for (; own->partitions < list_length(partitions); own->partitions++)
 		place_stand_ins(RelationGetRelid(list_nth_node(ResultRelInfo, partitions, own->partitions)->ri_RelationDesc));
@@ -573,6 +564,20 @@ fetch_row(Relation table, HeapTuple copy, ItemPointer place, TupleTableSlot *slo
 	return copy != NULL ? copy : ExecFetchSlotHeapTuple(slot, false, NULL);
 }
 
+/* An upsert or MERGE fires one statement trigger for several operations, and the batch may stop between those. */
+static void
+announce(WaitingBatch *batch, TriggerData *event, bool is_alone)
+{
+	MemoryContext old;
+
+	if (!is_alone || !list_member_oid(batch->fired_alone, event->tg_trigger->tgoid))
+		shard_announce_waited(event, is_alone);
+	old = MemoryContextSwitchTo(batch->memory);
+	if (is_alone)
+		batch->fired_alone = list_append_unique_oid(batch->fired_alone, event->tg_trigger->tgoid);
+	MemoryContextSwitchTo(old);
+}
+
 /* As AfterTriggerExecute() does.  The caller undoes the overrides.  After an error, the abort restores the role. */
 static void
 fire_event(WaitingBatch *batch, Event *kept)
@@ -597,7 +602,7 @@ fire_event(WaitingBatch *batch, Event *kept)
 		(shard_rows_of(kind->table).kind == ROWS_REFERENCE && !shard_enter_trigger_of_copies(event.tg_trigger)))
 		return;
 	event.tg_relation = table->ri_RelationDesc;
-	shard_announce_waited(&event, kind->once != NULL && !(kind->needs_joined_rows && shard_is_transition_apart(kind->transition)));
+	announce(batch, &event, kind->once != NULL && !(kind->needs_joined_rows && shard_is_transition_apart(kind->transition)));
 	if (TRIGGER_FIRED_FOR_ROW(kind->event))
 	{
 		event.tg_trigslot = ExecGetTriggerOldSlot(state, table);
@@ -678,7 +683,7 @@ fire_events(void *argument)
 	for (Event *event; (event = next_event(batch)) != NULL && event->row <= firing->last_row;)
 	{
 		Kind	   *kind = list_nth(batch->kinds, event->kind);
-		bool		is_last = kind->once == NULL || strstr(firing->once, psprintf(",%s,", kind->once)) != NULL;
+		bool		is_last = kind->once == NULL ? !kind->is_holder : strstr(firing->once, psprintf(",%s,", kind->once)) != NULL;
 		bool		fires = kind->once != NULL && kind->needs_joined_rows ? shard_fires_with_transition(kind->transition, is_last) : is_last;
 		const char *lacking = kind->needs_joined_rows ? shard_transition_to_join(kind->transition, fires) : NULL;
 
@@ -692,7 +697,7 @@ fire_events(void *argument)
 		}
 		if (lacking != NULL)
 		{
-			firing->need = MemoryContextStrdup(batch->memory, psprintf("%s %s", kind->once == NULL ? "row" : fires ? "statement" : "skip", lacking));
+			firing->need = MemoryContextStrdup(batch->memory, psprintf("%s %s", !fires ? "skip" : kind->once == NULL ? "row" : "statement", lacking));
 			break;
 		}
 		CHECK_FOR_INTERRUPTS();

@@ -543,7 +543,9 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
   }
   returned.send();
   for await (const { count, chunks } of writeKeptRows(reply, routed)) {
-    chunks.forEach((chunk) => [...messagesIn(chunk.subarray(firstRowAt))].forEach((row) => void reply.hear(row)));
+    chunks.forEach((chunk) =>
+      [...messagesIn(chunk.subarray(firstRowAt))].forEach((row) => void reply.hear(row)),
+    );
     ends.splice(0, ends.length, totalOf([...ends, commandComplete(String(count))]));
   }
   return explains ? ends[0] : totalOf(ends);

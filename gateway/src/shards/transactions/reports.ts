@@ -33,7 +33,11 @@ export type FarWork = {
 };
 
 /** The numbers of the rows that a shard has kept for the runs of a write, see execution/runs.ts. */
-export type KeptRows = { readonly from: ShardName; readonly write: number; readonly numbers: readonly number[] };
+export type KeptRows = {
+  readonly from: ShardName;
+  readonly write: number;
+  readonly numbers: readonly number[];
+};
 
 /** A request of the fast path whose statements have ended while such work was left. */
 type Unsettled = {
@@ -164,8 +168,6 @@ export class Reports {
   #farWork: FarWork[] = [];
   /** The old and new values of parents that the present statement has changed, each with its shard (far-keys.ts). */
   #parentValues = new Map<string, ShardName>();
-  /** The shards that have written rows of a table whose row trigger has both WHEN and a transition table. */
-  readonly conditionalOn = new Set<ShardName>();
   #starts = new StatementStarts();
   /** The shards whose deferred checks may queue such work. */
   readonly farLater = new Set<ShardName>();
@@ -242,8 +244,6 @@ export class Reports {
       const fired = this.#firedAs(rest);
       fired.announced.push(from);
       fired.notices.set(from, notices);
-    } else if (kind === "conditional") {
-      this.conditionalOn.add(from);
     } else if (kind === "waits") {
       const { announced } = this.#firedAs(rest);
       void (announced.includes(from) && announced.splice(announced.indexOf(from), 1));
@@ -520,7 +520,6 @@ export class Reports {
     this.loadedLinks.length = 0;
     this.relocating.length = 0;
     this.#fired.clear();
-    this.conditionalOn.clear();
     this.starts.forgetFrom(0);
     this.#parentValues.clear();
   }

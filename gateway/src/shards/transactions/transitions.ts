@@ -26,17 +26,9 @@ const tooLarge = failure({
   hint: "Write the rows in several statements, or those of one key at a time.",
 });
 
-const hidesRows = failure({
-  code: "0A000",
-  message: "a row trigger with WHEN and a transition table cannot fire in this statement over several shards",
-  detail: "PostgreSQL gives a shard's rows only to a trigger that fires there.",
-  hint: "Test the condition in the trigger's function instead.",
-});
-
 type Taken = {
   readonly shard: ShardName;
   readonly hasRowTrigger: boolean;
-  readonly hasCondition: boolean;
   readonly isLarge: boolean;
   /** Each has 0 for an old row or 1 for a new one, then its place (see `inOrderOfRows`), "=" and its bytes in hex. */
   readonly rows: readonly string[];
@@ -54,7 +46,9 @@ function inOrderOfRows(all: readonly Taken[], reports: Reports): string[] {
       return { row, write, place: run || placeOf(numbers, number) };
     });
   });
-  return placed.sort((one, other) => one.write - other.write || one.place - other.place).map(({ row }) => row);
+  return placed
+    .sort((one, other) => one.write - other.write || one.place - other.place)
+    .map(({ row }) => row);
 }
 
 const lengthOf = (rows: readonly string[]): number => rows.reduce((sum, { length }) => sum + length + 1, 0);
@@ -79,10 +73,6 @@ export class Transitions {
     const mayStayApart = earlier === undefined && trigger !== "row";
     const limit = this.#apart.has(name) ? 0 : !mayStayApart ? hardLimit : travels ? travelLimit : usualLimit;
     const all = await this.#take(shards, name, limit - lengthOf(earlier ?? []));
-    const passed = all.filter(({ hasCondition }) => hasCondition).map(({ shard }) => shard);
-    if (passed.length > 0 && [...this.#reports.conditionalOn].some((shard) => !passed.includes(shard))) {
-      throw hidesRows;
-    }
     if (this.#apart.has(name) || all.some(({ isLarge }) => isLarge)) {
       const holders = all.filter(({ isLarge, rows }) => isLarge || rows.length > 0);
       const lacksRows = holders.length > 1 || this.#apart.has(name);
@@ -118,8 +108,7 @@ export class Transitions {
       const isLarge = rows[0] === "large";
       all.push({
         shard,
-        hasRowTrigger: triggers !== "statement",
-        hasCondition: triggers === "when",
+        hasRowTrigger: triggers === "row",
         isLarge,
         rows: isLarge ? [] : rows,
       });
