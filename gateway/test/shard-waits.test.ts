@@ -48,6 +48,18 @@ test("waits over shards", async (t) => {
     t.match(await after(...undone), [{ 2: /^[34]\ds$/ }, { 2: /^[34]\ds$/ }]);
   });
 
+  await t.test("the second shard keeps the startup timeouts that RESET has brought back", async (t) => {
+    const own = await client({ options: "-c lock_timeout=7s -c idle_in_transaction_session_timeout=1h" });
+    for (const step of ["begin", add(1), "reset all"]) {
+      await own.query(step);
+    }
+    // The gateway watches the idle time itself, because a shard would end its branch while another one works.
+    const text = `select current_setting('lock_timeout'), current_setting('idle_in_transaction_session_timeout')
+      from t where id = 2`;
+    t.same((await own.query({ text, rowMode: "array" })).rows, [["7s", "0"]]);
+    await own.query("rollback");
+  });
+
   await t.test("a deadlock is found through shards that haven't been told the names", async (t) => {
     await a.query("insert into u values (1)");
     await a.query(`begin; ${add(1)}`);

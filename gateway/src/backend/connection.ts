@@ -10,13 +10,14 @@ import {
   query,
   terminateBytes,
 } from "@quorate/wire/build.ts";
-import { be, txIdle } from "@quorate/wire/codec.ts";
-import type { WireError } from "@quorate/wire/errors.ts";
+import { be, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { readErrorFields, type WireError } from "@quorate/wire/errors.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import { deadLink, type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
 import { Answers } from "./answers.ts";
 import { Cancels } from "./cancels.ts";
 import { ConnectionUsage } from "./connection-usage.ts";
+import { readShardNotice } from "./extension-protocol.ts";
 import { Frames } from "./frames.ts";
 import type { ConnectionOwner, Holder, InternalResult } from "./holder.ts";
 import { Ledger, owed } from "./ledger.ts";
@@ -290,6 +291,10 @@ export class Connection implements LinkOwner {
   internalMessage(type: number, bytes: Buffer, start: number, end: number): boolean {
     if (type === be.notification) {
       return handleNotification(this, bytes, start, end);
+    }
+    if (type === be.notice && this.status === txOpen && this.holder?.link.whole !== undefined) {
+      // We may have changed a timeout of the transaction, as after RESET. A shard tells each change only once.
+      return readShardNotice(readErrorFields(bytes, start, end))?.kind === "begun";
     }
     if (type === be.parameterStatus) {
       handleStatus(this, bytes, start, end);
