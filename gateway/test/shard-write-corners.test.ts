@@ -43,6 +43,17 @@ test("writes that need other shards", async (t) => {
     await same(t, ["begin", "update parents set n = n", own, named]);
     t.match(await errorsOf([wire.execute(""), wire.sync()]), /C34000/);
     await same(t, ["rollback"]);
+    // Here the first shard has had no request since, but its next one would bring the transaction's guards.
+    const further = [wire.parse("one", "select n from parents where k = 1"), wire.bind("p", "one")];
+    await same(t, ["begin", own, [...further, wire.execute("p"), wire.sync()]]);
+    t.match(await errorsOf([wire.describe("P", ""), wire.sync()]), /C34000/);
+    await same(t, ["rollback"]);
+  });
+
+  await t.test("a shard that has only read decides a commit without asking home for an id", async (t) => {
+    const begin = "begin isolation level serializable";
+    const work = [begin, "select n from parents where k = 4", "update parents set n = n where k = 2"];
+    await same(t, [...work, "commit", ...work, "set transaction read only", "commit"]);
   });
 
   await t.test("a role needs no right on set_config() to use several shards", async (t) => {

@@ -349,6 +349,7 @@ export class ShardSession implements Link {
   /** These SET LOCAL statements go with its next request, which gets their error. */
   setLater(statements: readonly string[]): void {
     this.#unset = [...(this.#unset ?? []), ...statements];
+    this.#unnamedBinds++; // no request can reach that portal before they have replaced it
   }
 
   /** How many of those are left. */

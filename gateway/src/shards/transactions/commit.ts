@@ -164,7 +164,7 @@ class DistributedCommit {
   /** What follows the name in COMMIT PREPARED: the stamp, or a value that it doesn't exceed. */
   #stamp = "";
   /** A decider that has only read must take an ID first, because its transaction may have become read-only. */
-  #takeIdSql = "";
+  #deciderLacksId = false;
   /** The members that have carried out the order "confirm" when they were asked whether they have an ID. */
   readonly #confirmed = new Set<ShardName>();
 
@@ -196,9 +196,7 @@ class DistributedCommit {
     }
     this.#step = beginCommit(states, this.#preferredDecider(members));
     const { decider, participants } = this.#step.state;
-    this.#takeIdSql = states.some(({ shard, hasId }) => shard === decider && !hasId)
-      ? `${idSql}\n/* gateway */; `
-      : "";
+    this.#deciderLacksId = states.some(({ shard, hasId }) => shard === decider && !hasId);
     let outcome: "committed" | "rolled back" | "unknown" | undefined;
     while (outcome === undefined) {
       const events: Promise<CommitEvent>[] = [];
@@ -354,7 +352,9 @@ class DistributedCommit {
         return "COMMIT";
       case "decide": {
         const list = participants.map((each) => `"${each}"`).join(",");
-        return `${this.#takeIdSql}${stampSql}${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+        const sql = `${stampSql}${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+        // Without that comment at the very end, the shard would ask home for the ID, as it does for a client.
+        return this.#deciderLacksId ? `${idSql}; ${sql}\n/* gateway */` : sql;
       }
       case "commit prepared":
         return `COMMIT PREPARED '${name}${this.#stamp}'`;
