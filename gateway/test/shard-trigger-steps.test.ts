@@ -118,9 +118,15 @@ test("a statement in several steps", async (t) => {
         "insert into orders values (4, 11, counts()), (1, 12, counts()), (2, 13, counts()), (4, 14, 0)",
         "insert into orders values (4, 15, numbers()), (1, 16, numbers()), (2, 17, numbers())",
         `insert into orders values ${many}`,
+        `create function "Inner"() returns int language plpgsql as 'begin return public.Counts(); end';
+       create function wraps() returns int language sql return "Inner"()`,
+        "insert into orders values (4, 51, wraps()), (1, 52, wraps()), (2, 53, wraps()), (4, 54, wraps())",
         "alter table orders alter v set default counts()",
         "insert into orders values (4, 21), (1, 22), (2, 23)",
         copy("orders (k, id)", "2,24 1,25 4,26 2,27"),
+        "alter table orders alter v set default wraps()",
+        "insert into orders values (4, 61), (1, 62), (2, 63)",
+        copy("orders (k, id)", "2,64 1,65 4,66 2,67"),
         "select id, v from orders order by id",
       );
     },

@@ -39,7 +39,7 @@ END;
 -- "statementTriggers": UPDATE or DELETE fires one even if it finds no row.
 -- "needsAllRows": INSERT fires an AFTER trigger for the statement, or one with a transition table.
 -- "orderedOn": a row trigger for "insert", or else for "update", may notify, change a setting, or use rows of another shard.
--- Or the function of a column's default writes or sets something.  So the order of new rows decides the result, and gateways write them
+-- Or a function that a column's default reaches writes or sets something.  So the order of new rows decides the result, and gateways write them
 -- in runs (lib/sharding/src/texts/runs.ts).  A function that a trigger calls may be replaced without a new description, so each
 -- volatile one counts.  Runs are statements of their own.
 -- "sortedOn": the same, but a foreign key or a trigger may need rows that come later in the client's statement.  So each shard
@@ -53,14 +53,19 @@ DECLARE
 	runs_on text;
 	needs_whole boolean;
 	default_writes boolean := EXISTS (
-		SELECT FROM pg_attrdef a,
-			-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
-			LATERAL (SELECT d.refobjid FROM pg_depend d
-				WHERE d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass OFFSET 0) d
-			JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace,
-			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
-		WHERE a.adrelid = target
-			AND (n.act IN ('insert', 'change') OR n.act = 'call' AND n.name ~ '(set_config|pg_notify)"?$'));
+		WITH RECURSIVE acts (act, name) AS (
+			SELECT 'call', p.proname FROM pg_attrdef a,
+				-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
+				LATERAL (SELECT d.refobjid FROM pg_depend d
+					WHERE d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass OFFSET 0) d
+				JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v'
+			WHERE a.adrelid = target
+			UNION
+			SELECT n.act, translate(split_part(n.name, '.', -1), '"', '')::name FROM acts c, LATERAL (
+				SELECT * FROM pg_proc p
+				WHERE c.act = 'call' AND p.proname = c.name AND p.oid >= 16384 AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace OFFSET 0) p,
+				quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n)
+		SELECT FROM acts c WHERE c.act IN ('insert', 'change') OR c.act = 'call' AND c.name IN ('set_config', 'pg_notify'));
 BEGIN
 	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
 		RETURN '{}';

@@ -24,14 +24,19 @@ DECLARE
 	runs_on text;
 	needs_whole boolean;
 	default_writes boolean := EXISTS (
-		SELECT FROM pg_attrdef a,
-			-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
-			LATERAL (SELECT d.refobjid FROM pg_depend d
-				WHERE d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass OFFSET 0) d
-			JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace,
-			quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n
-		WHERE a.adrelid = target
-			AND (n.act IN ('insert', 'change') OR n.act = 'call' AND n.name ~ '(set_config|pg_notify)"?$'));
+		WITH RECURSIVE acts (act, name) AS (
+			SELECT 'call', p.proname FROM pg_attrdef a,
+				-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
+				LATERAL (SELECT d.refobjid FROM pg_depend d
+					WHERE d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_proc'::regclass OFFSET 0) d
+				JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile = 'v'
+			WHERE a.adrelid = target
+			UNION
+			SELECT n.act, translate(split_part(n.name, '.', -1), '"', '')::name FROM acts c, LATERAL (
+				SELECT * FROM pg_proc p
+				WHERE c.act = 'call' AND p.proname = c.name AND p.oid >= 16384 AND p.provolatile = 'v' AND p.pronamespace <> 'quorate'::regnamespace OFFSET 0) p,
+				quorate.names_in(quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc))) n)
+		SELECT FROM acts c WHERE c.act IN ('insert', 'change') OR c.act = 'call' AND c.name IN ('set_config', 'pg_notify'));
 BEGIN
 	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
 		RETURN '{}';

@@ -42,9 +42,15 @@ function computesParent({ onConflictClause }: InsertStmt, table: Relation): bool
   });
 }
 
-/** Whether the function `p` of pg_proc may do something whose order shows. */
-export const hasEffectsSql =
-  "p.provolatile = 'v' AND COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* '[[:<:]](insert|update|delete|merge|set_config|(pg_)?notify)[[:>:]]'";
+/** Whether the function `p` of pg_proc, or a volatile one that it calls, may do something whose order shows. */
+export const hasEffectsSql = `p.provolatile = 'v' AND EXISTS (
+  WITH RECURSIVE code (body) AS (
+    SELECT COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc)
+    UNION SELECT COALESCE(pg_catalog.pg_get_function_sqlbody(q.oid), q.prosrc)
+    FROM code, pg_catalog.regexp_matches(body, '(?:"([^"]+)"|([[:alnum:]_$]+))[[:space:]]*[(]', 'g') m,
+      pg_catalog.pg_proc q
+    WHERE q.proname = COALESCE(m[1], pg_catalog.lower(m[2]))::pg_catalog.name AND q.oid >= 16384 AND q.provolatile = 'v')
+  SELECT FROM code WHERE body ~* '[[:<:]](insert|update|delete|merge|set_config|(pg_)?notify)[[:>:]]')`;
 
 const effectsSql = (names: readonly string[]): string =>
   `SELECT 2 FROM pg_catalog.pg_proc p WHERE p.proname IN (${names.map(quotedText)}) AND p.oid >= 16384 AND ${hasEffectsSql}
