@@ -170,7 +170,8 @@ test("the rows of a write on several shards", async (t) => {
 
   await t.test("BEFORE triggers see the earlier rows of a MERGE, and of an INSERT in WITH", async (t) => {
     await define(t, {
-      counted: "(k int not null, x int, seen text, up int, primary key (k, x), foreign key (k, up) references counted)",
+      counted:
+        "(k int not null, x int, seen text, up int, primary key (k, x), foreign key (k, up) references counted)",
     });
     await same(t, [
       `create function count_rows() returns trigger language plpgsql as $$ begin
@@ -180,7 +181,9 @@ test("the rows of a write on several shards", async (t) => {
           insert into trail (what) values (new.seen);
           return case when 100 / (new.x - 99) is not null and new.x <> 3 then new end; end $$;
         create function starts() returns trigger language plpgsql as $$ begin
-          insert into trail (what) values (concat_ws(' ', tg_when, tg_op, current_setting('app.n'))); return null; end $$;
+          insert into trail (what) values (concat_ws(' ', tg_when, tg_op, current_setting('app.n'), (select count(*) from counted)));
+          return null; end $$;
+        create function counted_before() returns bigint stable language plpgsql as 'begin return (select sum(k) from counted); end';
         insert into counted values (2, 5), (1, 7);
         create trigger first before insert or update or delete on counted for each row execute function count_rows();
         create trigger last after insert on counted for each row execute function note()`,
@@ -205,12 +208,21 @@ test("the rows of a write on several shards", async (t) => {
       merge,
       bound(merge),
       `with m as (${merge}) select * from m`,
+      `merge into counted c using (${values}) s (k, x) on c.x = s.x when matched then delete returning c.x`,
+      bound(`merge into counted c using (${values}) s (k, x) on c.x = s.x when matched then update set k = 4
+        returning c.seen, counted_before()`),
+      "with d as (delete from merged) insert into counted select 2, count(*) + 50 from counted returning seen",
     ];
-    const opening = "begin; set local app.n = 0; set local enable_hashjoin = off; set local enable_mergejoin = off";
+    const opening =
+      "begin; set local app.n = 0; set local enable_hashjoin = off; set local enable_mergejoin = off";
     const all = writes.flatMap((write) => [opening, write, shown, "rollback"]);
     await same(t, all);
     const failing = "with i as (insert into counted values (2, 41), (1, 42), (4, 99), (2, 43)) select";
-    await same(t, [opening, "savepoint a", failing, "rollback to a", writes[1] as Step, shown, "rollback"], 1);
+    await same(
+      t,
+      [opening, "savepoint a", failing, "rollback to a", writes[1] as Step, shown, "rollback"],
+      1,
+    );
     await same(t, [
       `create trigger starts before insert on counted execute function starts();
         create trigger ends after insert on counted execute function starts()`,
@@ -223,41 +235,50 @@ test("the rows of a write on several shards", async (t) => {
     ]);
   });
 
-  await t.test("RETURNING and transition tables keep the order of new rows if some are skipped", async (t) => {
-    await define(t, { gaps: "(k int not null, x int, primary key (k, x))" });
-    await same(t, [
-      `create function skip() returns trigger language plpgsql as 'begin return case when new.x % 10 <> 3 then new end; end';
+  await t.test(
+    "RETURNING and transition tables keep the order of new rows if some are skipped",
+    async (t) => {
+      await define(t, { gaps: "(k int not null, x int, primary key (k, x))" });
+      await same(t, [
+        `create function skip() returns trigger language plpgsql as 'begin return case when new.x % 10 <> 3 then new end; end';
         create function list() returns trigger language plpgsql as $$ begin
           insert into trail (what) select tg_op || array_agg(x)::text from new_rows; return null; end $$;
         insert into gaps values (1, 1), (2, 5)`,
-    ]);
-    const rows = [1, 2, 4, 1, 2, 4, 1, 4, 2, 1].map((k, at) => `${k},${at + 1}`);
-    const values = `values (${rows.join("), (")})`;
-    const inserts = [
-      `insert into gaps ${values} on conflict do nothing returning x`,
-      `insert into gaps ${values} on conflict (k, x) do update set x = -gaps.x returning x`,
-      `insert into gaps ${values} on conflict (k, x) do update set x = -gaps.x where gaps.x > 1 returning x`,
-      `insert into gaps select * from (${values}) s (k, x) order by x desc on conflict do nothing returning x`,
-    ];
-    const writes = inserts.flatMap((insert) => [
-      insert,
-      bound(`with i as (${insert}) select * from i`),
-      `with d as (delete from second) ${insert}`,
-    ]);
-    const load = copy("gaps from stdin (format csv, header) where x not in (1, 5)", `k,x\n${rows.join("\n")}\n`);
-    for (const definition of [
-      "create trigger skip before insert on gaps for each row execute function skip()",
-      ["insert", "update"]
-        .map(
-          (event) => `create trigger on_${event} after ${event} on gaps referencing new table as new_rows
+      ]);
+      const rows = [1, 2, 4, 1, 2, 4, 1, 4, 2, 1].map((k, at) => `${k},${at + 1}`);
+      const values = `values (${rows.join("), (")})`;
+      const inserts = [
+        `insert into gaps ${values} on conflict do nothing returning x`,
+        `insert into gaps ${values} on conflict (k, x) do update set x = -gaps.x returning x`,
+        `insert into gaps ${values} on conflict (k, x) do update set x = -gaps.x where gaps.x > 1 returning x`,
+        `insert into gaps select * from (${values}) s (k, x) order by x desc on conflict do nothing returning x`,
+      ];
+      const writes = inserts.flatMap((insert) => [
+        insert,
+        bound(`with i as (${insert}) select * from i`),
+        `with d as (delete from second) ${insert}`,
+      ]);
+      const load = copy(
+        "gaps from stdin (format csv, header) where x not in (1, 5)",
+        `k,x\n${rows.join("\n")}\n`,
+      );
+      for (const definition of [
+        "create trigger skip before insert on gaps for each row execute function skip()",
+        ["insert", "update"]
+          .map(
+            (event) => `create trigger on_${event} after ${event} on gaps referencing new table as new_rows
             for each statement execute function list()`,
-        )
-        .join(";"),
-      "drop trigger skip on gaps",
-    ]) {
-      await same(t, [definition, ...[...writes, load].flatMap((write) => ["begin", write, shown, "rollback"])]);
-    }
-  });
+          )
+          .join(";"),
+        "drop trigger skip on gaps",
+      ]) {
+        await same(t, [
+          definition,
+          ...[...writes, load].flatMap((write) => ["begin", write, shown, "rollback"]),
+        ]);
+      }
+    },
+  );
 
   await t.test("DO NOTHING keeps the first row, also beside a write in WITH", async (t) => {
     await define(t, {

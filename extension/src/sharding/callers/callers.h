@@ -98,7 +98,7 @@ extern void shard_postpone_announced(struct Trigger *trigger);
 extern bool shard_needs_joined_rows(struct TriggerData *event);
 extern char *shard_name_of_event(struct TriggerData *event, int depth);
 extern char *shard_name_if_fires_once(struct TriggerData *event, int depth);
-extern bool shard_has_fired_in_earlier_part(struct TriggerData *event);
+extern bool shard_has_fired_in_earlier_part(struct TriggerData *event, bool *is_first);
 extern void shard_announce_waited(struct TriggerData *event, bool is_alone);
 extern void shard_resume_finishing_command(void);
 extern void shard_enter_trigger(struct TriggerData *event);

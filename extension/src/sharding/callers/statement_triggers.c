@@ -328,14 +328,15 @@ is_of_running_query(Trigger *trigger)
 /*
  * A trigger is about to run.  The parts of a write run one after the other, and pass their settings on.  So only
  * the first one fires its BEFORE statement triggers.  The parts of a COPY run at the same time, and have no query.
+ * Sets "is_first" if this is such a trigger in the first part.
  */
 bool
-shard_has_fired_in_earlier_part(TriggerData *event)
+shard_has_fired_in_earlier_part(TriggerData *event, bool *is_first)
 {
 	if (likely(TRIGGER_FIRED_FOR_ROW(event->tg_event)) || !TRIGGER_FIRED_BEFORE(event->tg_event) || find_announced(event->tg_trigger->tgoid) == NULL ||
 		!is_of_running_query(event->tg_trigger) || !shard_runs_part_of_statement() || !acts_for_all_shards(event) ||
 		shard_prepares_each_shard(event->tg_trigger->tgfoid) ||
-		strcmp(shard_ask_for_number("first", shard_name_if_fires_once(event, 0)), "yes") == 0)
+		(*is_first = strcmp(shard_ask_for_number("first", shard_name_if_fires_once(event, 0)), "yes") == 0))
 		return false;
 	shard_postpone_announced(event->tg_trigger);
 	return true;

@@ -188,12 +188,6 @@ shard_put_off_piece(PlannedStmt *plan, ParamListInfo params, int piece, char kin
 	return true;
 }
 
-static bool
-has_one_staged_row(ModifyTableState *write)
-{
-	return write->operation == CMD_INSERT && tuplestore_tuple_count(((NamedTuplestoreScanState *) outerPlanState(write))->relation) <= 1;
-}
-
 /*
  * The executor has started a piece or a rest.  Returns true if it will only keep its rows for runs.  All shards decide
  * alike.  The gatherer sends its returned rows like the others, because they must be staged in the order of the runs.
@@ -208,7 +202,7 @@ shard_keep_rows_for_runs(QueryDesc *query, int piece, char kind)
 	if (likely(!has_numbered_source(query->plannedstmt)) || (query->estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 ||
 		!pg_str_endswith(query->sourceText, PART_MARK) || strstr(query->sourceText, RUNS_MARK) == NULL ||
 		!shard_gateway_has_calls() || (staging = shard_staging_of_write(query)) == NULL ||
-		(*shard_writes_put_off(staging) == NIL && (has_one_staged_row(write) || !shard_may_have_before_triggers(write->rootResultRelInfo->ri_RelationDesc))))
+		(*shard_writes_put_off(staging) == NIL && !shard_may_have_before_triggers(write->rootResultRelInfo->ri_RelationDesc)))
 		return false;
 	own = put_off(staging, query->plannedstmt, query->params, piece, kind == 0 ? 'S' : kind);
 	own->rows = shard_new_rows_of_staging(staging);
@@ -216,6 +210,7 @@ shard_keep_rows_for_runs(QueryDesc *query, int piece, char kind)
 	own->next_row = outerPlanState(write)->ExecProcNodeReal;
 	ExecSetExecProcNode(outerPlanState(write), keep_rows);
 	shard_skip_statement_triggers(write, false);
+	shard_written_tables.has_any_order = true;
 	return true;
 }
 

@@ -104,17 +104,20 @@ kind_for_trigger(Relation table)
 	return has_key && contains_node(copyObject(get_view_query(table)), view_reads_sharded, NULL) ? ROWS_SHARDED : kind;
 }
 
-/* On one server, too, such a trigger sees the rows that its statement has written so far, and no others. */
+/*
+ * On one server, too, such a trigger sees the rows that its statement has written so far, and no others.
+ * "is_first": it is a statement trigger, and no shard has written a row yet.
+ */
 static bool
-sees_earlier_rows(TriggerData *event)
+sees_earlier_rows(TriggerData *event, bool is_first)
 {
-	return TRIGGER_FIRED_BEFORE(event->tg_event) && TRIGGER_FIRED_FOR_ROW(event->tg_event) &&
+	return TRIGGER_FIRED_BEFORE(event->tg_event) && (TRIGGER_FIRED_FOR_ROW(event->tg_event) || is_first) &&
 		func_volatile(event->tg_trigger->tgfoid) == PROVOLATILE_VOLATILE;
 }
 
 /* Tells the code inside which trigger is running, and calls it.  The caller undoes the overrides. */
 static Datum
-fire(FunctionCallInfo fcinfo, TriggerData *event, RowsKind kind, bool fires_once)
+fire(FunctionCallInfo fcinfo, TriggerData *event, RowsKind kind, bool fires_once, bool is_first)
 {
 	FiredTrigger fired = shard_fired;
 	Datum		result;
@@ -129,7 +132,7 @@ fire(FunctionCallInfo fcinfo, TriggerData *event, RowsKind kind, bool fires_once
 		override_variable(shard_turn, turn);
 		override_variable(shard_everywhere, false);
 	}
-	if (event != NULL && fired.event == NULL && shard_written_tables.has_any_order && sees_earlier_rows(event))
+	if (event != NULL && fired.event == NULL && shard_written_tables.has_any_order && sees_earlier_rows(event, is_first))
 		override_variable(shard_written_tables.count, 0);
 	if (event != NULL)
 	{
@@ -160,15 +163,16 @@ run_trigger(PG_FUNCTION_ARGS)
 	TriggerData *event = CALLED_AS_TRIGGER(fcinfo) ? (TriggerData *) fcinfo->context : NULL;
 	RowsKind	kind = event != NULL ? shard_rows_of(RelationGetRelid(event->tg_relation)).kind : ROWS_NONE;
 	bool		fires_once = kind == ROWS_REFERENCE && shard_fires_once(event->tg_trigger);
+	bool		is_first = false;
 	volatile Datum result = (Datum) 0;
 
 	fcinfo->flinfo->fn_addr = trigger_code;
 	if (event != NULL && (shard_keep_trigger_of_empty_copy(event) || shard_ship_before_trigger(event) ||
-						  shard_has_fired_in_earlier_copy(event) || shard_has_fired_in_earlier_part(event)))
+						  shard_has_fired_in_earlier_copy(event) || shard_has_fired_in_earlier_part(event, &is_first)))
 		return PointerGetDatum(NULL);
 	if (fires_once && (shard_turn.kind == TURN_USUAL ? !shard_is_last() : shard_turn.kind == TURN_EARLY))
 		return PointerGetDatum(NULL);
-	undoing_overrides(result = fire(fcinfo, event, kind, fires_once));
+	undoing_overrides(result = fire(fcinfo, event, kind, fires_once, is_first));
 	return result;
 }
 

@@ -10,7 +10,7 @@
  * of its snapshot, and each shard reads with the first one that it has noted for that or a later one.
  *
  * A write on several shards that calls functions counts as a command of the gateway.  Its shards note
- * that before the first part runs, and each part has its number in its text.
+ * that before the first part runs, and each part or run has its number in its text.
  *
  * In a context, a command is the name of its origin, a space, its number and another space.
  *
@@ -33,7 +33,8 @@
 #include "sharding/state/state.h"
 
 /* See beginWrite() in gateway/src/shards/transactions/waiting-triggers.ts. */
-#define WRITE_MARK		"\n/* quorate: begun as "
+#define OWN_LINE		"\n/* quorate:"
+#define WRITE_MARK		" begun as "
 #define GATEWAY_ORIGIN	"w"
 
 typedef struct Command
@@ -155,7 +156,7 @@ running_write(void)
 {
 	const char *line = debug_query_string != NULL && origins != NIL ? strrchr(debug_query_string, '\n') : NULL;
 
-	if (likely(line == NULL || strncmp(line, WRITE_MARK, strlen(WRITE_MARK)) != 0))
+	if (likely(line == NULL || strncmp(line, OWN_LINE, strlen(OWN_LINE)) != 0 || (line = strstr(line, WRITE_MARK)) == NULL))
 		return NULL;
 	return find_arrival(&(Command) {GATEWAY_ORIGIN, strtou64(line + strlen(WRITE_MARK), NULL, 10)});
 }

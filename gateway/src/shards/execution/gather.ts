@@ -24,7 +24,6 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { messagesIn } from "../connections/waiting.ts";
 import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
@@ -35,7 +34,7 @@ import { keepingCursorLocks, lateLocksMark } from "./cursor-locks.ts";
 import { onFollowersFirst } from "./follower-reads.ts";
 import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
-import { answerFrom, firstRowAt } from "./merge.ts";
+import { answerFrom } from "./merge.ts";
 import {
   call,
   kindAt,
@@ -50,7 +49,7 @@ import {
 import type { Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
 import { ReturnedRows } from "./returned-rows.ts";
-import { markForRuns, writeKeptRows } from "./runs.ts";
+import { finishInRuns, markForRuns, writeKeptRows } from "./runs.ts";
 import type { Routed } from "./spread.ts";
 import { whenToSpread } from "./spread-portals.ts";
 import { mayKeepRest, stageLater, stageNow } from "./staging.ts";
@@ -265,8 +264,15 @@ async function* gathererRows(all: Rows, shared: Buffer[]): AsyncGenerator<readon
   }
 }
 
-async function* withRuns(reply: Reply, round: Round, routed: Routed): AsyncGenerator<readonly Buffer[]> {
+/** `beforeRuns` is called when all shards have answered. */
+async function* withRuns(
+  reply: Reply,
+  round: Round,
+  routed: Routed,
+  beforeRuns: () => void,
+): AsyncGenerator<readonly Buffer[]> {
   yield* round.rows();
+  beforeRuns();
   for await (const { chunks } of writeKeptRows(reply, routed)) {
     yield chunks;
   }
@@ -376,6 +382,9 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
     const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns, {
       keepsParsing,
     });
+    // The shard that has run last passes its settings on, and that may be the one of a run.
+    const unnoted = [...shardSessions];
+    const noteRound = (): void => unnoted.splice(0).forEach((each) => void transaction.ranOn(each));
     try {
       const outcome = await round.outcome();
       if (mayStayWhole && !round.agrees) {
@@ -413,7 +422,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
       const rows = withLockedRows(
         reply,
         shardSessions,
-        keepingCursorLocks(reply, shardSessions, withRuns(reply, round, routed)),
+        keepingCursorLocks(reply, shardSessions, withRuns(reply, round, routed, noteRound)),
         keepsParsing,
       );
       const most = await stageMost(reply, [gatherer], gathererRows(rows, shared));
@@ -436,9 +445,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
       }
     } finally {
       await round.end();
-      for (const shardSession of shardSessions) {
-        transaction.ranOn(shardSession);
-      }
+      noteRound();
     }
   }
 }
@@ -542,9 +549,5 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
     ends.push(await returned.run(shardSession, reply.request(false, { text: found.text })));
   }
   returned.send();
-  for await (const { count, chunks } of writeKeptRows(reply, routed)) {
-    chunks.forEach((chunk) => [...messagesIn(chunk.subarray(firstRowAt))].forEach((row) => void reply.hear(row)));
-    ends.splice(0, ends.length, totalOf([...ends, commandComplete(String(count))]));
-  }
-  return explains ? ends[0] : totalOf(ends);
+  return explains ? ends[0] : finishInRuns(reply, routed, totalOf(ends));
 }

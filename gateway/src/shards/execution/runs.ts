@@ -4,14 +4,17 @@
  */
 import type { ShardName } from "@quorate/sharding";
 import { beforeTriggersSql } from "@quorate/sharding/internal/trigger-code.ts";
-import { syncBytes } from "@quorate/wire/build.ts";
+import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
+import { messagesIn } from "../connections/waiting.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
 import type { KeptRows } from "../transactions/reports.ts";
-import { letTriggersWait, markerOfRuns } from "../transactions/waiting-triggers.ts";
+import { letTriggersWait, type Marked, markerOfRuns } from "../transactions/waiting-triggers.ts";
+import type { End } from "./context.ts";
+import { firstRowAt } from "./merge.ts";
 import { kindAt, piecesCall } from "./pieces.ts";
-import type { Reply } from "./reply.ts";
+import { type Reply, totalOf } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 import { triggersNeedOrder } from "./trigger-order.ts";
 
@@ -54,10 +57,14 @@ function runsOf(all: readonly KeptRows[]): Run[] {
 const countKind = "N".charCodeAt(0);
 
 /** `chunks`: the rows that it has returned, as values of `quorate.pieces()`. */
-export type Written = { readonly count: number; readonly chunks: readonly Buffer[] };
+type Written = { readonly count: number; readonly chunks: readonly Buffer[] };
 
 /** Writes all rows that the shards have kept. */
-export async function* writeKeptRows(reply: Reply, { guards, values }: Routed): AsyncGenerator<Written> {
+export async function* writeKeptRows(
+  reply: Reply,
+  { guards, values }: Routed,
+  marked: Marked = reply.work,
+): AsyncGenerator<Written> {
   const { context } = reply;
   const kept = context.transactions.current?.reports.takeKeptRows() ?? [];
   // What the statement has sent so far has positions, by which it would be sorted among the effects of the runs.
@@ -68,7 +75,7 @@ export async function* writeKeptRows(reply: Reply, { guards, values }: Routed): 
     ({ write }) => write,
   );
   for (const [write, all] of writes) {
-    const nextMark = markerOfRuns(reply.work);
+    const nextMark = markerOfRuns(marked);
     for (const { shard, count } of runsOf(all)) {
       const text = `/* quorate: the next rows ${write} ${count} */${nextMark()}`;
       const written = { count: 0, chunks: [] as Buffer[] };
@@ -88,4 +95,16 @@ export async function* writeKeptRows(reply: Reply, { guards, values }: Routed): 
     }
   }
   await (kept.length > 0 && runErrands(context));
+}
+
+/** The same for the statement's main write, whose rows go to the client. Adds their count to `end`. */
+export async function finishInRuns(reply: Reply, routed: Routed, end: End, marked?: Marked): Promise<End> {
+  let total = end;
+  for await (const { count, chunks } of writeKeptRows(reply, routed, marked)) {
+    for (const row of chunks.flatMap((chunk) => [...messagesIn(chunk.subarray(firstRowAt))])) {
+      reply.hear(row);
+    }
+    total = totalOf([total, commandComplete(String(count))]);
+  }
+  return total;
 }

@@ -37,6 +37,7 @@ import {
 import type { Context, End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
+import { finishInRuns, markForRuns } from "./runs.ts";
 import { triggersNeedOrder } from "./trigger-order.ts";
 
 export type Routed = {
@@ -46,11 +47,8 @@ export type Routed = {
   readonly values: { readonly parameters: Parameter[]; readonly results: number[] } | undefined;
 };
 
-export async function runEach(
-  reply: Reply,
-  shards: readonly ShardName[],
-  { scope, guards }: Routed,
-): Promise<End> {
+export async function runEach(reply: Reply, shards: readonly ShardName[], routed: Routed): Promise<End> {
+  const { scope, guards } = routed;
   const { transactions } = reply.context;
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
@@ -60,13 +58,14 @@ export async function runEach(
   // The parts of a statement with WITH would see each other.
   const { runsCode, policies } = planned(work.statement, scope);
   const mayAsk = isMarked && work.isPart !== true && (runsCode || policies !== undefined);
-  const mark = mayAsk ? await beginWrite(work, members) : isMarked ? markFor(work) : "";
-  const request = reply.request(false, { text: reply.work.text + mark });
+  const forRuns = as(work.statement.node, "MergeStmt") ? await markForRuns(reply, members, routed) : "";
+  const marked = mayAsk ? await beginWrite(work, members) : work;
+  const request = reply.request(false, { text: work.text + (isMarked ? forRuns + markFor(marked) : "") });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
     ends.push(await reply.run(await transactions.enter(shard, guards), request));
   }
-  return totalOf(ends);
+  return finishInRuns(reply, routed, totalOf(ends), marked);
 }
 
 type RowShards = Extract<Route, { kind: "rows" }>["shards"];

@@ -31,9 +31,11 @@ export async function letTriggersWait(members: readonly ShardSession[]): Promise
   return true;
 }
 
-type Marked = { readonly whole?: number };
+/** `begun`: see `beginWrite`. */
+export type Marked = { readonly whole?: number; readonly begun?: number };
 
-const amongOf = ({ whole }: Marked): string => (whole === undefined ? "" : ` in statement ${whole}`);
+const amongOf = ({ whole, begun }: Marked): string =>
+  (begun === undefined ? "" : ` begun as ${begun}`) + (whole === undefined ? "" : ` in statement ${whole}`);
 
 /** What follows the text of a shard's only part of a write, see extension/src/sharding/triggers/parts.c. */
 export const commentFor = (work: Marked): string => `/* quorate:${amongOf(work)} a part of a write */`;
@@ -47,12 +49,12 @@ export const numberOfWhole = (): number => ++runs;
 
 /**
  * For a write that calls functions. Its members note where it begins, so that they can hide it from a STABLE one, see
- * extension/src/sharding/session/commands.c. Returns the mark for its parts.
+ * extension/src/sharding/session/commands.c. Returns what the marks of its parts and runs are made from.
  */
-export async function beginWrite(work: Marked, members: readonly ShardSession[]): Promise<string> {
+export async function beginWrite(work: Marked, members: readonly ShardSession[]): Promise<Marked> {
   const write = ++runs;
   await allOf(members.map((member) => member.ask(`SET LOCAL quorate.stamp = 'begin ${write}'`)));
-  return `\n;\n/* quorate: begun as ${write}${amongOf(work)} a part of a write */`;
+  return { ...work, begun: write };
 }
 
 /** Returns what gives the mark for each run of one write, in their order. */
