@@ -16,7 +16,7 @@ const copy = (target: string, data: string): Step => [
 
 // The keys 1, 2 and 4 are on s1, s2 and s3.
 test("the rows of a write on several shards", async (t) => {
-  const { same, errorsOf, client, onEach } = await startTwins(t, { asSuperuser: true });
+  const { same, errorsOf, client, onEach, servers } = await startTwins(t, { asSuperuser: true });
   const define = async (t: Test, tables: Record<string, string>): Promise<void> => {
     for (const [name, columns] of Object.entries(tables)) {
       await same(t, [`create table ${name} ${columns}`]);
@@ -194,6 +194,7 @@ test("the rows of a write on several shards", async (t) => {
     const merge = `merge into counted c using (${values}) s (k, x) on c.k = s.k and c.x = s.x
       when matched and s.x = 5 then delete when matched then update set seen = ''
       when not matched then insert values (s.k, s.x) returning merge_action(), s.x, c.seen`;
+    const removal = `merge into counted c using (${values}) s (k, x) on c.x = s.x when matched then delete returning c.x`;
     const fromJson = `with i as (insert into counted (k, x) select k, x from json_to_recordset($1) r (k int, x int) returning *)
       select json_agg(i), (select count(*) from counted) from i`;
     const writes = [
@@ -208,7 +209,7 @@ test("the rows of a write on several shards", async (t) => {
       merge,
       bound(merge),
       `with m as (${merge}) select * from m`,
-      `merge into counted c using (${values}) s (k, x) on c.x = s.x when matched then delete returning c.x`,
+      removal,
       bound(`merge into counted c using (${values}) s (k, x) on c.x = s.x when matched then update set k = 4
         returning c.seen, counted_before()`),
       "with d as (delete from merged) insert into counted select 2, count(*) + 50 from counted returning seen",
@@ -217,12 +218,24 @@ test("the rows of a write on several shards", async (t) => {
       "begin; set local app.n = 0; set local enable_hashjoin = off; set local enable_mergejoin = off";
     const all = writes.flatMap((write) => [opening, write, shown, "rollback"]);
     await same(t, all);
+    const repeatable = opening.replace("begin", "begin isolation level repeatable read");
+    await same(t, [repeatable, removal, shown, "rollback"]);
     const failing = "with i as (insert into counted values (2, 41), (1, 42), (4, 99), (2, 43)) select";
     await same(
       t,
       [opening, "savepoint a", failing, "rollback to a", writes[1] as Step, shown, "rollback"],
       1,
     );
+    await same(t, [
+      `create extension postgres_fdw; create server own foreign data wrapper postgres_fdw
+          options (host '${servers[0]?.socketDirectory}', dbname 'plain'); create user mapping for app server own;
+        create foreign table abroad (x int) server own;
+        create trigger last after insert on abroad for each row execute function nothing()`,
+      opening,
+      `with a as (insert into abroad select 1 where false), i as (insert into counted (k, x, up)
+        values (2, 41, 43), (1, 42, null), (2, 43, null)) select`,
+      "rollback",
+    ]);
     await same(t, [
       `create trigger starts before insert on counted execute function starts();
         create trigger ends after insert on counted execute function starts()`,
@@ -233,6 +246,32 @@ test("the rows of a write on several shards", async (t) => {
       shown,
       "rollback",
     ]);
+  });
+
+  await t.test("a trigger that only a partition has gets the order of the rows", async (t) => {
+    await define(t, { trunk: "(k int not null, x int) partition by range (x)" });
+    const insert = "insert into trunk values (4, 1), (1, 2), (2, 3), (1, 4)";
+    await same(t, [
+      `create table branch partition of trunk default partition by range (x); create table leaf partition of branch default;
+        create function tell() returns trigger language plpgsql as 'begin return new; end'`,
+      "create trigger tell before insert on leaf for each row execute function tell()",
+      `create or replace function tell() returns trigger language plpgsql as $$ begin
+        raise notice '% %', new.x, (select count(*) from trunk); return new; end $$`,
+      insert,
+      `with i as (${insert}) select`,
+    ]);
+    const outdated = `select count(*)::int from quorate.described d join quorate.map_entries e on e.oid = d.relation
+      where e.relname in ('trunk', 'branch') and d.entry - 'columns' <> e.entry - 'columns'`;
+    for (const change of [
+      "alter table leaf disable trigger tell",
+      "alter table leaf enable trigger tell",
+      "alter table branch detach partition leaf",
+      "alter table branch attach partition leaf default",
+      "drop table leaf",
+    ]) {
+      t.equal(await errorsOf(change), "");
+      t.same(await onEach(outdated), [0, 0, 0], change);
+    }
   });
 
   await t.test(

@@ -52,6 +52,14 @@ DECLARE
 	ordered_on text;
 	runs_on text;
 	needs_whole boolean;
+	-- The table, and those of its partitions that have row triggers of their own.  pg_partition_tree() would lock them all.
+	owners oid[] := target || ARRAY(
+		WITH RECURSIVE tree (relation) AS (
+			SELECT c.oid FROM pg_class c WHERE c.oid = target AND c.relkind = 'p'
+			UNION ALL
+			SELECT i.inhrelid FROM tree t, LATERAL (SELECT i.inhrelid FROM pg_inherits i WHERE i.inhparent = t.relation OFFSET 0) i)
+		SELECT t.relation FROM tree t WHERE t.relation <> target AND EXISTS (
+			SELECT FROM pg_trigger g WHERE g.tgrelid = t.relation AND NOT g.tgisinternal AND g.tgparentid = 0 AND g.tgtype & 1 <> 0 OFFSET 0));
 	default_writes boolean := EXISTS (
 		SELECT FROM pg_attrdef a,
 			-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
@@ -62,14 +70,15 @@ DECLARE
 		WHERE a.adrelid = target
 			AND (n.act IN ('insert', 'change') OR n.act = 'call' AND n.name ~ '(set_config|pg_notify)"?$'));
 BEGIN
-	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
+	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (owners) AND NOT g.tgisinternal) THEN
 		RETURN '{}';
 	END IF;
 	WITH triggers AS MATERIALIZED (
 		SELECT g.tgtype & 1 <> 0 AS is_for_row, g.tgtype & 2 = 0 AS is_after, g.tgtype & 4 <> 0 AS is_for_insert, g.tgnewtable,
 			EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid) AS is_declared, l.lanname, quorate.words_of(p.prosrc) AS words
 		FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_language l ON l.oid = p.prolang
-		WHERE g.tgrelid = target AND NOT g.tgisinternal AND NOT g.tgdeferrable AND g.tgenabled <> 'D' AND g.tgtype & 20 <> 0
+		WHERE g.tgrelid = ANY (owners) AND (g.tgrelid = target OR g.tgtype & 1 <> 0)
+			AND NOT g.tgisinternal AND NOT g.tgdeferrable AND g.tgenabled <> 'D' AND g.tgtype & 20 <> 0
 			AND NOT quorate.is_plain_trigger(p.oid) AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_')),
 	own_uses AS MATERIALIZED (
 		SELECT t.*, n.act, translate(split_part(n.name, '.', -1), '"', '')::name AS name FROM triggers t LEFT JOIN quorate.names_in(t.words) n ON true),

@@ -23,6 +23,8 @@ RETURN ARRAY(
 				UNION ALL SELECT g.tgrelid, false FROM pg_trigger g WHERE r.catalog = 'pg_trigger'::regclass AND g.oid = r.object
 				UNION ALL SELECT d.adrelid, false FROM pg_attrdef d WHERE r.catalog = 'pg_attrdef'::regclass AND d.oid = r.object
 				UNION ALL SELECT i.indrelid, false FROM pg_index i WHERE r.catalog = 'pg_class'::regclass AND i.indexrelid = r.object
+				-- A partitioned table is described with the triggers of its partitions.
+				UNION ALL SELECT i.inhparent, false FROM pg_inherits i WHERE with_keys AND r.catalog = 'pg_class'::regclass AND i.inhrelid = r.object
 				-- The table of an identity column's sequence, and that of a row type or of its array.
 				UNION ALL SELECT d.refobjid, false FROM pg_depend d
 					WHERE r.catalog = 'pg_class'::regclass AND (d.classid, d.objid, d.refclassid, d.deptype) = (r.catalog, r.object, r.catalog, 'i')

@@ -23,6 +23,14 @@ DECLARE
 	ordered_on text;
 	runs_on text;
 	needs_whole boolean;
+	-- The table, and those of its partitions that have row triggers of their own.  pg_partition_tree() would lock them all.
+	owners oid[] := target || ARRAY(
+		WITH RECURSIVE tree (relation) AS (
+			SELECT c.oid FROM pg_class c WHERE c.oid = target AND c.relkind = 'p'
+			UNION ALL
+			SELECT i.inhrelid FROM tree t, LATERAL (SELECT i.inhrelid FROM pg_inherits i WHERE i.inhparent = t.relation OFFSET 0) i)
+		SELECT t.relation FROM tree t WHERE t.relation <> target AND EXISTS (
+			SELECT FROM pg_trigger g WHERE g.tgrelid = t.relation AND NOT g.tgisinternal AND g.tgparentid = 0 AND g.tgtype & 1 <> 0 OFFSET 0));
 	default_writes boolean := EXISTS (
 		SELECT FROM pg_attrdef a,
 			-- OFFSET keeps the planner from reading the dependencies of all defaults in the database.
@@ -33,14 +41,15 @@ DECLARE
 		WHERE a.adrelid = target
 			AND (n.act IN ('insert', 'change') OR n.act = 'call' AND n.name ~ '(set_config|pg_notify)"?$'));
 BEGIN
-	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
+	IF NOT default_writes AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (owners) AND NOT g.tgisinternal) THEN
 		RETURN '{}';
 	END IF;
 	WITH triggers AS MATERIALIZED (
 		SELECT g.tgtype & 1 <> 0 AS is_for_row, g.tgtype & 2 = 0 AS is_after, g.tgtype & 4 <> 0 AS is_for_insert, g.tgnewtable,
 			EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid) AS is_declared, l.lanname, quorate.words_of(p.prosrc) AS words
 		FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_language l ON l.oid = p.prolang
-		WHERE g.tgrelid = target AND NOT g.tgisinternal AND NOT g.tgdeferrable AND g.tgenabled <> 'D' AND g.tgtype & 20 <> 0
+		WHERE g.tgrelid = ANY (owners) AND (g.tgrelid = target OR g.tgtype & 1 <> 0)
+			AND NOT g.tgisinternal AND NOT g.tgdeferrable AND g.tgenabled <> 'D' AND g.tgtype & 20 <> 0
 			AND NOT quorate.is_plain_trigger(p.oid) AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_')),
 	own_uses AS MATERIALIZED (
 		SELECT t.*, n.act, translate(split_part(n.name, '.', -1), '"', '')::name AS name FROM triggers t LEFT JOIN quorate.names_in(t.words) n ON true),
@@ -758,6 +767,33 @@ BEGIN ATOMIC
 	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
 		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
 END;
+
+CREATE OR REPLACE FUNCTION quorate.users_of(catalogs oid[], objects oid[], with_keys boolean) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH RECURSIVE reached (catalog, object, goes_on) AS (
+		SELECT o.catalog, o.object, true FROM unnest(catalogs, objects) o (catalog, object)
+		UNION
+		SELECT n.* FROM reached r, LATERAL (
+			SELECT d.classid, d.objid, d.classid <> 'pg_class'::regclass FROM pg_depend d
+			WHERE r.goes_on AND (d.refclassid, d.refobjid) = (r.catalog, r.object) AND (with_keys OR d.classid <> 'pg_constraint'::regclass)
+			UNION ALL
+			SELECT 'pg_class'::regclass::oid, o.* FROM (
+				SELECT w.ev_class, w.ev_type = '1' FROM pg_rewrite w WHERE r.catalog = 'pg_rewrite'::regclass AND w.oid = r.object
+				UNION ALL SELECT c.conrelid, false FROM pg_constraint c WHERE r.catalog = 'pg_constraint'::regclass AND c.oid = r.object
+				UNION ALL SELECT p.polrelid, false FROM pg_policy p WHERE r.catalog = 'pg_policy'::regclass AND p.oid = r.object
+				UNION ALL SELECT g.tgrelid, false FROM pg_trigger g WHERE r.catalog = 'pg_trigger'::regclass AND g.oid = r.object
+				UNION ALL SELECT d.adrelid, false FROM pg_attrdef d WHERE r.catalog = 'pg_attrdef'::regclass AND d.oid = r.object
+				UNION ALL SELECT i.indrelid, false FROM pg_index i WHERE r.catalog = 'pg_class'::regclass AND i.indexrelid = r.object
+				-- A partitioned table is described with the triggers of its partitions.
+				UNION ALL SELECT i.inhparent, false FROM pg_inherits i WHERE with_keys AND r.catalog = 'pg_class'::regclass AND i.inhrelid = r.object
+				-- The table of an identity column's sequence, and that of a row type or of its array.
+				UNION ALL SELECT d.refobjid, false FROM pg_depend d
+					WHERE r.catalog = 'pg_class'::regclass AND (d.classid, d.objid, d.refclassid, d.deptype) = (r.catalog, r.object, r.catalog, 'i')
+				UNION ALL SELECT t.typrelid, false FROM pg_type t
+					WHERE r.catalog = 'pg_type'::regclass AND t.oid = ANY (ARRAY[r.object, (SELECT a.typelem FROM pg_type a WHERE a.oid = r.object)])
+			) o OFFSET 0) n)
+	SELECT DISTINCT r.object FROM reached r WHERE r.catalog = 'pg_class'::regclass AND r.object <> 0);
 
 CREATE OR REPLACE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
 	may_place boolean) RETURNS void

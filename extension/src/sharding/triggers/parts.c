@@ -124,9 +124,9 @@ shard_part_must_wait(QueryDesc *query)
 	if (likely(!part.is_marked))
 		return false;
 
-	/* A foreign key can tell, too, whether another write of the statement has been done. */
+	/* A foreign key can tell, too, whether another write of the statement has been done.  A run must wait even if that one can't. */
 	all = shard_writes_around(query, &(int) {0});
-	reach = all != NULL ? shard_reach_of_tables(all->tables) : shard_reach_of(query->plannedstmt);
+	reach = all != NULL && part.run == 0 ? shard_reach_of_tables(all->tables) : shard_reach_of(query->plannedstmt);
 	return !reach.cannot_wait &&
 		(all != NULL || part.statement != 0 || reach.has_user_code || (part.run > 0 && reach.fires_after) ||
 		 (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL && !shard_everywhere) ||

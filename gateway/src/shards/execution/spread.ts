@@ -52,13 +52,14 @@ export async function runEach(reply: Reply, shards: readonly ShardName[], routed
   const { transactions } = reply.context;
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
-  const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards);
   const { work } = reply;
+  const merges = shards.length > 1 && as(work.statement.node, "MergeStmt") !== undefined;
+  const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards, merges);
   const isMarked = await marksParts(work, members);
   // The parts of a statement with WITH would see each other.
   const { runsCode, policies } = planned(work.statement, scope);
   const mayAsk = isMarked && work.isPart !== true && (runsCode || policies !== undefined);
-  const forRuns = as(work.statement.node, "MergeStmt") ? await markForRuns(reply, members, routed) : "";
+  const forRuns = merges ? await markForRuns(reply, members, routed) : "";
   const marked = mayAsk ? await beginWrite(work, members) : work;
   const request = reply.request(false, { text: work.text + (isMarked ? forRuns + markFor(marked) : "") });
   const ends: End[] = [];

@@ -33,7 +33,11 @@ export type FarWork = {
 };
 
 /** The numbers of the rows that a shard has kept for the runs of a write, see execution/runs.ts. */
-export type KeptRows = { readonly from: ShardName; readonly write: number; readonly numbers: readonly number[] };
+export type KeptRows = {
+  readonly from: ShardName;
+  readonly write: number;
+  readonly numbers: readonly number[];
+};
 
 /** A request of the fast path whose statements have ended while such work was left. */
 type Unsettled = {

@@ -137,15 +137,17 @@ export async function holdSnapshot(
 
 /**
  * The same for a write that runs on one shard after the other. An earlier shard may ship rows to a later one, which must
- * not write them again. So the later ones hold a snapshot even if the transaction has one.
+ * not write them again. So the later ones hold a snapshot even if the transaction has one. `alsoFirst`: so does the
+ * first, because a shard numbers the rows of a MERGE only then.
  */
 export async function holdForWrite(
   context: Pick<TransactionContext, "transactions" | "names">,
   shards: readonly ShardName[],
   guards: Guards,
+  alsoFirst = false,
 ): Promise<ShardSession[]> {
   const shardSessions = await holdSnapshot(context, shards, guards);
-  const later = context.transactions.current?.isShared === true ? shardSessions.slice(1) : [];
+  const later = context.transactions.current?.isShared === true ? shardSessions.slice(alsoFirst ? 0 : 1) : [];
   await allOf(later.map((each) => each.ask("SET LOCAL quorate.stamp = 'hold 0'")));
   return shardSessions;
 }

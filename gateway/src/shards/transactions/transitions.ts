@@ -54,7 +54,9 @@ function inOrderOfRows(all: readonly Taken[], reports: Reports): string[] {
       return { row, write, place: run || placeOf(numbers, number) };
     });
   });
-  return placed.sort((one, other) => one.write - other.write || one.place - other.place).map(({ row }) => row);
+  return placed
+    .sort((one, other) => one.write - other.write || one.place - other.place)
+    .map(({ row }) => row);
 }
 
 const lengthOf = (rows: readonly string[]): number => rows.reduce((sum, { length }) => sum + length + 1, 0);
