@@ -209,6 +209,7 @@ test("the rows of a write on several shards", async (t) => {
       merge,
       bound(merge),
       `with m as (${merge}) select * from m`,
+      `create table made as with i as (${insert}) select array_agg(seen) from i`,
       removal,
       bound(`merge into counted c using (${values}) s (k, x) on c.x = s.x when matched then update set k = 4
         returning c.seen, counted_before()`),

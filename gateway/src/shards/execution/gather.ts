@@ -81,6 +81,12 @@ export const onlyExplains = (node: Node): boolean =>
   as(node, "ExplainStmt")?.options?.every((each) => as(each, "DefElem")?.defname !== "analyze") ??
   kindOf(node) === "ExplainStmt";
 
+/** The query that CREATE TABLE AS or EXPLAIN ANALYZE runs, or else the statement itself. */
+function queryOf(node: Node): Node {
+  const inner = (as(node, "CreateTableAsStmt") ?? as(node, "ExplainStmt"))?.query;
+  return inner === undefined || onlyExplains(node) ? node : queryOf(inner);
+}
+
 /** Always the same one, or rows without ORDER BY would come in another order each time. */
 export const gathererOf = ({ rest, shards }: Gathering, { scope }: Pick<Routed, "scope">): ShardName =>
   inOrder(scope.map, rest ?? shards)[0] as ShardName;
@@ -341,7 +347,7 @@ function insertGuards({ effect, onEach }: Gathering, text: string): Guards {
 /** In the session's transaction. */
 function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
   const run = () => runEachRound(reply, way, routed, asked);
-  return writesInWith(reply.work.statement.node) ? reply.context.transactions.inParts(run) : run();
+  return writesInWith(queryOf(reply.work.statement.node)) ? reply.context.transactions.inParts(run) : run();
 }
 
 async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
@@ -353,12 +359,12 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
   const hold = effect === "locks" ? holdForWrite : holdSnapshot;
   const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, asked.text) });
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
-  const { node } = reply.work.statement;
+  const node = queryOf(reply.work.statement.node);
   const waits = writesInWith(node) && (await letTriggersWait(shardSessions));
   // PEER(0.3): Such a shard locks a cursor's rows when it is opened. The same releases lack waiting triggers.
   const locksLate = mayBeFetched && asked.isFetched === true && (await letTriggersWait(shardSessions));
   const forLocks = locksLate ? lateLocksMark : mayBeFetched ? await markForLocks(shardSessions) : "";
-  const forRuns = waits || writers !== undefined ? await markForRuns(reply, shardSessions, routed) : "";
+  const forRuns = waits || writers !== undefined ? await markForRuns(reply, node, shardSessions, routed) : "";
   const marked = `${asked.text}${forLocks}${forRuns}${waits ? `\n${commentFor(reply.work)}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];

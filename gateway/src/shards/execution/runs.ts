@@ -6,6 +6,7 @@ import type { ShardName } from "@quorate/sharding";
 import { beforeTriggersSql } from "@quorate/sharding/internal/trigger-code.ts";
 import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
+import type { Node } from "libpg-query";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { messagesIn } from "../connections/waiting.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
@@ -23,11 +24,12 @@ const runsMark = "\n/* quorate: in runs */";
 
 /** What lets the shards keep the rows of the statement's writes, or "" if their order can't show. */
 export async function markForRuns(
-  { context, work }: Reply,
+  { context }: Reply,
+  node: Node,
   members: readonly ShardSession[],
   { scope }: Routed,
 ): Promise<string> {
-  const tables = members.length > 1 ? beforeTriggersSql(work.statement.node, scope) : [];
+  const tables = members.length > 1 ? beforeTriggersSql(node, scope) : [];
   if (tables.length === 0 || !(await letTriggersWait(members))) {
     return "";
   }

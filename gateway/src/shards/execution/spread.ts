@@ -59,7 +59,7 @@ export async function runEach(reply: Reply, shards: readonly ShardName[], routed
   // The parts of a statement with WITH would see each other.
   const { runsCode, policies } = planned(work.statement, scope);
   const mayAsk = isMarked && work.isPart !== true && (runsCode || policies !== undefined);
-  const forRuns = merges ? await markForRuns(reply, members, routed) : "";
+  const forRuns = merges ? await markForRuns(reply, work.statement.node, members, routed) : "";
   const marked = mayAsk ? await beginWrite(work, members) : work;
   const request = reply.request(false, { text: work.text + (isMarked ? forRuns + markFor(marked) : "") });
   const ends: End[] = [];
