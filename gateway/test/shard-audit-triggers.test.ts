@@ -24,11 +24,18 @@ test("audit tables and STABLE functions", async (t) => {
        when matched then update set ${column} = 1`;
     const changes = (column: string): string =>
       `${audits}; ${trigger("before update on orders for each row", `new.${column} := 1`)}`;
-    await undone(t, changes("plan"), merge("plan"), seen);
-    await refused(t, audits, merge("v"), /0A000.*cannot use "orders" here/);
-    for (const column of ["v", "k"]) {
-      await refused(t, changes(column), merge("plan"), /0A000.*cannot use "orders" here/);
+    await undone(t, audits, merge("v"), seen);
+    for (const column of ["plan", "v", "k"]) {
+      await undone(t, changes(column), merge("plan"), seen);
     }
+    // Rows of a table take no turns, so the trigger of the audit table fires late.
+    const fromTable = (column: string): string =>
+      `merge into orders o using orders s on o.k = s.k and o.id = s.id
+       when matched and s.id in (2, 3) then update set ${column} = 1`;
+    await undone(t, changes("plan"), fromTable("plan"), seen);
+    await refused(t, audits, fromTable("v"), /0A000.*cannot use "orders" here/);
+    await refused(t, changes("v"), fromTable("plan"), /0A000.*cannot use "orders" here/);
+    await refused(t, changes("k"), fromTable("plan"), /0A000.*cannot use other shards' rows of "orders"/);
   });
 
   await t.test("a policy's function reads all shards while its statement writes several", async (t) => {

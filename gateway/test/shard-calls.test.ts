@@ -322,37 +322,41 @@ await t.test("a trigger that only updates keeps the order of the rows, also unde
   ]);
 });
 
-await t.test("a write that can't keep the order of its rows admits only calls that commute", async (t) => {
-  await sharded(t, "posts", "id int, parent int, primary key (tenant, id)");
-  const rows = (id: number): string => tenants.map((n) => `(${7 - n}, ${id})`).join();
-  const writes = (id: number): string[] => [
-    `insert into posts values ${rows(id)}`,
-    `merge into posts p using (values ${rows(id + 1)}) v (t, i) on (p.tenant, p.id) = (t, i)
+await t.test(
+  "the calls of a MERGE, and of a table that refers to itself, keep the order of the rows",
+  async (t) => {
+    await sharded(t, "posts", "id int, parent int, primary key (tenant, id)");
+    const rows = (id: number): string => tenants.map((n) => `(${7 - n}, ${id})`).join();
+    const writes = (id: number): string[] => [
+      `insert into posts values ${rows(id)}`,
+      `merge into posts p using (values ${rows(id + 1)}) v (t, i) on (p.tenant, p.id) = (t, i)
        when not matched then insert values (t, i)`,
-  ];
-  const counts = "update totals set total = total + new.tenant where name = 'notes'";
-  await same(t, [
-    "alter table posts add foreign key (tenant, parent) references posts",
-    ...trigger("posted", "after insert on posts", counts),
-    ...writes(1),
-    ...state,
-  ]);
-  for (const body of [mixIn, `${counts}; select total into n from totals`]) {
-    // AFTER triggers wait, and then keep the order. On one server that of MERGE depends on its plan.
+    ];
+    const counts = "update totals set total = total + new.tenant where name = 'notes'";
     await same(t, [
-      "drop function posted cascade",
-      ...trigger("posted", "after insert on posts", body),
+      "alter table posts add foreign key (tenant, parent) references posts",
+      ...trigger("posted", "after insert on posts", counts),
+      ...writes(1),
+      ...state,
+    ]);
+    const inOrder = [
       "begin; set local enable_hashjoin = off; set local enable_mergejoin = off",
       ...writes(3).flatMap((sql) => [sql, ...state]),
       "rollback",
-      "drop trigger posted on posts; create trigger posted before insert on posts for each row execute function posted()",
-    ]);
-    const [insert = "", merge = ""] = writes(3);
-    await same(t, ["begin", insert, ...state, "rollback"]);
-    t.match(await errorsOf(merge), /C0A000.*order of their rows/);
-  }
-  await same(t, ["insert into posts values (2, 9)", "select * from posts order by 1, 2", ...state]);
-});
+    ];
+    for (const body of [mixIn, `${counts}; select total into n from totals`]) {
+      // AFTER triggers wait, and then keep the order. On one server that of MERGE depends on its plan.
+      await same(t, [
+        "drop function posted cascade",
+        ...trigger("posted", "after insert on posts", body),
+        ...inOrder,
+        "drop trigger posted on posts; create trigger posted before insert on posts for each row execute function posted()",
+      ]);
+      await same(t, inOrder);
+    }
+    await same(t, ["insert into posts values (2, 9)", "select * from posts order by 1, 2", ...state]);
+  },
+);
 
 await t.test("an AFTER trigger sees all rows of its statement", async (t) => {
   await sharded(t, "entries", "amount int");

@@ -373,12 +373,13 @@ test("a write of one key may make calls, although it doesn't name that key", asy
       ...state,
     ]);
     const ofTwoKeys = bound(fromJson("projects", "org"), '[{"id": 40, "k": 2}, {"id": 41, "k": 4}]');
-    // An AFTER trigger waits for both shards and may then make calls, so the control needs one that can't wait.
-    const early = "create trigger early before insert on projects for each row execute function note()";
+    // Row triggers take turns and may then make calls, so the control needs a statement trigger that reads its table.
+    const early = `create function early() returns trigger language plpgsql as 'begin perform from projects; return null; end';
+      create trigger early before insert on projects execute function early()`;
     await same(t, ["begin", "savepoint s"]);
     t.equal(await errorsOf(ofTwoKeys), "");
-    await same(t, ["rollback to s", early]);
-    t.match(await errorsOf(ofTwoKeys), /C0A000.*order of their rows/, "control: rows of two keys");
+    await same(t, ["rollback to s", early, bound(fromJson("projects", "org"), '[{"id": 42, "k": 2}]')]);
+    t.match(await errorsOf(ofTwoKeys), /C0A000.*other shards' rows/, "control: rows of two keys");
     await same(t, ["rollback"]);
   });
 
