@@ -379,7 +379,12 @@ test("a statement takes effect once", async (t) => {
     ]);
     const merge = `merge into marks m using (values (1, 5), (2, 0)) s (k, x) on m.k = s.k and false
       when not matched then insert values (k, x)`;
-    t.match(await errorsOf(merge), /0A000.*has skipped a row/);
+    await same(t, [merge]);
+    // Rows of a table take no turns, so the trigger of the single table fires late.
+    t.match(
+      await errorsOf("insert into marks select k, 0 from marks where k = 2 or x > 0"),
+      /0A000.*has skipped a row/,
+    );
     await same(t, [
       `${trigger("note_found", "perform; new.x := -found::int; insert into seen values (new.x); return new")}`.replace(
         "create",
