@@ -359,6 +359,21 @@ test("a write of one key may make calls, although it doesn't name that key", asy
     ]);
   });
 
+  await t.test("if the write of one key first reads other shards", (t) =>
+    same(t, [
+      `begin; create function total() returns trigger language plpgsql as $$ begin
+         new.n := new.n + (select sum(n + org) from projects where id > 0); return new; end $$;
+       create trigger total before insert or update on projects for each row execute function total()`,
+      ...[1, 2, 4].flatMap((org) => [
+        `update projects set n = (select count(*) from tasks) where org = ${org} returning *`,
+        `update projects p set n = t.id from tasks t where t.id = 12 and p.org = ${org} returning p.*`,
+        `insert into projects (id, org, n) select id + 100 * ${org}, ${org}, n from tasks order by id`,
+      ]),
+      ...state,
+      "rollback",
+    ]),
+  );
+
   await t.test("by the key or the parent that new rows get from a value", async (t) => {
     await same(t, [
       ...[2, 4, 1].flatMap((k) => [

@@ -684,10 +684,7 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
     case "session":
       return runSetConfig(reply);
     case "gather":
-      return (
-        (await transactions.inParts(() => writeGathered(reply, way, routed))) ??
-        runWide(reply, way.otherwise as Route, routed)
-      );
+      return (await writeGathered(reply, way, routed)) ?? runWide(reply, way.otherwise as Route, routed);
     case "each":
       return transactions.inParts(() => runEach(reply, way.shards, routed));
     case "rows": {

@@ -105,8 +105,8 @@ report_returned(Outcomes *own)
 	list_sort(all, list_int_cmp);
 	initStringInfo(&text);
 	foreach_int(number, all)
-		appendStringInfo(&text, " %d", number);
-	shard_report(psprintf("returned%s", text.data));
+		appendStringInfo(&text, text.len > 0 ? " %d" : "%d", number);
+	shard_report(psprintf("returned %s", text.data));
 }
 
 /* In the place of the node that gives the INSERT its rows */

@@ -539,15 +539,29 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
 
 /** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */
 export async function writeGathered(reply: Reply, way: Gathering, routed: Routed): Promise<End> {
-  const { context, work } = reply;
-  const { node } = work.statement;
-  const explains = onlyExplains(node);
+  const { work } = reply;
+  const explains = onlyExplains(work.statement.node);
   const shards = inOrder(routed.scope.map, way.shards).slice(0, explains ? 1 : undefined);
   const writers = explains ? shards : inOrder(routed.scope.map, way.rest);
-  const found = await runRounds(reply, way, routed, { text: work.text, shards, writers });
+  const { transactions } = reply.context;
+  const stage = () => runRounds(reply, way, routed, { text: work.text, shards, writers });
+  // If the pieces only read and one shard writes, no call finds the statement half done.
+  return writers.length === 1 && way.effect !== "locks"
+    ? writeRest(reply, await transactions.inParts(stage), writers, routed)
+    : transactions.inParts(async () => writeRest(reply, await stage(), writers, routed));
+}
+
+async function writeRest(
+  reply: Reply,
+  found: Gathered,
+  writers: readonly ShardName[],
+  routed: Routed,
+): Promise<End> {
   if (found.kind !== "staged") {
     return undefined;
   }
+  const { context, work } = reply;
+  const { node } = work.statement;
   const ends: End[] = [];
   const returned = new ReturnedRows(reply, kindOf(node) === "InsertStmt" && writesInWith(node));
   for (const shard of writers) {
@@ -555,5 +569,5 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
     ends.push(await returned.run(shardSession, reply.request(false, { text: found.text })));
   }
   returned.send();
-  return explains ? ends[0] : finishInRuns(reply, routed, totalOf(ends));
+  return onlyExplains(node) ? ends[0] : finishInRuns(reply, routed, totalOf(ends));
 }
