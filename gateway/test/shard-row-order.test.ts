@@ -249,6 +249,22 @@ test("the rows of a write on several shards", async (t) => {
     ]);
   });
 
+  await t.test("new rows find the parents that another write in WITH inserts in runs", async (t) => {
+    await define(t, { heads: "(k int not null, x int primary key)" });
+    const heads = (from: number): string =>
+      `(values (2, ${from}), (1, ${from + 1}), (4, ${from + 2})) s (k, x)`;
+    await same(t, [
+      `create table tails (x int not null references heads);
+        create trigger note before insert on heads for each row execute function note()`,
+      `with h as (insert into heads select * from ${heads(1)}) insert into tails select x from ${heads(1)}`,
+      `with h as (insert into heads values (2, 4), (1, 5), (4, 6)) insert into tails values (4), (5), (6)`,
+      `with h as (insert into heads values (2, 7), (4, 8)), t as (insert into tails values (8), (7), (1)) select`,
+      `with h as (insert into heads select * from ${heads(20)} returning x) insert into tails table h`,
+      "select k, x from tails join heads using (x) order by 2",
+      shown,
+    ]);
+  });
+
   await t.test("a trigger that only a partition has gets the order of the rows", async (t) => {
     await define(t, { trunk: "(k int not null, x int) partition by range (x)" });
     const insert = "insert into trunk values (4, 1), (1, 2), (2, 3), (1, 4)";

@@ -554,7 +554,8 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 		shard_check_files(request->snapshot, plan->rtable);
 		if (piece->takes_turns)
 			shard_begin_locks(piece, plan, request->text, request->params, request->staged, request->split.shape, number, kind);
-		else if (kind == 'F' || !shard_put_off_piece(plan, request->params, number, kind))
+		else if (kind == 'F' || (plan->commandType == CMD_SELECT && !piece->finds_parents) ||
+				 !shard_put_off_piece(plan, request->params, number, kind))
 			run_piece(request, plan, number, kind);
 	}
 	PopActiveSnapshot();

@@ -10,7 +10,7 @@
  *
  * Each such run executes the same plan again, with the same snapshot and command, but takes its rows
  * from those that were kept.  For everything else it is like a run of a plain INSERT (triggers/parts.c).
- * A write that comes later in the same round is put off, too, so that it keeps its place.
+ * A later write of the same round is put off, too, so that it keeps its place.  So is a search for parents.
  *
  * Runs in client backends of a shard.  Locks: those that the first execution has taken.
  *
@@ -175,13 +175,13 @@ has_numbered_source(PlannedStmt *plan)
 		(plan->commandType == CMD_INSERT ? IsA(outerPlan(write), NamedTuplestoreScan) : shard_number_column(write) != InvalidAttrNumber);
 }
 
-/* Before a piece of the waiting Staging starts.  Returns true if it must wait for the runs of an earlier one. */
+/* Before a piece of the waiting Staging writes, or looks for parents.  Returns true if it must wait for the runs of an earlier one. */
 bool
 shard_put_off_piece(PlannedStmt *plan, ParamListInfo params, int piece, char kind)
 {
 	struct Staging *staging = shard_staging_of_write(NULL);
 
-	if (plan->commandType == CMD_SELECT || staging == NULL || *shard_writes_put_off(staging) == NIL || has_numbered_source(plan))
+	if (staging == NULL || *shard_writes_put_off(staging) == NIL || has_numbered_source(plan))
 		return false;
 	(void) put_off(staging, plan, params, piece, kind == 0 ? 'S' : kind);
 	shard_report(psprintf("runs %d", piece));

@@ -86,6 +86,7 @@ typedef struct Piece
 	bool		locks_late;		/* it does so only when its cursor is fetched from */
 	bool		numbers_rows;	/* its last column is for executor/changed_rows.c */
 	bool		is_unread;		/* it is a write in WITH that nothing refers to */
+	bool		finds_parents;	/* also those that an earlier write of its round has inserted */
 	int			round;			/* from 0 */
 } Piece;
 

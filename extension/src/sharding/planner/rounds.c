@@ -439,6 +439,7 @@ has_parent_here(Splitter *splitter, Query *insert, RangeTblEntry *source, AttrNu
 	targets = list_make1(makeTargetEntry((Expr *) own_call("find_parent", (Oid[]) {REGCLASSOID, ANYELEMENTOID}, 2, TEXTOID,
 														   list_make2(name, own)), 1, "parent", false));
 	piece = shard_add_piece(splitter, query_over(source, targets));
+	piece->finds_parents = true;
 	targets = deliver(piece, targets);
 	*parents = (SubLink) {.xpr.type = T_SubLink, .subLinkType = ARRAY_SUBLINK, .subselect = (Node *) query_over(piece->staged, targets), .location = -1};
 	insert->hasSubLinks = true;
