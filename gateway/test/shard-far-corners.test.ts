@@ -286,6 +286,47 @@ test("corners of far foreign keys", async (t) => {
     ]);
   });
 
+  await t.test("a key that is NOT VALID finds its older children on other shards", async (t) => {
+    await same(t, [
+      `create table decks (org int not null, id int primary key); create table slides (org int not null, deck int);
+       create function count_slides() returns trigger language plpgsql as $$ begin
+         raise notice '% slides', (select count(deck) from slides); return null; end $$`,
+    ]);
+    t.equal(
+      await errorsOf("select quorate.shard_table('decks', 'org'), quorate.shard_table('slides', 'org')"),
+      "",
+    );
+    const rows = `truncate decks, slides; insert into decks values (1, 1), (2, 2), (4, 3);
+      insert into slides values (2, 1), (1, 1), (4, 2), (1, 3), (2, 99)`;
+    const add = (traits: string): string =>
+      `alter table slides add constraint deck foreign key (deck) references decks ${traits} not valid`;
+    const writes = [
+      "delete from decks where org = 2",
+      "update decks set id = 4 where id = 3",
+      "do $$ begin delete from decks where id = 1; end $$",
+      "select * from slides order by 1, 2",
+      "alter table slides drop constraint deck",
+    ];
+    for (const action of ["cascade", "set null"]) {
+      await same(t, [rows, add(`on delete ${action} on update ${action}`), ...writes]);
+    }
+    for (const traits of ["", "on delete restrict on update restrict", "initially deferred"]) {
+      await same(t, [rows, add(traits), ...writes], 3);
+    }
+    await same(
+      t,
+      [rows, add("initially deferred"), "begin", ...writes.slice(0, 1), "commit", ...writes.slice(3)],
+      1,
+    );
+    await same(t, [
+      "create trigger counts after delete on decks for each row execute function count_slides()",
+      rows,
+      add("on delete cascade on update cascade"),
+      ...writes,
+      "drop table decks, slides",
+    ]);
+  });
+
   await t.test("more rows than one batch holds", (t) =>
     same(t, [
       "insert into seats select 1, n from generate_series(100, 12000) n",

@@ -13,8 +13,8 @@
  *	NO ACTION			It runs only later, because another shard may have a new parent.
  *	a validation		The rows without a parent here are checked later.
  *
- * moment.c says how much later.  The parent of a near key is treated in the same way while a change
- * of a key may have left its children on another shard (shipping/parted.c).
+ * moment.c says how much later.  The parent of a near key is treated in the same way while that key is NOT VALID,
+ * or while a change of a key may have left its children on another shard (shipping/parted.c).
  *
  * Runs in all backends of a shard.  No locks.
  *
@@ -57,21 +57,6 @@ typedef struct Finishing
 
 static Finishing finishing;
 
-/* A row is on its parent's shard if the foreign key has both keys, or if the row follows by it. */
-static bool
-decides_shard(const ForeignKey *key)
-{
-	Rows		child = shard_rows_of(key->form->conrelid);
-	AttrNumber	parent_key = shard_rows_of(key->form->confrelid).key;
-
-	for (int i = 0; child.kind == ROWS_SHARDED && i < key->count; i++)
-	{
-		if (key->columns[i] == Max(child.key, child.follows) && (key->count == 1 || key->referenced[i] == parent_key))
-			return true;
-	}
-	return false;
-}
-
 /*
  * A parent has gone
  */
@@ -84,7 +69,7 @@ static bool
 may_be_parted(const ForeignKey *key)
 {
 	return shard_is_told_of_parted_rows() && shard_own_level() != NULL && shard_can_keep_triggers() &&
-		shard_rows_of(key->form->conrelid).kind == ROWS_SHARDED && !decides_shard(key) && !has_period(key->form);
+		shard_rows_of(key->form->conrelid).kind == ROWS_SHARDED && !shard_decides_shard(key) && !has_period(key->form);
 }
 
 /* Returns whether the query is to run here. */
@@ -98,7 +83,7 @@ before_children(Oid constraint, RI_Purpose purpose, const Datum *values, const c
 	Oid			child;
 	bool		runs_here;
 
-	if (likely(!shard_has_far_keys() && !shard_is_told_of_parted_rows()))
+	if (likely(!is_shard() || (!shard_has_far_keys() && !shard_is_told_of_parted_rows() && shard_declared_key(constraint)->convalidated)))
 		return true;
 
 	/*
@@ -110,7 +95,7 @@ before_children(Oid constraint, RI_Purpose purpose, const Datum *values, const c
 	if (is_action(duty))
 		shard_settle_before_action(key, duty);
 	/* Each shard changes its own copy of a reference table, and so meets its own children. */
-	if (!(shard_is_far(key->form->oid) || may_be_parted(key)) || shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
+	if (!(shard_may_have_far_children(key->form->oid) || may_be_parted(key)) || shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
 		return true;
 	runs_here = duty == DUTY_NO_ACTION ? shard_has_all_rows(child) && shard_has_all_rows(key->form->confrelid) :
 		duty == DUTY_RESTRICT || shard_rows_of(child).kind != ROWS_REFERENCE;
@@ -131,7 +116,7 @@ may_have_strays(const ForeignKey *key)
 {
 	return !shard_has_all_rows(key->form->confrelid) && !has_period(key->form) &&
 		(shard_is_far(key->form->oid) ||
-		 (shard_may_become_far() && shard_rows_of(key->form->confrelid).kind == ROWS_SHARDED && !decides_shard(key)));
+		 (shard_may_become_far() && shard_rows_of(key->form->confrelid).kind == ROWS_SHARDED && !shard_decides_shard(key)));
 }
 
 /* With the words of RI_Initial_Check() */

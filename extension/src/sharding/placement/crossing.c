@@ -13,12 +13,14 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "catalog/pg_constraint.h"
 #include "utils/guc.h"
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/gateway/gateway.h"
 #include "sharding/placement/placement.h"
+#include "sharding/state/state.h"
 
 #define AUTOMATIC_NAME	"quorate.auto_far_keys"
 
@@ -45,6 +47,39 @@ quorate_sql_may_become_far(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(shard_may_become_far());
 }
 
+/* A row is on its parent's shard if the foreign key has both keys, or if the row follows by it. */
+bool
+shard_decides_shard(const ForeignKey *key)
+{
+	Rows		child = shard_rows_of(key->form->conrelid);
+	AttrNumber	parent_key = shard_rows_of(key->form->confrelid).key;
+
+	for (int i = 0; child.kind == ROWS_SHARDED && i < key->count; i++)
+	{
+		if (key->columns[i] == Max(child.key, child.follows) && (key->count == 1 || key->referenced[i] == parent_key))
+			return true;
+	}
+	return false;
+}
+
+/* Is the key far, or NOT VALID?  Nobody has looked at the older rows of the latter, so they may have parents on any shard. */
+bool
+shard_may_have_far_children(Oid constraint)
+{
+	Form_pg_constraint declared = shard_declared_key(constraint);
+	ForeignKey *key;
+
+	if (declared == NULL || declared->contype != CONSTRAINT_FOREIGN)
+		return false;
+	if (shard_is_far(constraint))
+		return true;
+	if (declared->convalidated || !shard_gateway_has_calls() || shard_gateway_map[0] == '\0' || !OidIsValid(shard_far_keys_table()))
+		return false;
+	key = shard_read_foreign_key(constraint);
+	return shard_rows_of(key->form->conrelid).kind == ROWS_SHARDED && shard_rows_of(key->form->confrelid).kind == ROWS_SHARDED &&
+		!shard_decides_shard(key) && !has_period(key->form);
+}
+
 /* The commit may queue work, so the gateway must have the deferred triggers fired before it. */
 void
 shard_announce_far_later(void)
@@ -61,11 +96,11 @@ shard_announce_far_later(void)
 void
 shard_announce_deferred_far(Relation table)
 {
-	int			count = table->trigdesc != NULL && shard_is_in_far_key(RelationGetRelid(table)) ? table->trigdesc->numtriggers : 0;
+	int			count = table->trigdesc != NULL ? table->trigdesc->numtriggers : 0;
 
 	for (int i = 0; i < count; i++)
 	{
-		if (table->trigdesc->triggers[i].tgdeferrable && shard_is_far(table->trigdesc->triggers[i].tgconstraint))
+		if (table->trigdesc->triggers[i].tgdeferrable && shard_may_have_far_children(table->trigdesc->triggers[i].tgconstraint))
 		{
 			shard_announce_far_later();
 			return;

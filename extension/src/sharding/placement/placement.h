@@ -62,6 +62,8 @@ extern void shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigge
 
 /* crossing.c */
 extern bool shard_may_become_far(void);
+extern bool shard_decides_shard(const ForeignKey *key);
+extern bool shard_may_have_far_children(Oid constraint);
 extern void shard_define_far_keys(void);
 extern void shard_announce_far_later(void);
 extern void shard_announce_deferred_far(Relation table);

@@ -130,7 +130,7 @@ shard_part_must_wait(QueryDesc *query)
 	return !reach.cannot_wait &&
 		(all != NULL || part.statement != 0 || reach.has_user_code || (part.run > 0 && reach.fires_after) ||
 		 (query->operation != CMD_INSERT && query->plannedstmt->invalItems != NIL && !shard_everywhere) ||
-		 (reach.has_second_path && shard_has_far_keys()));
+		 (reach.has_second_path && (reach.has_unvalidated_key || shard_has_far_keys())));
 }
 
 /*

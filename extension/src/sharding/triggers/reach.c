@@ -67,6 +67,7 @@ follow(Form_pg_trigger trigger, TriggerReach *reach, List **keys)
 	/* Each partition of the parent has a constraint of its own. */
 	while ((key = shard_read_foreign_key(own.constraint)) != NULL && OidIsValid(key->form->conparentid))
 		own.constraint = key->form->conparentid;
+	reach->has_unvalidated_key |= key != NULL && !key->form->convalidated;
 	foreach_ptr(ReachedKey, other, *keys)
 	{
 		if (other->constraint == own.constraint && other->events == own.events)
@@ -196,6 +197,7 @@ shard_reach_of_tables(List *tables)
 		all.fires_after |= own->fires_after;
 		all.has_second_path |= own->has_second_path;
 		all.has_stable_trigger |= own->has_stable_trigger;
+		all.has_unvalidated_key |= own->has_unvalidated_key;
 		all.has_later_transition |= own->has_later_transition;
 		all.cannot_wait |= own->cannot_wait;
 		all.tables = list_concat(all.tables, own->tables);
@@ -215,6 +217,13 @@ may_cause_actions(EState *writer)
 	return may;
 }
 
+/* Such a key may have children on other shards, as a far one may. */
+bool
+shard_may_reach_unvalidated_key(EState *writer)
+{
+	return may_cause_actions(writer) && shard_reach_of(writer->es_plannedstmt).has_unvalidated_key;
+}
+
 /* May the actions of the running write fill transition tables on other shards, by way of a far key? */
 bool
 shard_may_fill_transition_elsewhere(EState *writer)
@@ -223,7 +232,7 @@ shard_may_fill_transition_elsewhere(EState *writer)
 
 	foreach_oid(table, reach.has_later_transition && !reach.cannot_wait && may_cause_actions(writer) ? reach.tables : NIL)
 	{
-		if (shard_is_in_far_key(table))
+		if (reach.has_unvalidated_key || shard_is_in_far_key(table))
 			return true;
 	}
 	return false;

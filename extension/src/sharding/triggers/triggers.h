@@ -35,6 +35,7 @@ typedef struct TriggerReach
 	bool		fires_after;	/* it has a user's AFTER trigger, or a foreign key to itself */
 	bool		has_second_path;	/* an action and another foreign key lead to one table */
 	bool		has_stable_trigger; /* it reads with the snapshot of the write */
+	bool		has_unvalidated_key;	/* a foreign key that is NOT VALID refers to one of its tables */
 	bool		has_later_transition;	/* an action may fill the transition tables of a trigger */
 	bool		cannot_wait;	/* a foreign table has a trigger, whose rows can't be fetched again */
 	List	   *tables;			/* those that it may write */
@@ -108,6 +109,7 @@ extern TriggerReach shard_reach_of_tables(List *tables);
 extern TriggerReach shard_reach_of(PlannedStmt *plan);
 extern TriggerReach shard_reach_of_copy(Oid table);
 extern List *shard_tables_changed_by(EState *writer);
+extern bool shard_may_reach_unvalidated_key(EState *writer);
 extern bool shard_may_fill_transition_elsewhere(EState *writer);
 extern bool shard_can_tell_order_of_action(const Trigger *trigger);
 

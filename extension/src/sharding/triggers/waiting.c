@@ -477,7 +477,7 @@ shard_begin_level(QueryDesc *query, uint64 first_batch)
 	int			action_depth = shard_depth_of_waiting_action(query);
 	bool		waits = action_depth > 0 || shard_part_must_wait(query);
 
-	if (likely(!waits && !shard_has_far_keys() && !shard_is_told_of_parted_rows()))
+	if (likely(!waits && !shard_has_far_keys() && !shard_is_told_of_parted_rows() && !shard_may_reach_unvalidated_key(query->estate)))
 	{
 		override_variable(level, NULL);
 		return;
