@@ -481,5 +481,5 @@ quorate_sql_is_local_policy(PG_FUNCTION_ARGS)
 	query->jointree->quals = stringToNode(text_to_cstring(PG_GETARG_TEXT_PP(1)));
 	AcquireRewriteLocks(query, true, false);
 	query = linitial_node(Query, QueryRewrite(query));
-	PG_RETURN_BOOL(shard_is_local_policy(query, 1, query->jointree->quals));
+	PG_RETURN_BOOL(shard_is_local_policy_in_schema(query, 1, query->jointree->quals));
 }

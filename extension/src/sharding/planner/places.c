@@ -50,6 +50,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 static const Place unknown = {SHARE_UNKNOWN};
 static const Id of_shard_key = {InvalidOid};
@@ -723,13 +724,16 @@ reads_xmin(Query *query, RangeTblEntry *entry)
 					  getRTEPermissionInfo(query->rteperminfos, entry)->selectedCols);
 }
 
+/* The question is about the schema, so it doesn't matter where this transaction has its rows for the moment. */
+static bool judges_schema = false;
+
 /* See orphans/loose_links.c. */
 static bool
 may_use_ids(void)
 {
 	const char *value = GetConfigOption(WITHOUT_IDS_NAME, true, false);
 
-	return value == NULL || strcmp(value, "on") != 0;
+	return judges_schema || value == NULL || strcmp(value, "on") != 0;
 }
 
 /* The table is sharded. */
@@ -768,6 +772,16 @@ shard_is_local_policy(Query *query, int relation, Node *condition)
 	if (shard_rows_of(entry->relid).kind == ROWS_SHARDED)
 		level.keys = keys_of_table(entry, relation);
 	return !shard_reads_rows(condition, &(RowsKind) {ROWS_SHARDED}) || shard_can_filter(&level, condition);
+}
+
+/* The same for any transaction that has all rows with their parents, as each must at its commit. */
+bool
+shard_is_local_policy_in_schema(Query *query, int relation, Node *condition)
+{
+	volatile bool is_local = false;
+
+	with_override(judges_schema, true, is_local = shard_is_local_policy(query, relation, condition));
+	return is_local;
 }
 
 static Place
