@@ -58,6 +58,8 @@ static const Case cases[] = {
 	{"the same in declared code", {PINNED,.inserts_unpinned = true}, {WRITES, DECLARED}, WAY_HERE, REASON_PROOF},
 
 	{"linked rows may be apart", {PINNED}, {WRITES,.may_have_parted_rows = true}, WAY_CALL, REASON_NEED},
+	{"a read by keys doesn't mind", {PINNED}, {READS,.may_have_parted_rows = true}, WAY_HERE, REASON_PROOF},
+	{"a read along a link does", {PINNED,.uses_links = true}, {READS,.may_have_parted_rows = true}, WAY_GATHER, REASON_NEED},
 	{"a foreign key becomes far", {PINNED}, {WRITES, DECLARED,.has_crossing_rows = true}, WAY_CALL, REASON_NEED},
 	{"a cascade's rows may be on their way", {PINNED}, {WRITES,.may_await_cascaded_rows = true}, WAY_CALL, REASON_DOUBT},
 	{"a declared trigger's row is leaving", {UNPINNED}, {WRITES, DECLARED,.row_is_leaving = true}, WAY_CALL, REASON_DOUBT},
@@ -161,6 +163,7 @@ main(void)
 		pins.inserts_unpinned = rand() % one_in == 0;
 		pins.computes_keys = rand() % one_in == 0;
 		pins.has_hidden_values = rand() % one_in == 0;
+		pins.uses_links = rand() % one_in == 0;
 		fill(&pins.values, sizeof(pins.values), one_in);
 		fill(&facts, sizeof(facts), one_in);
 		broken = broken_rule(pins, facts);

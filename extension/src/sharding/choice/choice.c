@@ -63,7 +63,7 @@
 enum
 {
 	NOTE_READS, NOTE_INSERTS_UNPINNED, NOTE_COMPUTES_KEYS, NOTE_HAS_HIDDEN_VALUES, NOTE_JOINS_WRITTEN_ROWS, NOTE_NEEDS_ROWS_TO_STAY,
-	NOTE_MAY_CHANGE_CONTEXT
+	NOTE_MAY_CHANGE_CONTEXT, NOTE_USES_LINKS
 };
 
 /* The query that has just started with a placeholder, and what it needs to start again */
@@ -217,8 +217,8 @@ shard_notes_for_choice(Query *query, const char *text)
 	notes->values_lists = found.values;
 	notes->coltypes = found.tables;
 	notes->coltypmods = list_concat(list_make4_int(found.pins.reads, found.pins.inserts_unpinned, found.pins.computes_keys, found.pins.has_hidden_values),
-									list_make3_int(found.joins_written_rows, found.needs_rows_to_stay,
-												   found.values != NIL && shard_may_change_context(query)));
+									list_make4_int(found.joins_written_rows, found.needs_rows_to_stay,
+												   found.values != NIL && shard_may_change_context(query), found.pins.uses_links));
 	return notes;
 }
 
@@ -239,7 +239,7 @@ pins_in(RangeTblEntry *notes, PlannedStmt *plan)
 	QueryPins	found = {.values = notes->values_lists,.tables = notes->coltypes};
 
 	found.pins = (Pins) {found.tables != NIL, list_nth_int(numbers, NOTE_READS), list_nth_int(numbers, NOTE_INSERTS_UNPINNED),
-		list_nth_int(numbers, NOTE_COMPUTES_KEYS), list_nth_int(numbers, NOTE_HAS_HIDDEN_VALUES)};
+		list_nth_int(numbers, NOTE_COMPUTES_KEYS), list_nth_int(numbers, NOTE_HAS_HIDDEN_VALUES), list_nth_int(numbers, NOTE_USES_LINKS)};
 	found.joins_written_rows = list_nth_int(numbers, NOTE_JOINS_WRITTEN_ROWS);
 	found.needs_rows_to_stay = list_nth_int(numbers, NOTE_NEEDS_ROWS_TO_STAY);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)

@@ -309,6 +309,7 @@ shard_is_pinned_column(Scope *scope, Node *value, Id id, List **values)
 
 	if (origin.reach != REACH_PINNED || !shard_places_rows(column.table, column.column, &other) || !shard_same_id(id, other))
 		return false;
+	scope->found->pins.uses_links |= OidIsValid(id.table);
 	rely_on(origin, values);
 	return true;
 }
@@ -573,6 +574,8 @@ pins_by_comparison(Use use, Comparison comparison, List **values)
 	if (found == NULL)
 		return !OidIsValid(pin.id.table) && pin.form != FORM_ARRAY && pin_expression(use, pin, values);
 	method = is_text ? BY_ALTERNATIVES : OidIsValid(pin.id.table) ? BY_ID : pin.form == FORM_ARRAY ? BY_LIST_OF_KEYS : BY_KEY;
+	if (use.method > BY_KEY && OidIsValid(pin.id.table) && !shard_same_id(pin.id, (Id) {table_of(use), comparison.column}))
+		found->pins.uses_links = true;
 	if (use.method >= method && pin_expression(use, pin, values))
 	{
 		found->pins.has_hidden_values |= is_text;

@@ -40,13 +40,19 @@ shard_trusts_code(const Facts *facts)
 	return declaration_holds(facts) && (!facts->is_helper || facts->is_of_first_version) && !facts->has_far_keys;
 }
 
+/* Rows that a foreign key joins may be apart for the moment.  Each is still found by its key or its own id, but a write also concerns its links. */
+static bool
+may_miss_linked_rows(const Pins *pins, const Facts *facts)
+{
+	return facts->has_crossing_rows || (facts->may_have_parted_rows && (pins->uses_links || !facts->is_plain_read));
+}
+
 static Reach
 reach_of(const Pins *pins, const Facts *facts)
 {
 	if (pins->values.premise_is_true)
 		return REACH_ANY;
-	/* Rows that a foreign key joins may be apart for the moment. */
-	if (pins->reads == REACH_PINNED && pins->has_sharded_tables && (facts->may_have_parted_rows || facts->has_crossing_rows))
+	if (pins->reads == REACH_PINNED && pins->has_sharded_tables && may_miss_linked_rows(pins, facts))
 		return REACH_LIMITED;
 	return pins->reads;
 }

@@ -38,6 +38,7 @@ typedef struct Pins
 	bool		inserts_unpinned;
 	bool		computes_keys;	/* it compares a key with a computed value, and could run on all shards */
 	bool		has_hidden_values;	/* a scan's conditions may not show a pin, so promises.c can't check it */
+	bool		uses_links;		/* a pin holds only while rows are on the shard of their parents */
 	Whereabouts values;
 } Pins;
 
