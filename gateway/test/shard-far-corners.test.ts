@@ -3,7 +3,7 @@ import { test } from "tap";
 import { startTwins } from "./lib/twins.ts";
 
 test("corners of far foreign keys", async (t) => {
-  const { same, errorsOf, onEach, servers, client } = await startTwins(t);
+  const { same, sharded, errorsOf, onEach, servers, client } = await startTwins(t);
   await Promise.all(servers.map((server) => server.sql("create role guest; grant guest to app")));
   await same(t, [
     "create table projects (id int primary key, org int not null); create table users (id int primary key)",
@@ -284,6 +284,79 @@ test("corners of far foreign keys", async (t) => {
       "delete from teams where org = 2",
       "select count(*) from secrets",
     ]);
+  });
+
+  await t.test("after a change of a key", async (t) => {
+    await same(t, [
+      `create table sites (id int primary key, org int not null); create table staff (org int not null);
+       create table jobs (id int primary key, org int not null, site int references sites, up int references jobs, n int);
+       create table remarks (job int not null references jobs)`,
+    ]);
+    const tables = ["sites", "staff", "jobs"].map((table) => `quorate.shard_table('${table}', 'org')`);
+    t.equal(await errorsOf(`select ${tables}, quorate.shard_table('remarks', 'job')`), "");
+    await same(t, [
+      `insert into staff values (1), (2); insert into sites values (1, 1), (2, 2), (4, 4);
+       insert into jobs values (1, 1, 1, null), (2, 1, 1, 1)`,
+    ]);
+    const move = "update sites set org = 2 where id = 1";
+
+    await t.test("a row that is apart from its parent can be updated again and again", async (t) => {
+      const count = ["update jobs set n = 1", "update jobs set n = 2 where id = 1", "update jobs set n = 3"];
+      await same(
+        t,
+        [
+          ...["begin", move, ...count, "update jobs set org = 2", "commit"],
+          ...[
+            "begin",
+            "update jobs set org = 1",
+            ...count,
+            "update sites set org = 1 where id = 1",
+            "commit",
+          ],
+          ...["begin", ...count, "update jobs set org = 3 - id", "update jobs set org = 1", "commit"],
+          ...["begin", move, ...count, "update jobs set site = 9", "rollback"],
+          `begin; create function recount() returns trigger language plpgsql as $$ begin
+             update jobs set n = 0 where org = new.org; return null; end $$;
+           create trigger recount after insert on jobs for each row execute function recount()`,
+          ...["savepoint s", "insert into jobs values (3, 1, 2)", "rollback to s"],
+          ...["insert into jobs values (3, 1, 1), (4, 1, 2)", "rollback to s"],
+          ...["insert into jobs values (3, 1, 1), (4, 1, 9)", "rollback"],
+        ],
+        2,
+      );
+      t.notMatch((await sharded("select name from quorate.far_foreign_keys()")).join(), /jobs_/);
+    });
+
+    await t.test("a policy's function finds rows by their key or their own id", (t) =>
+      same(t, [
+        `create function is_staff(int) returns bool language sql stable security definer
+           as 'select exists (select from staff where org = $1)';
+         create function is_open(int) returns bool language sql stable security definer
+           as 'select exists (select from sites join staff using (org) where id = $1)';
+         create function jobs_at(int) returns bigint language plpgsql
+           as 'begin return (select count(*) from jobs where site = $1); end';
+         create function jobs_of(int) returns bigint language plpgsql
+           as 'begin return (select count(*) from jobs j join sites s on s.id = site where s.org = $1); end';
+         alter table sites enable row level security; grant select on sites to guest;
+         create policy own on sites using (is_staff(org) and is_open(id))`,
+        ...["begin", move, "select jobs_at(1), jobs_of(2) from staff where org = 2", "set local role guest"],
+        ...["select * from sites where id = 1", "select * from sites order by id", "rollback"],
+      ]),
+    );
+
+    await t.test("only a policy that relies on a foreign key keeps it from becoming far", async (t) => {
+      await same(t, [
+        "create policy own on remarks using (exists (select from jobs where id = job))",
+        "create policy own on jobs using (exists (select from sites s where s.id = site))",
+      ]);
+      t.match(await errorsOf(move), /23503.*policy "own" on public.jobs needs/);
+      await same(t, [
+        "drop policy own on jobs",
+        ...["begin", move, "alter policy own on remarks using (job in (select id from jobs))", "rollback"],
+        move,
+        "select j.id, s.org from jobs j join sites s on s.id = site order by 1",
+      ]);
+    });
   });
 
   await t.test("more rows than one batch holds", (t) =>

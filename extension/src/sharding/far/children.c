@@ -8,6 +8,9 @@
  * come before that lookup, or both could miss a parent that is moving to this shard.
  * If the lookup finds a parent that has come since, its key has yet to be compared.
  *
+ * PostgreSQL also looks up an unchanged value, if the transaction has written the row before.
+ * The trigger of a link that isn't deferrable doesn't fire then, so there is no note.
+ *
  * Runs in all backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -26,6 +29,7 @@
 #include "sharding/far/far.h"
 #include "sharding/orphans/orphans.h"
 #include "sharding/placement/placement.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 
 /* If a trigger in between changes the row, PostgreSQL skips its lookup, and the note stays unused. */
@@ -157,16 +161,54 @@ check_late_parent(Oid constraint, Relation table, TupleTableSlot *row)
 	shard_queue_crossing(constraint);
 }
 
-/* PostgreSQL's trigger has looked for a parent.  Returns true if it has found none, and the other shards will be asked. */
+/* For a lookup without a note.  The rows whose parents the running statement has packed may not be remembered yet. */
+static bool
+has_parted_parent(Oid constraint, TupleTableSlot *row)
+{
+	if (!shard_names_parted_parent(constraint, row))
+		shard_look_at_linked_rows();
+	return shard_names_parted_parent(constraint, row);
+}
+
+/* The same question as in shard_expect_crossing().  A trigger may have changed a crossing row before or after its first check. */
+static bool
+may_cross_unchanged(Oid constraint, Relation table, TupleTableSlot *row)
+{
+	TriggerDesc *triggers = CopyTriggerDesc(table->trigdesc);
+
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	{
+		if (triggers->triggers[i].tgconstraint == constraint && triggers->triggers[i].tgfoid == F_RI_FKEY_CHECK_UPD)
+			return shard_has_crossing() || shard_names_parted_parent(constraint, row) ? shard_lacks_parent(table, constraint, row) :
+				shard_may_have_parent_elsewhere(table, &triggers->triggers[i], row);
+	}
+	return false;
+}
+
+/* PostgreSQL's trigger has looked for a parent.  Returns true if it has found none, and the row will be checked later. */
 bool
 shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found)
 {
 	bool		may_miss = false;
+	bool		has_note = take_note(constraint, row, &may_miss);
 	ForeignKey *key;
 	uint64		batch;
 
-	if (take_note(constraint, row, &may_miss) && found && !shard_is_far(constraint))
+	if (has_note && found && !shard_is_far(constraint))
 		check_late_parent(constraint, table, row);
+	if (!has_note && !found && !shard_is_far(constraint))
+	{
+		/* The row may yet follow its parent.  But under a NOT VALID key, it may never have had one. */
+		if (has_parted_parent(constraint, row) && shard_declared_key(constraint)->convalidated)
+		{
+			shard_remember_parted_rows(list_make1(shard_linked_row(table, constraint, &row->tts_tid)));
+			return true;
+		}
+		may_miss = shard_may_become_far() && !shard_has_all_rows(shard_read_foreign_key(constraint)->form->confrelid) &&
+			may_cross_unchanged(constraint, table, row);
+		if (may_miss)
+			check_not_joined(constraint);
+	}
 	if (found || !(may_miss || shard_is_far(constraint)))
 		return false;
 	key = shard_read_foreign_key(constraint);

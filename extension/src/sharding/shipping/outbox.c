@@ -315,6 +315,14 @@ shard_add_linked_rows(List *rows)
 	MemoryContextSwitchTo(old);
 }
 
+/* The check of a foreign key needs to know of them earlier. */
+void
+shard_look_at_linked_rows(void)
+{
+	if (innermost != NULL)
+		shard_remember_parted_rows(innermost->linked);
+}
+
 static void
 send_parcel(Shipment *shipment, int offset, const char *deleted_at)
 {

@@ -22,9 +22,12 @@
 #include "access/tableam.h"
 #include "access/xact.h"
 #include "catalog/pg_constraint.h"
+#include "common/hashfn.h"
 #include "executor/tuptable.h"
 #include "miscadmin.h"
+#include "utils/datum.h"
 #include "utils/guc.h"
+#include "utils/hsearch.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -47,6 +50,10 @@ typedef struct LinkedRow
 /* In the memory of the transaction */
 static List *parted = NIL;
 ENDS_WITH_TRANSACTION(parted);
+
+/* The results of hash_reference() for those rows */
+static HTAB *references = NULL;
+ENDS_WITH_TRANSACTION(references);
 
 void *
 shard_copy_linked_row(void *row)
@@ -76,12 +83,49 @@ shard_may_have_parted_rows(void)
 	return parted != NIL || shard_is_told_of_parted_rows();
 }
 
+/* Of the foreign key, and of the row's values in it */
+static uint64
+hash_reference(Oid constraint, TupleTableSlot *row)
+{
+	ForeignKey *key = shard_read_foreign_key(constraint);
+	uint64		hash = constraint;
+
+	for (int i = 0; i < key->count; i++)
+	{
+		Form_pg_attribute column = TupleDescAttr(row->tts_tupleDescriptor, key->columns[i] - 1);
+		bool		is_null;
+		Datum		value = slot_getattr(row, key->columns[i], &is_null);
+
+		hash = hash_combine64(hash, is_null ? 0 : datum_image_hash(value, column->attbyval, column->attlen));
+	}
+	return hash;
+}
+
+static void
+note_reference(Oid constraint, TupleTableSlot *row)
+{
+	HASHCTL		options = {.keysize = sizeof(uint64),.entrysize = sizeof(uint64),.hcxt = TopTransactionContext};
+
+	if (references == NULL)
+		references = hash_create("quorate parted references", 16, &options, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
+	(void) hash_search(references, &(uint64) {hash_reference(constraint, row)}, HASH_ENTER, NULL);
+}
+
+/* Does a row that has been parted name the same parent as this one? */
+bool
+shard_names_parted_parent(Oid constraint, TupleTableSlot *row)
+{
+	return references != NULL && hash_search(references, &(uint64) {hash_reference(constraint, row)}, HASH_FIND, NULL) != NULL;
+}
+
 /* Returns whether the row is parted.  With "queue", the other shards are then asked for its parent, as for any row of a key that is far by now. */
 static bool
 look_at_row(Relation table, Oid constraint, TupleTableSlot *row, QueueChild queue)
 {
 	bool		found = shard_is_parted(table, constraint, row);
 
+	if (found)
+		note_reference(constraint, row);
 	if (queue != NULL && (shard_is_far(constraint) || (found && shard_may_become_far())))
 		queue(constraint, row);
 	return found;
