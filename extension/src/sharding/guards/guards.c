@@ -56,6 +56,7 @@
 #include "sharding/planner/planner.h"
 #include "sharding/relays/relays.h"
 #include "sharding/session/session.h"
+#include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 #include "sharding/triggers/triggers.h"
@@ -118,7 +119,9 @@ require_here(Oid relation, Rows *rows)
 static void
 check_nested_read(Oid relation)
 {
-	if (shard_has_shipped_rows() && shard_nested != NESTED_ALLOW)
+	bool		is_of_policy = shard_is_in_hidden_function() && get_func_rettype(shard_hidden_function()) != TRIGGEROID;
+
+	if (shard_has_shipped_rows() && shard_nested != NESTED_ALLOW && !is_of_policy)
 		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
 					 errmsg("a trigger or function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
 					 errdetail("The transaction has moved rows between shards, and this code can't ask other shards, for example because it is deferred."),
@@ -134,13 +137,15 @@ check_nested_read(Oid relation)
 						 errdetail("The table of its trigger has no key."),
 						 errhint("Shard that table by the same key, and declare the function. Or let the application do this."));
 		/* Nobody has sent a policy's call to the shard of its argument. */
-		if (!shard_use_of(function).declared || get_func_rettype(function) != TRIGGEROID)
+		if (!shard_use_of(function).declared || is_of_policy)
 			shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
 						 errmsg("function %s() would see only one shard's rows of \"%s\"",
 								get_func_name(function), get_rel_name(relation)),
-						 get_func_rettype(function) == TRIGGEROID ?
+						 is_of_policy && shard_may_have_parted_rows() ?
+						 errdetail("The transaction has changed the keys of rows that a foreign key joins, so until it ends, an id doesn't confine a statement to one shard.") : 0,
+						 !is_of_policy ?
 						 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
-						 errhint("The function of a policy cannot ask other shards in this statement. Let the statement name one key or one id, or put the function's query into the policy."));
+						 errhint("The function of a policy cannot ask other shards in a statement over several shards. Let the statement use only the rows of one key, and read others in a statement of their own."));
 	}
 	else if (!shard_functions_may_read())
 		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
