@@ -344,6 +344,23 @@ test("corners of far foreign keys", async (t) => {
       ]),
     );
 
+    await t.test("a policy with a subquery is checked for a row that a write in WITH moves", (t) =>
+      same(
+        t,
+        [
+          `alter policy own on sites using (org in (select org from staff));
+           grant update on sites to guest; grant select on staff to guest`,
+          ...[2, 4].flatMap((org) => [
+            "begin; set local role guest",
+            `with s as (update sites set org = ${org} where id = 1 returning *)
+             select id, (select count(*) from staff where org = s.org) from s`,
+            "rollback",
+          ]),
+        ],
+        1,
+      ),
+    );
+
     await t.test("only a policy that relies on a foreign key keeps it from becoming far", async (t) => {
       await same(t, [
         "create policy own on remarks using (exists (select from jobs where id = job))",

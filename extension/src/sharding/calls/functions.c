@@ -568,7 +568,8 @@ can_ask_now(int eflags)
 static bool
 may_ask_for(QueryDesc *query, int eflags)
 {
-	return shard_needs_all_rows() && query->queryEnv == NULL && can_ask_now(eflags);
+	return shard_needs_all_rows() && query->queryEnv == NULL && can_ask_now(eflags) &&
+		!(shard_checks_own_key && shard_is_for_foreign_key(query, eflags));
 }
 
 /* Will shard_start_if_gathered() gather the query?  It does so for an undeclared function's SELECT of a sharded table. */

@@ -145,7 +145,7 @@ check_nested_read(Oid relation)
 						 errdetail("The transaction has changed the keys of rows that a foreign key joins, so until it ends, an id doesn't confine a statement to one shard.") : 0,
 						 !is_of_policy ?
 						 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
-						 errhint("The function of a policy cannot ask other shards in a statement over several shards. Let the statement use only the rows of one key, and read others in a statement of their own."));
+						 errhint("The function of a policy cannot ask other shards in a statement over several shards. Let the statement use only the rows of one key. Or, if the function joins by the row's key, put its query into the policy."));
 	}
 	else if (!shard_functions_may_read())
 		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,

@@ -464,22 +464,8 @@ quorate_sql_policy_key(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_is_local_policy(PG_FUNCTION_ARGS)
 {
-	ParseState *state = make_parsestate(NULL);
-	Relation	table = relation_open(PG_GETARG_OID(0), AccessShareLock);
-	Query	   *query = makeNode(Query);
-
 	/* Our SQL has just changed the map, and this backend may not have read that. */
 	shard_require_shard();
 	shard_announce_change();
-	(void) addRangeTableEntryForRelation(state, table, AccessShareLock, NULL, true, true);
-	relation_close(table, NoLock);
-	query->commandType = CMD_SELECT;
-	query->canSetTag = query->hasSubLinks = true;
-	query->rtable = state->p_rtable;
-	query->rteperminfos = state->p_rteperminfos;
-	query->jointree = shard_from_one(1);
-	query->jointree->quals = stringToNode(text_to_cstring(PG_GETARG_TEXT_PP(1)));
-	AcquireRewriteLocks(query, true, false);
-	query = linitial_node(Query, QueryRewrite(query));
-	PG_RETURN_BOOL(shard_is_local_policy_in_schema(query, 1, query->jointree->quals));
+	PG_RETURN_BOOL(shard_is_local_stored_policy(PG_GETARG_OID(0), stringToNode(text_to_cstring(PG_GETARG_TEXT_PP(1))), true));
 }

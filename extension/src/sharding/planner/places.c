@@ -42,6 +42,7 @@
 #include "optimizer/optimizer.h"
 #include "parser/parse_relation.h"
 #include "parser/parsetree.h"
+#include "rewrite/rewriteHandler.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
@@ -724,8 +725,11 @@ reads_xmin(Query *query, RangeTblEntry *entry)
 					  getRTEPermissionInfo(query->rteperminfos, entry)->selectedCols);
 }
 
-/* The question is about the schema, so it doesn't matter where this transaction has its rows for the moment. */
-static bool judges_schema = false;
+/* While a policy is judged, it doesn't matter where this transaction has its rows for the moment. */
+static enum
+{
+	IDS_AS_IN_TRANSACTION, IDS_ALWAYS, IDS_NEVER
+}			use_of_ids = IDS_AS_IN_TRANSACTION;
 
 /* See orphans/loose_links.c. */
 static bool
@@ -733,7 +737,9 @@ may_use_ids(void)
 {
 	const char *value = GetConfigOption(WITHOUT_IDS_NAME, true, false);
 
-	return judges_schema || value == NULL || strcmp(value, "on") != 0;
+	if (use_of_ids != IDS_AS_IN_TRANSACTION)
+		return use_of_ids == IDS_ALWAYS;
+	return value == NULL || strcmp(value, "on") != 0;
 }
 
 /* The table is sharded. */
@@ -774,13 +780,26 @@ shard_is_local_policy(Query *query, int relation, Node *condition)
 	return !shard_reads_rows(condition, &(RowsKind) {ROWS_SHARDED}) || shard_can_filter(&level, condition);
 }
 
-/* The same for any transaction that has all rows with their parents, as each must at its commit. */
+/* The same for a condition as it is stored.  "with_links": all rows are with their parents, as they must be at a commit. */
 bool
-shard_is_local_policy_in_schema(Query *query, int relation, Node *condition)
+shard_is_local_stored_policy(Oid relation, Node *condition, bool with_links)
 {
+	ParseState *state = make_parsestate(NULL);
+	Relation	table = relation_open(relation, AccessShareLock);
+	Query	   *query = makeNode(Query);
 	volatile bool is_local = false;
 
-	with_override(judges_schema, true, is_local = shard_is_local_policy(query, relation, condition));
+	(void) addRangeTableEntryForRelation(state, table, AccessShareLock, NULL, true, true);
+	relation_close(table, NoLock);
+	query->commandType = CMD_SELECT;
+	query->canSetTag = query->hasSubLinks = true;
+	query->rtable = state->p_rtable;
+	query->rteperminfos = state->p_rteperminfos;
+	query->jointree = shard_from_one(1);
+	query->jointree->quals = copyObject(condition);
+	AcquireRewriteLocks(query, true, false);
+	query = linitial_node(Query, QueryRewrite(query));
+	with_override(use_of_ids, with_links ? IDS_ALWAYS : IDS_NEVER, is_local = shard_is_local_policy(query, 1, query->jointree->quals));
 	return is_local;
 }
 

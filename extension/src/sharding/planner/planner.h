@@ -162,7 +162,7 @@ extern bool shard_can_call(Level *level, Oid function);
 extern bool shard_can_compute(Level *level, Node *expression);
 extern bool shard_can_filter(Level *level, Node *condition);
 extern bool shard_is_local_policy(Query *query, int relation, Node *condition);
-extern bool shard_is_local_policy_in_schema(Query *query, int relation, Node *condition);
+extern bool shard_is_local_stored_policy(Oid relation, Node *condition, bool with_links);
 extern Key *shard_key_in(Level *level, List *keys, Node *expression);
 extern bool shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets);
 extern bool shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value);

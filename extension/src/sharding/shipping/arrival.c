@@ -61,6 +61,7 @@ typedef struct Policy
 	uint8		flag;			/* of the rows that owe it */
 	SPIPlanPtr	plan;
 	const char *name;			/* NULL for the permissive ones together */
+	bool		needs_only_key; /* a row that a foreign key joins may still be on another shard */
 } Policy;
 
 /* A link or another foreign key of the table, with the triggers that check it at once */
@@ -115,9 +116,11 @@ add_policies(List *policies, Relation table, Oid policies_of, CmdType command, b
 		const char *name = RelationGetRelationName(holder);
 		Policy	   *policy;
 		char	   *sql;
+		bool		needs_only_key;
 
 		if (!checkExprHasSubLink(check->qual))
 			continue;
+		needs_only_key = shard_is_local_stored_policy(policies_of, check->qual, false);
 #if PG_VERSION_NUM >= 180000
 		/* The row has null in its virtual columns. */
 		check->qual = expand_generated_columns_in_expr(check->qual, holder, 1);
@@ -132,7 +135,7 @@ add_policies(List *policies, Relation table, Oid policies_of, CmdType command, b
 		sql = psprintf("SELECT FROM (SELECT ($1).*) %s WHERE %s", quote_identifier(name),
 					   deparse_expression(check->qual, deparse_context_for(name, policies_of), true, false));
 		policy = palloc_object(Policy);
-		*policy = (Policy) {command == CMD_UPDATE ? ROW_OWES_UPDATE_POLICY : ROW_OWES_INSERT_POLICY, NULL, check->polname};
+		*policy = (Policy) {command == CMD_UPDATE ? ROW_OWES_UPDATE_POLICY : ROW_OWES_INSERT_POLICY, NULL, check->polname, needs_only_key};
 		policies = lappend(policies, policy);
 		policy->plan = SPI_prepare(sql, 1, &table->rd_rel->reltype);
 		if (policy->plan == NULL)
@@ -150,11 +153,14 @@ check_policies(Section *section, TupleTableSlot *row, uint8 flags)
 	{
 		MemoryContext old = CurrentMemoryContext;
 		Datum		whole;
+		volatile int result = 0;
 
 		if ((flags & policy->flag) == 0)
 			continue;
 		whole = ExecFetchSlotHeapTupleDatum(row);
-		if (SPI_execute_snapshot(policy->plan, &whole, NULL, GetActiveSnapshot(), InvalidSnapshot, true, false, 1) != SPI_OK_SELECT)
+		with_override(shard_checks_own_key, policy->needs_only_key,
+					  result = SPI_execute_snapshot(policy->plan, &whole, NULL, GetActiveSnapshot(), InvalidSnapshot, true, false, 1));
+		if (result != SPI_OK_SELECT)
 			elog(ERROR, "could not check a policy");
 		if (SPI_processed == 0)
 			ereport(ERROR,

@@ -171,6 +171,7 @@ extern TimestampTz shard_request_time;
 extern bool shard_is_first_in_request(TimestampTz *last);
 extern void shard_pause(long milliseconds, uint32 event);
 extern bool shard_is_in_call;
+extern bool shard_checks_own_key;
 extern bool shard_is_rest(const char *text);
 extern bool shard_is_serving(void);
 extern bool shard_is_serving_signed(void);

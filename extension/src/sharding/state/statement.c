@@ -40,6 +40,9 @@ TimestampTz shard_request_time = 0;
 /* executor/pieces.c is running.  Code of the user must not call it in the gateway's name, nor run the rest meanwhile. */
 bool		shard_is_in_call = false;
 
+/* The policy of an arriving row is being checked, and needs only rows with its key.  The sender may be unable to answer. */
+bool		shard_checks_own_key = false;
+
 /* The request that calls/serve.c is running.  All zero if there is none. */
 static struct
 {
