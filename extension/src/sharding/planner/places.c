@@ -42,6 +42,7 @@
 #include "optimizer/optimizer.h"
 #include "parser/parse_relation.h"
 #include "parser/parsetree.h"
+#include "rewrite/rewriteHandler.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
@@ -50,6 +51,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/planner/planner.h"
+#include "sharding/state/state.h"
 
 static const Place unknown = {SHARE_UNKNOWN};
 static const Id of_shard_key = {InvalidOid};
@@ -723,12 +725,20 @@ reads_xmin(Query *query, RangeTblEntry *entry)
 					  getRTEPermissionInfo(query->rteperminfos, entry)->selectedCols);
 }
 
+/* While a policy is judged, it doesn't matter where this transaction has its rows for the moment. */
+static enum
+{
+	IDS_AS_IN_TRANSACTION, IDS_ALWAYS, IDS_NEVER
+}			use_of_ids = IDS_AS_IN_TRANSACTION;
+
 /* See orphans/loose_links.c. */
 static bool
 may_use_ids(void)
 {
 	const char *value = GetConfigOption(WITHOUT_IDS_NAME, true, false);
 
+	if (use_of_ids != IDS_AS_IN_TRANSACTION)
+		return use_of_ids == IDS_ALWAYS;
 	return value == NULL || strcmp(value, "on") != 0;
 }
 
@@ -768,6 +778,29 @@ shard_is_local_policy(Query *query, int relation, Node *condition)
 	if (shard_rows_of(entry->relid).kind == ROWS_SHARDED)
 		level.keys = keys_of_table(entry, relation);
 	return !shard_reads_rows(condition, &(RowsKind) {ROWS_SHARDED}) || shard_can_filter(&level, condition);
+}
+
+/* The same for a condition as it is stored.  "with_links": all rows are with their parents, as they must be at a commit. */
+bool
+shard_is_local_stored_policy(Oid relation, Node *condition, bool with_links)
+{
+	ParseState *state = make_parsestate(NULL);
+	Relation	table = relation_open(relation, AccessShareLock);
+	Query	   *query = makeNode(Query);
+	volatile bool is_local = false;
+
+	(void) addRangeTableEntryForRelation(state, table, AccessShareLock, NULL, true, true);
+	relation_close(table, NoLock);
+	query->commandType = CMD_SELECT;
+	query->canSetTag = query->hasSubLinks = true;
+	query->rtable = state->p_rtable;
+	query->rteperminfos = state->p_rteperminfos;
+	query->jointree = shard_from_one(1);
+	query->jointree->quals = copyObject(condition);
+	AcquireRewriteLocks(query, true, false);
+	query = linitial_node(Query, QueryRewrite(query));
+	with_override(use_of_ids, with_links ? IDS_ALWAYS : IDS_NEVER, is_local = shard_is_local_policy(query, 1, query->jointree->quals));
+	return is_local;
 }
 
 static Place
