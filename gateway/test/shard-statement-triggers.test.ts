@@ -267,6 +267,51 @@ test("statement triggers", async (t) => {
     }
   });
 
+  await t.test("so does one whose copies depend on how the rows are divided", async (t) => {
+    const history = `create table history (k int not null references tenants on update cascade, id int, parent int references orders on update cascade);
+      delete from lines; create function total() returns bigint language sql stable as 'select count(*) from orders'`;
+    const changed = (body: string): string =>
+      trigger("after update on orders referencing old table as olds new table as changed", body);
+    const insert = "insert into history (k, id) select";
+    for (const triggers of [
+      [changed(`${insert} k, count(*) from changed group by k`)],
+      [changed(`${insert} n.k, o.id from changed n join olds o using (id)`)],
+      [changed(`${insert} n.k, o.id from changed n, olds o where n.v = o.v`)],
+      [changed(`${insert} t.k, n.id from tenants t left join changed n using (k)`)],
+      [changed(`if exists (select from changed where id = 2) then ${insert} k, id from changed; end if`)],
+      [changed(`${insert} k, total() from changed`)],
+      [changed(`${insert} k, id from changed`), trigger("after insert on history", note("tg_op"))],
+    ]) {
+      await undone(
+        t,
+        history,
+        ...triggers,
+        "update orders set k = 1 where id in (2, 3)",
+        "update orders set id = id + 10",
+        "update tenants set k = k + 10",
+        "select k, id from history order by k, id",
+        logged,
+      );
+    }
+  });
+
+  await t.test("one that pairs rows keeps to its shard if it calls a declared function", async (t) => {
+    await same(t, [
+      "create function size(key int) returns bigint language sql stable as 'select count(*) from orders where k = key'",
+    ]);
+    t.equal(await errorsOf("select quorate.shard_function('size(int)', 'key')"), "");
+    await undone(
+      t,
+      "create table history (k int not null, id int, parent int not null references orders)",
+      trigger(
+        "after update on orders referencing old table as olds new table as changed",
+        "insert into history select n.k, size(n.k), o.id from changed n join olds o using (id)",
+      ),
+      "update orders set v = 1",
+      "select * from history order by parent",
+    );
+  });
+
   await t.test("a BEFORE statement trigger can defer constraints for all parts", (t) =>
     undone(
       t,

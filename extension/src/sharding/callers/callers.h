@@ -86,7 +86,7 @@ extern bool shard_acts_for_home(void);
 
 /* copiers.c */
 extern size_t shard_word_length(const char *text);
-extern bool shard_prefers_own_rows(const struct Trigger *trigger, Oid table);
+extern bool shard_prefers_own_rows(const struct Trigger *trigger);
 extern bool shard_prepares_each_shard(Oid function);
 extern bool shard_names_sharded_table(Oid function);
 extern bool shard_reads_row_counts(Oid function);

@@ -267,7 +267,7 @@ acts_for_all_shards(TriggerData *event)
 	Trigger    *trigger = event->tg_trigger;
 
 	return shard_rows_of(table).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid) && !shard_is_of_first_version(trigger->tgoid) &&
-		(TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgoldtable == NULL && trigger->tgnewtable == NULL) || !shard_prefers_own_rows(trigger, table));
+		(TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgoldtable == NULL && trigger->tgnewtable == NULL) || !shard_prefers_own_rows(trigger));
 }
 
 /* Must the transition tables of this waiting trigger get the rows of all shards? */
