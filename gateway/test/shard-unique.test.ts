@@ -147,6 +147,20 @@ test("unique values on three shards", async (t) => {
       );
       const upsert = `insert into users (id, org) values (1, ${org}) on conflict (id) do update set email = 'c'`;
       t.match(await errorsOf(upsert), /23505.*users_pkey/, "another tenant's row isn't updated");
+      t.match(await errorsOf(upsert), /has another shard key/);
+      // These fail on one server, too, so they get no hint.
+      const [first, other] = [`(8, ${org}, 'c')`, `(9, ${org}, 'c')`];
+      await same(t, [`insert into users (id, org, email) values ${first}`]);
+      await same(
+        t,
+        [
+          `insert into users (id, org, email) values (9, ${away}, 'c') on conflict (id) do update set gone = true`,
+          `insert into users (id, org, email) values ${other} on conflict (email) do update set id = 1`,
+          `insert into users (id, org, email) values ${first} on conflict (id) do update set id = 1`,
+          "delete from users where id = 8",
+        ],
+        3,
+      );
     }
   });
 

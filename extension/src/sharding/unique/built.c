@@ -112,7 +112,7 @@ check_batch(Relation table, Batch *batch)
 
 		ExecDropSingleTupleTableSlot(row);
 		if (presence == VALUE_TAKEN)
-			shard_raise_duplicate(index, values, nulls, true);
+			shard_raise_duplicate(index, values, nulls, DUPLICATE_BUILT);
 		if (presence == VALUE_OPEN)
 			XactLockTableWait(holder, table, NULL, XLTW_None);
 		else

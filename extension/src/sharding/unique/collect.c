@@ -160,7 +160,8 @@ refuse(Batch *batch, int entry)
 	/* The value was free before the row was written. */
 	if (batch_groups(batch)[batch_entries(batch)[entry].group].skips_conflicts)
 		refuse_lost_race();
-	shard_raise_duplicate(shard_values_of_entry(batch, entry, values, nulls), values, nulls, false);
+	shard_raise_duplicate(shard_values_of_entry(batch, entry, values, nulls), values, nulls,
+						  batch_entries(batch)[entry].would_update ? DUPLICATE_OF_UPSERT : DUPLICATE_WRITTEN);
 }
 
 /* DO NOTHING has skipped a row, because another shard is yet to insert an earlier one with the reader's value. */
@@ -350,9 +351,10 @@ collect_stray(IndexReader *reader, TupleTableSlot *row)
 }
 
 static void
-collect(IndexReader *reader, TupleTableSlot *row)
+collect(IndexReader *reader, TupleTableSlot *row, bool is_update)
 {
 	uint64		unknown_mark;
+	OnConflictAction action;
 	ProbeGroup *group;
 
 	if (!shard_needs_probe(reader, &unknown_mark))
@@ -360,7 +362,9 @@ collect(IndexReader *reader, TupleTableSlot *row)
 	shard_require_probes(reader->index.table);
 	begin_batch();
 	group = shard_add_to_batch(firing.batch, reader, &row->tts_tid);
-	group->skips_conflicts = firing.state != NULL && shard_skips_conflicts(firing.state, &reader->index);
+	action = firing.state != NULL ? shard_conflict_action(firing.state, &reader->index) : ONCONFLICT_NONE;
+	group->skips_conflicts = action == ONCONFLICT_NOTHING;
+	batch_entries(firing.batch)[count_entries(firing.batch) - 1].would_update = action == ONCONFLICT_UPDATE && !is_update;
 	if (unknown_mark != 0)
 	{
 		group->unknown_mark = unknown_mark;
@@ -435,7 +439,7 @@ quorate_sql_collect_values(PG_FUNCTION_ARGS)
 		if (!shard_read_index_values(reader, row) || (is_update && keeps_values(reader, event->tg_trigslot)))
 			continue;
 		if (reader->index.is_probed)
-			collect(reader, row);
+			collect(reader, row, is_update);
 		else if (shard_is_stray(event->tg_relation, reader, row))
 			collect_stray(reader, row);
 	}

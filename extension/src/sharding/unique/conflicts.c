@@ -173,7 +173,7 @@ before_insert(PG_FUNCTION_ARGS)
 		if (!skips(target->insert) && meets_other_key(target, reader))
 		{
 			check_row(target);
-			shard_raise_duplicate(&reader->index, reader->values, reader->nulls, false);
+			shard_raise_duplicate(&reader->index, reader->values, reader->nulls, DUPLICATE_OF_UPSERT);
 		}
 	}
 	if (target->first_rows != NULL && !shard_is_first_row(target->first_rows, target->row))
@@ -302,25 +302,28 @@ shard_keep_first_rows(ModifyTableState *insert)
 		target->first_rows = shard_watch_first_rows(insert);
 }
 
-static bool
-skips_in(List *tables, const UniqueIndex *index)
+/* What this execution does with a row whose value in the index is taken.  DO NOTHING has found the values free before it wrote them. */
+OnConflictAction
+shard_conflict_action(EState *state, const UniqueIndex *index)
 {
-	foreach_ptr(ResultRelInfo, table, tables)
-	{
-		Target	   *target = target_of(table);
+	List	   *tables[] = {state->es_opened_result_relations, state->es_tuple_routing_result_relations};
+	OnConflictAction action = ONCONFLICT_NONE;
 
-		foreach_ptr(IndexReader, reader, target != NULL && skips(target->insert) ? target->readers : NIL)
+	for (int i = 0; i < lengthof(tables); i++)
+	{
+		foreach_ptr(ResultRelInfo, table, tables[i])
 		{
-			if (reader->index.oid == index->oid)
-				return true;
+			Target	   *target = target_of(table);
+
+			foreach_ptr(IndexReader, reader, target != NULL ? target->readers : NIL)
+			{
+				if (reader->index.oid != index->oid)
+					continue;
+				if (skips(target->insert))
+					return ONCONFLICT_NOTHING;
+				action = ONCONFLICT_UPDATE;
+			}
 		}
 	}
-	return false;
-}
-
-/* Has this execution found the values of the index free before it wrote them? */
-bool
-shard_skips_conflicts(EState *state, const UniqueIndex *index)
-{
-	return skips_in(state->es_opened_result_relations, index) || skips_in(state->es_tuple_routing_result_relations, index);
+	return action;
 }

@@ -480,14 +480,14 @@ shard_values_of_entry(Batch *batch, int number, Datum *values, bool *nulls)
 
 /* In the words of nbtinsert.c and tuplesortvariants.c */
 void
-shard_raise_duplicate(const UniqueIndex *unique, Datum *values, bool *nulls, bool is_built)
+shard_raise_duplicate(const UniqueIndex *unique, Datum *values, bool *nulls, Duplicate kind)
 {
 	Relation	table = table_open(unique->table, AccessShareLock);
 	Relation	index = index_open(unique->oid, AccessShareLock);
 	char	   *name = RelationGetRelationName(index);
 	char	   *key = BuildIndexValueDescription(index, values, nulls);
 
-	if (is_built)
+	if (kind == DUPLICATE_BUILT)
 		ereport(ERROR,
 				(errcode(ERRCODE_UNIQUE_VIOLATION),
 				 errmsg("could not create unique index \"%s\"", name),
@@ -497,5 +497,8 @@ shard_raise_duplicate(const UniqueIndex *unique, Datum *values, bool *nulls, boo
 			(errcode(ERRCODE_UNIQUE_VIOLATION),
 			 errmsg("duplicate key value violates unique constraint \"%s\"", name),
 			 key != NULL ? errdetail("Key %s already exists.", key) : 0,
+			 kind == DUPLICATE_OF_UPSERT ?
+			 errhint("The existing row has another shard key or parent than the new one, so ON CONFLICT DO UPDATE can't update it. "
+					 "Update the existing rows first, and then insert the others.") : 0,
 			 errtableconstraint(table, name)));
 }

@@ -71,6 +71,13 @@ typedef struct IndexReader
 	RowCoder   *coder;
 } IndexReader;
 
+typedef enum Duplicate
+{
+	DUPLICATE_WRITTEN,
+	DUPLICATE_BUILT,			/* a new index has found it */
+	DUPLICATE_OF_UPSERT,		/* DO UPDATE can't update the row that has the value */
+} Duplicate;
+
 /* The values of one index in a batch */
 typedef struct ProbeGroup
 {
@@ -88,6 +95,7 @@ typedef struct ProbeEntry
 	int			offset;			/* in the batch's values */
 	int			length;
 	ItemPointerData row;		/* invalid: the value is that of an awaited parent */
+	bool		would_update;	/* one server would have taken the row to DO UPDATE if the value is taken */
 } ProbeEntry;
 
 /* Without pointers, so that it can go into a file */
@@ -149,7 +157,7 @@ extern Batch *shard_new_batch(void);
 extern void shard_empty_batch(Batch *batch);
 extern ProbeGroup *shard_add_to_batch(Batch *batch, IndexReader *reader, ItemPointer row);
 extern const UniqueIndex *shard_values_of_entry(Batch *batch, int entry, Datum *values, bool *nulls);
-pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *values, bool *nulls, bool is_built);
+pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *values, bool *nulls, Duplicate kind);
 
 /* collect.c */
 extern const WritePoint *shard_first_postponed(void);
@@ -194,7 +202,7 @@ extern const char *shard_text_for_feeds(bool has_freed);
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
 extern void shard_keep_first_rows(ModifyTableState *insert);
-extern bool shard_skips_conflicts(EState *state, const UniqueIndex *index);
+extern OnConflictAction shard_conflict_action(EState *state, const UniqueIndex *index);
 
 /* first_rows.c */
 typedef struct FirstRows FirstRows;
