@@ -341,6 +341,12 @@ test("statement triggers", async (t) => {
     );
   });
 
+  await t.test("the refusal of a MERGE into a table that follows asks for no key", async (t) => {
+    const merge = `merge into lines l using (values (1, 1), (9, 2)) s (id, parent) on l.id = s.id and l.parent = s.parent
+      when not matched then insert values (s.id, s.parent)`;
+    t.match(await errorsOf(merge), /0A000.*this MERGE.*follows its parent/);
+  });
+
   await t.test("WHEN is no obstacle if only one shard has rows", (t) =>
     undone(
       t,

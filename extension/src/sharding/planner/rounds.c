@@ -485,11 +485,13 @@ if_first(Query *insert, Node *condition)
 
 /* Every shard has the whole source.  Only that of a row's key can tell that it has no match. */
 static void
-insert_only_here(Query *merge, MergeAction *action, AttrNumber key)
+insert_only_here(Query *merge, MergeAction *action, Rows rows)
 {
-	TargetEntry *value = get_tle_by_resno(action->targetList, key);
+	TargetEntry *value = get_tle_by_resno(action->targetList, rows.key);
 
-	if (value == NULL || !shard_is_only_key(merge->mergeJoinCondition, merge->resultRelation, key, (Node *) value->expr))
+	if (rows.follows != InvalidAttrNumber)
+		shard_cannot_split("this MERGE", "It inserts into a table that follows its parent. Use INSERT with ON CONFLICT, or an UPDATE and then an INSERT.");
+	if (value == NULL || !shard_is_only_key(merge->mergeJoinCondition, merge->resultRelation, rows.key, (Node *) value->expr))
 		shard_cannot_split("this MERGE", "Compare the key in ON with the value that it gets in INSERT.");
 	action->qual = make_and_qual(is_here(value->expr), action->qual);
 }
@@ -588,7 +590,7 @@ split_write(Splitter *splitter, Query *write, bool is_in_place)
 	foreach_node(MergeAction, action, write->mergeActionList)
 	{
 		if (rows.kind == ROWS_SHARDED && action->commandType == CMD_INSERT)
-			insert_only_here(write, action, rows.key);
+			insert_only_here(write, action, rows);
 	}
 	splitter->on_each = true;
 	shard_note_policies(splitter, write);
