@@ -11,6 +11,11 @@ const refusals = {
     message: (name) => `this statement needs rows of ${name} from several shards, but compares their ctid`,
     hint: "Each shard has its own values of ctid. Write ctid IN (SELECT ctid …) instead of =, compare the primary key, or name one key.",
   },
+  calls_declared: {
+    message: (name) =>
+      `this statement needs rows of ${name} from several shards, but calls a declared function`,
+    hint: "A declared function runs on the shard of one key. Name that key, or remove the declaration with quorate.unshard_function().",
+  },
   several_places: {
     message: (name) => `${name} is on another shard than the rest of this statement`,
     hint: "Use it in a statement of its own. A small table can become a reference table.",

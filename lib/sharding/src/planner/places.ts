@@ -193,11 +193,16 @@ function refusalOf({ keys, places, traits, written }: Needs, limits: Limits): Re
   return (unknown ?? (keys[0] as KeyNeed)).otherwise;
 }
 
-/** The rows of several shards could have been brought together, if the statement didn't compare their ctid. */
-const namingCtid = ({ traits }: Needs, refusal: Refusal): Refusal =>
-  refusal.id === "several_shards" && traits.has("compares ctid")
-    ? { ...refusal, id: "compares_ctid" }
-    : refusal;
+/** The rows of several shards could have been brought together, but for a comparison of their ctid or a declared function. */
+function namingCause({ traits }: Needs, refusal: Refusal): Refusal {
+  if (refusal.id !== "several_shards") {
+    return refusal;
+  }
+  if (traits.has("compares ctid")) {
+    return { ...refusal, id: "compares_ctid" };
+  }
+  return traits.has("declared code") ? { ...refusal, id: "calls_declared" } : refusal;
+}
 
 function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan {
   if (keys.length > 0) {
@@ -269,7 +274,7 @@ function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
       ? wider
       : (gatherPlan(needs, spread, limits) ?? {
           kind: "refused",
-          refusal: namingCtid(needs, wider?.otherwise ?? refusalOf(needs, limits)),
+          refusal: namingCause(needs, wider?.otherwise ?? refusalOf(needs, limits)),
         });
   const inputs = inputsOf(keys, limits);
   const nested = traits.has("declared code") && !traits.has("own code");
