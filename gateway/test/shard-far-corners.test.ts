@@ -402,6 +402,46 @@ test("corners of far foreign keys", async (t) => {
       ),
     );
 
+    await t.test("the policy of a row that moves doesn't see what its statement writes", async (t) => {
+      const asGuest = (...writes: string[]): string[] =>
+        writes.flatMap((write) => ["begin; set local role guest", write, "rollback"]);
+      const moved = "update sites set org = m.org from m where id = 1";
+      const withEach = (write: string): string[] =>
+        asGuest(
+          `with m as (${write} returning org) ${moved}`,
+          `with m as (${write} returning org), s as (${moved} returning id) table s`,
+        );
+      await same(
+        t,
+        [
+          `alter policy own on sites using (true) with check (org in (select org from staff));
+           grant insert, delete on staff to guest`,
+          ...withEach("insert into staff values (4)"),
+          ...withEach("delete from staff where org = 2"),
+          "begin; set local role guest; insert into staff values (4)",
+          `with m as (delete from staff where org = 4 returning org) ${moved}`,
+          "rollback",
+          `drop policy own on sites; create policy seen on sites for select using (true);
+           create policy own on sites for update using (true)
+             with check (not exists (select from sites s where s.org = sites.org))`,
+          ...["1, 2", "2, 4", "4, 1"].flatMap((pair) => {
+            const [from, to] = pair.split(", ");
+            const shift = `update sites set org = case org when ${from} then ${to} else 9 end where org in (${pair})`;
+            return asGuest(shift, `with s as (${shift} returning org) select from s join staff using (org)`);
+          }),
+          `alter table sites disable row level security; drop policy own on sites;
+           alter table jobs enable row level security; grant all on sites, jobs to guest;
+           create policy own on jobs using (true) with check (exists (select from sites s where s.id = site))`,
+          ...asGuest(
+            "with m as (insert into sites values (9, 2) returning id) update jobs set org = 2, site = m.id from m",
+            `with m as (${move}) update jobs set org = 2 where site = 1`,
+          ),
+          "alter table jobs disable row level security; drop policy own on jobs",
+        ],
+        9,
+      );
+    });
+
     await t.test("only a policy that relies on a foreign key keeps it from becoming far", async (t) => {
       await same(t, [
         "create policy own on remarks using (exists (select from jobs where id = job))",

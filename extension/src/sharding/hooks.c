@@ -223,6 +223,8 @@ start_plan(QueryDesc *query, int eflags)
 		shard_watch_share(query, shard_keep_first_rows);
 	if (shard_known && query->operation != CMD_SELECT)
 		shard_continue_command(query);
+	if (shard_known && (query->operation != CMD_SELECT || query->plannedstmt->hasModifyingCTE))
+		shard_note_statement(query);
 }
 
 /* The first step.  A call replaces the whole plan, so the choice comes first, and no other stage sees that query. */

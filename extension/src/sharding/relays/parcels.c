@@ -109,7 +109,7 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	shard_end_list(parcel);
 }
 
-/* Adds an item to the context of an insert.  The first field is the user. */
+/* Adds an item to the context of an insert or of rows.  The first field is the user. */
 void
 shard_add_to_parcel(StringInfo parcel, const char *name, const char *value)
 {
@@ -117,7 +117,7 @@ shard_add_to_parcel(StringInfo parcel, const char *name, const char *value)
 	long		length = strtol(parcel->data + 1, &colon, 10);
 	char	   *rest = pstrdup(colon + 1 + length);
 
-	Assert(parcel->data[0] == PARCEL_INSERT);
+	Assert(parcel->data[0] == PARCEL_INSERT || parcel->data[0] == PARCEL_ROWS);
 	parcel->len -= strlen(rest);
 	shard_add_field(parcel, name);
 	shard_add_field(parcel, value);

@@ -12,6 +12,9 @@
  * A write on several shards that calls functions counts as a command of the gateway.  Its shards note
  * that before the first part runs, and each part or run has its number in its text.
  *
+ * The policy of a shipped row must not see its statement's writes either.  If those come in several requests,
+ * the statement has a number in their texts, which a shard notes with its first write or its first shipment.
+ *
  * In a context, a command is the name of its origin, a space, its number and another space.
  *
  * Runs in client backends of a shard.  No locks.
@@ -35,7 +38,9 @@
 /* See beginWrite() in gateway/src/shards/transactions/waiting-triggers.ts. */
 #define OWN_LINE		"\n/* quorate:"
 #define WRITE_MARK		" begun as "
+#define NUMBER_MARK		" numbered "
 #define GATEWAY_ORIGIN	"w"
+#define STATEMENT_ORIGIN	"s"
 
 typedef struct Command
 {
@@ -128,19 +133,49 @@ find_arrival(Command *command)
 }
 
 static void
-note_arrival(Command *command)
+add_arrival(Command *command, CommandId own)
 {
 	Origin	   *origin = find_origin(command->origin);
 
-	if (find_arrival(command) != NULL)
-		return;
 	if (origin == NULL)
 	{
 		append_copy(TopTransactionContext, origins, (Origin) {MemoryContextStrdup(TopTransactionContext, command->origin)});
 		origin = llast(origins);
 	}
+	append_copy(TopTransactionContext, origin->arrivals, (Arrival) {command->number, own});
+}
+
+static void
+note_arrival(Command *command)
+{
+	if (find_arrival(command) != NULL)
+		return;
 	CommandCounterIncrement();
-	append_copy(TopTransactionContext, origin->arrivals, (Arrival) {command->number, GetCurrentCommandId(false)});
+	add_arrival(command, GetCurrentCommandId(false));
+}
+
+/* Returns 0 unless the gateway has numbered the statement of this query. */
+static uint64
+number_of_statement(QueryDesc *query)
+{
+	const char *line = query->sourceText != NULL && IsTransactionBlock() ? strrchr(query->sourceText, '\n') : NULL;
+	const char *mark;
+
+	if (likely(line == NULL || (line = strstr(line, "/* quorate:")) == NULL))
+		return 0;
+	if ((mark = strstr(line, STATEMENT_MARK)) != NULL)
+		return strtou64(mark + strlen(STATEMENT_MARK), NULL, 10);
+	return (mark = strstr(line, NUMBER_MARK)) != NULL ? strtou64(mark + strlen(NUMBER_MARK), NULL, 10) : 0;
+}
+
+/* A write has started. */
+void
+shard_note_statement(QueryDesc *write)
+{
+	Command		command = {STATEMENT_ORIGIN, number_of_statement(write)};
+
+	if (command.number != 0 && find_arrival(&command) == NULL)
+		add_arrival(&command, write->snapshot->curcid);
 }
 
 /* The order "begin" */
@@ -200,10 +235,37 @@ shard_add_causes(List *items)
 List *
 shard_add_snapshot_command(List *items, Snapshot snapshot)
 {
-	return shard_add_item(items, STATE_BEFORE, with_command(text_of_write(shard_is_before_write(snapshot)), own_origin(), snapshot->curcid), false);
+	char	   *text = with_command(text_of_write(shard_is_before_write(snapshot)), own_origin(), snapshot->curcid);
+
+	/* The snapshot may stand for the caller's, as for the policy of a shipped row.  Then the same must be hidden on all shards. */
+	foreach_ptr(Command, command, read_commands(shard_item_of_caller(STATE_BEFORE)))
+	{
+		Arrival    *arrival = find_arrival(command);
+
+		text = arrival != NULL && snapshot->curcid <= arrival->own ? with_command(text, command->origin, command->number) : text;
+	}
+	return shard_add_item(items, STATE_BEFORE, text, false);
 }
 
-/* On those shards: the command with which that query reads.  It is at most "present". */
+/* The value of STATE_BEFORE for the rows that this write ships */
+char *
+shard_start_of_write(QueryDesc *write)
+{
+	char	   *text = with_command("", own_origin(), write->snapshot->curcid);
+	uint64		number = number_of_statement(write);
+
+	return number != 0 ? with_command(text, STATEMENT_ORIGIN, number) : text;
+}
+
+/* Those rows are about to be inserted. */
+void
+shard_note_statement_of_sender(void)
+{
+	foreach_ptr(Command, command, read_commands(shard_item_of_caller(STATE_BEFORE)))
+		note_arrival(command);
+}
+
+/* On the other shards: the command with which such a query or write reads.  It is at most "present". */
 CommandId
 shard_command_of_asker(CommandId present)
 {
@@ -211,7 +273,10 @@ shard_command_of_asker(CommandId present)
 	{
 		Arrival    *arrival = find_arrival(command);
 
-		present = arrival != NULL ? Min(present, arrival->own) : present;
+		if (strcmp(command->origin, own_origin()) == 0)
+			present = Min(present, command->number);
+		else if (arrival != NULL)
+			present = Min(present, arrival->own);
 	}
 	return present;
 }

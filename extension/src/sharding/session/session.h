@@ -112,6 +112,9 @@ extern void shard_note_begun_write(uint64 number);
 extern bool shard_is_before_write(Snapshot snapshot);
 extern void shard_note_causes(List *items);
 extern List *shard_add_snapshot_command(List *items, Snapshot snapshot);
+extern void shard_note_statement(QueryDesc *write);
+extern char *shard_start_of_write(QueryDesc *write);
+extern void shard_note_statement_of_sender(void);
 extern CommandId shard_command_of_asker(CommandId present);
 
 /* errands.c */

@@ -52,6 +52,7 @@
 #include "sharding/gateway/gateway.h"
 #include "sharding/placement/placement.h"
 #include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 
@@ -83,6 +84,7 @@ typedef struct Section
 	List	   *unvalidated;	/* the NOT VALID foreign keys to reference tables */
 	AttrNumber *numbers;		/* of the packed columns */
 	TupleDesc	columns;
+	CommandId	start;			/* with which the statement of the rows would read this shard */
 	bool		only_follows;	/* the statement hasn't changed these rows */
 } Section;
 
@@ -158,8 +160,11 @@ check_policies(Section *section, TupleTableSlot *row, uint8 flags)
 		if ((flags & policy->flag) == 0)
 			continue;
 		whole = ExecFetchSlotHeapTupleDatum(row);
+		PushCopiedSnapshot(GetActiveSnapshot());
+		GetActiveSnapshot()->curcid = section->start;
 		with_override(shard_checks_own_key, policy->needs_only_key,
 					  result = SPI_execute_snapshot(policy->plan, &whole, NULL, GetActiveSnapshot(), InvalidSnapshot, true, false, 1));
+		PopActiveSnapshot();
 		if (result != SPI_OK_SELECT)
 			elog(ERROR, "could not check a policy");
 		if (SPI_processed == 0)
@@ -406,6 +411,7 @@ insert_section(StringInfo from, EState *state, List **linked, bool is_from_here)
 	GetUserIdAndSecContext(&user, &security);
 	SetUserIdAndSecContext(role[0] != '\0' ? get_role_oid(role, false) : table->rd_rel->relowner,
 						   security | SECURITY_LOCAL_USERID_CHANGE | (role[0] != '\0' ? 0 : SECURITY_RESTRICTED_OPERATION));
+	section.start = is_from_here ? GetActiveSnapshot()->curcid : shard_command_of_asker(GetActiveSnapshot()->curcid);
 	SPI_connect();
 	InitResultRelInfo(&section.table, table, 0, NULL, 0);
 	ExecOpenIndices(&section.table, false);
@@ -506,6 +512,7 @@ shard_receive_rows(const char *source, int offset, int length, const char *delet
 	PreventCommandIfReadOnly("UPDATE");
 	shard_require_shard();
 	shard_enter_block(debug_query_string, NULL);
+	shard_note_statement_of_sender();
 	shard_note_shipped_rows();
 	shard_announce_declared_deferred();
 	if (deleted_at[0] != '\0')

@@ -41,6 +41,7 @@
 #include "sharding/gateway/gateway.h"
 #include "sharding/placement/placement.h"
 #include "sharding/relays/relays.h"
+#include "sharding/session/session.h"
 #include "sharding/shipping/shipping.h"
 #include "sharding/state/state.h"
 #include "sharding/unique/unique.h"
@@ -67,6 +68,7 @@ typedef struct Outbox
 	MemoryContext memory;
 	List	   *shipments;
 	List	   *linked;			/* see parted.c */
+	const char *start;			/* of the write that has packed the rows (session/commands.c), or NULL */
 	struct Outbox *outer;
 } Outbox;
 
@@ -323,8 +325,16 @@ shard_look_at_linked_rows(void)
 		shard_remember_parted_rows(innermost->linked);
 }
 
+/* This write has packed its rows.  Those of its cascades may follow, but they owe no policy. */
+void
+shard_note_packing_write(QueryDesc *write)
+{
+	if (innermost != NULL && innermost->made_in == GetCurrentSubTransactionId() && innermost->start == NULL)
+		innermost->start = MemoryContextStrdup(innermost->memory, shard_start_of_write(write));
+}
+
 static void
-send_parcel(Shipment *shipment, int offset, const char *deleted_at)
+send_parcel(Shipment *shipment, int offset, const char *deleted_at, const char *start)
 {
 	int			length = Min(PARCEL_BYTES, shipment->bytes.len - offset);
 	int			room = pg_b64_enc_len(length);
@@ -335,6 +345,8 @@ send_parcel(Shipment *shipment, int offset, const char *deleted_at)
 
 	(void) pg_b64_encode((void *) (shipment->bytes.data + offset), length, base64, room);
 	shard_begin_parcel(&parcel, PARCEL_ROWS);
+	if (start != NULL)
+		shard_add_to_parcel(&parcel, STATE_BEFORE, start);
 	shard_end_parcel(&parcel);	/* the fields of the rows follow this mark */
 	shard_add_field(&parcel, NameStr(this_shard.name));
 	shard_add_field(&parcel, psprintf("%d", offset));
@@ -371,7 +383,7 @@ shard_send_outbox(void)
 	{
 		for (int offset = 0; offset < shipment->bytes.len; offset += PARCEL_BYTES)
 		{
-			send_parcel(shipment, offset, deleted_at);
+			send_parcel(shipment, offset, deleted_at, outbox->start);
 			MemoryContextReset(memory);
 		}
 	}

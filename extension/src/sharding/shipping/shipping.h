@@ -108,6 +108,7 @@ extern StringInfo shard_shipment_for(const char *shard, Relation table);
 extern void shard_check_shipment_size(StringInfo shipment);
 extern void shard_add_linked_rows(List *rows);
 extern void shard_look_at_linked_rows(void);
+extern void shard_note_packing_write(QueryDesc *write);
 extern void shard_send_outbox(void);
 extern void shard_require_outbox_sent(void);
 extern void shard_require_outbox_sent_in(SubTransactionId ending);

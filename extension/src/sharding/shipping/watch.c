@@ -606,6 +606,8 @@ shard_pack_changed_rows(QueryDesc *query)
 		watch->looked_at = list_length(watch->changed.rows);
 		changes = lappend(changes, &watch->changed);
 	}
-	if (unlikely(changes != NIL))
-		shard_pack_rows(changes);
+	if (likely(changes == NIL))
+		return;
+	shard_pack_rows(changes);
+	shard_note_packing_write(query);
 }

@@ -35,6 +35,9 @@
 /* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
 #define PART_MARK	" a part of a write */"
 
+/* In that comment, the number of a statement with WITH that the gateway runs in parts follows this. */
+#define STATEMENT_MARK	" in statement "
+
 /* See ask() in gateway/src/shards/connections/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 

@@ -32,7 +32,6 @@
 /* See commentFor() in gateway/src/shards/transactions/waiting-triggers.ts. */
 #define RUN_MARK	"\n/* quorate: run "
 #define WRITE_MARK	" of write "
-#define STATEMENT_MARK	" in statement "
 
 typedef struct Write
 {

@@ -24,10 +24,10 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { as, kindOf, type Planned, writesInWith } from "../routing/statements.ts";
+import { as, kindOf, type Planned, planned, writesInWith } from "../routing/statements.ts";
 import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
-import { commentFor, letTriggersWait, marksParts } from "../transactions/waiting-triggers.ts";
+import { commentFor, letTriggersWait, marksParts, withNumber } from "../transactions/waiting-triggers.ts";
 import { callAlone, expectsNoRest, isDeadlock, needsBlockOnShards, noteOutcome } from "./alone.ts";
 import type { End } from "./context.ts";
 import { keepingCursorLocks, lateLocksMark } from "./cursor-locks.ts";
@@ -365,7 +365,10 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
   const locksLate = mayBeFetched && asked.isFetched === true && (await letTriggersWait(shardSessions));
   const forLocks = locksLate ? lateLocksMark : mayBeFetched ? await markForLocks(shardSessions) : "";
   const forRuns = waits || writers !== undefined ? await markForRuns(reply, node, shardSessions, routed) : "";
-  const marked = `${asked.text}${forLocks}${forRuns}${waits ? `\n${commentFor(reply.work)}` : ""}`;
+  const comment = commentFor(
+    withNumber(reply.work, planned(reply.work.statement, routed.scope).mayMoveSecuredRows),
+  );
+  const marked = `${asked.text}${forLocks}${forRuns}${waits ? `\n${comment}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const restWaits = waits ? kindOf(node) !== "SelectStmt" : await marksParts(reply.work, runners);
@@ -446,7 +449,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
       }
       if (isLast) {
         // A shard recognizes a rest by its last line, so the mark joins that.
-        const rest = `${restOf(text, outcome, bytes, routed)}${restWaits ? ` ${commentFor(reply.work)}` : ""}`;
+        const rest = `${restOf(text, outcome, bytes, routed)}${restWaits ? ` ${comment}` : ""}`;
         return { kind: "staged", shard: gatherer.shard, text: rest, left };
       }
     } finally {

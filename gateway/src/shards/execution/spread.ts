@@ -33,6 +33,7 @@ import {
   markerOfRuns,
   markFor,
   marksParts,
+  withNumber,
 } from "../transactions/waiting-triggers.ts";
 import type { Context, End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
@@ -57,10 +58,10 @@ export async function runEach(reply: Reply, shards: readonly ShardName[], routed
   const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards, merges);
   const isMarked = await marksParts(work, members);
   // The parts of a statement with WITH would see each other.
-  const { runsCode, policies } = planned(work.statement, scope);
+  const { runsCode, policies, mayMoveSecuredRows } = planned(work.statement, scope);
   const mayAsk = isMarked && work.isPart !== true && (runsCode || policies !== undefined);
   const forRuns = merges ? await markForRuns(reply, work.statement.node, members, routed) : "";
-  const marked = mayAsk ? await beginWrite(work, members) : work;
+  const marked = withNumber(mayAsk ? await beginWrite(work, members) : work, mayMoveSecuredRows);
   const request = reply.request(false, { text: work.text + (isMarked ? forRuns + markFor(marked) : "") });
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {

@@ -47,6 +47,8 @@ export type Planned = {
   readonly runsCode: boolean;
   /** Schemas with a sharded table or a view that one of its names would mean under another search path. */
   readonly rivals: readonly string[];
+  /** It may change the key of a row to which policies apply. */
+  readonly mayMoveSecuredRows: boolean;
   /** Row-level security may confine it to one shard, see policies.ts. `relations`: those that it names. */
   readonly policies?: { readonly relations: string; readonly onlyIfNeeded: boolean } | undefined;
   /** Who may read sharded tables while it runs. */
@@ -108,6 +110,16 @@ function relationsIn(node: Node): string {
   return names.join("\0");
 }
 
+function mayMoveSecuredRows(text: string, node: Node, { map }: Scope): boolean {
+  const names = /\bupdate\b/i.test(text) ? relationsIn(node).split("\0") : [];
+  return [...map.schemas.values()].some(({ relations }) =>
+    names.some((name) => {
+      const table = relations.get(name);
+      return table?.kind === "sharded" && table.rowSecurity;
+    }),
+  );
+}
+
 /** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
 function readersOf({ plan, rivals }: Subject): Readers {
   if (plan.kind === "everywhere" && plan.calls === true) {
@@ -147,6 +159,7 @@ export function planned(statement: Parsed, scope: Scope): Planned {
       plan,
       rivals,
       policies,
+      mayMoveSecuredRows: mayMoveSecuredRows(statement.text, node, scope),
       readers: readersOf(subject),
       duties,
       fastPath: allowsFastPath(subject, duties),

@@ -31,11 +31,13 @@ export async function letTriggersWait(members: readonly ShardSession[]): Promise
   return true;
 }
 
-/** `begun`: see `beginWrite`. */
-export type Marked = { readonly whole?: number; readonly begun?: number };
+/** `begun`: see `beginWrite`. `numbered`: see `withNumber`. */
+export type Marked = { readonly whole?: number; readonly begun?: number; readonly numbered?: number };
 
-const amongOf = ({ whole, begun }: Marked): string =>
-  (begun === undefined ? "" : ` begun as ${begun}`) + (whole === undefined ? "" : ` in statement ${whole}`);
+const amongOf = ({ whole, begun, numbered }: Marked): string =>
+  (numbered === undefined ? "" : ` numbered ${numbered}`) +
+  (begun === undefined ? "" : ` begun as ${begun}`) +
+  (whole === undefined ? "" : ` in statement ${whole}`);
 
 /** What follows the text of a shard's only part of a write, see extension/src/sharding/triggers/parts.c. */
 export const commentFor = (work: Marked): string => `/* quorate:${amongOf(work)} a part of a write */`;
@@ -46,6 +48,14 @@ export const markFor = (work: Marked): string => `\n;\n${commentFor(work)}`;
 let runs = 0;
 
 export const numberOfWhole = (): number => ++runs;
+
+/**
+ * Lets the shards hide a statement's writes from the policies of the rows that it moves, see
+ * extension/src/sharding/session/commands.c. The parts of a statement with WITH have a number already.
+ */
+export function withNumber(work: Marked, mayMoveSecuredRows: boolean): Marked {
+  return mayMoveSecuredRows && work.whole === undefined ? { ...work, numbered: ++runs } : work;
+}
 
 /**
  * For a write that calls functions. Its members note where it begins, so that they can hide it from a STABLE one, see
