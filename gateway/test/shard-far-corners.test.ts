@@ -368,6 +368,23 @@ test("corners of far foreign keys", async (t) => {
       t.notMatch((await sharded("select name from quorate.far_foreign_keys()")).join(), /jobs_/);
     });
 
+    await t.test("a parent that has moved and then gone excuses no new row", (t) =>
+      same(
+        t,
+        [
+          `begin; create function touch() returns trigger language plpgsql as $$ begin
+             update jobs set n = 0 where org = new.org and id = new.id; return null; end $$;
+           create trigger "A" after insert on jobs for each row execute function touch(); savepoint s`,
+          "insert into sites values (8, 1); insert into jobs values (8, 1, 8)",
+          ...["update sites set org = 2 where id = 8", "rollback to s"],
+          ...["insert into jobs values (8, 1, 8)", "rollback to s"],
+          ...[move, "update jobs set site = null", "delete from sites where id = 1"],
+          ...["insert into jobs values (8, 1, 1)", "rollback"],
+        ],
+        2,
+      ),
+    );
+
     await t.test("a policy's function finds rows by their key or their own id", (t) =>
       same(t, [
         `create function is_staff(int) returns bool language sql stable security definer

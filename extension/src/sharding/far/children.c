@@ -163,11 +163,11 @@ check_late_parent(Oid constraint, Relation table, TupleTableSlot *row)
 
 /* For a lookup without a note.  The rows whose parents the running statement has packed may not be remembered yet. */
 static bool
-has_parted_parent(Oid constraint, TupleTableSlot *row)
+has_parted_parent(Relation table, Oid constraint, TupleTableSlot *row)
 {
-	if (!shard_names_parted_parent(constraint, row))
+	if (!shard_names_parted_parent(table, constraint, row))
 		shard_look_at_linked_rows();
-	return shard_names_parted_parent(constraint, row);
+	return shard_names_parted_parent(table, constraint, row);
 }
 
 /* The same question as in shard_expect_crossing().  A trigger may have changed a crossing row before or after its first check. */
@@ -179,7 +179,7 @@ may_cross_unchanged(Oid constraint, Relation table, TupleTableSlot *row)
 	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 	{
 		if (triggers->triggers[i].tgconstraint == constraint && triggers->triggers[i].tgfoid == F_RI_FKEY_CHECK_UPD)
-			return shard_has_crossing() || shard_names_parted_parent(constraint, row) ? shard_lacks_parent(table, constraint, row) :
+			return shard_has_crossing() || shard_names_parted_parent(table, constraint, row) ? shard_lacks_parent(table, constraint, row) :
 				shard_may_have_parent_elsewhere(table, &triggers->triggers[i], row);
 	}
 	return false;
@@ -199,7 +199,7 @@ shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool fo
 	if (!has_note && !found && !shard_is_far(constraint))
 	{
 		/* The row may yet follow its parent.  But under a NOT VALID key, it may never have had one. */
-		if (has_parted_parent(constraint, row) && shard_declared_key(constraint)->convalidated)
+		if (has_parted_parent(table, constraint, row) && shard_declared_key(constraint)->convalidated)
 		{
 			shard_remember_parted_rows(list_make1(shard_linked_row(table, constraint, &row->tts_tid)));
 			return true;

@@ -51,7 +51,13 @@ typedef struct LinkedRow
 static List *parted = NIL;
 ENDS_WITH_TRANSACTION(parted);
 
-/* The results of hash_reference() for those rows */
+/* The rows that have named one parent while they were parted */
+typedef struct NamedParent
+{
+	uint64		hash;			/* of hash_reference() */
+	List	   *rows;
+} NamedParent;
+
 static HTAB *references = NULL;
 ENDS_WITH_TRANSACTION(references);
 
@@ -102,20 +108,47 @@ hash_reference(Oid constraint, TupleTableSlot *row)
 }
 
 static void
-note_reference(Oid constraint, TupleTableSlot *row)
+note_reference(Relation table, Oid constraint, TupleTableSlot *row)
 {
-	HASHCTL		options = {.keysize = sizeof(uint64),.entrysize = sizeof(uint64),.hcxt = TopTransactionContext};
+	HASHCTL		options = {.keysize = sizeof(uint64),.entrysize = sizeof(NamedParent),.hcxt = TopTransactionContext};
+	NamedParent *reference;
+	MemoryContext old;
+	bool		is_known;
 
 	if (references == NULL)
 		references = hash_create("quorate parted references", 16, &options, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
-	(void) hash_search(references, &(uint64) {hash_reference(constraint, row)}, HASH_ENTER, NULL);
+	reference = hash_search(references, &(uint64) {hash_reference(constraint, row)}, HASH_ENTER, &is_known);
+	if (!is_known)
+		reference->rows = NIL;
+	old = MemoryContextSwitchTo(TopTransactionContext);
+	reference->rows = lappend(reference->rows, shard_linked_row(table, constraint, &row->tts_tid));
+	MemoryContextSwitchTo(old);
 }
 
-/* Does a row that has been parted name the same parent as this one? */
+/*
+ * Does a row that has been parted still name the same parent as this one?  Otherwise that parent may have been
+ * deleted or rolled back since.  After a rewrite of the table we can't tell, and leave it to the commit.
+ */
 bool
-shard_names_parted_parent(Oid constraint, TupleTableSlot *row)
+shard_names_parted_parent(Relation table, Oid constraint, TupleTableSlot *row)
 {
-	return references != NULL && hash_search(references, &(uint64) {hash_reference(constraint, row)}, HASH_FIND, NULL) != NULL;
+	NamedParent *reference = references != NULL ? hash_search(references, &(uint64) {hash_reference(constraint, row)}, HASH_FIND, NULL) : NULL;
+	TupleTableSlot *latest;
+	bool		names = false;
+
+	if (reference == NULL)
+		return false;
+	latest = table_slot_create(table, NULL);
+	for (int i = list_length(reference->rows) - 1; i >= 0 && !names; i--)
+	{
+		LinkedRow  *other = list_nth(reference->rows, i);
+
+		CHECK_FOR_INTERRUPTS();
+		names = other->file != table->rd_locator.relNumber ||
+			(shard_fetch_latest(table, other->place, latest) && hash_reference(constraint, latest) == reference->hash);
+	}
+	ExecDropSingleTupleTableSlot(latest);
+	return names;
 }
 
 /* Returns whether the row is parted.  With "queue", the other shards are then asked for its parent, as for any row of a key that is far by now. */
@@ -125,7 +158,7 @@ look_at_row(Relation table, Oid constraint, TupleTableSlot *row, QueueChild queu
 	bool		found = shard_is_parted(table, constraint, row);
 
 	if (found)
-		note_reference(constraint, row);
+		note_reference(table, constraint, row);
 	if (queue != NULL && (shard_is_far(constraint) || (found && shard_may_become_far())))
 		queue(constraint, row);
 	return found;

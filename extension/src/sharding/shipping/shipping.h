@@ -131,7 +131,7 @@ typedef void (*QueueChild) (Oid constraint, TupleTableSlot *row);
 extern void *shard_linked_row(Relation table, Oid constraint, ItemPointer place);
 extern void *shard_copy_linked_row(void *row);
 extern void shard_remember_parted_rows(List *rows);
-extern bool shard_names_parted_parent(Oid constraint, TupleTableSlot *row);
+extern bool shard_names_parted_parent(Relation table, Oid constraint, TupleTableSlot *row);
 extern void shard_check_parted_rows(QueueChild queue);
 extern void shard_queue_parted_rows(QueueChild queue);
 extern bool shard_is_told_of_parted_rows(void);
