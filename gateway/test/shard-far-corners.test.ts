@@ -368,6 +368,23 @@ test("corners of far foreign keys", async (t) => {
       t.notMatch((await sharded("select name from quorate.far_foreign_keys()")).join(), /jobs_/);
     });
 
+    await t.test("a parent that has moved and then gone excuses no new row", (t) =>
+      same(
+        t,
+        [
+          `begin; create function touch() returns trigger language plpgsql as $$ begin
+             update jobs set n = 0 where org = new.org and id = new.id; return null; end $$;
+           create trigger "A" after insert on jobs for each row execute function touch(); savepoint s`,
+          "insert into sites values (8, 1); insert into jobs values (8, 1, 8)",
+          ...["update sites set org = 2 where id = 8", "rollback to s"],
+          ...["insert into jobs values (8, 1, 8)", "rollback to s"],
+          ...[move, "update jobs set site = null", "delete from sites where id = 1"],
+          ...["insert into jobs values (8, 1, 1)", "rollback"],
+        ],
+        2,
+      ),
+    );
+
     await t.test("a policy's function finds rows by their key or their own id", (t) =>
       same(t, [
         `create function is_staff(int) returns bool language sql stable security definer
@@ -401,6 +418,46 @@ test("corners of far foreign keys", async (t) => {
         1,
       ),
     );
+
+    await t.test("the policy of a row that moves doesn't see what its statement writes", async (t) => {
+      const asGuest = (...writes: string[]): string[] =>
+        writes.flatMap((write) => ["begin; set local role guest", write, "rollback"]);
+      const moved = "update sites set org = m.org from m where id = 1";
+      const withEach = (write: string): string[] =>
+        asGuest(
+          `with m as (${write} returning org) ${moved}`,
+          `with m as (${write} returning org), s as (${moved} returning id) table s`,
+        );
+      await same(
+        t,
+        [
+          `alter policy own on sites using (true) with check (org in (select org from staff));
+           grant insert, delete on staff to guest`,
+          ...withEach("insert into staff values (4)"),
+          ...withEach("delete from staff where org = 2"),
+          "begin; set local role guest; insert into staff values (4)",
+          `with m as (delete from staff where org = 4 returning org) ${moved}`,
+          "rollback",
+          `drop policy own on sites; create policy seen on sites for select using (true);
+           create policy own on sites for update using (true)
+             with check (not exists (select from sites s where s.org = sites.org))`,
+          ...["1, 2", "2, 4", "4, 1"].flatMap((pair) => {
+            const [from, to] = pair.split(", ");
+            const shift = `update sites set org = case org when ${from} then ${to} else 9 end where org in (${pair})`;
+            return asGuest(shift, `with s as (${shift} returning org) select from s join staff using (org)`);
+          }),
+          `alter table sites disable row level security; drop policy own on sites;
+           alter table jobs enable row level security; grant all on sites, jobs to guest;
+           create policy own on jobs using (true) with check (exists (select from sites s where s.id = site))`,
+          ...asGuest(
+            "with m as (insert into sites values (9, 2) returning id) update jobs set org = 2, site = m.id from m",
+            `with m as (${move}) update jobs set org = 2 where site = 1`,
+          ),
+          "alter table jobs disable row level security; drop policy own on jobs",
+        ],
+        9,
+      );
+    });
 
     await t.test("only a policy that relies on a foreign key keeps it from becoming far", async (t) => {
       await same(t, [
