@@ -263,8 +263,6 @@ test("what would work for only some keys is refused for all", async (t) => {
         "23503",
       [`begin; delete from lines where id = ${20 + own}; insert into lines values (${20 + own}, ${20 + other}); commit`]:
         "23503",
-      [`insert into lines values (${20 + own}, ${20 + other}) on conflict (id) do update set body = ''`]:
-        "23505",
       [`insert into lines values (${20 + own}, ${20 + other})`]: "23505",
       [`update orders set shop = ${other} where id = ${20 + own}`]: "23503",
       [`alter table likes alter order_id type int using case order_id when ${20 + own} then ${20 + other} else order_id end`]:
@@ -277,6 +275,9 @@ test("what would work for only some keys is refused for all", async (t) => {
     for (const [sql, code] of Object.entries(refused)) {
       t.equal(await outcome(sql), code, sql);
     }
+    // The gateway finds the existing row, whichever parent it follows.
+    const upsert = `insert into lines values (${20 + own}, ${20 + other}) on conflict (id) do update set body = ''`;
+    t.equal(await outcome(upsert), "ok", upsert);
   }
   for (const sql of [
     `update lines set order_id = ${30 + own} where id = ${20 + own}`,
