@@ -435,6 +435,10 @@ test("corners of far foreign keys", async (t) => {
            grant insert, delete on staff to guest`,
           ...withEach("insert into staff values (4)"),
           ...withEach("delete from staff where org = 2"),
+          "create view open_sites with (security_invoker) as select * from sites; grant all on open_sites to guest",
+          ...asGuest(
+            "with m as (insert into staff values (4) returning org) update open_sites set org = m.org from m where id = 1",
+          ),
           "begin; set local role guest; insert into staff values (4)",
           `with m as (delete from staff where org = 4 returning org) ${moved}`,
           "rollback",
@@ -444,9 +448,11 @@ test("corners of far foreign keys", async (t) => {
           ...["1, 2", "2, 4", "4, 1"].flatMap((pair) => {
             const [from, to] = pair.split(", ");
             const shift = `update sites set org = case org when ${from} then ${to} else 9 end where org in (${pair})`;
-            return asGuest(shift, `with s as (${shift} returning org) select from s join staff using (org)`);
+            return [shift, shift.replace("sites", "open_sites")].flatMap((write) =>
+              asGuest(write, `with s as (${write} returning org) select from s join staff using (org)`),
+            );
           }),
-          `alter table sites disable row level security; drop policy own on sites;
+          `drop view open_sites; alter table sites disable row level security; drop policy own on sites;
            alter table jobs enable row level security; grant all on sites, jobs to guest;
            create policy own on jobs using (true) with check (exists (select from sites s where s.id = site))`,
           ...asGuest(
@@ -455,7 +461,7 @@ test("corners of far foreign keys", async (t) => {
           ),
           "alter table jobs disable row level security; drop policy own on jobs",
         ],
-        9,
+        16,
       );
     });
 
@@ -472,6 +478,63 @@ test("corners of far foreign keys", async (t) => {
         "select j.id, s.org from jobs j join sites s on s.id = site order by 1",
       ]);
     });
+  });
+
+  await t.test("a procedure commits after it has removed parents of a key that is NOT VALID", async (t) => {
+    await same(t, [
+      `create table books (org int not null, id int primary key); create table pages (org int not null, book int);
+       create procedure prune(tenant int) language plpgsql as $$ begin
+         delete from books where org = tenant and id = 1; commit;
+         begin update books set id = 20 where org = tenant and id = 2; exception when division_by_zero then end; commit;
+         insert into pages values (tenant, 3); delete from pages where org = tenant and book = 20;
+         delete from books where org = tenant and id in (4, 20); commit;
+       end $$;
+       create procedure remove(tenant int, book int) language plpgsql as $$ begin
+         insert into pages values (tenant, book); delete from books where org = tenant and id = book; end $$`,
+    ]);
+    t.equal(
+      await errorsOf(`select quorate.shard_table('books', 'org'), quorate.shard_table('pages', 'org'),
+        quorate.shard_function('prune(int)', 'tenant'), quorate.shard_function('remove(int, int)', 'tenant')`),
+      "",
+    );
+    await same(t, ["alter table pages enable row level security, force row level security"]);
+    await same(t, ["create policy hides on pages using (book is distinct from 5) with check (true)"]);
+    const prepare = (children: string, traits: string): string =>
+      `alter table pages drop constraint if exists book; truncate books, pages;
+       insert into books select 1, n from generate_series(1, 5) n; insert into pages values (2, 3), (4, 3), (2, 5) ${children};
+       alter table pages add constraint book foreign key (book) references books ${traits} not valid`;
+    const rows = ["select * from books order by 2", "select * from pages order by 1, 2"];
+    for (const traits of ["", "on delete restrict", "initially deferred"]) {
+      await same(t, [prepare("", traits), "call prune(1)", ...rows]);
+    }
+    for (const level of ["repeatable read", "read committed"]) {
+      await same(t, [
+        `set default_transaction_isolation = '${level}'`,
+        prepare(", (1, 1), (1, 1), (1, 2)", "on delete cascade on update cascade"),
+        ...(level === "read committed" ? ["call prune(1)"] : []),
+        ...rows,
+        // Children on other shards are still found, also those that a policy hides.
+        "call remove(1, 3)",
+        "call remove(1, 5)",
+        "alter table pages no force row level security",
+        ...rows,
+        "alter table pages force row level security",
+      ]);
+    }
+    // An undeclared procedure starts on the shard of its key, too.
+    t.equal(
+      await errorsOf(
+        "select quorate.unshard_function('prune(int)'), quorate.unshard_function('remove(int, int)')",
+      ),
+      "",
+    );
+    await same(t, [
+      prepare(", (1, 1), (1, 2)", "on delete cascade on update cascade"),
+      "call prune(1)",
+      "call remove(1, 3)",
+      ...rows,
+      "drop table books, pages; drop procedure prune, remove",
+    ]);
   });
 
   await t.test("more rows than one batch holds", (t) =>

@@ -139,6 +139,14 @@ shard_needs_all_rows(void)
 	return hidden == NIL && !shard_functions_may_read();
 }
 
+/* Until the overrides are undone, no declaration counts.  So a query gets the rows of all shards, or fails. */
+void
+shard_ignore_declarations(void)
+{
+	override_variable(hidden, NIL);
+	override_variable(keyed, NIL);
+}
+
 /* Is the statement a call of a function that the gateway runs identically on all shards? */
 bool
 shard_is_in_same_call(void)

@@ -33,6 +33,7 @@ extern bool shard_is_in_helper(void);
 extern Oid	shard_watched_function(void);
 extern bool shard_functions_may_read(void);
 extern bool shard_needs_all_rows(void);
+extern void shard_ignore_declarations(void);
 extern bool shard_is_in_same_call(void);
 extern bool shard_writes_copies(void);
 extern void shard_note_copies_written(void);

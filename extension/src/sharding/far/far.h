@@ -10,6 +10,7 @@
  *	far_keys.c	The statements of a far foreign key, and its declaration.
  *	watch.c		Queue what PostgreSQL's queries for foreign keys leave open.
  *	children.c	Decide whether a child's parent may be on another shard.
+ *	older_children.c	Let a procedure commit if a NOT VALID key has no children of its parent elsewhere.
  *	queue.c		Keep that work until the gateway takes it.
  *	moment.c	Have it done at PostgreSQL's moment, if something can tell.
  *	steps.c		Do this shard's part of the work.
@@ -74,6 +75,9 @@ extern bool shard_must_await_turn(TriggerData *event, Trigger *check);
 extern bool shard_excuse_lookup(Oid constraint, Relation table, TupleTableSlot *row, bool found);
 extern uint64 shard_queue_row(Oid constraint, Duty duty, TupleTableSlot *row);
 extern void shard_queue_child(Oid constraint, TupleTableSlot *row);
+
+/* older_children.c */
+extern bool shard_lacks_older_children(const ForeignKey *key, const Datum *values);
 
 /* queue.c */
 extern uint64 shard_announce_far_batch(Duty duty, const char *details);

@@ -97,6 +97,10 @@ before_children(Oid constraint, RI_Purpose purpose, const Datum *values, const c
 	/* Each shard changes its own copy of a reference table, and so meets its own children. */
 	if (!(shard_may_have_far_children(key->form->oid) || may_be_parted(key)) || shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
 		return true;
+	/* The parent's old values come last. */
+	if (!shard_is_far(key->form->oid) && !may_be_parted(key) &&
+		shard_lacks_older_children(key, values + shard_count_values(key, duty) - key->count))
+		return true;
 	runs_here = duty == DUTY_NO_ACTION ? shard_has_all_rows(child) && shard_has_all_rows(key->form->confrelid) :
 		duty == DUTY_RESTRICT || shard_rows_of(child).kind != ROWS_REFERENCE;
 	if (!runs_here || !shard_has_all_rows(child))
