@@ -38,7 +38,7 @@ export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { type ById, describePlan, type Parts, type ShardPlan, type Tried } from "./plans.ts";
-export { policiesMayRoute, withPinned, withPolicyKey } from "./policies.ts";
+export { policiesMayRoute, securedTables, withPinned, withPolicyKey } from "./policies.ts";
 export {
   type Bounds,
   type Finding,

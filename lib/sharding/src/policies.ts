@@ -15,7 +15,8 @@ import { refused } from "./refusals.ts";
 
 const secured = new WeakMap<ShardMap, ReadonlySet<Relation>>();
 
-function securedTables(map: ShardMap): ReadonlySet<Relation> {
+/** The sharded tables that have row-level security. */
+export function securedTables(map: ShardMap): ReadonlySet<Relation> {
   let tables = secured.get(map);
   if (tables === undefined) {
     const all = [...map.schemas.values()].flatMap(({ relations }) => [...relations.values()]);

@@ -8,6 +8,7 @@ import {
   type Setting,
   type ShardPlan,
   type Statement,
+  securedTables,
   splitStatements,
 } from "@quorate/sharding";
 import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node, RangeVar, WithClause } from "libpg-query";
@@ -110,13 +111,14 @@ function relationsIn(node: Node): string {
   return names.join("\0");
 }
 
+/** A view may stand for any table. */
 function mayMoveSecuredRows(text: string, node: Node, { map }: Scope): boolean {
-  const names = /\bupdate\b/i.test(text) ? relationsIn(node).split("\0") : [];
+  const secured = securedTables(map);
+  const names = secured.size > 0 && /\bupdate\b/i.test(text) ? relationsIn(node).split("\0") : [];
   return [...map.schemas.values()].some(({ relations }) =>
-    names.some((name) => {
-      const table = relations.get(name);
-      return table?.kind === "sharded" && table.rowSecurity;
-    }),
+    names
+      .flatMap((name) => relations.get(name) ?? [])
+      .some((each) => each.kind === "view" || secured.has(each)),
   );
 }
 
