@@ -17,7 +17,7 @@ import { sidecarHandlers } from "./service.ts";
 import { httpHostOf, listening } from "./take-node.ts";
 
 /** Commands repeat these operations while they wait, which would fill the log. */
-const polledOperations = ["log", "twin", "job"];
+const polledOperations = ["twin", "job"];
 
 export async function listenGrpc(context: NodeContext, parts: NodeParts, { restart, shutdown }: Controls) {
   const { file, config, paths, processHost, token, logger } = context;

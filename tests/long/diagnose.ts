@@ -1,5 +1,5 @@
 /** The commands of docs/diagnose.md on shards behind a standalone gateway, at a large size, and with suspension. */
-import { descendants, sendSignal } from "@quorate/common";
+import { descendants, poll, sendSignal } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -170,10 +170,14 @@ await t.test("10,000 tables, and a server whose connections are all taken", asyn
 
 await t.test("looking at a cluster neither keeps it awake nor wakes it", async (t) => {
   const cluster = await TestCluster.start(t, { nodes: 1, zones: "a" });
-  const { ask, until } = observerOf(cluster.dir);
+  const { ask } = observerOf(cluster.dir);
   await withClient(cluster.superuser("n1"), (client) => client.query("create table kept (id int)"));
   await done(t, cluster, "cluster", "suspend", "--after", "10s");
-  await until("doctor", {}, ({ suspended }) => suspended);
+  const look = async () => {
+    await done(t, cluster, "logs");
+    return (await ask("doctor", {})).suspended;
+  };
+  await poll(look, { what: "the cluster to suspend itself", timeoutMs: 90_000, intervalMs: 500 });
   for (const name of ["sessions", "locks", "tables", "vacuum"] as const) {
     t.has(await ask(name, {}), { suspended: true }, name);
   }

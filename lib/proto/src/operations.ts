@@ -420,6 +420,9 @@ export const observingOperations: ReadonlySet<string> = new Set<Operation>([
   "relations",
   "history",
   "overflowedTransactions",
+  "bundles",
+  "log",
+  "searchLog",
 ]);
 
 /** For every part of the cluster. All others need an operator's certificate. */
