@@ -29,19 +29,24 @@ await sql("create table kept as select 1 as n");
 
 t.test("a leader whose connections are all taken isn't broken", async (t) => {
   const leader = (await untilWell()).leader ?? "";
-  for (let isFull = false; !isFull; ) {
-    const client = new pg.Client(cluster.url(leader));
-    client.on("error", () => undefined);
-    isFull = await client.connect().then(
-      () => false,
-      (error: pg.DatabaseError) => error.code === "53300" || Promise.reject(error),
-    );
-    t.teardown(() => client.end());
-  }
+  const fill = async (): Promise<void> => {
+    for (let isFull = false; !isFull; ) {
+      const client = new pg.Client(cluster.url(leader));
+      client.on("error", () => undefined);
+      isFull = await client.connect().then(
+        () => false,
+        (error: pg.DatabaseError) => error.code === "53300" || Promise.reject(error),
+      );
+      t.teardown(() => client.end());
+    }
+  };
+  // A check's own login may hold the last place for a moment. That place is then free, and the next login works.
   const checks = await poll(
     async () => {
+      await fill();
       const { checks = [] } = await cluster.pictureOf(leader);
-      return checks.some(({ name, state }) => name === "gateway_login" && state !== "ok") && checks;
+      const hasMet = (check: string) => checks.some(({ name, state }) => name === check && state !== "ok");
+      return hasMet("new_sessions") && hasMet("gateway_login") && checks;
     },
     { what: "the checks to meet the full server", ...limits },
   );
