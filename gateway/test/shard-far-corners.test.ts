@@ -483,11 +483,13 @@ test("corners of far foreign keys", async (t) => {
   await t.test("a procedure commits after it has removed parents of a key that is NOT VALID", async (t) => {
     await same(t, [
       `create table books (org int not null, id int primary key); create table pages (org int not null, book int);
-       create procedure prune(tenant int) language plpgsql as $$ begin
+       create procedure prune(tenant int) language plpgsql as $$ declare gone int; begin
+         for gone in delete from books where org = tenant and id = 7 returning id loop end loop; commit;
          delete from books where org = tenant and id = 1; commit;
          begin update books set id = 20 where org = tenant and id = 2; exception when division_by_zero then end; commit;
          insert into pages values (tenant, 3); delete from pages where org = tenant and book = 20;
-         delete from books where org = tenant and id in (4, 20); commit;
+         delete from books where org = tenant and id = 20; commit;
+         delete from books where org = tenant and id = 6;
        end $$;
        create procedure remove(tenant int, book int) language plpgsql as $$ begin
          insert into pages values (tenant, book); delete from books where org = tenant and id = book; end $$`,
@@ -501,7 +503,7 @@ test("corners of far foreign keys", async (t) => {
     await same(t, ["create policy hides on pages using (book is distinct from 5) with check (true)"]);
     const prepare = (children: string, traits: string): string =>
       `alter table pages drop constraint if exists book; truncate books, pages;
-       insert into books select 1, n from generate_series(1, 5) n; insert into pages values (2, 3), (4, 3), (2, 5) ${children};
+       insert into books select 1, n from generate_series(1, 7) n; insert into pages values (2, 3), (4, 3), (2, 5) ${children};
        alter table pages add constraint book foreign key (book) references books ${traits} not valid`;
     const rows = ["select * from books order by 2", "select * from pages order by 1, 2"];
     for (const traits of ["", "on delete restrict", "initially deferred"]) {
@@ -521,6 +523,14 @@ test("corners of far foreign keys", async (t) => {
         "alter table pages force row level security",
       ]);
     }
+    // These children are on their way to another shard while the cascade fires.
+    await same(t, [
+      prepare(", (1, 4), (1, 4)", "on delete cascade"),
+      `do $$ begin
+         with m as (update pages set org = 2 where org = 1 and book = 4) delete from books where org = 1 and id = 4;
+       exception when division_by_zero then end $$`,
+      ...rows,
+    ]);
     // An undeclared procedure starts on the shard of its key, too.
     t.equal(
       await errorsOf(

@@ -23,17 +23,29 @@
 #include "utils/snapshot.h"
 #include "utils/syscache.h"
 
+#include "clients/clients.h"
 #include "sharding/callers/callers.h"
 #include "sharding/calls/calls.h"
 #include "sharding/catalog/catalog.h"
 #include "sharding/far/far.h"
 #include "sharding/state/state.h"
 
-/* In an EXCEPTION block, PostgreSQL doesn't tell whether the client has begun a transaction block. */
 static bool
-may_commit(void)
+runs_procedure(Portal portal)
 {
-	return ActivePortal != NULL && (ActivePortal->commandTag == CMDTAG_CALL || ActivePortal->commandTag == CMDTAG_DO) &&
+	return portal != NULL && (portal->commandTag == CMDTAG_CALL || portal->commandTag == CMDTAG_DO);
+}
+
+/*
+ * A procedure's last transaction commits after its portal has ended, and then the gateway can't repeat the statement either.
+ * In an EXCEPTION block, PostgreSQL doesn't tell whether the client has begun a transaction block.
+ */
+static bool
+must_stay_out_of_block(void)
+{
+	if (ActivePortal == NULL)
+		return quorate_request_has_committed() && !IsTransactionBlock() && shard_nested != NESTED_ALLOW && !shard_everywhere;
+	return (runs_procedure(ActivePortal) || runs_procedure(GetPortalByName(""))) && shard_may_call() &&
 		(!IsTransactionBlock() || shard_is_in_exception_block()) && !shard_is_serving() && !shard_is_in_call;
 }
 
@@ -55,8 +67,8 @@ shard_lacks_older_children(const ForeignKey *key, const Datum *values)
 	SPIPlanPtr	plan;
 	volatile int64 count;
 
-	/* With one snapshot for the whole transaction, even a read of other shards needs a transaction block. */
-	if (!may_commit() || !shard_may_call() || !shard_gathers_in_functions || IsolationUsesXactSnapshot())
+	/* With one snapshot for the whole transaction, even a read of other shards needs a block.  No count has a row that is on its way. */
+	if (!must_stay_out_of_block() || !shard_gathers_in_functions || IsolationUsesXactSnapshot() || shard_has_shipped_rows())
 		return false;
 	for (int i = 0; i < key->count; i++)
 		types[i] = shard_type_of_value(key, DUTY_ON_DELETE, i);
