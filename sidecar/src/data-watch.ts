@@ -1,8 +1,9 @@
 /**
- * Watches the data directory for what Postgres doesn't report: missing data that has come back, damage, and data that
- * was put aside.
+ * Watches the data directory for what Postgres doesn't report: data that was deleted, missing data that has come back,
+ * damage, and data that was put aside.
  */
-import { type Logger, messageOf } from "@quorate/common";
+import { access } from "node:fs/promises";
+import { codeOf, type Logger, messageOf, sendSignal } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { Aside } from "@quorate/proto";
 import { listAside } from "./aside.ts";
@@ -12,6 +13,12 @@ import type { LifeStore } from "./life-store.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 const intervalMs = 500;
+
+const lacksLockFile = (directory: string): Promise<boolean> =>
+  access(`${directory}/postmaster.pid`).then(
+    () => false,
+    (error: unknown) => codeOf(error) === "ENOENT",
+  );
 
 export type DataWatchOptions = {
   readonly directory: string;
@@ -91,6 +98,26 @@ export class DataWatch {
       },
       (error: unknown) => logger.warn({ err: error }, "can't list the data that was put aside"),
     );
+  }
+
+  /**
+   * Postgres stops itself if its lock file is gone, but it looks only once a minute, and a leader would fail its clients
+   * until then. So we send the same signal. A directory that was only moved is still its working directory, and works.
+   */
+  async stopIfDeleted(): Promise<void> {
+    const { supervisor, directory, logger } = this.#options;
+    const { pid } = supervisor;
+    const stillRuns = (): boolean => supervisor.phase === "running" && supervisor.pid === pid;
+    if (pid === null || !stillRuns() || !(await lacksLockFile(directory))) {
+      return;
+    }
+    if ((await lacksLockFile(`/proc/${pid}/cwd`)) && stillRuns()) {
+      logger.error(
+        { directory },
+        "postmaster.pid was deleted, perhaps with all data, so Postgres is stopped",
+      );
+      sendSignal(pid, "SIGQUIT");
+    }
   }
 
   #lookForData(): void {

@@ -26,6 +26,8 @@ export type DiskCheckOptions = {
   readonly changed: () => void;
   /** Is told how long each flush has taken. */
   readonly flushed?: (ms: number) => void;
+  /** Is called after each check, whether or not the write has worked. */
+  readonly checked?: () => void;
   readonly logger: Logger;
 };
 
@@ -157,5 +159,6 @@ export class DiskCheck {
     } finally {
       this.#call = null;
     }
+    this.#options.checked?.();
   }
 }

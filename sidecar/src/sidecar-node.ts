@@ -120,6 +120,7 @@ export class SidecarNode {
         this.#progress.own.locate(paths.diskCheck);
         this.#progress.wal.locate(`${paths.data}/pg_wal`);
       },
+      checked: () => void this.dataWatch.stopIfDeleted(),
       changed: () => this.watchers.publish(),
       logger,
     });

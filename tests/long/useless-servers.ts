@@ -1,6 +1,9 @@
 /** Servers that accept no new session are replaced and restarted. A server that is only full is left alone. */
-import { poll, sendSignal } from "@quorate/common";
+import { renameSync, rmSync } from "node:fs";
+import path from "node:path";
+import { poll, sendSignal, sleep } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { isWhole } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -70,4 +73,20 @@ t.test("the files in /dev/shm of all nodes are removed", async (t) => {
   }
   await untilWell(postmasters);
   t.same(await sql("update kept set n = 2 returning n"), [{ n: 2 }]);
+});
+
+t.test("the leader's data directory is deleted", async (t) => {
+  const leader = (await untilWell()).leader ?? "";
+  const data = path.dirname(paths.postmasterPid(cluster.dir, leader));
+  const postmaster = cluster.postmasterPid(leader);
+  // A directory that has only been moved still works.
+  renameSync(data, `${data}.moved`);
+  await sleep(3_000);
+  renameSync(`${data}.moved`, data);
+  t.equal((await untilWell()).nodes.find(({ id }) => id === leader)?.pid, postmaster);
+
+  rmSync(data, { recursive: true, maxRetries: 20 });
+  t.not((await untilWell([postmaster])).leader, leader);
+  t.match(cluster.log(leader, "sidecar"), /postmaster.pid was deleted/);
+  t.same(await sql("select n from kept"), [{ n: 2 }]);
 });
