@@ -40,7 +40,7 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     }
     const reply = await parts.departure.take(request);
     if (request.step === "close" && reply.hasLeft) {
-      await parts.pooler?.close();
+      await parts.pooler?.stopAtOnce();
     }
     return reply;
   };

@@ -310,7 +310,7 @@ export class Pooler implements Part {
   }
 
   /** Stops the gateway without the time that its clients usually get. A second signal tells it to end them at once. */
-  async close(): Promise<void> {
+  async stopAtOnce(): Promise<void> {
     const { pid } = this;
     const stopped = this.stop();
     if (pid !== undefined) {
