@@ -36,6 +36,7 @@ export const listed: readonly Listed[] = [
       "collate.icu.utf8": "9b3fd 5168f",
       alter_table: "8f1b4:23502 47a07:23502 7a882:23502",
       foreign_key: "3e6bf:23505",
+      triggers: "6ac8f a2160",
     },
   },
   {
