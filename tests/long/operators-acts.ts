@@ -224,11 +224,13 @@ async function isMendedBy(
   const leader = await cluster.leader();
   const [follower = ""] = cluster.ids.filter((id) => id !== leader);
   await take(leadersRefusal.does, leader);
-  await cluster.waitForPicture(
-    "all nodes to be refused",
-    ({ nodes }) => nodes.every((node) => failedChecks(node).some(({ name }) => name === "replication_login")),
-    patiently,
-  );
+  const areAllRefused = async (): Promise<boolean> => {
+    // Unless an operator asks, a follower tries its logins on the leader only every five minutes.
+    await quorate("status", "--dir", cluster.dir);
+    const { nodes } = await cluster.picture();
+    return nodes.every((node) => failedChecks(node).some(({ name }) => name === "replication_login"));
+  };
+  await poll(areAllRefused, { what: "all nodes to be refused", ...patiently });
   await done(test, cluster, ...command(leader, follower));
   await cluster.waitForLeader((id) => id !== leader);
   await take(leadersRefusal.undo, leader);
