@@ -1,6 +1,7 @@
 /** All shards are restored to one moment, at which transactions were half done. */
 import { existsSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import type { BackupPicture } from "@quorate/backup/backup-report.ts";
 import { codeOf, poll } from "@quorate/common";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -30,11 +31,23 @@ test("a backup of all shards", async (t) => {
     code: 1,
     stderr: /no restore point of all shards.*half of a transaction/,
   });
-  const newest = async () => JSON.parse(await cluster.run("status", "--json")).restorePoint?.newest;
+  let obstacles = "";
+  const newest = async () => {
+    const { restorePoint, shards } = JSON.parse(await cluster.run("status", "--json"));
+    const backups = shards.map(({ backup }: { backup: BackupPicture | null }) => ({
+      alarms: backup?.alarms,
+      count: backup?.count,
+      running: backup?.running,
+      waitingSegments: backup?.archive?.waitingSegments,
+    }));
+    obstacles = JSON.stringify({ restorePoint, backups });
+    return restorePoint?.newest;
+  };
   await poll(newest, {
     what: "a restore point that nobody has asked for",
     timeoutMs: 240_000,
     intervalMs: 1_000,
+    seen: () => obstacles,
   });
   const backUp = async () => (await cluster.try("backup", "now")).code === 0;
   await poll(backUp, { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 });
