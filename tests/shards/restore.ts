@@ -25,12 +25,7 @@ test("a backup of all shards", async (t) => {
   await createMarks(cluster);
   await cluster.sql("create table orders (key int, id serial); select quorate.shard_table('orders', 'key')");
   await orderIn(cluster);
-  const copy = await ShardedCluster.prepare(t);
-  const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
-  t.match(await cluster.try("restore", "--to-time", "2020-01-01 00:00", ...place), {
-    code: 1,
-    stderr: /no restore point of all shards.*half of a transaction/,
-  });
+  // A restore makes a point itself if there is none, so the wait for the scheduler's point must come before it.
   let obstacles = "";
   const newest = async () => {
     const { restorePoint, shards } = JSON.parse(await cluster.run("status", "--json"));
@@ -48,6 +43,12 @@ test("a backup of all shards", async (t) => {
     timeoutMs: 240_000,
     intervalMs: 1_000,
     seen: () => obstacles,
+  });
+  const copy = await ShardedCluster.prepare(t);
+  const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
+  t.match(await cluster.try("restore", "--to-time", "2020-01-01 00:00", ...place), {
+    code: 1,
+    stderr: /no restore point of all shards.*half of a transaction/,
   });
   const backUp = async () => (await cluster.try("backup", "now")).code === 0;
   await poll(backUp, { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 });
