@@ -20,6 +20,7 @@ import { launcherOf } from "../lib/release/archive.ts";
 import { packagesIn } from "../lib/release/debian-sources.ts";
 import { writeRelease } from "../lib/release/directory.ts";
 import { addExtensions } from "../lib/release/extensions.ts";
+import { postgresComponent } from "../lib/release/installation.ts";
 import { provenanceOf, stateOf } from "../lib/release/provenance.ts";
 import { sbomText } from "../lib/release/sbom.ts";
 import { repoRoot } from "../lib/repo.ts";
@@ -290,7 +291,7 @@ test("a release appears whole or not at all, and an unverified one is marked", a
   t.equal(stdout, "CONTENTS.md: OK\nq.tar.gz: OK\nsbom.cdx.json: OK\n");
   t.match(
     fs.readFileSync(`${target}/CONTENTS.md`, "utf8"),
-    /every check has passed.*q\.tar\.gz.*Node \| 24/s,
+    /Every check has passed.*may have run before.*verdicts\/1\.0\.0\.json.*q\.tar\.gz.*Node \| 24/s,
   );
   await t.rejects(writeRelease(target, label, make), /never overwritten/);
 
@@ -317,10 +318,37 @@ test("a release appears whole or not at all, and an unverified one is marked", a
   await writeRelease(`${place}/partly`, { ...label, notRun: ["image: needs Docker"] }, twice);
   t.match(
     fs.readFileSync(`${place}/partly/CONTENTS.md`, "utf8"),
-    /has passed, except .*## Checks that were not run\n\n- image: needs Docker.*- pgvector is left out\./s,
+    /has passed, except .*## Checks that were not run\n\n- image: needs Docker.*- pgvector is left out\..*extension add/s,
   );
   const { components } = JSON.parse(fs.readFileSync(`${place}/partly/sbom.cdx.json`, "utf8"));
   t.equal(components.length, 1, "what two files include is listed once");
+});
+
+test("a release that is being written inside the clone doesn't count as a change of it", async (t) => {
+  const clone = makePlace(t);
+  const git = "git init -q && git -c user.name=t -c user.email=t@localhost commit -qm first --allow-empty";
+  await run("sh", ["-c", git], { cwd: clone });
+  const before = await stateOf(clone);
+  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
+  await writeRelease(path.join(clone, "release"), label, async (out) => {
+    writeFiles(out, { "q.tar.gz": "archive" });
+    t.equal(await stateOf(clone), before);
+    return [];
+  });
+});
+
+test("a release names a PostgreSQL that lacks security fixes among its known faults", async (t) => {
+  const place = makePlace(t);
+  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
+  await writeRelease(`${place}/1.0.0`, label, async (out) => {
+    writeFiles(out, { "q.tar.gz": "archive" });
+    return [
+      { file: `${out}/q.tar.gz`, description: "It.", components: ["18.6", "17.99"].map(postgresComponent) },
+    ];
+  });
+  const contents = fs.readFileSync(`${place}/1.0.0/CONTENTS.md`, "utf8");
+  t.match(contents, /## Known faults\n\n- PostgreSQL 18\.6 lacks the security fixes/);
+  t.notMatch(contents, /17\.99 lacks/);
 });
 
 test("a verified release has every small extension, or says which one it lacks for its known faults", async (t) => {

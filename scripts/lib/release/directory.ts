@@ -31,6 +31,10 @@ const offerOfSource = [
   "",
 ];
 
+/** An extension's warning is written for a cluster that has the faulty version, so it names only the update. */
+const firstAddition =
+  'If a cluster doesn\'t have the extension yet, use "quorate extension add" instead of "quorate extension update".';
+
 function contentsText(label: Label, files: readonly (Artifact & { readonly bytes: number })[]): string {
   const { version, commit, objections, notRun } = label;
   const size = (bytes: number) =>
@@ -48,7 +52,9 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
     lines.length === 0 ? [] : ["", `## ${title}`, "", ...lines];
   const standing =
     objections.length === 0
-      ? [`This release was made from commit ${commit}, on which every check has passed${exception}.`]
+      ? [
+          `This release was made from commit ${commit}. Every check has passed${exception}. The checks of CI ran on exactly these sources, but a longer one may have run before a fix to another feature. \`tests/verdicts/${version}.json\` in that commit has each result, and shows which checks had failed before they passed.`,
+        ]
       : [
           `**Don't use this release in production.** It was made from commit ${commit} with \`--unverified\`.`,
           "",
@@ -70,7 +76,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
       "Checks that were not run",
       notRun.map((each) => `- ${each}`),
     ),
-    ...section("What is left out", [...omissions]),
+    ...section("What is left out", omissions.size === 0 ? [] : [...omissions, "", firstAddition]),
     ...section("Known faults", [...warnings]),
     ...(components.size === 0
       ? []
@@ -135,6 +141,8 @@ export async function writeRelease(
   try {
     await mkdir(out, { recursive: true });
     await mkdir(work);
+    // If the target is inside the clone, the draft would otherwise count as a change of the sources.
+    await writeFile(path.join(draft, ".gitignore"), "*\n");
     await describe(out, label, await make(out, work));
     await chmod(out, 0o755);
     await run("sync", ["--file-system", out], { timeoutMs: 600_000 });
