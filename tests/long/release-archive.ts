@@ -109,7 +109,7 @@ t.test(
 );
 
 t.test(
-  "PostgreSQL needs only the libraries of every Linux",
+  "PostgreSQL and pgBackRest need only the libraries of every Linux",
   { skip: process.getuid?.() !== 0 && "needs root" },
   async (t) => {
     const root = path.join(top, "root");
@@ -123,6 +123,7 @@ t.test(
       "--wildcards",
       "*/postgres*",
       "*/system",
+      "*/pgbackrest",
     ]);
     const [pam = ""] = fs.globSync("/usr/lib/*/libpam.so.0");
     const { stdout } = await run("ldd", [process.execPath, pam]);
@@ -142,6 +143,10 @@ t.test(
       t.match((await inRoot(`/${program}`, "--version")).stdout, /\(PostgreSQL\) \d+/, program);
     }
     t.match((await inRoot("/system/libexec/openssl", "version")).stdout, /^OpenSSL/);
+    // Its wrapper does the same, but needs a shell.
+    const [loader = ""] = fs.globSync("pgbackrest/root/usr/lib/*-linux-*/ld-linux*", { cwd: root });
+    const pgbackrest = ["--library-path", `/${path.dirname(loader)}`, "/pgbackrest/root/usr/bin/pgbackrest"];
+    t.match((await inRoot(`/${loader}`, ...pgbackrest, "version")).stdout, /^pgBackRest/);
     fs.rmSync(path.join(root, "system/lib"), { recursive: true });
     await t.rejects(
       inRoot("/postgres/bin/postgres", "--version"),

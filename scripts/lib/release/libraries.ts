@@ -43,6 +43,28 @@ async function librariesOf(
   return found;
 }
 
+/**
+ * pgBackRest runs with its own loader and libraries, but those can lack one that every Debian has and other systems
+ * may not have. Copies such libraries from the machine's `directory`, and returns the originals.
+ */
+async function completePgbackrest(root: string, directory: string): Promise<string[]> {
+  const own = path.join(root, "pgbackrest/root");
+  const originals: string[] = [];
+  const pending = new Set([path.join(own, "usr/bin/pgbackrest")]);
+  for (const file of pending) {
+    for (const name of await neededBy(file)) {
+      const library = path.join(own, directory, name);
+      if (!existsSync(library)) {
+        const original = await realpath(path.join(directory, name));
+        await copyFile(original, library);
+        originals.push(original);
+      }
+      pending.add(library);
+    }
+  }
+  return originals;
+}
+
 /** Copies the licence of the Debian package that has the file, and returns that package. */
 async function addLicense(file: string, licenses: string): Promise<Component> {
   // dpkg knows some files only below /lib, and others only below /usr/lib.
@@ -68,7 +90,7 @@ OPENSSL_CONF=/dev/null exec "\${0%/*}/../libexec/openssl" "$@"
 
 /**
  * Adds system/ to an installation, with the libraries that PostgreSQL's `binaries` need, and with openssl, which makes
- * the cluster's certificates. Returns the Debian packages that they were taken from.
+ * the cluster's certificates. It also completes pgBackRest's libraries. Returns the Debian packages that they were taken from.
  */
 export async function addSystem(root: string, binaries: readonly string[]): Promise<Component[]> {
   const system = path.join(root, "system");
@@ -99,7 +121,7 @@ export async function addSystem(root: string, binaries: readonly string[]): Prom
   await writeFile(path.join(system, "bin/openssl"), opensslScript, { mode: 0o755 });
 
   const packages = new Map<string, Component>();
-  for (const file of [openssl, ...libraries.values()]) {
+  for (const file of [openssl, ...libraries.values(), ...(await completePgbackrest(root, machines))]) {
     const component = await addLicense(file, path.join(system, "licenses"));
     packages.set(component.name, component);
   }
