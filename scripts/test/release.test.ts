@@ -318,7 +318,7 @@ test("a release appears whole or not at all, and an unverified one is marked", a
   await writeRelease(`${place}/partly`, { ...label, notRun: ["image: needs Docker"] }, twice);
   t.match(
     fs.readFileSync(`${place}/partly/CONTENTS.md`, "utf8"),
-    /has passed, except .*## Checks that were not run\n\n- image: needs Docker.*- pgvector is left out\..*extension add/s,
+    /has passed, except .*## Checks that were not run\n\n- image: needs Docker.*- pgvector is left out\./s,
   );
   const { components } = JSON.parse(fs.readFileSync(`${place}/partly/sbom.cdx.json`, "utf8"));
   t.equal(components.length, 1, "what two files include is listed once");

@@ -31,10 +31,6 @@ const offerOfSource = [
   "",
 ];
 
-/** An extension's warning is written for a cluster that has the faulty version, so it names only the update. */
-const firstAddition =
-  'If a cluster doesn\'t have the extension yet, use "quorate extension add" instead of "quorate extension update".';
-
 function contentsText(label: Label, files: readonly (Artifact & { readonly bytes: number })[]): string {
   const { version, commit, objections, notRun } = label;
   const size = (bytes: number) =>
@@ -76,7 +72,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
       "Checks that were not run",
       notRun.map((each) => `- ${each}`),
     ),
-    ...section("What is left out", omissions.size === 0 ? [] : [...omissions, "", firstAddition]),
+    ...section("What is left out", [...omissions]),
     ...section("Known faults", [...warnings]),
     ...(components.size === 0
       ? []

@@ -118,7 +118,7 @@ export function warningsAbout(entry: CatalogueEntry, release: CatalogueRelease, 
     return [];
   }
   const place = best.upstream ?? `Debian's ${path.basename(best.debian)}`;
-  const remedy = ` The source of ${best.version} could not be fetched when this bundle was built. Get ${place}, unpack it, and give its directory to "quorate extension update", which needs a compiler. Without one, build a bundle from that directory on another machine, and give the command that file (docs/extension-catalogue.md#build-a-bundle-on-another-machine).`;
+  const remedy = ` The source of ${best.version} could not be fetched for this build. Get ${place}, unpack it, and give its directory to "quorate extension update", or to "quorate extension add" if the cluster doesn't have ${entry.name} yet. That needs a compiler. Without one, build a bundle from that directory on another machine, and give the command that file (docs/extension-catalogue.md#build-a-bundle-on-another-machine).`;
   return [release.warning + (best === release ? "" : remedy)];
 }
 
