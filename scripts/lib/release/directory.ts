@@ -49,7 +49,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
   const standing =
     objections.length === 0
       ? [
-          `This release was made from commit ${commit}. Every check has passed${exception}. The checks of CI ran on exactly these sources, but a longer one may have run before a fix to another feature. \`tests/verdicts/${version}.json\` in that commit has each result, and shows which checks had failed before they passed.`,
+          `This release was made from commit ${commit}. Every check has passed${exception}. The checks of CI ran on exactly these sources, but a longer one may have run before a fix to another feature or to shared code. \`tests/verdicts/${version}.json\` in that commit has each result, and shows which checks had failed on the same sources before they passed.`,
         ]
       : [
           `**Don't use this release in production.** It was made from commit ${commit} with \`--unverified\`.`,
