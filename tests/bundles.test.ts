@@ -234,9 +234,7 @@ t.test("a bundle file", async (t) => {
 t.test("the warning about an old version names a way without a compiler", async (t) => {
   const entry = findInCatalogue("pgvector") as CatalogueEntry;
   const warnings = entry.releases.flatMap((release) => warningsAbout(entry, release, major));
-  t.match(warnings, [
-    /known faults.*extension update".*extension add".*needs a compiler.*on another machine/,
-  ]);
+  t.match(warnings, [/known faults.*needs a compiler.*on another machine/]);
 });
 
 t.test("names", async (t) => {

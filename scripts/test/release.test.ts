@@ -12,7 +12,7 @@ import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { archivedPostgres, cachedArchive, installArchive } from "@quorate/config/internal/archive-cache.ts";
 import { copyVerified, parseSource } from "@quorate/config/internal/archive-source.ts";
 import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import type { Bundle } from "@quorate/config/internal/bundle-make.ts";
+import { type Bundle, warningsAbout } from "@quorate/config/internal/bundle-make.ts";
 import { silent } from "@quorate/config/internal/progress.ts";
 import { type Manifest, mismatchOf, thisHost } from "@quorate/config/internal/release-manifest.ts";
 import { type Test, test } from "tap";
@@ -20,7 +20,6 @@ import { launcherOf } from "../lib/release/archive.ts";
 import { packagesIn } from "../lib/release/debian-sources.ts";
 import { writeRelease } from "../lib/release/directory.ts";
 import { addExtensions } from "../lib/release/extensions.ts";
-import { postgresComponent } from "../lib/release/installation.ts";
 import { provenanceOf, stateOf } from "../lib/release/provenance.ts";
 import { sbomText } from "../lib/release/sbom.ts";
 import { repoRoot } from "../lib/repo.ts";
@@ -337,18 +336,24 @@ test("a release that is being written inside the clone doesn't count as a change
   });
 });
 
-test("a release names a PostgreSQL that lacks security fixes among its known faults", async (t) => {
+test("the known faults of a release say where those of its PostgreSQL are", async (t) => {
   const place = makePlace(t);
   const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
   await writeRelease(`${place}/1.0.0`, label, async (out) => {
     writeFiles(out, { "q.tar.gz": "archive" });
     return [
-      { file: `${out}/q.tar.gz`, description: "It.", components: ["18.6", "17.99"].map(postgresComponent) },
+      { file: `${out}/q.tar.gz`, description: "It.", components: [{ name: "PostgreSQL", version: "18.6" }] },
     ];
   });
   const contents = fs.readFileSync(`${place}/1.0.0/CONTENTS.md`, "utf8");
-  t.match(contents, /## Known faults\n\n- PostgreSQL 18\.6 lacks the security fixes/);
-  t.notMatch(contents, /17\.99 lacks/);
+  t.match(contents, /## Known faults\n\n- .*PostgreSQL.*docs\/security\.md/);
+});
+
+test("the reason for leaving out an extension says how a cluster gets it for the first time", async (t) => {
+  const warnings = catalogue
+    .filter(({ name }) => name === "pgvector")
+    .flatMap((entry) => entry.releases.flatMap((release) => warningsAbout(entry, release, 18)));
+  t.match(warnings, [/"quorate extension add" if the cluster doesn't have pgvector yet/]);
 });
 
 test("a verified release has every small extension, or says which one it lacks for its known faults", async (t) => {

@@ -12,7 +12,6 @@ import {
   manifestName,
   nativeSourcesHash,
 } from "@quorate/config/internal/release-manifest.ts";
-import { securityWarnings } from "@quorate/control/internal/postgres-security.ts";
 import { ensurePostgres } from "../../build-postgres.ts";
 import { ensurePgbackrest } from "../../pgbackrest.ts";
 import { contentsOf } from "../deb.ts";
@@ -80,18 +79,6 @@ async function npmPackages(): Promise<Component[]> {
     });
 }
 
-export function postgresComponent(version: string): Component {
-  const cpe = cpeOf("postgresql", "postgresql", version);
-  const warnings = securityWarnings([version]);
-  return {
-    name: "PostgreSQL",
-    version,
-    license: "PostgreSQL",
-    cpe,
-    ...(warnings.length > 0 && { warnings }),
-  };
-}
-
 export const writeManifest = (root: string, manifest: Manifest): Promise<void> =>
   writeFile(path.join(root, manifestName), `${JSON.stringify(manifest, null, 2)}\n`);
 
@@ -124,7 +111,8 @@ export async function addInstallation(
     binaries.push(...(await addPostgres(build.prefix, target)));
     await copy(path.join(build.sourceTree, "COPYRIGHT"), path.join(target, "COPYRIGHT"));
     postgres[major] = build.version;
-    components.push(postgresComponent(build.version));
+    const cpe = cpeOf("postgresql", "postgresql", build.version);
+    components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL", cpe });
     if (edition.extensions) {
       const added = await addExtensions(target, verified, { prefix: build.prefix, progress });
       components.push(...added.components);
