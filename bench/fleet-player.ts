@@ -30,7 +30,7 @@ function recorder(port: number): (startup: Buffer, asked?: Buffer) => Promise<Bu
     let answer = Buffer.alloc(0);
     for (const each of messages) {
       socket.write(each);
-      for (answer = Buffer.alloc(0); !endsReady(answer); ) {
+      for (answer = Buffer.alloc(0); !endsReady(answer);) {
         answer = Buffer.concat([answer, (await incoming.next()).value]);
       }
     }
@@ -64,7 +64,7 @@ async function serve(
       continue;
     }
     const answers: Promise<Buffer>[] = [];
-    for (rest = Buffer.concat([rest, chunk]); rest.length >= 5 && rest.length > rest.readInt32BE(1); ) {
+    for (rest = Buffer.concat([rest, chunk]); rest.length >= 5 && rest.length > rest.readInt32BE(1);) {
       if (rest[0] !== 0x51) {
         return;
       }

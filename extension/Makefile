@@ -57,7 +57,7 @@ $(SQL_DIR)/restore-facts.sql: ../sql/quorate_materialized--1.0.sql
 	sed -n '/^CREATE FUNCTION quorate.facts_of/,/^END;/{s/^CREATE/CREATE OR REPLACE/;p;}' $< > $@
 endif
 
-UNIT_CFLAGS = -std=gnu11 -O2 -g -Wall -Wextra -Werror
+UNIT_CFLAGS = -std=gnu2x -O2 -g -Wall -Wextra -Werror
 VECTORS = ../lib/consensus/testdata/rules.txt
 UNIT_DIR ?= ../build
 

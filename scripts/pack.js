@@ -126,7 +126,7 @@ async function main(option) {
   if (option === "--clean") {
     return;
   }
-  if (option === "--this-node" || Number.parseInt(process.versions.node, 10) >= 24) {
+  if (option === "--this-node" || Number.parseInt(process.versions.node, 10) >= 26) {
     process.removeAllListeners("warning"); // Node calls the stripping of types experimental
     return prepareFiles();
   }

@@ -73,7 +73,7 @@ function clientManifest(full: Manifest, imported: ReadonlySet<string>): Manifest
     name: "quorate-client",
     description:
       "The command line and libraries of Quorate, for managing clusters that run on other machines",
-    engines: { node: ">=24" },
+    engines: { node: ">=26" },
     files: ["dist", "docs", "CHANGELOG.md", "cli/bin", "proto", "scripts/lib/{installation,former-paths}.js"],
     scripts: {},
     dependencies: only(full.dependencies, (name) => imported.has(name.replace("@types/", ""))),

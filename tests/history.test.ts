@@ -111,7 +111,7 @@ t.test("so are leaked transactions that hold a whole pool", async (t) => {
   // A client that has been refused after a long wait tries again.
   let isLeaking = true;
   const leaks = leaked.map(async (client) => {
-    for (let hasBegun = false; isLeaking && !hasBegun; ) {
+    for (let hasBegun = false; isLeaking && !hasBegun;) {
       hasBegun = await client.query("begin; select 1").then(Boolean, () => false);
     }
   });

@@ -47,11 +47,11 @@ function findNode() {
   if (isClone) {
     giveUp('the npm dependencies are not installed. Run "npm start" (or "npm install") in the clone first.');
   }
-  if (Number.parseInt(process.versions.node, 10) < 24) {
+  if (Number.parseInt(process.versions.node, 10) < 26) {
     giveUp(
       isClient || process.platform !== "linux"
-        ? `this is Node ${process.versions.node}, and the command needs Node 24 or newer. Install that first.`
-        : `the package ${nodePackage} is missing. Install Quorate with --include=optional, or use Node 24.`,
+        ? `this is Node ${process.versions.node}, and the command needs Node 26 or newer. Install that first.`
+        : `the package ${nodePackage} is missing. Install Quorate with --include=optional, or use Node 26.`,
     );
   }
   return process.execPath;

@@ -40,7 +40,7 @@ for (const transport of ["native", "net"]) {
     }
     const all = messages * perMessage;
     asked = 0;
-    for (let before = -1; asked > before && asked < all; ) {
+    for (let before = -1; asked > before && asked < all;) {
       before = asked;
       for (let each = 0; each < 50; each++) {
         await other.query("show version");

@@ -1,6 +1,6 @@
 import { Random } from "@quorate/lab/random.ts";
 import { fe } from "@quorate/wire/codec.ts";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import t from "tap";
 import { Account } from "../src/backend/account.ts";
 import { Ledger, owed } from "../src/backend/ledger.ts";
@@ -86,7 +86,7 @@ t.test("a look ahead ends at a message without a length", async (t) => {
 });
 
 t.test("what is owed comes out in order, however much it is", async (t) => {
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.integer({ min: 0, max: 12 }), { maxLength: 200 }), (ops) => {
       const ledger = new Ledger();
       const model: number[] = [];

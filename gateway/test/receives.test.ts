@@ -110,7 +110,7 @@ async function burst(t: Test, sources: string, loses: boolean): Promise<Outcome>
     if (!loses) {
       await poll(isThere, { timeoutMs: 60_000, what });
     } else {
-      for (let last = -1; !isThere() && total() !== last; ) {
+      for (let last = -1; !isThere() && total() !== last;) {
         last = total();
         await order("report"); // it isn't busy
         await poll(isThere, { timeoutMs: 3_000, what }).catch(() => undefined);

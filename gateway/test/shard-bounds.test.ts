@@ -261,7 +261,7 @@ test("ids and snapshots beside xmin", async (t) => {
     await same(t, ["insert into events values (4, 1)"]);
     while (Number(await first(other, "select txid_current()")) < bound - 5) {}
     // One of these transactions has the bound as its id, which must not turn the bound into that transaction.
-    for (let id = 0; id <= bound; ) {
+    for (let id = 0; id <= bound;) {
       await app.query("begin");
       id = Number(await first(app, "select txid_current() from events where k = 4 limit 1"));
       t.equal(await poll(), id === bound ? "40001" : "1");

@@ -143,7 +143,7 @@ test("effects over shards", async (t) => {
         t.equal(await value(b, local), n, "control: a statement that doesn't wait");
         const second = value(b, `${n < reads.length ? locked : strict} ${read}`);
         const waits = async () => (await onEach("select 1 from pg_locks where not granted"))[1] === 1;
-        for (let done = false; !done; ) {
+        for (let done = false; !done;) {
           done = await Promise.race([second.then(() => true), waits()]);
         }
         goOn.resolve();

@@ -357,7 +357,7 @@ await t.test("a STABLE function on a leader reads a follower with its statement'
 await t.test("sums are right during transfers", async (t) => {
   let isOver = false;
   const writers = [0, 1, 2].map(async (id) => {
-    for (const own = await client("leader"); !isOver; ) {
+    for (const own = await client("leader"); !isOver;) {
       await transfer(own, id);
     }
   });

@@ -1,7 +1,7 @@
 import assert from "node:assert";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import t from "tap";
 import { conditions, World } from "./world.ts";
 
@@ -89,11 +89,6 @@ t.test(
       );
       assert(Math.max(...counts) <= Math.ceil(spec.nodes / zones.length));
     });
-    t.doesNotThrow(() =>
-      fc.assert(property, {
-        numRuns: Number(process.env["QUORATE_RUNS"] ?? 150),
-        includeErrorInReport: true,
-      }),
-    );
+    await t.resolves(fc.assert(property, { numRuns: Number(process.env["QUORATE_RUNS"] ?? 150) }));
   },
 );

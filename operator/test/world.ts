@@ -322,7 +322,7 @@ export class World {
     } else if (action?.kind === "evict" || action?.kind === "delete") {
       assert(!this.cohorts.size || !this.#node(action.node).claim?.isDeleted, "the volume goes with the pod");
       for (const { ruleset } of this.cohorts.values()) {
-        const isHarmless =
+        const isHarmless: boolean =
           ruleset.cohort.length < 3 || !this.#works(ruleset) || this.#works(ruleset, action.node);
         assert(isHarmless, `the restart of ${action.node} stops the writes`);
       }

@@ -59,14 +59,7 @@ export async function buildNeed(need: Need): Promise<void> {
 
 /** The other names are programs. */
 export type Requirement =
-  | "root"
-  | "kubernetes"
-  | "docker-engine"
-  | "docker"
-  | "java"
-  | "mvn"
-  | "go"
-  | "strace";
+  "root" | "kubernetes" | "docker-engine" | "docker" | "java" | "mvn" | "go" | "strace";
 
 /** Why this machine doesn't meet the requirement, or undefined if it does. */
 export async function whyNot(requirement: Requirement): Promise<string | undefined> {

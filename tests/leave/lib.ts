@@ -71,7 +71,7 @@ export class Writer {
   }
 
   async #run(urls: readonly string[]): Promise<void> {
-    for (let id = 1; !this.#isStopped; ) {
+    for (let id = 1; !this.#isStopped;) {
       await withClient({ connectionString: urls[id % urls.length], query_timeout: 5_000 }, async (client) => {
         while (!this.#isStopped) {
           await client.query("insert into acknowledged values ($1)", [++id]);

@@ -109,7 +109,7 @@ t.test(
 );
 
 t.test(
-  "PostgreSQL and pgBackRest need only the libraries of every Linux",
+  "PostgreSQL, pgBackRest and Node need only the libraries of every Linux",
   { skip: process.getuid?.() !== 0 && "needs root" },
   async (t) => {
     const root = path.join(top, "root");
@@ -124,11 +124,15 @@ t.test(
       "*/postgres*",
       "*/system",
       "*/pgbackrest",
+      "*/node_modules/node",
     ]);
     const [pam = ""] = fs.globSync("/usr/lib/*/libpam.so.0");
-    const { stdout } = await run("ldd", [process.execPath, pam]);
+    const { stdout } = await run("ldd", [process.execPath, pam], {
+      env: { LD_LIBRARY_PATH: path.dirname(pam) },
+    });
     for (const file of [
-      ...(stdout.match(/\/\S+\.so\.\d+/g) ?? []),
+      // A minimal Debian has no libatomic, which Node needs.
+      ...(stdout.match(/\/\S+\.so\.\d+/g) ?? []).filter((each) => !each.includes("libatomic")),
       path.join(path.dirname(pam), "libresolv.so.2"),
     ]) {
       fs.mkdirSync(path.dirname(path.join(root, file)), { recursive: true });
@@ -143,6 +147,7 @@ t.test(
       t.match((await inRoot(`/${program}`, "--version")).stdout, /\(PostgreSQL\) \d+/, program);
     }
     t.match((await inRoot("/system/libexec/openssl", "version")).stdout, /^OpenSSL/);
+    t.equal((await inRoot("/node_modules/node/bin/node", "--version")).stdout.trim(), process.version);
     // Its wrapper does the same, but needs a shell.
     const [loader = ""] = fs.globSync("pgbackrest/root/usr/lib/*-linux-*/ld-linux*", { cwd: root });
     const pgbackrest = ["--library-path", `/${path.dirname(loader)}`, "/pgbackrest/root/usr/bin/pgbackrest"];

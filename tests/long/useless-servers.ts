@@ -33,7 +33,7 @@ await sql("create table kept as select 1 as n");
 t.test("a leader whose connections are all taken isn't broken", async (t) => {
   const leader = (await untilWell()).leader ?? "";
   const fill = async (): Promise<void> => {
-    for (let isFull = false; !isFull; ) {
+    for (let isFull = false; !isFull;) {
       const client = new pg.Client(cluster.url(leader));
       client.on("error", () => undefined);
       isFull = await client.connect().then(

@@ -240,7 +240,7 @@ function complete(connection: Connection, bytes: Buffer, start: number, end: num
 /** The server ignores Sync while it copies in, so those that were sent meanwhile get no answer. */
 function copyInBegins(connection: Connection): void {
   const { ledger } = connection;
-  for (let index = 1; index < ledger.length; ) {
+  for (let index = 1; index < ledger.length;) {
     const kind = ledger.kind(index);
     if (kind === owed.copyEnd) {
       return; // the client had sent all of it already

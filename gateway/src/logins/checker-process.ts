@@ -8,16 +8,14 @@ import type { LdapConfig, OauthConfig } from "@quorate/config/logins-config.ts";
 import type { Checker, Verdict } from "./company-dialogues.ts";
 
 export type CheckerSettings =
-  | { readonly ldap: LdapConfig; readonly password: string | undefined }
-  | { readonly oauth: OauthConfig };
+  { readonly ldap: LdapConfig; readonly password: string | undefined } | { readonly oauth: OauthConfig };
 
 /** After an upgrade in place the child may be of a later release than its gateway, so fields can only be added. */
 export type ToChecker =
   | { readonly settings: CheckerSettings }
   | { readonly id: number; readonly user: string; readonly secret: string };
 export type FromChecker =
-  | { readonly id: number; readonly verdict: Verdict }
-  | { readonly warning: string; readonly reason: string };
+  { readonly id: number; readonly verdict: Verdict } | { readonly warning: string; readonly reason: string };
 
 const main = new URL(`./checker-main${path.extname(import.meta.filename)}`, import.meta.url);
 

@@ -64,7 +64,7 @@ export async function findStop({
   let isPassed = false;
   let laterLsn: bigint | undefined;
   let isSetBack = false;
-  for (let [low, high] = [first, last]; low <= high; ) {
+  for (let [low, high] = [first, last]; low <= high;) {
     const middle = guesses.find((each) => low <= each && each <= high) ?? (low + high) / 2n;
     let number = middle;
     let records = await recordsIn(number);

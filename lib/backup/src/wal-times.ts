@@ -46,7 +46,7 @@ function timeIn(head: Buffer): Omit<TimedRecord, "lsn"> | undefined {
     return undefined;
   }
   let at = recordHeaderBytes;
-  for (let id = 0; id < firstDataId; ) {
+  for (let id = 0; id < firstDataId;) {
     id = head[at] ?? 0;
     const bytes = headerBytes.get(id);
     if (bytes === undefined) {
@@ -80,7 +80,7 @@ export function timedRecords(
   // Each page says where its first record begins. That also holds behind a record that a crash has cut off.
   for (let page = 0; page < segment.length && isWritten(page); page += pageBytes) {
     const end = page + pageBytes;
-    for (let at = bodyOf(wal, page) + aligned(continued(page)); at < end; ) {
+    for (let at = bodyOf(wal, page) + aligned(continued(page)); at < end;) {
       const length = wal.readUInt32LE(at);
       if (length < recordHeaderBytes) {
         break;

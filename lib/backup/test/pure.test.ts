@@ -1,7 +1,7 @@
 /** The pure parts: what the archive holds, which backup a restore uses, and what a failure means. */
 
 import { testBackup as backup } from "@quorate/lab/samples/backups.ts";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { test } from "tap";
 import { reasonIn, targetSettings } from "../src/archive-replay.ts";
 import { explainFailure } from "../src/backup-failures.ts";
@@ -64,7 +64,7 @@ test("the archive's history over sparse terms", async (t) => {
     missing: [names[4]],
     lastWhole: names[3],
   });
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.integer({ min: 1, max: 0xffffffff }),
       fc.bigInt(0n, 1n << 33n),

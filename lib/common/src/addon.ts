@@ -7,7 +7,7 @@ import { cacheRoot } from "./cache-root.ts";
 
 export type AddonBuild = { readonly file: string } | { readonly reason: string };
 
-const flags = ["-std=gnu11", "-O2", "-Wall", "-Wextra", "-fPIC", "-shared", "-fvisibility=hidden"];
+const flags = ["-std=gnu2x", "-O2", "-Wall", "-Wextra", "-fPIC", "-shared", "-fvisibility=hidden"];
 
 /** Finds it in `sources`/build, where the Debian package has it, or else in `directory`; or makes it there. */
 export function buildAddon(sources: string, directory = path.join(cacheRoot(), "native")): AddonBuild {

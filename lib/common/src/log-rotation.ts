@@ -47,7 +47,7 @@ async function placeToCut(copy: FileHandle): Promise<number> {
 /** Appends what the copy lacks of the log's bytes from `start` to `end`. */
 async function copyOn(log: FileHandle, copy: FileHandle, start: number, end: number): Promise<void> {
   const buffer = Buffer.alloc(pieceBytes);
-  for (let at = (await copy.stat()).size; start + at < end; ) {
+  for (let at = (await copy.stat()).size; start + at < end;) {
     const { bytesRead } = await log.read(buffer, 0, Math.min(pieceBytes, end - start - at), start + at);
     if (bytesRead === 0) {
       return;

@@ -109,7 +109,7 @@ async function* piecesOf(file: string): AsyncGenerator<{ lines: LogLine[]; end: 
     const first = await startOfLines(handle);
     // A reader that follows the log needs its end, even if a rotation has just moved all lines.
     yield* first >= size ? [{ lines: [], end: size }] : [];
-    for (let end = size; end > first; ) {
+    for (let end = size; end > first;) {
       const from = Math.max(first, end - pieceBytes);
       const { buffer, bytesRead } = await handle.read({ buffer: Buffer.alloc(end - from), position: from });
       // The last line may still be in the writing.

@@ -77,7 +77,7 @@ export function createLoggerTo(
   // pino doesn't format the fields of child loggers. Children inherit this one.
   const plainChild = logger.child;
   const child: typeof plainChild = function (this: Logger, fields, childOptions) {
-    return plainChild.call(this, redact(fields), childOptions) as never;
+    return Reflect.apply(plainChild, this, [redact(fields), childOptions]);
   };
   return Object.assign(logger, { child });
 }

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import t from "tap";
 import {
   canBlock,
@@ -103,9 +103,9 @@ t.test("the evaluator agrees with explicit node groups", (t) => {
 
 const seedArbitrary = fc.integer({ min: 0, max: 0x7fff_ffff });
 
-t.test("properties of rules", (t) => {
+t.test("properties of rules", async (t) => {
   const ids = ["n1", "n2", "n3", "n4", "n5", "n6"];
-  fc.assert(
+  await fc.assert(
     fc.property(seedArbitrary, (seed) => {
       const below = generator(seed);
       const rule = randomRule(ids, 4, below);
@@ -121,7 +121,7 @@ t.test("properties of rules", (t) => {
       return monotone && everybody;
     }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string({ unit: fc.constantFrom("n", "1", "2", "(", ")", ",", "0", "A", " ") }), (text) => {
       const result = parseRule(text);
       return !result.ok || formatRule(result.rule) === text;

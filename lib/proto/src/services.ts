@@ -10,6 +10,10 @@ import protobuf from "protobufjs";
 export const protoFile: string = fileURLToPath(new URL("../quorate.proto", import.meta.url));
 
 const { root } = protobuf.parse(readFileSync(protoFile, "utf8"));
+// A text that was cut inside a character is sent as invalid UTF-8. That must not make a whole status unreadable.
+for (const each of (root.lookup("quorate.v1") as protobuf.Namespace).nestedArray) {
+  each.setOption("features", { utf8_validation: "NONE" });
+}
 root.resolveAll();
 
 const conversion: protobuf.IConversionOptions = { longs: Number, defaults: true, arrays: true };

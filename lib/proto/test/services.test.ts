@@ -24,3 +24,9 @@ for (const name of ["Sidecar", "Management", "Shards"]) {
     }
   });
 }
+
+t.test("a text that was cut inside a character doesn't make its message unreadable", async (test) => {
+  const { GetStatus: call } = loadService("Sidecar").service;
+  const bytes = call?.responseSerialize({ ...sample, node: "n😀".slice(0, 2) }) as Buffer;
+  test.match(call?.responseDeserialize(bytes), { node: /^n\ufffd/, term: 7 });
+});

@@ -1,5 +1,5 @@
 import assert from "node:assert";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { test } from "tap";
 import { chooseRanges, minRangeWidth, spanOf } from "../src/ranges.ts";
 import { cutsByWeight, sumOf } from "../src/weights.ts";
@@ -27,7 +27,7 @@ test("each part gets a key, and differs from its share by no more than the heavi
       assert(own > 0 && Math.abs(own - sumOf(keys) / parts) <= Math.max(...keys.map(({ weight }) => weight)));
     }
   });
-  t.doesNotThrow(() => fc.assert(property, { seed: 1, numRuns: 200 }));
+  await t.resolves(fc.assert(property, { seed: 1, numRuns: 200 }));
 });
 
 test("too few keys give no cuts, and wrong cuts are refused", async (t) => {

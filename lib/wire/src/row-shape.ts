@@ -13,7 +13,7 @@ export function rowShape(
   typeIds?: ReadonlyMap<number, number>,
 ): number {
   let hash = 0x811c9dc5 ^ (bytes[start + 5] as number) ^ ((bytes[start + 6] as number) << 8);
-  for (let at = start + 7; at < end; ) {
+  for (let at = start + 7; at < end;) {
     const stop = zeroAt(bytes, at, end);
     if (stop < 0 || stop + 19 > end) {
       break;

@@ -103,8 +103,7 @@ function readParameters(bytes: Buffer, start: number, length: number, code: numb
 }
 
 export type SplitOptions =
-  | { readonly settings: readonly (readonly [string, string])[] }
-  | { readonly invalid: string };
+  { readonly settings: readonly (readonly [string, string])[] } | { readonly invalid: string };
 
 /** What `-f` and a letter forbid to the planner. */
 const planNodes: Readonly<Record<string, string>> = {

@@ -1,5 +1,5 @@
 /** The reader of a client's messages. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { serialize } from "pg-protocol";
 import t from "tap";
 import { message } from "../src/build.ts";
@@ -41,7 +41,7 @@ t.test("it finds what a driver has written", async (t) => {
     values: fc.array(value),
     rows: fc.nat(),
   });
-  for (const given of fc.sample(request, { ...options, numRuns: 100 })) {
+  for (const given of await fc.sample(request, { ...options, numRuns: 100 })) {
     const { statement, portal, text, types, values, rows } = given;
     const bytes = Buffer.concat([
       serialize.parse({ name: statement, text, types }),
@@ -154,7 +154,7 @@ t.test("lengths have PostgreSQL's bounds", async (t) => {
 t.test("values never reach beyond their message", async (t) => {
   const bytes = fc.array(fc.constantFrom(0, 0, 0, 0, 0, 1, 1, 2, 255), { maxLength: 30, size: "max" });
   let readable = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(bytes, (given) => {
       const [one, other] = [0, 255].map((filler) => {
         const padded = Buffer.concat([Buffer.from(given), Buffer.alloc(20, filler)]);

@@ -1,5 +1,5 @@
 /** PostgreSQL's protocol, without a server. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 import t from "tap";
 import { nameIn } from "../src/buffer.ts";
 import { message, startup } from "../src/build.ts";
@@ -42,7 +42,7 @@ t.test("the shape of rows: names, types and modifiers, as PostgreSQL compares th
     modifier: fc.integer({ min: -1, max: 0x7fff_ffff }),
     format: fc.nat(1),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(column, { maxLength: 6 }), fc.nat(9), fc.nat(), (columns, before, other) => {
       const wanted = shape(columns);
       const elsewhere = columns.map((each) => ({
@@ -69,7 +69,7 @@ t.test("the shape of rows: names, types and modifiers, as PostgreSQL compares th
 
 t.test("startup packets: what goes in comes out, and nothing else is believed", async (t) => {
   const word = fc.stringMatching(/^[a-z_][a-z0-9_ ]{0,12}$/);
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uniqueArray(fc.tuple(word, word), { selector: ([name]) => name, maxLength: 8 }),
       (pairs) => {
@@ -79,7 +79,7 @@ t.test("startup packets: what goes in comes out, and nothing else is believed", 
       },
     ),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 64 }), (bytes) => {
       const packet = readStartupPacket(Buffer.from(bytes), 0, bytes.length);
       return !("bytes" in packet) || packet.bytes <= bytes.length;
@@ -143,7 +143,7 @@ t.test("SCRAM: a client with the keys gets in, others don't", async (t) => {
   }
   const plain = new ScramServer(verifier, undefined, true);
   t.equal(plain.first("y,,n=,r=abc").kind, "malformed", "a downgrade is noticed");
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string({ maxLength: 80 }), (text) => {
       const server = new ScramServer(verifier, undefined, false);
       server.first("n,,n=,r=abc");

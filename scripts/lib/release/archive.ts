@@ -6,7 +6,7 @@ import { run } from "@quorate/common";
 import { type Manifest, manifestName } from "@quorate/config/internal/release-manifest.ts";
 import { call } from "../deb-files.ts";
 import { repoRoot } from "../repo.ts";
-import { addInstallation, type Edition, writeManifest } from "./installation.ts";
+import { addInstallation, type Edition, pinnedNode, writeManifest } from "./installation.ts";
 import { addSystem } from "./libraries.ts";
 import { type Artifact, gzipCommand, neutralTar, type Workplace } from "./part.ts";
 
@@ -72,7 +72,7 @@ export async function makeArchive(edition: Edition, { out, work, progress }: Wor
   const [draft, root] = [path.join(work, "draft"), path.join(work, top)];
   const installation = await addInstallation(draft, edition, progress);
   progress("adding the libraries that they need");
-  const system = await addSystem(draft, installation.binaries);
+  const system = await addSystem(draft, installation.binaries, path.join(draft, pinnedNode));
   const manifest = { ...installation.manifest, components: [...installation.manifest.components, ...system] };
   await writeManifest(draft, manifest);
   await addLaunchers(draft, manifest);

@@ -5,7 +5,7 @@ import { controlFile, debianVersion } from "../deb.ts";
 import { call, staticFiles } from "../deb-files.ts";
 import { repoRoot } from "../repo.ts";
 import { addInstallation, type Edition } from "./installation.ts";
-import { type Artifact, osRelease, type Workplace } from "./part.ts";
+import { type Artifact, debianLibraries, osRelease, type Workplace } from "./part.ts";
 
 /** The system's packages that these files need. Their names change with each release of Debian. */
 async function librariesOf(work: string, binaries: readonly string[]): Promise<string> {
@@ -13,7 +13,9 @@ async function librariesOf(work: string, binaries: readonly string[]): Promise<s
     path.join(work, "debian/control"),
     "Source: quorate\n\nPackage: quorate\nArchitecture: any\n",
   );
-  const output = await call(work, "dpkg-shlibdeps", "-O", "--warnings=0", ...binaries);
+  // The loader may prefer the copies of a compiler that wasn't installed from Debian, and those belong to no package.
+  const debians = `-l${await debianLibraries()}`;
+  const output = await call(work, "dpkg-shlibdeps", "-O", "--warnings=0", debians, ...binaries);
   return output.replace("shlibs:Depends=", "");
 }
 

@@ -47,7 +47,7 @@ export type Installation = {
   readonly omissions: readonly string[];
 };
 
-const pinnedNode = "node_modules/node/bin/node";
+export const pinnedNode = "node_modules/node/bin/node";
 
 /** The packaged gateway builds it, so it has the name that the gateway will look for. Returns the file. */
 function addNativeTransport(root: string): Promise<string> {

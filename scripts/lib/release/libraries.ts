@@ -8,7 +8,7 @@ import path from "node:path";
 import type { Component } from "@quorate/config/internal/release-manifest.ts";
 import { call, copy } from "../deb-files.ts";
 import { fromSource } from "./debian-sources.ts";
-import { osRelease } from "./part.ts";
+import { debianLibraries, osRelease } from "./part.ts";
 
 /**
  * Every machine has these, and they must be its own: the parts of glibc belong to its loader, its other libraries may
@@ -89,18 +89,22 @@ OPENSSL_CONF=/dev/null exec "\${0%/*}/../libexec/openssl" "$@"
 `;
 
 /**
- * Adds system/ to an installation, with the libraries that PostgreSQL's `binaries` need, and with openssl, which makes
+ * Adds system/ to an installation, with the libraries that PostgreSQL's `binaries` and `node` need, and with openssl, which makes
  * the cluster's certificates. It also completes pgBackRest's libraries. Returns the Debian packages that they were taken from.
  */
-export async function addSystem(root: string, binaries: readonly string[]): Promise<Component[]> {
+export async function addSystem(
+  root: string,
+  binaries: readonly string[],
+  node: string,
+): Promise<Component[]> {
   const system = path.join(root, "system");
-  const machines = `/usr/lib/${await call("/", "dpkg-architecture", "--query", "DEB_HOST_MULTIARCH")}`;
+  const machines = await debianLibraries();
   const setPath = (files: readonly string[], ...directories: string[]) =>
     call("/", "patchelf", "--set-rpath", directories.join(":"), ...files);
   const prefixes = [...new Set(binaries.map((file) => path.resolve(file, "../..")))];
   const isOwn = (name: string) => prefixes.some((prefix) => existsSync(path.join(prefix, "lib", name)));
   const openssl = "/usr/bin/openssl";
-  const libraries = await librariesOf([...binaries, openssl], machines, isOwn);
+  const libraries = await librariesOf([...binaries, node, openssl], machines, isOwn);
 
   await mkdir(path.join(system, "lib"), { recursive: true });
   for (const [name, file] of libraries) {
@@ -114,6 +118,7 @@ export async function addSystem(root: string, binaries: readonly string[]): Prom
     await symlink("../../system/lib", path.join(prefix, "lib/system"));
   }
   await setPath(binaries, "$ORIGIN/../lib", machines, "$ORIGIN/../lib/system");
+  await setPath([node], machines, `$ORIGIN/${path.relative(path.dirname(node), system)}/lib`);
 
   await copy(openssl, path.join(system, "libexec/openssl"));
   await setPath([path.join(system, "libexec/openssl")], machines, "$ORIGIN/../lib");

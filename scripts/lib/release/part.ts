@@ -41,6 +41,10 @@ export async function checkPackagingTools(): Promise<void> {
 export const osRelease = (name: string): Promise<string> =>
   call("/", "sh", "-c", `. /etc/os-release; echo "$${name}"`);
 
+/** Debian's directory for the libraries of this machine's architecture. */
+export const debianLibraries = async (): Promise<string> =>
+  `/usr/lib/${await call("/", "dpkg-architecture", "--query", "DEB_HOST_MULTIARCH")}`;
+
 export const gzipCommand = (fast: boolean): string => `gzip --no-name -${fast ? 1 : 9}`;
 
 /** tar's options for a file that says nothing about the user who made it. */

@@ -241,7 +241,7 @@ class OneTurn {
   async #tellProgress(steps: Steps): Promise<never> {
     let looks: Look[] = [];
     const wellFromMs = performance.now() + (this.#stored.followsCrash ? crashShownMs : 0);
-    for (let told = ""; ; ) {
+    for (let told = ""; ;) {
       await sleep(lookMs, this.#signal);
       await this.#readOrder();
       const counted = await steps.streams?.progress();

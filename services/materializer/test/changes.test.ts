@@ -34,7 +34,7 @@ test("what a source is told", async (t) => {
   async function read(changes: Changes): Promise<Map<unknown, Lsn>> {
     const ends = new Map<unknown, Lsn>();
     const end = await mark(a);
-    for (let row: unknown; ; ) {
+    for (let row: unknown; ;) {
       for (const news of await changes.next()) {
         if (news.kind === "begin" && news.lsn >= end) {
           return ends;

@@ -14,7 +14,7 @@ export async function whileAnswering<T>(
 ): Promise<T | Impossible> {
   const [away, ended] = [new AbortController(), new AbortController()];
   const watch = async (): Promise<void> => {
-    for (let failed = 0; !away.signal.aborted; ) {
+    for (let failed = 0; !away.signal.aborted;) {
       await sleep(intervalMs, ended.signal);
       try {
         await look();

@@ -67,7 +67,7 @@ function readAt(handle: FileHandle, into: Buffer, position: number): Promise<num
 /** A read that ends within the page may have stopped before a bad sector: the next one tells. */
 async function readPage(handle: FileHandle, position: number): Promise<Buffer | "unreadable" | "absent"> {
   const page = Buffer.alloc(pageBytes);
-  for (let filled = 0; filled < pageBytes; ) {
+  for (let filled = 0; filled < pageBytes;) {
     const bytes = await readAt(handle, page.subarray(filled), position + filled);
     if (bytes === null || bytes === 0) {
       return bytes === null ? "unreadable" : "absent";

@@ -2,7 +2,7 @@
 import type { Backup } from "@quorate/backup/repository-info.ts";
 import { parseHistory, segmentInHistory, segmentName } from "@quorate/backup/wal-archive.ts";
 import { testBackup as backup, testBackupConfig as config } from "@quorate/lab/samples/backups.ts";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { test } from "tap";
 import { type ControlData, parseControlData, planCatchUp } from "../../src/backup/archive-catch-up.ts";
 import { missingSegments } from "../../src/backup/archive-watch.ts";
@@ -145,7 +145,7 @@ test("never two nodes at once that see the same, and always one in the end", asy
     ),
   );
   const takeoverMs = 300_000;
-  fc.assert(
+  await fc.assert(
     fc.property(nodes, (all) => {
       // Time passes in steps; who begins is busy for good.
       const began: string[] = [];

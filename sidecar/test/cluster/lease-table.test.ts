@@ -2,7 +2,7 @@
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import t from "tap";
 import { ConnectionBudget } from "../../src/budget/connection-budget.ts";
 import { LeaseFile } from "../../src/budget/lease-file.ts";
@@ -23,7 +23,7 @@ t.test("shares are fair", async (test) => {
   test.same(fairShares(2, [5, 5, 5]), [0, 1, 1]);
   test.same(fairShares(5, []), []);
   const wishes = fc.array(fc.integer({ min: 0, max: 300 }), { maxLength: 20 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.integer({ min: 0, max: 500 }), wishes, (budget, wants) => {
       const shares = fairShares(budget, wants);
       const given = sum(shares);
@@ -155,7 +155,7 @@ const budgets = fc.integer({ min: 0, max: 100 });
 const rules: Rules = { renew, fresh: newLeaseTable };
 
 t.test("all gateways together never have more than the budget", async (test) => {
-  fc.assert(
+  await fc.assert(
     fc.property(budgets, steps, (budget, run) => maxOpen(budget, run, rules) <= budget),
     { numRuns: 2_000 },
   );

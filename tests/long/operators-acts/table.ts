@@ -6,8 +6,7 @@ import { acts as onOwnRoles } from "../../superuser/acts.ts";
 
 /** SQL statements, each in its own transaction, or a shell command of Postgres's user in the data directory. */
 export type Step =
-  | { readonly sql: readonly string[]; readonly database?: string }
-  | { readonly shell: string };
+  { readonly sql: readonly string[]; readonly database?: string } | { readonly shell: string };
 
 export type Act = {
   readonly does: Step;

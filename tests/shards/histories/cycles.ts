@@ -42,7 +42,7 @@ export function cycleIn(
   for (const start of successors.keys()) {
     // A search in depth, without recursion, because a path may be as long as the history.
     const path = new Map([[start, successors.get(start)?.values()]]);
-    for (const stack = [start]; stack.length > 0; ) {
+    for (const stack = [start]; stack.length > 0;) {
       const last = stack.at(-1) as number;
       const next = path.get(last)?.next().value;
       if (next === undefined) {

@@ -187,7 +187,7 @@ export async function shrink(
     return difference !== undefined;
   };
   for (let size = requests.length >> 1; size >= 1; size = Math.min(size, requests.length) >> 1) {
-    for (let at = 0; at < requests.length; ) {
+    for (let at = 0; at < requests.length;) {
       at += (await keepIfFailing(requests.toSpliced(at, size))) ? 0 : size;
     }
   }

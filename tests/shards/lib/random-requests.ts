@@ -7,15 +7,7 @@ import { changes, keys } from "./shop.ts";
 export type Value = { readonly typeOid: number; readonly binary: boolean; readonly bytes: Buffer | null };
 
 export type Kind =
-  | "read"
-  | "write"
-  | "copy"
-  | "session"
-  | "prepared"
-  | "formats"
-  | "definition"
-  | "doubtful"
-  | "control";
+  "read" | "write" | "copy" | "session" | "prepared" | "formats" | "definition" | "doubtful" | "control";
 
 export type Command = {
   readonly kind: Kind;
@@ -406,7 +398,7 @@ export function randomRequests(random: Random, statements: number): Request[] {
       ? random.pick([...within, ...(isInTransaction ? [] : ends)])
       : undefined;
   };
-  for (let made = 0; made < statements; ) {
+  for (let made = 0; made < statements;) {
     const style = random.pick(styles);
     const commands: Command[] = [];
     const wanted = style !== "pipelined" && random.chance(0.7) ? 1 : random.whole(2, 5);

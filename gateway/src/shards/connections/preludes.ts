@@ -15,7 +15,7 @@ const beforeRows: readonly number[] = [
 const maxEntries = 100_000;
 
 function* split(bytes: Buffer): Generator<Buffer> {
-  for (let at = 0; at + 5 <= bytes.length; ) {
+  for (let at = 0; at + 5 <= bytes.length;) {
     const end = at + 1 + Math.max(int32(bytes, at + 1), 4);
     yield bytes.subarray(at, end);
     at = end;

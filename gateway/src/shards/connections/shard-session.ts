@@ -732,7 +732,7 @@ export class ShardSession implements Link {
 
   /** Most writes tell of their commit and of what they have drawn. Those notices don't send the answer through the queue. */
   #skim(taker: Taker, bytes: Buffer, start: number, end: number): number {
-    for (let at = taker.skim(bytes, start, end); ; ) {
+    for (let at = taker.skim(bytes, start, end); ;) {
       const told = bytes[at] === be.notice ? readFrequentNotice(bytes, at, end) : undefined;
       if (told === undefined) {
         return at;

@@ -71,7 +71,7 @@ export function withoutEnvelope(message: Buffer): Buffer {
 
 /** Splits the bytes of whole messages. */
 export function* messagesIn(bytes: Buffer): Generator<Buffer> {
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const end = at + 1 + bytes.readInt32BE(at + 1);
     yield bytes.subarray(at, end);
     at = end;

@@ -54,7 +54,7 @@ async function lengthsOf(reply: Reply, { columns }: CopyFiller, { guards }: Rout
 async function gather({ context }: Reply): Promise<{ parts: Buffer[]; last: boolean }> {
   const { client } = context;
   const parts: Buffer[] = [];
-  for (let size = 0; size < batchBytes; ) {
+  for (let size = 0; size < batchBytes;) {
     context.checkCancel();
     const next = client.ready;
     if (next === undefined) {
@@ -213,7 +213,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   client.flush(); // from here on the statement can't be made again
   const ends: End[] = [];
   const markRun = markerOfRuns(reply.work);
-  for (let last = false; !last; ) {
+  for (let last = false; !last;) {
     const batch = await gather(reply);
     const rows = filler.rowsOf(batch.parts, batch.last);
     if (!Array.isArray(rows)) {

@@ -98,7 +98,7 @@ class CursorLocks {
   }
 
   async lock(reply: Reply, wanted: number): Promise<void> {
-    for (let [left, bytes] = [wanted, 0]; left > 0 && bytes < batchBytes; ) {
+    for (let [left, bytes] = [wanted, 0]; left > 0 && bytes < batchBytes;) {
       const merged = await this.#nextTurns(reply);
       if (merged === undefined) {
         return;

@@ -136,8 +136,7 @@ type Attempt = {
 
 /** "again": the shards have not done the same, or the shard `last` must come after the others. */
 type Outcome =
-  | { readonly kind: "done"; readonly end: End }
-  | { readonly kind: "again"; readonly last?: ShardName };
+  { readonly kind: "done"; readonly end: End } | { readonly kind: "again"; readonly last?: ShardName };
 
 const again: Outcome = { kind: "again" };
 

@@ -32,15 +32,7 @@ export type Description = { readonly types: Buffer; readonly rows: Buffer };
 
 /** How the shards can answer a statement that reads several of them, see execution/pieces.ts. */
 export type GatherOutcome =
-  | "late"
-  | "transaction"
-  | "turns"
-  | "staged"
-  | "final"
-  | "merged"
-  | "totals"
-  | "whole"
-  | "apart";
+  "late" | "transaction" | "turns" | "staged" | "final" | "merged" | "totals" | "whole" | "apart";
 
 export type Planned = {
   readonly plan: ShardPlan;

@@ -90,7 +90,7 @@ export async function shareSnapshot(
   isOrdered = false,
 ): Promise<void> {
   const given = isOrdered ? [shardSessions.map(({ told }) => ({ told, error: undefined }))] : [];
-  for (let tries = 0; tries < maxTries; ) {
+  for (let tries = 0; tries < maxTries;) {
     const stamp = nextStamp(tries);
     const order = (verb: string) => (shardSession: ShardSession) =>
       shardSession.request(query(`SET LOCAL quorate.stamp = '${verb} ${stamp}'`));

@@ -34,7 +34,7 @@ export async function forEachPiece(
   read: PieceReader,
   take: (piece: Piece, start: number) => Promise<unknown>,
 ): Promise<void> {
-  for (let start = 0, total = 1; start < total; ) {
+  for (let start = 0, total = 1; start < total;) {
     const piece = await read(start);
     if (piece.data.length === 0 || piece.totalBytes > maxBundleBytes) {
       throw commonErrors.error(

@@ -108,7 +108,7 @@ export class JobDriver {
   }
 
   async drive(): Promise<Result> {
-    for (let epochs = 0; epochs < maxEpochs; ) {
+    for (let epochs = 0; epochs < maxEpochs;) {
       const view = await this.#ask(undefined);
       const job =
         this.#id === undefined ? runningJob(view.jobs) : view.jobs.find(({ id }) => id === this.#id);

@@ -251,7 +251,7 @@ export async function restartInTurn(
 
 function tellPlan(session: CohortSession, ids: readonly NodeId[]): RestartPlan {
   const steps: string[] = [];
-  for (let due = ids; ; ) {
+  for (let due = ids; ;) {
     const step = nextRestartStep({ ...viewOf(session, due), isWhole: true });
     if (!("node" in step)) {
       break;

@@ -90,7 +90,7 @@ async function readRows(
 ): Promise<void> {
   await client.query(`begin; declare replay no scroll cursor for ${sql}`);
   const asText = { getTypeParser: () => (text: string) => text };
-  for (let count = fetchRows; count === fetchRows; ) {
+  for (let count = fetchRows; count === fetchRows;) {
     const { rows } = await client.query({
       text: `fetch ${fetchRows} from replay`,
       rowMode: "array",

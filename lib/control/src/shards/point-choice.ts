@@ -22,8 +22,7 @@ import { restorablePoints, type ShardBackups } from "./point-list.ts";
 export type Between = { readonly micros: bigint; readonly before: Point; readonly after: Point };
 
 type Window =
-  | ({ readonly kind: "between" } & Between)
-  | { readonly kind: "alone"; readonly target: ShardCut["target"] };
+  ({ readonly kind: "between" } & Between) | { readonly kind: "alone"; readonly target: ShardCut["target"] };
 
 /** With `window` it is no point. The name of a moment says when, so each machine of a restore finds the same. */
 export type Goal = Point & { readonly window?: Window };

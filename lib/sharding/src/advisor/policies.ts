@@ -153,7 +153,7 @@ export function policiesOf({ catalog, placement }: Setting, parse: Parser): Poli
     ({ table }) => table,
   );
   // A policy that looks at a parent confines its readers once the parent's policy is known to do so.
-  for (let before = -1; pinned.size > before; ) {
+  for (let before = -1; pinned.size > before;) {
     before = pinned.size;
     for (const [table, own] of [...readers].filter(([name]) => !pinned.has(name))) {
       const widens = (policy: PolicyFacts, { roles }: PolicyFacts): boolean =>

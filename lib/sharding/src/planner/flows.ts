@@ -187,7 +187,7 @@ export class Flows {
 
   /** Limits only shrink, so this ends. */
   #untilSettled(changes: (flow: Flow) => boolean): void {
-    for (let changed = true; changed; ) {
+    for (let changed = true; changed;) {
       changed = false;
       for (const flow of this.#flows) {
         this.#spend(flow.from.length);

@@ -55,7 +55,7 @@ function cellsOf(text: string): Cells {
     return text.slice(2, -1).split("\t");
   }
   const cells: (string | null)[] = [];
-  for (let at = 4; at < text.length; ) {
+  for (let at = 4; at < text.length;) {
     const length = [0, 1, 2, 3].reduce((sum, offset) => (sum << 8) | text.charCodeAt(at + offset), 0);
     cells.push(length < 0 ? null : text.slice(at + 4, at + 4 + length));
     at += 4 + Math.max(0, length);

@@ -147,7 +147,7 @@ export class ComputedInsert {
     const starts = this.#insert.selectStmt === undefined ? [] : rowStarts(tokens, this.#at.rows);
     const rows = starts.map((start) => {
       const row: (string | undefined)[] = [];
-      for (let [from, at] = [start + 1, start + 1]; tokens[from - 1]?.value !== ")"; ) {
+      for (let [from, at] = [start + 1, start + 1]; tokens[from - 1]?.value !== ")";) {
         if (tokens[at]?.value === "," || tokens[at]?.value === ")") {
           row.push(this.#slice(from, at));
           from = ++at;

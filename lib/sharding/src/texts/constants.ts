@@ -52,7 +52,7 @@ export function constantsOf(statement: Statement, hasSubqueries: boolean): Const
   const subqueries = hasSubqueries ? subqueryStarts(tokens, statement) : new Set<number>();
   const columns = ["pg_catalog.statement_timestamp()"];
   const places: { readonly start: number; readonly end: number; readonly column: number }[] = [];
-  for (let at = 0; at < tokens.length; ) {
+  for (let at = 0; at < tokens.length;) {
     const next = subqueries.has(at) ? behind(tokens, at) : at + lengthOfTime(tokens, text, at);
     if (next > at) {
       const [start, end] = [tokens[at]?.start as number, tokens[next - 1]?.end as number];

@@ -92,7 +92,7 @@ export function spanOf(tokens: readonly Token[], row: number, position: number):
   let [start, end] = [row, row];
   for (let passed = 0; passed <= position; passed++) {
     start = end + 1;
-    for (end = start; end < tokens.length && tokens[end]?.value !== "," && tokens[end]?.value !== ")"; ) {
+    for (end = start; end < tokens.length && tokens[end]?.value !== "," && tokens[end]?.value !== ")";) {
       end = behind(tokens, end);
     }
   }

@@ -35,7 +35,7 @@ function endOfSpace(text: string, start: number): number {
 
 function endOfComment(text: string, start: number): number {
   let at = start + 2;
-  for (let depth = 1; depth > 0 && at < text.length; ) {
+  for (let depth = 1; depth > 0 && at < text.length;) {
     const change = text.startsWith("/*", at) ? 1 : text.startsWith("*/", at) ? -1 : 0;
     depth += change;
     at += change === 0 ? 1 : 2;

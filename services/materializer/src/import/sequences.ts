@@ -128,7 +128,7 @@ export class SequenceFollower {
 
   async #round(source: pg.Client, signal: AbortSignal): Promise<void> {
     this.#noticesDraws ??= this.#from === "new" && (await this.#beginToNotice(signal));
-    for (let after: string | undefined = "0"; after !== undefined; ) {
+    for (let after: string | undefined = "0"; after !== undefined;) {
       const rows: LastValue[] = await this.#read(source, after);
       after = rows[maxInStatement - 1]?.oid;
       const changed = new Map<string, string>(

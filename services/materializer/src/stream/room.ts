@@ -53,7 +53,7 @@ export async function whileRoom<T>(
   work: () => Promise<T>,
 ): Promise<T> {
   const watch = async (signal: AbortSignal): Promise<never> => {
-    for (let nextMs = lookMs; ; ) {
+    for (let nextMs = lookMs; ;) {
       await sleep(nextMs, signal);
       nextMs = await checkRoom(uncopied());
     }

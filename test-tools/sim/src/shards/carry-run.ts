@@ -212,10 +212,7 @@ class CarryRun {
       yield* this.#shrinkList(turn);
     }
     // A later turn ends this one's sessions, and refuses its writes.
-    for (
-      const steps = this.#copyAndSwitch(turn);
-      turn === this.#record.turn && steps.next().done !== true;
-    ) {
+    for (const steps = this.#copyAndSwitch(turn); turn === this.#record.turn && steps.next().done !== true;) {
       yield;
     }
   }

@@ -129,7 +129,7 @@ export class FeedShard {
   /** Undefined: it has nothing more for now. */
   *send(from: Lsn): Generator<Sent | undefined, never> {
     const described = new Set<TableName>();
-    for (let at = 0; ; ) {
+    for (let at = 0; ;) {
       const record = this.#log[at];
       at += Number(record !== undefined);
       if (record === undefined) {

@@ -162,7 +162,7 @@ class SerialRun {
     const running = this.#transactions.map((each) => this.#transact(each));
     const haste = random.pick([1, 0.5, 0.15]);
     let losses = random.chance(0.3) ? random.whole(1, 2) : 0;
-    for (let at = random.below(running.length); running.length > 0; ) {
+    for (let at = random.below(running.length); running.length > 0;) {
       const { done, value } = (running[at] as Steps).next();
       if (done === true) {
         running.splice(at, 1);
@@ -396,7 +396,7 @@ class SerialRun {
         (yield* this.#carryOut(transaction, "commit", only.shard)).kind === "tag" || transaction.isCommitted;
       return;
     }
-    for (let step = beginCommit(states, "A"); ; ) {
+    for (let step = beginCommit(states, "A"); ;) {
       const pending: Steps<CommitEvent>[] = [];
       for (const effect of step.effects) {
         if (effect.kind === "tell") {
@@ -541,7 +541,7 @@ class SerialRun {
       }
     }
     // Removes the transactions that have no successor, until none or a cycle is left.
-    for (let before = -1; left !== before; ) {
+    for (let before = -1; left !== before;) {
       before = left;
       for (const [at, successors] of after.entries()) {
         left &= successors & left ? left : ~(1 << at);
