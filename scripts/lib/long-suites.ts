@@ -479,7 +479,7 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "feed-debezium",
-    what: "Debezium's embedded engine reads a change feed; needs Java 17 and Maven",
+    what: "Debezium's embedded engine reads a change feed; needs Java 25 and Maven",
     needs: clusters,
     requires: ["java", "mvn"],
     files: ["tests/feed/debezium.ts"],

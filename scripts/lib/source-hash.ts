@@ -10,6 +10,8 @@ import { verdictsPath } from "./ledger.ts";
 import { isInGate } from "./tiers.ts";
 
 const records = [basePath, admittedPath, costsPath, verdictsPath];
+/** It pins Node and the libraries, on which every feature runs. */
+const lockFile = "package-lock.json";
 
 /** The files that git has or would add, each with the hash of its present contents. */
 function readSources(root: string): Map<string, string> {
@@ -28,8 +30,8 @@ function readSources(root: string): Map<string, string> {
 export type SourceHashes = {
   readonly whole: string;
   /**
-   * What a pass in a candidate's verdict depends on. In the gate that is every file, and otherwise the check's own file
-   * and the files of its features. So a fix asks for the gate and for the checks of the fixed feature.
+   * What a pass in a candidate's verdict depends on. In the gate that is every file, and otherwise the check's own file,
+   * the lock file and the files of its features. So a fix asks for the gate and for the checks of the fixed feature.
    */
   inVerdict(check: Check): string;
 };
@@ -48,7 +50,7 @@ export function sourceHashes(root: string, checks: readonly Check[]): SourceHash
   return {
     whole,
     inVerdict(check) {
-      const own = [sources.get(check.file ?? ""), check.command, check.env];
+      const own = [sources.get(check.file ?? ""), sources.get(lockFile), check.command, check.env];
       return isInGate(check)
         ? whole
         : digestOf([own, featuresOfCheck(check).map((each) => ofFeature.get(each))]);

@@ -146,6 +146,7 @@ test("a fix to a candidate asks for the gate and the checks of its feature", asy
   t.equal(await askedBy("shard-a"), "gate shard-a", "a test counts only for itself");
   t.equal(await askedBy("backup.md"), "gate");
   t.equal(await askedBy("build/ignored"), "");
+  t.equal(await askedBy("package-lock.json"), "backup-a failover gate shard-a shard-backup");
 
   commit();
   rmSync(at("build"), { recursive: true });

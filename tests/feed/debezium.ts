@@ -1,4 +1,4 @@
-/** npm test -- --suite feed-debezium: Debezium's embedded engine follows a bank. It needs java 17, mvn and Maven Central. */
+/** npm test -- --suite feed-debezium: Debezium's embedded engine follows a bank. It needs Java 25, mvn and Maven Central. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { cp, mkdtemp, rm } from "node:fs/promises";
