@@ -10,15 +10,6 @@ import t from "tap";
 
 const slot = "cdc";
 
-/**
- * The library confirms one byte more than it is told. Beyond the end of the log, that keeps the slot from being copied to
- * followers, so this takes the byte off again. Good for the first 4 GB of log.
- */
-function oneByteLess(lsn: string): string {
-  const [high = "", low = ""] = lsn.split("/");
-  return `${high}/${(Number.parseInt(low, 16) - 1).toString(16)}`;
-}
-
 /** Streams from the slot on the leader, as any consumer of changes does. */
 class Consumer {
   readonly rows: number[] = [];
@@ -60,7 +51,7 @@ class Consumer {
     const plugin = new PgoutputPlugin({ protoVersion: 1, publicationNames: [slot] });
     const stream = service.subscribe(plugin, slot);
     try {
-      await service.acknowledge(oneByteLess(await Promise.race([all, stream.then(() => all)])));
+      await service.acknowledge(await Promise.race([all, stream.then(() => all)]));
     } finally {
       await service.destroy();
       await stream.catch(() => undefined);

@@ -134,6 +134,14 @@ function answerTo(...args: string[]): string {
   return text;
 }
 
+t.test("surplus arguments aren't repeated, because a URL among them may have a password", async (t) => {
+  const args = ["import", "check", "postgres://me:secret@127.0.0.1:1/shop", "stray"];
+  const main = fileURLToPath(new URL("../src/main.ts", import.meta.url));
+  const { stderr } = spawnSync(process.execPath, [main, ...args], { encoding: "utf8" });
+  t.match(stderr, /too many arguments.* but got 2\.\n/);
+  t.notMatch(stderr, "secret");
+});
+
 t.test("--help has the daily commands, and --help-all has every command", async (t) => {
   const listedIn = (help: string): string[] => help.match(/(?<=^ {2})[a-z][a-z-]*/gm) ?? [];
   const names = program.commands.map((command) => command.name());

@@ -212,17 +212,13 @@ t.test("texts that are nested too deeply don't spoil the parser for others", asy
   }
   t.same(factsOf("savepoint after_them").effects, [{ kind: "savepoint", name: "after_them" }]);
   const long = `begin${" ".repeat(5_000)}`;
-  factsOf(long);
-  await Facts.load();
   t.same(factsOf(long).effects, [{ kind: "begin" }]);
 });
 
-t.test("while the parser is replaced, a long text that may leave hidden state pins its client", async (t) => {
-  const blanks = " ".repeat(5_000);
+t.test("a long text that comes right after a deeply nested one is parsed like a short one", async (t) => {
+  const short = "set app.tenant = 'secret'";
   factsOf(`explain select 'deep'${"+1".repeat(9_900)}`);
-  t.equal(factsOf(`set app.tenant = 'secret'${blanks}`).pins, pins.opaque);
-  t.equal(factsOf(`explain select 1${blanks}`).pins, 0, "control: one statement about rows");
-  await Facts.load();
+  t.same(factsOf(`${short}${" ".repeat(5_000)}`), factsOf(short));
 });
 
 t.test("no text changes what is found about another client's text", async (t) => {

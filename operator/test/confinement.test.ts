@@ -1,3 +1,5 @@
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
 import { run } from "@quorate/common";
 import t from "tap";
 import { confinedTo } from "../src/shell/database.ts";
@@ -22,4 +24,14 @@ t.test("a command starts no program, writes only into its directory, and has a s
     grows: false,
   });
   t.same(await under([]), { starts: true, writesOwn: true, writesOther: true, grows: true }, "the control");
+});
+
+t.test("a command can reach a node, and prints no warning about that", async (t) => {
+  const server = createServer((socket) => socket.end("hello")).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  t.teardown(() => void server.close());
+  const probe = `net.connect(${(server.address() as AddressInfo).port}, "127.0.0.1").pipe(process.stdout)`;
+  const options = { env: { NODE_OPTIONS: undefined, NODE_V8_COVERAGE: "" }, okCodes: [0, 1] };
+  const answer = await run(process.execPath, [...confinedTo(t.testdir()), "--eval", probe], options);
+  t.has(answer, { stdout: "hello", stderr: "" });
 });

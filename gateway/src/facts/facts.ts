@@ -4,9 +4,9 @@ import "@quorate/wire/buffer.ts";
 import { analyse } from "./analyse.ts";
 import { customNamesIn, setsUnknownNames } from "./custom-names.ts";
 import { fingerprintOf } from "./fingerprint.ts";
-import { factsIfTooLarge, factsWithoutParser, type ParserLimits } from "./large-texts.ts";
+import { factsIfTooLarge, type ParserLimits } from "./large-texts.ts";
 import { quickLook } from "./lexer.ts";
-import { canParse, loadParser, statementsOf } from "./parser.ts";
+import { loadParser, statementsOf } from "./parser.ts";
 import { constants, type Known, Patterns } from "./patterns.ts";
 import { longestShape, shapeOf } from "./shape.ts";
 import {
@@ -120,9 +120,6 @@ export class Facts {
     if (known !== undefined) {
       this.#hits++;
       return known;
-    }
-    if (!canParse(end - start)) {
-      return this.#older.get(key) ?? factsWithoutParser(bytes.latin1Slice(start, end)); // only this time
     }
     // The parser stops at a zero, but the key doesn't: other clients' texts would get the facts of a part.
     if (bytes.subarray(start, end).includes(0)) {

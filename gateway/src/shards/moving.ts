@@ -261,7 +261,7 @@ export async function unpack(
   }
   names.aimAt(moved.aim ?? "", false);
   for (const { name, ...statement } of moved.prepared) {
-    const parsed = (await texts.statementsOf(statement.text)) ?? (await texts.statementsOf(statement.text));
+    const parsed = await texts.statementsOf(statement.text);
     if (parsed === undefined) {
       const message = "the new gateway process can't read a prepared statement of this session";
       throw failure({ code: "57P01", message, hint: "Connect again." });

@@ -143,6 +143,9 @@ function lateLeaderOf(
 /** Options of Node for a worker. The servers that it talks to are a user's, so it may start no program. */
 export const confinedTo = (dir: string): string[] => [
   "--permission",
+  "--allow-net",
+  // Node calls the option above experimental, and the warning would become part of the worker's messages.
+  "--disable-warning=ExperimentalWarning",
   "--allow-fs-read=*",
   `--allow-fs-write=${dir}`,
   "--max-old-space-size=256",

@@ -1,4 +1,4 @@
-/** The two habits of pg-logical-replication that src/stream/changes.ts undoes. If a control fails, the package has changed. */
+/** What src/stream/changes.ts assumes about the confirmations of pg-logical-replication. If a control fails, the package has changed. */
 import { poll } from "@quorate/common";
 import { LogicalReplicationService, PgoutputPlugin } from "pg-logical-replication";
 import { test } from "tap";
@@ -97,12 +97,12 @@ test("what a source is told", async (t) => {
   );
 
   const service = await subscribe("told", { acknowledge: { auto: false, timeoutSeconds: 0 } });
-  await service.acknowledge(formatLsn(first));
+  await service.acknowledge(formatLsn(first + 1n));
   await poll(async () => (await confirmed("told")) > start, { what: "the confirmation", ...patiently });
   t.equal(
     await confirmed("told"),
     first + 1n,
-    "control: told the same place, the package confirms one byte more",
+    "control: the package confirms what it is told, here one byte too many",
   );
   t.same(await rowsFrom("told", first), [], "control: which loses the next transaction");
 });

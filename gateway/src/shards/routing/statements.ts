@@ -12,7 +12,7 @@ import {
   splitStatements,
 } from "@quorate/sharding";
 import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node, RangeVar, WithClause } from "libpg-query";
-import { canParse, loadParser, statementsOf } from "../../facts/parser.ts";
+import { statementsOf } from "../../facts/parser.ts";
 import type { Readers } from "../transactions/transactions.ts";
 import { allowsFastPath, type Duty, dutiesOf, type Subject } from "./duties.ts";
 import { type Outline, treeOf } from "./outline.ts";
@@ -204,9 +204,6 @@ export class Texts {
 
   /** Undefined: it can't be parsed. */
   async statementsOf(text: string): Promise<readonly Parsed[] | undefined> {
-    if (!canParse(text.length)) {
-      await loadParser();
-    }
     if (!isLarge(text) || this.#known.has(text) || this.#older.has(text)) {
       return this.statementsNow(text);
     }

@@ -1,9 +1,9 @@
 /**
- * The connection on which a source sends its changes. What it confirms, the source forgets. So two habits of the package
- * pg-logical-replication are undone here, and services/materializer/test/changes.test.ts fails if it changes either:
+ * The connection on which a source sends its changes. What it confirms, the source forgets. So two things about the package
+ * pg-logical-replication matter here, and services/materializer/test/changes.test.ts fails if it changes either:
  *
  * 1. It confirms what has merely arrived, unless both its ways to do so are switched off. Then it answers no keepalive.
- * 2. It confirms one byte more than it is told. That loses a transaction whose commit record comes next.
+ * 2. It confirms exactly the place that it is told. One byte more would lose a transaction whose commit record comes next.
  */
 import type { Socket } from "node:net";
 import pg from "pg";
@@ -105,7 +105,7 @@ export class Changes {
     if (this.#queue.length === 0 && performance.now() - this.#heardMs > silenceMs) {
       this.#socket?.destroy(new Error(`it was silent for ${silenceMs / 1000} s`));
     }
-    void this.#service?.acknowledge(formatLsn(this.#confirmed - 1n), true);
+    void this.#service?.acknowledge(formatLsn(this.#confirmed), true);
   }
 
   /** Only what has committed in every target. The source hears of it within a second. */
